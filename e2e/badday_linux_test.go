@@ -36,8 +36,8 @@ func TestBadDay(t *testing.T) {
 	back := d.move(d.east, "failback", "vms")
 	d.demandFollowed(back, "promoted")
 	for _, row := range d.rowsOf(back)[:badDayGuests] {
-		if len(row.ConflictImages) != 1 {
-			t.Errorf("east has not kept what west lacked: %+v", row)
+		if len(row.ConflictImages) != 0 {
+			t.Errorf("east has kept what the gateway has replayed to west: %+v", row)
 		}
 	}
 	d.demandAllBack()

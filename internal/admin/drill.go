@@ -82,6 +82,10 @@ func DataAge(s api.Status, now time.Time) time.Duration {
 	switch {
 	case s.Role == events.Master && s.Replaced == nil:
 		return 0
+	case s.Replaced != nil && s.Replaced.At != 0: // its last claim is newer than its data
+		lag = max(lag, now.Sub(s.Replaced.At.Time()))
+	case s.Ahead != nil && s.Ahead.ReplacedAt != 0:
+		lag = max(lag, now.Sub(s.Ahead.ReplacedAt.Time()))
 	case s.Ahead != nil && s.Ahead.Known && s.Split == nil:
 		return lag
 	}

@@ -65,6 +65,10 @@ type Loss struct {
 	// Known is false if there has been no contact with a primary, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
+	// Synchronous is set if no flushed write is among them, unless the mirroring was changed after the last contact.
+	Synchronous bool `json:"synchronous,omitempty"`
+	// MoreAt is a site that answers, and whose replica has changes that this one lacks.
+	MoreAt string `json:"more_at,omitempty"`
 	// Doubtful is set if the promotion will probably be refused, in which case nothing is lost. It is still attempted,
 	// because another node may have a complete copy.
 	Doubtful bool `json:"-"`
@@ -72,6 +76,16 @@ type Loss struct {
 
 // String describes the loss for the operator.
 func (l Loss) String() string {
+	switch {
+	case l.MoreAt != "":
+		return l.extent() + "; " + MoreAtText(l.MoreAt)
+	case l.Synchronous:
+		return l.extent() + "; " + SynchronousText(l.Site)
+	}
+	return l.extent()
+}
+
+func (l Loss) extent() string {
 	if !l.Known && l.AtRisk > 0 {
 		return fmt.Sprintf("forced: gives up whatever site %s has written since it replaced this site %s ago", l.Site, quantity.Seconds(l.AtRisk))
 	}
@@ -91,11 +105,14 @@ func (l Loss) String() string {
 
 // LossOf returns what a forced promotion of a replica would discard. ahead may be nil.
 func LossOf(ahead *api.Ahead) *Loss {
+	if ahead != nil && ahead.ReplacedAt != 0 {
+		return overruledLoss(&api.Replacement{By: ahead.Site, At: ahead.ReplacedAt})
+	}
 	if ahead == nil || !ahead.Known {
 		return &Loss{}
 	}
 	heard := max(0, time.Since(ahead.LastSeen.Time()).Seconds())
-	return &Loss{Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + heard, Site: ahead.Site, Known: true}
+	return &Loss{Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + heard, Site: ahead.Site, Known: true, Synchronous: ahead.Synchronous}
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
@@ -105,6 +122,10 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	resolveCtx, cancelResolve := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	d, err := c.Resolve(resolveCtx, name)
 	cancelResolve()
+	var better api.PeerCopy
+	if err == nil && d.Role == events.Slave {
+		better, _ = c.BetterCopy(ctx, d) // the loss is an upper bound without it
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
@@ -126,7 +147,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil || status.Ahead == nil || status.Unpromotable {
 		return &Loss{Doubtful: true}
 	}
-	return LossOf(status.Ahead)
+	return LossOf(status.Ahead).With(better, status.Position)
 }
 
 // NoSuccessor begins the note of [Client.DemotionImpact] on a directory that no other site could promote.

@@ -73,13 +73,19 @@ type Goal struct {
 	Back bool
 	// Keep names the site whose history is kept wherever there are two. It needs Back.
 	Keep string
+	// Discard resyncs one directory at a time, and keeps no conflict images here. It needs Back.
+	Discard bool
 
-	site   string // this site's name
-	guests guests
+	// comesBack is set once the move has seen a directory for which another site was promoted over this one.
+	comesBack bool
+	site      string // this site's name
+	guests    guests
 }
 
 // decide returns the next step of a directory.
-func (g Goal) decide(p *pair) decision {
+func (g Goal) decide(p *pair) decision { return checkNodes(p, g.decideByRoles(p)) }
+
+func (g Goal) decideByRoles(p *pair) decision {
 	here, there := &p.here, &p.there
 	switch {
 	case g.guests.staying[p.name] != "":
@@ -135,7 +141,7 @@ func argument(s admin.Scope) string {
 
 func (g Goal) unreachable(p *pair) decision {
 	d := because(Blocked, "%s", p.silent)
-	if d.passing = true; !g.Back {
+	if d.passing = true; !g.Back || !p.there.primary() && (!p.here.primary() || replaced(&p.here)) {
 		d.why += "; if it is lost, see what --force would give up"
 		d.command = hints.Command("failover", argument(g.Scope), "--force", "--dry-run")
 	}
@@ -167,11 +173,13 @@ func (g Goal) decideMissing(p *pair) decision {
 func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
 	switch {
-	case replaced(here) && p.silent != "":
-		return because(Blocked, "site %s has replaced this site, and does not answer; if it is lost for good, `mirror promote --force` goes on without what it wrote", p.peer.Site).
-			as(fault.SplitBrain).try(hints.Command("failback", argument(g.Scope)))
+	case replaced(here) && !p.there.primary() && (p.silent != "" || here.status.Replaced.Silent):
+		return because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or, if it is lost for good, go on without all that was written there", here.status.Replaced.By).
+			as(fault.SplitBrain).try(hints.Command("mirror", "promote", "--force", argument(g.Scope)))
 	case replaced(here), !here.primary() && here.status.Split != nil && p.there.primary():
 		return g.needsFailback(p)
+	case !here.primary() && here.open() && here.status.Unpromotable && len(here.nodes()) == 1 && len(here.OldCopies) == 0:
+		return because(Blocked, "its first sync has not ended, or it only copies a primary at this site, so it cannot be promoted; bring its primary back, or restore it from a backup").as(fault.NotReady)
 	case here.primary() && here.open():
 		return decision{step: Done}
 	case here.primary():
@@ -194,6 +202,8 @@ func (g Goal) decidePrimary(p *pair) decision {
 	case there.drill(), !there.primary() && !diverged:
 		return decision{step: Done}
 	case !g.Back && (!there.primary() || p.replacedThere()):
+		return decision{step: Done}
+	case g.comesBack && g.Keep == "" && p.replacedThere(): // each site has replaced the other somewhere, and both would refuse
 		return decision{step: Done}
 	case here.status.Split == nil && !p.replacedThere():
 		return because(Unknown, "site %s has a directory of this name that does not follow this one", p.peer.Site)
@@ -225,7 +235,7 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 		return because(Blocked, "site %s must be primary before this site can take its history", p.peer.Site).
 			try(p.peer.place().Command("mirror", "promote", "--force", p.targetThere()))
 	}
-	return decision{step: giveUp}
+	return g.checkSource(p, giveUp)
 }
 
 // promotedOver reports whether the other site was promoted after this one.
@@ -279,6 +289,10 @@ func (g Goal) decideReplica(p *pair) decision {
 	switch {
 	case here.Paused && !s.Demoted:
 		return because(Blocked, "its replica is paused").try(hints.Command("mirror", "resume", p.name.String()))
+	case g.Discard && here.resyncLacksSpace() && len(here.nodes()) == 1:
+		return g.checkSource(p, Resync)
+	case g.Back && !g.Discard && here.resyncLacksSpace():
+		return because(Blocked, "%s; %s", s.FullDisk, orDiscard).as(fault.NoSpace).try(hints.Command("df"))
 	case s.FullDisk != "":
 		return because(Blocked, "%s", s.FullDisk).as(fault.NoSpace).try(hints.Command("df"))
 	case !there.exists() && !s.Demoted && here.empty():
@@ -290,7 +304,7 @@ func (g Goal) decideReplica(p *pair) decision {
 	case s.Split != nil:
 		return g.decideConflict(p, Resync)
 	case s.State == stateDisconnected && g.Back && there.primary() && (g.Keep == p.peer.Site || g.Keep == "" && s.Demoted):
-		return decision{step: Resync}
+		return g.checkSource(p, Resync)
 	case s.State == stateDisconnected, len(s.Quarantined) > 0 && there.primary():
 		return because(Blocked, "its replica is disconnected or damaged, and needs a resync").as(fault.NotReady).try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
 	case there.primary():

@@ -53,6 +53,7 @@ func split(after api.Written) func(*side) {
 func TestDecide(t *testing.T) {
 	var (
 		none                   side
+		discard                = Goal{Back: true, Discard: true}
 		planned, forced, back  = Goal{}, Goal{Force: true}, Goal{Back: true}
 		keepTheirs, keepOurs   = Goal{Back: true, Keep: "west"}, Goal{Back: true, Keep: "east"}
 		before, after, oldNode = split(api.WrittenNo), split(api.WrittenYes), split("")
@@ -142,6 +143,14 @@ func TestDecide(t *testing.T) {
 		{"keep ours, killed", keepOurs, primary(after), replica(after), nil, Overrule},
 		{"keep ours, resyncing", keepOurs, primary(after), replica(after, state(stateResync)), nil, Done},
 		{"keep ours, one history", keepOurs, replica(), primary(), nil, Switch},
+
+		{"too few masters", planned, replica(masters(api.MemberHealthy, api.MemberGone)), primary(), nil, Blocked},
+		{"forced in a first sync", forced, replica(func(s *side) { s.status.Unpromotable = true }), none, silent, Blocked},
+		{"discard", discard, replica(before), primary(), nil, Resync},
+		{"discard, primary silent", discard, replica(before), primary(), silent, Blocked},
+		{"discard, primary damaged", discard, replica(before), primary(func(s *side) { s.status.Unreadable = []api.Unreadable{{}} }), nil, Blocked},
+		{"discard, no context", discard, replica(before), primary(), func(p *pair) { p.peer.client = nil }, Blocked},
+		{"discard, written after", discard, replica(after), primary(), nil, Blocked},
 	} {
 		p := &pair{name: events.DirectoryName{Pool: "vms", Path: "/a"}, here: c.here, there: c.there, peer: peerNamed("west")}
 		if c.change != nil {
@@ -181,7 +190,7 @@ func TestCopiesMustFitTogether(t *testing.T) {
 	for each, want := range map[uint64]fault.Code{35: fault.Busy, 36: fault.NoSpace} {
 		a, b := &task{pair: &pair{}}, &task{pair: &pair{}}
 		m := &Move{tasks: []*task{a, b}, view: view{disks: map[string]api.Disk{"e1": {FreeBytes: 100, ReserveBytes: 20}}}}
-		m.checkSpace(map[*task]uint64{a: each, b: each})
+		m.checkSpace(map[*task]uint64{a: each, b: each}, nil)
 		if err := m.obstacle(); fault.CodeOf(err) != want {
 			t.Errorf("%d bytes each: %v", each, err)
 		}

@@ -11,6 +11,9 @@
 // No directory is switched before all of them have been ready for it. A recovery plan stops its guests at that point
 // (guests.go).
 //
+// Nodes and space are checked before anything is given up (resources.go, standbys.go). A site without room for second
+// copies can discard its old ones in turn (discard.go).
+//
 // # Failures
 //
 // A move stores nothing, and each request leaves the sites in a state that has a next step. So a second move continues a

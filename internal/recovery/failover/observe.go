@@ -84,6 +84,9 @@ type pair struct {
 	excluded bool
 	// silent names a peer that gives no answer, with the cause. It could be primary.
 	silent string
+	// lacksServer is set if this site cannot create a journal until a node returns.
+	lacksServer bool
+	standbys    standbys
 }
 
 // view is what one round sees.
@@ -99,6 +102,8 @@ type listing struct {
 	sides map[string]side // by path
 	disks map[string]api.Disk
 	err   error
+	// lacksServer is as in [pair].
+	lacksServer bool
 }
 
 // list reads a scope with one request for each host.
@@ -117,6 +122,9 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	}
 	reports := overview.FetchReports(ctx, b.Conn(), site.Instances, false)
 	l := listing{sides: map[string]side{}, disks: reports.Disks}
+	if b.Conn().ConnectedClusterName() != "" {
+		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks)) // a host checks again before it gives up a journal
+	}
 	for _, d := range directories {
 		if scope.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) {
 			journal := func(i api.Instance) bool {
@@ -161,6 +169,7 @@ func (m *Move) observe(ctx context.Context) error {
 		return fmt.Errorf("site %s cannot be read: %w", m.site, err)
 	}
 	m.view = combine(m.Scope, ours, m.peers, m.theirs, m.available)
+	m.observeStandbys(ctx)
 	return nil
 }
 
@@ -217,7 +226,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	}
 	v := view{silent: silent, trees: available.Trees, disks: ours.disks}
 	for _, path := range slices.Sorted(maps.Keys(pairs)) {
-		pairs[path].silent = silent
+		pairs[path].silent, pairs[path].lacksServer = silent, ours.lacksServer
 		v.pairs = append(v.pairs, pairs[path])
 	}
 	return v

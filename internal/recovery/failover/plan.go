@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
-	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
@@ -46,12 +45,13 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if len(m.tasks) == 0 {
 		return Plan{}, m.nothingFound()
 	}
-	m.checkSpace(m.inspect(ctx))
+	m.checkSpace(m.inspect(ctx), m.discardedSizes(ctx))
+	m.assessLosses(ctx)
 	var steps, dangers Remarks
 	for _, t := range m.tasks {
 		name := t.name.String()
-		steps.Add(name, t.intention(), "")
-		dangers.Add(name, t.danger(), "")
+		steps.Add(name, t.intention(m.Discard), "")
+		dangers.Add(name, t.danger(m.Discard), "")
 		m.noteSettings(t)
 	}
 	if m.Force && m.view.silent != "" {
@@ -123,13 +123,19 @@ func (m *Move) nothingFound() error {
 }
 
 // intention describes all that is going to happen to a directory.
-func (t *task) intention() string {
+func (t *task) intention(discard bool) string {
 	from := t.peer.Site
 	change := "demote at " + from + ", promote here"
 	switch t.step {
 	case Add:
 		return "copy from " + from + ", then switch"
 	case Yield, Resync:
+		switch {
+		case t.emptiesFirst():
+			return "one at a time, delete the copy here and copy it from " + from + ", then switch"
+		case discard:
+			return "one at a time, follow " + from + " again and delete what only this site has, then switch"
+		}
 		return "follow " + from + " again, keep what only this site has as conflict images, then switch"
 	case Overrule:
 		return "keep this site's history, and resync " + from
@@ -151,14 +157,18 @@ func (t *task) intention() string {
 }
 
 // danger says what a step gives up that guests may be using.
-func (t *task) danger() string {
+func (t *task) danger(discard bool) string {
 	sides := t.here.status.Sides()
 	switch {
-	case t.step == Force && t.there.primary():
-		return "site " + t.peer.Site + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
+	case discard && t.resyncs():
+		return t.discardDanger()
+	case t.step == Force && t.better.Role == events.Slave:
+		return admin.MoreAtText(t.better.Site)
+	case t.step == Force && (t.there.primary() || t.better.IsPrimary()):
+		return "site " + cmp.Or(t.better.Site, t.peer.Site) + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
 	case t.step == Overrule:
 		return "what guests wrote at site " + t.peer.Site + " leaves their disks, and stays only in conflict images there"
-	case (t.step == Yield || t.step == Resync) && sides != nil && writtenAfter(sides) != api.WrittenNo:
+	case t.resyncs() && sides != nil && writtenAfter(sides) != api.WrittenNo:
 		return "what guests wrote at this site leaves their disks, and stays only in conflict images here"
 	}
 	return ""
@@ -169,6 +179,9 @@ func (m *Move) noteSettings(t *task) {
 		return
 	}
 	name, site := t.name.String(), t.peer.Site
+	if lost := t.expectedLoss(); lost.Synchronous {
+		m.notes.Add(name, admin.SynchronousText(lost.Site), "")
+	}
 	if t.here.Delay > 0 {
 		m.notes.Add(name, "a delayed replica applies all that it holds back when it is promoted", "")
 	}
@@ -216,31 +229,6 @@ func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 		}
 	}
 	return sizes
-}
-
-// needsCopy reports whether the directory needs space for a whole new copy. A resync keeps the old one for its conflict
-// images.
-func (t *task) needsCopy() bool {
-	lost := givenUp(t.pair, Resync)
-	return t.step == Add || t.step == Resync || t.step == Yield && (!lost.Known || lost.Entries > 0)
-}
-
-// checkSpace blocks the directories that have to be copied, unless all of them fit.
-func (m *Move) checkSpace(sizes map[*task]uint64) {
-	var needed, free uint64
-	for _, size := range sizes {
-		needed += size
-	}
-	for _, d := range m.view.disks {
-		free += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
-	}
-	if needed <= free || len(m.view.disks) == 0 {
-		return
-	}
-	for t := range sizes {
-		t.block(because(Blocked, "the copies need %s, and this site has room for %s", quantity.Size(needed), quantity.Size(free)).
-			as(fault.NoSpace).try(hints.Command("df")))
-	}
 }
 
 // sources returns the peers that have, or had, a part of the scope.

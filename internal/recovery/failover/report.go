@@ -187,7 +187,8 @@ func (m *Move) report(planned bool) Report {
 			o.Gateways = t.gateways()
 			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
 			if t.moves {
-				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && (!m.Back || len(o.ConflictImages) == 0)})
+				untraced := m.Discard && !slices.Contains(t.steps, Yield) && !slices.Contains(t.steps, Add) // a killed move may have discarded writes
+				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && !untraced && (!m.Back || len(o.ConflictImages) == 0)})
 			}
 			if t.here.primary() { // else this site has not answered since the promotion
 				m.leaveForGuests(t, o, &r.Left)
@@ -195,6 +196,9 @@ func (m *Move) report(planned bool) Report {
 			}
 		case Planned:
 			o.Lost = t.expectedLoss()
+			if p, found := lists.Find(m.peers, func(p *peer) bool { return p.Site == o.Lost.MoreAt }); found {
+				r.Left.Add(o.Directory, "see what a fail-over at site "+p.Site+" loses", p.place().Command("failover", argument(p.scopeOf(m.Scope)), "--force", "--dry-run"))
+			}
 		case Skipped:
 			o.Reason = t.why
 		case Refused, NotMoved, RolledBack, NoPrimary:
@@ -216,9 +220,9 @@ func (m *Move) report(planned bool) Report {
 func (t *task) expectedLoss() *admin.Loss {
 	switch t.step {
 	case Force:
-		return admin.LossOf(t.here.status.Ahead)
+		return admin.LossOf(t.here.status.Ahead).With(t.better, t.here.status.Position)
 	case Yield, Resync, Overrule:
-		return givenUp(t.pair, t.step)
+		return cmp.Or(t.assessed, givenUp(t.pair, t.step))
 	default:
 		return &admin.Loss{Known: true}
 	}
@@ -249,8 +253,14 @@ func (t *task) result(planned bool) Result {
 // offerChoices offers first the side that the sites suggest, or else the one that was promoted last. Keeping this site is
 // offered for single directories: in the rest of the scope it would give up the only history that guests have written.
 func (m *Move) offerChoices(t *task, left *Remarks) {
+	// Where the sites were promoted over each other, no command suits the whole scope.
+	mixed := m.comesBack && m.count(func(t *task) bool { return !promotedOver(t.pair) && (t.replacedThere() || t.here.status.Split != nil) }) > 0
 	if !promotedOver(t.pair) {
-		left.Add("", "to move the work to site "+t.peer.Site+", fail back there", t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope))))
+		there := argument(t.peer.scopeOf(m.Scope))
+		if mixed {
+			there = t.targetThere()
+		}
+		left.Add("", "to move the work to site "+t.peer.Site+", fail back there", t.peer.place().Command("failback", there))
 		return
 	}
 	offer := func(keep, giveUp, target string) {
@@ -261,7 +271,7 @@ func (m *Move) offerChoices(t *task, left *Remarks) {
 		return t.step == Blocked && s != nil && s.Keep == m.site
 	}
 	switch {
-	case m.count(ours) == 0:
+	case m.count(ours) == 0 && !mixed:
 		offer(t.peer.Site, m.site, argument(m.Scope))
 		offer(m.site, t.peer.Site, t.target())
 	case m.count(ours) == len(m.tasks):
@@ -322,6 +332,8 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
 		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
 	case t.followed():
+	case t.replacedThere() && m.comesBack: // a fail-back of the scope would undo this one
+		left.Add(name, "site "+site+" has another history, and does not follow this site", t.peer.place().Command("failback", t.targetThere()))
 	case t.replacedThere() || t.here.status.Split != nil && t.sent != Overrule:
 		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
 	case t.peer.client != nil && !t.there.exists() && t.silent == "":

@@ -82,6 +82,10 @@ type task struct {
 	unrecorded    bool // promoted by force, by a release that does not record it
 	degraded      bool // by a change of its setting
 	lost          *admin.Loss
+	assessed      *admin.Loss  // what the plan expects a resync to give up
+	better        api.PeerCopy // that a forced promotion passes over
+	tight         bool         // its old and its new copy do not fit side by side
+	emptied       bool
 	expected      []api.ClientSummary // the gateways that used it at the other site
 
 	// The most that it has reached: only more than that is progress.
@@ -125,6 +129,8 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	case m.peers == nil:
 		return nil, fault.New(fault.NotReady, "site %s follows no other site in pool %s (`%s`): a site that is to become primary needs a token of the present one",
 			m.site, m.Scope.Pool, hints.Command("mirror", "peer", "list", m.Scope.Pool))
+	case m.Discard && m.Keep == m.site:
+		return nil, fault.New(fault.Usage, "--discard gives up the history of this site, and --keep %s keeps it", m.site)
 	case m.Keep != "" && m.Keep != m.site && !slices.ContainsFunc(m.peers, func(p *peer) bool { return p.Site == m.Keep }):
 		return nil, fault.New(fault.Usage, "--keep %.100q: that is neither this site (%s) nor a peer of pool %s", m.Keep, m.site, m.Scope.Pool)
 	}
@@ -224,6 +230,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	if err := m.observe(ctx); err != nil {
 		return false, err
 	}
+	m.comesBack = m.comesBack || m.Back && slices.ContainsFunc(m.view.pairs, promotedOver)
 	var tasks []*task
 	for _, p := range m.view.pairs {
 		t := cmp.Or(m.byPath[p.name.Path], &task{})
@@ -244,6 +251,7 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 	if d.passing && p.here.primary() && !replaced(&p.here) && (t.demoted || t.sent == Promote || t.sent == Switch || t.step == Done) { // the other site went silent after the switch
 		d = decision{step: Done}
 	}
+	progress = t.pair != nil && p.standbys.copied > t.standbys.copied
 	t.pair, t.decision, t.demoted = p, d, t.demoted && !p.there.primary()
 	if t.blockedRounds++; d.step != Blocked {
 		t.blockedRounds = 0
@@ -322,7 +330,7 @@ func (m *Move) act(ctx context.Context) (acted bool) {
 	m.switching = m.switching || m.Force || m.count((*task).prepared) == len(m.tasks)
 	m.showProgress()
 	acted = m.perform(ctx, m.at(Promote, Force), admin.ConcurrentCallsMax)
-	acted = m.perform(ctx, m.at(Add, Yield, Resync, Overrule), admin.ConcurrentCallsMax) || acted
+	acted = m.perform(ctx, append(m.at(Add, Yield, Overrule), m.dueResyncs()...), admin.ConcurrentCallsMax) || acted
 	m.askOperator()
 	if m.switching && len(m.at(Promote)) == 0 { // what keeps one from being promoted may hit the next too
 		direct := slices.DeleteFunc(m.at(Switch), func(t *task) bool { return t.peer.client == nil })

@@ -24,7 +24,7 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 		return true, m.promote(ctx, t)
 	default:
 	}
-	if t.sent == t.step && (t.step == Resync || t.step == Overrule) { // a second request would start it over
+	if t.sent == t.step && (t.step == Resync && (t.emptied || !t.emptiesFirst()) || t.step == Overrule) { // a second request would start it over
 		return false, nil
 	}
 	now, err := m.reread(request, *t.pair)
@@ -35,10 +35,15 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	case Yield:
 		return true, demote(request, m.Here, t.name)
 	case Resync:
-		t.lost = givenUp(now, Resync)
-		return true, api.MirrorResync.Do(request, m.Here, api.Resync{DirectoryName: t.name, KeepRefused: true})
+		if t.sent != Resync {
+			t.lost = m.lossOf(request, now, Resync)
+		}
+		if t.emptiesFirst() {
+			return true, m.empty(request, t, &now.here)
+		}
+		return true, api.MirrorResync.Do(request, m.Here, api.Resync{DirectoryName: t.name, KeepRefused: !m.Discard})
 	case Overrule:
-		t.lost = givenUp(now, Overrule)
+		t.lost = m.lossOf(request, now, Overrule)
 		return true, m.overrule(request, now)
 	default:
 	}
@@ -101,7 +106,7 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 
 // force promotes without the other site.
 func (m *Move) force(ctx context.Context, t *task) error {
-	lost := admin.LossOf(t.here.status.Ahead)
+	lost := t.expectedLoss()
 	recorded, err := m.Here.PromoteReplacing(ctx, t.name, m.siteUUID)
 	if t.lost == nil || lost.Known {
 		t.lost = lost

@@ -62,7 +62,12 @@ func newFailback(c *cli) *cobra.Command {
 	cmd := c.moveCommand(f, "failback", "Make this site the primary again after a forced fail-over",
 		`Makes this site follow the site that was promoted over it, and then fails over to it as
 planned. What only this site had is kept as conflict images. If guests wrote here after
-that promotion, the command shows both sides and needs --keep.`)
+that promotion, the command shows both sides and needs --keep.
+
+The site needs room for a second copy of each directory that differs. If you cannot free
+that much, --discard takes one directory at a time, and keeps no conflict images. If even
+one does not fit twice, its copy here is deleted first. Try it with --dry-run.`)
+	cmd.Flags().BoolVar(&f.Discard, "discard", false, "for a site without room: delete what only this site has, one directory at a time")
 	cmd.Flags().StringVar(&f.Keep, "keep", "", "the `site` whose history is kept, in every directory of the scope that has two")
 	return cmd
 }
@@ -226,6 +231,9 @@ func outcomeRows(t *term.Table, r failover.Report) {
 	for _, d := range r.Directories {
 		t.Row(d.Directory, strings.ReplaceAll(string(d.Result), "_", " "), d.Position, moveLossText(d), followedText(d.Gateways))
 	}
+	if slices.ContainsFunc(r.Directories, wasReplayed) {
+		t.Message("LOST does not apply to the gateways that have followed: they have sent their writes again")
+	}
 	if slices.ContainsFunc(r.Directories, func(d failover.Outcome) bool { return d.Sides != nil }) {
 		t.Line("")
 		t.Row("DIRECTORY", "KEEPING", "GIVES UP")
@@ -239,6 +247,10 @@ func outcomeRows(t *term.Table, r failover.Report) {
 	for _, line := range (admin.Carry{Schedules: r.Schedules}).Lines() {
 		t.Line("added " + line)
 	}
+}
+
+func wasReplayed(d failover.Outcome) bool {
+	return d.Result == failover.Forced && slices.ContainsFunc(d.Gateways, func(g failover.Gateway) bool { return g.Followed })
 }
 
 func remarkRows(t *term.Table, title string, remarks failover.Remarks) {
@@ -269,12 +281,18 @@ func moveLossText(d failover.Outcome) string {
 	switch {
 	case l == nil:
 		return ""
+	case !l.Known && l.AtRisk > 0:
+		return fmt.Sprintf("all writes of %s since its promotion %s ago", l.Site, quantity.Seconds(l.AtRisk))
 	case !l.Known && len(d.ConflictImages) > 0:
 		return "see its conflict images"
 	case !l.Known:
 		return "unknown"
+	case l.Synchronous:
+		return "no flushed write"
 	case l.Heard > 0 && l.Entries == 0:
 		return "any writes of the last " + quantity.Seconds(l.Heard)
+	case l.Heard > 0 && l.Seconds >= 1:
+		return fmt.Sprintf("%s written within %s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Seconds), quantity.Seconds(l.Heard))
 	case l.Heard > 0:
 		return fmt.Sprintf("%s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Heard))
 	case l.Entries == 0:

@@ -1,0 +1,108 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/surplus"
+)
+
+// MoreAtText explains [Loss.MoreAt].
+func MoreAtText(site string) string {
+	return "site " + site + " answers and has changes that this site lacks, so a fail-over there loses less"
+}
+
+// SynchronousText explains [Loss.Synchronous].
+func SynchronousText(primary string) string {
+	return "every flushed write is here, unless synchronous mirroring was changed at site " + primary + " since it was last heard"
+}
+
+// BetterCopy returns the peer's copy that a forced promotion of a replica would pass over: a primary, or else the
+// replica that has the most, if that is more than here. It is zero if there is none. If the only peer is the lost
+// primary, it is not waited for.
+func (c *Client) BetterCopy(ctx context.Context, d api.Directory) (api.PeerCopy, error) {
+	status := func() (api.Status, error) {
+		ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
+		defer cancel()
+		return api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
+	}
+	here, err := status()
+	if err != nil || here.Stream == "" { // there is no position to compare
+		return api.PeerCopy{}, err
+	}
+	peers, err := api.PeerList.Call(ctx, c, api.Pool{Pool: d.Pool})
+	peers = slices.DeleteFunc(peers, func(p api.Peer) bool { return p.URL == "" || p.SameSite })
+	if len(peers) == 0 || len(peers) == 1 && cmp.Or(here.Primary, here.LastPrimary, peers[0].Site) == peers[0].Site {
+		return api.PeerCopy{}, err
+	}
+	copies, err := api.MirrorPeers.Call(ctx, c, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+	if err != nil {
+		return api.PeerCopy{}, err
+	}
+	if here, err = status(); err != nil { // it may have caught up meanwhile
+		return api.PeerCopy{}, err
+	}
+	return bestCopy(copies, here.Position), nil
+}
+
+func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
+	for _, p := range copies {
+		// A later position with fewer entries belongs to a newer primary. With as many, it is only a claim.
+		more := p.Position.Entries > here.Entries || p.Position.Position > here.Position && p.Position.Entries < here.Entries
+		switch {
+		case p.IsPrimary():
+			return p
+		case !p.Other && more && p.Position.Position > best.Position.Position:
+			best = p
+		}
+	}
+	return best
+}
+
+// With adds what the result of [Client.BetterCopy] shows about a replica that ends at here, and returns l.
+func (l *Loss) With(better api.PeerCopy, here events.Mark) *Loss {
+	if there := better.Position; better.Role == events.Slave && !there.Same(here) {
+		l.MoreAt, l.Synchronous = better.Site, false
+		l.Entries = max(l.Entries, there.Entries-min(here.Entries, there.Entries))
+		l.Bytes = max(l.Bytes, there.Bytes-min(here.Bytes, there.Bytes))
+	}
+	return l
+}
+
+// Journal names a directory's journal at a site.
+type Journal struct {
+	Site   *Client
+	Stream string
+}
+
+func (j Journal) open(ctx context.Context) (*bus.Log, error) {
+	b, err := j.Site.Connect()
+	if err != nil {
+		return nil, err
+	}
+	return b.ExistingLog(ctx, j.Stream)
+}
+
+// DeductShared takes the writes that both sides have out of the loss of one side, whose journal has diverged after common
+// and reaches to end. If the journals cannot be compared, the loss stays as it is.
+func (l *Loss) DeductShared(ctx context.Context, givenUp, kept Journal, common, end events.Position) {
+	ours, err := givenUp.open(ctx)
+	if err != nil {
+		return
+	}
+	theirs, err := kept.open(ctx)
+	if err != nil {
+		return
+	}
+	switch s := surplus.Find(ctx, ours, theirs, common, end, l.Bytes); {
+	case s == nil:
+	case s.Entries == 0:
+		l.Entries, l.Bytes, l.Seconds = 0, 0, 0
+	case s.SharedBytes > 0 && s.SharedBytes < l.Bytes:
+		l.Entries, l.Bytes = s.Entries, l.Bytes-s.SharedBytes
+	}
+}

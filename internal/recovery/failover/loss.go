@@ -1,0 +1,53 @@
+package failover
+
+import (
+	"context"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/internal/admin"
+)
+
+// assessLosses asks the other sites what they have of the changes that the move would give up.
+func (m *Move) assessLosses(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/2) // the plan needs the rest
+	defer cancel()
+	tasks := m.at(Force, Yield, Resync, Overrule)
+	errs := make([]error, len(tasks))
+	var group errgroup.Group
+	group.SetLimit(admin.ConcurrentCallsMax)
+	for i, t := range tasks {
+		group.Go(func() error {
+			switch {
+			case t.step != Force:
+				t.assessed = m.lossOf(ctx, t.pair, t.step)
+			case t.here.open() && !t.there.primary():
+				t.better, errs[i] = m.Here.BetterCopy(ctx, t.here.Directory)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // none returns an error
+	for i, t := range tasks {
+		if errs[i] != nil && len(m.peers) > 1 {
+			m.notes.Add(t.name.String(), "whether another site has more is not known; a smaller scope leaves more time to ask", "")
+		}
+	}
+}
+
+// lossOf is [givenUp] without the writes that gateways have replayed to the site whose history is kept.
+func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
+	lost, sides := givenUp(p, step), p.here.status.Sides()
+	if lost.Entries == 0 || sides == nil || !sides.CommonExact || sides.Peer != p.peer.Site || !p.there.open() {
+		return lost
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the step needs the rest
+	defer cancel()
+	here, there := admin.Journal{Site: m.Here, Stream: p.here.status.Stream}, admin.Journal{Site: p.peer.client, Stream: p.there.status.Stream}
+	if step == Overrule {
+		lost.DeductShared(ctx, there, here, sides.Common, sides.Theirs.End)
+	} else {
+		lost.DeductShared(ctx, here, there, sides.Common, sides.Ours.End)
+	}
+	return lost
+}

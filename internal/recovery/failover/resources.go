@@ -1,0 +1,101 @@
+package failover
+
+import (
+	"maps"
+	"slices"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// nodes returns the nodes that have a copy. For a directory that is not placed yet, that is one without a name.
+func (s *side) nodes() []string {
+	if s.Cluster == nil || len(s.Cluster.Nodes) == 0 {
+		return []string{s.Node}
+	}
+	return lists.Map(s.Cluster.Nodes, func(m api.Member) string { return m.Node })
+}
+
+// checkNodes returns d, unless this site lacks the nodes for that step.
+func checkNodes(p *pair, d decision) decision {
+	c := p.here.Cluster
+	switch {
+	case p.lacksServer && (d.step == Add || d.step == Yield || d.step == Resync || d.step == Wait && p.here.status.State == stateResync):
+		return because(Blocked, "it needs a new journal, and this cluster cannot create one: start the node that is away, or replace it").
+			as(fault.NotReady).try(hints.Command("status"))
+	case c != nil && (d.step == Yield || d.step == Resync || d.step == Switch) && lists.Count(c.Nodes, isRunningMaster) < c.Quorum:
+		return because(Blocked, "too few of its masters run here, so it would take no writes").
+			as(fault.NotReady).try(hints.Command("cluster", "status", p.target()))
+	case d.step == Switch && p.standbys.lacking > 0:
+		return because(Wait, "too few of its masters here have a whole copy").try(hints.Command("cluster", "status", p.target()))
+	}
+	return d
+}
+
+// needsCopy reports whether the directory needs space for a whole new copy. A resync keeps the old one for its conflict
+// images.
+func (t *task) needsCopy() bool {
+	lost := givenUp(t.pair, Resync)
+	return t.step == Add || t.step == Resync || t.step == Yield && (!lost.Known || lost.Entries > 0)
+}
+
+// checkSpace blocks the directories that have to be copied, unless all of them fit, at each node and in all. sizes has
+// the bytes of their new copies, and freed those of the old ones that are discarded.
+func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
+	const site = ""
+	needed, room := map[string]uint64{}, map[string]uint64{}
+	for node, d := range m.view.disks {
+		room[node] = d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
+		room[site] += room[node]
+	}
+	for t := range freed {
+		if staged := t.here.stagedBytes(); staged > 0 { // they are deleted with the old copy
+			room[t.here.Node] += staged
+			room[site] += staged
+		}
+	}
+	for t, size := range sizes {
+		growth := size - min(size, freed[t])
+		for _, node := range t.here.nodes() {
+			if _, known := m.view.disks[node]; known {
+				needed[node] += growth
+			} else if node != site {
+				continue
+			}
+			needed[site] += growth
+		}
+	}
+	for _, node := range slices.Sorted(maps.Keys(room)) {
+		if needed[node] > room[node] {
+			m.blockForSpace(sizes, node, needed[node], room[node])
+			return
+		}
+	}
+	for t, old := range freed {
+		t.tight = slices.ContainsFunc(t.here.nodes(), func(node string) bool {
+			free, known := room[node]
+			return known && min(old, sizes[t]) > min(free-needed[node], room[site]-needed[site])
+		})
+		if t.tight && len(t.here.nodes()) > 1 { // a standby is rebuilt next to its old copy
+			t.block(because(Blocked, "it has standbys, so each of its nodes needs room for a second copy; free space, or keep one copy for now with `cluster set --masters 1 --slaves 0`").
+				as(fault.NoSpace).try(hints.Command("df")))
+		}
+	}
+}
+
+func (m *Move) blockForSpace(sizes map[*task]uint64, node string, needed, room uint64) {
+	where := "this site"
+	if node != "" {
+		where = "node " + node
+	}
+	d := because(Blocked, "the copies need %s, and %s has room for %s", quantity.Size(needed), where, quantity.Size(room))
+	if !m.Discard && m.count(func(t *task) bool { return t.resyncs() && sizes[t] > 0 }) > 0 {
+		d.why += "; " + orDiscard
+	}
+	for t := range sizes {
+		t.block(d.as(fault.NoSpace).try(hints.Command("df")))
+	}
+}

@@ -1,0 +1,62 @@
+package failover
+
+import (
+	"slices"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+func masters(states ...api.MemberState) func(*side) {
+	return func(s *side) {
+		s.Cluster = &api.Cluster{Quorum: len(states)/2 + 1}
+		for i, state := range states {
+			s.Cluster.Nodes = append(s.Cluster.Nodes, api.Member{Node: string(rune('a' + i)), Role: events.Master, State: state})
+		}
+	}
+}
+
+func TestEachNodeNeedsRoom(t *testing.T) {
+	one, two := masters(api.MemberHealthy), masters(api.MemberHealthy, api.MemberHealthy)
+	for name, c := range map[string]struct {
+		copies      func(*side)
+		size, freed uint64
+		want        Step
+		empties     bool
+	}{
+		"fits":                    {two, 10, 0, Resync, false},
+		"fits only in sum":        {two, 11, 0, Blocked, false},
+		"discarded afterwards":    {one, 10, 10, Resync, false},
+		"discarded first":         {one, 50, 40, Resync, true},
+		"has grown too much":      {one, 51, 40, Blocked, false},
+		"standbys cannot discard": {two, 50, 50, Blocked, false},
+	} {
+		d := &task{pair: &pair{here: replica(c.copies)}, decision: decision{step: Resync}}
+		m := &Move{tasks: []*task{d}, view: view{disks: map[string]api.Disk{"a": {FreeBytes: 10}, "b": {FreeBytes: 1000}}}}
+		if m.checkSpace(map[*task]uint64{d: c.size}, map[*task]uint64{d: c.freed}); d.step != c.want || d.emptiesFirst() != c.empties {
+			t.Errorf("%s: %s (%s), empties first: %t", name, d.step, d.why, d.emptiesFirst())
+		}
+	}
+}
+
+func TestDiscardsOneAtATime(t *testing.T) {
+	m := &Move{Config: Config{Goal: Goal{Discard: true}}}
+	for range 3 {
+		m.tasks = append(m.tasks, &task{pair: &pair{here: replica()}, decision: decision{step: Resync}})
+	}
+	first := m.tasks[0]
+	want := func(when string, due ...*task) {
+		t.Helper()
+		if got := m.dueResyncs(); !slices.Equal(got, due) {
+			t.Errorf("%s: %v are due, want %v", when, got, due)
+		}
+	}
+	want("at first", first)
+	first.sent = Resync
+	want("before the status shows the resync")
+	first.sent, first.step, first.here.status.Unpromotable = "", Wait, true
+	want("while the sync of a killed move runs")
+	first.step, first.here = Switch, replica()
+	want("afterwards", m.tasks[1])
+}
