@@ -78,18 +78,12 @@ func sortByTime(points []api.RetainedPoint) {
 	})
 }
 
-// ClocksDisagreedNote explains [api.ResolvedPoint].ClocksDisagreed.
-const ClocksDisagreedNote = "the clocks disagreed, so this is the last position that is stamped up to that time; --at also takes a position"
-
 // FindMoment resolves at among the points that the site has retained, or else in the directory's history. The vault is
 // zero for the latter.
 // timeout bounds the wait for a copy that may be beyond repair, and notef gets what the user should know of the choice.
 func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointInTime, timeout time.Duration, notef func(string, ...any)) (api.ResolvedPoint, api.VaultID, error) {
 	inHistory := func() (api.ResolvedPoint, api.VaultID, error) {
 		found, err := api.PastFind.Call(ctx, c.HostUnlessStalled(d), at)
-		if found.ClocksDisagreed {
-			notef(ClocksDisagreedNote)
-		}
 		return found, api.VaultID{}, err
 	}
 	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/feed"
@@ -31,6 +32,7 @@ type Copy struct {
 	Journal *bus.Log
 	Applier *applier.Applier
 	Repairs *repair.Repairer
+	Ages    *ages.Counter
 	// Heads is set only by [Open], because other copies have no followers. Compaction is nil for a staging copy.
 	Heads      *Heads
 	Compaction *Compaction
@@ -145,8 +147,10 @@ func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = st, journal, d.Log, d.Wakeup
 	applied, load := cfg.OnApplied, d.Service.Load
+	counter := ages.Open(d.Service.FS, st.Folder(), st.Applied(), d.Log)
 	cfg.OnApplied = func(m events.JournalMessage) {
 		load.Use()
+		counter.Applied(m.Ends())
 		if applied != nil {
 			applied(m)
 		}
@@ -155,7 +159,7 @@ func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Confi
 		d.Log.Error("files of checksums are missing; their blocks are unproven until the next scrub", "folder", st.Folder(), "files", lost)
 	}
 	st.Compactor().KeepWithin(d.Service.Space)
-	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), ended: make(chan struct{})}
+	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), Ages: counter, ended: make(chan struct{})}
 }
 
 // Borrowed reports whether the copy only reads another copy's journal; see [Borrow].

@@ -21,6 +21,7 @@
 //	              Service.WatchFiles           restore and report files that were deleted or replaced while open
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	space         Compaction, Trash            reclaim what a copy no longer needs
+//	              Copy.Ages                    how long the copy has had each position (package ages)
 //	features      Feature, Service.Tasks       how all else plugs in; this package imports no feature
 //
 // # Idle directories

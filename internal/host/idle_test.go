@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/mirror/feed"
@@ -36,7 +37,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		s := &Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: followers.NewTracker(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
+		s := &Service{FS: vfs.OS(), Bus: at.Bus, Node: at.Node, Log: at.Log, Followers: followers.NewTracker(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
 		s.open = &openCopies{byFolder: map[string]CopyInfo{}}
 		d, trash, n := NewDirectory(s, &events.AcquireRequested{}), trashOf(t, "a"), &looksCounted{}
 		c := NewCopy(d, trash.Catalog.Store, journal, applier.Config{})

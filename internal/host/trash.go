@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
@@ -47,8 +48,9 @@ type Trash struct {
 	// at the primary, which frees the space of removed images at once.
 	Keep func() (time.Duration, <-chan struct{})
 	// Free returns the free and the total bytes of the disk with the images.
-	Free   func() (free, total uint64, err error)
-	wakeup *wait.Signal
+	Free     func() (free, total uint64, err error)
+	wakeup   *wait.Signal
+	ranSince func(events.Position) time.Duration // see [ages.Counter.Since]
 
 	mu        sync.Mutex
 	lastRead  map[string]time.Time // the last read of each image, by name
@@ -88,10 +90,23 @@ func (t *Trash) list() api.Trash {
 }
 
 func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
+	now, until := time.Now(), image.Since.Time().Add(keep)
+	if counted := now.Add(keep - t.age(image, now)); counted.Sub(until).Abs() > trashCheckInterval { // or it would vary with each request
+		until = counted
+	}
 	return api.RemovedImage{
 		Name: t.Catalog.Name.Join(image.Image.Name), Image: image.name(), Size: image.Image.Size, ObjectSize: image.Image.ObjectSize,
-		UsedBytes: image.UsedBytes, Removed: image.Removed, KeptUntil: events.InstantOf(image.Since.Time().Add(keep)),
+		UsedBytes: image.UsedBytes, Removed: image.Removed, KeptUntil: events.InstantOf(until),
 	}
+}
+
+// age returns the age by which an image expires.
+func (t *Trash) age(image trashed, now time.Time) time.Duration {
+	at := image.At
+	if image.in != t.Catalog.Store { // its position may be of another history, but it is older than the copy that replaced it
+		at = 0
+	}
+	return ages.Of(image.Since, events.InstantOf(now), t.ranSince(at))
 }
 
 func (t *Trash) find(name string) (trashed, error) {
@@ -197,7 +212,12 @@ func (t *Trash) expire(now time.Time) error {
 	keep := t.Catalog.Store.Trash().Retention()
 	kept := t.all()
 	kept = slices.DeleteFunc(kept, func(image trashed) bool { return t.recentlyRead(image.name(), now) })
-	for len(kept) > 0 {
+	age := map[*store.Snapshot]time.Duration{}
+	for _, image := range slices.Backward(kept) { // time passes meanwhile, which must not reverse those of one age
+		age[image.Content] = t.age(image, now)
+	}
+	slices.SortStableFunc(kept, func(a, b trashed) int { return cmp.Compare(age[b.Content], age[a.Content]) })
+	for i, image := range kept {
 		full, err := t.nearlyFull()
 		if err != nil {
 			return err
@@ -208,17 +228,15 @@ func (t *Trash) expire(now time.Time) error {
 		case t.fullSince.IsZero():
 			t.fullSince = now
 			const why = "the disk is nearly full: removed images are deleted from the trash early, the oldest first"
-			t.Log.Warn(why, "images", len(kept))
+			t.Log.Warn(why, "images", len(kept)-i)
 			t.Emit("", events.TrashShrinks, why)
 		}
-		image := kept[0]
-		if !shouldDelete(keep-now.Sub(image.Since.Time()), keep, t.fullSince, now) {
+		if !shouldDelete(keep-age[image.Content], keep, t.fullSince, now) {
 			return nil
 		}
 		if err := t.drop(image); err != nil {
 			return err
 		}
-		kept = kept[1:]
 	}
 	return nil
 }
@@ -248,9 +266,12 @@ func (t *Trash) nearlyFull() (bool, error) {
 
 // NewTrash returns the trash of the open copy in folder, and includes it in the lookups of the copy's conflicts. w only
 // supplies the logger, the event emitter and the wake-up signal.
-func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
+func NewTrash(c Catalog, counter *ages.Counter, folder string, w DamageWatch) *Trash {
 	c.Conflicts.showTrash(c.Store, c.Repairs)
-	return &Trash{Catalog: c, Log: w.Log, Emit: w.Emit, wakeup: w.Wakeup, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
+	return &Trash{
+		Catalog: c, Log: w.Log, Emit: w.Emit, wakeup: w.Wakeup, ranSince: counter.Since,
+		Free: func() (uint64, uint64, error) { return diskspace.Free(folder) },
+	}
 }
 
 // removedInfix separates an image's name from the position of the entry that removed it.

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -82,7 +83,7 @@ func trashOf(t *testing.T, names ...string) *Trash {
 	apply(msg)
 	log := slog.New(slog.DiscardHandler)
 	c := Catalog{ID: "d", Name: name, Store: r, Conflicts: OpenConflicts(vfs.OS(), folder, log)}
-	trash := NewTrash(c, folder, DamageWatch{Log: log, Emit: func(string, events.Lifecycle, string) {}})
+	trash := NewTrash(c, ages.Open(vfs.OS(), folder, r.Applied(), log), folder, DamageWatch{Log: log, Emit: func(string, events.Lifecycle, string) {}})
 	trash.Free = func() (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
 	return trash
 }
@@ -127,6 +128,8 @@ func TestTrashGoes(t *testing.T) {
 	now = now.Add(trashReadGrace)
 	want("there is room", "vms/prod/b")
 	now = now.Add(time.Hour)
+	want("only the wall clock says that its time is over", "vms/prod/b")
+	trash.ranSince = func(events.Position) time.Duration { return time.Hour }
 	want("its time is over")
 }
 

@@ -35,6 +35,7 @@ func (e *environment) newFeatureState(dir *host.Directory) featureState {
 // features lists the features of a primary. [directory.serveRequests] starts them, stage by stage.
 func (od *openDirectory) features() host.Features {
 	return host.Features{
+		od.Ageing(host.Opened, od.backupOnlySchedules),
 		{Stage: host.Opened, Run: od.serveTrash},
 		od.res.scrubs.Lead(od.Copy, true),
 		od.parcels.Feature(),

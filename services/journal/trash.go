@@ -33,7 +33,7 @@ const (
 // site was a replica.
 func (od *openDirectory) serveTrash(ctx context.Context) error {
 	d := od.res
-	trash := host.NewTrash(od.catalog(), d.dir.Folder(), d.dir.Damage())
+	trash := host.NewTrash(od.catalog(), od.Ages, d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(od)
 	restore := api.TrashRestore.HandleLong(d.dir.ID,
 		func(ctx context.Context, r api.TrashRestoreRequest, progress func(rpc.Progress)) (api.Image, error) {

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 )
@@ -272,9 +273,8 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 	if err != nil {
 		return err
 	}
-	before := time.Now().Add(-s.plan.keep() - s.plan.interval())
-	for _, base := range superseded(bases, before, to.lost(), s.opened.inventory().quarantined) {
-		gone, err := s.removeIfExpired(ctx, to, base, before)
+	for _, base := range superseded(bases, s.isOld, to.lost(), s.opened.inventory().quarantined) {
+		gone, err := s.removeIfExpired(ctx, to, base)
 		if err != nil {
 			return err
 		}
@@ -286,16 +286,21 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 	return to.pruneOnce(ctx, to.repo)
 }
 
+// isOld reports whether the retention is over for a moment of this history, by its position and a time that it is stamped with.
+func (s *shipper) isOld(at events.Position, stamp events.Instant) bool {
+	return ages.Of(stamp, events.InstantOf(time.Now()), s.opened.Ages.Since(at)) > s.plan.keep()+s.plan.interval()
+}
+
 // removeIfExpired spares a base with a moment that is recent, or that this history lacks: that is another primary's, or has
 // the only copy of writes which a fail-over has lost.
-func (s *shipper) removeIfExpired(ctx context.Context, to destination, base repo.Backup, before time.Time) (bool, error) {
+func (s *shipper) removeIfExpired(ctx context.Context, to destination, base repo.Backup) (bool, error) {
 	tree, err := to.repo.ListTree(ctx, base)
 	if err != nil {
 		return false, err
 	}
 	ends, err := tree.Ends(ctx, func(events.Position, events.Instant) bool { return true })
 	history := s.history()
-	needed := func(t repo.Tip) bool { return t.Time.Time().After(before) || !passesThrough(history, t.Backup) }
+	needed := func(t repo.Tip) bool { return !s.isOld(t.Position, t.Time) || !passesThrough(history, t.Backup) }
 	if err != nil || slices.ContainsFunc(ends, needed) || to.pinned(base.ID) {
 		return false, err
 	}

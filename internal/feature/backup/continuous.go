@@ -38,9 +38,10 @@ func (p Plan) keep() time.Duration {
 	return time.Duration(p.Settings.Backup.ContinuousKeepSeconds) * time.Second
 }
 
-// outgrown reports whether a new base should follow a tip. Segments expire only together with their base.
+// outgrown reports whether a new base should follow a tip. Segments expire only together with their base, so one from
+// the far future is followed too.
 func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
-	return t.Segments() >= baseSegmentsMax || t.Ranges >= baseRangesMax || now.Sub(t.Base.Started.Time()) >= min(p.keep(), baseInterval)
+	return t.Segments() >= baseSegmentsMax || t.Ranges >= baseRangesMax || now.Sub(t.Base.Started.Time()).Abs() >= min(p.keep(), baseInterval)
 }
 
 func (p Plan) auditDue(last, now time.Time, active bool) bool {
@@ -51,14 +52,14 @@ func (p Plan) headCheckDue(last, now time.Time) bool {
 	return p.interval() <= headIntervalMax && now.Sub(last).Round(p.interval()) >= headIntervals*p.interval()
 }
 
-// superseded returns those of some bases, oldest first, that a sound one had followed before a time. Nothing replaces
+// superseded returns those of some bases, oldest first, that a sound and old one has followed. Nothing replaces
 // those from before a quarantine, because later ones omit that image.
-func superseded(bases []repo.Backup, before time.Time, lost func(id string) bool, quarantined []repo.Image) []repo.Backup {
+func superseded(bases []repo.Backup, old func(events.Position, events.Instant) bool, lost func(id string) bool, quarantined []repo.Image) []repo.Backup {
 	precedesQuarantine := func(b repo.Backup) bool {
 		return slices.ContainsFunc(quarantined, func(image repo.Image) bool { return !slices.Contains(b.Omitted, image.Names[0]) })
 	}
 	for i, b := range slices.Backward(bases) {
-		if b.Started.Time().Before(before) && !lost(b.ID) {
+		if old(b.Position, b.Started) && !lost(b.ID) {
 			return slices.DeleteFunc(slices.Clone(bases[:i]), precedesQuarantine)
 		}
 	}

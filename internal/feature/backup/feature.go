@@ -86,7 +86,7 @@ func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]
 		handlers = append(handlers, r.replicaHandlers(c.Dir)...)
 	}
 	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: func(ctx context.Context) func() {
-		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Primary: primary, SiteSchedules: site})
+		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, SiteSchedules: site})
 	}}
 }
 

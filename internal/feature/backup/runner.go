@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
@@ -58,6 +59,7 @@ type Copy struct {
 	Store   *store.Store
 	Repairs *repair.Repairer
 	Journal Journal
+	Ages    *ages.Counter
 	Primary *Primary // nil at a replica
 	// SiteSchedules returns the schedules of the site that only back up the directory, by name.
 	SiteSchedules func() map[string]events.TreeScheduleSet

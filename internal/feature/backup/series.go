@@ -175,6 +175,7 @@ func (s *series) upcoming(p Plan) events.Instant {
 	err := s.useCalendar(p)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.requested = min(s.requested, events.InstantOf(time.Now())) // the clock may have been set back
 	if s.next = s.requested; s.next == 0 && err == nil {
 		done := time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since)))
 		s.next = events.InstantOf(s.calendar.Upcoming(done, time.Now()))

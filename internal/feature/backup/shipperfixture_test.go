@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -203,6 +204,7 @@ func testDirectory() events.DirectoryName { return events.DirectoryName{Pool: "v
 // shippingSite is a primary with a real store. It is its own [Journal].
 type shippingSite struct {
 	*shipping
+	ages   *ages.Counter
 	number uint16
 	name   string
 	store  *store.Store
@@ -220,6 +222,7 @@ func (w *shipping) newSite(history ...events.JournalMessage) *shippingSite {
 	st, err := store.Create(vfs.OS(), filepath.Join(w.TempDir(), "copy"), store.Identity{Directory: "0123456789abcdef", Name: testDirectory(), History: "h"})
 	w.must(err)
 	s := &shippingSite{shipping: w, number: w.sites, name: fmt.Sprint("site", w.sites), store: st}
+	s.ages = ages.Open(vfs.OS(), st.Folder(), st.Applied(), slog.New(slog.DiscardHandler))
 	for _, m := range history {
 		s.apply(m)
 	}
@@ -255,7 +258,7 @@ func (s *shippingSite) start() {
 	ctx, cancel := context.WithCancel(s.Context())
 	go repository.watch(ctx)
 	primary := &Primary{Released: func() {}, Logged: s.at, Drain: func(context.Context) error { return nil }}
-	detach := s.runner.Attach(ctx, Copy{Store: s.store, Journal: s, Primary: primary, SiteSchedules: func() map[string]events.TreeScheduleSet { return nil }})
+	detach := s.runner.Attach(ctx, Copy{Store: s.store, Journal: s, Ages: s.ages, Primary: primary, SiteSchedules: func() map[string]events.TreeScheduleSet { return nil }})
 	s.kill = sync.OnceFunc(func() { cancel(); detach() })
 }
 
@@ -285,6 +288,7 @@ func (s *shippingSite) apply(m events.JournalMessage) {
 	defer s.mu.Unlock()
 	s.messages = append(s.messages, m)
 	s.must(s.store.Apply(m, uint64(len(s.messages))))
+	s.ages.Applied(m.Ends())
 }
 
 func (s *shippingSite) applyEncoded(encoded []byte, after contents) {

@@ -59,7 +59,8 @@ func TestShipperNoticesAnEmptiedBucket(t *testing.T) {
 func TestMomentsOfAQuarantinedImageDoNotExpire(t *testing.T) {
 	disk := []string{"disk"}
 	bases := []repo.Backup{{ID: "before"}, {ID: "after", Omitted: disk}, {ID: "newest", Omitted: disk}}
-	if got := superseded(bases, time.Now(), func(string) bool { return false }, []repo.Image{{Names: disk}}); len(got) != 1 || got[0].ID != "after" {
+	old := func(events.Position, events.Instant) bool { return true }
+	if got := superseded(bases, old, func(string) bool { return false }, []repo.Image{{Names: disk}}); len(got) != 1 || got[0].ID != "after" {
 		t.Errorf("%+v", got)
 	}
 }

@@ -3,7 +3,6 @@ package history
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,7 +15,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
 )
 
 const (
@@ -37,22 +35,10 @@ func (hm *Manager) activity(ctx context.Context, r api.ActivityRequest, onProgre
 	if r.Step < 0 || r.Step%time.Second != 0 {
 		return api.Activity{}, fault.New(fault.Usage, "a step is a whole number of seconds, not %v", r.Step)
 	}
-	from, log := r.Time-events.Instant(r.Span), hm.copy.Journal
-	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
-	if err != nil {
-		return api.Activity{}, hm.explainUnreachable(ctx, err)
-	}
-	first, err := applier.LocateTime(ctx, log, from)
-	if errors.Is(err, applier.ErrTrimmed) {
-		state, stateErr := log.State(ctx)
-		first, err = state.First, stateErr
-	}
-	if err != nil {
-		return api.Activity{}, err
-	}
+	from := r.Time - events.Instant(r.Span)
 	summary := newActivitySummary(r)
 	summary.collectNames(hm.copy.Store)
-	err = hm.read(ctx, first, last, func(m events.JournalMessage) error {
+	err := hm.readBetween(ctx, from, r.Time+events.Instant(r.Span), func(m events.JournalMessage) error {
 		onProgress(rpc.Progress{})
 		if b, ok := m.(*events.Batch); ok {
 			summary.add(b, b.End.Time >= from)

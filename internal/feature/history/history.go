@@ -1,5 +1,5 @@
 // Package history lets a copy reach its past. It keeps restore points within age and space limits (history.go), resolves
-// and forks points in time (pointintime.go), and summarizes what happened around a time (activity.go).
+// and forks points in time (pointintime.go, bytime.go), and summarizes what happened around a time (activity.go).
 package history
 
 import (
@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/host/ages"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
@@ -122,7 +123,7 @@ func (hm *Manager) retention(ctx context.Context) (r retention, err error) {
 	keep, points, _ := c.Store.RestorePoints().Points()
 	r = retention{
 		copying: copying, keep: keep, points: unnamed(points), head: c.Applier.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Space.Spare(), followers: hm.followerStarts(""),
+		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Space.Spare(), followers: hm.followerStarts(""), ranSince: c.Ages.Since,
 	}
 	r.retainsGarbage = len(r.points) > 0 && c.Store.RestorePoints().RetainsGarbage(r.points[len(r.points)-1])
 	// Query the log only if either end has changed, because there may be thousands of idle logs.
@@ -318,6 +319,12 @@ type retention struct {
 	copying bool
 	// followers are the [retention.start] of the copies at other sites, each of which has a journal of its own.
 	followers []events.Position
+	ranSince  func(events.Position) time.Duration // see [ages.Counter.Since]
+}
+
+// age returns the age by which a restore point expires.
+func (r retention) age(p *store.RestorePoint) time.Duration {
+	return ages.Of(p.Time, r.now, r.ranSince(p.Position))
 }
 
 func unnamed(points []*store.RestorePoint) []*store.RestorePoint {
@@ -388,7 +395,7 @@ func (r retention) pointDue() bool {
 		return true
 	}
 	last := r.points[len(r.points)-1]
-	age, bytes := r.now.Sub(last.Time), r.bytesSince(last)
+	age, bytes := max(r.now.Sub(last.Time), r.ranSince(last.Position)), r.bytesSince(last) // either clock may ask for a point
 	switch {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true
@@ -418,7 +425,7 @@ func (r retention) excessPoints() (n int) {
 // point that ends a restore, or that is some copy's first usable one.
 func (r retention) obsolete() (drop []events.Position) {
 	old := r.excessPoints()
-	for old+1 < len(r.points) && r.now.Sub(r.points[old+1].Time) >= r.keep.Keep {
+	for old+1 < len(r.points) && r.age(r.points[old+1]) >= r.keep.Keep {
 		old++
 	}
 	if r.keep.Keep == 0 {
@@ -431,7 +438,7 @@ func (r retention) obsolete() (drop []events.Position) {
 		older, newer := r.points[before], r.points[i+1]
 		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
 		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
-		if needed || gap > min(r.bytesSince(newer), r.capacity())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
+		if needed || gap > min(r.bytesSince(newer), r.capacity())/thinning || newer.Time.Sub(older.Time).Abs() > r.keep.Keep/thinning {
 			before = i
 			continue
 		}

@@ -34,7 +34,24 @@ func retained(keep time.Duration, room uint64, points ...ago) retention {
 	for i, p := range points {
 		r.points = append(r.points, &store.RestorePoint{Position: entry(i + 1), Time: r.now - events.Instant(p.time), Bytes: r.head.Bytes - p.bytes})
 	}
+	r.ranSince = r.byWallClock
 	return r
+}
+
+// byWallClock is the count of a copy that has always run, under a right clock.
+func (r retention) byWallClock(at events.Position) time.Duration {
+	return r.now.Sub(r.points[slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return p.Position == at })].Time)
+}
+
+func TestWrongClockNeitherDropsNorDelaysRestorePoints(t *testing.T) {
+	t.Parallel()
+	for _, offset := range []time.Duration{365 * day, -365 * day} {
+		r := retained(day, 0, ago{3 * day, 9000}, ago{2 * day, 7000}, ago{2 * time.Hour, 5000})
+		r.now += events.Instant(offset)
+		if drop := r.obsolete(); !slices.Equal(drop, []events.Position{entry(1)}) || !r.pointDue() {
+			t.Errorf("off by %v: %v go, and due is %v", offset, drop, r.pointDue())
+		}
+	}
 }
 
 func (r retention) but(change func(*retention)) retention {
@@ -149,6 +166,7 @@ func TestMarksAreNotRetentionsToDrop(t *testing.T) {
 func (r *retention) pass(d time.Duration, bytes uint64) (logged int) {
 	r.now += events.Instant(d)
 	r.head.Bytes += bytes
+	r.ranSince = r.byWallClock
 	log := func() {
 		r.head.Position, r.head.Bytes, logged = r.head.Position+1, r.head.Bytes+entryBytes, logged+1
 	}

@@ -37,46 +37,35 @@ func (hm *Manager) Find(ctx context.Context, c host.Catalog, m api.PointInTime) 
 	if !c.Store.Complete() {
 		return api.ResolvedPoint{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet", c.Name)
 	}
-	position, disagreed, err := hm.positionOf(ctx, c, m)
+	position, note, err := hm.positionOf(ctx, c, m)
 	if err != nil {
 		return api.ResolvedPoint{}, err
 	}
 	path, err := hm.pathTo(ctx, position)
-	return api.ResolvedPoint{Time: path.time, Position: position, ClocksDisagreed: disagreed}, err
+	return api.ResolvedPoint{Time: path.time, Position: position, ClockNote: note}, err
 }
 
 // timeForms is for a time that was taken for a mark's name, as any text in an unknown form is.
 const timeForms = "14:03, 'yesterday 14:03', '2026-12-18 14:03' or '10m ago'"
 
 // positionOf resolves a mark's name, a position, a time or the present. It does not check that the result is reachable.
-func (hm *Manager) positionOf(ctx context.Context, c host.Catalog, m api.PointInTime) (_ events.Position, clocksDisagreed bool, _ error) {
+func (hm *Manager) positionOf(ctx context.Context, c host.Catalog, m api.PointInTime) (_ events.Position, clockNote string, _ error) {
 	switch {
 	case m.Mark != "":
 		if mark := c.Store.RestorePoints().Mark(m.Mark); mark != nil {
-			return mark.Position, false, nil
+			return mark.Position, "", nil
 		}
-		return 0, false, fault.New(fault.NotFound, "%s has no mark %.100q (a time is written like %s)", c.Name, m.Mark, timeForms)
+		return 0, "", fault.New(fault.NotFound, "%s has no mark %.100q (a time is written like %s)", c.Name, m.Mark, timeForms)
 	case m.Position != 0:
-		return m.Position, false, nil
+		return m.Position, "", nil
 	case time.Until(m.Time.Time()) > clockSkewMax:
-		return 0, false, fault.New(fault.Usage, "%s lies in the future", m.Time.Time().UTC().Format(time.RFC3339))
+		return 0, "", fault.New(fault.Usage, "%s lies in the future", m.Time.Time().UTC().Format(time.RFC3339))
 	case m.Time == 0 && c.ReadOnly: // a delayed replica has logged more than it shows
-		return c.Store.Applied().Position, false, nil
+		return c.Store.Applied().Position, "", nil
 	case m.Time == 0:
-		return hm.copy.Applier.Marks().Logged.Position, false, nil
+		return hm.copy.Applier.Marks().Logged.Position, "", nil
 	}
-	if err := hm.copy.Applier.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
-		return 0, false, err
-	}
-	sequence, err := applier.LocateTime(ctx, hm.copy.Journal, m.Time)
-	if err != nil {
-		return 0, false, hm.explainUnreachable(ctx, err)
-	}
-	message, err := hm.message(ctx, sequence)
-	if err != nil {
-		return 0, false, err
-	}
-	return hm.pastWrongStamps(ctx, sequence, message.Ends(), m.Time)
+	return hm.positionAt(ctx, m.Time)
 }
 
 func (hm *Manager) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {

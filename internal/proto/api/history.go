@@ -33,8 +33,9 @@ type PointInTime struct {
 type ResolvedPoint struct {
 	Time     events.Instant  `json:"time"`
 	Position events.Position `json:"position"`
-	// ClocksDisagreed is set if it was chosen by a time, near which the stamps contradict the order of positions.
-	ClocksDisagreed bool `json:"clocks_disagreed,omitempty"`
+	// ClockNote is set by [PastFind] if the journal passes the requested time more than once. No request may have it,
+	// because earlier releases would refuse that.
+	ClockNote string `json:"clock_note,omitempty"`
 }
 
 // NamedPoint is a mark: a restore point with a name.

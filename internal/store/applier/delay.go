@@ -38,6 +38,9 @@ type delayState struct {
 	on   bool   // logged messages are not queued, but read from the log later
 	next uint64 // sequence of the first message that was not queued
 	due  uint64 // messages up to this sequence are due regardless of their time
+	// The log had the messages up to the sequence seen at the time seenAt. See [Applier.boundWait].
+	seen   uint64
+	seenAt time.Time
 }
 
 // delayLoop holds messages back as long as there is a delay, and queues them when they are due.
@@ -152,7 +155,7 @@ func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	if err != nil {
 		return fmt.Errorf("message %d: %w", from, err)
 	}
-	if wait := d.untilDue(message, from); wait > 0 {
+	if wait := a.boundWait(from, d.untilDue(message, from), delay); wait > 0 {
 		timer := time.NewTimer(min(wait, clockCheckInterval) + dueBatchDelay)
 		defer timer.Stop()
 		await(ctx, timer.C, changed, a.moreDelayed)
@@ -164,6 +167,25 @@ func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	}
 	d.release()
 	return err
+}
+
+// boundWait shortens the wait for the message at a sequence, if its time lies in the future: a clock that was a year ahead
+// would stop the copy for a year. That message, and all that are logged by now, are due when the delay has elapsed here.
+func (a *Applier) boundWait(seq uint64, left, delay time.Duration) time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	d := &a.delayed
+	if d.seen < seq {
+		if left <= delay {
+			return left
+		}
+		d.seen, d.seenAt = a.lastSeq, time.Now()
+	}
+	rest := delay - time.Since(d.seenAt)
+	if rest <= 0 {
+		d.due = max(d.due, d.seen)
+	}
+	return min(left, rest)
 }
 
 // dueReader is one pass over the due messages in the log.

@@ -225,7 +225,7 @@ func TestLocate(t *testing.T) {
 			}
 		}
 		when := marks[seq].Time
-		if got, err := LocateTime(r.ctx(), r.log, when); got < seq || marks[got].Time != when || err != nil {
+		if got, err := LocateTime(r.ctx(), r.log, 0, Everything, when); got < seq || marks[got].Time != when || err != nil {
 			t.Errorf("the time of message %d is found at %d: %v", seq, got, err)
 		}
 	}
@@ -236,7 +236,7 @@ func TestLocate(t *testing.T) {
 			t.Errorf("%v: %v, want %v", p, err, want)
 		}
 	}
-	if _, err := LocateTime(r.ctx(), r.log, marks[first].Time-1); !errors.Is(err, ErrTrimmed) {
+	if _, err := LocateTime(r.ctx(), r.log, 0, Everything, marks[first].Time-1); !errors.Is(err, ErrTrimmed) {
 		t.Errorf("before the first message: %v", err)
 	}
 }

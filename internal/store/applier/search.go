@@ -109,16 +109,18 @@ func TimeOf(ctx context.Context, log *bus.Log, position events.Position) (events
 }
 
 // LocateTime returns the sequence of the last message that was published at or before a time, by its writer's clock, or
-// [ErrTrimmed] if there is none. If that clock was set back across the time, the result is one of several such
-// boundaries.
-func LocateTime(ctx context.Context, log *bus.Log, when events.Instant) (sequence uint64, err error) {
+// [ErrTrimmed] if there is none. It considers the messages that end at from or later, and before to. If the clock was set
+// back across the time among those, the result is one of several such boundaries.
+func LocateTime(ctx context.Context, log *bus.Log, from, to events.Position, when events.Instant) (sequence uint64, err error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
-		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Time <= when })
+		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool {
+			return m.Position < from || m.Position < to && m.Time <= when
+		})
 		if err != nil {
 			return 0, err
 		}
-		if at.seq == state.First {
+		if at.seq == state.First || at.previous.Position < from {
 			return 0, fmt.Errorf("the log holds nothing that old: %w", ErrTrimmed)
 		}
 		return at.seq - 1, nil

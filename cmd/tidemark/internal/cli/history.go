@@ -302,7 +302,7 @@ without a progress report, not the total time.
 		if err != nil {
 			return err
 		}
-		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job, at.PointInTime), at.PointInTime))
+		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job), at.PointInTime))
 		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
 			return err
 		}
@@ -316,14 +316,9 @@ without a progress report, not the total time.
 
 // restoreTarget returns the point in time that a restore returns to. The job is already running, so a failed lookup
 // only omits the time.
-func restoreTarget(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, at api.PointInTime) api.ResolvedPoint {
+func restoreTarget(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) api.ResolvedPoint {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	if at.Time != 0 {
-		if asked, _ := api.PastFind.Call(ctx, s.Host(d), at); asked.ClocksDisagreed {
-			c.Warn(admin.ClocksDisagreedNote)
-		}
-	}
 	found, _ := api.PastFind.Call(ctx, s.Host(d), api.PointInTime{Position: job.Moment})
 	return api.ResolvedPoint{Time: found.Time, Position: job.Moment}
 }

@@ -22,13 +22,15 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})
+	schedules := func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) }
 	return host.Features{
+		own.Ageing(host.Opened, schedules),
 		{Handlers: []rpc.Handler{verify}},
 		{Stage: host.Opened, Run: func(ctx context.Context) error { return f.RunTrash(ctx, own) }},
 		own.History.Feature(host.Opened, images, nil),
 		{Stage: host.Opened, Run: host.Task(func(ctx context.Context) { f.vaults.Follow(ctx, f.Dir, own) })},
 		f.Dir.Scrubs.Lead(own.Copy, false),
-		f.Backups.Feature(own.Copy, nil, func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) }),
+		f.Backups.Feature(own.Copy, nil, schedules),
 	}
 }
 

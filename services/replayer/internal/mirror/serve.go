@@ -97,7 +97,7 @@ func (f *Follower) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 
 // RunTrash keeps removed images for the configured time, and serves requests about them, until ctx ends.
 func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
-	trash := host.NewTrash(own.Catalog(), f.Dir.Folder(), f.Dir.Damage())
+	trash := host.NewTrash(own.Catalog(), own.Ages, f.Dir.Folder(), f.Dir.Damage())
 	trash.Keep = func() (time.Duration, <-chan struct{}) {
 		changed := f.Dir.Config.Changed()
 		return f.Dir.Settings().KeepRemoved, changed

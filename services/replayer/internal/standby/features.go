@@ -12,6 +12,7 @@ import (
 // features lists the features of a standby, whose only stage is [host.Recovered].
 func (sb *Standby) features(own *host.Copy) host.Features {
 	return host.Features{
+		own.Ageing(host.Recovered, func() map[string]events.TreeScheduleSet { return sb.Dir.Config.Schedules(sb.Dir.Name) }),
 		sb.Dir.Scrubs.Follow(own),
 		parcel.NewReceiver(own).Feature(),
 		{Stage: host.Recovered, Run: host.Task(func(ctx context.Context) { sb.runTrash(ctx, own) })},
@@ -21,7 +22,7 @@ func (sb *Standby) features(own *host.Copy) host.Features {
 // runTrash keeps removed images for as long as the owner does, until ctx ends.
 func (sb *Standby) runTrash(ctx context.Context, own *host.Copy) {
 	silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
-	trash := host.NewTrash(own.Catalog(), sb.Dir.Folder(), silent)
+	trash := host.NewTrash(own.Catalog(), own.Ages, sb.Dir.Folder(), silent)
 	trash.Keep = func() (time.Duration, <-chan struct{}) {
 		changed := sb.Dir.Config.Changed()
 		return sb.Dir.Config.OwnerSettings(sb.Dir.ID).KeepRemoved, changed

@@ -1,0 +1,157 @@
+// Package ages counts how long a copy has run since it reached each position, so that a wrong wall clock expires nothing
+// (docs/internals/adr/0046-ages.md). It also records where the times in the copy's journal go back.
+//
+// Every failure makes items look younger, and so only keeps them longer. A crash, or a disk that takes no file, loses the
+// count since it was last stored. A copy without a readable file counts from zero.
+package ages
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// fileName is the file in a copy's folder that has its record.
+	fileName = "ages"
+	// The record is stored savesPerRetention times in the shortest retention, at intervals between these two.
+	savesPerRetention = 32
+	saveIntervalMin   = 4 * time.Second
+	saveIntervalMax   = 10 * time.Minute
+)
+
+// Counter counts for one opening of a copy.
+type Counter struct {
+	fs   vfs.FS
+	file string
+	log  *slog.Logger
+
+	saving sync.Mutex // taken before mu, which is never held during I/O, because the applier needs it
+	failed bool       // the last save has; guarded by saving
+
+	mu      sync.Mutex
+	record  record
+	counted time.Time      // up to when record.Ran counts, on the monotonic clock
+	stamp   events.Instant // of the last message
+	saved   time.Duration  // record.Ran at the last save
+	urgent  bool           // the file lacks more than elapsed time
+	timer   *time.Timer    // nil unless started
+	resting bool           // the timer waits for the next message
+}
+
+// Open continues the count of the copy in folder, which is at a mark.
+func Open(fsys vfs.FS, folder string, at events.Mark, log *slog.Logger) *Counter {
+	c := &Counter{fs: fsys, file: filepath.Join(folder, fileName), log: log, counted: time.Now(), stamp: at.Time, urgent: true}
+	data, err := vfs.ReadWhole(fsys, c.file)
+	if err == nil {
+		err = json.Unmarshal(data, &c.record)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		log.Warn("the running time of this copy cannot be read, so what it keeps by age stays longer", "error", err)
+		c.record = record{}
+	}
+	c.record.reach(at.Position)
+	return c
+}
+
+// advance counts up to the present. The caller holds mu.
+func (c *Counter) advance() {
+	now := time.Now()
+	c.record.Ran, c.counted = c.record.Ran+now.Sub(c.counted), now
+}
+
+// Applied records that the copy has applied the message that ends at a mark.
+func (c *Counter) Applied(end events.Mark) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.advance()
+	c.record.reach(end.Position)
+	setBack := c.stamp.Sub(end.Time) >= setbackMin
+	if setBack {
+		c.record.Setbacks = append(c.record.Setbacks[max(0, len(c.record.Setbacks)+1-setbacksMax):], Setback{end.Position, c.stamp, end.Time})
+		c.urgent = true
+	}
+	switch {
+	case c.timer == nil:
+	case setBack: // after the next checkpoint, no replay would show it again
+		c.timer.Reset(0)
+	case c.resting:
+		c.timer.Reset(wait.Until(saveIntervalMin))
+	}
+	c.stamp, c.resting = end.Time, false
+}
+
+// Since returns how long the copy has run since it reached a position, at least. For zero, that is all its running time.
+func (c *Counter) Since(at events.Position) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.advance()
+	return c.record.since(at)
+}
+
+// Setbacks returns the newest setbacks that the copy has applied, in their order.
+func (c *Counter) Setbacks() []Setback {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.record.Setbacks)
+}
+
+// Start stores the count from time to time, and at stop. retentions returns the ages at which the copy's items expire.
+// Without one, nothing is stored. It uses no goroutine meanwhile, because a node may have thousands of idle copies.
+func (c *Counter) Start(retentions func() []time.Duration) (stop func()) {
+	maintain := func(final bool) {
+		c.saving.Lock()
+		defer c.saving.Unlock()
+		if r, due := c.takeDue(retentions(), final); due {
+			c.save(r)
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.timer = time.AfterFunc(wait.Until(saveIntervalMin), func() { maintain(false) })
+	return func() { maintain(true) }
+}
+
+// takeDue returns the record if it is to be stored now, and sets the timer. That rests once the stored count shows every
+// position as expired.
+func (c *Counter) takeDue(retentions []time.Duration, final bool) (r record, due bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.timer == nil { // it fired while it was stopped
+		return r, false
+	}
+	c.advance()
+	due = len(retentions) > 0 && (final || c.urgent || c.record.Ran-c.saved >= min(slices.Min(retentions)/savesPerRetention, saveIntervalMax))
+	if due {
+		r = record{c.record.Ran, slices.Clone(c.record.Samples), slices.Clone(c.record.Setbacks)}
+		c.saved, c.urgent = r.Ran, false
+	}
+	c.resting = len(retentions) == 0 || c.saved-c.record.Samples[len(c.record.Samples)-1].Ran > slices.Max(retentions)
+	if final {
+		c.timer.Stop()
+		c.timer = nil
+	} else if !c.resting {
+		c.timer.Reset(wait.Until(saveIntervalMin))
+	}
+	return r, due
+}
+
+func (c *Counter) save(r record) {
+	data, err := json.Marshal(r)
+	if err == nil {
+		err = vfs.WriteWhole(c.fs, c.file, data)
+	}
+	if err != nil && !c.failed {
+		c.log.Warn("the running time of this copy cannot be stored, so what it keeps by age may stay longer", "error", err)
+	}
+	c.failed = err != nil
+}
