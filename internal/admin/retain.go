@@ -84,7 +84,10 @@ func sortByTime(points []api.RetainedPoint) {
 func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointInTime, timeout time.Duration, notef func(string, ...any)) (api.ResolvedPoint, api.VaultID, error) {
 	inHistory := func() (api.ResolvedPoint, api.VaultID, error) {
 		found, err := api.PastFind.Call(ctx, c.HostUnlessStalled(d), at)
-		return found, api.VaultID{}, err
+		if found.ClockNote != "" {
+			notef("%s", found.ClockNote)
+		}
+		return api.ResolvedPoint{Time: found.Time, Position: found.Position}, api.VaultID{}, err
 	}
 	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {
 		return inHistory()

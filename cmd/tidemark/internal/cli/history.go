@@ -303,6 +303,7 @@ without a progress report, not the total time.
 			return err
 		}
 		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job), at.PointInTime))
+		noteClocks(ctx, c, s, d, at.PointInTime)
 		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
 			return err
 		}
@@ -312,6 +313,18 @@ without a progress report, not the total time.
 		return showJob(c, job)
 	}))
 	return cmd
+}
+
+// noteClocks says so if the clocks disagreed about the time of a restore. Like [restoreTarget], it ignores a failure.
+func noteClocks(ctx context.Context, c *cli, s *admin.Client, d api.Directory, at api.PointInTime) {
+	if at.Time == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	if found, _ := api.PastFind.Call(ctx, s.Host(d), at); found.ClockNote != "" {
+		c.Infof("%s", found.ClockNote)
+	}
 }
 
 // restoreTarget returns the point in time that a restore returns to. The job is already running, so a failed lookup
