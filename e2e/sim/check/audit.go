@@ -39,6 +39,7 @@ func (c *Checker) Audit() {
 			continue
 		}
 		for _, row := range st.Directories {
+			c.auditExpiry(st, row)
 			for _, im := range c.imagesIn(row.Directory) {
 				if len(st.Causes) == 0 {
 					c.auditReplicaAge(st, row, im)

@@ -60,6 +60,7 @@ type Checker struct {
 	readBackups map[string]bool       // by ID
 	saved       map[model.Stamp]bool  // the writes that a conflict image has had
 	wishes      []wish
+	promises    []promise
 	dryRun      *command // the last command, if it was a dry run that passed
 	running     []*command
 	samples     []sample

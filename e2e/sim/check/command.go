@@ -78,6 +78,9 @@ func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Pr
 	if !cmd.has("--dry-run") {
 		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectBackup(cmd), c.expectMove(cmd), c.expectWish(cmd))
 	}
+	if cmd.endsPromises() {
+		c.promises = nil
+	}
 	cmd.Process = c.world.Operator.Start(append([]string{"--context", site.Name, "--no-progress"}, words...)...)
 	c.running = append(c.running, cmd)
 	checked := make(chan struct{})

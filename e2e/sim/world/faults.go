@@ -15,6 +15,7 @@ type faults struct {
 	active      map[string]func() error // what ends each
 	changed     time.Time
 	clocksMoved bool
+	disksFilled bool
 }
 
 func (w *World) begin(fault string, end func() error) {
@@ -49,6 +50,9 @@ func (w *World) HealthySince(t time.Time) bool {
 
 // ClocksMoved reports whether any clock has ever been wrong.
 func (w *World) ClocksMoved() bool { return w.faults.clocksMoved }
+
+// DisksFilled reports whether any disk has ever been filled.
+func (w *World) DisksFilled() bool { return w.faults.disksFilled }
 
 // Kill ends a host's service with SIGKILL, until [World.Start].
 func (w *World) Kill(h *Host) error { return w.takeDown(h, (*Process).Kill) }
@@ -96,6 +100,7 @@ func (w *World) Fill(h *Host, free uint64) error {
 	if err := w.Mount(h); err != nil {
 		return err
 	}
+	w.faults.disksFilled = true
 	w.begin("full "+h.Name, h.Disk.Free)
 	return h.Disk.Fill(free)
 }
