@@ -229,12 +229,12 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 // age ages the points that have been superseded for a whole tick, and drops those that are old enough.
 func (v *Vault) age(elapsed time.Duration) {
 	var drop []events.Position
-	kept := v.Points[:0]
+	whole, kept := v.newestWhole(), v.Points[:0]
 	for _, p := range v.Points {
 		if p.Ageing {
 			p.Age += elapsed
 		}
-		p.Ageing = p.Position != v.Newest && (p.Mark == "" || !p.Mirrored)
+		p.Ageing = p.Position != v.Newest && p.Position != whole && (p.Mark == "" || !p.Mirrored)
 		if p.Age < v.Keep {
 			kept = append(kept, p)
 		} else if !p.Mirrored {
@@ -244,6 +244,16 @@ func (v *Vault) age(elapsed time.Duration) {
 	if v.Points = kept; len(drop) > 0 {
 		v.store.restorePoints.drop(drop)
 	}
+}
+
+// newestWhole returns the last own point that is not from the middle of a restore. No later one supersedes it.
+func (v *Vault) newestWhole() events.Position {
+	for _, point := range slices.Backward(v.store.restorePoints.points) {
+		if p := v.find(point.Position); p != nil && p.Own && !slices.ContainsFunc(point.Jobs, Job.Restores) {
+			return p.Position
+		}
+	}
+	return 0
 }
 
 // find returns the retained point at a position, or nil.

@@ -251,6 +251,19 @@ func TestEndlessRestoreSpoilsNoRetainedPoint(t *testing.T) {
 	w.checkPoints()
 }
 
+func TestLastWholePointOutlastsARestore(t *testing.T) {
+	o := ownerOfClone(t)
+	w := withVault(o, vfs.OS(), time.Hour, func() {})
+	whole := slices.Max(w.positions())
+	o.log(events.JobCreated{Type: events.JobRestore, Moment: 1})
+	o.write(fillBlocks(1, 0, 1, 1))
+	w.feed()
+	w.pass(5, true)
+	if got := w.positions(); !slices.Contains(got, whole) {
+		t.Errorf("no point at %v: %v", whole, got)
+	}
+}
+
 // The primary can make a write that no file system takes. No point is usable from then on, so the last one must stay.
 func TestQuarantineKeepsTheLastRetainedPoint(t *testing.T) {
 	o := ownerOfClone(t)
