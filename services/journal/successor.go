@@ -21,7 +21,7 @@ func (d *dirResources) successor() *events.Successor {
 // isUndisputed reports whether the directory has a replica, and every peer that may have a copy follows this primary now.
 func (od *openDirectory) isUndisputed() (followed bool) {
 	d := od.res
-	for _, peer := range d.followers.Peers.Receivable(d.dir.Name.Pool) {
+	for _, peer := range d.followers.Peers.Mirroring(d.dir.Name.Pool) {
 		follows := od.Heads.Journal().FeedsSite(peer.Peer)
 		if !follows && !d.peerCopies.lacksCopy(peer.Peer, time.Now().Add(-2*watchInterval)) {
 			return false

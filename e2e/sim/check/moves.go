@@ -13,8 +13,8 @@ import (
 type outcome struct {
 	Directory, Result string
 	Lost              struct {
-		Known  bool
-		AtRisk float64 `json:"seconds_at_risk"`
+		Known, Synchronous bool
+		AtRisk             float64 `json:"seconds_at_risk"`
 	}
 }
 
@@ -26,6 +26,8 @@ func (c *Checker) expectMove(cmd *command) func() {
 		images = c.imagesIn(cmd.word(1))
 	case cmd.is("mirror promote"):
 		images = c.imagesIn(cmd.word(2))
+	case cmd.is("mirror set"):
+		return func() { c.directory(cmd.word(2)).reconfigured = c.world.Now() }
 	default:
 		return nil
 	}
@@ -70,7 +72,7 @@ func (c *Checker) demandMoved(cmd *command, o outcome) {
 			c.fail(notDone, "after %s, %s is not primary there", cmd, o.Directory)
 		}
 	}
-	if o.Result != "forced" || !o.Lost.Known {
+	if o.Result != "forced" || !o.Lost.Known && o.Lost.AtRisk == 0 {
 		return
 	}
 	for _, im := range c.imagesIn(o.Directory) {
@@ -80,6 +82,9 @@ func (c *Checker) demandMoved(cmd *command, o outcome) {
 		}
 		c.demandKnown(im, content, "the copy that "+cmd.site.Name+" has promoted")
 		stated, first := seconds(o.Lost.AtRisk), im.FirstMissed(content, im.directory.forced)
+		if o.Lost.Synchronous && !first.IsZero() && first.Before(cmd.began) && im.directory.reconfigured.Before(cmd.began.Add(-stated)) {
+			c.fail(understated, "%s says that no flushed write is lost, but %s lacks one", cmd, im.name)
+		}
 		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+tolerance {
 			c.fail(understated, "%s states a loss of %s, but %s lacks the writes of %s",
 				cmd, stated.Round(time.Millisecond), im.name, lost.Round(time.Millisecond))

@@ -272,15 +272,17 @@ func (t *Tracker) candidates() []events.PositionCommitted {
 	})
 }
 
-// Guaranteed returns [events.HeadAdvanced.Confirmed]. With several followers, none can tell what the others confirm.
+// Guaranteed returns [events.HeadAdvanced.Confirmed]. With several peers, none can tell what the others confirm: one may
+// begin to follow at any time.
 func (t *Tracker) Guaranteed() events.Position {
 	if !t.Enabled() {
 		return 0
 	}
-	all := t.candidates()
+	all, peers := t.candidates(), t.cfg.Dir.Service.Followers.Peers.Mirroring(t.cfg.Dir.Name.Pool)
+	peers = slices.DeleteFunc(peers, func(p events.PeerAdded) bool { return p.SameSite })
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(all) != 1 || all[0].Client != t.confirmedBy || !t.state.losesNoFlush() {
+	if len(peers) != 1 || len(all) != 1 || all[0].Client != t.confirmedBy || !t.state.losesNoFlush() {
 		return 0
 	}
 	return t.state.confirmed

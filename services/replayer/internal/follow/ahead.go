@@ -10,7 +10,7 @@ import (
 // sourceAhead returns an upper bound of what a forced promotion would lose. The copy ends at received, and its newest
 // claim may be nil. The difference from the source's last head is such a bound only if that head continues the copy.
 func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
-	switch successor := h.successor(claim); {
+	switch {
 	case b.split != nil:
 		seen := events.InstantOf(b.splitAt)
 		a := api.Ahead{Entries: b.split.Theirs.Entries, Bytes: b.split.Theirs.Bytes, Site: b.split.Peer, LastSeen: seen, Known: true}
@@ -20,8 +20,6 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 		return a
 	case claim != nil && claim.Note().ReplacedBy != "":
 		return api.Ahead{Site: claim.Note().ReplacedBy, ReplacedAt: claim.Note().PromotedAt}
-	case successor != nil:
-		return api.Ahead{Site: successor.Site, ReplacedAt: successor.At}
 	case h.head == nil:
 		return api.Ahead{}
 	}
@@ -31,6 +29,9 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 		return a
 	}
 	a.Known, a.Synchronous = true, !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
+	if s := h.successor(claim); s != nil { // nothing was ever heard of its writes
+		a.Site, a.LastSeen, a.Synchronous = s.Site, min(a.LastSeen, s.At), false
+	}
 	if head.Position > received.Position {
 		a.Entries = head.Entries - min(received.Entries, head.Entries)
 		a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)

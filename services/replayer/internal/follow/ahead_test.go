@@ -2,6 +2,7 @@ package follow
 
 import (
 	"testing"
+	"time"
 
 	"tidemark/events"
 )
@@ -12,6 +13,19 @@ func TestHeadOfAResyncBoundsNoLoss(t *testing.T) {
 		if a := sourceAhead(h, &blockage{}, events.Mark{Position: events.At(tag, 1)}, nil, true); a.Known != known {
 			t.Errorf("the old copy ends in tag %d: %+v", tag, a)
 		}
+	}
+}
+
+func TestSuccessorAddsToTheLossOfALaggingCopy(t *testing.T) {
+	now := time.Now()
+	promoted := events.InstantOf(now.Add(-time.Minute))
+	h := &primaryState{
+		head:   &events.HeadAdvanced{Logged: events.Mark{Position: events.At(1, 5), Time: events.InstantOf(now)}, Confirmed: 1},
+		headAt: now, found: &events.Successor{Site: "west", At: promoted},
+	}
+	a := sourceAhead(h, &blockage{}, events.Mark{Position: events.At(1, 1), Time: events.InstantOf(now.Add(-time.Hour))}, nil, false)
+	if a.Seconds != 3600 || a.LastSeen != promoted || a.Synchronous {
+		t.Errorf("%+v", a)
 	}
 }
 
