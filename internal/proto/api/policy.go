@@ -90,7 +90,19 @@ type Site struct {
 	FullStreams []FullStream `json:"full_streams,omitempty"`
 	// Drills are those of the recovery plans, by name. Releases up to 0.3.0 send none.
 	Drills []PlanDrills `json:"drills,omitempty"`
+	// Transitions has the directories that were added or removed a moment ago, unless that has failed. Releases up to
+	// 0.4.0 send none.
+	Transitions map[events.DirectoryID]Transition `json:"transitions,omitempty"`
 }
+
+// Transition is the beginning or the end of a directory at a site.
+type Transition string
+
+// The transitions.
+const (
+	BeingAdded   Transition = "adding" // created, cloned, or added as a replica
+	BeingRemoved Transition = "removing"
+)
 
 // FullStream is a control stream that is more than half full, with the error that keeps policy from compacting it.
 type FullStream struct {

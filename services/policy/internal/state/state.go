@@ -142,6 +142,8 @@ type Directory struct {
 	// ClonedFrom is the point in time that a clone starts from. Created is when the directory was created here.
 	ClonedFrom *events.Source
 	Created    events.Instant
+	// Tracked is when it was added here as a replica, and RemovalBegan when its removal was last requested.
+	Tracked, RemovalBegan events.Instant
 }
 
 // Proposal is an orderly promotion that waits for the consent of the other sites.
@@ -334,10 +336,10 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DirectoryTracked:
 		s.addDirectory(&Directory{
 			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History,
-			Cluster: Cluster{DefaultMasters: f.DefaultMasters},
+			Tracked: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters},
 		})
 	case *events.DirectoryRemoved:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Removing, d.IfEmpty = true, f.IfEmpty })
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Removing, d.IfEmpty, d.RemovalBegan = true, f.IfEmpty, f.At })
 	case *events.RemovalRefused:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Removing, d.IfEmpty = false, false

@@ -1,0 +1,47 @@
+package state
+
+import (
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// transitionTimeout is how long the steps of adding or removing a directory are expected to take. A peer that follows the
+// tree finds a new directory within 5 s, and then has to copy it.
+const transitionTimeout = 30 * time.Second
+
+// Transitions returns [api.Site].Transitions. It includes completed removals, which a reader's listing may predate.
+func (s *State) Transitions(now events.Instant) map[events.DirectoryID]api.Transition {
+	all := map[events.DirectoryID]api.Transition{}
+	for id, d := range s.Directories {
+		t := d.transition(now)
+		if t == "" {
+			continue
+		}
+		if shown := s.Describe(id, now); shown.Error == "" && shown.State != "stalled" && shown.State != "fencing" {
+			all[id] = t
+		}
+	}
+	for id, d := range s.Forgotten {
+		if t := d.transition(now); t != "" {
+			all[id] = t
+		}
+	}
+	return all
+}
+
+// transition returns the directory's transition, or "". One that has changed its role is no longer new. A stamp in the
+// future counts only within the same bound, so that a wrong clock hides nothing for long.
+func (d *Directory) transition(now events.Instant) api.Transition {
+	t, began := api.BeingAdded, d.Tracked
+	if d.Removing {
+		t, began = api.BeingRemoved, d.RemovalBegan
+	} else if d.Intent.Role == events.Master {
+		began = d.Created
+	}
+	if began == 0 || now.Sub(began).Abs() >= transitionTimeout {
+		return ""
+	}
+	return t
+}
