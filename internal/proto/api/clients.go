@@ -126,6 +126,9 @@ type KnownClient struct {
 	EvictedFrom []string `json:"evicted_from,omitempty"`
 	// Losses are the images of its [SiteReport] that no operator has cleared since.
 	Losses []string `json:"losses,omitempty"`
+	// Superseded are those of EvictedFrom and Losses that another writer has now, as when their guest was started on
+	// another host. Releases up to 0.4.0 send none.
+	Superseded []string `json:"superseded,omitempty"`
 }
 
 // Gap describes the requests of a client that the journal may lack: those from FromRequest on, which came after a
@@ -169,6 +172,8 @@ type Loss struct {
 	Image  string          `json:"image"`
 	Client events.ClientID `json:"client"`
 	Name   string          `json:"name"` // of the client
+	// Superseded is as in [Eviction].
+	Superseded bool `json:"superseded,omitempty"`
 }
 
 // Eviction is an image that a client has lost and has not opened since, so that its guest gets errors.
@@ -177,6 +182,8 @@ type Eviction struct {
 	Client events.ClientID `json:"client"`
 	Name   string          `json:"name"`   // of the client
 	Reason string          `json:"reason"` // of the client's latest eviction or refusal
+	// Superseded is set if the image is among the client's [KnownClient].Superseded.
+	Superseded bool `json:"superseded,omitempty"`
 }
 
 // ClientSetRequest changes the settings that are not nil.

@@ -47,6 +47,7 @@ func (srv *Server) List() []api.KnownClient {
 			}
 		}
 		slices.Sort(known.EvictedFrom)
+		known.Superseded = srv.supersededImages(c, report.Losses)
 		all = append(all, known)
 	}
 	slices.SortFunc(all, func(a, b api.KnownClient) int {
@@ -82,6 +83,7 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 		switch {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
+		case srv.evictionIsAccepted(c):
 		case c.State == api.ClientEvicted || c.SecondsAway >= srv.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
 			s.AbsentClients = append(s.AbsentClients, c)
 		case len(c.RefusedSites) > 0:
@@ -89,11 +91,11 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 		}
 		if c.State != api.ClientEvicted { // which covers all its images
 			for _, image := range c.EvictedFrom {
-				s.Evictions = append(s.Evictions, api.Eviction{Image: image, Client: c.ID, Name: c.Name, Reason: c.Reason})
+				s.Evictions = append(s.Evictions, api.Eviction{Image: image, Client: c.ID, Name: c.Name, Reason: c.Reason, Superseded: slices.Contains(c.Superseded, image)})
 			}
 			for _, image := range c.Losses {
 				if !slices.Contains(c.EvictedFrom, image) {
-					s.Losses = append(s.Losses, api.Loss{Image: image, Client: c.ID, Name: c.Name})
+					s.Losses = append(s.Losses, api.Loss{Image: image, Client: c.ID, Name: c.Name, Superseded: slices.Contains(c.Superseded, image)})
 				}
 			}
 		}

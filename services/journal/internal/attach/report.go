@@ -1,9 +1,14 @@
 package attach
 
 import (
+	"maps"
+	"slices"
+
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
 )
 
 // reportedURLMax bounds a URL in a client's report, in bytes. A longer one is cut.
@@ -44,4 +49,32 @@ func (srv *Server) unclearedImages(losses []api.ReportedLoss) (names []string) {
 		}
 	}
 	return names
+}
+
+// supersededImages returns [api.KnownClient].Superseded. The other writers of a shared image are other guests.
+func (srv *Server) supersededImages(c *clienttable.Client, losses []api.ReportedLoss) (names []string) {
+	ids := slices.Collect(maps.Keys(c.EvictedFrom))
+	for _, l := range losses {
+		if srv.table.Cleared(l.Image) <= l.At {
+			ids = append(ids, l.Image)
+		}
+	}
+	for _, id := range ids {
+		if image, ok := srv.cfg.Store.Image(id); ok && !image.Shared() && srv.rights.hasOtherWriter(image, c.ID) {
+			names = append(names, image.Name())
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// evictionIsAccepted reports whether an operator has cleared all that a connected client was evicted from. The client stays
+// evicted until it opens an image again, which it never does if its guests have moved.
+func (srv *Server) evictionIsAccepted(c api.KnownClient) bool {
+	if c.State != api.ClientEvicted || c.SecondsAway > 0 || len(c.EvictedFrom)+len(c.Losses) > 0 {
+		return false
+	}
+	table := srv.table.All()
+	record := table.Clients[c.ID]
+	return record != nil && slices.ContainsFunc(slices.Collect(maps.Values(table.Cleared)), func(at events.Position) bool { return at > record.EvictedAt })
 }

@@ -68,6 +68,13 @@ func (r *rights) otherWriters(image *store.Image, self events.ClientID) []client
 	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return h.Client == self })
 }
 
+// hasOtherWriter reports whether another client, or one of the node's NBD server, may write to an image.
+func (r *rights) hasOtherWriter(image *store.Image, self events.ClientID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.otherWriters(image, self))+len(r.direct[image.ID()]) > 0
+}
+
 func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) error {
 	by := directWriter
 	if len(rivals) > 0 {
