@@ -18,13 +18,16 @@ func (s *site) awaitCheck(code int, text string) {
 	})
 }
 
-// awaitNoAttention waits until `status --check` passes. A directory is served before the map shows it at its node, and
-// the contact with a peer that has restarted returns only with a later hello.
+// awaitNoAttention waits until `status --check` passes, and new directories have their copies. The contact
+// with a peer that has restarted returns only with a later hello.
 func (s *site) awaitNoAttention() {
 	s.t.Helper()
 	await(s.t, waitTimeout, "nothing needs attention at "+s.node(), func() error {
 		r := s.run("status", "--check")
-		return unless(r.code == 0, "%s", r)
+		if r.code == 0 {
+			r = s.run("status")
+		}
+		return unless(r.code == 0 && !contains(r.stdout, "being set up"), "%s", r)
 	})
 }
 

@@ -68,7 +68,7 @@ func (row Row) fileWarnings(node string, b api.BadBlocks) (found []Warning) {
 		found = append(found, row.warning(condition.FilesLost, hint, "at node %s, %s", node, LostFilesText(lost)))
 	}
 	if len(b.LostChecksums) > 0 {
-		found = append(found, row.warning(condition.ChecksumsLost, hints.Command("scrub", row.Directory),
+		found = append(found, row.warning(condition.ChecksumsLost, "find out what has deleted them, then make new ones: "+hints.Command("scrub", row.Directory),
 			"its copy at node %s has lost the checksums in %s, so those blocks are unproven", node, Some(b.LostChecksums, 1)))
 	}
 	return found

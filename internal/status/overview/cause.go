@@ -117,7 +117,7 @@ func newGrouping(s Survey) *grouping {
 		row := &s.Rows[i]
 		g.rows[row.Directory] = row
 		add := func(to subject) { g.shared[to] = append(g.shared[to], row.Directory) }
-		for _, c := range row.sharedCauses() {
+		for _, c := range row.sharedProblems() {
 			switch c.state {
 			case missing, orphaned:
 				add(subject{c.condition(), "pool " + c.of})

@@ -211,3 +211,27 @@ func TestContinuousBackupIsNoNewerThanItsReplica(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestCommandHidesNoCause(t *testing.T) {
+	lost, conflict, fewer := twenty(func(int, *api.Status) {}), twenty(func(int, *api.Status) {}), twenty(func(int, *api.Status) {})
+	lost.Rows[0].Losses = []api.Loss{{Image: "disk"}}
+	conflict.Rows[0].Conflicts = []api.ConflictImage{{Image: "disk.conflict-1.2"}}
+	fewer.Rows[0].Cluster = &api.Cluster{Nodes: []api.Member{{Node: "n2", State: api.MemberGone, Removed: true}}}
+	for _, s := range []Survey{lost, conflict, fewer} {
+		wantCommands(t, s, "status --all")
+	}
+}
+
+func TestSharedSplitChoiceSparesOtherTrouble(t *testing.T) {
+	for state, scope := range map[api.ReplicaState]string{api.ReplicaFollowing: "vms/...", api.ReplicaDisconnected: "vms/prod/... && tidemark mirror resync --keep west vms/test/10"} {
+		s := twenty(func(i int, s *api.Status) {
+			if s.Replicas = []api.Replica{{State: state}}; i <= 10 {
+				s.Split = &api.Split{Resolve: []string{"tidemark mirror resync --keep west " + s.Name + " # gives up 1s # keeps west"}}
+			}
+		})
+		got := SharedSplitChoices(lists.Map(s.Rows, func(r Row) Mirror { return r.Mirror }))
+		if want := "tidemark mirror resync --keep west " + scope + " # for 11 directories # keeps west"; !slices.Equal(got, []string{want}) {
+			t.Errorf("%q, want %q", got, want)
+		}
+	}
+}

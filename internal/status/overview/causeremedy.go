@@ -35,6 +35,8 @@ func (g *grouping) remedy(c Cause, directories []string) (advice, command string
 	}
 	before, steps := hints.FirstLine(first.Do)
 	switch {
+	case len(steps) > 0 && hidesCause(c.Condition, steps[0]):
+		return strings.TrimSuffix(before, ": ") + "; that is your decision, so see the choices:", ShowAll
 	case len(steps) == 0, slices.ContainsFunc(steps, needsThought):
 	case strings.Contains(first.What, "tidemark "): // a user's name must not become a command
 	case len(directories) <= 1 && len(c.Warnings) == 1:
@@ -76,6 +78,12 @@ func needsThought(s hints.Step) bool {
 	return slices.ContainsFunc(s, blank.MatchString) || s.Is("image remove", "cluster remove", "client evict", "mirror peer remove")
 }
 
+// hidesCause reports whether a step ends a condition and repairs nothing: the guest still gets errors, the image still
+// lacks the writes, or the copy is still missing.
+func hidesCause(c condition.Name, s hints.Step) bool {
+	return s.Is("image rename", "cluster set") || s.Is("client clear") && c != condition.ClientAway
+}
+
 // moveRemedy returns the remedy for a primary site that is silent, or for this site after another has replaced it.
 func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command string) {
 	only := func(keep func(*Row) bool) []string {
@@ -99,7 +107,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 		moved = only((*Row).promotedOver)
 		advice = "fetch what was written at the other site, and move the work back here:"
 	}
-	scopes := g.exactly(moved, func(d api.Directory) bool {
+	scopes := g.Map.exactly(moved, func(d api.Directory) bool {
 		row := g.rows[d.Name]
 		if site != "" { // what was created here meanwhile is to come along
 			return row != nil && row.Missing() && row.Split == nil
@@ -108,7 +116,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	})
 	if len(scopes) > namesShown {
 		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
-		advice = "see the plan first, and narrow its scope if it moves directories that are to stay:"
+		advice = "see the plan first, and narrow it with --only if it moves directories that are to stay:"
 	}
 	return advice, inTurn(lists.Map(scopes, func(scope string) string {
 		pool := ancestors(scope)[0]
@@ -142,10 +150,10 @@ func (g *grouping) widened(warnings []Warning, directories []string) string {
 		return forScopes(step, enclosing(directories))
 	case step.Is("mirror resync") && !slices.Contains(step, "--from") && !slices.ContainsFunc(directories, g.treeResyncOmits):
 		// Of a tree, it takes only the directories that need it.
-		return forScopes(step, g.exactly(directories, func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }))
+		return forScopes(step, g.Map.exactly(directories, func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }))
 	case step.Is("mirror add", "mirror set", "mirror resume", "mirror verify", "mirror promote "+anyDirectory,
-		"cluster set", "history set", "schedule run", "client clear", "scrub "+anyDirectory):
-		return forScopes(step, g.exactly(directories, func(api.Directory) bool { return false }))
+		"history set", "schedule run", "client clear", "scrub "+anyDirectory):
+		return forScopes(step, g.Map.exactly(directories, sparesNone))
 	}
 	return forScopes(step, lists.Map(directories, hints.Directory))
 }
@@ -224,5 +232,5 @@ func showCommand(c condition.Name, directories []string) string {
 // SingleMasterCommand returns the command that gives some directories more masters, or else one that shows them.
 func (s Survey) SingleMasterCommand(directories []string) string {
 	step := hints.Step{"tidemark cluster set", anyDirectory, "--masters", strconv.Itoa(api.SafeMasters)}
-	return cmp.Or(forScopes(step, newGrouping(s).exactly(directories, func(api.Directory) bool { return false })), ShowAll)
+	return cmp.Or(forScopes(step, s.Map.exactly(directories, sparesNone)), ShowAll)
 }

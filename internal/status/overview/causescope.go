@@ -48,29 +48,44 @@ func scopesBy(directories []string, key func(string) string) (scopes []string) {
 	return scopes
 }
 
-// exactly returns the fewest scopes that contain some directories, and no others except those that a command spares.
-func (g *grouping) exactly(directories []string, spares func(api.Directory) bool) []string {
-	wanted, mixed, known := setOf(directories), map[string]bool{}, map[string]int{}
-	for _, name := range directories {
-		known[ancestors(name)[0]]++
-	}
-	for _, d := range g.Map.Directories {
-		if wanted[d.Name] {
-			continue
-		}
-		if known[d.Pool]++; !spares(d) {
-			maps.Copy(mixed, setOf(ancestors(d.Name)))
-		}
-	}
-	complete := map[string]bool{}
-	for _, p := range g.Map.Pools {
-		complete[p.Pool] = known[p.Pool] == p.Directories
+// Scopes returns the fewest scopes that contain some directories, and none of some others.
+func Scopes(directories, others []string) []string { return scopesWithout(directories, others, nil) }
+
+// scopesWithout is [Scopes], but names no tree in the pools that may have further directories.
+func scopesWithout(directories, others []string, incomplete map[string]bool) []string {
+	mixed := map[string]bool{}
+	for _, name := range others {
+		maps.Copy(mixed, setOf(ancestors(name)))
 	}
 	return scopesBy(directories, func(name string) string {
 		roots := ancestors(name)
-		if i := slices.IndexFunc(roots, func(root string) bool { return !mixed[root] }); i >= 0 && complete[roots[0]] {
+		if i := slices.IndexFunc(roots, func(root string) bool { return !mixed[root] }); i >= 0 && !incomplete[roots[0]] {
 			return roots[i]
 		}
 		return name
 	})
 }
+
+// exactly returns the fewest scopes that contain some directories, and no others except those that a command spares.
+func (m Map) exactly(directories []string, spares func(api.Directory) bool) []string {
+	wanted, known, incomplete := setOf(directories), map[string]int{}, map[string]bool{}
+	for _, name := range directories {
+		pool := ancestors(name)[0]
+		known[pool], incomplete[pool] = known[pool]+1, true
+	}
+	var others []string
+	for _, d := range m.Directories {
+		if wanted[d.Name] {
+			continue
+		}
+		if known[d.Pool]++; !spares(d) {
+			others = append(others, d.Name)
+		}
+	}
+	for _, p := range m.Pools {
+		incomplete[p.Pool] = known[p.Pool] != p.Directories
+	}
+	return scopesWithout(directories, others, incomplete)
+}
+
+func sparesNone(api.Directory) bool { return false }

@@ -183,11 +183,11 @@ func (a absence) hint(directory string, clients []api.KnownClient) string {
 			commands = append(commands, hints.Command("client", a.verb, directory, c.ID.String()))
 			continue
 		}
-		for _, image := range c.EvictedFrom {
+		for _, image := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.EvictedFrom, c.Superseded)))) {
 			commands = append(commands, hints.Command("client", "clear", imagePath(directory, image)))
 		}
 	}
-	if a.verb == "" && len(commands) > 0 {
+	if a.verb == "" && len(commands) > 0 && a.hintPrefix != supersededHint {
 		return a.hintPrefix + Or + "stop them, and accept the loss before they start again: " + inTurn(commands)
 	}
 	return a.hintPrefix + inTurn(commands)
@@ -196,7 +196,12 @@ func (a absence) hint(directory string, clients []api.KnownClient) string {
 func absenceOf(c api.KnownClient) absence {
 	const start = "start it" + Or + "if it is gone for good: "
 	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
+	superseded := c.State == api.ClientEvicted && c.SecondsAway == 0 && isSuperseded(c)
 	switch {
+	case superseded && c.Refused > 0:
+		return absence{condition.WritesRefused, "evicted by another writer, with refused writes", supersededHint, ""}
+	case superseded:
+		return absence{condition.ClientEvicted, "evicted by another writer", supersededHint, ""}
 	case c.State == api.ClientEvicted && c.Refused > 0 && c.SecondsAway == 0:
 		return absence{condition.WritesRefused, "evicted, with refused writes", "look at the conflict image, then restart its guests", ""}
 	case c.State == api.ClientEvicted && c.Refused > 0:

@@ -91,7 +91,9 @@ const (
 	SplitBrain   = "split_brain"
 	Disconnected = "disconnected"
 	Resync       = "resync"
-	Mapped       = "mapped" // a state of the map: the directory is at its assigned node
+	Mapped       = "mapped"  // a state of the map: the directory is at its assigned node
+	mapping      = "mapping" // a state of the map: the directory is on its way to a node that has not had it
+	syncing      = "syncing"
 )
 
 // Unreported returns the status of a directory whose host gave no report. noResponder is set if no service received the

@@ -3,8 +3,10 @@ package overview
 import (
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
+	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -13,17 +15,19 @@ import (
 // refusalWarnings reports each image whose guest gets errors, and each conflict image. The image is the subject, so that
 // one that an operator has left alone does not hide the next.
 func (row Row) refusalWarnings() (found []Warning) {
+	warn := func(c condition.Name, image string, superseded bool, what, why string) {
+		effect, do := ", so its guest gets errors", "restart the guest"+Or+"stop it and accept the loss: "
+		if superseded {
+			effect, do = ", and another writer has it now", supersededHint
+		}
+		image = imagePath(row.Directory, image)
+		found = append(found, Warn(c, image, what+effect+why, do+hints.Command("client", "clear", image)).In(row.Directory, row.ID))
+	}
 	for _, e := range row.Evictions {
-		image := imagePath(row.Directory, e.Image)
-		found = append(found, Warn(condition.ClientEvicted, image,
-			fmt.Sprintf("client %v (%s) was evicted from it, so its guest gets errors: %s", e.Client, e.Name, e.Reason),
-			"restart the guest"+Or+"stop it and accept the loss: "+hints.Command("client", "clear", image)).In(row.Directory, row.ID))
+		warn(condition.ClientEvicted, e.Image, e.Superseded, fmt.Sprintf("client %v (%s) was evicted from it", e.Client, e.Name), ": "+e.Reason)
 	}
 	for _, l := range row.Losses {
-		image := imagePath(row.Directory, l.Image)
-		found = append(found, Warn(condition.WritesLost, image,
-			fmt.Sprintf("it lacks writes that client %v (%s) has answered, so its guest gets errors", l.Client, l.Name),
-			"restart the guest"+Or+"stop it and accept the loss: "+hints.Command("client", "clear", image)).In(row.Directory, row.ID))
+		warn(condition.WritesLost, l.Image, l.Superseded, fmt.Sprintf("it lacks writes that client %v (%s) has answered", l.Client, l.Name), "")
 	}
 	for _, c := range row.Conflicts {
 		found = append(found, row.conflictWarning(c).In(row.Directory, row.ID))
@@ -36,7 +40,7 @@ func (row Row) conflictWarning(c api.ConflictImage) Warning {
 	if c.Resync {
 		return resyncWarning(image, row.Node)
 	}
-	do := "keep it under another name: " + hints.Command("image", "rename", image, strings.ReplaceAll(c.Image, ".conflict-", ".kept-"))
+	do := "copy what you need from it" + Or + "keep it under another name: " + hints.Command("image", "rename", image, strings.ReplaceAll(c.Image, ".conflict-", ".kept-"))
 	if !c.HasSnapshots { // as after a snapshot of its directory, which prevents its removal
 		do += Or + removeHint(image)
 	}
@@ -71,4 +75,36 @@ func removeHint(image string) string {
 // imagePath returns POOL/DIR/IMAGE.
 func imagePath(directory, image string) string {
 	return strings.TrimSuffix(directory, "/") + "/" + image
+}
+
+// supersededHint leads up to the clear of an image whose guest was started on another host. A restart would interrupt
+// that guest, or make it run twice.
+const supersededHint = "leave the guest that writes now alone; make sure that it no longer runs at this client, then accept the loss: "
+
+// FailingClients returns the clients whose guests get errors, and have not been started elsewhere.
+func FailingClients(s api.ClientsStatus) map[events.ClientID]bool {
+	failing := map[events.ClientID]bool{}
+	add := func(id events.ClientID, superseded bool) {
+		if !superseded {
+			failing[id] = true
+		}
+	}
+	for _, e := range s.Evictions {
+		add(e.Client, e.Superseded)
+	}
+	for _, l := range s.Losses {
+		add(l.Client, l.Superseded)
+	}
+	for _, c := range s.AbsentClients {
+		if c.State == api.ClientEvicted {
+			add(c.ID, isSuperseded(c))
+		}
+	}
+	return failing
+}
+
+// isSuperseded reports whether other writers have all the images that a client has lost.
+func isSuperseded(c api.KnownClient) bool {
+	return len(c.Superseded) > 0 &&
+		!slices.ContainsFunc(slices.Concat(c.EvictedFrom, c.Losses), func(image string) bool { return !slices.Contains(c.Superseded, image) })
 }

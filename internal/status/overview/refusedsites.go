@@ -14,7 +14,7 @@ import (
 // and cause. A site that they cannot reach is left out while a replica is silent or missing: that is most likely the
 // same cause, and is reported once for all directories.
 func (row Row) refusedSiteWarnings() (found []Warning) {
-	unfollowed := row.Missing() || slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaSilent })
+	unfollowed := row.Missing() || row.lostSite != "" || slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaSilent })
 	alike := map[api.RefusedSite][]api.KnownClient{}
 	for _, c := range row.RefusedClients {
 		for _, site := range c.RefusedSites {

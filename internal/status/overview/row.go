@@ -39,10 +39,13 @@ type Row struct {
 	Backups []api.LastBackup `json:"backups,omitempty"`
 	// Standbys are those that have or had damaged blocks, by node.
 	Standbys []api.StandbyBlocks `json:"standby_damage,omitempty"`
+	// Transition is set while the directory is being added or removed. The steps of that are no warnings.
+	Transition api.Transition `json:"transition,omitempty"`
 
 	contents        *api.Contents // nil if the host has not told
 	mappedTo        string        // the node that should host it, if none has reported it
 	siteLacksQuorum bool          // set by [Survey.Warnings]
+	expectsReplica  bool          // a peer could follow it; set with Transition
 }
 
 // errNoHost is the error of a directory that no report names.
@@ -84,7 +87,7 @@ const DefaultRPO = 10 * time.Second
 // Worst returns the rank of a directory's worst problem, and false if the directory is healthy.
 func (row Row) Worst() (rank condition.Rank, unhealthy bool) {
 	ranks := lists.Map(row.Warnings(), func(w Warning) condition.Rank { return w.Rank })
-	for _, t := range row.sharedCauses() {
+	for _, t := range row.sharedProblems() {
 		ranks = append(ranks, t.condition().Row().Rank)
 	}
 	if len(ranks) == 0 {
@@ -100,7 +103,10 @@ func (row Row) Healthy() bool {
 }
 
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
-func (row Row) Warnings() []Warning {
+func (row Row) Warnings() []Warning { return slices.DeleteFunc(row.allWarnings(), row.expects) }
+
+// allWarnings includes the steps of a transition.
+func (row Row) allWarnings() []Warning {
 	found := row.replacementWarnings()
 	if row.Replaced != nil { // its clients, jobs, schedules and backups are the other site's now
 		if row.FullDisk != "" {
@@ -214,6 +220,8 @@ func (row Row) stateWarning() (Warning, bool) {
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it is not where it should be yet: %s", MappingName(row.Mapping)), true
 	case row.primaryState() != "" && !row.isOpen():
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it takes no requests yet: %s", row.primaryState()), true
+	case row.State == syncing || row.Place > 0:
+		return row.warning(condition.CopySyncing, "nothing: it goes on by itself", "its first sync has not ended: %s", cmp.Or(row.Description, ProgressText(row.Progress))), true
 	}
 	return Warning{}, false
 }

@@ -34,7 +34,7 @@ func TestAttention(t *testing.T) {
 		want []want
 	}{
 		"a replica that follows": {line("replaying", ""), nil},
-		"a first sync":           {line("syncing", ""), nil},
+		"a first sync":           {line("syncing", ""), []want{{2, "its first sync has not ended: not begun", "nothing: it goes on by itself"}}},
 		"split brain": {
 			line("split_brain", "parted at 5.7"),
 			[]want{{0, "split_brain: parted at 5.7", "see how: tidemark mirror status vms/a"}},
@@ -114,7 +114,8 @@ func TestAttention(t *testing.T) {
 			[]want{{1, "paused: the disk is broken", "remove the cause that it names: tidemark mirror status vms/a"}},
 		},
 		"a first sync in the line": {
-			with(line("stopped", ""), func(l *Row) { l.Role, l.Place, l.Lag.Seconds = events.Slave, 7, 600 }), nil,
+			with(line("stopped", ""), func(l *Row) { l.Role, l.Place, l.Lag.Seconds = events.Slave, 7, 600 }),
+			[]want{{2, "its first sync has not ended: not begun", "nothing: it goes on by itself"}},
 		},
 		"a resync in the line": {
 			with(line("resync", ""), func(l *Row) { l.Role, l.Place, l.Description = events.Slave, 7, "waits for its turn" }),

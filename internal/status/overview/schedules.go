@@ -109,6 +109,10 @@ func (row Row) warnOfSchedules(c condition.Name, messages []string) []Warning {
 	if len(messages) == 0 {
 		return nil
 	}
-	do := cmp.Or(commandsIn(messages[0]), "remove the cause; it is tried again by itself: "+hints.Command("schedule", "list", row.Directory))
+	show := hints.Command("schedule", "list", row.Directory)
+	do := cmp.Or(commandsIn(messages[0]), "remove the cause; it is tried again by itself: "+show)
+	if strings.Contains(do, hints.Command("backup", "init")) { // on a volume that is only unmounted, it would hide the real repository
+		do = "mount the repository or correct its url; it is tried again by itself: " + show + Or + "if it never existed or is gone for good: " + do
+	}
 	return []Warning{row.warning(c, do, "%s", strings.Join(messages, "; "))}
 }

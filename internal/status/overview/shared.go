@@ -77,7 +77,7 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 	affected := map[sharedCause][]Row{}
 	var causes []sharedCause
 	for _, d := range rows {
-		for _, t := range d.sharedCauses() {
+		for _, t := range d.sharedProblems() {
 			if affected[t] = append(affected[t], d); len(affected[t]) == 1 {
 				causes = append(causes, t)
 			}
@@ -231,13 +231,18 @@ func (m Map) placeOf(site, pool string) hints.Place {
 	return hints.Place{Site: site}
 }
 
-// commandsAt returns a line that runs a command at a site, for each directory.
+// commandsAt returns a line that runs a command at a site, for each directory. If they are too many for a line, and a
+// tree has exactly them, it names the tree.
 func (m Map) commandsAt(site string, rows []Row, words ...string) string {
-	commands := make([]string, len(rows))
-	for i, row := range rows {
-		at := m.placeOf(site, row.Pool())
-		_, path, _ := strings.Cut(row.Directory, "/") // a pool's name alone would mean the whole pool
-		commands[i] = at.Command(append(slices.Clip(words), cmp.Or(at.Pool, row.Pool())+"/"+path)...)
+	scopes := lists.Map(rows, func(row Row) string { return row.Directory })
+	if trees := m.exactly(scopes, sparesNone); len(scopes) > namesShown && len(trees) == 1 {
+		scopes = trees
+	}
+	commands := make([]string, len(scopes))
+	for i, scope := range scopes {
+		pool, path, _ := strings.Cut(scope, "/") // a pool's name alone would mean the whole pool
+		at := m.placeOf(site, pool)
+		commands[i] = at.Command(append(slices.Clip(words), cmp.Or(at.Pool, pool)+"/"+path)...)
 	}
 	return inTurn(commands)
 }

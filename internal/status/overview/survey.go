@@ -30,7 +30,10 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 	}
 	details := make(chan Details, 1)
 	go func() { details <- FetchDetails(ctx, nc, reportTimeout) }()
-	defer func() { s.Details, s.At = <-details, time.Now() }()
+	defer func() {
+		s.FetchTransitions(ctx, nc)
+		s.Details, s.At = <-details, time.Now()
+	}()
 	if !all {
 		if brief, complete, err := FetchBrief(ctx, nc, s.Map.Site.Instances); complete && err == nil {
 			s.Rows, s.Reports, s.Copies = brief.Rows, brief.Reports, brief.Copies

@@ -52,6 +52,8 @@ type siteStatus struct {
 	critical int              // the number of critical items in Attention
 	ignored  int              // the number of items at the end of Attention that --check ignores
 	worstLag float64          // the largest lag of a replica, in seconds
+
+	transitions []overview.Cause // notes that --all shows too
 }
 
 type siteName struct {
@@ -79,8 +81,8 @@ and the nodes, directories, jobs and peers. -o json has everything.
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
 nothing needs attention, 5 when something does, and 6 when the site does not answer. --check=nagios
 exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
-has no undelivered writes is listed, and does not count for a check. Nor does the NOTE
-about the directories of a cluster that have one master.`,
+has no undelivered writes is listed, and does not count for a check. Nor does a NOTE
+about directories that have one master in a cluster, or that are being set up or removed.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, briefAbove)
 			status := statusOf(survey)
@@ -118,6 +120,7 @@ func statusOf(survey admin.Survey) siteStatus {
 	warnings := survey.Warnings()
 	status.setAttention(warnings)
 	status.Causes = term.List(survey.Causes(warnings))
+	status.transitions = survey.TransitionNotes()
 	if len(survey.SingleMasters) > 0 {
 		status.notes = append(status.notes, singleMasterNote(survey.Survey, survey.SingleMasters))
 	}
@@ -149,6 +152,10 @@ func (s siteStatus) table(t *term.Table) {
 	t.Message(s.headline())
 	t.Gap()
 	s.attentionRows(t)
+	for _, note := range s.transitions {
+		t.Message("NOTE  " + note.What + "  " + note.Message)
+		t.Gap()
+	}
 	s.singleMasterRow(t)
 	t.Row("site:", s.Site.Name)
 	for _, n := range s.Nodes {

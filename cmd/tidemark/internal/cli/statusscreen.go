@@ -38,7 +38,7 @@ func (s siteStatus) screen(t *term.Table) {
 	}
 	t.Message(s.headline())
 	t.Gap()
-	causeLines(t, slices.Concat(s.Causes, s.notes), screenLines-frame-len(pools)-t.Height(screenColumns, drills...))
+	causeLines(t, slices.Concat(s.Causes, s.transitions, s.notes), screenLines-frame-len(pools)-t.Height(screenColumns, drills...))
 	protectionRows(t, pools)
 	for _, line := range drills {
 		t.Message(line)

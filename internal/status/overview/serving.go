@@ -1,0 +1,28 @@
+package overview
+
+import (
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+)
+
+// ServesGuests reports whether a directory is the only primary, and no guest is known to wait or to get errors. It says
+// nothing about protection.
+func (row Row) ServesGuests() bool {
+	restoring := slices.ContainsFunc(row.Jobs, func(j api.Job) bool { return j.Type == events.JobRestore })
+	return row.primaryState() == primaryReady && row.Replaced == nil && !restoring && len(FailingClients(row.ClientsStatus)) == 0 &&
+		!slices.ContainsFunc(row.Warnings(), func(w Warning) bool {
+			ofProtection := w.Condition == condition.PrimaryReplaced || w.Condition == condition.SynchronousDegraded
+			return w.Rank.Critical() && !ofProtection || w.Condition == condition.ClientAwaited
+		})
+}
+
+// ReplacedSite returns the site that this primary has replaced in a forced fail-over, or "".
+func (m Mirror) ReplacedSite() string {
+	if m.Replaces != nil {
+		return m.Replaces.Site
+	}
+	return m.lostSite
+}
