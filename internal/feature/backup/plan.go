@@ -94,6 +94,22 @@ func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
 	})
 }
 
+// firstSnapshotDeadline returns until when a plan that only backs up can expect no snapshot of images that are here since
+// some time. A tree's plan is older than a new directory, which needs no backup for the times before it existed.
+func firstSnapshotDeadline(primary []store.Schedule, own schedule.Calendar, since time.Time) time.Time {
+	var arrivals []time.Time
+	for _, s := range primary {
+		if calendar, err := schedule.NewCalendar(s.Settings); err == nil {
+			first := calendar.Next(since)
+			arrivals = append(arrivals, first.Add(min(calendar.Next(first).Sub(first), arrivalTimeout)))
+		}
+	}
+	if len(arrivals) == 0 {
+		return own.Next(since)
+	}
+	return slices.MinFunc(arrivals, time.Time.Compare)
+}
+
 // claimOf returns the mark of the claim under which a position was written, or zero if tags lack it.
 func claimOf(tags []events.TagClaimed, at events.Position) events.Mark {
 	claim, _ := lists.Find(tags, func(t events.TagClaimed) bool { return t.Tag == at.Tag() })

@@ -192,18 +192,28 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	if left := time.Until(next.Time()); left > 0 {
 		return time.After(min(left, clockInterval)), false
 	}
-	if s.awaits(next) || s.goalOf(p) != tried { // the time may have come meanwhile
+	if s.awaits(p, next) || s.goalOf(p) != tried { // the time may have come meanwhile
 		return time.After(snapshotInterval), true
 	}
 	return time.After(clockInterval), true
 }
 
-// awaits is [awaitsSnapshot] for a time that has come. Neither a manual run nor the repetition of a failed one waits.
-func (s *series) awaits(due events.Instant) bool {
+// awaits reports whether a time that has come waits for a snapshot. Neither a manual run nor the repetition of a failed
+// one does.
+func (s *series) awaits(p Plan, due events.Instant) bool {
 	s.mu.Lock()
-	urgent := s.requested != 0 || s.overdue
+	urgent, isFirst := s.requested != 0 || s.overdue, s.lastOf(p).ID == ""
+	since := cmp.Or(s.unprotected[p.Name], events.InstantOf(time.Now())) // the images may be newer than the inventory
 	s.mu.Unlock()
-	return !urgent && due != 0 && awaitsSnapshot(s.opened.Store.Schedules().Schedules, due.Time(), s.calendar.Next(due.Time()), time.Now())
+	if urgent || due == 0 {
+		return false
+	}
+	primary := s.opened.Store.Schedules().Schedules
+	if newest, _ := s.opened.newest(p); isFirst && newest.Position == 0 && s.opened.inventory().needsBackup() &&
+		time.Now().Before(firstSnapshotDeadline(primary, s.calendar, since.Time())) {
+		return true
+	}
+	return awaitsSnapshot(primary, due.Time(), s.calendar.Next(due.Time()), time.Now())
 }
 
 // takeInventory returns the directory's images, and keeps them for its status.
@@ -235,7 +245,7 @@ func (s *series) setImages(p Plan, images inventory, now time.Time) {
 func (s *series) goalOf(p Plan) goal {
 	var due events.Instant
 	if p.BackupOnly {
-		if due = s.upcoming(p); due.Time().After(time.Now()) || s.awaits(due) {
+		if due = s.upcoming(p); due.Time().After(time.Now()) || s.awaits(p, due) {
 			return goal{plan: p}
 		}
 	}
