@@ -155,7 +155,7 @@ func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 }
 
 func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
-	shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: c.Message, Since: timestamp(c.since, now)}
+	shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: s.withSite(c.Message), Since: timestamp(c.since, now)}
 	shown.Do = remedies(s.withSite(c.Do))
 	if c.remedy != (Remedy{}) {
 		shown.Do = []Remedy{{s.withSite(c.remedy.Text), s.withSite(c.remedy.Command)}}

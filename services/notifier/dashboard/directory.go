@@ -72,8 +72,12 @@ func directoryHeadline(r *row, unmirrored int, concerns []concern) Headline {
 		place = "This site was its primary."
 	}
 	switch {
+	case len(concerns) > 0 && concerns[0].Rank.Critical() && r.serves:
+		return attentionHeadline(concerns, place+" Its guests are served.")
 	case len(concerns) > 0:
 		return attentionHeadline(concerns, place)
+	case r.Transition != "":
+		return Headline{Notice, calm, "It is " + overview.TransitionText(r.Transition) + "."}
 	case r.unprotected():
 		return Headline{Notice, calm, "It is" + unprotectedText}
 	}

@@ -30,7 +30,8 @@
 //   - Policy, a host or NATS does not reply: a page shows the last data, with its age and the error, until the next
 //     reply. Nothing is marked as good meanwhile.
 //   - The notifier dies: browsers show since when they have had no update, and reconnect by themselves.
-//   - A peer does not reply: its side of a pool shows its last list, in the past tense.
+//   - A peer does not reply: its side of a pool shows what the directories here know of it, or else its last list, in
+//     the past tense.
 //   - trendsFile cannot be read or written: the graphs start empty, or stay in memory.
 //   - A name is hostile: html/template escapes it, a link has it only in its query, and the content security policy allows
 //     only scripts and files from this server.

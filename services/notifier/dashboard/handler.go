@@ -200,7 +200,7 @@ type renderer struct {
 }
 
 func newRenderer() (*renderer, error) {
-	pages, err := template.New("").Funcs(template.FuncMap{"count": count}).ParseFS(assets, "assets/*.html")
+	pages, err := template.New("").Funcs(template.FuncMap{"count": count, "spans": spans}).ParseFS(assets, "assets/*.html")
 	if err != nil {
 		return nil, fmt.Errorf("dashboard: %w", err)
 	}

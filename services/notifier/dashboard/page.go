@@ -141,13 +141,25 @@ func (s *State) headline() Headline {
 	n := len(s.rows)
 	switch {
 	case len(s.concerns) > 0:
-		return attentionHeadline(s.concerns, "Of "+plural(n, "directory", "directories")+", "+plural(s.summary.unhealthy, "is", "are")+" affected.")
+		return attentionHeadline(s.concerns, s.servingText()+"Of "+plural(n, "directory", "directories")+", "+plural(s.summary.unhealthy, "is", "are")+" affected.")
 	case n == 0:
 		return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
 	case s.summary.unprotected > 0:
 		return Headline{Notice, calm, plural(s.summary.unprotected, "directory is", "directories are") + unprotectedText}
 	}
 	return calmHeadline(s.total.Protection, s.summary.unmirrored, "Everything is safe")
+}
+
+// servingText says whether guests are served, in a sentence that precedes another. It is empty unless there is an alarm,
+// and the site serves some.
+func (s *State) servingText() string {
+	switch serving := s.summary.serving; {
+	case serving == 0 || !s.concerns[0].Rank.Critical():
+		return ""
+	case serving < s.total.Primaries:
+		return "Guests are served by " + count(serving) + " of the " + count(s.total.Primaries) + " primaries here. "
+	}
+	return "Guests are served by every primary here. "
 }
 
 const unprotectedText = " unprotected: no second copy, no replica at another site, no snapshot and no backup."
@@ -224,8 +236,8 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 	}
 	if r.State == api.StateReplaced {
 		d.Role = "former primary"
-	} else if r.Replaces != nil {
-		d.Remark = r.Replaces.Site + " does not follow"
+	} else if site := r.ReplacedSite(); site != "" {
+		d.Remark = site + " does not follow"
 	}
 	if r.contents != nil {
 		d.Images = count(r.contents.Images)
@@ -236,13 +248,16 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 	if r.Role != events.Master && r.protection.Backup.None > 0 {
 		d.Backup = "none here"
 	}
-	if len(r.Replicas) > 0 && !r.diverged() {
+	if len(r.Replicas) > 0 && !r.diverged() && r.ReplacedSite() == "" {
 		d.Remark = r.ReplicaRemark()
+	}
+	if r.Transition != "" && r.rank == healthy {
+		d.Level, d.State, d.Remark = Notice, string(r.Transition), ""
 	}
 	switch {
 	case !r.reported && r.Error != "", r.diverged():
 		d.Lag, d.Backlog = none, none
-	case r.Role == events.Master && len(r.Replicas) == 0:
+	case r.Role == events.Master && !slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.Site != r.ReplacedSite() }):
 		d.Lag, d.Backlog = none, "no replica"
 	default:
 		d.Chart = s.lags[r.Directory].chart(lagFullScale)

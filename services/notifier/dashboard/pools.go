@@ -237,10 +237,13 @@ func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	}
 	l := s.listings[poolAt{peer.Pool, peer.Peer.Peer}]
 	why := cmp.Or(l.failure, s.failure, "it is being asked")
+	outdated := l.failure != "" || contact.State == api.Unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout
 	switch {
+	case seen.directories > 0 && outdated && (!l.at.IsZero() || contact.State == api.Unreachable): // its last list is as old as the last visit of the page
+		side.Holds, side.Outdated, side.Note = "had "+holdings(seen.primaries, seen.replaced, seen.directories), true, "of the directories here; "+why
 	case l.at.IsZero():
 		side.Holds, side.Outdated, side.Note = "not known", true, why
-	case l.failure != "" || contact.State == api.Unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout:
+	case outdated:
 		side.Holds, side.Outdated, side.Note = "had "+l.holds, true, "at "+timestamp(l.at, now).Clock()+"; "+why
 	default:
 		side.Holds, side.Differences = l.holds, l.differences

@@ -29,9 +29,11 @@ func TestPeersSideOfAPool(t *testing.T) {
 	s.ApplyListings("vms", []api.PeerListing{{Directories: []api.PeerDirectory{{Name: "vms/a", Role: events.Master}, {Name: "vms/new", Role: events.Master}}}}, nil, at(1))
 	s.ApplyListings("web", nil, errors.New("of another pool"), at(1))
 	expect(2, "2 primaries||1 only there vms/new|1 not there vms/b")
-	expect(600, "had 2 primaries|at 12:00:01; it is being asked")
+	expect(600, "had 1 primary|of the directories here; it is being asked")
 	s.ApplyListings("vms", []api.PeerListing{{Error: "refused"}}, nil, at(3))
 	s.ApplySnapshot(heard)
+	expect(4, "had 1 primary|of the directories here; it does not answer")
+	s.ApplySnapshot(snapshot(at(4), replica("vms/b", owned)))
 	expect(4, "had 2 primaries|at 12:00:01; it does not answer")
 }
 

@@ -70,6 +70,9 @@ func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 		r.Level, r.Loss, r.More = Plain, "Nothing", "there is no image"
 	case c.None == total:
 		r.Loss, r.More = "Not covered", lack
+	case c.None > 0 && c.Unknown > 0:
+		r.Loss, r.Unit = "Up to "+count(c.None+c.Unknown)+" of "+count(total), "not covered"
+		r.More = lack + " for " + count(c.None) + "; not known for " + count(c.Unknown)
 	case c.None > 0:
 		r.Loss, r.Unit, r.More = count(c.None)+" of "+count(total), "not covered", lack
 	case c.Unknown > 0:

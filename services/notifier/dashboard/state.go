@@ -27,6 +27,7 @@ const healthy condition.Rank = 1 << 10
 type row struct {
 	overview.Row
 	rank       condition.Rank // of its worst warning, or healthy
+	serves     bool           // see [overview.Row.ServesGuests]
 	reported   bool           // its host has answered the poll
 	contents   *api.Contents  // nil if its host has not counted them
 	restorable bool           // it has a history
@@ -166,6 +167,10 @@ func rowsOf(snapshot Snapshot) []row {
 		rows[i].protection = overview.PoolProtection{Protection: l.Protection(snapshot.At), Copies: copies[l.ID]}
 		if rank, wrong := l.Worst(); wrong {
 			rows[i].rank = rank
+		}
+		// The alarm is about the other site. Repeated in every row, it would hide the directories whose guests suffer.
+		if rows[i].serves = l.ServesGuests() && !snapshot.Map.Site.NoQuorum; rows[i].serves && rows[i].rank.Critical() {
+			rows[i].rank = condition.Lagging
 		}
 	}
 	slices.SortFunc(rows, func(a, b row) int {

@@ -82,7 +82,7 @@ func TestHeadline(t *testing.T) {
 			func(s *State) {
 				s.ApplySnapshot(snapshot(at(0), replica("vms/b", func(s *api.Status) { s.State = "syncing" })))
 			},
-			Headline{Notice, "Nothing needs attention", "There is no current replica at another site, no snapshot, and no backup by this site."},
+			Headline{Notice, "1 thing needs attention", "Of 1 directory, 1 is affected."},
 		},
 		"mirrored, and nobody follows": {
 			func(s *State) {
@@ -95,7 +95,7 @@ func TestHeadline(t *testing.T) {
 				dead := func(s *api.Status) { s.Replicas[0].State = api.ReplicaSilent }
 				s.ApplySnapshot(snapshot(at(0), replica("vms/a", owned, followed, dead), replica("vms/b", owned, followed, dead)))
 			},
-			Headline{Alarm, "1 thing needs attention", "Of 2 directories, 2 are affected."},
+			Headline{Alarm, "1 thing needs attention", "Guests are served by every primary here. Of 2 directories, 2 are affected."},
 		},
 		"lag": {
 			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/a", lagging), replica("vms/b"))) },

@@ -15,6 +15,7 @@ import (
 type summary struct {
 	unhealthy, unmirrored, unprotected int
 	unheard                            int // directories whose primary or replica is silent
+	serving                            int // primaries that serve their guests
 	histories                          int // directories that have one
 	images                             int
 	imageBytes                         uint64
@@ -39,6 +40,8 @@ type peerSummary struct {
 	replicas  map[api.ReplicaState]int // of the primaries here
 	outages   int                      // its primaries that a replica here does not hear
 	silentFor float64                  // the shortest silence, in seconds
+	// directories counts the site's copies of the directories here. The replaced ones are among the primaries.
+	directories, primaries, replaced int
 }
 
 // gatewaySummary is a gateway or a program, over all its directories.
@@ -93,6 +96,9 @@ func (sum *summary) count(r *row) {
 		}
 		sum.pools[r.Pool()] = pool
 	}
+	if r.serves {
+		sum.serving++
+	}
 	if r.restorable {
 		sum.histories++
 	}
@@ -126,6 +132,26 @@ func (sum *summary) countPeers(r *row) {
 			p.silentFor = silentFor
 		}
 		return p
+	}
+	primary := r.ReplacedSite()
+	switch {
+	case primary != "":
+		of(primary, 0).replaced++
+	case r.Replaced != nil:
+		primary = r.Replaced.By
+	case r.Split != nil && r.Split.Theirs.Primary:
+		primary = r.Split.Peer
+	case r.Role != events.Master && !r.Demoted:
+		primary = r.Primary
+	}
+	if primary != "" {
+		p := of(primary, 0)
+		p.directories, p.primaries = p.directories+1, p.primaries+1
+	}
+	for _, replica := range r.Replicas {
+		if replica.Site != primary {
+			of(replica.Site, 0).directories++
+		}
 	}
 	if r.diverged() { // its replicas are silent for that reason, and not because their site is
 		return

@@ -134,3 +134,17 @@ func twoUnits(n int, unit string, rest int, restUnit string) string {
 
 // words turns a name in snake case into words.
 func words(s string) string { return strings.ReplaceAll(s, "_", " ") }
+
+// Span is a piece of a message: words, and then what the message has in backquotes, if anything.
+type Span struct{ Text, Code string }
+
+// spans splits a message at its backquotes. A message that was cut may lack the last one.
+func spans(message string) (all []Span) {
+	for message != "" {
+		var s Span
+		s.Text, message, _ = strings.Cut(message, "`")
+		s.Code, message, _ = strings.Cut(message, "`")
+		all = append(all, s)
+	}
+	return all
+}
