@@ -67,6 +67,8 @@ func (d decision) as(code fault.Code) decision { d.code = code; return d }
 // Goal is what the operator has asked for.
 type Goal struct {
 	Scope admin.Scope
+	// Only names the directories of the scope that are to move. If it is empty, all are.
+	Only []string
 	// Force promotes without the other site.
 	Force bool
 	// Back allows giving up the history of this site, if another was promoted over it.
@@ -88,6 +90,8 @@ func (g Goal) decide(p *pair) decision { return checkNodes(p, g.decideByRoles(p)
 func (g Goal) decideByRoles(p *pair) decision {
 	here, there := &p.here, &p.there
 	switch {
+	case g.omits(p.name):
+		return because(Skip, "--only does not name it")
 	case g.guests.staying[p.name] != "":
 		return because(Skip, "%s", g.guests.staying[p.name])
 	case here.drill() && (!there.exists() || there.drill()), !here.exists() && there.drill():

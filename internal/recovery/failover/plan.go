@@ -45,6 +45,9 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if len(m.tasks) == 0 {
 		return Plan{}, m.nothingFound()
 	}
+	if err := m.checkOnly(); err != nil {
+		return Plan{}, err
+	}
 	m.checkSpace(m.inspect(ctx), m.discardedSizes(ctx))
 	m.assessLosses(ctx)
 	var steps, dangers Remarks
@@ -240,8 +243,10 @@ func (m *Move) sources() []*peer {
 
 func (m *Move) planCarries(ctx context.Context) (lines []string) {
 	for _, p := range m.sources() {
-		carry := m.Here.PlanCarry(ctx, m.Scope, admin.CarrySource{Client: p.client, Site: p.Site, Pool: p.RemotePool})
-		m.carries, lines = append(m.carries, carry), append(lines, carry.Lines()...)
+		for _, scope := range m.movedScopes() {
+			carry := m.Here.PlanCarry(ctx, scope, admin.CarrySource{Client: p.client, Site: p.Site, Pool: p.RemotePool})
+			m.carries, lines = append(m.carries, carry), append(lines, carry.Lines()...)
+		}
 	}
 	return lines
 }

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // Result is what has become of a directory.
@@ -130,7 +131,7 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 		r.addChores(done)
 	}
 	for _, p := range m.sources() {
-		if !m.Force && failure == nil && p.Direction == events.ReceiveAndSend {
+		if !m.Force && len(m.Only) == 0 && failure == nil && p.Direction == events.ReceiveAndSend {
 			m.followTrees(ctx, p, &r.Left)
 		}
 	}
@@ -214,6 +215,7 @@ func (m *Move) report(planned bool) Report {
 		}
 		r.Directories = append(r.Directories, o)
 	}
+	m.condense(r.Left)
 	return r
 }
 
@@ -285,10 +287,10 @@ func (m *Move) offerChoices(t *task, left *Remarks) {
 }
 
 func (t *task) gateways() []Gateway {
-	s := &t.here.status
-	return lists.Map(t.here.gateways(), func(c api.ClientSummary) Gateway {
-		lost := c.State == api.ClientEvicted || slices.ContainsFunc(s.Losses, func(l api.Loss) bool { return l.Client == c.ID }) ||
-			slices.ContainsFunc(s.Evictions, func(e api.Eviction) bool { return e.Client == c.ID })
+	failing := overview.FailingClients(t.here.status.ClientsStatus)
+	superseded := func(c api.ClientSummary) bool { return c.State == api.ClientEvicted && !failing[c.ID] }
+	return lists.Map(slices.DeleteFunc(slices.Clone(t.here.gateways()), superseded), func(c api.ClientSummary) Gateway {
+		lost := failing[c.ID]
 		return Gateway{Name: c.Name, Followed: c.State == api.ClientConnected && !lost, LostWrites: lost}
 	})
 }

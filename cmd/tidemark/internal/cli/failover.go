@@ -77,11 +77,15 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 	cmd.Flags().StringVar(&f.from, "from-context", "", "`name` of the other site's context (default: the one with that site's identity)")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "check and show the plan, but change nothing")
 	f.define(cmd)
+	cmd.Flags().StringSliceVar(&f.Only, "only", nil, "move only these `directories` of the scope, as POOL/DIR with commas between")
 	c.yesFlag(cmd)
 	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 		scope, recovery, err := f.read(args)
 		if err != nil {
 			return err
+		}
+		if cmd.Flags().Changed("only") && (len(f.Only) == 0 || recovery != nil) {
+			return fault.New(fault.Usage, "--only needs at least one directory, and cannot be used with --plan")
 		}
 		f.Scope = scope
 		progress := c.Progress()

@@ -259,6 +259,7 @@ and how long the rest takes.`,
 						splitRows(t, m.Directory, m.Split)
 					}
 				}
+				sharedChoiceRows(t, states)
 			})
 		}),
 	}

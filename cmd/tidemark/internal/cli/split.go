@@ -65,3 +65,14 @@ func whatHappened(side api.SplitSide) string {
 	}
 	return fmt.Sprintf("%s %s at %s", tag.Site, what, tag.At.Time().Format(time.RFC3339))
 }
+
+// sharedChoiceRows offers the commands that resolve several split brains at once.
+func sharedChoiceRows(t *term.Table, states []overview.Mirror) {
+	for i, line := range overview.SharedSplitChoices(states) {
+		if i == 0 {
+			t.Gap()
+			t.Row("to keep the same side in several directories, choose one:")
+		}
+		t.Row(line)
+	}
+}

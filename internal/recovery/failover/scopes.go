@@ -1,0 +1,115 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+const onlyFlag = "--only"
+
+func isNamed(name events.DirectoryName, text string) bool {
+	return strings.TrimSuffix(text, "/") == name.String()
+}
+
+// omits reports whether Only leaves a directory out.
+func (g Goal) omits(name events.DirectoryName) bool {
+	return len(g.Only) > 0 && !slices.ContainsFunc(g.Only, func(text string) bool { return isNamed(name, text) })
+}
+
+// checkOnly refuses a name that matches nothing, because the move would succeed without that directory.
+func (m *Move) checkOnly() error {
+	for _, text := range m.Only {
+		if m.count(func(t *task) bool { return isNamed(t.name, text) }) == 0 {
+			return fault.New(fault.NotFound, "%s %.100q: %s has no such directory", onlyFlag, text, m.Scope)
+		}
+	}
+	return nil
+}
+
+// movedScopes returns the scope, or else the directories of Only: the schedule of a tree would reach the others too.
+func (m *Move) movedScopes() (scopes []admin.Scope) {
+	if len(m.Only) == 0 {
+		return []admin.Scope{m.Scope}
+	}
+	for _, t := range m.tasks {
+		if !m.omits(t.name) {
+			scopes = append(scopes, admin.Scope{DirectoryName: t.name})
+		}
+	}
+	return scopes
+}
+
+// condense makes the commands of each remark as few as possible, without changing which directories they affect.
+func (m *Move) condense(left Remarks) {
+	paths := lists.Map(m.tasks, func(t *task) string { return t.name.Path })
+	for i, r := range left {
+		if r.Commands != nil {
+			left[i].Commands = condensed(lists.Map(r.Commands, m.narrowed), paths)
+		}
+	}
+}
+
+// narrowed keeps a move that is offered for the scope to the directories of Only. Nothing is known of the others.
+func (m *Move) narrowed(command string) string {
+	step, at := directoryIn(command)
+	if len(m.Only) == 0 || at < 0 || !step.Is("failover", "failback") {
+		return command
+	}
+	pool, _, _ := strings.Cut(step[at], "/")
+	if m.Scope.Pool+strings.TrimPrefix(step[at], pool) != argument(m.Scope) {
+		return command
+	}
+	names := lists.Map(m.Only, func(name string) string { return pool + strings.TrimPrefix(name, m.Scope.Pool) })
+	return command + " " + hints.Words(onlyFlag, strings.Join(names, ","))
+}
+
+// directoryIn parses a command that does for a tree what it does for each of its directories. at is the index of its
+// argument, or negative for any other command.
+func directoryIn(command string) (step hints.Step, at int) {
+	_, steps := hints.FirstLine(command)
+	if len(steps) != 1 || steps[0].String() != command {
+		return nil, -1
+	}
+	step = steps[0]
+	for _, verb := range []string{"failover", "failback", "mirror status", "mirror resume", "mirror set", "mirror demote", "mirror promote --force"} {
+		if step.Is(verb) && !strings.HasSuffix(command, " "+verb) {
+			before, _, _ := strings.Cut(command, " "+verb+" ")
+			return step, len(strings.Fields(before + " " + verb))
+		}
+	}
+	return nil, -1
+}
+
+// condensed joins commands that differ only in their directory. paths are those of all directories in the move's scope. A
+// move that no tree suits lists its directories.
+func condensed(commands, paths []string) []string {
+	var before, after hints.Step
+	var names []string
+	for _, command := range commands {
+		step, at := directoryIn(command)
+		if at < 0 || !strings.Contains(step[at], "/") || names != nil && (!slices.Equal(step[:at], before) || !slices.Equal(step[at+1:], after)) {
+			return commands
+		}
+		before, after, names = step[:at], step[at+1:], append(names, strings.TrimSuffix(step[at], "/"))
+	}
+	if len(names) < 2 {
+		return commands
+	}
+	pool, _, _ := strings.Cut(names[0], "/") // as the command's site calls it
+	others := lists.Map(paths, func(path string) string { return strings.TrimSuffix(pool+path, "/") })
+	if others = slices.DeleteFunc(others, func(name string) bool { return slices.Contains(names, name) }); len(others)+len(names) != len(paths) {
+		return commands // some name a tree already
+	}
+	scopes := overview.Scopes(names, others)
+	if len(scopes) > 1 && before.Is("failover", "failback") {
+		scopes, after = overview.Scopes(names, nil), append(after, onlyFlag, strings.Join(names, ","))
+	}
+	return lists.Map(scopes, func(scope string) string { return slices.Concat(before, hints.Step{scope}, after).String() })
+}

@@ -1,0 +1,26 @@
+package failover
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"tidemark/internal/base/lists"
+)
+
+func TestCondensedCommandsAffectTheSameDirectories(t *testing.T) {
+	paths := []string{"/", "/a/1", "/a/2", "/b"}
+	for _, c := range []struct{ command, names, want string }{
+		{"failback %s --keep east", "vms/ vms/a/1 vms/a/2 vms/b", "failback vms/... --keep east"},
+		{"failback %s --keep east", "vms/ vms/b", "failback vms/... --keep east --only vms,vms/b"},
+		{"--only-at west failback %s", "far/a/1 far/a/2", "--only-at west failback far/a/..."},
+		{"mirror resume %s", "vms/a/1 vms/a/2 vms/b", "mirror resume vms/a/...; mirror resume vms/b"},
+		{"mirror add %s", "vms/a/1 vms/a/2", "mirror add vms/a/1; mirror add vms/a/2"}, // a tree would add future ones
+		{"failback %s", "vms/a/... vms/b", "failback vms/a/...; failback vms/b"},
+	} {
+		commands := lists.Map(strings.Fields(c.names), func(name string) string { return "tidemark " + fmt.Sprintf(c.command, name) })
+		if got := strings.ReplaceAll(strings.Join(condensed(commands, paths), "; "), "tidemark ", ""); got != c.want {
+			t.Errorf("%q, want %q", got, c.want)
+		}
+	}
+}
