@@ -41,7 +41,7 @@ func (c *Checker) Audit() {
 		for _, row := range st.Directories {
 			c.auditExpiry(st, row)
 			for _, im := range c.imagesIn(row.Directory) {
-				if len(st.Causes) == 0 {
+				if len(st.Causes) == 0 && row.Transition == "" { // which status notes as not protected
 					c.auditReplicaAge(st, row, im)
 				}
 				if len(st.Causes) == 0 && hasBackups {

@@ -62,6 +62,11 @@ func (g *generator) offline(d *directory, format string, args ...any) {
 
 func (g *generator) removeImage(d *directory) {
 	g.shutDown(d)
+	if g.chance(50) {
+		d.snapshots = nil
+		g.command("primary", "image remove %s --with-snapshots", d.image)
+		return
+	}
 	for len(d.snapshots) > 0 {
 		g.removeSnapshot(d)
 	}
@@ -156,7 +161,7 @@ func (g *generator) cloneDirectory(d *directory) {
 }
 
 func (g *generator) restore(d *directory) {
-	g.offline(d, "restore %s --at %s%s", d.name, g.someMoment(d), pick(g, "", " --bandwidth 16KiB"))
+	g.offline(d, "restore %s --at %s%s", d.name, g.someMoment(d), pick(g, "", " --bandwidth 16KiB", " --bandwidth 4KiB"))
 }
 
 func (g *generator) schedule(d *directory) {

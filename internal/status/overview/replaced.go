@@ -47,7 +47,7 @@ func overrule(scope string) string { return hints.Command("mirror", "promote", "
 // silentSuccessorRemedy names both choices for replaced primaries whose successor does not answer. Only a person knows
 // whether it will return, so the command to paste gives nothing up.
 func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) (advice, command string) {
-	scopes := g.exactly(replaced, func(d api.Directory) bool {
+	scopes := g.Map.exactly(replaced, func(d api.Directory) bool {
 		return d.Role == events.Master && (g.rows[d.Name] == nil || g.rows[d.Name].Replaced == nil)
 	})
 	return ifSuccessorLost(r) + " `" + inTurn(lists.Map(scopes, overrule)) + "`; otherwise " + awaitSuccessor(r), showCommand(condition.PeerUnreachable, replaced)
