@@ -85,6 +85,8 @@ type DirectoryRemoved struct {
 	// IfEmpty removes the directory only if it contains no images when it is released.
 	IfEmpty bool    `json:"if_empty,omitempty"`
 	At      Instant `json:"at"`
+	// Ended is set for a replica whose primary has removed the directory. Its name is then not excluded from a tree.
+	Ended *DirectoryEnd `json:"ended,omitempty"`
 }
 
 // RemovalRefused records that a directory is not removed after all. Operation is the release that was refused.
@@ -194,6 +196,8 @@ type DirectoryConfigured struct {
 	// kept. A release that skips this field shows a paused replica.
 	Removed bool    `json:"removed,omitempty"`
 	At      Instant `json:"at"`
+	// Ended is set for a replica whose primary has removed the directory. It follows no source. A demotion clears it.
+	Ended *DirectoryEnd `json:"ended,omitempty"`
 }
 
 // ResyncRequested records that an operator gives up the changes that this site's copy has and the primary lacks. Number

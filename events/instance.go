@@ -64,6 +64,8 @@ type Traits struct {
 	PairingKeys bool `json:"pairing_keys,omitempty"`
 	// Drills is set by a release that supports [Source].Plan and [DrillRecorded].
 	Drills bool `json:"drills,omitempty"`
+	// Ends is set by a release that supports [DirectoryEnd] and [DirectoryRenamed].
+	Ends bool `json:"ends,omitempty"`
 }
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.

@@ -41,6 +41,8 @@ type DirectoryMeasured struct {
 	At      Instant `json:"at"`
 	// Copy is set if the node reports from a standby's seat, not as the owner.
 	Copy bool `json:"copy,omitempty"`
+	// Ending is set if the host has just heard that the primary removes the directory. Policy then asks the peers at once.
+	Ending bool `json:"ending,omitempty"`
 }
 
 // MeasureEvery is the shortest interval between two measurements that differ only in size or rate.

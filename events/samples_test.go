@@ -71,6 +71,7 @@ func sampleFacts() []Fact {
 			Directory: sampleID, Pool: "vms", Role: Slave, Operation: "op1", Code: "split_brain",
 			Message: "no: ä", At: sampleInstant,
 		},
+		&DirectoryRenamed{Directory: sampleID, Pool: "vms", Path: "/db.ended-01234567", Epoch: 3, At: sampleInstant},
 		&DirectoryForgotten{Directory: sampleID, Pool: "vms", At: sampleInstant},
 		&DirectoryConfigured{
 			Directory: sampleID, Pool: "vms", Delay: 10 * time.Minute, TargetRPO: 30 * time.Second, SyncRate: 10 << 20, At: sampleInstant,

@@ -86,7 +86,7 @@ func JournalStream(name DirectoryName, id DirectoryID) string {
 }
 
 func directoryInStream(name DirectoryName, id DirectoryID) string {
-	path := strings.ReplaceAll(strings.TrimPrefix(name.Path, "/"), "/", "_")
+	path := strings.ReplaceAll(strings.TrimPrefix(FirstPath(name.Path, id), "/"), "/", "_")
 	return shorten(Token(name.Pool)) + "_" + shorten(Token(path)) + "_" + string(id)
 }
 

@@ -90,6 +90,8 @@ func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted
 	case *events.DirectoryTracked:
 		d.names[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 		return one(d.directoryEvent(f.Directory, f.Pool, events.Tracked, "", f.At))
+	case *events.DirectoryRenamed:
+		d.names[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
 	case *events.ResyncRequested:
 		detail := "what only the copy here has is given up"
 		if f.KeepRefused {

@@ -111,6 +111,10 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 		}
 	case *events.DirectoryTracked:
 		u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
+	case *events.DirectoryRenamed:
+		if _, shared := u.directories[f.Directory]; shared {
+			u.directories[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
+		}
 	case *events.DirectoryForgotten:
 		delete(u.directories, f.Directory)
 	case *events.StreamSnapshot:

@@ -101,6 +101,7 @@ func cloning() Grant {
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
 func copying() Grant {
 	g := Grant{Subscribe: []string{events.HeadsSubject}}
+	g.Publish = append(g.Publish, api.SharedList.Subject())                                             // to learn that the original was removed
 	g.Publish = append(g.Publish, api.ClientAttach.Subject(), api.HostSubject("*", api.ClientConn+"*")) // a soft master
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HostSubject("*", request))

@@ -104,6 +104,8 @@ func (rem remnant) directories() map[events.DirectoryID]*directory {
 			add(f.Directory, f.Pool, f.Path, events.Master)
 		case *events.DirectoryTracked:
 			add(f.Directory, f.Pool, f.Path, events.Slave)
+		case *events.DirectoryRenamed:
+			of(f.Directory, func(d *directory) { d.name.Path = f.Path })
 		case *events.DirectoryForgotten:
 			of(f.Directory, func(d *directory) { d.forgotten = true })
 		case *events.DirectoryMapped:

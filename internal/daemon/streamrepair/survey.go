@@ -194,7 +194,10 @@ func (s *survey) scanCopies(data string) error {
 			return err
 		}
 		e := s.evidenceFor(id)
-		e.name, e.owned, e.copied = identity.Name, identity.History == string(id), true
+		if events.FirstPath(e.name.Path, id) == e.name.Path { // a copy does not record that it was renamed
+			e.name = identity.Name
+		}
+		e.owned, e.copied = identity.History == string(id), true
 		e.history = identity.History
 		for _, t := range tags {
 			e.addClaim(&t)

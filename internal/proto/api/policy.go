@@ -90,6 +90,8 @@ type Site struct {
 	FullStreams []FullStream `json:"full_streams,omitempty"`
 	// Drills are those of the recovery plans, by name. Releases up to 0.3.0 send none.
 	Drills []PlanDrills `json:"drills,omitempty"`
+	// Excluded are the directories and trees that an operator has left out of a followed tree, sorted.
+	Excluded []string `json:"excluded,omitempty"`
 }
 
 // FullStream is a control stream that is more than half full, with the error that keeps policy from compacting it.
@@ -195,6 +197,11 @@ type Directory struct {
 	Cluster *Cluster `json:"cluster,omitempty"`
 	// SingleMaster is as in [Cluster]. It is not sent to peers.
 	SingleMaster bool `json:"single_master,omitempty"`
+	// Ended is set for a replica whose primary has removed the directory.
+	Ended *events.DirectoryEnd `json:"ended,omitempty"`
+	// RemovedHistories identify the directories of this name that the site knows to be removed, or is removing. Only
+	// [SharedResolve] sends them.
+	RemovedHistories []string `json:"removed_histories,omitempty"`
 	// NoQuorum is as in [Site].
 	NoQuorum bool `json:"no_quorum,omitempty"`
 }
@@ -216,6 +223,8 @@ type Removal struct {
 	Force bool `json:"force,omitempty"`
 	// AbandonUndelivered proceeds even if a soft master may have writes to deliver.
 	AbandonUndelivered bool `json:"abandon_undelivered,omitempty"`
+	// Ended makes [MirrorRemove] refuse a replica that has not ended. Releases up to 0.4.0 refuse it.
+	Ended bool `json:"ended,omitempty"`
 }
 
 // OldCopy is a copy of a directory at a node that no longer hosts it.
@@ -414,6 +423,9 @@ type SharedFilter struct {
 	Pool string `json:"pool"`
 	// Followers requests the followers of each directory.
 	Followers bool `json:"followers,omitempty"`
+	// Removed asks instead which of the directories with these histories their primaries have removed. The reply has
+	// only Pool, Path, History and Ended. Releases up to 0.4.0 refuse it.
+	Removed []string `json:"removed,omitempty"`
 }
 
 // SharedDirectory is a directory as it is described to a peer.

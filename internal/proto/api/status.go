@@ -151,6 +151,8 @@ type Replication struct {
 	Replicas []Replica `json:"replicas,omitempty"` // by site
 	// Namesakes are the sites that cannot follow, because an unrelated directory has the name there.
 	Namesakes []string `json:"namesakes,omitempty"`
+	// NamesakeOrder has those of them whose directory is known to be older or newer than the one here.
+	NamesakeOrder map[string]Order `json:"namesake_order,omitempty"`
 	// Synchronous is nil unless flushes are to wait for another site.
 	Synchronous *Synchrony `json:"synchronous,omitempty"`
 }
@@ -191,6 +193,13 @@ type Status struct {
 	LastPrimary string `json:"last_primary,omitempty"`
 	// Demoted is set at a replica whose history ends with a demotion, and that has found no primary since.
 	Demoted bool `json:"demoted,omitempty"`
+	// Ended is as in [Directory]. Ending is set for a short time before that, once the host has heard of the removal.
+	Ended  *events.DirectoryEnd `json:"ended,omitempty"`
+	Ending bool                 `json:"ending,omitempty"`
+	// Empty is set at a replica that has nothing from which an image could be recovered. A [Report] leaves it out.
+	Empty bool `json:"empty,omitempty"`
+	// Absent is set at a replica whose peers all answer that they have no such directory.
+	Absent bool `json:"absent,omitempty"`
 	// Outage is set at a replica that cannot follow because a site is silent.
 	Outage *Outage `json:"outage,omitempty"`
 	// Unpromotable is set at a replica that is not complete, or is a second copy at its primary's site.

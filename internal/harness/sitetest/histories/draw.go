@@ -214,6 +214,9 @@ func (w *world) adjustToDirectory(fact events.Fact) bool {
 		d.owner = f.Node
 	case *events.CopyMapped:
 		return f.Node != d.owner
+	case *events.DirectoryRenamed:
+		f.Path = events.EndedPath(d.name.Path, d.id)
+		d.name.Path = f.Path
 	case *events.DirectoryForgotten:
 		if w.random.IntN(2) == 0 {
 			return false
