@@ -46,6 +46,8 @@ type Trash struct {
 	// Keep returns the retention of removed images, and a channel that is closed when that may have changed. Keep is nil
 	// at the primary, which frees the space of removed images at once.
 	Keep func() (time.Duration, <-chan struct{})
+	// Frozen, if set, reports whether no image may be deleted now, whatever its age and the free space.
+	Frozen func() bool
 	// Free returns the free and the total bytes of the disk with the images.
 	Free   func() (free, total uint64, err error)
 	wakeup *wait.Signal
@@ -169,7 +171,7 @@ func (t *Trash) Run(ctx context.Context) {
 	logged := ""
 	for poller := t.wakeup.Poller(); ; {
 		changed, err := t.applyRetention()
-		if err == nil {
+		if err == nil && (t.Frozen == nil || !t.Frozen()) {
 			err = t.expire(time.Now())
 		}
 		if err != nil && err.Error() != logged {

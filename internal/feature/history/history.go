@@ -34,6 +34,9 @@ type Record func(ctx context.Context, intent events.Event) error
 
 // Manager manages the history of one opening of an owner's copy.
 type Manager struct {
+	// Frozen, if set, reports whether no restore point may be dropped now, even for space.
+	Frozen func() bool
+
 	copy   *host.Copy
 	latest atomic.Pointer[api.RetainedHistory] // as of the last check; nil if no history is retained
 	bounds atomic.Pointer[journalBounds]
@@ -253,7 +256,7 @@ func (hm *Manager) Check(ctx context.Context, record Record) error {
 		hm.latest.Store(nil)
 	}
 	hm.updateAlarm(r)
-	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() {
+	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() || hm.Frozen != nil && hm.Frozen() {
 		return nil
 	}
 	if record == nil {
