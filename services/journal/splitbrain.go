@@ -224,9 +224,10 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		Ours: host.HistoryOf(od.Store), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
 	}
 	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
-	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherDirectory)
 	if divergence.Relation.Kind == lineage.OtherDirectory {
-		d.peerCopies.setNamesake(at.Peer)
+		d.peerCopies.setNamesake(at.Peer, d.orderOfNamesake(ctx, at, od.Store.Identity().History))
+	} else {
+		d.peerCopies.setHasCopy(at.Peer, true)
 	}
 	if !isSplitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
 		d.peerCopies.setSplit(ctx, at.Peer, nil)
@@ -290,8 +291,8 @@ type peerCopies struct {
 	copies map[string]events.PeerAdded
 	// noCopy is when a site replied that it has no copy, if that was its last reply.
 	noCopy map[string]time.Time
-	// namesakes has the names of those among them that have an unrelated directory of this name.
-	namesakes map[string]string
+	// namesakes has those among them that have an unrelated directory of this name.
+	namesakes map[string]namesake
 	// fullDisks has the full disk that each site has reported.
 	fullDisks map[string]string
 }
@@ -303,7 +304,7 @@ func newPeerCopies(dir *host.Directory) *peerCopies {
 		replacements: map[string]*api.Replacement{},
 		copies:       map[string]events.PeerAdded{},
 		noCopy:       map[string]time.Time{},
-		namesakes:    map[string]string{},
+		namesakes:    map[string]namesake{},
 		fullDisks:    map[string]string{},
 	}
 }
@@ -357,19 +358,6 @@ func (p *peerCopies) setHasCopy(peer events.PeerAdded, has bool) {
 	} else {
 		p.noCopy[peer.Peer] = time.Now()
 	}
-}
-
-func (p *peerCopies) setNamesake(peer events.PeerAdded) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.namesakes[peer.Peer] = peer.Site
-}
-
-// withNamesake returns the sorted names of the sites that have an unrelated directory of this name.
-func (p *peerCopies) withNamesake() []string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.Sorted(maps.Values(p.namesakes))
 }
 
 // compared reports whether a site has answered a check.

@@ -441,7 +441,7 @@ func (od *openDirectory) replication(followers []events.PositionCommitted, head 
 			}
 		}
 	}
-	return api.Replication{Mirrored: !od.Dir.Drill, Replicas: bestOfEachSite(all), Namesakes: od.res.peerCopies.withNamesake()}
+	return od.res.peerCopies.withNamesakes(api.Replication{Mirrored: !od.Dir.Drill, Replicas: bestOfEachSite(all)})
 }
 
 func bestOfEachSite(all []api.Replica) []api.Replica {

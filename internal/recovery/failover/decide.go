@@ -86,6 +86,8 @@ func (g Goal) decide(p *pair) decision {
 		return because(Skip, "%s", g.guests.staying[p.name])
 	case here.drill() && (!there.exists() || there.drill()), !here.exists() && there.drill():
 		return because(Skip, "a drill stays at its site")
+	case here.ended(), there.ended() && (!here.exists() || here.primary() && here.open() && !replaced(here)):
+		return g.decideEnded(p)
 	case !here.exists():
 		return g.decideMissing(p)
 	case g.Force:
@@ -97,22 +99,13 @@ func (g Goal) decide(p *pair) decision {
 	case p.silent != "" && (g.Back || !here.primary()):
 		return g.unreachable(p)
 	case unrelated(here, there) && !there.drill() && here.status.State != stateResync: // which may be replacing it
-		return decideNamesake(p)
+		return g.decideNamesake(p)
 	case p.rival != "":
 		return because(Blocked, "sites %s and %s are both primary", p.peer.Site, p.rival).as(fault.SplitBrain).try(p.details())
 	case here.primary():
 		return g.decidePrimary(p)
 	}
 	return g.decideReplica(p)
-}
-
-// decideNamesake leaves the choice to the operator, because no promotion orders two unrelated directories.
-func decideNamesake(p *pair) decision {
-	const why = "site %s has an unrelated directory of the same name; remove one of them"
-	if !p.there.primary() {
-		return because(Blocked, why, p.peer.Site).try(p.details())
-	}
-	return because(Blocked, why+", or follow that one, which turns the images here into conflict images", p.peer.Site).try(hints.FollowNamesake(p.name, p.peer.Site))
 }
 
 func (p *pair) details() string { return hints.Command("mirror", "status", p.target()) }

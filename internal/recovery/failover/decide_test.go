@@ -268,8 +268,15 @@ func TestPrimaryHereIsNeverPrimaryNowhere(t *testing.T) {
 
 func TestNamesakeHasAWayOn(t *testing.T) {
 	p := &pair{name: pool.DirectoryName, here: primary(), there: primary(func(s *side) { s.status.History = "other" }), peer: peerNamed("west")}
-	if d := (Goal{Back: true}).decide(p); d.step != Blocked || d.command != "tidemark mirror resync --from west --keep west vms/" {
-		t.Errorf("%+v", d)
+	for order, want := range map[api.Order]string{
+		"":        "tidemark status --all",
+		api.Newer: "tidemark mirror resync --from west --keep west vms/",
+		api.Older: "tidemark " + p.peer.place().Flags() + " mirror resync --from east --keep east vms/",
+	} {
+		p.here.status.NamesakeOrder = map[string]api.Order{"west": order}
+		if d := (Goal{Back: true, site: "east"}).decide(p); d.step != Blocked || d.command != want {
+			t.Errorf("west's is %q: %+v", order, d)
+		}
 	}
 	p.here = replica(func(s *side) { s.status.State = stateResync })
 	if d := (Goal{Back: true}).decide(p); d.step != Wait {

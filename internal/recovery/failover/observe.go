@@ -229,7 +229,7 @@ func (p *pair) consider(at *peer, s side) {
 		switch {
 		case !s.exists():
 			return 0
-		case s.drill() || unrelated(&p.here, s):
+		case s.drill() || s.ended() || unrelated(&p.here, s):
 			return 1
 		case s.primary() && !replaced(s):
 			return 4
@@ -238,7 +238,7 @@ func (p *pair) consider(at *peer, s side) {
 		}
 		return 2
 	}
-	if rank(&s) > rank(&p.there) {
+	if rank(&s) > rank(&p.there) || rank(&p.there) == 1 && s.primary() && !s.drill() { // a namesake's primary, not its replica
 		p.peer, p.there, at, s = at, s, p.peer, p.there
 	}
 	if s.primary() && rank(&s) > 1 {

@@ -71,6 +71,7 @@ const (
 	ReplicaLagging      Name = "replica_lagging"
 	ReplicaMissing      Name = "replica_missing"
 	PrimaryMissing      Name = "primary_missing"
+	ReplicaEnded        Name = "replica_ended"
 	MirroringEnded      Name = "mirroring_ended"
 )
 
@@ -351,6 +352,10 @@ func mirrorRows() []Condition {
 		Name: PrimaryMissing, Rank: Lagging, From: Hosts, Alert: "PrimaryMissing", For: 5 * time.Minute,
 		Summary: "a directory was demoted, and no site is its primary",
 		Do:      "Run `tidemark mirror promote` at the site that is to take writes.",
+	}, {
+		Name: ReplicaEnded, Rank: Undelivered, From: Hosts, Alert: "ReplicaEnded", For: 5 * time.Minute,
+		Summary: "the primary has removed a directory, and its replica here may still hold data",
+		Do:      "Keep the copy with `tidemark mirror keep`, free it with `tidemark mirror remove --ended`, or revive it with `tidemark mirror promote --force`.",
 	}, {
 		Name: MirroringEnded, Rank: Undelivered, From: Peers, Alert: "MirroringEnded",
 		Summary: "a peer has ended the mirroring of a pool",

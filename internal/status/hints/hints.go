@@ -84,6 +84,11 @@ func FollowNamesake(name events.DirectoryName, site string) string {
 	return Command("mirror", "resync", "--from", site, "--keep", site, Place{}.NameOf(name))
 }
 
+// ReplaceNamesake is [FollowNamesake] the other way round: the site there follows the directory of the site self.
+func ReplaceNamesake(name events.DirectoryName, there Place, self string) string {
+	return there.Command("mirror", "resync", "--from", self, "--keep", self, there.NameOf(name))
+}
+
 // Kept says how to get back, and how to delete, the copy that is kept of a removed replica.
 func Kept(name events.DirectoryName) string {
 	directory := Place{}.NameOf(name)

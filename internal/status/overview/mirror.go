@@ -56,6 +56,10 @@ type Mirror struct {
 	Outage       *api.Outage `json:"outage,omitempty"`
 	Unpromotable bool        `json:"unpromotable,omitempty"`
 	Broken       bool        `json:"broken,omitempty"`
+	// Ended, Ending and Absent are as in [api.Status].
+	Ended  *events.DirectoryEnd `json:"ended,omitempty"`
+	Ending bool                 `json:"ending,omitempty"`
+	Absent bool                 `json:"absent,omitempty"`
 	// Conflicts is as in [api.Status].
 	Conflicts []api.ConflictImage `json:"conflict_images,omitempty"`
 	api.Replication
@@ -161,6 +165,8 @@ func (m Mirror) ShownState() string {
 		return m.withSynchrony(state + ", recovering")
 	case primary && m.State != SplitBrain:
 		return m.withSynchrony(state)
+	case m.hasEnded() && m.State == Stopped:
+		return "ended"
 	case m.isPaused():
 		return "paused"
 	case m.Place > 0:
@@ -197,6 +203,10 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		m.Description, m.Error = m.Error, ""
 	} else if m.isPaused() {
 		m.Description = untilResumed(m.Directory)
+	}
+	m.Ended, m.Ending, m.Absent = s.Ended, s.Ending, s.Absent
+	if m.hasEnded() {
+		m.Description = m.endDescription()
 	}
 	for _, c := range s.Followers {
 		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, api.ShownState(c.State, c.SilentFor), c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk, c.SilentFor})

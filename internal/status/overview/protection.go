@@ -112,7 +112,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 // replicaAges returns the lag in seconds of each replica that could take over. It grows while there is no contact.
 func (row Row) replicaAges() (ages []float64) {
 	switch {
-	case row.State == SplitBrain || row.Unpromotable || row.Replaced != nil:
+	case row.State == SplitBrain || row.Unpromotable || row.Replaced != nil || row.hasEnded():
 		return nil
 	case row.Role != events.Master && len(row.Quarantined) > 0: // its lag does not count what such an image lacks
 		return nil

@@ -101,6 +101,9 @@ func (row Row) Healthy() bool {
 
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (row Row) Warnings() []Warning {
+	if row.hasEnded() {
+		return row.endWarnings()
+	}
 	found := row.replacementWarnings()
 	if row.Replaced != nil { // its clients, jobs, schedules and backups are the other site's now
 		if row.FullDisk != "" {
@@ -188,6 +191,8 @@ func (row Row) stateWarning() (Warning, bool) {
 		return row.warning(condition.DiskFull, freeSpaceReplicaHint, "%s", row.FullDisk), true
 	case row.FullDisk != "":
 		return row.warning(condition.DiskFull, freeSpaceHint, "%s", row.FullDisk), true
+	case row.Absent:
+		return row.warning(condition.ReplicaStalled, row.absenceHint(), "error: %s", row.Error), true
 	case row.State == Errored:
 		return row.warning(row.errorCondition(), cmp.Or(row.errorHint(), row.retryHint()), "error: %s", row.Error), true
 	case row.State == Disconnected:

@@ -255,9 +255,7 @@ func (m Map) replicaHint(pool string, rows []Row) string {
 		namesakes = p.Site
 	}
 	if namesakes != "" {
-		return "site " + namesakes + " has an unrelated directory of that name; `" + hints.Words("mirror", "resync", "--from", namesakes, "--keep", namesakes, "POOL/DIR") +
-			"` follows it, and turns the images here into conflict images; to keep both, clone the images into another directory and remove the old one; see both: " +
-			hints.Command("mirror", "available", pool)
+		return m.namesakeHint(namesakes, rows)
 	}
 	return "pair it with a site that is to keep the replica: " + hints.Command("mirror", "peer", "create-token", pool)
 }

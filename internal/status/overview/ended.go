@@ -1,0 +1,87 @@
+package overview
+
+import (
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// hasEnded reports whether a replica's primary has removed the directory, or is removing it.
+func (m Mirror) hasEnded() bool { return m.Ended != nil || m.Ending }
+
+// EndText says which site has removed a directory, and when.
+func EndText(e events.DirectoryEnd) string {
+	return "site " + e.Site + " removed the directory at " + e.At.Time().Format(time.RFC3339)
+}
+
+// endDescription describes a replica for which hasEnded holds.
+func (m Mirror) endDescription() string {
+	switch {
+	case m.Ended == nil:
+		return "its primary is removing the directory"
+	case m.Ended.Kept:
+		return EndText(*m.Ended) + "; this copy is kept"
+	}
+	return EndText(*m.Ended) + "; " + m.endChoices()
+}
+
+func (m Mirror) endChoices() string {
+	name := hints.Directory(m.Directory)
+	free := hints.Command("mirror", "remove", "--ended", name)
+	if m.Retain > 0 {
+		free = hints.Command("mirror", "set", name, "--retain", "off") + " && " + free
+	}
+	return "keep the copy: " + hints.Command("mirror", "keep", name) + Or + "delete it: " + free + Or +
+		"revive the directory here: " + hints.Command("mirror", "promote", "--force", name)
+}
+
+// endWarnings replaces the warnings of a replica that has ended. It cannot lag, and its schedules have nothing to do.
+func (row Row) endWarnings() []Warning {
+	found := append(row.damageWarnings(), row.clusterWarnings()...)
+	if row.Ended == nil {
+		return found
+	}
+	if w, unhealthy := row.stateWarning(); unhealthy && w.Condition != condition.DirectoryMoving {
+		found = append(found, w)
+	}
+	if row.Ended.Kept {
+		return found
+	}
+	do := "decide whether to keep, delete or revive it; see the commands: " + hints.Command("mirror", "status", hints.Directory(row.Directory))
+	return append(found, row.warning(condition.ReplicaEnded, do+Or+row.endChoices(), "site %s removed the directory, and this copy may hold the last of its data", row.Ended.Site))
+}
+
+// absenceHint is the advice for a replica whose directory no peer has, although none has recorded its removal.
+func (row Row) absenceHint() string {
+	name := hints.Directory(row.Directory)
+	do := "no peer has it or has recorded its removal, so decide whether it is lost or unwanted; see what they have: " + hints.Command("mirror", "available", row.Pool())
+	if !row.Unpromotable {
+		do += Or + "make this copy the primary: " + hints.Command("mirror", "promote", "--force", name)
+	}
+	return do + Or + "delete this copy: " + hints.Command("mirror", "remove", name)
+}
+
+// namesakeHint is the advice for primaries whose names unrelated directories have at a site. Either choice stops a
+// directory that may have guests, so the first command only shows them.
+func (m Map) namesakeHint(site string, rows []Row) string {
+	pool := rows[0].Pool()
+	do := []string{"site " + site + " has an unrelated directory of that name, so choose one; the other's images become conflict images " +
+		"(to keep both, clone the images into another directory and remove the old one); see both: " + hints.Command("mirror", "available", pool)}
+	for _, row := range rows[:min(len(rows), namesShown)] {
+		name := events.DirectoryName{Pool: pool, Path: strings.TrimPrefix(hints.Directory(row.Directory), pool)}
+		ours, theirs := hints.ReplaceNamesake(name, m.placeOf(site, pool), m.Site.Name), hints.FollowNamesake(name, site)
+		switch row.NamesakeOrder[site] {
+		case api.Older:
+			do = append(do, "keep the newer one, which is here: "+ours)
+		case api.Newer:
+			do = append(do, "keep the newer one, which is there: "+theirs)
+		default:
+			do = append(do, "keep the one here: "+ours, "keep the one there: "+theirs)
+		}
+	}
+	return strings.Join(do, Or)
+}
