@@ -20,7 +20,8 @@
 // # Packages
 //
 // This package wires the parts together, and contains the controller, which publishes the decisions, the tree
-// follower, and the sweeper of POSITIONS. The others are under internal/. Each imports only those below it:
+// follower, the watcher of ends, and the sweeper of POSITIONS.
+// The others are under internal/. Each imports only those below it:
 //
 //	compactor snapshots and purges of the control streams
 //	command   operators' commands and queries: they record an intent, which the controller carries out
@@ -68,7 +69,7 @@
 //
 // A site can follow everything that its peers have at and below a path. A path is marked as followed or not, and the
 // nearest mark above a directory applies, so a subtree can be excluded. An offer is a directory name with the
-// directories that peers have under it. A directory that is removed here stays out until an operator adds it, or the
+// directories that peers have under it. A replica that is removed here stays out until an operator adds it, or the
 // tree, again. All of this is folded from the log, and a pool's trees end with the pool.
 //
 //	peers ──listings──► offers ──► ClassifyOffer ──► DirectoryTracked, in batches
@@ -79,6 +80,12 @@
 // on them. A tree adds exactly what `mirror add` would add by name. A peer's replica counts like its own directory, so
 // trees extend through chains of sites. The exception is a directory that this site created and removed: it is not
 // taken back from the remaining replicas, until a snapshot drops it after 256 later removals.
+//
+// # The end of a directory
+//
+// For a replica that no peer lists as its primary, policy asks the peers whether that history was removed. If so, it
+// frees an empty copy, and records the end of any other. An ended replica is hidden from peers, is renamed when a new
+// directory needs its name, and follows again if a peer revives its history. Decision 47 has the reasons.
 //
 // # When a step fails
 //

@@ -64,6 +64,7 @@ type Service struct {
 	controller *controller
 	monitor    *peering.Monitor
 	trees      *treeFollower
+	ends       *endWatcher
 	compactor  *compactor.Compactor
 	sweeper    *sweeper
 	commands   *command.Commands
@@ -84,11 +85,13 @@ func New(d Deps) *Service {
 	compaction := compactor.New(compactor.Config{
 		StateLog: l, Bus: d.Bus, Node: d.Node, Log: log, Timeouts: t, Earlier: d.Earlier, After: d.CompactAfter,
 	})
+	ends := &endWatcher{stateLog: l, bus: d.Bus, remote: client, log: log, due: make(chan struct{}, 1)}
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), stateLog: l, outbox: outbox, compactor: compaction,
 		controller: newController(l, d.Bus, log, outbox, d.Node.Name, t),
 		monitor:    peering.NewMonitor(peerConfig),
-		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
+		trees:      &treeFollower{stateLog: l, remote: client, ends: ends, log: log, timeouts: t},
+		ends:       ends,
 		sweeper:    &sweeper{stateLog: l, bus: d.Bus, log: log, due: make(chan struct{}, 1)},
 		commands: command.New(command.Config{
 			StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t, FullStreams: compaction.Full, CheckReleases: compaction.CheckReleases,
@@ -128,6 +131,7 @@ func (s *Service) Run(ctx context.Context) error {
 	g.Go(func() error { return s.serve(gctx) })
 	g.Go(func() error { return s.whenReady(gctx, s.stateLog.ProbeQuorum) })
 	g.Go(func() error { return s.whenReady(gctx, s.trees.run) })
+	g.Go(func() error { return s.whenReady(gctx, s.ends.run) })
 	g.Go(func() error { return s.whenReady(gctx, s.monitor.Run) })
 	g.Go(func() error { return s.whenReady(gctx, s.compactor.Run) })
 	g.Go(func() error { return s.whenReady(gctx, s.sweeper.run) })
@@ -175,6 +179,7 @@ func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 	}
 	s.controller.markStale(st, fact)
 	s.sweeper.observe(fact)
+	s.ends.observe(fact)
 	if f, ok := fact.(*events.CopyReported); ok {
 		s.controller.emitCondition(st, f)
 	}

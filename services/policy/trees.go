@@ -41,6 +41,7 @@ const (
 type treeFollower struct {
 	stateLog *statelog.Log
 	remote   *remote.Client
+	ends     *endWatcher
 	log      *slog.Logger
 	timeouts Timeouts
 }
@@ -167,6 +168,9 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 		r.took = max(r.took, a.Took)
 	}
 	offers := state.OffersOf(pool, listings)
+	if err := t.ends.check(ctx, pool, listings, offers); err != nil && ctx.Err() == nil { // first, because it frees names
+		r.problems[problemKey{events.DirectoryName{Pool: pool}, ""}] = err.Error()
+	}
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
 	identifyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()

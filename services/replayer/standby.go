@@ -25,7 +25,7 @@ func (s *Service) acquireStandby(ctx context.Context, r *events.AcquireRequested
 		s.followers.Stop(f)
 		s.shared.Release(r.Directory, f.Dir.Name)
 	}
-	if sb := s.standbys.Get(r.Directory); sb != nil && sb.Dir.Token.Revoked() {
+	if sb := s.standbys.Get(r.Directory); sb != nil && (sb.Dir.Token.Revoked() || sb.Dir.Name.Path != r.Path) {
 		s.standbys.Stop(sb)
 	}
 	sb := s.standbys.Start(r.Assignment, func() *standby.Standby {

@@ -50,7 +50,10 @@ func newDirRemove(c *cli) *cobra.Command {
 removed even if it has images. With --force, so is any other directory that
 'tidemark clone --at' has made. The command refuses while an NBD client has one of
 those images open. It deletes the directory's marks and history too, and lists the
-deleted marks.`,
+deleted marks.
+
+Its replicas end. An empty one is freed. One that still has images, trash, history
+or retained points stays, and 'tidemark status' at its site asks what to do with it.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			marks := c.markNames(ctx, s, name)
 			if err := api.DirectoryRemove.Do(ctx, s, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {

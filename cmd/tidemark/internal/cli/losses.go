@@ -77,6 +77,9 @@ func replicaLosses(ctx context.Context, in invocation) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	if in.has("ended") {
+		return endedLosses(ctx, in, admin.Scope{DirectoryName: name, Tree: tree})
+	}
 	if in.has("force") {
 		if losses, err := keptLosses(ctx, in, admin.Scope{DirectoryName: name, Tree: tree}); err != nil || len(losses) > 0 {
 			return losses, err

@@ -37,7 +37,7 @@ func newMirror(c *cli) *cobra.Command {
 			}),
 		},
 		newMirrorAdd(c),
-		newMirrorRemove(c), newMirrorRemoved(c),
+		newMirrorRemove(c), newMirrorRemoved(c), newMirrorKeep(c),
 		newMirrorStatus(c),
 		newMirrorPromote(c),
 		newMirrorDemote(c),
@@ -111,7 +111,7 @@ func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal 
 		if peer.Other && (r.From == "" || r.From == peer.Site) {
 			return fmt.Errorf("%w, and site %s has an unrelated directory of that name, so neither can follow the other. To keep both, free the name at one site: "+
 				"stop the guests there, clone a new snapshot of each image into another directory, and remove the old images and their directory. Then add the replica there. "+
-				"To follow that one instead, which turns the images here into conflict images: `%s`",
+				"To follow that one instead, which turns the images here into conflict images: `%s`. To keep the one here, run that command there with this site's name",
 				refusal, peer.Site, hints.FollowNamesake(r.DirectoryName, peer.Site))
 		}
 	}
@@ -218,6 +218,7 @@ func newMirrorStatus(c *cli) *cobra.Command {
   resync        a replica that is being made equal to its primary again
   stopped       a replica that is starting, or whose pool is not mirrored
   paused        a replica that stands still until it is resumed; in JSON: stopped, and paused
+  ended         its primary has removed the directory; in JSON: stopped, and ended or ending
   waiting       in the queue of first syncs; in JSON: stopped or resync, and place_in_line
   stalled       the primary is dead, frozen or unreachable, or no node here serves the directory
   disconnected  its primary does not keep what it needs any more: resync it

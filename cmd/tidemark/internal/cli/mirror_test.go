@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -149,16 +150,7 @@ func TestReplicaBelongsToOneSource(t *testing.T) {
 	n.follows("the removal has arrived: else the image would be kept")
 	n.must("north", "", "dir", "remove", "p/x")
 	n.must("north", "", "image", "create", "p/x/anew", "--size", "1MiB")
-	const remedy = "mirror resync --from "
-	sitetest.Eventually(t, "the replica says that it is another one", func() bool {
-		out := n.status()
-		return strings.Contains(out, "disconnected") && strings.Contains(out, remedy)
-	})
-	n.must("west", "", "mirror", "resync", "p/x")
-	sitetest.Eventually(t, "a resync finds nobody to take from", func() bool {
-		out := n.status()
-		return strings.Contains(out, "resync") && strings.Contains(out, remedy)
-	})
+	sitetest.Eventually(t, "the empty replica is freed", func() bool { return !strings.Contains(n.must("west", "", "dir", "list"), "p/x") })
 	n.must("west", "", "mirror", "resync", "--from", "north", "p/x")
 	n.follows("the new one is followed", "p/x/anew")
 	n.must("west", "", "mirror", "resync", "--from", "east", "p/x")
@@ -311,4 +303,24 @@ func TestAddExplainsANamesakeThatIsPrimaryHere(t *testing.T) {
 	if code, _, messages = n.run("west", "", "mirror", "add", "p/x"); code != 4 || strings.Contains(messages, "unrelated") {
 		t.Errorf("at a replica: exit code %d: %s", code, messages)
 	}
+}
+
+func TestRenamedReplicaCanBeCloned(t *testing.T) {
+	t.Parallel()
+	n := startNamesakes(t)
+	n.must("north", "", "snap", "create", "p/x/of-north@last")
+	n.must("west", "", "mirror", "add", "p/x", "--from", "north")
+	n.follows("north's directory is followed", "p/x/of-north")
+	n.must("west", "", "mirror", "set", "p/x", "--delay", "1h")
+	n.must("north", "", "snap", "remove", "p/x/of-north@last")
+	n.must("north", "", "image", "remove", "p/x/of-north")
+	n.must("north", "", "dir", "remove", "p/x")
+	sitetest.Eventually(t, "the replica ends", func() bool { return strings.Contains(n.status(), "mirror keep") })
+
+	n.must("west", "", "mirror", "add", "p/x", "--from", "east")
+	n.follows("east's directory has the name", "p/x/of-east")
+	renamed := regexp.MustCompile(`p/x\.ended-\w+`).FindString(n.must("west", "", "dir", "list"))
+	n.must("west", "", "clone", renamed+"/of-north@last", "p/saved/disk", "--wait")
+	n.must("west", "", "mirror", "remove", "--ended", renamed)
+	n.must("west", "", "image", "info", "p/saved/disk")
 }

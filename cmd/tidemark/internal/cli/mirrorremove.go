@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
@@ -27,13 +28,22 @@ mirror add' brings the replica back, and --force deletes them.
 
 With POOL/DIR/... or --all nothing is deleted: new directories no longer get
 replicas. Existing replicas continue until you remove each of them. With a tree
-and --force, the command only deletes the kept data of removed replicas.`,
+and --force, the command only deletes the kept data of removed replicas.
+
+A replica has ended if its primary has removed the directory. Deleting it excludes
+nothing. --ended deletes only such a replica or, with a tree, all of them that
+'tidemark mirror keep' has not kept.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			name, tree, err := parseTree(args[0], all)
 			r.DirectoryName = name
 			switch {
 			case err != nil:
 				return err
+			case r.Ended:
+				return c.eachEnded(ctx, s, admin.Scope{DirectoryName: name, Tree: tree}, "removed", func(name events.DirectoryName) error {
+					r.DirectoryName = name
+					return api.MirrorRemove.Do(ctx, s, r)
+				})
 			case tree && r.Force:
 				return c.deleteKept(ctx, s, r)
 			case tree:
@@ -44,6 +54,7 @@ and --force, the command only deletes the kept data of removed replicas.`,
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "stop adding replicas at and below this path; existing replicas stay")
 	cmd.Flags().BoolVar(&r.Force, "force", false, "delete the data even if the primary cannot be reached, or if they were kept for that reason")
+	cmd.Flags().BoolVar(&r.Ended, "ended", false, "delete only replicas whose primary has removed the directory")
 	abandonFlag(cmd, &r.AbandonUndelivered)
 	return cmd
 }

@@ -95,7 +95,7 @@ func treeListings() []string {
 // treeAware returns the commands that give a tree a meaning of their own, which their help explains.
 func treeAware() []string {
 	return []string{
-		"backup list", "backup restore", "failback", "failover", "mirror add", "mirror demote", "mirror promote", "mirror remove",
+		"backup list", "backup restore", "failback", "failover", "mirror add", "mirror demote", "mirror keep", "mirror promote", "mirror remove",
 		"mark create", "mark remove", "schedule create", "schedule list", "schedule remove", "schedule run",
 	}
 }

@@ -43,6 +43,8 @@ type siteStatus struct {
 	FromLog bool `json:"from_log,omitempty"`
 	// SingleMasters are the directories that would not survive their node, if the site is a cluster.
 	SingleMasters []string `json:"single_masters,omitempty"`
+	// Excluded is as in [api.Site].
+	Excluded []string `json:"excluded,omitempty"`
 	// Causes groups the items of Attention.
 	Causes     []overview.Cause          `json:"causes"`
 	Protection []overview.PoolProtection `json:"protection"`
@@ -121,6 +123,9 @@ func statusOf(survey admin.Survey) siteStatus {
 	if len(survey.SingleMasters) > 0 {
 		status.notes = append(status.notes, singleMasterNote(survey.Survey, survey.SingleMasters))
 	}
+	if status.Excluded = survey.Map.Site.Excluded; len(status.Excluded) > 0 {
+		status.notes = append(status.notes, exclusionNote(status.Excluded))
+	}
 	return status
 }
 
@@ -150,6 +155,7 @@ func (s siteStatus) table(t *term.Table) {
 	t.Gap()
 	s.attentionRows(t)
 	s.singleMasterRow(t)
+	s.exclusionRow(t)
 	t.Row("site:", s.Site.Name)
 	for _, n := range s.Nodes {
 		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))

@@ -77,6 +77,7 @@ func (c *Commands) Handlers() []rpc.Handler {
 		api.JournalSet.Handle(c.journalSet),
 		api.MirrorAdd.Handle(c.mirrorAdd),
 		api.MirrorRemove.Handle(c.mirrorRemove),
+		api.MirrorKeep.Handle(c.mirrorKeep),
 		api.MirrorResync.Handle(c.mirrorResync),
 		api.MirrorSet.Handle(c.mirrorSet),
 		api.MirrorPlacement.Handle(c.mirrorPlacement),

@@ -14,6 +14,9 @@ import (
 )
 
 func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	if err := c.renameEnded(ctx, r); err != nil {
+		return api.Directory{}, err
+	}
 	return c.createPrimary(ctx, r, func(*state.State) (none *events.Source, _ error) { return none, nil })
 }
 
@@ -67,6 +70,9 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 		return api.Directory{}, err
 	} else if id != "" {
 		return c.describeIfKnown(id, name)
+	}
+	if err := c.renameForSuccessor(ctx, name); err != nil {
+		return api.Directory{}, err
 	}
 	var history string
 	if c.trackable(name) { // otherwise the command fails, and the peers need not be queried
@@ -171,6 +177,9 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 	if err != nil {
 		return api.Nothing{}, err
 	}
+	if everAcquired && !disposable {
+		c.remote.AwaitReplicas(ctx, found.ID, name)
+	}
 	return api.Nothing{}, c.removeDirectory(ctx, name, func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 		if id := st.Names[name]; disposable && id != found.ID { // another directory may have the name by now
 			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
@@ -271,7 +280,7 @@ func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryNam
 			return nil, err
 		}
 		id = d.ID
-		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: statelog.Now()}, nil
+		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: statelog.Now(), Ended: d.End()}, nil
 	})
 	if err != nil {
 		return err

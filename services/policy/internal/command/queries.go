@@ -89,7 +89,14 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 	if err != nil {
 		return api.Directory{}, err
 	}
-	d, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (api.Directory, error) { return describeByName(st, name) })
+	d, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (api.Directory, error) {
+		d, err := describeByName(st, name)
+		d.RemovedHistories = st.RemovedHistories(name)
+		return d, err
+	})
+	if d.Ended != nil {
+		return api.Directory{}, fault.New(fault.NotFound, "there is no directory %s: site %s has removed it", name, d.Ended.Site)
+	}
 	if d.ClonedFrom.DrillPlan() != "" {
 		return api.Directory{}, fault.New(fault.NotFound, "the directory %s is the clone of a drill, which is never mirrored", name)
 	}
@@ -99,13 +106,18 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 
 // SharedList lists a pool's directories for a peer, with their history IDs, so that the peer needs no request for each.
 // Drills (clones of replicas) are omitted here, so that even an older peer that follows a whole tree does not copy
-// them.
+// them. So are ended replicas.
 func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
+	if len(r.Removed) > api.RemovedMax {
+		return nil, fault.New(fault.Usage, "ask for at most %d removed directories at a time", api.RemovedMax)
+	} else if len(r.Removed) > 0 {
+		return statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.SharedDirectory, error) { return st.RemovedAmong(r.Pool, r.Removed), nil })
+	}
 	all, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) { return st.DirectoryList(r.Pool, statelog.Now()) })
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill })
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill || d.Ended != nil })
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
 		if followers, err = c.followers(ctx, r.Pool); err != nil {

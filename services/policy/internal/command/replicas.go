@@ -10,27 +10,41 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
-// mirrorRemove removes a replica. Unless forced, it keeps the copy of one whose primary cannot be reached.
+// mirrorRemove removes a replica. It succeeds for one that was freed by itself, because a script may remove a directory
+// at each of its sites.
 func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
-	find := findReplica
-	if r.Force {
-		find = findReplicaOrKept
-	}
 	name, err := state.CheckName(r.DirectoryName)
 	if err == nil {
-		err = c.checkDelivered(ctx, r, name, find)
+		err = c.noticeEnd(ctx, name)
 	}
 	if err != nil {
 		return api.Nothing{}, err
 	}
+	if err := c.removeReplica(ctx, r, name); err != nil && !c.wasFreed(ctx, name) {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, nil
+}
+
+// removeReplica keeps the copy of a replica whose primary cannot be reached, unless it is forced.
+func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events.DirectoryName) (err error) {
+	find, ended := findReplica, r.Ended || c.endedID(name) != ""
+	if ended {
+		find = findEnded
+	} else if r.Force {
+		find = findReplicaOrKept
+	}
+	if err := c.checkDelivered(ctx, r, name, find); err != nil {
+		return err
+	}
 	keep := false
-	if !r.Force {
+	if !r.Force && !ended {
 		if keep, err = c.mayBeLastCopy(ctx, name); err != nil {
-			return api.Nothing{}, err
+			return err
 		}
 	}
 	if !keep {
-		return api.Nothing{}, c.removeDirectory(ctx, name, find, false)
+		return c.removeDirectory(ctx, name, find, false)
 	}
 	_, err = c.stateLog.Change(ctx, "remove replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := findRemovable(st, name, find)
@@ -39,7 +53,7 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 		}
 		return d.Keep(true, statelog.Now()), nil
 	})
-	return api.Nothing{}, err
+	return err
 }
 
 func findReplicaOrKept(st *state.State, name events.DirectoryName) (*state.Directory, error) {

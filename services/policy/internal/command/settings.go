@@ -59,6 +59,9 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	if err != nil {
 		return api.Directory{}, err
 	}
+	if r.From != "" && (c.endedID(name) != "" || c.wasFreed(ctx, name)) { // the new directory gets a replica of its own
+		return c.mirrorAdd(ctx, api.Track{DirectoryName: name, From: r.From})
+	}
 	history := ""
 	if r.From != "" {
 		if history, err = c.remote.ResolveHistory(ctx, name, r.From); err != nil {
@@ -97,6 +100,9 @@ func findResyncable(st *state.State, name events.DirectoryName, from string) (*s
 	case d.Intent.Role == events.Master:
 		return nil, fault.New(fault.Busy,
 			"the directory %s is primary here: a resync replaces its content with that of another site, which --keep names (%s)", name, hints.Resync(name, hints.Place{}, "SITE"))
+	case d.HasEnded():
+		return nil, fault.New(fault.Busy, "site %s has removed the directory %s: `%s` says what you can do with its copy",
+			d.Settings.Ended.Site, name, hints.Command("mirror", "status", name.String()))
 	case !p.HasAddressablePeer():
 		return nil, fault.New(fault.NotReady, "the pool %q has no peer to follow", name.Pool)
 	}

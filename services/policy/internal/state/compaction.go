@@ -90,7 +90,7 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 			return slot{kind: f.Kind(), name: f.Pool, detail: f.Peer + " " + f.Token + " " + f.At.Time().String()}, true
 		}
 
-	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryForgotten:
+	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryRenamed, *events.DirectoryForgotten:
 		return unique, true
 	case *events.TreeScheduleSet:
 		return scheduleSlot(f.Pool, f.Path, f.Name, f.OfDirectory), true
@@ -167,7 +167,7 @@ func concerns(fact events.Fact) (id events.DirectoryID, node string, ok bool) {
 		return f.Directory, "", true
 	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryRemoved, *events.RemovalRefused,
 		*events.DirectoryFenced, *events.PromotionRequested, *events.DemotionRequested, *events.RoleChangeRefused,
-		*events.ResyncRequested, *events.ClusterConfigured, *events.QuorumChanged:
+		*events.ResyncRequested, *events.ClusterConfigured, *events.QuorumChanged, *events.DirectoryRenamed:
 		id, ok = DirectoryOf(fact)
 	}
 	return id, "", ok

@@ -349,6 +349,8 @@ func DirectoryOf(fact events.Fact) (id events.DirectoryID, ok bool) {
 		return f.Directory, true
 	case *events.DirectoryRemoved:
 		return f.Directory, true
+	case *events.DirectoryRenamed:
+		return f.Directory, true
 	case *events.DirectoryMapped:
 		return f.Directory, true
 	case *events.DirectoryFenced:

@@ -15,8 +15,8 @@ import (
 func (s *State) SiteInfo() api.Site {
 	return api.Site{
 		Name: s.Site.Name, UUID: s.Site.UUID, Number: s.Site.Number,
-		Instances: instanceList(s.Instances),
-		Silent:    slices.DeleteFunc(instanceList(s.Silent), func(i api.Instance) bool { return s.Retired[i.Node] }),
+		Instances: instanceList(s.Instances), Excluded: s.Exclusions(),
+		Silent: slices.DeleteFunc(instanceList(s.Silent), func(i api.Instance) bool { return s.Retired[i.Node] }),
 	}
 }
 
@@ -108,7 +108,7 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 			Retain: max(v.d.Settings.Retain, 0).Seconds(),
 		},
 	}
-	out.WhenAway, out.SingleMaster = v.d.Journal.Synchronous, s.hasSingleMaster(v.d)
+	out.WhenAway, out.SingleMaster, out.Ended = v.d.Journal.Synchronous, s.hasSingleMaster(v.d), v.d.End()
 	if out.ClonedFrom = v.d.ClonedFrom; v.d.IsDrill() {
 		out.DrillSince = v.d.Created
 	}

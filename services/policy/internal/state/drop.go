@@ -11,7 +11,7 @@ import (
 
 const (
 	// forgottenKept is how many of the latest removed directories stay in the state although nothing is left to do for
-	// them. A followed tree leaves their replicas at other sites alone; see [State.isOrphaned].
+	// them. They are the record by which their replicas at other sites end; see [State.RemovedAmong].
 	forgottenKept = 256
 	// floorTagMax is the highest tag that the floor takes, half of all. A directory that has nearly used up its tags must
 	// not take them from every later promotion.

@@ -52,6 +52,12 @@ func (s *State) ClassifyOffer(o Offer) OfferDecision {
 	if id, taken := s.Names[o.Name]; taken {
 		return s.classifyTaken(s.Directories[id], o)
 	}
+	return s.classifyFree(o)
+}
+
+// classifyFree is ClassifyOffer as if no local directory had the name.
+func (s *State) classifyFree(o Offer) OfferDecision {
+	o = s.withoutRemoved(o)
 	_, tree := s.Trees.Containing(o.Name)
 	pool := s.Pools[o.Name.Pool]
 	switch {
@@ -76,8 +82,8 @@ func (s *State) ClassifyOffer(o Offer) OfferDecision {
 	return chooseAmong(o.Name, have, tree.Peer != "" && len(pool.Peers) > 1)
 }
 
-// isOrphaned reports whether the peers have only replicas of a directory that this site created and removed. Such
-// replicas stay until an operator removes them, and must not be followed.
+// isOrphaned reports whether the peers have only replicas of a directory that this site created and removed, or
+// nothing at all.
 func (s *State) isOrphaned(o Offer) bool {
 	return !slices.ContainsFunc(o.Copies, func(d OfferedCopy) bool {
 		return d.Role != events.Slave || s.Forgotten[events.DirectoryID(d.History)] == nil
@@ -119,6 +125,8 @@ func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 		return OfferDecision{Reason: "the directory here is being removed"}
 	case d.IsKept():
 		return OfferDecision{Reason: KeptText(d.Name)}
+	case d.HasEnded():
+		return OfferDecision{Reason: "the copy of a removed directory has the name here: `" + hints.Command("mirror", "add", o.Name.String()) + "` renames that, and follows a new one"}
 	case d.Intent.Role == events.Slave:
 		return OfferDecision{Followed: true}
 	}

@@ -48,7 +48,7 @@ func (s *State) clearStream(stream string) {
 		for _, d := range s.Directories {
 			s.addAllLoads(d, -1)
 		}
-		s.Directories, s.Names, s.Mapped = empty.Directories, empty.Names, empty.Mapped
+		s.Directories, s.Names, s.Mapped, s.Renamed = empty.Directories, empty.Names, empty.Mapped, empty.Renamed
 		s.Forgotten, s.Epochs, s.Schedules, s.Drills = empty.Forgotten, empty.Epochs, empty.Schedules, empty.Drills
 		s.Trees.Marks, s.Trees.Excluded, s.Trees.Local = empty.Trees.Marks, empty.Trees.Excluded, empty.Trees.Local
 	case events.StreamInstances:

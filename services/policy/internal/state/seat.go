@@ -243,8 +243,10 @@ func FenceOf(fact events.Fact) *events.PositionsFenced {
 }
 
 // mustMapAgain reports whether the seat's epoch is fenced and its node runs a new incarnation. The node keeps the seat,
-// because it has the copy, but needs a new epoch.
-func (v *seatView) mustMapAgain() bool { return v.targetAlive() && v.Epoch <= v.Fenced && !v.forgotten }
+// because it has the copy, but needs a new epoch. So does the seat of a renamed directory.
+func (v *seatView) mustMapAgain() bool {
+	return v.targetAlive() && v.Epoch <= max(v.Fenced, v.d.RenamedAfter) && !v.forgotten
+}
 
 func (v *seatView) mapAgain() events.Fact { return v.mapTo(v.Node, v.Role) }
 

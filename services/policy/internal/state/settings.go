@@ -17,23 +17,29 @@ type Settings struct {
 
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
-	Retain             time.Duration // negative once it was turned off
-	Removed            bool          // see [Directory.IsKept]
+	Retain             time.Duration       // negative once it was turned off
+	Removed            bool                // see [Directory.IsKept]
+	Ended              events.DirectoryEnd // see [Directory.HasEnded]
 }
 
 func settingsOf(f *events.DirectoryConfigured) Settings {
 	return Settings{
 		Delay: f.Delay, TargetRPO: f.TargetRPO, SyncRate: f.SyncRate,
 		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved, Retain: f.Retain, Removed: f.Removed,
+		Ended: *cmp.Or(f.Ended, &events.DirectoryEnd{}),
 	}
 }
 
 // Fact returns the fact that gives a directory the settings.
 func (s Settings) Fact(d *Directory, now events.Instant) events.Fact {
-	return &events.DirectoryConfigured{
+	f := &events.DirectoryConfigured{
 		Directory: d.ID, Pool: d.Name.Pool, Delay: s.Delay, TargetRPO: s.TargetRPO, SyncRate: s.SyncRate,
 		Paused: s.Paused, AutoResync: s.AutoResync, KeepRemoved: s.KeepRemoved, Retain: s.Retain, Removed: s.Removed, At: now,
 	}
+	if s.Ended.Site != "" {
+		f.Ended = &s.Ended
+	}
+	return f
 }
 
 // With returns the settings with the requested changes.

@@ -42,6 +42,8 @@ type State struct {
 	Forgotten map[events.DirectoryID]*Directory
 	// Epochs are the last epochs of forgotten directories, by name. A new directory of that name continues from there.
 	Epochs map[events.DirectoryName]uint64
+	// Renamed are the directories that have left each name to a new one.
+	Renamed map[events.DirectoryName][]events.DirectoryID
 	// Floor stands for the forgotten directories that snapshots have left out.
 	Floor events.FloorRaised
 	// Clustered is set once any directory has been configured with copies.
@@ -120,7 +122,10 @@ type Directory struct {
 	Removing bool
 	// IfEmpty makes the removal conditional on the directory having no images.
 	IfEmpty bool
-	Mapping Mapping
+	Removal Removal
+	// RenamedAfter is the last epoch under its former name, or zero.
+	RenamedAfter uint64
+	Mapping      Mapping
 	// Refusal is the latest refused role change or removal.
 	Refusal Refusal
 	Resync  Resync
@@ -216,6 +221,7 @@ func NewState() *State {
 		Traits:       map[Key]events.Traits{},
 		Forgotten:    map[events.DirectoryID]*Directory{},
 		Epochs:       map[events.DirectoryName]uint64{},
+		Renamed:      map[events.DirectoryName][]events.DirectoryID{},
 		Trees:        newTrees(),
 		Drills:       map[string]events.DrillRecorded{},
 		Instances:    map[Key]Instance{},
@@ -337,7 +343,9 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 			Cluster: Cluster{DefaultMasters: f.DefaultMasters},
 		})
 	case *events.DirectoryRemoved:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Removing, d.IfEmpty = true, f.IfEmpty })
+		s.changeDirectory(f.Directory, func(d *Directory) { s.applyRemoval(d, f) })
+	case *events.DirectoryRenamed:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.applyRename(d, f) })
 	case *events.RemovalRefused:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Removing, d.IfEmpty = false, false
@@ -356,7 +364,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DemotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Intent = Intent{Role: events.Slave, Sequence: seq}
-			d.Settings.Paused = false // so that it follows its next primary
+			d.Settings.Paused, d.Settings.Ended = false, events.DirectoryEnd{} // so that it follows its next primary
 		})
 	case *events.RoleChangeRefused:
 		s.changeDirectory(f.Directory, func(d *Directory) {
@@ -489,6 +497,8 @@ func (s *State) CheckNameFree(name events.DirectoryName) error {
 		return fault.New(fault.Busy, "the directory %s is being removed: try again when that is done", name)
 	case d.IsKept():
 		return fault.New(fault.Busy, "the name %s is not free: %s", name, KeptText(name))
+	case d.HasEnded():
+		return fault.New(fault.Exists, "the directory %s exists already: it is the copy of one that site %s has removed", name, d.Settings.Ended.Site)
 	case d.Intent.Role == events.Slave:
 		return fault.New(fault.Exists, "the directory %s exists already: it follows a peer", name)
 	}

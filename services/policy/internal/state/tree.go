@@ -15,7 +15,7 @@ type Trees struct {
 	// Marks record whether a path and everything below it is followed. The nearest mark above a directory applies. They
 	// are unrelated to the marks of a journal.
 	Marks map[events.DirectoryName]Tree
-	// Excluded are the directories in a followed tree that were removed here. They stay out until an operator adds them,
+	// Excluded are the replicas in a followed tree that were removed here. They stay out until an operator adds them,
 	// or the tree, again.
 	Excluded map[events.DirectoryName]bool
 	// Local are the directories of this site. They are needed because a removal fact does not carry the path.
@@ -56,12 +56,6 @@ func (t *Trees) evolve(fact events.Fact) {
 		t.addLocal(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, true})
 	case *events.DirectoryTracked:
 		t.addLocal(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, false})
-	case *events.DirectoryRemoved:
-		if d, known := t.Local[f.Directory]; known {
-			if _, tree := t.nearest(d.Name, 0); tree.Followed {
-				t.Excluded[d.Name] = true
-			}
-		}
 	case *events.PathExcluded:
 		t.Excluded[events.DirectoryName{Pool: f.Pool, Path: f.Path}] = true
 	case *events.RemovalRefused:
@@ -167,7 +161,7 @@ func (s *State) DescribeTree(at events.DirectoryName) api.Tree {
 		out.From = p.nameOf(mark.Peer)
 	}
 	for _, d := range s.Directories {
-		if d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() && Within(d.Name, at) {
+		if d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() && !d.HasEnded() && Within(d.Name, at) {
 			out.Copies++
 		}
 	}

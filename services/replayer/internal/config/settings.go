@@ -2,6 +2,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -20,8 +21,9 @@ type Settings struct {
 	// While Paused, nothing is received or applied. For AutoResync see [events.DirectoryConfigured].
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
-	Retain             time.Duration // see [events.DirectoryConfigured] for zero and less
-	Removed            bool          // with Paused: only the copy is kept, and reports leave it out
+	Retain             time.Duration       // see [events.DirectoryConfigured] for zero and less
+	Removed            bool                // with Paused: only the copy is kept, and reports leave it out
+	Ended              events.DirectoryEnd // zero unless the primary has removed the directory
 }
 
 // Directories is a fold of the stream DIRECTORIES: the settings and seats of every directory.
@@ -76,13 +78,14 @@ func (c *Directories) Apply(fact events.Fact) {
 		id, settings = f.Directory, Settings{
 			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
 			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0), Retain: f.Retain, Removed: f.Removed,
+			Ended: *cmp.Or(f.Ended, &events.DirectoryEnd{}),
 		}
 	case *events.DemotionRequested: // a directory that was paused before its promotion follows its next primary
 		id = f.Directory
 		c.mu.Lock()
 		settings = c.byID[id]
 		c.mu.Unlock()
-		settings.Paused, settings.Removed = false, false
+		settings.Paused, settings.Removed, settings.Ended = false, false, events.DirectoryEnd{}
 	case *events.ClusterConfigured:
 		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
 		return
@@ -230,11 +233,17 @@ func (c *Directories) Changed() <-chan struct{} { return c.changed.Watch() }
 
 // ApplyDelay returns how long a message is held back before it is applied.
 func (s Settings) ApplyDelay() time.Duration {
-	if s.Paused { // received messages that are held back stay unapplied
+	if s.Paused || s.HasEnded() && s.Delay > 0 { // received messages that are held back stay unapplied
 		return forever
 	}
 	return s.Delay
 }
+
+// HasEnded reports whether the primary has removed the directory.
+func (s Settings) HasEnded() bool { return s.Ended.Site != "" }
+
+// Halted reports whether the copy is to have no source.
+func (s Settings) Halted() bool { return s.Paused || s.HasEnded() }
 
 // MayAutoResync reports whether a disconnected copy may resync automatically now.
 func (s Settings) MayAutoResync() bool { return s.AutoResync && !s.Paused }

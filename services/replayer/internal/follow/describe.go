@@ -31,12 +31,15 @@ func (st *Status) JournalCondition() host.JournalCondition {
 
 // Query is Describe after refreshing the journal's size.
 func (st *Status) Query(ctx context.Context) (api.Status, error) {
-	if own := st.Copy(); own != nil {
+	own := st.Copy()
+	if own != nil {
 		if _, err := own.Journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // the journal may be being recreated
 			return api.Status{}, err
 		}
 	}
-	return st.Describe(), nil
+	s := st.Describe()
+	s.Empty = own != nil && own.isEmpty(s)
+	return s, nil
 }
 
 // WithProgress returns job, which is the running one, with the progress and state that only this process has.
@@ -80,6 +83,7 @@ func (st *Status) Describe() api.Status {
 	h := st.Primary.snapshot()
 	s.Primary = h.primary()
 	s.Owner = s.Primary
+	st.describeEnd(&s)
 	st.mu.Unlock()
 	if own == nil {
 		return s
@@ -105,6 +109,7 @@ func (st *Status) Describe() api.Status {
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
 	}
 	st.describeProblems(&h, &s)
+	st.describeEnd(&s)
 	return s
 }
 

@@ -24,6 +24,9 @@ func reopenFeed(ctx context.Context, src *Source, cause error, open func() (*fee
 	if fault.CodeOf(cause) != fault.NotReady || errors.Is(cause, ErrReconnect) {
 		return nil, fmt.Errorf("site %s: %w", src.Site, cause)
 	}
+	if src.OnInterrupted != nil {
+		src.OnInterrupted()
+	}
 	for began := time.Now(); ; wait.Sleep(ctx, handoverRetryInterval) {
 		reopened, err := open()
 		switch code := fault.CodeOf(err); {

@@ -98,7 +98,7 @@ type alarmEvent struct {
 func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	var changes []alarmEvent
 	late := s.lag.Seconds - s.settings.Delay.Seconds()
-	over := s.settings.TargetRPO > 0 && late > s.settings.TargetRPO.Seconds()
+	over := s.settings.TargetRPO > 0 && !s.settings.HasEnded() && late > s.settings.TargetRPO.Seconds()
 	switch detail := fmt.Sprintf("%.1f s of lag, %d entries, %d bytes; the target is %s",
 		s.lag.Seconds, s.lag.Entries, s.lag.Bytes, s.settings.TargetRPO); {
 	case over && !a.rpo:

@@ -48,6 +48,8 @@ type Source struct {
 	bytesAtDial uint64          // the link's byte count when it was joined
 	Ended       context.Context //nolint:containedctx // ends when it is left, or the link ends
 	Leave       func()          // releases the link; idempotent
+	// OnInterrupted, if set, is called when the source's host ends a feed because it gives the directory up.
+	OnInterrupted func()
 
 	Registration   source.SyncBeginReply // its reply to the registration
 	Journal        *bus.Log

@@ -79,6 +79,10 @@ type blockage struct {
 func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Duration) time.Duration {
 	state, event, isStuck := NeedsOperator(err)
 	st.CountFailure(err)
+	if rarely := st.AbsenceDelay(err); rarely > 0 { // it has been logged
+		st.Enter(Errored, err)
+		return max(delay, rarely)
+	}
 	if errors.Is(err, ErrMirroringOff) {
 		st.Enter(Stopped, err)
 		return delay

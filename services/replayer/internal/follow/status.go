@@ -46,6 +46,8 @@ type Status struct {
 	catchUp     catchUp
 	raised      alarms
 	counts      failureCounts
+	endingSince time.Time // when the copy heard that its directory is removed, or zero
+	absentSince time.Time // since when no peer has had the directory, or zero
 }
 
 // NewStatus returns the status of a stopped directory. queue may be nil if the directory never waits for a slot.
@@ -70,6 +72,7 @@ func (st *Status) Enter(to State, err error) {
 	st.state = to
 	if to == Replaying {
 		st.counts.succeeded()
+		st.absentSince = time.Time{}
 	}
 	if to == Replaying || to == Syncing || to == Resyncing || err != nil {
 		st.err = err
@@ -149,6 +152,8 @@ func (st *Status) Source() (*Source, error) {
 		return nil, fault.New(fault.SplitBrain, "there is nothing to compare with: %w", st.err)
 	case st.state == Disconnected:
 		return nil, fault.New(fault.Busy, "the copy follows no source: %w", st.err)
+	case st.dir.Settings().HasEnded():
+		return nil, fault.New(fault.Busy, "there is nothing to compare with: the primary has removed the directory")
 	case st.paused:
 		return nil, fault.New(fault.Busy, "%w: `%s` first", ErrPaused, st.dir.Here().Command("mirror", "resume", st.dir.Name.String()))
 	case st.state != Replaying || src == nil:
@@ -177,8 +182,8 @@ func (st *Status) IsHalted() bool {
 	return st.halted()
 }
 
-// halted reports whether the copy is paused or waits for a slot. The caller holds mu.
-func (st *Status) halted() bool { return st.paused || st.queued }
+// halted reports whether the copy is paused, waits for a slot, or is ending. The caller holds mu.
+func (st *Status) halted() bool { return st.paused || st.queued || st.ending() }
 
 // FinishFirstSync ends the job of a copy that was being filled, if the copy is complete.
 func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {

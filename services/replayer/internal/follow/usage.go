@@ -123,7 +123,8 @@ func (st *Status) primarySilent(now time.Time) (silent, known bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.halted() { // a paused directory counts as silent, as no other node could get a copy; a queued one as unknown
-		return st.paused, st.paused
+		silent = st.paused || st.ending()
+		return silent, silent
 	}
 	h := st.Primary.snapshot()
 	seen := h.seen() || h.lastSite != ""

@@ -28,7 +28,12 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		own.History.Feature(host.Opened, images, nil),
 		{Stage: host.Opened, Run: host.Task(func(ctx context.Context) { f.vaults.Follow(ctx, f.Dir, own) })},
 		f.Dir.Scrubs.Lead(own.Copy, false),
-		f.Backups.Feature(own.Copy, nil, func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) }),
+		f.Backups.Feature(own.Copy, nil, func() map[string]events.TreeScheduleSet {
+			if f.Dir.Settings().HasEnded() {
+				return nil
+			}
+			return f.Dir.Config.Schedules(f.Dir.Name)
+		}),
 	}
 }
 

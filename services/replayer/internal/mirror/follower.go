@@ -282,6 +282,11 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if errors.Is(err, follow.ErrSlotGranted) {
 			continue
 		}
+		if f.Status.IsEnding() { // the removal may still be refused
+			f.Status.Enter(follow.Stopped, nil)
+			wait.Sleep(ctx, f.Dir.Timeouts.SourceSearch)
+			continue
+		}
 		if f.Dir.ResyncDue(own.Store) && follow.MustStartOver(err) {
 			return fmt.Errorf("a resync was requested: %w: %w", err, follow.ErrStartOver)
 		}
@@ -337,15 +342,18 @@ func (f *Follower) followOne(ctx context.Context, own *follow.Copy) error {
 		return err
 	}
 	defer src.Close()
-	return f.Selector.NewSession(own, src).Run(ctx)
+	if src.primary { // another site has the directory after all
+		f.Status.SetEnding(ctx, false)
+	}
+	return f.Selector.untilRemoved(ctx, src, f.Selector.NewSession(own, src).Run)
 }
 
 // unlessPaused calls run, cancels it when the directory is paused, and calls it again on resume. It returns when ctx
 // ends or run returns for another reason. While paused, the copy stays open and served, but has no contact with any
-// source.
+// source. An ended replica counts as paused.
 func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) error) error {
 	for ctx.Err() == nil {
-		active, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return s.Paused })
+		active, stop := f.Dir.Until(ctx, config.Settings.Halted)
 		var err error
 		if active.Err() == nil {
 			err = run(active)
@@ -355,9 +363,9 @@ func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) e
 		if err != nil || !paused || ctx.Err() != nil {
 			return err
 		}
-		f.Dir.Log.Info("paused")
+		f.Dir.Log.Info("paused", "ended", f.Dir.Settings().HasEnded())
 		f.Status.SetPaused(true)
-		resumed, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return !s.Paused })
+		resumed, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return !s.Halted() })
 		<-resumed.Done()
 		stop()
 		f.Status.SetPaused(false)
@@ -440,6 +448,7 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 	}
 	own.OpenConflicts()
 	own.History = history.NewManager(own.Copy)
+	own.History.Frozen = f.Dir.HasEnded
 	own.Features = f.features(own)
 	return own, nil
 }

@@ -157,7 +157,7 @@ func (d *Departures) Len() int {
 // does not wait, because the source may be gone.
 func (s *Selector) Depart(ctx context.Context, wait bool) {
 	last := s.Last()
-	if last == nil || s.Dir.Service.Followers.Peers.HasSuccessor(last.Peer) {
+	if last == nil || s.Dir.Settings().HasEnded() || s.Dir.Service.Followers.Peers.HasSuccessor(last.Peer) {
 		return
 	}
 	if !wait {

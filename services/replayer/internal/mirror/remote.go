@@ -15,8 +15,9 @@ import (
 type Remote struct {
 	*follow.Source
 	Peer       events.PeerAdded
-	candidate       // its state when it was chosen
-	registered bool // it accepted the registration during the query (see resume)
+	candidate           // its state when it was chosen
+	registered bool     // it accepted the registration during the query (see resume)
+	removed    []string // see [api.Directory].RemovedHistories
 }
 
 // candidate holds the properties of a site that determine whether it is chosen as the source.
@@ -59,8 +60,9 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 	at, err := api.ResolveAt(reqCtx, r.Link.Talk.Conn(), r.Peer, name)
 	cancel()
 	if err != nil {
-		return err
+		return follow.MarkAbsent(err)
 	}
+	r.removed = at.RemovedHistories
 	r.Directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
 	if r.candidate.primary {
 		r.SetPrimary()

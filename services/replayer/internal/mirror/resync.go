@@ -66,7 +66,7 @@ func (r *Resync) run(ctx context.Context) error {
 			r.Dir.Log.Warn("the resync waits", "error", err)
 		}
 		r.Status.Enter(follow.Resyncing, err)
-		wait.Sleep(ctx, delay)
+		wait.Sleep(ctx, max(delay, r.Status.AbsenceDelay(err)))
 		delay = wait.Delay(delay, config.RetryBackoffMax, 1)
 	}
 	return nil

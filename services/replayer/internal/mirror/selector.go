@@ -216,7 +216,7 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	pending.Go(func() { resumed <- s.resume(inner, own, src) })
-	if err = src.refreshState(ctx, s.Dir.Name); err != nil {
+	if err = s.checkRemoval(ctx, src, src.refreshState(ctx, s.Dir.Name)); err != nil {
 		cancel()
 	}
 	pending.Wait()

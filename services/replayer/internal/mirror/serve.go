@@ -102,6 +102,7 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 		changed := f.Dir.Config.Changed()
 		return f.Dir.Settings().KeepRemoved, changed
 	}
+	trash.Frozen = f.Dir.HasEnded
 	restore := api.TrashRestore.Handle(f.Dir.ID, func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
 		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.Dir.Name)
 	})

@@ -194,6 +194,9 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 	}
 	hosted := m.settings.OwnerSettings(id).Retain > 0 && m.settings.Owner(id) == m.service.Node.Name
 	t := store.Tick{Elapsed: min(elapsed, 2*interval), Keep: keep, Interval: point, Current: hosted} // a pause is no running time
+	if m.settings.OwnerSettings(id).HasEnded() {                                                     // its points stay until the operator has chosen
+		t.Elapsed = 0
+	}
 	var failed error
 	for _, v := range slices.Backward(d.vaults) {
 		expired, err := keep < 0, error(nil)

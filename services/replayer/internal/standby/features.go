@@ -26,5 +26,6 @@ func (sb *Standby) runTrash(ctx context.Context, own *host.Copy) {
 		changed := sb.Dir.Config.Changed()
 		return sb.Dir.Config.OwnerSettings(sb.Dir.ID).KeepRemoved, changed
 	}
+	trash.Frozen = sb.Dir.HasEnded
 	trash.Run(ctx)
 }

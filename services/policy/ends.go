@@ -1,0 +1,110 @@
+package policy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/remote"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// After a host has missed its primary, the pause between two checks doubles from endPollMin to endPollMax. After a start
+// it begins at endPollFirst.
+const (
+	endPollMin   = time.Second
+	endPollFirst = 30 * time.Second
+	endPollMax   = 5 * time.Minute
+)
+
+// endWatcher ends the replicas whose primaries have removed their directories; see [state.State.DecideEnd].
+type endWatcher struct {
+	stateLog *statelog.Log
+	bus      *bus.Bus
+	remote   *remote.Client
+	log      *slog.Logger
+	due      chan struct{}
+}
+
+// observe schedules a check when a host misses its primary.
+func (w *endWatcher) observe(fact events.Fact) {
+	if f, ok := fact.(*events.DirectoryMeasured); ok && (f.Ending || f.Unheard) {
+		wait.Wake(w.due)
+	}
+}
+
+// run checks all pools with replicas until ctx ends. The tree follower also checks each listing that it gets.
+func (w *endWatcher) run(ctx context.Context) {
+	for delay := endPollFirst; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.due:
+			delay = endPollMin
+		case <-time.After(delay):
+			delay = min(2*delay, endPollMax)
+		}
+		for _, pool := range statelog.Get(w.stateLog, (*state.State).PoolsWithReplicas) {
+			listings := w.remote.ListPool(ctx, pool, false)
+			if err := w.check(ctx, pool, listings, state.OffersOf(pool, listings)); err != nil && ctx.Err() == nil {
+				w.log.Warn("the replica of a removed directory is not ended or renamed yet; retrying", "pool", pool, "error", err)
+			}
+		}
+		wait.Sleep(ctx, endPollMin) // many hosts report at once
+	}
+}
+
+// check takes all steps that are due for the orphans of a pool.
+func (w *endWatcher) check(ctx context.Context, pool string, listings []*state.Listing, offers []state.Offer) (err error) {
+	orphans := statelog.Get(w.stateLog, func(st *state.State) []state.Orphan { return st.Orphans(pool, offers) })
+	w.askPeers(ctx, orphans, listings)
+	for _, o := range orphans {
+		if o.End != nil {
+			err = errors.Join(err, w.settle(ctx, o, listings))
+		}
+	}
+	return err
+}
+
+// askPeers gives the orphans the ends that the answering peers have recorded.
+func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listings []*state.Listing) {
+	for _, l := range listings {
+		var open []string
+		for _, o := range orphans {
+			if o.End == nil {
+				open = append(open, o.History)
+			}
+		}
+		if l.Err != nil || len(open) == 0 {
+			continue
+		}
+		removed, _ := w.remote.RemovedAt(ctx, l.Peer, open...) // the next check asks again
+		for i, o := range orphans {
+			orphans[i].End = cmp.Or(o.End, remote.EndIn(removed, o.Offer.Name, o.History))
+		}
+	}
+}
+
+// settle publishes the steps of one orphan. Each fact commits its step, so any policy can take the next.
+func (w *endWatcher) settle(ctx context.Context, o state.Orphan, listings []*state.Listing) error {
+	if !o.End.Kept && statelog.Get(w.stateLog, func(st *state.State) bool { return st.Directories[o.ID] != nil && st.OwnerIsSettled(o.ID) }) {
+		o.Host, _ = w.remote.HostStatus(ctx, w.bus.Conn(), o.ID, 0) // a copy that is not open does not count as empty
+	}
+	for {
+		var step events.Fact
+		_, err := w.stateLog.Commit(ctx, events.StreamDirectories, func(st *state.State) (_ events.Fact, err error) {
+			step, err = st.DecideEnd(o, listings, statelog.Now())
+			return step, err
+		})
+		if step == nil || err != nil {
+			return err
+		}
+		w.log.Info("the replica of a removed directory has changed", "directory", o.Offer.Name.String(), "removed_by", o.End.Site, "fact", step.Kind())
+	}
+}

@@ -1,0 +1,105 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// findEnded finds a replica whose primary has removed the directory.
+func findEnded(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	d, err := st.FindActive(name)
+	if err == nil && !d.HasEnded() {
+		return nil, fault.New(fault.Busy, "the directory %s is not the replica of a removed directory", name)
+	}
+	return d, err
+}
+
+// mirrorKeep records that the copy of an ended replica stays, which ends its warning.
+func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	var id events.DirectoryID
+	_, err = c.stateLog.Change(ctx, "keep "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d, err := findEnded(st, name)
+		if err = cmp.Or(err, st.CheckEndSupport()); err != nil {
+			return nil, err
+		}
+		end := d.Settings.Ended
+		id, end.Kept = d.ID, true
+		return d.WithEnd(end, statelog.Now()), nil
+	})
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return c.describeIfKnown(id, name)
+}
+
+// noticeEnd records the end of a replica that is about to be removed, if no check has found it yet. Otherwise a script
+// that removes a directory at both sites would exclude its name now and then.
+func (c *Commands) noticeEnd(ctx context.Context, name events.DirectoryName) error {
+	id, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (id events.DirectoryID, _ error) {
+		_, tree := st.Trees.Containing(name)
+		if d, err := findReplica(st, name); err == nil && tree.Followed && !d.HasEnded() {
+			id = d.ID
+		}
+		return id, nil
+	})
+	if id == "" {
+		return err
+	}
+	host, _ := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0) // without it, no site is asked
+	end := c.remote.EndAt(ctx, cmp.Or(host.Primary, host.LastPrimary), name, host.History)
+	_, err = c.stateLog.Change(ctx, "end replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		if d, err := findReplica(st, name); err == nil && end != nil && d.ID == id && !d.HasEnded() {
+			return d.WithEnd(*end, statelog.Now()), nil
+		}
+		return nil, nil
+	})
+	return err
+}
+
+// endedID returns the ended replica that has a name, or "".
+func (c *Commands) endedID(name events.DirectoryName) events.DirectoryID {
+	return statelog.Get(c.stateLog, func(st *state.State) events.DirectoryID { return cmp.Or(st.Ended(name), &state.Directory{}).ID })
+}
+
+// wasFreed is [state.State.WasFreed], and waits briefly until the name is free.
+func (c *Commands) wasFreed(ctx context.Context, name events.DirectoryName) (freed bool) {
+	c.stateLog.Settle(ctx, func(st *state.State) bool {
+		freed = st.WasFreed(name)
+		return !freed || st.Names[name] == ""
+	})
+	return freed
+}
+
+// renameEnded frees a name if an ended replica has it.
+func (c *Commands) renameEnded(ctx context.Context, name events.DirectoryName) error {
+	if c.endedID(name) == "" {
+		return nil
+	}
+	_, err := c.stateLog.Change(ctx, "rename the ended replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		if d := st.Ended(name); d != nil {
+			return st.Rename(d, statelog.Now())
+		}
+		return nil, nil
+	})
+	return err
+}
+
+// renameForSuccessor is renameEnded if a peer has a new directory of that name.
+func (c *Commands) renameForSuccessor(ctx context.Context, name events.DirectoryName) error {
+	id := c.endedID(name)
+	if id == "" || !slices.ContainsFunc(c.remote.PeerCopies(ctx, id, name, 0), func(p api.PeerCopy) bool { return p.Other }) {
+		return nil
+	}
+	return c.renameEnded(ctx, name)
+}

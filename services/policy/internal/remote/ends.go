@@ -1,0 +1,96 @@
+package remote
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+// courtesyTimeout bounds the questions to peers that a removal can do without.
+const courtesyTimeout = 2 * time.Second
+
+// RemovedAt asks a peer which of some histories their primaries have removed.
+func (c *Client) RemovedAt(ctx context.Context, peer events.PeerAdded, histories ...string) ([]api.SharedDirectory, error) {
+	nc, err := c.connect(peer, grants.ConnectionFor("tidemark trees", peer.Pool)) // see listPeer
+	if err != nil {
+		return nil, err
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
+	defer cancel()
+	return api.RemovedAt(ctx, nc, peer, histories...)
+}
+
+// EndAt returns the end of a directory if the site that a replica has followed reports one in time, or else nil.
+func (c *Client) EndAt(ctx context.Context, site string, name events.DirectoryName, history string) *events.DirectoryEnd {
+	found := make(chan *events.DirectoryEnd, 1)
+	c.askBriefly(ctx, name.Pool, []string{site}, func(ctx context.Context, peer events.PeerAdded) {
+		removed, _ := c.RemovedAt(ctx, peer, history) // without an answer, it has not ended
+		select {
+		case found <- EndIn(removed, name, history):
+		default:
+		}
+	})
+	select {
+	case end := <-found:
+		return end
+	default:
+		return nil
+	}
+}
+
+// EndIn returns the end of a directory among a peer's removals, or nil. Whether to keep a copy is each site's own choice.
+func EndIn(removed []api.SharedDirectory, name events.DirectoryName, history string) *events.DirectoryEnd {
+	for _, d := range removed {
+		if d.Path == name.Path && d.History == history {
+			return &events.DirectoryEnd{Site: d.Ended.Site, At: d.Ended.At}
+		}
+	}
+	return nil
+}
+
+// AwaitReplicas gives the connected replicas of a primary a moment to receive the end of its journal. One that lacks
+// the removal of the last image would ask its operator what to do with that.
+func (c *Client) AwaitReplicas(ctx context.Context, id events.DirectoryID, name events.DirectoryName) {
+	if len(c.addressablePeers(name.Pool)) == 0 {
+		return
+	}
+	here, _ := c.HostStatus(ctx, c.bus.Conn(), id, 0) // without it, no replica is connected
+	var sites []string
+	for _, r := range here.Replicas {
+		if r.State != api.ReplicaSilent && r.State != api.ReplicaDisconnected {
+			sites = append(sites, r.Site)
+		}
+	}
+	c.askBriefly(ctx, name.Pool, sites, func(ctx context.Context, peer events.PeerAdded) {
+		for backoff := (wait.Backoff{First: PollInterval, Max: courtesyTimeout / 8}); ; {
+			there := c.copyAt(ctx, peer, name, "", 0)
+			if there.Error != "" || there.Role != events.Slave || there.Position.Position >= here.Position.Position || !wait.Sleep(ctx, backoff.Next()) {
+				return
+			}
+		}
+	})
+}
+
+// askBriefly calls ask for some peers of a pool concurrently. It returns after courtesyTimeout even if a call is still
+// connecting.
+func (c *Client) askBriefly(ctx context.Context, pool string, sites []string, ask func(context.Context, events.PeerAdded)) {
+	ctx, cancel := context.WithTimeout(ctx, courtesyTimeout)
+	var wg sync.WaitGroup
+	for _, peer := range c.addressablePeers(pool) {
+		if slices.Contains(sites, peer.Site) {
+			wg.Go(func() { ask(ctx, peer) })
+		}
+	}
+	go func() {
+		wg.Wait()
+		cancel()
+	}()
+	<-ctx.Done()
+}

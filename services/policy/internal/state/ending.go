@@ -1,0 +1,103 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// Orphan is a replica that has ended, or whose primary no peer claims to be, with all that decides its fate.
+type Orphan struct {
+	ID      events.DirectoryID
+	History string
+	Offer   Offer // what the peers have under its name
+	// End is the removal that this site or a peer has recorded, or nil.
+	End *events.DirectoryEnd
+	// Host is the status of its copy, or zero if no host has that open.
+	Host api.Status
+}
+
+// hasPrimary reports whether a peer is, or is becoming, the primary of one of some histories.
+func (o Offer) hasPrimary(histories ...string) bool {
+	return slices.ContainsFunc(o.Copies, func(c OfferedCopy) bool {
+		return (c.Role == events.Master || c.Promoting) && slices.Contains(histories, c.History)
+	})
+}
+
+// mayEnd reports whether a directory is a replica that nothing else is removing.
+func (d *Directory) mayEnd() bool { return d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() }
+
+// PoolsWithReplicas returns the sorted pools in which a replica could end.
+func (s *State) PoolsWithReplicas() (pools []string) {
+	for _, d := range s.Directories {
+		if p := s.Pools[d.Name.Pool]; d.mayEnd() && p != nil && p.Mirroring && !slices.Contains(pools, d.Name.Pool) {
+			pools = append(pools, d.Name.Pool)
+		}
+	}
+	slices.Sort(pools)
+	return pools
+}
+
+// Orphans returns the orphans of a pool, given the result of [OffersOf].
+func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
+	for id, d := range s.Directories {
+		if d.Name.Pool != pool || !d.mayEnd() {
+			continue
+		}
+		o := Orphan{ID: id, History: s.identityOf(d), Offer: Offer{Name: d.Name}, End: d.End()}
+		if i, found := slices.BinarySearchFunc(offers, d.Name.Path, func(o Offer, path string) int { return strings.Compare(o.Name.Path, path) }); found {
+			o.Offer = offers[i]
+		}
+		if d.HasEnded() || !o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != "" {
+			all = append(all, o)
+		}
+	}
+	return all
+}
+
+// DecideEnd returns the next step of an orphan, or nil: it follows again, is freed, ends, or is renamed.
+func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (events.Fact, error) {
+	d := s.Directories[o.ID]
+	switch {
+	case d == nil || !d.mayEnd() || d.Name != o.Offer.Name || s.identityOf(d) != o.History || o.End == nil:
+		return nil, nil
+	case o.Offer.hasPrimary(o.History) && d.HasEnded(): // another site has revived it
+		return d.WithEnd(events.DirectoryEnd{}, now), nil
+	case o.Offer.hasPrimary(o.History), !d.HasEnded() && (s.primaryMayLive(o, listings) || o.isApplying(d.Settings)):
+		return nil, nil
+	case o.Host.Empty && s.mayFree(d, now):
+		return &events.DirectoryRemoved{Directory: d.ID, Pool: d.Name.Pool, At: now, Ended: o.End}, nil
+	case !d.HasEnded():
+		return d.WithEnd(*o.End, now), nil
+	}
+	if v := s.classifyFree(o.Offer); v.Add || v.NeedsHistory || v.NeedsAction {
+		return s.Rename(d, now)
+	}
+	return nil, nil
+}
+
+// primaryMayLive reports whether the removal may be that of a former primary, while the present one does not answer.
+func (s *State) primaryMayLive(o Orphan, listings []*Listing) bool {
+	switch primary := cmp.Or(o.Host.Primary, o.Host.LastPrimary); primary {
+	case o.End.Site:
+		return false
+	case "", s.Site.Name:
+		return slices.ContainsFunc(listings, func(l *Listing) bool { return l.Err != nil })
+	default:
+		return !slices.ContainsFunc(listings, func(l *Listing) bool { return l.Peer.Site == primary && l.Err == nil })
+	}
+}
+
+// isApplying reports whether the copy is about to apply its last entries, which may leave it empty.
+func (o Orphan) isApplying(settings Settings) bool {
+	return o.Host.Ending && o.Host.Applied.Position < o.Host.Position.Position && settings.Delay == 0 && !settings.Paused
+}
+
+// mayFree reports whether the site has nothing of a directory beyond what its host can see.
+func (s *State) mayFree(d *Directory, now events.Instant) bool {
+	return !d.Settings.Ended.Kept && d.Settings.Retain <= 0 && len(d.SoftMasters) == 0 &&
+		len(newView(s, d.ID, now, "").oldCopies()) == 0 && s.CheckNoPendingClones(d) == nil
+}

@@ -1,0 +1,65 @@
+package state
+
+import (
+	"errors"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+func TestDecideEnd(t *testing.T) {
+	primary := func(history string) []OfferedCopy {
+		return []OfferedCopy{{SharedDirectory: api.SharedDirectory{Directory: api.Directory{Role: events.Master}, History: history}}}
+	}
+	end := &events.DirectoryEnd{Site: "east"}
+	ended := &events.DirectoryConfigured{Directory: "d", Ended: end}
+	tests := []struct {
+		name   string
+		facts  []events.Fact
+		change func(*Orphan)
+		want   string // the kind of the fact, or "error"
+	}{
+		{"empty", nil, func(o *Orphan) { o.Host.Empty = true }, "directory_removed"},
+		{"not empty", nil, func(*Orphan) {}, "directory_configured"},
+		{"merely absent", nil, func(o *Orphan) { o.End, o.Host.Empty = nil, true }, ""},
+		{"another history", nil, func(o *Orphan) { o.History = "other" }, ""},
+		{"its last primary is silent", nil, func(o *Orphan) { o.Host.LastPrimary = "north" }, ""},
+		{"its primary is no peer", nil, func(o *Orphan) { o.Host.Primary = "south" }, ""},
+		{"it has a primary", nil, func(o *Orphan) { o.Offer.Copies = primary("h") }, ""},
+		{"retained points", []events.Fact{&events.DirectoryConfigured{Directory: "d", Retain: 1}}, func(o *Orphan) { o.Host.Empty = true }, "directory_configured"},
+		{"ended", []events.Fact{ended}, func(*Orphan) {}, ""},
+		{"revived", []events.Fact{ended}, func(o *Orphan) { o.Offer.Copies = primary("h") }, "directory_configured"},
+		{"successor", []events.Fact{ended}, func(o *Orphan) { o.Offer.Copies = primary("new") }, "directory_renamed"},
+		{
+			"successor, and an older node",
+			[]events.Fact{ended, &events.InstanceAdded{Node: "old", Service: events.ServiceReplayer}},
+			func(o *Orphan) { o.Offer.Copies = primary("new") }, "error",
+		},
+	}
+	for _, test := range tests {
+		s := NewState()
+		for _, f := range append([]events.Fact{
+			&events.PoolCreated{Pool: "p"},
+			&events.MirrorEnabled{Pool: "p"},
+			&events.PeerAdded{Pool: "p", Peer: "e", Site: "east", URL: "nats://east", Direction: events.ReceiveAndSend},
+			&events.TreeTracked{Pool: "p", Path: "/"},
+			&events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/a", History: "h"},
+		}, test.facts...) {
+			s.Evolve(1, f)
+		}
+		o := s.Orphans("p", nil)[0]
+		o.End, o.Host.LastPrimary = end, "east"
+		test.change(&o)
+		listings := []*Listing{{Peer: events.PeerAdded{Site: "east"}}, {Peer: events.PeerAdded{Site: "north"}, Err: errors.New("silent")}}
+		got := ""
+		if f, err := s.DecideEnd(o, listings, 0); err != nil {
+			got = "error"
+		} else if f != nil {
+			got = f.Kind()
+		}
+		if got != test.want {
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		}
+	}
+}

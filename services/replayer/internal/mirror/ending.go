@@ -1,0 +1,67 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// Policy decides that a replica has ended. The code here only keeps the replica quiet until then, and lets policy know.
+
+// errRemoved ends an attempt to follow a site that has removed the directory.
+var errRemoved = errors.New("it has removed the directory")
+
+// checkRemoval takes the result of src.refreshState, and returns errRemoved instead while the copy is ending. Only the
+// word of the site that was followed counts: a former primary's removal must not hide the silence of the present one.
+func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr error) error {
+	own, last := s.Status.Copy(), s.Last()
+	if own == nil || (last == nil || last.SiteID != src.SiteID) && cmp.Or(s.Status.Primary.LastSite(), src.Site) != src.Site {
+		return resolveErr
+	}
+	history := cmp.Or(s.Dir.Resync.History, own.Store.Identity().History)
+	removed := slices.Contains(src.removed, history)
+	if history != "" && errors.As(resolveErr, new(follow.AbsentError)) {
+		reqCtx, cancel := src.RequestContext(ctx, src.Timeouts.Request)
+		defer cancel()
+		all, _ := api.RemovedAt(reqCtx, src.Link.Talk.Conn(), src.Peer, history) // without an answer, it is merely absent
+		removed = slices.ContainsFunc(all, func(d api.SharedDirectory) bool { return d.Path == s.Dir.Name.Path })
+	}
+	if removed || resolveErr == nil && src.primary {
+		s.Status.SetEnding(ctx, removed)
+	}
+	if removed && last != nil && last.SiteID == src.SiteID {
+		s.last.CompareAndSwap(last, nil) // a request to unregister there would get no answer
+	}
+	if removed && s.Status.IsEnding() {
+		return errRemoved
+	}
+	return resolveErr
+}
+
+// untilRemoved runs a session, and ends it if its source removes the directory. To the session that looks like a move to
+// another node, for which it would wait until the primary counts as silent.
+func (s *Selector) untilRemoved(ctx context.Context, src *Remote, session func(context.Context) error) error {
+	var watch sync.WaitGroup
+	defer watch.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	src.OnInterrupted = func() {
+		watch.Go(func() {
+			probe := &Remote{Source: src.OnSameLink(""), Peer: src.Peer}
+			probe.Site, probe.SiteID = src.Site, src.SiteID
+			if err := s.checkRemoval(ctx, probe, probe.refreshState(ctx, s.Dir.Name)); errors.Is(err, errRemoved) {
+				cancel(err)
+			}
+		})
+	}
+	err := session(ctx)
+	if errors.Is(context.Cause(ctx), errRemoved) {
+		return errRemoved
+	}
+	return err
+}
