@@ -194,6 +194,20 @@ func TestConditionOfANamesake(t *testing.T) {
 	}))
 }
 
+func TestConditionOfAnEndedReplica(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	east, west := pair(t)
+	followAll(t, east, west, "vms/a")
+	o := observe(t, west)
+	west.must("mirror", "set", "vms/a", "--delay", "1h")
+	west.revoked = []string{string(east.directoryID("vms/a"))}
+	east.mustUnused("image", "remove", "vms/a/disk")
+	east.must("dir", "remove", "vms/a")
+	o.expect(condition.ReplicaEnded, "vms/a")
+	o.remedy(condition.ReplicaEnded, "vms/a", looking("mirror status", "keep the copy", func() { west.must("mirror", "keep", "vms/a") }))
+}
+
 func TestConditionOfAReplacedPrimary(t *testing.T) {
 	t.Parallel()
 	monitorQuickly(t)

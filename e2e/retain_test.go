@@ -102,7 +102,7 @@ func TestAttackerAtThePrimary(t *testing.T) {
 	east.must("dir", "remove", dir)
 	await(t, waitTimeout, "west knows of the removal", func() error {
 		m := west.mirror(dir)
-		return unless(contains(m.Error, "there is no directory"), "%+v", m)
+		return unless(m.Ended != nil, "%+v", m)
 	})
 	east.must("mirror", "peer", "remove", "vms", "west")
 
