@@ -98,6 +98,9 @@ func (o Orphan) isApplying(settings Settings) bool {
 
 // mayFree reports whether the site has nothing of a directory beyond what its host can see.
 func (s *State) mayFree(d *Directory, now events.Instant) bool {
+	if d.HasEnded() && d.Settings.Retain < 0 { // an operator is at work on it, whose next command expects it
+		return false
+	}
 	return !d.Settings.Ended.Kept && d.Settings.Retain <= 0 && len(d.SoftMasters) == 0 &&
 		len(newView(s, d.ID, now, "").oldCopies()) == 0 && s.CheckNoPendingClones(d) == nil
 }
