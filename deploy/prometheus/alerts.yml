@@ -787,6 +787,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a directory was demoted, and no site is its primary"
           description: "Run `tidemark mirror promote` at the site that is to take writes."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: ReplicaEnded
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="replica_ended"})
+        for: 5m
+        labels: { severity: warning, condition: replica_ended }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the primary has removed a directory, and its replica here may still hold data"
+          description: "Keep the copy with `tidemark mirror keep`, free it with `tidemark mirror remove --ended`, or revive it with `tidemark mirror promote --force`."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: MirroringEnded
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="mirroring_ended"})

@@ -80,6 +80,9 @@ func (g *generator) replaceImage(d *directory) {
 }
 
 func (g *generator) replaceDirectory(d *directory) {
+	if g.chance(40) { // so that the replica does not end empty
+		g.add("try replica: mirror set %s %s", d.name, pick(g, "--keep-removed 1h", "--retain 2m"))
+	}
 	g.removeImage(d)
 	g.command("primary", "dir remove %s", d.name)
 	d.moments = nil

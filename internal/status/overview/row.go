@@ -107,6 +107,9 @@ func (row Row) Warnings() []Warning { return slices.DeleteFunc(row.allWarnings()
 
 // allWarnings includes the steps of a transition.
 func (row Row) allWarnings() []Warning {
+	if row.hasEnded() {
+		return row.endWarnings()
+	}
 	found := row.replacementWarnings()
 	if row.Replaced != nil { // its clients, jobs, schedules and backups are the other site's now
 		if row.FullDisk != "" {
@@ -194,6 +197,8 @@ func (row Row) stateWarning() (Warning, bool) {
 		return row.warning(condition.DiskFull, freeSpaceReplicaHint, "%s", row.FullDisk), true
 	case row.FullDisk != "":
 		return row.warning(condition.DiskFull, freeSpaceHint, "%s", row.FullDisk), true
+	case row.Absent:
+		return row.warning(condition.ReplicaStalled, row.absenceHint(), "error: %s", row.Error), true
 	case row.State == Errored:
 		return row.warning(row.errorCondition(), cmp.Or(row.errorHint(), row.retryHint()), "error: %s", row.Error), true
 	case row.State == Disconnected:

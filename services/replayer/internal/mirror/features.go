@@ -22,7 +22,12 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})
-	schedules := func() map[string]events.TreeScheduleSet { return f.Dir.Config.Schedules(f.Dir.Name) }
+	schedules := func() map[string]events.TreeScheduleSet {
+		if f.Dir.Settings().HasEnded() {
+			return nil
+		}
+		return f.Dir.Config.Schedules(f.Dir.Name)
+	}
 	return host.Features{
 		own.Ageing(host.Opened, schedules),
 		{Handlers: []rpc.Handler{verify}},
