@@ -138,6 +138,15 @@ func newImageResize(c *cli) *cobra.Command {
 // hasSnapshots matches the refusal to remove an image with snapshots, which has no code of its own.
 var hasSnapshots = regexp.MustCompile(`" has \S+ snapshots?$`)
 
+// purgeError returns the error of a purge, together with the refusal that led to it if the host is too old to purge.
+// That error has no code of its own.
+func purgeError(refusal, err error) error {
+	if err != nil && strings.Contains(err.Error(), "does not serve "+api.ImagePurge.Name) {
+		return fmt.Errorf("%w; --with-snapshots has no effect, because %w", refusal, err)
+	}
+	return err
+}
+
 func newImageRemove(c *cli) *cobra.Command {
 	var withSnapshots bool
 	cmd := &cobra.Command{
@@ -151,7 +160,7 @@ between. If one of them is protected or open, nothing is removed.`,
 		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
 			err := s.RemoveImage(ctx, name) // first, because it also serves conflict images and earlier releases
 			if fault.CodeOf(err) == fault.Busy && withSnapshots {
-				err = api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
+				err = purgeError(err, api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image}))
 			} else if err != nil && hasSnapshots.MatchString(err.Error()) {
 				err = fmt.Errorf("%w: --with-snapshots removes its snapshots too", err)
 			}
