@@ -54,6 +54,8 @@ type decision struct {
 	code    fault.Code // of an obstacle
 	// passing is set for an obstacle that may go away by itself. A move that has begun waits for that.
 	passing bool
+	// overrules is set if the command promotes a replaced primary by force.
+	overrules bool
 }
 
 func because(step Step, format string, args ...any) decision {
@@ -82,10 +84,19 @@ type Goal struct {
 	comesBack bool
 	site      string // this site's name
 	guests    guests
+	// abandoned has the IDs of the resyncs that Discard cancels to get their space. The plan fixes them.
+	abandoned map[events.DirectoryName]string
+	// announced has the directories whose history the plan gives up. It is nil until there is a plan.
+	announced map[events.DirectoryName]bool
 }
 
 // decide returns the next step of a directory.
-func (g Goal) decide(p *pair) decision { return checkNodes(p, g.decideByRoles(p)) }
+func (g Goal) decide(p *pair) decision {
+	if g.abandoned[p.name] != "" { // the request for that resync has chosen the history
+		g.Keep = cmp.Or(g.Keep, p.peer.Site)
+	}
+	return checkNodes(p, g.decideByRoles(p))
+}
 
 func (g Goal) decideByRoles(p *pair) decision {
 	here, there := &p.here, &p.there
@@ -171,8 +182,9 @@ func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
 	switch {
 	case replaced(here) && !p.there.primary() && (p.silent != "" || here.status.Replaced.Silent):
-		return because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or, if it is lost for good, go on without all that was written there", here.status.Replaced.By).
-			as(fault.SplitBrain).try(hints.Command("mirror", "promote", "--force", argument(g.Scope)))
+		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or, if it is lost for good, go on without all that was written there", here.status.Replaced.By)
+		d.overrules = true
+		return d.as(fault.SplitBrain).try(hints.Command("mirror", "promote", "--force", p.target()))
 	case replaced(here), !here.primary() && here.status.Split != nil && p.there.primary():
 		return g.needsFailback(p)
 	case !here.primary() && here.open() && here.status.Unpromotable && len(here.nodes()) == 1 && len(here.OldCopies) == 0:
@@ -286,12 +298,16 @@ func (g Goal) decideReplica(p *pair) decision {
 	switch {
 	case here.Paused && !s.Demoted:
 		return because(Blocked, "its replica is paused").try(hints.Command("mirror", "resume", p.name.String()))
-	case g.Discard && here.resyncLacksSpace() && len(here.nodes()) == 1:
+	case g.cancels(p):
 		return g.checkSource(p, Resync)
-	case g.Back && !g.Discard && here.resyncLacksSpace():
+	case g.Discard && here.resyncLacksSpace():
+		return because(Blocked, "%s; the plan did not delete the copy here first, so free space, or %s", s.FullDisk, planAgain).as(fault.NoSpace)
+	case g.Back && here.resyncLacksSpace():
 		return because(Blocked, "%s; %s", s.FullDisk, orDiscard).as(fault.NoSpace).try(hints.Command("df"))
-	case s.FullDisk != "":
+	case s.FullDisk != "" && !g.freesSpaceFor(p):
 		return because(Blocked, "%s", s.FullDisk).as(fault.NoSpace).try(hints.Command("df"))
+	case s.FullDisk != "" && s.Split == nil:
+		return because(Wait, "%s", s.FullDisk).try(hints.Command("df"))
 	case !there.exists() && !s.Demoted && here.empty():
 		return because(Skip, "an empty replica of a directory that no other site has")
 	case !there.exists() && !s.Demoted:

@@ -2,6 +2,8 @@ package failover
 
 import (
 	"context"
+	"errors"
+	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/admin"
@@ -9,31 +11,62 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 )
 
 // orDiscard names the flag, but no command: it deletes data, so an operator must not paste it unread.
 const orDiscard = "free space, or, if you cannot, add --discard --dry-run to see what a fail-back without room deletes"
 
+const planAgain = "run it again to see a new plan"
+
 func (t *task) resyncs() bool { return t.step == Yield || t.step == Resync }
 
-func (s *side) resyncLacksSpace() bool {
-	return s.open() && s.status.State == stateResync && s.status.FullDisk != ""
+func (s *side) resyncLacksSpace() bool { return s.resync().ID != "" && s.status.FullDisk != "" }
+
+// resync returns the job that fills a new copy next to the open one, or zero.
+func (s *side) resync() (job api.Job) {
+	if s.open() {
+		job, _ = lists.Find(s.status.Jobs, func(j api.Job) bool { return j.Type == events.JobResync })
+	}
+	return job
 }
 
-// stagedBytes returns how much a running resync has copied.
-func (s *side) stagedBytes() uint64 {
-	job, _ := lists.Find(s.status.Jobs, func(j api.Job) bool { return j.Type == events.JobResync })
-	return job.Cur
+// crowdingResyncs returns the IDs of all resyncs at the nodes that lack space. Any of them would take what is freed there.
+func crowdingResyncs(pairs []*pair) map[events.DirectoryName]string {
+	full, ids := map[string]bool{}, map[events.DirectoryName]string{}
+	for _, p := range pairs {
+		full[p.here.Node] = full[p.here.Node] || p.here.status.FullDisk != ""
+	}
+	for _, p := range pairs {
+		if id := p.here.resync().ID; id != "" && full[p.here.Node] {
+			ids[p.name] = id
+		}
+	}
+	return ids
 }
 
-// emptiesFirst reports whether the old copy has to go before the new one is made. That needs [Goal.Discard].
-func (t *task) emptiesFirst() bool { return t.resyncs() && (t.tight || t.here.resyncLacksSpace()) }
+// cancels reports whether a directory still runs a resync that the move abandons.
+func (g Goal) cancels(p *pair) bool {
+	id := g.abandoned[p.name]
+	return id != "" && id == p.here.resync().ID
+}
 
-// checkSource returns the step that gives up this site's history, unless it would discard what may be the last good copy.
+// freesSpaceFor reports whether a lack of space may pass, because the move cancels resyncs or has emptied this copy. A
+// host takes a moment to notice that.
+func (g Goal) freesSpaceFor(p *pair) bool {
+	return len(g.abandoned) > 0 || g.Discard && g.announced[p.name] && p.here.status.Unpromotable
+}
+
+// emptiesFirst reports whether the plan deletes the old copy before the new one is made. That needs [Goal.Discard].
+func (t *task) emptiesFirst() bool { return t.resyncs() && t.tight }
+
+// checkSource returns the step that gives up this site's history, unless it would discard what the plan has not
+// announced, or what may be the last good copy.
 func (g Goal) checkSource(p *pair, giveUp Step) decision {
 	switch there := &p.there; {
 	case !g.Discard:
+	case g.announced != nil && !g.announced[p.name]:
+		return because(Blocked, "it needs a resync, and the plan did not say what that deletes; %s", planAgain)
 	case p.peer.client == nil:
 		return because(Blocked, "--discard needs an operator's context of site %s, to see that its copy is whole", p.peer.Site)
 	case !there.primary() || !there.open() || replaced(there) || there.status.Recovery != nil:
@@ -78,32 +111,48 @@ func (m *Move) discardedSizes(ctx context.Context) map[*task]uint64 {
 }
 
 // dueResyncs returns the directories whose resync may be requested now. With [Goal.Discard] that is one, once no other is
-// being copied. One that has run out of space comes first.
+// being copied. Before that, all whose resync is to be cancelled are due.
 func (m *Move) dueResyncs() []*task {
 	due := m.at(Resync)
 	if !m.Discard || len(due) == 0 {
 		return due
 	}
-	stuck := func(t *task) bool { return t.step == Resync && t.here.resyncLacksSpace() && !t.emptied }
+	if crowding := slices.DeleteFunc(slices.Clone(due), func(t *task) bool { return !m.cancels(t.pair) }); len(crowding) > 0 {
+		return crowding
+	}
 	copying := func(t *task) bool {
 		s := &t.here.status
-		return !t.ended() && !stuck(t) && (s.State == stateResync || s.Unpromotable || t.step == Unknown || t.sent == Resync && !t.wasReady)
+		return !t.ended() && (s.State == stateResync || s.Unpromotable || t.step == Unknown || t.sent == Resync && !t.wasReady)
 	}
 	if m.count(copying) > 0 {
 		return nil
 	}
-	if t, found := lists.Find(due, stuck); found {
-		return []*task{t}
-	}
 	return due[:1]
 }
 
-// empty deletes this site's copy, which a first sync then fills.
-func (m *Move) empty(ctx context.Context, t *task, here *side) error {
-	err := api.MirrorEmpty.Do(ctx, m.Here.HostOnce(here.Directory), api.EmptyRequest{End: here.status.Position.Position})
-	if rpc.IsNoResponder(err) {
-		return fault.New(fault.NotReady, "node %s does not discard its copy; releases up to 0.4.0 cannot: %w", here.Node, err)
+// cancelResync makes the host drop the new copy. The old one stays.
+func (m *Move) cancelResync(ctx context.Context, t *task) error {
+	r := api.JobVerbRequest{JobRequest: api.JobRequest{ID: m.abandoned[t.name]}, Verb: events.JobCancel}
+	return fault.Ignore(fault.Busy, api.JobControl.Do(ctx, m.Here.HostOnce(t.here.Directory), r)) // it is ending by itself
+}
+
+// checkReleases blocks the directories that would have to be emptied at a node that cannot do that.
+func (m *Move) checkReleases(ctx context.Context, hostOf func(events.DirectoryID) api.Target) {
+	for _, t := range m.tasks {
+		if t.emptiesFirst() && cannotEmpty(ctx, hostOf(t.here.ID), t.here.primary()) {
+			t.block(because(Blocked, "it does not fit twice, and node %s runs a release that cannot delete the old copy first; upgrade that node, or free space", t.here.Node).
+				as(fault.NoSpace).try(hints.Command("df")))
+		}
 	}
-	t.emptied = err == nil
-	return err
+}
+
+// cannotEmpty reports whether a host is older than [api.MirrorEmpty]. No node reports its release, so it sends a request
+// that is always refused: no copy ends at that position, and no image lacks a name. Only replicas serve the former, so a
+// primary gets another request of the same release.
+func cannotEmpty(ctx context.Context, host api.Target, primary bool) bool {
+	host = api.Probe(host, func() error { return errors.ErrUnsupported })
+	if primary {
+		return errors.Is(api.ImagePurge.Do(ctx, host, api.ImageRequest{}), errors.ErrUnsupported)
+	}
+	return errors.Is(api.MirrorEmpty.Do(ctx, host, api.EmptyRequest{End: ^events.Position(0)}), errors.ErrUnsupported)
 }

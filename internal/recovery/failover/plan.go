@@ -49,10 +49,21 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 		return Plan{}, err
 	}
 	m.checkSpace(m.inspect(ctx), m.discardedSizes(ctx))
+	b, err := m.Here.Connect()
+	if err != nil {
+		return Plan{}, err
+	}
+	m.checkReleases(ctx, func(id events.DirectoryID) api.Target { return api.ToHost(b.Conn(), id) })
+	m.checkThirdSites(ctx)
 	m.assessLosses(ctx)
+	m.announced = map[events.DirectoryName]bool{}
 	var steps, dangers Remarks
 	for _, t := range m.tasks {
 		name := t.name.String()
+		m.announced[t.name] = t.resyncs()
+		if t.resyncs() && m.cancels(t.pair) {
+			steps.Add(name, "cancel the resync, to free its space", "")
+		}
 		steps.Add(name, t.intention(m.Discard), "")
 		dangers.Add(name, t.danger(m.Discard), "")
 		m.noteSettings(t)

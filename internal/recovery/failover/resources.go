@@ -52,7 +52,7 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 		room[site] += room[node]
 	}
 	for t := range freed {
-		if staged := t.here.stagedBytes(); staged > 0 { // they are deleted with the old copy
+		if staged := t.here.resync().Cur; staged > 0 { // the move cancels that resync first
 			room[t.here.Node] += staged
 			room[site] += staged
 		}
@@ -79,6 +79,8 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 			free, known := room[node]
 			return known && min(old, sizes[t]) > min(free-needed[node], room[site]-needed[site])
 		})
+		// The sizes are estimates. Without this, a resync that has not fitted could be planned again and again.
+		t.tight = t.tight || t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1)
 		if t.tight && len(t.here.nodes()) > 1 { // a standby is rebuilt next to its old copy
 			t.block(because(Blocked, "it has standbys, so each of its nodes needs room for a second copy; free space, or keep one copy for now with `cluster set --masters 1 --slaves 0`").
 				as(fault.NoSpace).try(hints.Command("df")))

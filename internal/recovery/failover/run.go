@@ -82,10 +82,9 @@ type task struct {
 	unrecorded    bool // promoted by force, by a release that does not record it
 	degraded      bool // by a change of its setting
 	lost          *admin.Loss
-	assessed      *admin.Loss  // what the plan expects a resync to give up
-	better        api.PeerCopy // that a forced promotion passes over
-	tight         bool         // its old and its new copy do not fit side by side
-	emptied       bool
+	assessed      *admin.Loss         // what the plan expects a resync to give up
+	better        api.PeerCopy        // that a forced promotion passes over
+	tight         bool                // the plan has found that its old and its new copy do not fit side by side
 	expected      []api.ClientSummary // the gateways that used it at the other site
 
 	// The most that it has reached: only more than that is progress.
@@ -231,6 +230,9 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 		return false, err
 	}
 	m.comesBack = m.comesBack || m.Back && slices.ContainsFunc(m.view.pairs, promotedOver)
+	if m.Discard && m.announced == nil {
+		m.abandoned = crowdingResyncs(m.view.pairs)
+	}
 	var tasks []*task
 	for _, p := range m.view.pairs {
 		t := cmp.Or(m.byPath[p.name.Path], &task{})
@@ -243,6 +245,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 		}
 	}
 	m.tasks = tasks
+	m.groupOverrules()
 	return progress, nil
 }
 

@@ -24,7 +24,10 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 		return true, m.promote(ctx, t)
 	default:
 	}
-	if t.sent == t.step && (t.step == Resync && (t.emptied || !t.emptiesFirst()) || t.step == Overrule) { // a second request would start it over
+	if m.cancels(t.pair) {
+		return false, m.cancelResync(request, t)
+	}
+	if t.sent == t.step && (t.step == Resync || t.step == Overrule) { // a second request would start it over
 		return false, nil
 	}
 	now, err := m.reread(request, *t.pair)
@@ -35,11 +38,9 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	case Yield:
 		return true, demote(request, m.Here, t.name)
 	case Resync:
-		if t.sent != Resync {
-			t.lost = m.lossOf(request, now, Resync)
-		}
+		t.lost = m.lossOf(request, now, Resync)
 		if t.emptiesFirst() {
-			return true, m.empty(request, t, &now.here)
+			return true, api.MirrorEmpty.Do(request, m.Here.HostOnce(now.here.Directory), api.EmptyRequest{End: now.here.status.Position.Position})
 		}
 		return true, api.MirrorResync.Do(request, m.Here, api.Resync{DirectoryName: t.name, KeepRefused: !m.Discard})
 	case Overrule:

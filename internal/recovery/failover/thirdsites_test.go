@@ -1,0 +1,42 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"tidemark/internal/proto/api"
+)
+
+func TestAdviceForcesOnlyReplacedPrimaries(t *testing.T) {
+	m := &Move{Config: Config{Goal: Goal{Scope: pool, Force: true}}}
+	for _, path := range []string{"/", "/a", "/a/north", "/b", "/web/1", "/web/2"} {
+		p := pairAt(path, primary(func(s *side) { s.status.Replaced = &api.Replacement{Silent: true} }))
+		if p.there = (side{}); path == "/a/north" {
+			p.here = replica()
+		}
+		m.tasks = append(m.tasks, &task{pair: p, decision: m.decide(p)})
+	}
+	m.groupOverrules()
+	var got []string
+	for _, blocked := range m.at(Blocked) {
+		_, scope, _ := strings.Cut(blocked.command, "--force ")
+		got = append(got, scope)
+	}
+	if want := []string{"vms/", "vms/a", "vms/b", "vms/web/...", "vms/web/..."}; !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+func TestClosedCopyAtAThirdSiteIsAnObstacle(t *testing.T) {
+	d := &task{pair: pairAt("/a", replica()), decision: decision{step: Switch}}
+	for c, want := range map[api.PeerCopy]Step{
+		{Site: "north", Error: "not open"}:              Blocked,
+		{Site: "north", Error: "not open", Other: true}: "",
+		{Site: "north"}: "",
+	} {
+		if got := d.decideThirdSites([]api.PeerCopy{c}); got.step != want {
+			t.Errorf("%+v: %q, want %q", c, got.step, want)
+		}
+	}
+}
