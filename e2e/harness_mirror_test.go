@@ -30,6 +30,7 @@ type mirrorState struct {
 	Primary   string   `json:"primary"`
 	State     string   `json:"state"`
 	Error     string   `json:"error"`
+	Ended     any      `json:"ended"`
 	Tag       uint32   `json:"tag"`
 	Position  position `json:"position"`
 	Received  position `json:"received"`
