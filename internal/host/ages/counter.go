@@ -46,6 +46,8 @@ type Counter struct {
 	urgent  bool           // the file lacks more than elapsed time
 	timer   *time.Timer    // nil unless started
 	resting bool           // the timer waits for the next message
+	holds   func() bool    // see [Counter.HoldWhile]; may be nil
+	held    bool           // its last result
 }
 
 // Open continues the count of the copy in folder, which is at a mark.
@@ -63,10 +65,27 @@ func Open(fsys vfs.FS, folder string, at events.Mark, log *slog.Logger) *Counter
 	return c
 }
 
+// HoldWhile keeps every age at zero while holds reports true. Each item then gets its whole retention again, where a mere
+// pause could leave an operator only seconds.
+func (c *Counter) HoldWhile(holds func() bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.holds = holds
+	c.advance()
+}
+
 // advance counts up to the present. The caller holds mu.
 func (c *Counter) advance() {
-	now := time.Now()
-	c.record.Ran, c.counted = c.record.Ran+now.Sub(c.counted), now
+	now, wasHeld := time.Now(), c.held
+	c.held = c.holds != nil && c.holds()
+	switch r := &c.record; {
+	case wasHeld:
+	case c.held:
+		r.Samples, c.urgent = []sample{{r.Samples[len(r.Samples)-1].Position, r.Ran}}, true
+	default:
+		r.Ran += now.Sub(c.counted)
+	}
+	c.counted = now
 }
 
 // Applied records that the copy has applied the message that ends at a mark.

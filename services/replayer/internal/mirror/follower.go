@@ -464,6 +464,7 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 	own.OpenConflicts()
 	own.History = history.NewManager(own.Copy)
 	own.History.Frozen = f.Dir.HasEnded
+	own.Ages.HoldWhile(f.Dir.HasEnded)
 	own.Features = f.features(own)
 	return own, nil
 }

@@ -28,5 +28,6 @@ func (sb *Standby) runTrash(ctx context.Context, own *host.Copy) {
 		return sb.Dir.Config.OwnerSettings(sb.Dir.ID).KeepRemoved, changed
 	}
 	trash.Frozen = sb.Dir.HasEnded
+	own.Ages.HoldWhile(sb.Dir.HasEnded)
 	trash.Run(ctx)
 }
