@@ -108,6 +108,9 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 		advice = "fetch what was written at the other site, and move the work back here:"
 	}
 	scopes := g.Map.exactly(moved, func(d api.Directory) bool {
+		if d.Ended != nil { // every move skips it
+			return true
+		}
 		row := g.rows[d.Name]
 		if site != "" { // what was created here meanwhile is to come along
 			return row != nil && row.Missing() && row.Split == nil

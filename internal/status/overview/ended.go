@@ -83,5 +83,8 @@ func (m Map) namesakeHint(site string, rows []Row) string {
 			do = append(do, "keep the one here: "+ours, "keep the one there: "+theirs)
 		}
 	}
+	if len(rows) > namesShown {
+		do = append(do, "the choices for "+directoryNames(rows[namesShown:])+" follow once these are made: "+ShowAll)
+	}
 	return strings.Join(do, Or)
 }

@@ -208,7 +208,9 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	} else if m.isPaused() {
 		m.Description = untilResumed(m.Directory)
 	}
-	m.Ended, m.Ending, m.Absent = s.Ended, s.Ending, s.Absent
+	if s.Role != events.Master { // the map may be older than a revival
+		m.Ended, m.Ending, m.Absent = cmp.Or(s.Ended, d.Ended), s.Ending, s.Absent
+	}
 	if m.hasEnded() {
 		m.Description = m.endDescription()
 	}

@@ -49,7 +49,7 @@ func (row Row) hasFirstSteps() bool {
 // expects reports whether one of the directory's own warnings is only a step of its transition.
 func (row Row) expects(w Warning) bool {
 	if row.Transition != api.BeingAdded {
-		return row.Transition == api.BeingRemoved
+		return row.Transition == api.BeingRemoved && w.Condition != condition.DiskFull
 	}
 	switch w.Condition {
 	case condition.DirectoryMoving, condition.CopySyncing:
@@ -66,7 +66,7 @@ func (row Row) expects(w Warning) bool {
 // expectsShared is [Row.expects] for a shared cause.
 func (row Row) expectsShared(c sharedCause) bool {
 	if row.Transition != api.BeingAdded {
-		return row.Transition == api.BeingRemoved
+		return row.Transition == api.BeingRemoved && c.state != api.ReplicaSilent
 	}
 	return c.state == missing && row.expectsReplica || c.condition() == condition.CopySyncing
 }

@@ -35,3 +35,15 @@ func TestNewDirectoryShowsItsRealFaults(t *testing.T) {
 		}
 	}
 }
+
+func TestRemovalHidesNoFaultOfADiskOrSite(t *testing.T) {
+	s := twenty(func(i int, s *api.Status) {
+		if s.Mirrored = i == 0; s.Mirrored {
+			s.FullDisk, s.Replicas = "full", []api.Replica{{Site: "west", State: api.ReplicaSilent}}
+		}
+	})
+	s.Rows[0].Transition = api.BeingRemoved
+	if got := s.Warnings(); len(got) != 2 {
+		t.Errorf("%v, want the full disk and the silent site", got)
+	}
+}
