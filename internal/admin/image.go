@@ -38,14 +38,15 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	return CreatedImage{image, d.SingleMaster}, err
 }
 
-// ResolveOrCreate returns policy's record of a directory, which it creates if it is missing.
+// ResolveOrCreate returns policy's record of a directory, which it creates if it is missing. An ended replica leaves
+// its name to the new one.
 func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
 	d, err := c.Resolve(ctx, name)
-	if fault.CodeOf(err) == fault.NotFound {
+	if fault.CodeOf(err) == fault.NotFound || d.Ended != nil {
 		d, err = api.DirectoryCreate.Call(ctx, c, name)
 		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
 			existing, resolveErr := c.Resolve(ctx, name)
-			if fault.CodeOf(resolveErr) != fault.NotFound {
+			if fault.CodeOf(resolveErr) != fault.NotFound && existing.Ended == nil {
 				d, err = existing, resolveErr
 			}
 		}

@@ -186,7 +186,7 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptio
 		resolve = r.site.Resolve
 	}
 	directory, err := resolve(ctx, d.name)
-	if o.DryRun && fault.CodeOf(err) == fault.NotFound {
+	if o.DryRun && (fault.CodeOf(err) == fault.NotFound || directory.Ended != nil) {
 		return nil
 	} else if err != nil {
 		return err

@@ -127,10 +127,7 @@ func (c *Client) Contacts(ctx context.Context) api.Contacts {
 
 // EnsureDirectory creates a directory unless it exists.
 func (c *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
-	_, err := c.Resolve(ctx, name)
-	if fault.CodeOf(err) == fault.NotFound {
-		err = api.DirectoryCreate.Do(ctx, c, name)
-	}
+	_, err := c.ResolveOrCreate(ctx, name)
 	return err
 }
 

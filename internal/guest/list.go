@@ -40,6 +40,7 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 	if err != nil {
 		return nil, err
 	}
+	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return d.Ended != nil }) // their guests were removed
 	all := make([]Summary, len(dirs))
 	var group errgroup.Group
 	group.SetLimit(listConcurrency)

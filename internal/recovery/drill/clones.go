@@ -38,6 +38,10 @@ func (r *run) find(ctx context.Context) error {
 		if d.DrillSince != 0 { // made with `clone`
 			continue
 		}
+		if d.Ended != nil {
+			r.report.Notes = append(r.report.Notes, d.Name+" was left out: site "+d.Ended.Site+" has removed the directory")
+			continue
+		}
 		g := newCandidate(d)
 		if exemption := r.inspect(ctx, g); exemption != "" {
 			r.report.Notes = append(r.report.Notes, d.Name+" was left out: "+exemption)
@@ -61,7 +65,7 @@ func (r *run) findUnmirrored(ctx context.Context, here []api.Directory) {
 		switch name, err := admin.ParseDirectory(row.Directory); {
 		case row.Directory == "":
 			r.report.Notes = append(r.report.Notes, "another site could not be asked for guests that have no replica here: "+row.Error)
-		case err != nil, !r.plan.Scope.Has(name), slices.ContainsFunc(here, func(d api.Directory) bool { return d.Name == row.Directory }):
+		case err != nil, !r.plan.Scope.Has(name), accountsFor(here, row):
 		case strings.HasPrefix(row.Reason, api.ReasonRemovedHere):
 			r.report.Notes = append(r.report.Notes, row.Directory+" was left out: "+row.Reason)
 		case r.plan.IsVolume(name):
@@ -70,6 +74,11 @@ func (r *run) findUnmirrored(ctx context.Context, here []api.Directory) {
 			r.addMissing(row.Directory, fmt.Errorf("this site has no replica of it: see `%s`", hints.Command("mirror", "available")))
 		}
 	}
+}
+
+// accountsFor reports whether one of this site's directories stands for a peer's. An ended replica follows no primary.
+func accountsFor(here []api.Directory, row api.AvailableDirectory) bool {
+	return slices.ContainsFunc(here, func(d api.Directory) bool { return d.Name == row.Directory && (d.Ended == nil || row.Site == "") })
 }
 
 func (r *run) addMissing(name string, why error) {

@@ -213,3 +213,12 @@ func TestScreenshotOfAnOlderHypervisor(t *testing.T) {
 		}
 	}
 }
+
+func TestEndedReplicaDoesNotStandForANewDirectory(t *testing.T) {
+	row := api.AvailableDirectory{Directory: "vms/db", Site: "east"}
+	for _, end := range []*events.DirectoryEnd{nil, {Site: "east"}} {
+		if got := accountsFor([]api.Directory{{Name: "vms/db", Ended: end}}, row); got != (end == nil) {
+			t.Errorf("with the end %v: %v", end, got)
+		}
+	}
+}

@@ -272,7 +272,7 @@ func (m *Move) obstacle() error {
 		if first, found := lists.Find(m.tasks, holdsUp); found {
 			code, why := first.cause()
 			if first.command != "" {
-				why += ": `" + first.command + "`"
+				why += ": `" + m.narrowed(first.command) + "`"
 			}
 			if n := m.count(holdsUp); n > 1 {
 				return fault.New(code, "%s and %d more: %s", first.name, n-1, why)

@@ -24,3 +24,11 @@ func TestCondensedCommandsAffectTheSameDirectories(t *testing.T) {
 		}
 	}
 }
+
+func TestRefusalKeepsToOnly(t *testing.T) {
+	m := &Move{Config: Config{Goal: Goal{Scope: pool, Only: []string{"vms/a"}}}}
+	m.tasks = []*task{{pair: pairAt("/a", replica()), decision: because(Blocked, "silent").try("tidemark failover " + argument(pool) + " --force")}}
+	if err := m.obstacle(); err == nil || !strings.Contains(err.Error(), "--force --only vms/a`") {
+		t.Errorf("got %v", err)
+	}
+}

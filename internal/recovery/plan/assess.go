@@ -49,6 +49,9 @@ func (s *survey) assess(final bool) *assessment {
 		if g.momentErr != nil && (final || s.Action != Failback) {
 			a.unsafe.Add(g.name.String(), "it cannot go back to that moment: "+g.momentErr.Error(), "")
 		}
+		if note := g.moment.ClockNote; note != "" {
+			a.Warnings.Add(g.name.String(), note, "")
+		}
 	}
 	a.Problems = append(a.Problems, a.unsafe...)
 	for _, group := range s.Plan.Order(s.names((*member).isGuest)) {

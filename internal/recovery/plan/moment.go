@@ -52,6 +52,9 @@ func (m *Move) putBack(ctx context.Context, g *member) error {
 		if now, err := m.storage.find(ctx, g.copy.Directory, m.At); err == nil { // a lagging replica had found an earlier position
 			g.moment = now
 		}
+		if note := g.moment.ClockNote; note != "" {
+			m.leave(g, note, "")
+		}
 		return nil
 	})
 }

@@ -3,6 +3,7 @@ package plan
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -192,4 +193,11 @@ func TestAdviceKeepsThePlan(t *testing.T) {
 	m := NewMove(Config{Plan: &Plan{File: "/our plan.toml"}}, nil)
 	got := m.withPlan(failover.Remarks{{Commands: []string{"tidemark --site east failback vms", "tidemark status"}}})
 	expect(t, got[0].Commands, []string{"tidemark --site east failback --plan '/our plan.toml' vms", "tidemark status"})
+}
+
+func TestAmbiguousMomentIsReported(t *testing.T) {
+	w := newWorld(t, "")
+	w.clockNote = "the clock went back"
+	r := w.expectMove(Config{At: api.PointInTime{Position: 7}}, allRunning, "")
+	expect(t, slices.ContainsFunc(r.Left, func(left failover.Remark) bool { return left.Text == w.clockNote }), true)
 }

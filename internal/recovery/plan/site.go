@@ -70,7 +70,7 @@ func (s liveStorage) outline(ctx context.Context, scope admin.Scope) (outline, e
 		return o, err
 	}
 	all, err := s.Client.ListDirectories(ctx, api.PoolFilter{Pool: scope.Pool})
-	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(nameOf(d)) || d.DrillSince != 0 })
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(nameOf(d)) || d.DrillSince != 0 || d.Ended != nil })
 	for _, d := range all {
 		o.copies[nameOf(d)] = localCopy{Directory: d}
 	}

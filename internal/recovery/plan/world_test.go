@@ -28,6 +28,8 @@ groups = [{guests = "db"}, {guests = "app"}]
 // world fakes two sites and their hypervisors, as west sees them. At first db, app and web run at east, and the
 // directory iso has no guest.
 type world struct {
+	clockNote string // of every moment
+
 	t      *testing.T
 	plan   *Plan
 	memory uint64           // of each host; a guest needs 1 KiB
@@ -173,7 +175,7 @@ func (w *world) clear(ctx context.Context, name events.DirectoryName, _ record.R
 }
 
 func (w *world) find(_ context.Context, d api.Directory, at api.PointInTime) (moment, error) {
-	return moment{api.ResolvedPoint{Position: at.Position}, w.dir(nameOf(d)).restored}, w.errors["find"]
+	return moment{api.ResolvedPoint{Position: at.Position, ClockNote: w.clockNote}, w.dir(nameOf(d)).restored}, w.errors["find"]
 }
 
 func (w *world) restore(ctx context.Context, of api.Directory, at api.PointInTime, _ bool) (string, error) {

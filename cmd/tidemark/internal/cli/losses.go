@@ -38,6 +38,9 @@ func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, stat
 }
 
 func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
+	if scope, err := admin.ParsePoolScope(in.args[0]); err == nil && scope.Tree && d.Ended != nil { // it is left out
+		return "", nil
+	}
 	status, _ := in.status(ctx, d) // the peers can be asked without it
 	if d.Role == events.Master && status.Replaced == nil {
 		return "", nil

@@ -119,6 +119,7 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 		replaced = s.ReplacedAmong(ctx, all)
 	}
 	dirs := slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return d.Role == v.role && !replaced[d.ID] })
+	dirs = c.withoutEnded(dirs)
 	changes, errs := make([]roleChange, len(dirs)), make([]error, len(dirs))
 	slots := make(chan struct{}, roleChangesMax)
 	var changing sync.WaitGroup
@@ -150,6 +151,23 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 	return err
 }
 
+// withoutEnded leaves out the ended replicas, and says so. Reviving one is a choice about that directory alone.
+func (c *cli) withoutEnded(dirs []api.Directory) (living []api.Directory) {
+	var ended []string
+	for _, d := range dirs {
+		if d.Ended == nil {
+			living = append(living, d)
+		} else {
+			ended = append(ended, d.Name)
+		}
+	}
+	if ended != nil {
+		c.Infof("note: ended replicas are left out: %s. To revive one, name it: `%s`",
+			overview.Some(ended, leftOutShown), hints.Command("mirror", "promote", "--force", hints.Directory(ended[0])))
+	}
+	return living
+}
+
 // withoutSuccessor warns of the demoted directories that no other site can promote.
 func withoutSuccessor(scope admin.Scope, changes []roleChange) []string {
 	var names []string
@@ -171,7 +189,7 @@ func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, c
 	for _, row := range peers.Directories {
 		complete = complete && row.Directory != ""
 		name, err := admin.ParseDirectory(row.Directory)
-		known := slices.ContainsFunc(here, func(d api.Directory) bool { return d.Path == name.Path })
+		known := slices.ContainsFunc(here, func(d api.Directory) bool { return d.Path == name.Path && d.Ended == nil })
 		if err == nil && scope.Has(name) && (row.Site == "" || !known) {
 			bySite[row.Site] = append(bySite[row.Site], row.Directory)
 		}

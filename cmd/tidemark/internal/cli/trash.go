@@ -77,7 +77,7 @@ complete. The restore continues if this command is interrupted.`,
 			reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
 			from, removed, err := s.RemovedImage(reqCtx, name)
-			if err == nil {
+			if err == nil && into.DirectoryName != name.DirectoryName { // an ended replica is not to lose its name to its own image
 				err = s.EnsureDirectory(reqCtx, into.DirectoryName)
 			}
 			if err != nil {
