@@ -93,7 +93,13 @@ func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listi
 
 // settle publishes the steps of one orphan. Each fact commits its step, so any policy can take the next.
 func (w *endWatcher) settle(ctx context.Context, o state.Orphan, listings []*state.Listing) error {
-	if !o.End.Kept && statelog.Get(w.stateLog, func(st *state.State) bool { return st.Directories[o.ID] != nil && st.OwnerIsSettled(o.ID) }) {
+	primaries := o.Primaries()
+	for _, c := range primaries {
+		if tags, err := w.remote.ClaimsOf(ctx, c); err == nil { // the next check asks again
+			o.Claims = append(o.Claims, tags)
+		}
+	}
+	if (!o.End.Kept || len(primaries) > 0) && statelog.Get(w.stateLog, func(st *state.State) bool { return st.Directories[o.ID] != nil && st.OwnerIsSettled(o.ID) }) {
 		o.Host, _ = w.remote.HostStatus(ctx, w.bus.Conn(), o.ID, 0) // a copy that is not open does not count as empty
 	}
 	for {

@@ -9,7 +9,10 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/policy/internal/state"
 )
 
 // courtesyTimeout bounds the questions to peers that a removal can do without.
@@ -25,6 +28,20 @@ func (c *Client) RemovedAt(ctx context.Context, peer events.PeerAdded, histories
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
 	defer cancel()
 	return api.RemovedAt(ctx, nc, peer, histories...)
+}
+
+// ClaimsOf returns the tags of a peer's copy, oldest first.
+func (c *Client) ClaimsOf(ctx context.Context, of state.OfferedCopy) ([]events.TagClaimed, error) {
+	name := events.DirectoryName{Pool: of.Pool, Path: of.Path}
+	nc, err := c.connect(of.Peer, grants.ConnectionFor("tidemark trees", name.String()))
+	if err != nil {
+		return nil, err
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
+	defer cancel()
+	history, err := host.RemoteCopy{Conn: nc, Directory: of.ID, Peer: of.Peer, Self: c.self}.History(ctx, lineage.History{})
+	return history.Tags, err
 }
 
 // EndAt returns the end of a directory if the site that a replica has followed reports one in time, or else nil.

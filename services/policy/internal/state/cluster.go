@@ -147,6 +147,20 @@ func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
 	return node
 }
 
+// downNodeLacking is nodeLacking for the nodes that may return. A live node is judged by the services that it runs now.
+func (s *State) downNodeLacking(has func(events.Traits) bool) (node string) {
+	live := map[string]bool{}
+	for k := range s.Instances {
+		live[k.Node] = true
+	}
+	for k, t := range s.Traits {
+		if !has(t) && !live[k.Node] && !s.Retired[k.Node] && (node == "" || k.Node < node) {
+			node = k.Node
+		}
+	}
+	return node
+}
+
 func (s *State) zone(node string) string {
 	if t, known := s.Traits[Key{node, events.ServiceReplayer}]; known {
 		return t.Zone

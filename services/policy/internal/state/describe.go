@@ -131,6 +131,7 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 	if v.owner.hostAcquired() || decision.Status == Fencing {
 		out.Node = v.d.Mapping.Owner.Node
 	}
+	out.Error = s.whyNameIsBlocked(v.d)
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
 		out.Error = f.Message
 		if node := v.deadNodeWithNewestCopy(); node != "" {

@@ -181,10 +181,27 @@ func (s *State) withoutRemoved(o Offer) Offer {
 
 // CheckEndSupport returns an error while a node runs a release that knows no ended replicas.
 func (s *State) CheckEndSupport() error {
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.Ends }); node != "" {
+	ends := func(t events.Traits) bool { return t.Ends }
+	if node := s.nodeLacking(ends); node != "" {
 		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that cannot keep or rename an ended replica: upgrade all of this site's nodes first", node)
 	}
+	if node := s.downNodeLacking(ends); node != "" {
+		return fault.New(fault.VersionMismatch, "node %s is down, and last ran a release that cannot keep or rename an ended replica: upgrade and start it, or remove it from the cluster", node)
+	}
 	return nil
+}
+
+// whyNameIsBlocked says why a kept copy cannot make way in a followed tree, or returns "". Any other ended replica has a
+// warning anyway.
+func (s *State) whyNameIsBlocked(d *Directory) string {
+	if !d.HasEnded() || !d.Settings.Ended.Kept || events.FirstPath(d.Name.Path, d.ID) != d.Name.Path {
+		return ""
+	}
+	_, tree := s.Trees.Containing(d.Name)
+	if _, err := s.Rename(d, 0); err != nil && tree.Followed {
+		return "no new directory of its name is mirrored, because this copy cannot be renamed: " + err.Error()
+	}
+	return ""
 }
 
 // Rename returns the fact with which an ended replica leaves its name to a new directory.

@@ -18,6 +18,26 @@ type Orphan struct {
 	End *events.DirectoryEnd
 	// Host is the status of its copy, or zero if no host has that open.
 	Host api.Status
+	// Claims are the tags of each of its [Orphan.Primaries] that has answered, oldest first.
+	Claims [][]events.TagClaimed
+}
+
+// Primaries returns the peers' copies that are primary of the orphan's history.
+func (o Orphan) Primaries() []OfferedCopy {
+	return slices.DeleteFunc(slices.Clone(o.Offer.Copies), func(c OfferedCopy) bool { return c.Role != events.Master || c.History != o.History })
+}
+
+// isRevived reports whether a primary was promoted after the copy's last tag, and has that. A higher tag proves nothing,
+// because a replaced primary claims one at each start.
+func (o Orphan) isRevived() bool {
+	last := o.Host.Position.Position.Tag()
+	isLast := func(t events.TagClaimed) bool { return last == 0 || t.Tag == last }
+	revives := func(t events.TagClaimed) bool {
+		return t.Tag > last && (t.Reason == events.TagForced || t.Reason == events.TagPromoted)
+	}
+	return o.Host.Contents != nil && slices.ContainsFunc(o.Claims, func(tags []events.TagClaimed) bool {
+		return slices.ContainsFunc(tags, isLast) && slices.ContainsFunc(tags, revives)
+	})
 }
 
 // hasPrimary reports whether a peer is, or is becoming, the primary of one of some histories.
@@ -64,8 +84,10 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 	switch {
 	case d == nil || !d.mayEnd() || d.Name != o.Offer.Name || s.identityOf(d) != o.History || o.End == nil:
 		return nil, nil
-	case o.Offer.hasPrimary(o.History) && d.HasEnded(): // another site has revived it
-		return d.WithEnd(events.DirectoryEnd{}, now), nil
+	case d.HasEnded() && o.isRevived():
+		if !d.Settings.Ended.Kept { // a kept copy stays as it is, and makes way as for a new directory
+			return d.WithEnd(events.DirectoryEnd{}, now), nil
+		}
 	case o.Offer.hasPrimary(o.History), !d.HasEnded() && (s.primaryMayLive(o, listings) || o.isApplying(d.Settings)):
 		return nil, nil
 	case o.Host.Empty && s.mayFree(d, now):
@@ -99,6 +121,9 @@ func (o Orphan) isApplying(settings Settings) bool {
 // mayFree reports whether the site has nothing of a directory beyond what its host can see.
 func (s *State) mayFree(d *Directory, now events.Instant) bool {
 	if d.HasEnded() && d.Settings.Retain < 0 { // an operator is at work on it, whose next command expects it
+		return false
+	}
+	if s.CheckEndSupport() != nil { // an earlier release would take the removal for an exclusion
 		return false
 	}
 	return !d.Settings.Ended.Kept && d.Settings.Retain <= 0 && len(d.SoftMasters) == 0 &&

@@ -14,6 +14,15 @@ func TestDecideEnd(t *testing.T) {
 	}
 	end := &events.DirectoryEnd{Site: "east"}
 	ended := &events.DirectoryConfigured{Directory: "d", Ended: end}
+	kept := &events.DirectoryConfigured{Directory: "d", Ended: &events.DirectoryEnd{Site: "east", Kept: true}}
+	old, down := &events.InstanceAdded{Node: "old", Service: events.ServiceReplayer}, &events.InstanceRemoved{Node: "old", Service: events.ServiceReplayer}
+	empty := func(o *Orphan) { o.Host.Empty = true }
+	claims := func(after events.Tag, reason events.TagReason) func(*Orphan) { // the copy ends in tag 2
+		return func(o *Orphan) {
+			o.Offer.Copies, o.Host.Contents, o.Host.Position.Position = primary("h"), &api.Contents{}, events.At(2, 1)
+			o.Claims = [][]events.TagClaimed{{{Tag: after, Reason: events.TagForced}, {Tag: 3, Reason: reason}}}
+		}
+	}
 	tests := []struct {
 		name   string
 		facts  []events.Fact
@@ -29,7 +38,15 @@ func TestDecideEnd(t *testing.T) {
 		{"it has a primary", nil, func(o *Orphan) { o.Offer.Copies = primary("h") }, ""},
 		{"retained points", []events.Fact{&events.DirectoryConfigured{Directory: "d", Retain: 1}}, func(o *Orphan) { o.Host.Empty = true }, "directory_configured"},
 		{"ended", []events.Fact{ended}, func(*Orphan) {}, ""},
-		{"revived", []events.Fact{ended}, func(o *Orphan) { o.Offer.Copies = primary("h") }, "directory_configured"},
+		{"revived", []events.Fact{ended}, claims(2, events.TagForced), "directory_configured"},
+		{"revived, and kept", []events.Fact{kept}, claims(2, events.TagForced), "directory_renamed"},
+		{"a replaced primary returns", []events.Fact{ended}, claims(1, events.TagOpened), ""},
+		{"a replaced primary returns, and kept", []events.Fact{kept}, claims(1, events.TagOpened), ""},
+		{"an older copy is promoted", []events.Fact{ended}, claims(1, events.TagForced), ""},
+		{"its primary is restored from a backup", []events.Fact{ended}, claims(2, events.TagOpened), ""},
+		{"empty, and an older node", []events.Fact{old}, empty, "directory_configured"},
+		{"empty, and an older node is down", []events.Fact{old, down}, empty, "directory_configured"},
+		{"empty, and an older node is retired", []events.Fact{old, down, &events.NodeRetired{Node: "old"}}, empty, "directory_removed"},
 		{"successor", []events.Fact{ended}, func(o *Orphan) { o.Offer.Copies = primary("new") }, "directory_renamed"},
 		{
 			"successor, and an older node",

@@ -125,6 +125,8 @@ func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 		return OfferDecision{Reason: "the directory here is being removed"}
 	case d.IsKept():
 		return OfferDecision{Reason: KeptText(d.Name)}
+	case s.whyNameIsBlocked(d) != "":
+		return OfferDecision{Reason: s.whyNameIsBlocked(d), NeedsAction: true}
 	case d.HasEnded():
 		return OfferDecision{Reason: "the copy of a removed directory has the name here: `" + hints.Command("mirror", "add", o.Name.String()) + "` renames that, and follows a new one"}
 	case d.Intent.Role == events.Slave:

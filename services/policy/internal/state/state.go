@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/schedule"
+	"tidemark/internal/status/hints"
 )
 
 // State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS, and of some subjects of POSITIONS.
@@ -500,7 +501,8 @@ func (s *State) CheckNameFree(name events.DirectoryName) error {
 	case d.IsKept():
 		return fault.New(fault.Busy, "the name %s is not free: %s", name, KeptText(name))
 	case d.HasEnded():
-		return fault.New(fault.Exists, "the directory %s exists already: it is the copy of one that site %s has removed", name, d.Settings.Ended.Site)
+		return fault.New(fault.Exists, "the directory %s exists already: it is the copy of one that site %s has removed; choose another name, or delete that copy: `%s`",
+			name, d.Settings.Ended.Site, hints.Command("mirror", "remove", "--ended", hints.Directory(name.String())))
 	case d.Intent.Role == events.Slave:
 		return fault.New(fault.Exists, "the directory %s exists already: it follows a peer", name)
 	}
