@@ -214,7 +214,7 @@ func TestScreenshotOfAnOlderHypervisor(t *testing.T) {
 	}
 }
 
-func TestEndedReplicaDoesNotStandForANewDirectory(t *testing.T) {
+func TestEndedReplicaDoesNotStandForItsSuccessor(t *testing.T) {
 	row := api.AvailableDirectory{Directory: "vms/db", Site: "east"}
 	for _, end := range []*events.DirectoryEnd{nil, {Site: "east"}} {
 		if got := accountsFor([]api.Directory{{Name: "vms/db", Ended: end}}, row); got != (end == nil) {

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/proto/volumeimage"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
@@ -33,6 +34,9 @@ func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api
 	}
 	var cloned api.ClonedImage
 	switch {
+	case target.Ended != nil:
+		err = fault.New(fault.NotPrimary, "%s is the copy of a directory that site %s has removed: choose another directory, or first run `%s`, which renames that copy",
+			target.Name, target.Ended.Site, hints.Command("dir", "create", hints.Directory(target.Name)))
 	case target.unbuilt:
 		err = c.checkBuild(ctx, r, target, created)
 	case created && target.ClonedFrom != nil:

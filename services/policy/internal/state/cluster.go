@@ -147,7 +147,7 @@ func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
 	return node
 }
 
-// downNodeLacking is nodeLacking for the nodes that may return. A live node is judged by the services that it runs now.
+// downNodeLacking is nodeLacking for the nodes that may return. At a live node, only running services count.
 func (s *State) downNodeLacking(has func(events.Traits) bool) (node string) {
 	live := map[string]bool{}
 	for k := range s.Instances {
