@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -73,9 +74,7 @@ func (srv *Server) evictionIsAccepted(c api.KnownClient) bool {
 	if c.State != api.ClientEvicted || c.SecondsAway > 0 || len(c.EvictedFrom)+len(c.Losses) > 0 {
 		return false
 	}
-	record := srv.table.Get(c.ID)
-	// The table forgets which images those were, but the client goes on reporting them.
-	return record != nil && slices.ContainsFunc(srv.connOf(c.ID).lastReport().Losses, func(l api.ReportedLoss) bool {
-		return srv.table.Cleared(l.Image) > record.EvictedAt
-	})
+	table := srv.table.All()
+	record := table.Clients[c.ID]
+	return record != nil && slices.ContainsFunc(slices.Collect(maps.Values(table.Cleared)), func(at events.Position) bool { return at > record.EvictedAt })
 }
