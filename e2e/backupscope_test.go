@@ -146,7 +146,9 @@ func TestLatestBackupFollowsTheLineage(t *testing.T) {
 		t.Errorf("%s", r)
 	}
 	chooses(rival, "--from", "east")
-	chooses(second, "--from", "west")
+	if r := west.run(restoreLatest("--from", "west", "vms", "new", "--dry-run")...); r.code != 1 || !contains(r.stdout, second.ID) { // it is damaged
+		t.Errorf("%s", r)
+	}
 }
 
 func TestThirdReleaseSharesARepositoryWithScopeRestores(t *testing.T) {

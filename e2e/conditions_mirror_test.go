@@ -199,6 +199,8 @@ func TestConditionOfAnEndedReplica(t *testing.T) {
 	monitorQuickly(t)
 	east, west := pair(t)
 	followAll(t, east, west, "vms/a")
+	east.put("vms/a/disk", 0, []byte("kept"))
+	awaitLevel(t, east, west, "vms/a")
 	o := observe(t, west)
 	west.must("mirror", "set", "vms/a", "--delay", "1h")
 	west.revoked = []string{string(east.directoryID("vms/a"))}

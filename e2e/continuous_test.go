@@ -88,7 +88,10 @@ func TestMomentsAreRestoredAndServed(t *testing.T) {
 	if err := os.Remove(segments[1]); err != nil {
 		t.Fatal(err)
 	}
-	r := query[scopeRestored](north, restoreLatest("vms", "--wait")...)
+	if r := north.run(restoreLatest("vms", "--wait")...); r.code != 1 || !contains(r.stdout, "--skip-damaged") {
+		t.Error(r)
+	}
+	r := query[scopeRestored](north, restoreLatest("vms", "--wait", "--skip-damaged")...)
 	if r.Directories[0].Backup.ID != all[1].ID || !contains(r.Warnings[0], "gap") || !contains(r.Schedules[0], "--continuous 5s") {
 		t.Errorf("%+v", r)
 	}
