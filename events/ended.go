@@ -23,9 +23,9 @@ type DirectoryRenamed struct {
 	At    Instant `json:"at"`
 }
 
-// Kind and Subject implement [Fact].
+// Kind implements [Fact].
+func (*DirectoryRenamed) Kind() string { return "directory_renamed" }
 
-func (*DirectoryRenamed) Kind() string      { return "directory_renamed" }
 func (f *DirectoryRenamed) Subject() string { return directorySubject(f.Pool, f.Directory, f.Kind()) }
 
 // endedDigits is how much of a directory's ID its ended path repeats.
