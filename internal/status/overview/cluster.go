@@ -195,7 +195,7 @@ func (a absence) hint(directory string, clients []api.KnownClient) string {
 
 func absenceOf(c api.KnownClient) absence {
 	// A forced fail-over may have lost the record that the client has left.
-	const start = "start it" + Or + "if it runs without these guests, or is gone for good: "
+	const start = "start it" + Or + "if it runs without these guests or is gone for good: "
 	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
 	superseded := c.State == api.ClientEvicted && c.SecondsAway == 0 && isSuperseded(c)
 	switch {
