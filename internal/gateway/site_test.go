@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 )
 
@@ -42,6 +44,28 @@ func TestElect(t *testing.T) {
 		}
 		if got := fmt.Sprint(left, err); !strings.Contains(got, c.want) {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestLonePrimary(t *testing.T) {
+	older, replica := fault.New(fault.SplitBrain, "replaced"), fault.New(fault.NotPrimary, "a replica")
+	noCopy, starting := fault.New(fault.NotFound, "no copy"), fault.New(fault.NotReady, "starting")
+	for name, c := range map[string]struct {
+		answers []error
+		want    int
+	}{
+		"beside its replica":        {[]error{replica, older, noCopy}, 1},
+		"the only site":             {[]error{older}, -1},
+		"without another copy":      {[]error{older, noCopy}, -1},
+		"beside a silent site":      {[]error{older, replica, errClosed}, -1},
+		"beside a site that starts": {[]error{older, replica, starting}, -1},
+		"beside a newer primary":    {[]error{older, replica, nil}, -1},
+		"beside another older one":  {[]error{older, replica, older}, -1},
+		"no primary":                {[]error{replica, replica}, -1},
+	} {
+		if got := lonePrimary(lists.Map(c.answers, func(err error) candidate { return candidate{err: err} })); got != c.want {
+			t.Errorf("%s: site %d, want %d", name, got, c.want)
 		}
 	}
 }

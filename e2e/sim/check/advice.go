@@ -13,8 +13,9 @@ import (
 )
 
 var (
-	onlyShows = regexp.MustCompile(`^tidemark (--\S+ \S+ )*(help|df|history \S+/|(\w+ ){0,2}(status|list|info|nodes|dirmap|daemons|available)\b)`)
-	hasBlank  = regexp.MustCompile(` [A-Z/]{3,}( |$)`)
+	onlyShows  = regexp.MustCompile(`^tidemark (--\S+ \S+ )*(help|df|history \S+/|(\w+ ){0,2}(status|list|info|nodes|dirmap|daemons|available)\b)`)
+	hasBlank   = regexp.MustCompile(` [A-Z/]{3,}( |$)`)
+	onlyIfGone = regexp.MustCompile(`gone|for good`)
 )
 
 // followAdvice pastes the command for a site's first problem. If that only shows something, or refuses and offers others,
@@ -55,7 +56,7 @@ func offeredLines(text string) (lines [][]hints.Step) {
 			}
 			unfit := slices.ContainsFunc(line, func(s hints.Step) bool {
 				return hasBlank.MatchString(s.String()) || s.Is("mirror peer remove", "cluster remove") ||
-					strings.Contains(before, "gone") || strings.Contains(before, "for good")
+					onlyIfGone.MatchString(before) && !strings.Contains(before, "if it runs")
 			})
 			if !unfit && slices.ContainsFunc(line, changesSomething) {
 				lines = append(lines, line)

@@ -50,7 +50,7 @@ func (cmd *command) flag(name string) string {
 }
 
 // flagWithoutValue matches those flags of the modelled commands that the next word does not belong to.
-var flagWithoutValue = regexp.MustCompile(`=|^--(force|yes|wait|dry-run|all|allow-shrink|conflicts|replace|freeze)$`)
+var flagWithoutValue = regexp.MustCompile(`=|^--(force|yes|wait|dry-run|all|allow-shrink|conflicts|replace|freeze|discard|ended|with-snapshots)$`)
 
 // word returns a word that is neither a flag nor its value, counted from zero, or "".
 func (cmd *command) word(n int) string {

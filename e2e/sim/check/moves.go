@@ -3,6 +3,7 @@ package check
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/e2e/sim/world"
@@ -51,6 +52,9 @@ func (c *Checker) expectMove(cmd *command) func() {
 		for _, im := range images {
 			if cmd.Code == 0 {
 				im.directory.home = cmd.site
+			}
+			if cmd.has("--discard") && strings.Contains(cmd.Stderr.String(), "only this site has") {
+				im.excused = c.stamp
 			}
 			if !forced {
 				continue

@@ -60,6 +60,6 @@ func (g *generator) fill(*directory) {
 }
 
 func (g *generator) moveClock(*directory) {
-	host := pick(g, g.hosts...)
+	host := pick(g, append([]string{"operator"}, g.hosts...)...)
 	g.begin(fmt.Sprintf("clock %s %s", host, pick(g, "+30s", "-30s", "+10m", "-10m", "+1d", "-1d", "+365d")), "clock "+host+" 0s")
 }

@@ -256,10 +256,15 @@ func (g *generator) loseSite(d *directory) {
 	}
 }
 
-// meanwhile lets time pass between two steps of an outage. Sometimes the operator reuses the directory's name then.
+// meanwhile lets time pass between two steps of an outage. Sometimes the operator reuses the directory's name then, or a
+// second fault strikes.
 func (g *generator) meanwhile(d *directory) {
-	if g.pause(); g.chance(10) {
+	switch g.pause(); {
+	case g.chance(10):
 		g.replaceDirectory(d)
+	case g.chance(15):
+		g.fault(d)
+		g.pause()
 	}
 }
 
@@ -267,8 +272,11 @@ func (g *generator) meanwhile(d *directory) {
 func (g *generator) failBack(site string, d *directory) {
 	other := g.primary
 	g.primary = site
+	if node := site + "3"; slices.Contains(g.hosts, node) && g.chance(50) {
+		g.begin("kill "+node, "start "+node)
+	}
 	if g.meanwhile(d); g.chance(70) {
-		g.rehearsed(site, "failback %s -o json", pool)
+		g.rehearsed(site, "failback %s -o json%s", pool, pick(g, "", "", " --discard"))
 		return
 	}
 	if g.chance(60) {
