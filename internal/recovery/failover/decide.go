@@ -95,7 +95,15 @@ func (g Goal) decide(p *pair) decision {
 	if g.abandoned[p.name] != "" { // the request for that resync has chosen the history
 		g.Keep = cmp.Or(g.Keep, p.peer.Site)
 	}
-	return checkNodes(p, g.decideByRoles(p))
+	return g.foreseeGateways(p, checkNodes(p, g.decideByRoles(p)))
+}
+
+// foreseeGateways returns d, unless the plan is being made, and a gateway would prevent the switch to which d leads.
+func (g Goal) foreseeGateways(p *pair, d decision) decision {
+	if g.announced != nil || g.Force || !p.there.primary() || !slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step) {
+		return d
+	}
+	return cmp.Or(g.guests.checkGateways(p), d)
 }
 
 func (g Goal) decideByRoles(p *pair) decision {
