@@ -118,6 +118,9 @@ type HeadHeard struct {
 	Primary string  `json:"primary,omitempty"`
 	Head    Mark    `json:"head"`
 	At      Instant `json:"at"`
+	// Earliest is set if another site's clock puts the start of a loss before At: it is the primary's time of that contact,
+	// or the time of a [Successor]. Releases up to 0.4.0 do not store it.
+	Earliest Instant `json:"earliest,omitempty"`
 	// Reads is the source's [HeadAdvanced.Reads].
 	Reads Revision `json:"reads,omitempty"`
 }

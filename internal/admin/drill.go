@@ -78,6 +78,7 @@ func (c *Client) cloneableStatus(ctx context.Context, d api.Directory) (api.Stat
 // DataAge returns the time before now whose writes a copy may lack. A replica that has all that its primary announces
 // is not old, however long ago the last write was. One that is cut off ages from its last contact.
 func DataAge(s api.Status, now time.Time) time.Duration {
+	now = laterClock(s, now)
 	lag := time.Duration(s.Lag.Seconds * float64(time.Second))
 	switch {
 	case s.Role == events.Master && s.Replaced == nil:
@@ -87,6 +88,9 @@ func DataAge(s api.Status, now time.Time) time.Duration {
 	case s.Ahead != nil && s.Ahead.ReplacedAt != 0:
 		lag = max(lag, now.Sub(s.Ahead.ReplacedAt.Time()))
 	case s.Ahead != nil && s.Ahead.Known && s.Split == nil:
+		if s.Now != 0 && !s.Ahead.Measured {
+			return max(lag, now.Sub(s.Ahead.LastSeen.Time()))
+		}
 		return lag
 	}
 	return max(lag, now.Sub(s.Applied.Time.Time())) // nothing shows that its last entry was still the newest later

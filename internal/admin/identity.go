@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -51,6 +52,14 @@ func (c *Client) Identity(ctx context.Context) (api.Site, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
 	return api.SiteInfo.Call(ctx, c, api.Nothing{})
+}
+
+// Now returns the time on the site's clock, or on this machine's if the site does not tell it.
+func (c *Client) Now(ctx context.Context) time.Time {
+	if site, err := c.Identity(ctx); err == nil && site.Now != 0 {
+		return site.Now.Time()
+	}
+	return time.Now()
 }
 
 // PrimaryPlace returns where advice for a directory's primary goes. It is zero for this site, or if none is known.

@@ -55,13 +55,18 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 
 // Replacement returns nil unless a directory is a replaced primary, and its owner says so.
 func (c *Client) Replacement(ctx context.Context, d api.Directory) *api.Replacement {
+	return c.primaryStatus(ctx, d).Replaced
+}
+
+// primaryStatus returns the zero status unless a directory is primary, and its owner answers.
+func (c *Client) primaryStatus(ctx context.Context, d api.Directory) api.Status {
 	if d.Role != events.Master {
-		return nil
+		return api.Status{}
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
 	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
-	return status.Replaced
+	return status
 }
 
 // ReplacedAmong is [Client.Replacement] for many directories, with one timeout for all, because a node may hang.
@@ -93,7 +98,6 @@ func (c *Client) overrule(ctx context.Context, d api.Directory) error {
 }
 
 // overruledLoss returns what a replaced primary lacks: all that the other site has written since its promotion.
-func overruledLoss(r *api.Replacement) *Loss {
-	since := max(0, time.Since(r.At.Time()).Seconds())
-	return &Loss{Site: r.By, AtRisk: since}
+func overruledLoss(by string, since time.Duration) *Loss {
+	return &Loss{Site: by, AtRisk: max(0, since.Seconds()), ByClocks: true}
 }

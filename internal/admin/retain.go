@@ -89,7 +89,7 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 		}
 		return api.ResolvedPoint{Time: found.Time, Position: found.Position}, api.VaultID{}, err
 	}
-	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute {
+	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute && at.Time.Time().Sub(c.Now(ctx)) > time.Minute {
 		return inHistory()
 	}
 	if d.Retain == 0 && d.Role == events.Master { // this site writes the history, so that is asked first

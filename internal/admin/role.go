@@ -62,7 +62,9 @@ type Loss struct {
 	Heard   float64 `json:"heard_seconds_ago"`
 	// AtRisk is the sum of the two: whatever was written since the last contact is lost too, and cannot be counted.
 	AtRisk float64 `json:"seconds_at_risk,omitempty"`
-	// Known is false if there has been no contact with a primary, or no host here answered.
+	// ByClocks is set if the site could not measure those times, as after a restart, so that they rest on the time of day.
+	ByClocks bool `json:"by_clocks,omitempty"`
+	// Known is false if the last contact with a primary is not known, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
 	// Synchronous is set if no flushed write is among them, unless the mirroring was changed after the last contact.
@@ -103,16 +105,34 @@ func (l Loss) extent() string {
 	return fmt.Sprintf("forced: gives up %s (%s) of site %s, and whatever it %s", overview.Entries(l.Entries), known, l.Site, unheard)
 }
 
-// LossOf returns what a forced promotion of a replica would discard. ahead may be nil.
-func LossOf(ahead *api.Ahead) *Loss {
-	if ahead != nil && ahead.ReplacedAt != 0 {
-		return overruledLoss(&api.Replacement{By: ahead.Site, At: ahead.ReplacedAt})
+// LossOf returns what a forced promotion of a replica or a replaced primary would discard. Its status has arrived at
+// the time read.
+func LossOf(s api.Status, read time.Time) *Loss {
+	ahead, now := s.Ahead, laterClock(s, read).Add(time.Since(read))
+	switch {
+	case s.Replaced != nil:
+		return overruledLoss(s.Replaced.By, now.Sub(s.Replaced.At.Time()))
+	case ahead != nil && ahead.ReplacedAt != 0:
+		return overruledLoss(ahead.Site, now.Sub(ahead.ReplacedAt.Time()))
+	case ahead == nil || !ahead.Known:
+		return &Loss{}
+	case ahead.Measured:
+		now = s.Now.Time().Add(time.Since(read))
 	}
-	if ahead == nil || !ahead.Known {
+	silence := now.Sub(ahead.LastSeen.Time())
+	if silence < -time.Second { // a clock is wrong
 		return &Loss{}
 	}
-	heard := max(0, time.Since(ahead.LastSeen.Time()).Seconds())
-	return &Loss{Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + heard, Site: ahead.Site, Known: true, Synchronous: ahead.Synchronous}
+	heard := max(silence, time.Millisecond).Seconds() // zero would say that nothing is lost
+	return &Loss{
+		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + heard,
+		Site: ahead.Site, Known: true, Synchronous: ahead.Synchronous, ByClocks: !ahead.Measured,
+	}
+}
+
+// laterClock returns the later of a host's time and this machine's, so that one slow clock shortens no age.
+func laterClock(s api.Status, local time.Time) time.Time {
+	return max(s.Now, events.InstantOf(local)).Time()
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
@@ -137,8 +157,8 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil {
 		return &Loss{Doubtful: true}
 	}
-	if r := c.Replacement(ctx, d); r != nil {
-		return overruledLoss(r)
+	if status := c.primaryStatus(ctx, d); status.Replaced != nil {
+		return LossOf(status, time.Now())
 	}
 	if d.Role != events.Slave {
 		return nil
@@ -147,7 +167,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil || status.Ahead == nil || status.Unpromotable {
 		return &Loss{Doubtful: true}
 	}
-	return LossOf(status.Ahead).With(better, status.Position)
+	return LossOf(status, time.Now()).With(better, status.Position)
 }
 
 // NoSuccessor begins the note of [Client.DemotionImpact] on a directory that no other site could promote.

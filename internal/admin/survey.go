@@ -54,7 +54,7 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 // surveyOf completes a survey with the details, which need further requests.
 func (c *Client) surveyOf(ctx context.Context, m overview.Map, rows []overview.Row, reports overview.Reports) Survey {
 	details := overview.FetchDetails(ctx, c.bus.Conn(), c.cfg.Timeouts.Details)
-	survey := overview.Survey{At: time.Now(), Map: m, Rows: rows, Reports: reports, Details: details, FromLog: c.fromLog}
+	survey := overview.Survey{At: m.Now(), Map: m, Rows: rows, Reports: reports, Details: details, FromLog: c.fromLog}
 	survey.FetchTransitions(ctx, c.bus.Conn())
 	return Survey{Survey: survey}
 }

@@ -408,6 +408,7 @@ const (
 func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
 	legacy := h.hasLegacyFollower()
 	if !moved && !h.journal.Followed() && len(h.service.Followers.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
+		h.withdrawRelayed()
 		return 0, nil
 	}
 	head := build()
@@ -429,6 +430,17 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 		again = headIdleInterval
 	}
 	return again, h.service.Bus.Send(head)
+}
+
+// withdrawRelayed withdraws a replica's head that is no longer kept current. It would tell the next follower that the
+// primary was heard a moment ago.
+func (h *Heads) withdrawRelayed() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.last != nil && h.last.Origin != nil {
+		h.last = nil
+		h.journal.WithdrawHead()
+	}
 }
 
 // originTimeout is the greatest age at which a head's origin, which sends every second, still counts as in contact.

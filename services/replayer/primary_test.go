@@ -28,7 +28,7 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 	}
 	sitetest.Eventually(t, "west is level, and knows it", func() bool {
 		a := ahead()
-		return s.level(o.mark())() && a != nil && a.Known && *a == api.Ahead{Site: "east", LastSeen: a.LastSeen, Known: true}
+		return s.level(o.mark())() && a != nil && a.Known && *a == api.Ahead{Site: "east", LastSeen: a.LastSeen, Known: true, Measured: true}
 	})
 	o.silence() // of the heads that o repeats
 

@@ -206,6 +206,13 @@ func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 	}
 }
 
+// WithdrawHead makes new feeds wait for the next [Journal.Head].
+func (j *Journal) WithdrawHead() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.currentAt, j.head = time.Time{}, nil
+}
+
 // refreshHead returns the newest head, after advancing its times to now because nothing has changed since. Otherwise a
 // follower that receives it late would underestimate the age of the entries that it lacks. It returns nil if there is
 // none yet.

@@ -80,6 +80,8 @@ type Site struct {
 	UUID      string     `json:"uuid"`
 	Number    uint16     `json:"number"`
 	Instances []Instance `json:"instances"`
+	// Now is the time on the clock of the node that answers. Releases up to 0.4.0 send none.
+	Now events.Instant `json:"now,omitempty"`
 	// Silent are the instances that fell silent and have not returned. Their Since is when they fell silent.
 	Silent []Instance `json:"silent,omitempty"`
 	// NoQuorum is set while the site's streams have no quorum. The reply is then one node's last known state.

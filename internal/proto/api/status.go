@@ -186,6 +186,8 @@ type Status struct {
 	History string      `json:"history,omitempty"`
 	Node    string      `json:"node"`
 	Role    events.Role `json:"role"`
+	// Now is the time on the host's clock. Releases up to 0.4.0 send none.
+	Now events.Instant `json:"now,omitempty"`
 	// Primary is the name of the site that owns the directory, as far as known here.
 	Primary string `json:"primary"`
 	// LastPrimary is set at a replica that currently has no source: the site that was primary when it last followed. It is
@@ -198,7 +200,7 @@ type Status struct {
 	Ending bool                 `json:"ending,omitempty"`
 	// Empty is set at a replica that has nothing from which an image could be recovered. A [Report] leaves it out.
 	Empty bool `json:"empty,omitempty"`
-	// Absent is set at a replica whose peers all answer that they have no such directory.
+	// Absent is set at a replica whose peers answer that they have no such directory, or only another replica of it.
 	Absent bool `json:"absent,omitempty"`
 	// Outage is set at a replica that cannot follow because a site is silent.
 	Outage *Outage `json:"outage,omitempty"`

@@ -131,6 +131,8 @@ type Ahead struct {
 	// LastSeen is the time of the last contact with the source. Known is false if that is not known.
 	LastSeen events.Instant `json:"heard"`
 	Known    bool           `json:"known"`
+	// Measured is set if the host has measured the time from LastSeen to [Status.Now], so that no wrong clock shortens it.
+	Measured bool `json:"measured,omitempty"`
 	// ReplacedAt is when Site was promoted over this copy's history. The copy lacks all that was written since.
 	ReplacedAt events.Instant `json:"replaced_at,omitempty"`
 	// Synchronous is set if, as of the last contact, the source answers no flush that this copy lacks.

@@ -2,10 +2,12 @@ package failover
 
 import (
 	"context"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/internal/admin"
+	"tidemark/internal/proto/api"
 )
 
 // assessLosses asks the other sites what they have of the changes that the move would give up.
@@ -50,4 +52,27 @@ func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
 		lost.DeductShared(ctx, here, there, sides.Common, sides.Ours.End)
 	}
 	return lost
+}
+
+// lostPeer returns the silent site that a forced move has taken a directory from, or nil. That need not be the pair's
+// peer, which is a third site if only that one shows a copy.
+func (m *Move) lostPeer(t *task) *peer {
+	if !m.Force || t.there.primary() && !t.replacedThere() {
+		return nil
+	}
+	var candidates []string
+	if replaces := t.here.status.Replaces; replaces != nil {
+		candidates = append(candidates, replaces.Site)
+	}
+	if t.lost != nil {
+		candidates = append(candidates, t.lost.Site)
+	}
+	for _, site := range append(candidates, t.peer.Site) {
+		unreachable := func(row api.AvailableDirectory) bool { return row.Site == site && row.Directory == "" }
+		i := slices.IndexFunc(m.peers, func(p *peer) bool { return p.Site == site })
+		if i >= 0 && (m.theirs[i].err != nil || slices.ContainsFunc(m.available.Directories, unreachable)) {
+			return m.peers[i]
+		}
+	}
+	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/admin"
@@ -44,6 +45,7 @@ type side struct {
 	status api.Status // zero unless its host has answered
 	// noJournalService is set if the only copy is at a node that cannot host a primary.
 	noJournalService bool
+	readAt           time.Time // when the status arrived
 }
 
 func (s *side) exists() bool  { return s.Role != "" }
@@ -121,7 +123,7 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 		return listing{err: err}
 	}
 	reports := overview.FetchReports(ctx, b.Conn(), site.Instances, false)
-	l := listing{sides: map[string]side{}, disks: reports.Disks}
+	l, readAt := listing{sides: map[string]side{}, disks: reports.Disks}, time.Now()
 	if b.Conn().ConnectedClusterName() != "" {
 		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks)) // a host checks again before it gives up a journal
 	}
@@ -130,7 +132,7 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 			journal := func(i api.Instance) bool {
 				return i.Service == events.ServiceJournal && (i.Node == d.Node || d.Cluster != nil)
 			}
-			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal)}
+			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal), readAt}
 		}
 	}
 	return l
@@ -143,7 +145,7 @@ func read(ctx context.Context, c *admin.Client, name events.DirectoryName) (side
 		return side{}, fault.Ignore(fault.NotFound, err)
 	}
 	status, _ := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}) // without it the copy is not open
-	return side{Directory: d, status: status}, nil
+	return side{Directory: d, status: status, readAt: time.Now()}, nil
 }
 
 // observe looks at all sites. It fails only if this one does not answer.

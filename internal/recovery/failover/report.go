@@ -222,7 +222,7 @@ func (m *Move) report(planned bool) Report {
 func (t *task) expectedLoss() *admin.Loss {
 	switch t.step {
 	case Force:
-		return admin.LossOf(t.here.status.Ahead).With(t.better, t.here.status.Position)
+		return admin.LossOf(t.here.status, t.here.readAt).With(t.better, t.here.status.Position)
 	case Yield, Resync, Overrule:
 		return cmp.Or(t.assessed, givenUp(t.pair, t.step))
 	default:
@@ -317,12 +317,14 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 
 // leaveForSites lists what a directory that is primary here needs to be protected again.
 func (m *Move) leaveForSites(t *task, left *Remarks) {
-	name, site := t.name.String(), t.peer.Site
-	back := t.peer.place().Command("failback", argument(t.peer.scopeOf(m.Scope)))
+	lost := m.lostPeer(t)
+	former := cmp.Or(lost, t.peer)
+	name, site := t.name.String(), former.Site
+	back := former.place().Command("failback", argument(former.scopeOf(m.Scope)))
 	switch {
-	case t.peer.Direction != events.ReceiveAndSend:
+	case former.Direction != events.ReceiveAndSend:
 		left.Add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Command("mirror", "peer", "list", m.Scope.Pool))
-	case t.there.drill() || unrelated(&t.here, &t.there):
+	case former == t.peer && (t.there.drill() || unrelated(&t.here, &t.there)):
 		left.Add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name", "")
 	case t.there.primary() && !t.replacedThere():
 		target := t.targetThere()
@@ -330,7 +332,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 			target = argument(t.peer.scopeOf(m.Scope))
 		}
 		left.Add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
-	case m.Force && t.silent != "":
+	case lost != nil:
 		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
 		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
 	case t.followed():

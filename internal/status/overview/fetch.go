@@ -39,12 +39,21 @@ type Map struct {
 	Webhooks    []api.Webhook // as the notifier has them; nil if it did not answer
 	// NoNotifier is set if no notifier took the request, although this user may ask. One that is merely slow takes it.
 	NoNotifier bool
+
+	clockLead time.Duration // of the site's clock over this machine's
 }
+
+// Now returns the time on the site's clock, which has stamped what the site reports. If the site does not tell its time,
+// it returns this machine's.
+func (m Map) Now() time.Time { return time.Now().Add(m.clockLead) }
 
 // FetchOutline fetches the map without its directories.
 func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Site, err = api.SiteInfo.Call(ctx, api.ToSite(nc), api.Nothing{}); err != nil {
 		return m, err
+	}
+	if m.Site.Now != 0 {
+		m.clockLead = time.Until(m.Site.Now.Time())
 	}
 	if m.Pools, err = api.PoolList.Call(ctx, api.ToSite(nc), api.Nothing{}); err != nil {
 		return m, err

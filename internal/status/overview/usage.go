@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -73,7 +72,7 @@ func FetchUsage(ctx context.Context, nc *nats.Conn, m Map, items string) Usage {
 		})}
 		r.report, r.err = api.HostReport.At(r.Node, r.Service).Call(ctx, api.ToSite(nc), api.ReportRequest{Usage: request})
 	})
-	m.Site.Silent = slices.DeleteFunc(slices.Clone(m.Site.Silent), func(i api.Instance) bool { return time.Since(i.Since.Time()) >= SilenceRetention })
+	m.Site.Silent = slices.DeleteFunc(slices.Clone(m.Site.Silent), func(i api.Instance) bool { return m.Now().Sub(i.Since.Time()) >= SilenceRetention })
 	return sumUsage(m, replies, items)
 }
 

@@ -166,7 +166,9 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 		}
 		at.Time = found.Time
 	}
-	request.Time = cmp.Or(at.Time, events.InstantOf(time.Now()))
+	if request.Time = at.Time; at.Time == 0 {
+		request.Time = events.InstantOf(s.Now(reqCtx))
+	}
 	around, err := api.PastAround.Call(ctx, api.Watch(s.Host(d), c.timeout, nil), request)
 	if rpc.IsUnknownField(err) {
 		return fault.New(fault.VersionMismatch, "node %s runs release 0.2.0, which knows neither --step nor --image", d.Node)

@@ -188,7 +188,7 @@ func historyLoss(ctx context.Context, in invocation, d api.Directory) (string, e
 	}
 	limit, _ := in.flags.Lookup("keep-bytes").Value.(*flagvalue.Offset)
 	tooLarge := limit != nil && *limit > 0 && uint64(*limit)+past.MarkBytes < past.Bytes
-	if !tooLarge && !in.shortens("keep", min(past.KeepSeconds, time.Since(past.Reaches.Time.Time()).Seconds())) {
+	if !tooLarge && !in.shortens("keep", min(past.KeepSeconds, in.site.Now(ctx).Sub(past.Reaches.Time.Time()).Seconds())) {
 		return "", nil
 	}
 	return fmt.Sprintf("its history (%s) reaches back to %s, and every site drops what exceeds the new limit", quantity.Size(past.Bytes), resolvedText(*past.Reaches)), nil

@@ -43,7 +43,7 @@ func newPeer(c *cli) *cobra.Command {
 				lines := peerStatuses(peers, known)
 				return c.Show(lines, func(t *term.Table) {
 					contactRows(t, lines, peers)
-					attentionRows(t, overview.PeerWarnings(known.Of(pool.Pool), time.Now()))
+					attentionRows(t, overview.PeerWarnings(known.Of(pool.Pool), s.Now(ctx)))
 				})
 			})),
 		},

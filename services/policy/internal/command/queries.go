@@ -17,7 +17,7 @@ func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error
 	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (api.Site, error) {
 		out := st.SiteInfo()
 		out.Endpoint, out.FullStreams, out.Drills = endpoint, c.fullStreams(), st.DrillList(statelog.Now())
-		out.Transitions = st.Transitions(statelog.Now())
+		out.Transitions, out.Now = st.Transitions(statelog.Now()), statelog.Now()
 		id := st.Identity(c.node.Site)
 		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
 		return out, nil

@@ -12,9 +12,9 @@ import (
 func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
 	switch {
 	case b.split != nil:
-		seen := events.InstantOf(b.splitAt)
+		seen := stampOf(b.splitAt)
 		a := api.Ahead{Entries: b.split.Theirs.Entries, Bytes: b.split.Theirs.Bytes, Site: b.split.Peer, LastSeen: seen, Known: true}
-		if a.Entries > 0 {
+		if a.Measured = a.Entries == 0; !a.Measured {
 			a.Seconds = seen.Sub(divergedAt(b.split, seen)).Seconds()
 		}
 		return a
@@ -24,18 +24,25 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 		return api.Ahead{}
 	}
 	head := h.head.Logged
-	a := api.Ahead{Site: cmp.Or(h.headOrigin(), h.headSite), LastSeen: events.InstantOf(h.lastSeen())}
+	a := api.Ahead{Site: cmp.Or(h.headOrigin(), h.headSite), LastSeen: stampOf(h.lastSeen()), Measured: h.dating == measured}
+	if !a.Measured {
+		a.LastSeen = h.earliestStamp()
+	}
 	if resyncDue && head.Position.Tag() != received.Position.Tag() { // the head was for the staging copy, which a promotion drops
 		return a
 	}
-	a.Known, a.Synchronous = true, !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
+	a.Known, a.Synchronous = h.dating != undated, !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
 	if s := h.successor(claim); s != nil { // nothing was ever heard of its writes
-		a.Site, a.LastSeen, a.Synchronous = s.Site, min(a.LastSeen, s.At), false
+		a.Site, a.LastSeen, a.Synchronous, a.Measured = s.Site, min(a.LastSeen, s.At), false, false
 	}
 	if head.Position > received.Position {
 		a.Entries = head.Entries - min(received.Entries, head.Entries)
 		a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
-		a.Seconds = max(0, head.Time.Sub(received.Time).Seconds())
+		period := head.Time.Sub(received.Time)
+		if received.Position <= h.setBackBefore {
+			period += h.setBack
+		}
+		a.Seconds, a.Known = max(0, period.Seconds()), a.Known && period > -clockTolerance
 	}
 	return a
 }

@@ -37,3 +37,38 @@ func TestCopyWithoutTheConfirmedFlushesIsNotSynchronous(t *testing.T) {
 		}
 	}
 }
+
+func TestPrimaryWhoseClockIsSetBackShortensNoLoss(t *testing.T) {
+	now, h := time.Now(), &primaryState{}
+	received := events.Mark{Position: events.At(1, 1), Time: events.InstantOf(now)}
+	logged := events.Mark{Position: events.At(1, 9), Time: events.InstantOf(now.Add(-time.Hour))}
+	h.record(&events.HeadAdvanced{Logged: received, At: received.Time}, now, received.Position, false)
+	h.record(&events.HeadAdvanced{Logged: logged, At: logged.Time}, now.Add(time.Minute), received.Position, false)
+	if a := sourceAhead(h, &blockage{}, received, nil, false); !a.Known || a.Seconds != 60 {
+		t.Errorf("%+v", a)
+	}
+	h = &primaryState{}
+	h.restore(&events.HeadHeard{Head: logged, At: received.Time}, now)
+	if a := sourceAhead(h, &blockage{}, received, nil, false); a.Known {
+		t.Errorf("after a restart: %+v", a)
+	}
+}
+
+func TestRelayDoesNotMakeAnOldContactNew(t *testing.T) {
+	now, mark := time.Now(), events.Mark{Position: events.At(1, 1)}
+	contact := events.InstantOf(now.Add(-time.Hour))
+	for name, origins := range map[string][]events.Origin{
+		"it has never heard the primary":     {{}},
+		"it has restarted with a slow clock": {{Logged: mark}},
+		"its first head is stale":            {{Logged: mark, At: events.InstantOf(now)}, {Logged: mark, At: contact, Age: time.Hour}},
+	} {
+		h := &primaryState{source: &Source{Site: "north"}}
+		h.restore(&events.HeadHeard{Source: "east", Head: mark, At: contact}, now)
+		for _, origin := range origins {
+			h.record(&events.HeadAdvanced{Origin: &origin}, now, mark.Position, false)
+		}
+		if a := sourceAhead(h, &blockage{}, mark, nil, false); !a.Known || a.LastSeen != contact {
+			t.Errorf("%s: %+v", name, a)
+		}
+	}
+}

@@ -108,6 +108,10 @@ func (st *Status) Describe() api.Status {
 		s.LastPrimary = st.lastPrimary(&h, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
 	}
+	if s.Demoted && st.blockage.split == nil && len(st.dir.Peers()) > 1 {
+		s.Ahead.Known = false // the heads of another replica do not tell whether a third site has become primary
+	}
+	s.Now = events.InstantOf(time.Now()) // not before the last contact
 	st.describeProblems(&h, &s)
 	st.describeEnd(&s)
 	return s

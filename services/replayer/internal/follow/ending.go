@@ -61,7 +61,7 @@ func (st *Status) describeEnd(s *api.Status) {
 	if st.openCopy != nil && (s.Ended != nil || s.Ending) {
 		s.State, s.Error, s.Split, s.Outage, s.Lag.SilentFor = string(Stopped), "", nil, nil, 0
 	}
-	s.Absent = s.State == string(Errored) && isAbsence(st.err)
+	s.Absent = s.State == string(Errored) && (s.Absent || isAbsence(st.err))
 }
 
 // isEmpty reports whether a copy with the status s has no image, trash, history or replaced copy, and no entries that
@@ -93,6 +93,17 @@ func MarkAbsent(err error) error {
 		return AbsentError{err}
 	}
 	return err
+}
+
+// RecordAnswer takes the result of asking a peer for the directory.
+func (st *Status) RecordAnswer(peer events.PeerAdded, err error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if errors.As(err, new(AbsentError)) {
+		st.absentAt[peer.Site] = SiteError{Peer: peer, Err: err}
+	} else {
+		delete(st.absentAt, peer.Site)
+	}
 }
 
 // AbsenceDelay records how an attempt to follow has failed. It returns the least time until the next one, which is zero

@@ -95,11 +95,16 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 		}
 		return
 	}
+	if absence := st.absentAt[s.Outage.Site]; absence != nil && st.state != Resyncing { // its source is another replica
+		s.State, s.Error, s.Outage, s.Absent = string(Errored), absence.Error(), nil, true
+		s.Primary, s.Owner, s.LastPrimary = "", "", primary
+		return
+	}
 	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
 	if st.err == nil && h.head != nil && h.head.Origin != nil && !slices.ContainsFunc(st.dir.Peers(), isPrimary) {
 		s.Outage.Site, s.Outage.Relay = primary, source
 	}
-	s.Outage.Since = events.InstantOf(h.lastSeen())
+	s.Outage.Since = stampOf(h.lastSeen())
 	if st.state != Resyncing { // scripts wait for Resyncing to end, so do not hide it
 		s.State, s.Error = overview.Stalled, overview.OutageText(*s.Outage, time.Now())
 	}

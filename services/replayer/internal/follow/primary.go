@@ -152,6 +152,9 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 		ended := !poller.Next(ctx, headSaveInterval, !first)
 		fact := t.headFact()
 		changed := fact.Head.Position != saved.Head.Position || fact.Reads != saved.Reads
+		if t.snapshot().dating == undated { // the next process would trust the time
+			fact, changed = events.HeadHeard{}, false
+		}
 		if changed || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
 			saved = fact
 			if err := t.publishHead(ctx, fact); err != nil {
@@ -167,7 +170,10 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 // headFact returns the record that saves the primary's last head in POSITIONS.
 func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
-	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Followers.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
+	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Followers.Self(), Source: state.headSite, At: stampOf(state.lastSeen())}
+	if earliest := state.earliestStamp(); fact.At.Sub(earliest) > clockTolerance {
+		fact.Earliest = earliest
+	}
 	if state.head != nil {
 		fact.Head, fact.Reads = state.head.Logged, state.head.Reads
 		if state.head.Origin != nil {
@@ -203,16 +209,12 @@ func (t *PrimaryTracker) Load(ctx context.Context) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.state.head == nil {
-		t.state.head, t.state.headAt = &events.HeadAdvanced{Directory: t.dir.ID, Logged: saved.Head, Reads: saved.Reads}, saved.At.Time()
-		if saved.Primary != "" {
-			t.state.head.Origin = &events.Origin{Site: saved.Primary}
-		}
-		t.state.headSite, t.state.namedPrimary = saved.Source, saved.Primary
+		t.state.restore(saved, time.Now())
 	}
 }
 
 // RecordOwnClaim takes the copy's newest claim, which may be nil. If that is this site's demotion, there was a primary
-// until then, however old the saved head is.
+// until then, however old the saved head is. But another site may have been primary too, since an unknown time.
 func (t *PrimaryTracker) RecordOwnClaim(claim *events.TagClaimed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -236,6 +238,62 @@ type primaryState struct {
 	began        time.Time            // when this process began to follow
 
 	found *events.Successor // see [PrimaryTracker.SetSuccessor]
+
+	dating   dating         // of headAt
+	earliest events.Instant // [events.HeadHeard.Earliest], if an earlier process has saved head
+	// setBack is how far the primary's clock was set back before it logged up to setBackBefore.
+	setBack       time.Duration
+	setBackBefore events.Position
+}
+
+// dating says how the time of the last contact with the primary is known.
+type dating int
+
+const (
+	measured dating = iota // as elapsed time, here and at each relay
+	byClock                // as a time of day that an earlier process has saved
+	undated                // not well enough to bound a loss
+)
+
+// clockTolerance is the difference between clocks that the delay of a message can explain.
+const clockTolerance = time.Second
+
+// restore takes the head that an earlier process has saved.
+func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
+	p.head = &events.HeadAdvanced{Directory: saved.Directory, Logged: saved.Head, Reads: saved.Reads}
+	if saved.Primary != "" {
+		p.head.Origin = &events.Origin{Site: saved.Primary}
+	}
+	p.headSite, p.namedPrimary, p.earliest = saved.Source, saved.Primary, saved.Earliest
+	age := now.Sub(saved.At.Time())
+	p.headAt, p.dating = now.Add(-max(0, age)), byClock // derived from now, so that it also ages by elapsed time
+	if age < -clockTolerance {
+		p.dating = undated
+	}
+}
+
+// earliestStamp returns the earliest time that any site's clock gives for the last contact, or for a successor.
+func (p *primaryState) earliestStamp() events.Instant {
+	at := stampOf(p.lastSeen())
+	if p.seen() {
+		at = min(at, p.head.At+events.Instant(p.confirmedFor()))
+	}
+	if s := p.successor(nil); s != nil {
+		at = min(at, s.At)
+	}
+	return min(at, cmp.Or(p.earliest, at))
+}
+
+// stampOf returns a time of day for t whose age by the local clock is no less than the time that has elapsed, even if the
+// clock was set back since. A step forward counts, because the machine may have been suspended.
+func stampOf(t time.Time) events.Instant {
+	return events.InstantOf(t.Add(min(0, clockStepSince(t))))
+}
+
+// clockStepSince returns how far the local clock was set forward since t was read from it.
+func clockStepSince(t time.Time) time.Duration {
+	now := time.Now()
+	return (now.Round(0).Sub(t) - now.Sub(t)).Round(clockTolerance / 10) // the two readings are not simultaneous
 }
 
 // record processes a head that arrived at a time when the copy had applied up to applied.
@@ -247,14 +305,19 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 		p.advanceHeadTimes()
 	}
 	p.sourceHeadAt, p.sourceHead, p.echo = at, head, echo
-	if echo {
+	origin, seenAt := PrimaryHead(head, at)
+	if echo || !p.isNews(origin, seenAt) {
 		return
 	}
-	origin, seenAt := PrimaryHead(head, at)
-	if p.head != nil && seenAt.Before(p.headAt) && p.head.At != 0 {
-		return // another site has relayed a more recent head
+	p.recordSetBack(origin, seenAt, applied)
+	p.dating, p.earliest = measured, 0
+	if isFromRestartedRelay(origin) { // whose clock may be slow
+		p.dating, p.earliest = byClock, origin.Logged.Time
 	}
 	p.head, p.headAt = origin, seenAt
+	if p.caughtUp.After(seenAt) {
+		p.caughtUp = seenAt
+	}
 	if p.source != nil {
 		p.headSite = p.source.Site
 		p.namedPrimary = cmp.Or(p.primary(), p.namedPrimary)
@@ -264,10 +327,39 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	}
 }
 
+// isFromRestartedRelay reports whether the sender of a primary's head has not heard the primary since it started.
+func isFromRestartedRelay(origin *events.HeadAdvanced) bool {
+	return origin.Origin != nil && origin.At == 0
+}
+
+// isNews reports whether a head of the primary replaces the known one. An older one does only if it comes from the same
+// site: the first head from a relay of a release up to 0.4.0 can claim a contact that has ended long ago.
+func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) bool {
+	if isFromRestartedRelay(origin) {
+		return origin.Logged.Position != 0 && (p.head == nil || origin.Logged.Position > p.head.Logged.Position)
+	}
+	return !p.seen() || !seenAt.Before(p.headAt) || p.source != nil && p.source.Site == p.headSite
+}
+
+// recordSetBack notes if the primary's clock has lost time since its last head. Its stamps then understate for how long
+// it has written what the copy lacks.
+func (p *primaryState) recordSetBack(origin *events.HeadAdvanced, seenAt time.Time, applied events.Position) {
+	if applied > p.setBackBefore {
+		p.setBack = 0
+	}
+	if !p.seen() || origin.At == 0 {
+		return
+	}
+	if lost := seenAt.Sub(p.headAt) - origin.At.Sub(p.head.At); lost > clockTolerance {
+		p.setBack, p.setBackBefore = p.setBack+lost, origin.Logged.Position
+	}
+}
+
 func (p *primaryState) recordOwnClaim(claim *events.TagClaimed, self string) {
 	if claim == nil || claim.Site != self || claim.Reason != events.TagDemoted || p.seen() {
 		return
 	}
+	p.dating = undated
 	if at := claim.Mark.Time.Time(); at.Before(p.began) { // or the clock was set back, and new heads would look old
 		p.headAt = later(p.headAt, at)
 	}
@@ -282,12 +374,21 @@ func later(a, b time.Time) time.Time {
 
 // lastSeen returns when the primary was last seen. A feed sends only changes, so the last head stays current for as
 // long as the feed is alive.
-func (p *primaryState) lastSeen() time.Time { return p.headAt.Add(p.confirmedFor()) }
+func (p *primaryState) lastSeen() time.Time {
+	at := p.headAt.Add(p.confirmedFor())
+	if p.dating != measured && clockStepSince(at) > 0 { // the clock may have been slow when the head was restored
+		return at.Round(0)
+	}
+	return at
+}
 
 // confirmedFor returns how long the feed has been alive since the last head, or zero if no feed keeps the head current.
 func (p *primaryState) confirmedFor() time.Duration {
 	if !p.keptCurrent() {
 		return 0
+	}
+	if h := p.sourceHead; h != nil && h.Origin != nil && (h.Origin.At == 0 || h.Origin.Age > silenceGrace) {
+		return 0 // the relay is alive, but does not hear the primary
 	}
 	return max(0, p.feed.LastSeen().Sub(p.sourceHeadAt))
 }

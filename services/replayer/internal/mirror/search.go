@@ -127,9 +127,11 @@ func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candi
 		}
 		other, err := s.dial(ctx, peer)
 		if err != nil {
+			s.Status.RecordAnswer(peer, err)
 			continue
 		}
 		err = other.refreshState(ctx, s.Dir.Name)
+		s.Status.RecordAnswer(peer, err)
 		state := other.candidate
 		beats := err == nil && (state.primary || !current.inContact && state.beats(current)) && s.sameDirectory(ctx, other)
 		other.Close()

@@ -153,6 +153,7 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 	for _, peer := range peers {
 		queries.Go(func() {
 			src, err := s.query(ctx, own, binding, peer)
+			s.Status.RecordAnswer(peer, err)
 			if err != nil {
 				err = follow.SiteError{Peer: peer, Err: err}
 			}
