@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -86,6 +88,9 @@ func (s *Selector) retryRegister(ctx context.Context, own *follow.Copy, src *Rem
 		err = src.Register(ctx, after, false)
 	}
 	if errors.Is(err, follow.ErrDisconnected) && !src.primary {
+		if src.inContact && !src.hasRivals { // no other peer can supply them
+			return fmt.Errorf("%w; `%s` brings it back", errJournalTooShort, hints.Resync(s.Dir.Name, s.Dir.Here(), src.primarySite))
+		}
 		return errJournalTooShort
 	}
 	return err
