@@ -410,7 +410,7 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 		return nil, err
 	}
 	role := *sb.role.Load()
-	if !role.Soft() {
+	if _, restoring := own.Store.Jobs().Find(store.Job.Restores); !role.Soft() || restoring { // the owner may have finished it
 		if err := sb.awaitCaughtUp(ctx, own); err != nil {
 			return nil, err
 		}
