@@ -165,11 +165,11 @@ func (c Calendar) latest(now time.Time) time.Time {
 // Upcoming returns the time that a schedule is to run for next, given the last time that is done. It is due unless it
 // is after now. Of several missed times only the latest is made up.
 //
-// A done time may be in the future. If it is near, or no time comes before it, the schedule waits, so that no time runs
-// twice. Otherwise a clock is or was wrong, and waiting could take years: the schedule starts again from now.
+// A done time may be in the future. If no time comes before it, or it is near and only one does, the schedule waits, so that
+// no time runs twice. Otherwise a clock is or was wrong, and waiting could take years: the schedule starts again from now.
 func (c Calendar) Upcoming(done, now time.Time) time.Time {
 	next := c.Next(done)
-	if !next.After(now) || done.Sub(now) > skewMax && c.Next(now).Before(done) {
+	if !next.After(now) || done.Sub(now) > skewMax && c.Next(now).Before(done) || c.Next(c.Next(now)).Before(done) {
 		return c.latest(now)
 	}
 	return next

@@ -87,6 +87,15 @@ func TestUpcoming(t *testing.T) {
 	}
 }
 
+func TestClockThatIsSetBackStopsNoFrequentSchedule(t *testing.T) {
+	c, done := calendar(t, settings{EverySeconds: 60}), utc(t, "2026-05-01 10:00")
+	for now, want := range map[string]string{"2026-05-01 09:58": "2026-05-01 10:01", "2026-05-01 09:51": "2026-05-01 09:51"} {
+		if got := c.Upcoming(done, utc(t, now)); !got.Equal(utc(t, want)) {
+			t.Errorf("at %s: %v, want %s", now, got, want)
+		}
+	}
+}
+
 func TestBadSettingsNameTheirCause(t *testing.T) {
 	for cause, all := range map[string][]settings{
 		"either":      {{}, {EverySeconds: 5, Cron: "@daily"}},
