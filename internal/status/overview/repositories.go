@@ -17,7 +17,7 @@ func (r Reports) repositoryWarnings() (found []Warning) {
 		}
 		found = append(found, Warn(condition.BackupDamaged, subject,
 			fmt.Sprintf("%d of its backups cannot be restored whole; the newest is %s", h.Damaged, h.Newest),
-			"make a new backup, which stores again what the images still have; then see which stay damaged: "+hints.Command("backup", "verify", "--repo", h.Repo)))
+			"see whether to make a new backup, or to salvage and remove those that none can repair: "+hints.Command("backup", "verify", "--repo", h.Repo)))
 	}
 	return found
 }

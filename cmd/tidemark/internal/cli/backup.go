@@ -342,8 +342,11 @@ The node goes on if this command is interrupted, and reports damage as an event.
 		if result.Archived {
 			return fault.New(fault.Corrupt, "repository %s has backups whose objects are %w", r.name, repo.ErrArchived)
 		}
-		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: make a new backup, and verify again; `backup restore --salvage` restores what is left of those that stay damaged; "+
-			"if the damaged or missing object is in backups/, put that back, or use `backup remove`", r.name, result.Damaged[0].ID)
+		advice := "`" + hints.Command("backup", "list", "--repo", r.name) + "` shows which are whole"
+		if all, err := api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{}); err == nil {
+			advice = damageAdvice(r.name, result.Damaged, all)
+		}
+		return fault.New(fault.Corrupt, "repository %s has damaged backups, such as %s: %s", r.name, result.Damaged[0].ID, advice)
 	})
 	bandwidthFlag(cmd, &request.Bandwidth)
 	return cmd

@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// advisedMax bounds the backups that one piece of advice deals with. The next verification names the others.
+const advisedMax = 20
+
+// damageAdvice says what to do about some of all the backups in a repository. A directory first needs a whole backup
+// again. What that has not repaired, such as a segment, no further one will.
+func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Backup) string {
+	ids := lists.Map(damaged[:min(len(damaged), advisedMax)], func(d api.DamagedBackup) string { return d.ID })
+	var creates []string
+	for _, b := range all {
+		if slices.Contains(ids, b.ID) && b.Directory != "" && !hasWholeSuccessor(b, all) {
+			creates = append(creates, hints.Command("backup", "create", b.Directory, "--repo", repository, "--wait"))
+		}
+	}
+	choices := "put the lost objects back, or save what is left with `backup restore --salvage`, or give those backups up, " +
+		"a base with all its moments: `" + hints.Command(slices.Concat([]string{"backup", "remove"}, ids, []string{"--repo", repository})...) + "`"
+	if len(creates) == 0 {
+		return "a further backup will not repair them, so it is your decision: " + choices
+	}
+	slices.Sort(creates)
+	steps := append(slices.Compact(creates), hints.Command("backup", "verify", "--repo", repository))
+	return "first make a new backup, which may repair them too: `" + strings.Join(steps, " && ") + "`; if no site can make one, " + choices
+}
+
+func hasWholeSuccessor(old api.Backup, all []api.Backup) bool {
+	return slices.ContainsFunc(all, func(b api.Backup) bool {
+		later := b.Time >= old.Time
+		if max(b.Time, old.Time).Time().After(time.Now()) { // a clock was wrong
+			later = b.Position >= old.Position
+		}
+		return later && b.ID != old.ID && b.Directory == old.Directory && b.State == string(repo.Complete) && b.Damage == ""
+	})
+}
