@@ -16,6 +16,8 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/feature/backup/repo"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 const scopeRestoreHelp = `
@@ -100,11 +102,23 @@ func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, 
 	return cmp.Or(err, restore.Err())
 }
 
+// notedAgeMin is the age from which the row of a restore says how old its backup is.
+const notedAgeMin = 10 * time.Minute
+
+// restoreNotes has the age, because no backup records that its directory was removed later.
+func restoreNotes(b api.Backup) string {
+	notes := backupNotes(b)
+	if age := time.Since(b.Time.Time()); age >= notedAgeMin {
+		return strings.TrimPrefix(notes+"; "+overview.AgeText(age.Seconds())+" old", "; ")
+	}
+	return notes
+}
+
 func restoreRows(t *term.Table, r *admin.Restore) {
 	t.Row("DIRECTORY", "STATE", "BACKUP", "TIME", "DATA", "SITE", "NOTES")
 	for _, d := range r.Directories {
 		b := d.Backup.Backup
-		t.Row(d.Directory, strings.ReplaceAll(string(d.State), "_", " "), b.ID, b.Time.Time().Format(time.RFC3339), quantity.Size(b.Bytes), b.Site, backupNotes(b))
+		t.Row(d.Directory, strings.ReplaceAll(string(d.State), "_", " "), b.ID, b.Time.Time().Format(time.RFC3339), quantity.Size(b.Bytes), b.Site, restoreNotes(b))
 	}
 	for _, out := range r.LeftOut {
 		t.Row(cmp.Or(out.Directory, "(unknown)"), "left out", out.Damaged, "", "", "", out.Reason)
