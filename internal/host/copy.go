@@ -236,7 +236,11 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Since = c.Journal.Since()
 	s.Damage, s.Contents = c.Damage(), &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
-	s.Contents.LastSnapshot, s.Contents.WithoutSnapshot = c.Store.LastSnapshots()
+	oldest, without := c.Store.LastSnapshots()
+	s.Contents.WithoutSnapshot = without
+	if made, known := c.Ages.Date(oldest.Position, oldest.Time); known {
+		s.Contents.LastSnapshot = made
+	}
 	if record, ok := c.Store.Lookup(api.GuestImage); ok {
 		// The value begins with the directory's name, because a clone inherits it, but not the guest.
 		if disks, own := strings.CutPrefix(record.Metadata()[api.KeyUnprotectedDisks], c.Dir.Name.String()+": "); own {
@@ -257,14 +261,19 @@ func (c *Copy) Describe(s *api.Status) {
 // DescribeSchedule describes a schedule of the copy as far as every copy knows it.
 func (c *Copy) DescribeSchedule(s store.Schedule) api.Schedule {
 	out := api.Schedule{Name: s.Name, Directory: c.Dir.Name.String(), Tree: s.Tree, ScheduleSettings: s.Settings}
+	var newest events.SnapshotID
 	for _, taken := range c.Store.Schedules().Snapshots {
 		if taken.Schedule == s.Name {
 			out.Snapshots++
-			out.LastSnapshot, out.LastTaken = taken.Name, taken.Created
+			out.LastSnapshot, out.LastTaken, newest = taken.Name, taken.Created, taken.IDs[0]
 		}
 	}
 	if out.Snapshots > 0 {
-		out.AgeSeconds = max(0, time.Since(out.LastTaken.Time()).Seconds())
+		made, known := out.LastTaken, true
+		if at, exists := c.Store.SnapshotPosition(newest); exists {
+			made, known = c.Ages.Date(at, made)
+		}
+		out.AgeSeconds, out.AgeUnknown = max(0, time.Since(made.Time()).Seconds()), !known
 	}
 	return out
 }

@@ -330,25 +330,31 @@ func (st *Store) Count() (images, snapshots int, size uint64) {
 	return len(st.catalogue.images), snapshots, size
 }
 
-// LastSnapshots looks at the newest snapshot of each image that is not local. It returns the time of the oldest of
-// them, and how many such images have none. It does not wait for the applier.
-func (st *Store) LastSnapshots() (oldest events.Instant, without int) {
+// LastSnapshots looks at the newest snapshot of each image that is not local. It returns the position and the time of the
+// first of those, or zero, and the number of such images that have none.
+func (st *Store) LastSnapshots() (oldest events.Mark, without int) {
 	st.core.mu.RLock()
 	defer st.core.mu.RUnlock()
 	for _, img := range st.catalogue.images {
-		var newest events.Instant
-		for _, s := range img.snapshots {
-			newest = max(newest, s.created)
-		}
-		switch {
+		switch last := len(img.snapshots) - 1; {
 		case img.has(events.FeatureLocal):
-		case len(img.snapshots) == 0:
+		case last < 0:
 			without++
-		case oldest == 0 || newest < oldest:
-			oldest = newest
+		case oldest.Position == 0 || img.snapshots[last].position < oldest.Position:
+			oldest = events.Mark{Position: img.snapshots[last].position, Time: img.snapshots[last].created}
 		}
 	}
 	return oldest, without
+}
+
+// SnapshotPosition returns the position of a snapshot, if that exists. It does not wait for the applier.
+func (st *Store) SnapshotPosition(id events.SnapshotID) (events.Position, bool) {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	if s := st.catalogue.snapshots[id]; s != nil {
+		return s.position, true
+	}
+	return 0, false
 }
 
 // Image returns an image by its number.

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // listing is what a series has last read from its repository.
@@ -50,7 +51,8 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 			newest, older = older[len(older)-1], older[:len(older)-1]
 		}
 	}
-	out := newest.describe()
+	out := newest.describe(s.opened)
+	newest.Time, _ = newest.date(s.opened)
 	out.BackupCoverage = s.images.omitted(listed)
 	if p.verifyInterval() > 0 && s.verified.Repo == p.repo() {
 		out.Verified = s.verified.Ended
@@ -59,7 +61,9 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 	switch {
 	case out.Overdue, listed.repo == "":
 	case newest.ID == "" && last.ID != "":
-		out.Overdue, out.Error = true, "all its backups are damaged or were removed"
+		if out.Overdue, out.Error = true, "all its backups are damaged or were removed"; !p.BackupOnly {
+			out.Error += ": `" + hints.Command("schedule", "run", s.cfg.Directory.String(), p.Name) + "` makes a new one"
+		}
 	case s.images.needsBackup() && listed.tooOld(p, newest, s.unprotected[p.Name], now):
 		if out.Overdue, out.Error = true, "no recent backup can be restored"; p.BackupOnly {
 			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
@@ -79,7 +83,8 @@ func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.
 	}
 	if newest.ID == "" && noneSince != 0 {
 		from = noneSince.Time()
-	} else if newest.ID == "" || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
+	}
+	if newest.ID == "" && noneSince == 0 || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
 		from = l.since
 	}
 	return now.After(l.calendar.Deadline(from, least))

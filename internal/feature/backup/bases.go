@@ -90,7 +90,9 @@ func (s *shipper) resume(ctx context.Context, to destination) error {
 		return err
 	}
 	tip := ends[len(ends)-1]
-	b := &branch{tip: tip, to: to, sequence: sequence, current: min(tip.Time, events.InstantOf(time.Now())).Time()} // a stamp in the future would never age
+	made, _ := s.opened.Ages.Date(tip.Position, tip.Time)
+	current := time.Now().Add(-max(0, time.Since(made.Time()))) // on the monotonic clock, so it ages if the other is set back
+	b := &branch{tip: tip, to: to, sequence: sequence, current: current}
 	s.previous = base
 	s.reached(b, tip.Position)
 	why := tree.Gap()

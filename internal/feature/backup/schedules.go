@@ -32,7 +32,7 @@ func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
 	}
 	for from, g := range r.last {
 		if repository := r.cfg.Repositories.get(g.Repo); from.Schedule == "" && repository != nil && !repository.lost()(g.ID) {
-			last = append(last, g.describe())
+			last = append(last, g.describe(r.opening))
 		}
 	}
 	slices.SortFunc(last, func(a, b api.LastBackup) int {
@@ -53,18 +53,27 @@ func (r *Runner) LastOf(schedule string) *api.LastBackup {
 	return nil
 }
 
-func (g good) describe() api.LastBackup {
+// date returns when a snapshot was taken, as [ages.Counter.Date] does. o may be nil.
+func (m moment) date(o *opening) (made events.Instant, known bool) {
+	if o == nil {
+		return m.Time, !m.Time.Time().After(time.Now())
+	}
+	return o.Ages.Date(m.Position, m.Time)
+}
+
+func (g good) describe(o *opening) api.LastBackup {
 	out := api.LastBackup{Repo: g.Repo, Schedule: g.Schedule, ID: g.ID, Time: g.Time}
 	if g.ID != "" {
-		out.AgeSeconds = max(0, time.Since(g.Time.Time()).Seconds())
+		made, known := g.date(o)
+		out.AgeSeconds, out.AgeUnknown = max(0, time.Since(made.Time()).Seconds()), !known
 	}
 	return out
 }
 
 // describePlan needs the runner's lock.
 func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
-	s := cmp.Or(o.series[p.Name], &series{Runner: r})
-	last := r.lastOf(p).describe()
+	s := cmp.Or(o.series[p.Name], &series{Runner: r, opened: o})
+	last := r.lastOf(p).describe(o)
 	if repository, missing := r.knownRepository(p.repo()); missing != nil {
 		last.Overdue, last.Error = true, missing.Error()
 	} else {

@@ -27,6 +27,8 @@ const (
 	savesPerRetention = 32
 	saveIntervalMin   = 4 * time.Second
 	saveIntervalMax   = 10 * time.Minute
+	// skewMax is how far a stamp may be ahead, and still be taken as it is.
+	skewMax = 5 * time.Second
 )
 
 // Counter counts for one opening of a copy.
@@ -34,6 +36,7 @@ type Counter struct {
 	fs   vfs.FS
 	file string
 	log  *slog.Logger
+	from events.Position // at which the copy was opened
 
 	saving sync.Mutex // taken before mu, which is never held during I/O, because the applier needs it
 	failed bool       // the last save has; guarded by saving
@@ -52,7 +55,7 @@ type Counter struct {
 
 // Open continues the count of the copy in folder, which is at a mark.
 func Open(fsys vfs.FS, folder string, at events.Mark, log *slog.Logger) *Counter {
-	c := &Counter{fs: fsys, file: filepath.Join(folder, fileName), log: log, counted: time.Now(), stamp: at.Time, urgent: true}
+	c := &Counter{fs: fsys, file: filepath.Join(folder, fileName), log: log, from: at.Position, counted: time.Now(), stamp: at.Time, urgent: true}
 	data, err := vfs.ReadWhole(fsys, c.file)
 	if err == nil {
 		err = json.Unmarshal(data, &c.record)
@@ -115,6 +118,18 @@ func (c *Counter) Since(at events.Position) time.Duration {
 	defer c.mu.Unlock()
 	c.advance()
 	return c.record.since(at)
+}
+
+// Date returns when the entry at a position was made, by the present clock. That is its stamp, unless the copy has run with it
+// for longer. If it is then from before this opening, nothing has counted the pause, and it may be older still: known is false.
+func (c *Counter) Date(at events.Position, stamp events.Instant) (made events.Instant, known bool) {
+	reached := events.InstantOf(time.Now().Add(-c.Since(at)))
+	if stamp.Sub(reached) <= skewMax {
+		return stamp, true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return reached, at > c.from && !c.held && c.record.find(at) < len(c.record.Samples)
 }
 
 // Setbacks returns the newest setbacks that the copy has applied, in their order.

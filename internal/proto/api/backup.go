@@ -98,6 +98,8 @@ type LastBackup struct {
 	ID         string         `json:"id,omitempty"`
 	Time       events.Instant `json:"time,omitempty"`
 	AgeSeconds float64        `json:"age_seconds,omitempty"`
+	// AgeUnknown is set if a wrong clock has stamped it, and AgeSeconds is only the least that it can be.
+	AgeUnknown bool `json:"age_unknown,omitempty"`
 	// Overdue is set while the schedule cannot make backups. Error says why, or else what else it cannot do.
 	Overdue bool   `json:"overdue,omitempty"`
 	Error   string `json:"error,omitempty"`

@@ -67,6 +67,8 @@ type Schedule struct {
 	LastSnapshot string         `json:"last_snapshot,omitempty"`
 	LastTaken    events.Instant `json:"last_snapshot_time,omitempty"`
 	AgeSeconds   float64        `json:"last_snapshot_age_seconds,omitempty"`
+	// AgeUnknown is as in [LastBackup].
+	AgeUnknown bool `json:"last_snapshot_age_unknown,omitempty"`
 	// Next is the time that it runs for next. For its primary's schedules, a replica reports neither this nor Overdue.
 	Next events.Instant `json:"next,omitempty"`
 	// Overdue is set while a snapshot that is due cannot be taken, and Error then says why.

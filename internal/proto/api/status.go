@@ -274,6 +274,7 @@ type Contents struct {
 	Size      uint64 `json:"size"` // bytes, of all images as their guests see them
 	// LastSnapshot is the time of the newest snapshot of the image for which that is longest ago, and WithoutSnapshot
 	// counts the images that have none. Local images need none. Releases up to 0.3.0 send neither.
+	// The time is by the present clock, and zero if a wrong one has left it unknown.
 	LastSnapshot    events.Instant `json:"last_snapshot_time,omitempty"`
 	WithoutSnapshot int            `json:"images_without_snapshot,omitempty"`
 	// UnprotectedDisks is the start of the value of [KeyUnprotectedDisks].

@@ -95,15 +95,18 @@ func (row Row) Protection(now time.Time) api.Protection {
 		p.Snapshot = row.coverage(now.Sub(c.LastSnapshot.Time()).Seconds())
 	}
 	var ages []float64
+	unknown := row.Replaced != nil // a replaced primary does not report its backups
 	for _, b := range row.Backups {
 		if c := b.Continuous; c != nil && c.ID != "" {
 			ages = append(ages, c.AgeSeconds+row.Lag.Seconds) // a replica ships only what it has
 		}
-		if b.ID != "" {
+		if b.AgeUnknown {
+			unknown = true
+		} else if b.ID != "" {
 			ages = append(ages, b.AgeSeconds)
 		}
 	}
-	if len(ages) > 0 || row.Replaced == nil { // a replaced primary does not report its backups
+	if len(ages) > 0 || !unknown {
 		p.Backup = row.coverage(ages...)
 	}
 	return p

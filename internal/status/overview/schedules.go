@@ -18,7 +18,15 @@ func SnapshotAgeText(s api.Schedule) string {
 	if s.Snapshots == 0 {
 		return "none"
 	}
-	return quantity.Seconds(math.Round(s.AgeSeconds)) + " ago"
+	return agoText(s.AgeSeconds, s.AgeUnknown)
+}
+
+func agoText(seconds float64, unknown bool) string {
+	text := quantity.Seconds(math.Round(seconds)) + " ago"
+	if unknown {
+		return "unknown, at least " + text
+	}
+	return text
 }
 
 // scheduleWarnings reports the schedules that cannot take a snapshot, all in one warning.
@@ -37,7 +45,7 @@ func BackupAgeText(b api.LastBackup) string {
 	if b.ID == "" {
 		return "none"
 	}
-	return quantity.Seconds(math.Round(b.AgeSeconds)) + " ago"
+	return agoText(b.AgeSeconds, b.AgeUnknown)
 }
 
 // backupWarnings reports the schedules whose backups fail, all in one warning.

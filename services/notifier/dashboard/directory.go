@@ -120,8 +120,10 @@ func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 			continue
 		}
 		f := Figure{Name: "Last snapshot of " + s.Name, Value: none, More: schedule.WhenText(s.ScheduleSettings)}
-		if s.Snapshots > 0 {
-			f.Value = shortSeconds(max(0, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
+		if s.AgeUnknown {
+			f.Value = "unknown"
+		} else if s.Snapshots > 0 {
+			f.Value = shortSeconds(max(s.AgeSeconds, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
 		}
 		if s.Overdue {
 			f.More, f.Level = "overdue; "+f.More, Warning
@@ -138,7 +140,9 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 		if b.Schedule != "" {
 			f.More = "schedule " + b.Schedule
 		}
-		if b.ID != "" {
+		if b.AgeUnknown {
+			f.Value = "unknown"
+		} else if b.ID != "" {
 			f.Value = shortSeconds(b.AgeSeconds) + " ago"
 		}
 		if b.Overdue {

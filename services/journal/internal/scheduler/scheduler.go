@@ -288,7 +288,7 @@ func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	out.LastBackup, out.Unfrozen = s.cfg.Backups.LastOf(one.Name), s.whyUnfrozen(one)
 	tooOld := false
 	if calendar, err := s.calendar(one.Settings); err == nil {
-		out.Next, tooOld = events.InstantOf(upcoming(calendar, one, now)), newestIsTooOld(s.table(), one.Name, calendar, now)
+		out.Next, tooOld = events.InstantOf(upcoming(calendar, one, now)), newestIsTooOld(s.table(), out, calendar, now)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -304,11 +304,13 @@ func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	return out
 }
 
-// newestIsTooOld goes by the snapshots that exist, and not by the time that the rounds take for done.
-func newestIsTooOld(t store.ScheduleTable, name string, c schedule.Calendar, now time.Time) bool {
+// newestIsTooOld goes by the snapshots that exist, and not by the time that the rounds take for done. The age counts
+// too, because a clock that was ahead leaves a time in the future.
+func newestIsTooOld(t store.ScheduleTable, s api.Schedule, c schedule.Calendar, now time.Time) bool {
 	for _, taken := range slices.Backward(t.Snapshots) {
-		if taken.Schedule == name {
-			return now.After(c.Deadline(taken.Due.Time(), lateTimeout))
+		if taken.Schedule == s.Name {
+			made := events.InstantOf(now.Add(-time.Duration(s.AgeSeconds * float64(time.Second))))
+			return now.After(c.Deadline(min(taken.Due, made).Time(), lateTimeout))
 		}
 	}
 	return false
