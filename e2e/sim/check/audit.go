@@ -141,7 +141,7 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 		}
 	}
 	for _, b := range row.Backups {
-		if b.ID != "" {
+		if b.ID != "" && (!b.AgeUnknown || !c.world.ClocksMoved()) {
 			demand(b.ID, b.AgeSeconds)
 		}
 		if b.Continuous != nil && b.Continuous.ID != "" {
@@ -181,15 +181,56 @@ func (c *Checker) auditBackups(s *world.Site, args ...string) {
 	backups := list()
 	for _, b := range backups[max(0, len(backups)-backupsPerAudit):] {
 		for _, im := range c.imagesIn(b.Directory) {
-			_, err := c.readBackup(im, b.ID)
+			content, err := c.readBackup(im, b.ID)
+			if err == nil && c.afterGap(b) {
+				c.demandMoment(im, content, c.around(b.Time.Time()), wrongMoment, "moment "+b.ID+", after a gap,")
+			}
 			listed := slices.ContainsFunc(b.Images, func(i api.BackupImage) bool { return slices.Contains(i.Names, path.Base(im.name)) })
+			// A list has no images for a moment, so only the error tells whether it should have this one.
+			refused := err != nil && (listed || c.world.ObjectsLost() && !strings.Contains(err.Error(), "has no image"))
 			// The backup may have expired meanwhile.
-			if err != nil && listed && slices.ContainsFunc(list(), func(now api.Backup) bool { return now.ID == b.ID }) {
+			if refused && slices.ContainsFunc(list(), func(now api.Backup) bool { return now.ID == b.ID && !c.afterGap(now) }) {
 				c.fail(staleBackup, "backup %s is listed as complete, but %s cannot be read: %v", b.ID, im.name, err)
 			}
 		}
 		c.readBackups[b.ID] = true
 	}
+}
+
+// afterGap reports whether a moment is listed as damaged, and a lost object explains that.
+func (c *Checker) afterGap(b api.Backup) bool {
+	return c.world.ObjectsLost() && b.Damage != "" && b.Base != "" && b.Base != b.ID
+}
+
+// expectLatest demands that a restore of the latest backups fails, rather than stop before a moment that a loss has cut off.
+func (c *Checker) expectLatest(cmd *command) func() {
+	if !c.world.ObjectsLost() || !cmd.is("backup restore") || cmd.flag("--at") != "latest" || cmd.has("--skip-damaged") {
+		return nil
+	}
+	var all []api.Backup
+	for _, im := range c.imagesIn(cmd.word(2)) {
+		// A list that fails proves nothing, and auditRepository reports it.
+		moments, _ := query[[]api.Backup](cmd.site, "backup", "list", "--repo", world.Repository, im.directory.name, "--moments")
+		all = append(all, moments...)
+	}
+	return func() {
+		for _, chosen := range all {
+			if cmd.Code != 0 || !strings.Contains(cmd.Stdout.String(), " "+chosen.ID+" ") {
+				continue
+			}
+			if later, found := lists.Find(all, func(b api.Backup) bool { return c.follows(b, chosen) }); found {
+				c.fail(notDone, "%s exits with 0 and takes %s, although %s is later", cmd, chosen.ID, later.ID)
+			}
+		}
+	}
+}
+
+// follows reports whether a moment is certainly later than a backup, in the same history.
+func (c *Checker) follows(b, old api.Backup) bool {
+	if b.Base == "" || b.State != "complete" || b.Directory != old.Directory || b.Position.Tag() != old.Position.Tag() || b.Position <= old.Position {
+		return false
+	}
+	return b.Base == old.Base || b.Time > old.Time && c.directory(b.Directory).widened(c.around(old.Time.Time())) != model.Span{}
 }
 
 // AwaitCopy waits until a site serves an image with every write that is acknowledged now.

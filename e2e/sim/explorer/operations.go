@@ -21,6 +21,7 @@ func operations() []action {
 		{35, (*generator).restore},
 		{40, (*generator).schedule},
 		{25, (*generator).backUp},
+		{15, (*generator).loseObject},
 		{25, (*generator).pauseReplica},
 		{25, (*generator).setMirror},
 		{45, (*generator).failOver},

@@ -16,6 +16,7 @@ type faults struct {
 	changed     time.Time
 	clocksMoved bool
 	disksFilled bool
+	objectsLost bool
 }
 
 func (w *World) begin(fault string, end func() error) {
