@@ -42,7 +42,10 @@ func (c *Checker) auditExpiry(st status, row overview.Row) {
 					of, row.Directory, st.site.Name, oldest, p.position, p.until.Sub(c.world.Now()).Round(time.Second))
 			}
 		}
-		c.promises = append(c.promises, promise{st.site, row.Directory, of, max(oldest, row.Received), st.asked.Add(keep - tolerance)})
+		// Without the host's answer the present position is unknown, and the oldest moment may be about to expire.
+		if row.Received != 0 {
+			c.promises = append(c.promises, promise{st.site, row.Directory, of, max(oldest, row.Received), st.asked.Add(keep - tolerance)})
+		}
 	}
 	past, err := query[api.RetainedHistory](st.site, "history", row.Directory)
 	if err == nil && past.Reaches != nil && past.KeepBytes == 0 && !c.world.DisksFilled() { // a history gives way for space
