@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -42,7 +43,11 @@ nothing. --ended deletes only such a replica or, with a tree, all of them that
 			case r.Ended:
 				return c.eachEnded(ctx, s, admin.Scope{DirectoryName: name, Tree: tree}, "removed", func(name events.DirectoryName) error {
 					r.DirectoryName = name
-					return api.MirrorRemove.Do(ctx, s, r)
+					err := api.MirrorRemove.Do(ctx, s, r)
+					if rpc.IsUnknownField(err) {
+						return fault.New(fault.VersionMismatch, "a node of this site runs a release that cannot free an ended replica: upgrade every node first")
+					}
+					return err
 				})
 			case tree && r.Force:
 				return c.deleteKept(ctx, s, r)

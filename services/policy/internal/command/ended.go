@@ -21,6 +21,12 @@ func findEnded(st *state.State, name events.DirectoryName) (*state.Directory, er
 	return d, err
 }
 
+// findEndedIfSupported is [findEnded] for a request that every node must understand.
+func findEndedIfSupported(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	d, err := findEnded(st, name)
+	return d, cmp.Or(err, st.CheckEndSupport())
+}
+
 // mirrorKeep records that the copy of an ended replica stays, which ends its warning.
 func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := state.CheckName(r)
@@ -29,8 +35,8 @@ func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.
 	}
 	var id events.DirectoryID
 	_, err = c.stateLog.Change(ctx, "keep "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		d, err := findEnded(st, name)
-		if err = cmp.Or(err, st.CheckEndSupport()); err != nil {
+		d, err := findEndedIfSupported(st, name)
+		if err != nil {
 			return nil, err
 		}
 		end := d.Settings.Ended
@@ -79,6 +85,11 @@ func (c *Commands) wasFreed(ctx context.Context, name events.DirectoryName) (fre
 		return !freed || st.Names[name] == ""
 	})
 	return freed
+}
+
+// wasRenamed reports whether an ended replica has left a name.
+func (c *Commands) wasRenamed(name events.DirectoryName) bool {
+	return statelog.Get(c.stateLog, func(st *state.State) bool { return len(st.Renamed[name]) > 0 })
 }
 
 // renameEnded frees a name if an ended replica has it.

@@ -29,9 +29,12 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 // removeReplica keeps the copy of a replica whose primary cannot be reached, unless it is forced.
 func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events.DirectoryName) (err error) {
 	find, ended := findReplica, r.Ended || c.endedID(name) != ""
-	if ended {
+	switch {
+	case r.Ended:
+		find = findEndedIfSupported
+	case ended:
 		find = findEnded
-	} else if r.Force {
+	case r.Force:
 		find = findReplicaOrKept
 	}
 	if err := c.checkDelivered(ctx, r, name, find); err != nil {

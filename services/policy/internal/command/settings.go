@@ -59,18 +59,30 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	if err != nil {
 		return api.Directory{}, err
 	}
-	if r.From != "" && (c.endedID(name) != "" || c.wasFreed(ctx, name)) { // the new directory gets a replica of its own
-		return c.mirrorAdd(ctx, api.Track{DirectoryName: name, From: r.From})
+	if r.From == "" {
+		return c.requestResync(ctx, name, r, "")
 	}
-	history := ""
-	if r.From != "" {
-		if history, err = c.remote.ResolveHistory(ctx, name, r.From); err != nil {
-			return api.Directory{}, err
-		}
+	history, err := c.remote.ResolveHistory(ctx, name, r.From)
+	if err != nil {
+		return api.Directory{}, err
 	}
+	// A copy that was just demoted can end at any moment, and a followed tree then adds the new directory.
+	d, err := c.requestResync(ctx, name, r, history)
+	if err == nil || c.endedID(name) == "" && !c.wasFreed(ctx, name) && !c.wasRenamed(name) {
+		return d, err
+	}
+	d, err = c.mirrorAdd(ctx, api.Track{DirectoryName: name, From: r.From}) // the new directory gets a replica of its own
+	if fault.CodeOf(err) == fault.Exists && c.endedID(name) == "" {
+		return c.requestResync(ctx, name, r, history)
+	}
+	return d, err
+}
+
+// requestResync records a resync. history is the one to follow from now on, or empty.
+func (c *Commands) requestResync(ctx context.Context, name events.DirectoryName, r api.Resync, history string) (api.Directory, error) {
 	var id events.DirectoryID
 	var number uint64
-	_, err = c.stateLog.Change(ctx, "resync "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	_, err := c.stateLog.Change(ctx, "resync "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := findResyncable(st, name, r.From)
 		if err != nil {
 			return nil, err

@@ -183,12 +183,21 @@ func (s *State) withoutRemoved(o Offer) Offer {
 func (s *State) CheckEndSupport() error {
 	ends := func(t events.Traits) bool { return t.Ends }
 	if node := s.nodeLacking(ends); node != "" {
-		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that cannot keep or rename an ended replica: upgrade all of this site's nodes first", node)
+		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that cannot keep, free or rename an ended replica: upgrade all of this site's nodes first", node)
 	}
 	if node := s.downNodeLacking(ends); node != "" {
-		return fault.New(fault.VersionMismatch, "node %s is down, and last ran a release that cannot keep or rename an ended replica: upgrade and start it, or remove it from the cluster", node)
+		return fault.New(fault.VersionMismatch, "node %s is down, and last ran a release that cannot keep, free or rename an ended replica: upgrade and start it, or remove it from the cluster", node)
 	}
 	return nil
+}
+
+// EndForRemoval returns the end that a directory's removal records, or nil. An earlier release excludes the name at any
+// removal, so beside one the other nodes must do that too.
+func (s *State) EndForRemoval(d *Directory) *events.DirectoryEnd {
+	if s.CheckEndSupport() != nil {
+		return nil
+	}
+	return d.End()
 }
 
 // whyNameIsBlocked says why a kept copy cannot make way in a followed tree, or returns "". Any other ended replica has a
