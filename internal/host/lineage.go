@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -121,7 +122,9 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
 	// The peer is asked first: searching our journal can use up the timeout, and only that search has a fallback.
+	sent := time.Now()
 	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
+	lead := clockLead(sent, time.Now(), changed.Now)
 	s.Theirs.Objects, s.Theirs.Writes = changed.Objects, changed.Writes
 	s.Ours.Objects = b.Store.ChangedSince(common.Position)
 	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
@@ -131,6 +134,9 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	}
 	s.PromotedOver = b.promotedOver(ctx, at, s.Ours.Writes.Until != 0)
 	b.advise(s, at.Peer)
+	if !at.Peer.SameSite {
+		doubtClocks(s, events.InstantOf(time.Now()), changed.Now, lead)
+	}
 	return s
 }
 

@@ -69,3 +69,36 @@ func writtenAfter(gap, lead time.Duration, exact bool) api.Written {
 	}
 	return api.WrittenUnknown
 }
+
+// clockSlack is how far two clocks may differ before one counts as wrong.
+const clockSlack = time.Second
+
+// doubtClocks takes back what a comparison has concluded from a wrong clock. now and theirNow are readings of both clocks,
+// and lead is the result of [clockLead].
+func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration) {
+	wasWrong := hasImpossibleTime(s.Ours, s.CommonTime, now) || hasImpossibleTime(s.Theirs, s.CommonTime, theirNow)
+	if wasWrong && s.PromotedOver != nil && s.Ours.Writes.Until != 0 {
+		s.PromotedOver.WrittenAfter = api.WrittenUnknown
+	}
+	corrected, givenUp := s.Theirs, s.Ours
+	for _, at := range []*events.Instant{&corrected.Promoted, &corrected.Writes.Until} {
+		if *at != 0 {
+			*at = events.InstantOf(at.Time().Add(-lead))
+		}
+	}
+	if s.Keep == s.Ours.Site {
+		givenUp = s.Theirs
+	}
+	keep, _, sure := preferredSide(&corrected, &s.Ours)
+	if s.Keep != "" && max(givenUp.Writes.Until, givenUp.Promoted) != 0 && (wasWrong || !sure || keep.Site != s.Keep) {
+		s.Keep, s.Why = "", "the sites' clocks have disagreed"
+	}
+}
+
+// hasImpossibleTime reports whether a side has a time from before the split, or from the future. A zero is not known.
+func hasImpossibleTime(s api.SplitSide, split, now events.Instant) bool {
+	impossible := func(at events.Instant) bool {
+		return at != 0 && (split != 0 && split.Sub(at) > clockSlack || now != 0 && at.Sub(now) > clockSlack)
+	}
+	return impossible(s.Promoted) || impossible(s.Writes.Until)
+}
