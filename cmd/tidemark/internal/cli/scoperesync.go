@@ -22,22 +22,28 @@ const (
 	resyncNeedsKeep = "it is a primary here, and no --keep names another"
 	resyncNotNeeded = "it needs no resync; name it alone to resync it anyway"
 	resyncRuns      = "its resync is running"
+	resyncEnded     = "its primary has removed it"
 )
 
 func resyncRule() treeRule {
 	return treeRule{
-		plan: planTreeResync, single: []string{"from"},
+		plan:     planTreeResync,
 		question: "Replace this site's content of %s with the other site's?",
 		help: `Only directories in a split brain, and disconnected or damaged replicas, are resynced.
 Discarded changes are kept as conflict images unless you give --keep-refused=false, or
 the copy is damaged. If this site was promoted last in only some of the split brains,
-the command refuses.`,
+the command refuses. With --from SITE, it takes only the directories in whose place SITE
+has an unrelated primary.`,
 	}
 }
 
 // planTreeResync chooses the directories that need a resync. Resyncing the others would end a replica's delay, or make
 // the last good copy wait for a primary that is gone.
 func planTreeResync(ctx context.Context, r *treeRun) error {
+	if r.flag("from") != "" {
+		planNamesakeResync(ctx, r)
+		return nil
+	}
 	all, err := settledStates(ctx, r)
 	if err != nil {
 		return err
@@ -71,6 +77,29 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 	return nil
 }
 
+// planNamesakeResync chooses the directories that --from switches to another one. It never resolves a split brain.
+func planNamesakeResync(ctx context.Context, r *treeRun) {
+	from, kept := r.flag("from"), !r.flags.Changed("keep-refused") || r.flag("keep-refused") == "true"
+	inParallel(r.members, admin.ConcurrentCallsMax, func(m *treeMember) {
+		ctx, cancel := context.WithTimeout(ctx, r.timeout)
+		defer cancel()
+		copies, err := api.MirrorPeers.Call(ctx, r.site, events.DirectoryName{Pool: m.Pool, Path: m.Path})
+		switch there, found := lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == from }); {
+		case err != nil:
+			m.err = err
+		case !found:
+			m.err = fault.New(fault.NotFound, "--from %.100q: this site follows no such site in pool %s", from, m.Pool)
+		case there.Error != "", there.Unserved:
+			m.err = fault.New(fault.NotReady, "which directory site %s has is not known: %s", from, cmp.Or(there.Error, "it is not open there"))
+		case !there.Other || there.Role != events.Master:
+			m.skipped = "site " + from + " has no unrelated primary of this name"
+		case m.Role == events.Master && r.flag("keep") == "":
+			m.skipped = resyncNeedsKeep
+		}
+		m.atStake = resyncStake(overview.Mirror{}, kept)
+	})
+}
+
 // settledStates returns the states of a tree. It gives replicas that are starting a third of --timeout to compare their
 // histories with the primary's, as they do after a demotion.
 func settledStates(ctx context.Context, r *treeRun) ([]overview.Mirror, error) {
@@ -85,7 +114,7 @@ func settledStates(ctx context.Context, r *treeRun) ([]overview.Mirror, error) {
 }
 
 func isStarting(m overview.Mirror) bool {
-	return m.Role == events.Slave && m.State == overview.Stopped && !m.Paused && !m.Demoted && m.Place == 0
+	return m.Role == events.Slave && m.State == overview.Stopped && !m.Paused && !m.Demoted && m.Place == 0 && m.Ended == nil
 }
 
 // resyncChoice is what decides which directories of a tree are resynced.
@@ -98,6 +127,8 @@ type resyncChoice struct {
 // brain yet.
 func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 	switch {
+	case m.Ended != nil, m.Ending:
+		return resyncEnded, nil
 	case m.Role == events.Master && !c.yields:
 		return resyncNeedsKeep, nil
 	case m.Broken && c.mustKeep:
