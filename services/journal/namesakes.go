@@ -25,7 +25,11 @@ func (d *directory) orderOfNamesake(ctx context.Context, at host.RemoteCopy, our
 	if errors.Join(hereErr, thereErr, err) != nil {
 		return ""
 	}
-	return api.OrderOf(api.SharedDirectory{Directory: here, History: ours}, api.SharedDirectory{Directory: there, History: theirs})
+	order := api.OrderOf(api.SharedDirectory{Directory: here, History: ours}, api.SharedDirectory{Directory: there, History: theirs})
+	if order == api.Newer && (there.Role != events.Master || there.DrillSince != 0) { // it cannot be followed there
+		return ""
+	}
+	return order
 }
 
 func (p *peerCopies) setNamesake(peer events.PeerAdded, order api.Order) {

@@ -119,7 +119,7 @@ func newGrouping(s Survey) *grouping {
 		add := func(to subject) { g.shared[to] = append(g.shared[to], row.Directory) }
 		for _, c := range row.sharedProblems() {
 			switch c.state {
-			case missing, orphaned:
+			case missing, orphaned, outdated:
 				add(subject{c.condition(), "pool " + c.of})
 			case api.ReplicaSilent: // see silenceWarning
 				add(subject{condition.ReplicaStalled, siteName(c.of)})

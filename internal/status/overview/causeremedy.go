@@ -95,6 +95,9 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaces != nil:
 		site, moved = first.Replaces.Site, only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == first.Replaces.Site })
 		advice = "give it what was written here, and move the work back there:"
+		if g.isUnreachable(site) {
+			advice = whenBack
+		}
 	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaced != nil && first.Replaced.Silent:
 		return g.silentSuccessorRemedy(first.Replaced, only(func(r *Row) bool { return r.Replaced != nil }))
 	case c.Condition == condition.ReplicaUnheard:
@@ -106,6 +109,9 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	case c.Condition == condition.SplitBrain, c.Condition == condition.PrimaryReplaced:
 		moved = only((*Row).promotedOver)
 		advice = "fetch what was written at the other site, and move the work back here:"
+		if first != nil && first.Split != nil && g.isUnreachable(first.Split.Peer) {
+			advice = "site " + first.Split.Peer + " is not reached; when it is back, " + advice
+		}
 	}
 	scopes := g.Map.exactly(moved, func(d api.Directory) bool {
 		if d.Ended != nil { // every move skips it
@@ -119,7 +125,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	})
 	if len(scopes) > namesShown {
 		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
-		advice = "see the plan first, and narrow it with --only if it moves directories that are to stay:"
+		advice = strings.TrimSuffix(advice, ":") + "; see the plan first, and narrow it with --only if it moves directories that are to stay:"
 	}
 	return advice, inTurn(lists.Map(scopes, func(scope string) string {
 		pool := ancestors(scope)[0]

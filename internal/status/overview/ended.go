@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -67,24 +68,29 @@ func (row Row) absenceHint() string {
 
 // namesakeHint is the advice for primaries whose names unrelated directories have at a site. Either choice stops a
 // directory that may have guests, so the first command only shows them.
-func (m Map) namesakeHint(site string, rows []Row) string {
+func (m Map) namesakeHint(site string, rows, all []Row) string {
 	pool := rows[0].Pool()
 	do := []string{"site " + site + " has an unrelated directory of that name, so choose one; the other's images become conflict images " +
 		"(to keep both, clone the images into another directory and remove the old one); see both: " + hints.Command("mirror", "available", pool)}
-	for _, row := range rows[:min(len(rows), namesShown)] {
-		name := events.DirectoryName{Pool: pool, Path: strings.TrimPrefix(hints.Directory(row.Directory), pool)}
-		ours, theirs := hints.ReplaceNamesake(name, m.placeOf(site, pool), m.Site.Name), hints.FollowNamesake(name, site)
-		switch row.NamesakeOrder[site] {
-		case api.Older:
-			do = append(do, "keep the newer one, which is here: "+ours)
-		case api.Newer:
-			do = append(do, "keep the newer one, which is there: "+theirs)
-		default:
-			do = append(do, "keep the one here: "+ours, "keep the one there: "+theirs)
+	byOrder, spares := map[api.Order][]Row{}, sharedWith(site, all)
+	for _, row := range rows {
+		order := row.NamesakeOrder[site]
+		byOrder[order] = append(byOrder[order], row)
+	}
+	offer := func(order api.Order, text, at, keep string) {
+		if rows := byOrder[order]; len(rows) > 0 {
+			do = append(do, text+m.commandsSparing(at, rows, spares, "mirror", "resync", "--from", keep, "--keep", keep))
 		}
 	}
-	if len(rows) > namesShown {
-		do = append(do, "the choices for "+directoryNames(rows[namesShown:])+" follow once these are made: "+ShowAll)
-	}
+	offer(api.Older, "keep the newer one, which is here: ", site, m.Site.Name)
+	offer(api.Newer, "keep the newer one, which is there: ", "", site)
+	offer("", "keep the one here: ", site, m.Site.Name)
+	offer("", "keep the one there: ", "", site)
 	return strings.Join(do, Or)
+}
+
+// recreatedAt returns a site that has removed a primary's directory and created a new one of its name, or "".
+func (m Mirror) recreatedAt() string {
+	site, _ := lists.Find(m.Namesakes, func(site string) bool { return m.NamesakeOrder[site] == api.Newer })
+	return site
 }

@@ -1,10 +1,12 @@
 package overview
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 )
 
@@ -21,9 +23,43 @@ func TestEndedReplicaDoesNotSplitAFailover(t *testing.T) {
 	wantCommands(t, s, "failover vms --force --dry-run")
 }
 
-func TestNamesakeAdviceNamesWhatItLeavesOut(t *testing.T) {
-	s := twenty(func(int, *api.Status) {})
-	if do := s.Map.namesakeHint("west", s.Rows[:namesShown+1]); !strings.Contains(do, s.Rows[namesShown].Directory) {
-		t.Error(do)
+// halfMirrored is [twenty] with a replica at west of every second directory, after a change to each of the others.
+func halfMirrored(change func(i int, s *api.Status)) Survey {
+	return twenty(func(i int, s *api.Status) {
+		if s.Mirrored = true; i%2 == 0 {
+			s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaFollowing}}
+		} else {
+			change(i, s)
+		}
+	})
+}
+
+func TestOneCommandAddsScatteredReplicas(t *testing.T) {
+	wantCommands(t, halfMirrored(func(int, *api.Status) {}), "--only-at west mirror add vms/...")
+}
+
+func TestNamesakeAdviceKeepsTheNewerOfEach(t *testing.T) {
+	s := halfMirrored(func(i int, s *api.Status) {
+		s.Namesakes, s.NamesakeOrder = []string{"west"}, map[string]api.Order{"west": []api.Order{api.Older, api.Newer}[i/10]}
+	})
+	s.Map.Site.Name = "east"
+	all := fmt.Sprint(s.Warnings())
+	if !strings.Contains(all, "--keep east vms/prod/...") || !strings.Contains(all, "--keep west vms/test/...") {
+		t.Error(all)
+	}
+}
+
+func TestFailbackAdviceWaitsForASiteThatIsAway(t *testing.T) {
+	scattered := halfMirrored(func(_ int, s *api.Status) { s.Replaces = &api.Replacement{Site: "west", By: "east"} })
+	goneAgain := twenty(func(_ int, s *api.Status) {
+		s.Replaces = &api.Replacement{Site: "west", By: "east", Sides: &api.Split{}}
+	})
+	goneAgain.Details.Contacts.Peers = []api.Contact{{Site: "west"}}
+	goneAgain.Details.Contacts.Peers[0].State = api.Unreachable
+	for _, s := range []Survey{scattered, goneAgain} {
+		c, _ := lists.Find(s.Causes(s.Warnings()), func(c Cause) bool { return strings.Contains(c.Command, "failback") })
+		if !strings.Contains(c.Advice, "when it is back") {
+			t.Error(c.Advice, c.Command)
+		}
 	}
 }

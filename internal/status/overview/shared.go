@@ -22,6 +22,7 @@ const namesShown = 3
 const (
 	missing  api.ReplicaState = "missing"  // a primary has no replica
 	orphaned api.ReplicaState = "orphaned" // a replica has no primary
+	outdated api.ReplicaState = "outdated" // another site has removed a primary's directory, and created it again
 )
 
 // sharedCause is a problem that many directories have in common. A silent primary counts as a silent replica, so that a
@@ -60,6 +61,8 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 	}
 	if m.lostSite != "" {
 		all = append(all, sharedCause{api.ReplicaSilent, m.lostSite})
+	} else if m.recreatedAt() != "" { // a replica at a third site does not help
+		all = append(all, sharedCause{outdated, m.Pool()})
 	} else if m.Missing() && m.Replaces == nil {
 		all = append(all, sharedCause{missing, m.Pool()})
 	}
@@ -85,7 +88,7 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 	}
 	var found []Warning
 	for _, t := range causes {
-		w := t.warning(affected[t], m, now)
+		w := t.warning(affected[t], rows, m, now)
 		if t.state == api.ReplicaSilent && needsItsPairingKey(contacts, t.of) {
 			w.Do += Or + "if it has gone back to release 0.3.0 or earlier, remove the peer there, and import a new token"
 		}
@@ -105,7 +108,8 @@ func needsItsPairingKey(contacts api.Contacts, site string) bool {
 	})
 }
 
-func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {
+// warning describes the cause of some rows. all has the others too, as far as they are known.
+func (c sharedCause) warning(rows, all []Row, m Map, now time.Time) Warning {
 	site, first := siteName(c.of), rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
@@ -120,12 +124,16 @@ func (c sharedCause) warning(rows []Row, m Map, now time.Time) Warning {
 	case orphaned:
 		return Warn(c.condition(), "pool "+c.of, "no site is primary of "+directoryNames(rows),
 			"promote it at the site that is to take writes"+Or+"take them here: "+m.commandsAt("", rows, "mirror", "promote"))
+	case outdated:
+		at := first.recreatedAt()
+		there := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return r.recreatedAt() != at })
+		return Warn(c.condition(), "pool "+c.of, "another site has a newer directory in place of "+directoryNames(rows), m.namesakeHint(at, there, all))
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
 		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), quantity.Seconds(worst.Seconds), LagText(worst)),
 			"check the link to "+site+", and its disk")
 	default:
-		return Warn(c.condition(), "pool "+c.of, "mirrored, but no replica follows "+directoryNames(rows), m.replicaHint(c.of, rows))
+		return Warn(c.condition(), "pool "+c.of, "mirrored, but no replica follows "+directoryNames(rows), m.replicaHint(c.of, rows, all))
 	}
 }
 
@@ -234,8 +242,23 @@ func (m Map) placeOf(site, pool string) hints.Place {
 // commandsAt returns a line that runs a command at a site, for each directory. If they are too many for a line, and a
 // tree has exactly them, it names the tree.
 func (m Map) commandsAt(site string, rows []Row, words ...string) string {
+	return m.commandsSparing(site, rows, sparesNone, words...)
+}
+
+// sharedWith returns a test for the directories of which a site has a copy, or can have none.
+func sharedWith(site string, all []Row) func(api.Directory) bool {
+	shared := map[string]bool{}
+	for _, row := range all {
+		has := row.Primary == site && row.State == Replaying || len(replicasAt(site, []Row{row})) > 0
+		shared[row.Directory] = has && !slices.Contains(row.Namesakes, site)
+	}
+	return func(d api.Directory) bool { return shared[d.Name] || d.Ended != nil }
+}
+
+// commandsSparing is [Map.commandsAt] for a command that leaves some directories of a tree alone.
+func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory) bool, words ...string) string {
 	scopes := lists.Map(rows, func(row Row) string { return row.Directory })
-	if trees := m.exactly(scopes, sparesNone); len(scopes) > namesShown && len(trees) == 1 {
+	if trees := m.exactly(scopes, spares); len(scopes) > namesShown && len(trees) == 1 {
 		scopes = trees
 	}
 	commands := make([]string, len(scopes))
@@ -248,19 +271,19 @@ func (m Map) commandsAt(site string, rows []Row, words ...string) string {
 }
 
 // replicaHint returns the commands that give a pool's directories a replica.
-func (m Map) replicaHint(pool string, rows []Row) string {
+func (m Map) replicaHint(pool string, rows, all []Row) string {
 	namesakes := ""
 	for _, p := range m.Peers {
 		if p.Pool != pool || p.Direction == events.ReceiveOnly {
 			continue
 		}
 		if free := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return slices.Contains(r.Namesakes, p.Site) }); len(free) > 0 {
-			return "unless it is queued at site " + p.Site + ": " + m.commandsAt(p.Site, free, "mirror", "add")
+			return "unless it is queued at site " + p.Site + ": " + m.commandsSparing(p.Site, free, sharedWith(p.Site, all), "mirror", "add")
 		}
 		namesakes = p.Site
 	}
 	if namesakes != "" {
-		return m.namesakeHint(namesakes, rows)
+		return m.namesakeHint(namesakes, rows, all)
 	}
 	return "pair it with a site that is to keep the replica: " + hints.Command("mirror", "peer", "create-token", pool)
 }
@@ -292,6 +315,9 @@ func (m Mirror) ReplicaRemark() string {
 	for _, t := range m.sharedCauses() {
 		if t.state == missing {
 			return "no replica"
+		}
+		if t.state == outdated {
+			return "site " + m.recreatedAt() + " has a newer directory of this name"
 		}
 		all = append(all, "replica "+t.of+" is "+string(t.state)+m.silenceOf(t))
 	}
