@@ -127,6 +127,8 @@ func (g Goal) decideByRoles(p *pair) decision {
 		return because(Blocked, "its copy here has failed: %s", here.problem()).as(fault.NotReady)
 	case p.silent != "" && (g.Back || !here.primary()):
 		return g.unreachable(p)
+	case p.recreated != "" && here.status.State != stateResync:
+		return followNamesake(p.name, p.recreated)
 	case unrelated(here, there) && !there.drill() && here.status.State != stateResync: // which may be replacing it
 		return g.decideNamesake(p)
 	case p.rival != "":
@@ -245,7 +247,8 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	case g.Keep != p.peer.Site && !promotedOver(p):
 		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) == api.WrittenUnknown:
-		return because(inDoubt(p.here.status.Sides()), "this site cannot tell whether guests wrote here after site %s was promoted (release 0.3.0 never can); choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
+		return because(inDoubt(p.here.status.Sides()), "this site cannot tell whether guests wrote here after site %s was promoted (%s); choose a history with --keep SITE",
+			p.peer.Site, whyInDoubt(p.here.status.Sides())).as(fault.SplitBrain)
 	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) != api.WrittenNo:
 		return because(Blocked, "guests wrote here after site %s was promoted; choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case !p.there.primary() || p.replacedThere():
@@ -281,6 +284,22 @@ func inDoubt(s *api.Split) Step {
 		return Unknown
 	}
 	return Blocked
+}
+
+// whyInDoubt explains [api.WrittenUnknown].
+func whyInDoubt(s *api.Split) string {
+	forced := func(t api.SplitTag) bool { return t.Reason == events.TagForced }
+	switch {
+	case s == nil:
+		return "the histories have not been compared"
+	case s.PromotedOver == nil && slices.ContainsFunc(s.Theirs.Tags, forced):
+		return "release 0.3.0 never can"
+	case s.PromotedOver == nil:
+		return "that promotion was not forced"
+	case s.PromotedOver.LastWrite == 0:
+		return "its journal no longer has the last write"
+	}
+	return "the sites' clocks have disagreed, or could not be compared"
 }
 
 func replaced(s *side) bool { return s.status.Replaced != nil }

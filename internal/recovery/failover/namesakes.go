@@ -1,6 +1,11 @@
 package failover
 
 import (
+	"context"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
@@ -21,21 +26,47 @@ func (g Goal) decideEnded(p *pair) decision {
 	return g.decideMissing(p) // adding the new directory renames the ended copy
 }
 
+// observeNamesakes finds the newer namesakes that the pairs omit, because a third site still has the old directory. It asks
+// their sites: a primary that has just started does not know of them yet.
+func (m *Move) observeNamesakes(ctx context.Context) error {
+	for _, p := range m.view.pairs {
+		for i, at := range m.peers {
+			s, name := m.theirs[i].sides[p.name.Path], at.nameOf(p.name)
+			if !m.Back || at == p.peer || !s.primary() || s.drill() || !unrelated(&p.here, &s) {
+				continue
+			}
+			d, err := api.SharedResolve.At(name.Pool).Call(ctx, at.client, name)
+			if err != nil {
+				return fmt.Errorf("site %s cannot be read: %w", at.Site, err)
+			}
+			if slices.Contains(d.RemovedHistories, p.here.status.History) {
+				p.recreated = at.Site
+			}
+		}
+	}
+	return nil
+}
+
+const hasNamesake = "site %s has an unrelated directory of the same name"
+
+func followNamesake(name events.DirectoryName, site string) decision {
+	return because(Blocked, hasNamesake+"; remove one of them, or follow that one, which turns the images here into conflict images", site).
+		try(hints.FollowNamesake(name, site))
+}
+
 // decideNamesake leaves the choice to the operator, because no promotion orders two unrelated directories. Its command
 // gives one up only if that is a replica, or is known to be the older.
 func (g Goal) decideNamesake(p *pair) decision {
-	const why = "site %s has an unrelated directory of the same name"
 	site := p.peer.Site
 	switch order := p.here.status.NamesakeOrder[site]; {
 	case order == api.Older:
-		return because(Blocked, why+", which is the older; remove it, or keep the one here, which turns the images there into conflict images", site).
+		return because(Blocked, hasNamesake+", which is the older; remove it, or keep the one here, which turns the images there into conflict images", site).
 			try(hints.ReplaceNamesake(p.name, p.peer.place(), g.site))
 	case !p.there.primary():
-		return because(Blocked, why+"; remove one of them", site).try(p.details())
+		return because(Blocked, hasNamesake+"; remove one of them", site).try(p.details())
 	case order == api.Newer || !p.here.primary():
-		return because(Blocked, why+"; remove one of them, or follow that one, which turns the images here into conflict images", site).
-			try(hints.FollowNamesake(p.name, site))
+		return followNamesake(p.name, site)
 	}
-	return because(Blocked, why+", and neither is known to be the newer; remove one of them, or run `mirror resync --from SITE --keep SITE` at the site that gives its own up", site).
+	return because(Blocked, hasNamesake+", and neither is known to be the newer; remove one of them, or run `mirror resync --from SITE --keep SITE` at the site that gives its own up", site).
 		try(hints.Command("status", "--all"))
 }

@@ -82,6 +82,8 @@ type pair struct {
 	peer        *peer
 	// rival is a second peer at which the directory is primary.
 	rival string
+	// recreated is a peer that has removed the directory here, and is primary of a new one. Only a fail-back looks for it.
+	recreated string
 	// excluded is set if an operator has said that this site is not to follow it.
 	excluded bool
 	// silent names a peer that gives no answer, with the cause. It could be primary.
@@ -172,7 +174,7 @@ func (m *Move) observe(ctx context.Context) error {
 	}
 	m.view = combine(m.Scope, ours, m.peers, m.theirs, m.available)
 	m.observeStandbys(ctx)
-	return nil
+	return m.observeNamesakes(ctx)
 }
 
 // fetchAvailable returns what this site sees of its peers. A forced move can do without that.

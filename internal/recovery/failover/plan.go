@@ -56,6 +56,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	m.checkReleases(ctx, func(id events.DirectoryID) api.Target { return api.ToHost(b.Conn(), id) })
 	m.checkThirdSites(ctx)
 	m.assessLosses(ctx)
+	m.assessConflicts(ctx)
 	m.announced = map[events.DirectoryName]bool{}
 	var steps, dangers Remarks
 	for _, t := range m.tasks {

@@ -56,6 +56,10 @@ type Outcome struct {
 	Reason         string      `json:"reason,omitempty"`
 	// Sides is set if the operator has to choose between two histories.
 	Sides *api.Split `json:"sides,omitempty"`
+	// Unshared is Sides without the writes that both have. It may be nil.
+	Unshared *api.Split `json:"-"`
+	// NewConflicts is set unless all of ConflictImages are from an earlier move.
+	NewConflicts bool `json:"-"`
 }
 
 // IsPrimary reports whether the directory is primary at this site.
@@ -185,11 +189,11 @@ func (m *Move) report(planned bool) Report {
 		o := Outcome{Directory: t.name.String(), Result: t.result(planned), Position: t.here.status.Position.Position}
 		switch o.Result {
 		case Promoted, Forced, AlreadyPrimary:
-			o.Gateways = t.gateways()
+			o.Gateways, o.NewConflicts = t.gateways(), t.hasNewConflicts()
 			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
 			if t.moves {
 				untraced := m.Discard && !slices.Contains(t.steps, Yield) && !slices.Contains(t.steps, Add) // a killed move may have discarded writes
-				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && !untraced && (!m.Back || len(o.ConflictImages) == 0)})
+				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && !untraced && (!m.Back || !o.NewConflicts)})
 			}
 			if t.here.primary() { // else this site has not answered since the promotion
 				m.leaveForGuests(t, o, &r.Left)
@@ -210,7 +214,7 @@ func (m *Move) report(planned bool) Report {
 			r.Left.Add(o.Directory, "PRIMARY NOWHERE, so guests wait; if one site is lost, run failover --force at the other", "")
 		}
 		if o.Result == Refused && m.Back && t.code == fault.SplitBrain && t.rival == "" {
-			o.Sides = t.here.status.Sides()
+			o.Sides, o.Unshared = t.here.status.Sides(), t.unshared
 			m.offerChoices(t, &r.Left)
 		}
 		r.Directories = append(r.Directories, o)
@@ -308,7 +312,11 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 		}
 	}
 	if len(o.ConflictImages) > 0 {
-		left.Add(o.Directory, "conflict images hold the writes that were given up; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
+		what := "conflict images of an earlier fail-over are still there"
+		if o.NewConflicts {
+			what = "conflict images hold the writes that were given up"
+		}
+		left.Add(o.Directory, what+"; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
 	}
 	if t.sent == Overrule && (!t.lost.Known || t.lost.Entries > 0) {
 		left.Add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images", t.peer.place().Command("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"tidemark/events"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
@@ -86,6 +87,9 @@ type task struct {
 	better        api.PeerCopy        // that a forced promotion passes over
 	tight         bool                // the plan has found that its old and its new copy do not fit side by side
 	expected      []api.ClientSummary // the gateways that used it at the other site
+
+	lastPromoted events.Position // of this site, before the move; zero if that is not known
+	unshared     *api.Split      // see [Outcome]
 
 	// The most that it has reached: only more than that is progress.
 	steps    []Step

@@ -48,11 +48,17 @@ func (m *Move) movedScopes() (scopes []admin.Scope) {
 
 // condense makes the commands of each remark as few as possible, without changing which directories they affect.
 func (m *Move) condense(left Remarks) {
-	paths := lists.Map(m.tasks, func(t *task) string { return t.name.Path })
 	for i, r := range left {
-		if r.Commands != nil {
-			left[i].Commands = condensed(lists.Map(r.Commands, m.narrowed), paths)
+		if r.Commands == nil {
+			continue
 		}
+		tasks := m.tasks
+		if step, at := directoryIn(r.Commands[0]); at >= 0 && step.Is("mirror resync") && len(m.peers) == 1 {
+			tasks = slices.DeleteFunc(slices.Clone(tasks), func(t *task) bool { // --from skips what both sites share
+				return t.here.open() && t.there.open() && !unrelated(&t.here, &t.there)
+			})
+		}
+		left[i].Commands = condensed(lists.Map(r.Commands, m.narrowed), lists.Map(tasks, func(t *task) string { return t.name.Path }))
 	}
 }
 
@@ -78,6 +84,9 @@ func directoryIn(command string) (step hints.Step, at int) {
 		return nil, -1
 	}
 	step = steps[0]
+	if step.Is("mirror resync --from") {
+		return step, len(step) - 1
+	}
 	for _, verb := range []string{"failover", "failback", "mirror status", "mirror resume", "mirror set", "mirror demote", "mirror promote --force"} {
 		if step.Is(verb) && !strings.HasSuffix(command, " "+verb) {
 			before, _, _ := strings.Cut(command, " "+verb+" ")

@@ -242,7 +242,7 @@ func outcomeRows(t *term.Table, r failover.Report) {
 		t.Line("")
 		t.Row("DIRECTORY", "KEEPING", "GIVES UP")
 		for _, d := range r.Directories {
-			if s := d.Sides; s != nil {
+			if s := cmp.Or(d.Unshared, d.Sides); s != nil {
 				t.Row(d.Directory, s.Theirs.Site, sideText(s.Ours))
 				t.Row(d.Directory, s.Ours.Site, sideText(s.Theirs))
 			}
@@ -287,7 +287,7 @@ func moveLossText(d failover.Outcome) string {
 		return ""
 	case !l.Known && l.AtRisk > 0:
 		return fmt.Sprintf("all writes of %s since its promotion %s ago", l.Site, quantity.Seconds(l.AtRisk))
-	case !l.Known && len(d.ConflictImages) > 0:
+	case !l.Known && d.NewConflicts:
 		return "see its conflict images"
 	case !l.Known:
 		return "unknown"
@@ -301,7 +301,7 @@ func moveLossText(d failover.Outcome) string {
 		return fmt.Sprintf("%s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Heard))
 	case l.Entries == 0:
 		return "nothing"
-	case len(d.ConflictImages) > 0:
+	case d.NewConflicts:
 		return fmt.Sprintf("%s of %s, kept in conflict images", quantity.Size(l.Bytes), l.Site)
 	}
 	return fmt.Sprintf("%s of %s", quantity.Size(l.Bytes), l.Site)

@@ -243,6 +243,9 @@ and how long the rest takes.`,
 				states[i].Lag = m.ShownLag()
 			}
 			c.noteKept(ctx, s)
+			if !c.JSON() {
+				c.omitSharedWrites(ctx, s, states)
+			}
 			if s.FromLog() {
 				c.Infof("the policy service does not answer: which directories there are was read from the log")
 			}

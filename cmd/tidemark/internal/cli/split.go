@@ -1,15 +1,47 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
 	"tidemark/internal/status/overview"
 )
+
+// sharedWritesTimeout bounds how long a status compares journals. The other site may be away.
+const sharedWritesTimeout = 3 * time.Second
+
+// omitSharedWrites takes the writes that gateways have replayed out of the split brains. The hosts count them, because
+// they compare the sides every few seconds, and finding them reads both journals.
+func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []overview.Mirror) {
+	ctx, cancel := context.WithTimeout(ctx, sharedWritesTimeout)
+	defer cancel()
+	byPool := map[string][]*overview.Mirror{}
+	for i, m := range states {
+		if m.Split != nil && m.Split.Ours.Entries > 0 && m.Split.Theirs.Entries > 0 {
+			byPool[m.Pool()] = append(byPool[m.Pool()], &states[i])
+		}
+	}
+	for pool, split := range byPool {
+		scope, _ := admin.ParsePoolScope(pool) // policy has checked the names
+		sites, err := failover.New(ctx, failover.Config{Goal: failover.Goal{Scope: scope}, Here: s, Find: c.clientsOfPeer, Timeout: c.timeout})
+		if err != nil {
+			continue // the hosts' figures are upper bounds
+		}
+		inParallel(split, admin.ConcurrentCallsMax, func(m *overview.Mirror) {
+			name, _ := admin.ParseDirectory(m.Directory)
+			m.Split = cmp.Or(sites.Unshared(ctx, name, m.Split.Peer), m.Split)
+		})
+		sites.Close()
+	}
+}
 
 // splitRows describes a split brain, below the table of directories.
 func splitRows(t *term.Table, directory string, s *api.Split) {

@@ -1,0 +1,91 @@
+package failover
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// assessConflicts dates the conflict images, and compares the sides between which the operator has to choose. What it
+// cannot read counts as lost.
+func (m *Move) assessConflicts(ctx context.Context) {
+	if !m.Back {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the plan needs the rest
+	defer cancel()
+	var group errgroup.Group
+	group.SetLimit(admin.ConcurrentCallsMax)
+	for _, t := range m.tasks {
+		group.Go(func() error {
+			if t.moves && len(t.here.status.Conflicts) > 0 {
+				t.lastPromoted = m.lastPromotion(ctx, t.here.Directory)
+			}
+			if t.step == Blocked {
+				t.unshared = m.withoutShared(ctx, t.pair)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // none returns an error
+}
+
+// lastPromotion returns the position at which this site was last promoted, or zero.
+func (m *Move) lastPromotion(ctx context.Context, d api.Directory) (at events.Position) {
+	history, _ := api.HistoryRead.Call(ctx, m.Here.HostOnce(d), api.HistoryRequest{Site: m.siteUUID})
+	for _, tag := range history.Tags {
+		if tag.Site == m.siteUUID && (tag.Reason == events.TagPromoted || tag.Reason == events.TagForced) {
+			at = tag.Mark.Position
+		}
+	}
+	return at
+}
+
+// hasNewConflicts reports whether a conflict image may come from this move, or from a run of it that was killed. The name
+// of each ends with the position at which it left the history.
+func (t *task) hasNewConflicts() bool {
+	return slices.ContainsFunc(t.here.status.Conflicts, func(c api.ConflictImage) bool {
+		at, err := events.ParsePosition(c.Image[strings.LastIndex(c.Image, "-")+1:])
+		return err != nil || at >= t.lastPromoted
+	})
+}
+
+// Unshared returns a directory's split brain without the writes that both sides have, or nil if that is not known.
+// It needs no [Move.Check].
+func (m *Move) Unshared(ctx context.Context, name events.DirectoryName, site string) *api.Split {
+	for _, at := range m.peers {
+		if at.Site != site || at.client == nil {
+			continue
+		}
+		if p, err := m.reread(ctx, pair{name: name, peer: at}); err == nil {
+			return m.withoutShared(ctx, p)
+		}
+	}
+	return nil
+}
+
+// withoutShared returns the sides of a directory without the writes that gateways have replayed, or nil for one history.
+func (m *Move) withoutShared(ctx context.Context, p *pair) *api.Split {
+	if p.here.status.Sides() == nil {
+		return nil
+	}
+	s := *p.here.status.Sides()
+	s.Resolve = slices.Clone(s.Resolve)
+	deduct := func(side *api.SplitSide, step Step) {
+		before, lost := overview.GivenUp(*side), m.lossOf(ctx, p, step)
+		side.Entries, side.Bytes = lost.Entries, lost.Bytes
+		for i, line := range s.Resolve {
+			s.Resolve[i] = strings.Replace(line, before+" #", overview.GivenUp(*side)+" #", 1)
+		}
+	}
+	deduct(&s.Ours, Resync)
+	deduct(&s.Theirs, Overrule)
+	return &s
+}
