@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/host/repair"
 	"tidemark/internal/job"
 	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
 
@@ -208,11 +209,12 @@ func (v View) Export(closed func()) ReadOnlyExport {
 }
 
 // OpenReadOnly is [OpenReadOnly] for the node's copy, whose damage is repaired. The export ends with the copy.
-// During a restore it opens only snapshots, because the images are in a state that no guest has had.
+// During a restore it opens only snapshots, because the images are in a state that no guest has had. The guest
+// record stays readable, because a recovery plan needs it to fail over.
 func (c *Copy) OpenReadOnly(name events.ImageName, closed func()) (ReadOnlyExport, error) {
-	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring && name.Snapshot == "" {
+	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring && name.Snapshot == "" && name.Image != api.GuestImage {
 		return ReadOnlyExport{}, fault.New(fault.Busy,
-			"%s is in the middle of a restore: wait until its primary has finished that, or fail over if the primary is lost", c.Dir.Name)
+			"%s is in the middle of a restore: wait for its end, or fail over if the primary is lost", c.Dir.Name)
 	}
 	e, err := OpenReadOnly(c.Store, name, c.Ended(), closed)
 	e.Repairs, e.Load = c.Repairs, c.Dir.Service.Load

@@ -91,7 +91,7 @@ func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration)
 	}
 	keep, _, sure := preferredSide(&corrected, &s.Ours)
 	if s.Keep != "" && max(givenUp.Writes.Until, givenUp.Promoted) != 0 && (wasWrong || !sure || keep.Site != s.Keep) {
-		s.Keep, s.Why = "", "the sites' clocks have disagreed"
+		s.Keep, s.Why = "", api.ClocksDisagreed
 	}
 }
 

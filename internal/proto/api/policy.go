@@ -302,6 +302,8 @@ type PeerCopy struct {
 	RemotePool string `json:"remote_pool,omitempty"`
 	// Other is set if it is an unrelated directory of the same name.
 	Other bool `json:"other,omitempty"`
+	// Drill is set if it is the clone of a replica.
+	Drill bool `json:"drill,omitempty"`
 	// Promoting is set while it is about to own the directory.
 	Promoting bool `json:"promoting"`
 	// Unserved is set if the site answers, but none of its nodes has the copy open.

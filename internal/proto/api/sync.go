@@ -432,3 +432,6 @@ type SyncObjectRequest struct {
 	// release 0.2.0 reject the field.
 	States bool `json:"states,omitempty"`
 }
+
+// ClocksDisagreed is [Split].Why if not even the order of the promotions can be trusted.
+const ClocksDisagreed = "the sites' clocks have disagreed"

@@ -58,7 +58,7 @@ type Outcome struct {
 	Sides *api.Split `json:"sides,omitempty"`
 	// Unshared is Sides without the writes that both have. It may be nil.
 	Unshared *api.Split `json:"-"`
-	// NewConflicts is set unless all of ConflictImages are from an earlier move.
+	// NewConflicts is set by a fail-back, unless all of ConflictImages are from an earlier move.
 	NewConflicts bool `json:"-"`
 }
 
@@ -189,7 +189,7 @@ func (m *Move) report(planned bool) Report {
 		o := Outcome{Directory: t.name.String(), Result: t.result(planned), Position: t.here.status.Position.Position}
 		switch o.Result {
 		case Promoted, Forced, AlreadyPrimary:
-			o.Gateways, o.NewConflicts = t.gateways(), t.hasNewConflicts()
+			o.Gateways, o.NewConflicts = t.gateways(), m.Back && t.hasNewConflicts()
 			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
 			if t.moves {
 				untraced := m.Discard && !slices.Contains(t.steps, Yield) && !slices.Contains(t.steps, Add) // a killed move may have discarded writes
@@ -276,8 +276,16 @@ func (m *Move) offerChoices(t *task, left *Remarks) {
 		s := t.here.status.Sides()
 		return t.step == Blocked && s != nil && s.Keep == m.site
 	}
+	doubted := func(t *task) bool {
+		s := t.here.status.Sides()
+		return t.step == Blocked && s != nil && s.Why == api.ClocksDisagreed
+	}
 	switch {
-	case m.count(ours) == 0 && !mixed:
+	case doubted(t):
+		left.Add("", api.ClocksDisagreed+", so find out first where the guests have run", t.details())
+		offer(t.peer.Site, m.site, t.target())
+		offer(m.site, t.peer.Site, t.target())
+	case m.count(ours)+m.count(doubted) == 0 && !mixed:
 		offer(t.peer.Site, m.site, argument(m.Scope))
 		offer(m.site, t.peer.Site, t.target())
 	case m.count(ours) == len(m.tasks):
@@ -312,9 +320,12 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 		}
 	}
 	if len(o.ConflictImages) > 0 {
-		what := "conflict images of an earlier fail-over are still there"
-		if o.NewConflicts {
+		what := "there are conflict images"
+		switch {
+		case o.NewConflicts:
 			what = "conflict images hold the writes that were given up"
+		case m.Back:
+			what = "conflict images of an earlier fail-over are still there"
 		}
 		left.Add(o.Directory, what+"; copy what you need, and remove them", hints.Command("image", "list", "--conflicts", argument(m.Scope)))
 	}

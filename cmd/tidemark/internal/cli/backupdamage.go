@@ -26,7 +26,12 @@ func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Back
 	}
 	choices := "put the lost objects back, or save what is left with `backup restore --salvage`, or give those backups up, " +
 		"a base with all its moments: `" + hints.Command(slices.Concat([]string{"backup", "remove"}, ids, []string{"--repo", repository})...) + "`"
-	if len(creates) == 0 {
+	ofUnknownDirectory := func(b api.Backup) bool { return slices.Contains(ids, b.ID) && b.Directory == "" }
+	switch {
+	case len(creates) == 0 && slices.ContainsFunc(all, ofUnknownDirectory):
+		return "first see that each directory still has a whole backup, and make one where it has none: `" +
+			hints.Command("backup", "list", "--repo", repository) + "`; then " + choices
+	case len(creates) == 0:
 		return "a further backup will not repair them, so it is your decision: " + choices
 	}
 	slices.Sort(creates)

@@ -33,7 +33,7 @@ func resyncRule() treeRule {
 Discarded changes are kept as conflict images unless you give --keep-refused=false, or
 the copy is damaged. If this site was promoted last in only some of the split brains,
 the command refuses. With --from SITE, it takes only the directories in whose place SITE
-has an unrelated primary.`,
+has an unrelated primary, and leaves out drills and those known to be newer here.`,
 	}
 }
 
@@ -83,7 +83,8 @@ func planNamesakeResync(ctx context.Context, r *treeRun) {
 	inParallel(r.members, admin.ConcurrentCallsMax, func(m *treeMember) {
 		ctx, cancel := context.WithTimeout(ctx, r.timeout)
 		defer cancel()
-		copies, err := api.MirrorPeers.Call(ctx, r.site, events.DirectoryName{Pool: m.Pool, Path: m.Path})
+		name := events.DirectoryName{Pool: m.Pool, Path: m.Path}
+		copies, err := api.MirrorPeers.Call(ctx, r.site, name)
 		switch there, found := lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == from }); {
 		case err != nil:
 			m.err = err
@@ -95,6 +96,13 @@ func planNamesakeResync(ctx context.Context, r *treeRun) {
 			m.skipped = "site " + from + " has no unrelated primary of this name"
 		case m.Role == events.Master && r.flag("keep") == "":
 			m.skipped = resyncNeedsKeep
+		case there.Drill || m.DrillSince != 0:
+			m.skipped = "one of the two is a drill; name it alone to resync it anyway"
+		case m.Role == events.Master:
+			status, err := api.DirectoryStatus.Call(ctx, r.site.HostOf(name), api.Nothing{})
+			if m.err = err; status.NamesakeOrder[from] == api.Older {
+				m.skipped = "the one here is the newer; name it alone to resync it anyway"
+			}
 		}
 		m.atStake = resyncStake(overview.Mirror{}, kept)
 	})

@@ -21,6 +21,15 @@ func findEnded(st *state.State, name events.DirectoryName) (*state.Directory, er
 	return d, err
 }
 
+// findEndedToFree is [findEndedIfSupported], and names the way that works beside an earlier release.
+func findEndedToFree(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	d, err := findEndedIfSupported(st, name)
+	if fault.CodeOf(err) == fault.VersionMismatch {
+		err = fault.New(fault.VersionMismatch, "%w; or omit --ended, which also excludes the name from mirroring until `mirror add`", err)
+	}
+	return d, err
+}
+
 // findEndedIfSupported is [findEnded] for a request that every node must understand.
 func findEndedIfSupported(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 	d, err := findEnded(st, name)

@@ -31,7 +31,7 @@ func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events
 	find, ended := findReplica, r.Ended || c.endedID(name) != ""
 	switch {
 	case r.Ended:
-		find = findEndedIfSupported
+		find = findEndedToFree
 	case ended:
 		find = findEnded
 	case r.Force:

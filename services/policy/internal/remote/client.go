@@ -111,7 +111,7 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 		if err != nil {
 			return err
 		}
-		result.Role, result.Promoting = d.Role, d.Promoting
+		result.Role, result.Promoting, result.Drill = d.Role, d.Promoting, d.DrillSince != 0
 		if history != "" {
 			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
 			theirs, err := at.Identity(ctx)
