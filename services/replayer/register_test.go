@@ -96,9 +96,9 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	sitetest.Eventually(t, "west is no client", func() bool { return o.lastWord().State == events.ClientRemoved })
 	sitetest.Eventually(t, "the departure has ended", func() bool { return s.departures.Len() == 0 })
 
-	pending, end := s.departures.Begin(context.WithoutCancel(t.Context()), westID, last.Peer.Peer)
+	pending, end := s.departures.Begin(context.WithoutCancel(t.Context()), f.Dir.Name, last.Peer.Peer)
 	defer end()
-	elsewhere, end := s.departures.Begin(t.Context(), westID, "another peer")
+	elsewhere, end := s.departures.Begin(t.Context(), f.Dir.Name, "another peer")
 	defer end()
 	east := sourceAt(o.site)
 	east.Follower, east.FollowerSite = last.Follower, last.FollowerSite

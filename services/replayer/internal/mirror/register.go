@@ -20,7 +20,7 @@ import (
 // unregisters at the previous source. It does not register at a source that has diverged from this copy, which would
 // retain its journal needlessly.
 func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) error {
-	s.departures.cancel(s.Dir.ID, src.SiteID)
+	s.departures.cancel(s.Dir.Name, src.SiteID)
 	if src.registered {
 		return src.OpenJournalIfV010(ctx)
 	}
@@ -65,7 +65,7 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 	if tip == nil {
 		return nil
 	}
-	s.departures.cancel(s.Dir.ID, src.SiteID)
+	s.departures.cancel(s.Dir.Name, src.SiteID)
 	begin, err := source.SyncBegin.Call(ctx, src.OnSameLink(last.Directory), api.SyncBeginRequest{
 		Follower: src.Follower, Site: src.FollowerSite, Mark: own.Applier.Marks().Committed, Tip: tip,
 	})
@@ -111,18 +111,19 @@ type Departures struct {
 	pending map[departureKey]*departure
 }
 
-// departureKey is a directory of this site and the UUID of the site where it was followed.
+// departureKey is a directory of this site and the UUID of the site where it was followed. It has the name, because a
+// replica that is added again has a new ID, but the same record at the source.
 type departureKey struct {
-	directory events.DirectoryID
+	directory events.DirectoryName
 	peer      string
 }
 
 type departure struct{ cancel context.CancelCauseFunc }
 
 // Begin records a departure. The returned context ends when the directory is about to register at peer again.
-func (d *Departures) Begin(ctx context.Context, id events.DirectoryID, peer string) (inner context.Context, end func()) {
+func (d *Departures) Begin(ctx context.Context, name events.DirectoryName, peer string) (inner context.Context, end func()) {
 	inner, cancel := context.WithCancelCause(ctx)
-	key, l := departureKey{id, peer}, &departure{cancel}
+	key, l := departureKey{name, peer}, &departure{cancel}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.pending == nil {
@@ -143,10 +144,10 @@ func (d *Departures) Begin(ctx context.Context, id events.DirectoryID, peer stri
 }
 
 // cancel ends a pending departure, if there is one.
-func (d *Departures) cancel(id events.DirectoryID, peer string) {
+func (d *Departures) cancel(name events.DirectoryName, peer string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if l := d.pending[departureKey{id, peer}]; l != nil {
+	if l := d.pending[departureKey{name, peer}]; l != nil {
 		l.cancel(ErrFollowsAgain)
 	}
 }
@@ -168,7 +169,7 @@ func (s *Selector) Depart(ctx context.Context, wait bool) {
 	if !wait {
 		ctx = s.background.Context()
 	}
-	ctx, end := s.departures.Begin(ctx, s.Dir.ID, last.SiteID)
+	ctx, end := s.departures.Begin(ctx, s.Dir.Name, last.SiteID)
 	leave := func() {
 		defer end()
 		s.Leave(ctx, last)
@@ -203,7 +204,7 @@ func (s *Selector) unregister(ctx context.Context, last *Remote) error {
 // leaveFormer unregisters this node at the previous source in the background. It retries while that site is a peer,
 // because the site may be unreachable.
 func (s *Selector) leaveFormer(from *Remote) {
-	ctx, end := s.departures.Begin(s.background.Context(), s.Dir.ID, from.SiteID)
+	ctx, end := s.departures.Begin(s.background.Context(), s.Dir.Name, from.SiteID)
 	s.background.Go(func() {
 		defer end()
 		// The search for a source has just registered there again, without waiting for the reply (see resume). That

@@ -310,7 +310,7 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 	if err = src.checkCovers(ctx, r.old); err != nil {
 		return src.closeOnError(err)
 	}
-	r.selector.departures.cancel(r.Dir.ID, src.SiteID)
+	r.selector.departures.cancel(r.Dir.Name, src.SiteID)
 	committed, _ := staging.Committed()
 	if err = r.Slot.Await(ctx, src.Source, staging); err == nil {
 		r.surplus = r.findSurplus(ctx, src) // once the staging copy is registered, the source trims its journal
