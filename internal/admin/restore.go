@@ -172,9 +172,13 @@ func (r *Restore) Err() error {
 			len(failed), len(r.Directories), failed[0].Directory)
 	}
 	for _, out := range r.LeftOut {
+		salvage := "restore that ID with --salvage, "
+		if out.Directory == "" { // its head is lost, and nothing can be read without that
+			salvage = ""
+		}
 		if out.Damaged != "" {
-			return fault.New(fault.Corrupt, "not restored: %s, whose backups are all damaged, such as %s: `%s` names the lost objects; put those back, restore that ID with --salvage, or remove it",
-				cmp.Or(out.Directory, "a directory of unknown name"), out.Damaged, hints.Command("backup", "verify", out.Damaged, "--repo", r.options.Repo))
+			return fault.New(fault.Corrupt, "not restored: %s, whose backups are all damaged, such as %s: `%s` names the lost objects; put those back, %sor remove it",
+				cmp.Or(out.Directory, "a directory of unknown name"), out.Damaged, hints.Command("backup", "verify", out.Damaged, "--repo", r.options.Repo), salvage)
 		}
 	}
 	return nil

@@ -235,8 +235,8 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 	switch {
 	case !g.Back:
 		return g.needsFailback(p)
-	case replaced(&p.here) && p.there.status.Primary == g.site && p.there.status.State == stateReplaying:
-		return because(Blocked, "site %s has given up its promotion and follows this site, which is still replaced", p.peer.Site).
+	case replaced(&p.here) && g.isFollowed(p):
+		return because(Blocked, "site %s has removed it or given up its promotion, and this site is still replaced", p.here.status.Replaced.By).
 			try(hints.Command("mirror", "promote", "--force", p.target()))
 	case replaced(&p.here) && p.here.status.Sides() == nil && p.there.exists():
 		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
@@ -256,6 +256,13 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 			try(p.peer.place().Command("mirror", "promote", "--force", p.targetThere()))
 	}
 	return g.checkSource(p, giveUp)
+}
+
+// isFollowed reports whether the other site follows this one. A replica with several peers names no replaced site as
+// its primary.
+func (g Goal) isFollowed(p *pair) bool {
+	s := &p.there.status
+	return s.State == stateReplaying && (s.Primary == g.site || s.LastPrimary == g.site && p.here.status.Sides() == nil)
 }
 
 // promotedOver reports whether the other site was promoted after this one.

@@ -24,7 +24,7 @@ func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Back
 			creates = append(creates, hints.Command("backup", "create", b.Directory, "--repo", repository, "--wait"))
 		}
 	}
-	choices := "put the lost objects back, or save what is left with `backup restore --salvage`, or give those backups up, " +
+	choices := "put the lost objects back, or save what is left with `backup restore --salvage` unless a head is lost, or give those backups up, " +
 		"a base with all its moments: `" + hints.Command(slices.Concat([]string{"backup", "remove"}, ids, []string{"--repo", repository})...) + "`"
 	ofUnknownDirectory := func(b api.Backup) bool { return slices.Contains(ids, b.ID) && b.Directory == "" }
 	switch {
