@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"math/rand/v2"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,6 +23,11 @@ var (
 // the operator chooses one of the commands on offer.
 func (c *Checker) followAdvice(st status) {
 	cause := st.Causes[0]
+	// A full disk can damage a NATS store. After its repair, the advice is to check the disk and delete the old files.
+	if _, folder, found := strings.Cut(cause.Message, "repaired from the others; the old files are in "); found && c.world.DisksFilled() {
+		c.world.Logf("operator", "deletes %s: %v", folder, os.RemoveAll(folder))
+		return
+	}
 	_, line := hints.FirstLine(cause.Command)
 	output, done := c.paste(st.site, line)
 	if done && slices.ContainsFunc(line, changesSomething) {
