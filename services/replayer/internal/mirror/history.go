@@ -30,7 +30,7 @@ func (e *claimsError) Error() string {
 }
 
 // compare requests a source's history, and returns an error if it prevents following: a [*follow.SplitError], a
-// [*claimsError], errAhead, errJournalTooShort, [applier.ErrTrimmed], [follow.ErrOtherDirectory] or, after a pause,
+// [*claimsError], errAhead, errOverruled, errJournalTooShort, [applier.ErrTrimmed], [follow.ErrOtherDirectory] or, after a pause,
 // [follow.ErrReconnect]. A nil result proves nothing: the session still checks each message.
 func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) error {
 	if own.Unsynced() {
@@ -48,14 +48,21 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 		return err
 	}
 	relation := lineage.Compare(local, remote)
+	givenUp := src.hasRivals && src.authority() == lineage.Isolated && overruled(relation, remote, src.SiteID)
 	switch lineage.Decide(local, remote, relation, src.authority()) {
 	case lineage.Rewind:
+		if givenUp {
+			return errOverruled
+		}
 		claims := &claimsError{relation.Common}
 		if relation.Kind == lineage.Ahead {
 			return fmt.Errorf("%w: %w", errAhead, claims)
 		}
 		return claims
 	case lineage.SplitBrain:
+		if givenUp && local.End.Position > remote.End.Position { // that site reports it, and needs the resync
+			return errOverruled
+		}
 		divergence := host.SplitBrain{
 			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Store: own.Store, Journal: own.Journal,
 			Ours: local, Theirs: remote, TheirsPrimary: src.primary, Relation: relation,
@@ -78,6 +85,16 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	case lineage.Follow:
 	}
 	return nil
+}
+
+// errOverruled means that a source is no reason to drop claims, or to stop following. See [overruled].
+var errOverruled = errors.New("it follows no primary, and has a history that a forced promotion has given up")
+
+// overruled reports whether a site has only followed a history that ours has left by force. No site is primary during a
+// switch, and turning to that history then would undo the operator's choice.
+func overruled(r lineage.Relation, theirs lineage.History, site string) bool {
+	forced := slices.ContainsFunc(r.Ours.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
+	return forced && len(theirs.Tags) > 0 && theirs.Tags[len(theirs.Tags)-1].Site != site
 }
 
 // otherSites returns the known sites other than src that have a copy: the followers of this site, and the source's

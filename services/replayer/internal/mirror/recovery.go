@@ -135,7 +135,7 @@ func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, cause error
 		f.Dir.Log.Warn("commit position not published", "error", err)
 	}
 	f.Status.CountFailure(cause)
-	err := fmt.Errorf("%w; `%s` brings it back", cause, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
+	err := fmt.Errorf("%w; `%s` brings it back", cause, hints.Resync(f.Dir.Name, f.Dir.Here(), f.siteToKeep()))
 	f.Status.Enter(follow.Disconnected, err)
 	f.Dir.Log.Error("not following any more", "error", err)
 	f.Dir.EmitAbout(f.Dir.Service.Followers.Self(), events.Disconnected, err.Error())
@@ -211,4 +211,13 @@ func (f *Follower) stayDisconnected(ctx context.Context, disconnected, cause err
 	f.Status.Enter(follow.Stopped, nil)
 	f.Status.Enter(follow.Disconnected, fmt.Errorf("%w; %w", disconnected, cause))
 	<-ctx.Done()
+}
+
+// siteToKeep returns the site that the advice for a disconnected copy names. With several peers it names none, because the
+// primary may move before the operator reads it.
+func (f *Follower) siteToKeep() string {
+	if len(f.Dir.Peers()) > 1 {
+		return ""
+	}
+	return f.Status.Primary.LastSite()
 }

@@ -83,7 +83,7 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		r.SetPrimary()
 	default:
 		r.candidate.applied = status.Applied
-		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.SilentFor == 0, status.Primary
+		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.SilentFor == 0 && status.Split == nil, status.Primary
 	}
 	return nil
 }

@@ -49,6 +49,10 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 		if src, err = src.closeOnError(s.join(ctx, own, src)); err == nil {
 			return src, nil
 		}
+		if errors.Is(err, errOverruled) && len(rejected)+1 < len(s.Dir.Peers()) {
+			rejected = append(rejected, peer)
+			continue
+		}
 		if claims == nil {
 			errors.As(err, &claims)
 		}
