@@ -286,6 +286,10 @@ func (g *generator) failBack(site string, d *directory) {
 		g.add("interrupt")
 	}
 	g.begin("kill "+other, "start "+other)
-	g.pause()
-	g.rehearsed(site, "failover %s --force -o json", pool)
+	if g.pause(); g.chance(25) {
+		g.add("try %s: mirror promote --force %s", site, pool)
+		return
+	}
+	g.primary = g.other(g.sites, other) // this site, or a third
+	g.rehearsed(g.primary, "failover %s --force -o json", pool)
 }
