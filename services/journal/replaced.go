@@ -266,7 +266,7 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	seen := d.peerCopies.replacement(own.By)
 	switch {
 	case refusal != nil && od.servesReplaced.Load():
-		s.State, s.Error, s.Primary, s.Replaced = api.StateReplaced, refusal.Error(), own.By, new(*cmp.Or(seen, own))
+		s.State, s.Error, s.Primary, s.Replaced = api.StateReplaced, refusal.Error(), own.By, new(*cmp.Or(d.peerCopies.withNewestPrimary(own.By), seen, own))
 		s.Replaced.Silent = !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), func(p events.PeerAdded) bool {
 			return p.Site == own.By && !d.peerCopies.isSilent(p.Peer)
 		})

@@ -417,6 +417,19 @@ func (p *peerCopies) replacement(site string) *api.Replacement {
 	return nil
 }
 
+// withNewestPrimary returns this site's replacement by a site, as compared with the primary whose history is the latest, or
+// nil. A fail-back takes that history, and the role may have moved on since the replacement.
+func (p *peerCopies) withNewestPrimary(by string) (newest *api.Replacement) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range p.replacements {
+		if r != nil && r.By == by && r.Sides.Theirs.Primary && (newest == nil || r.Sides.Theirs.End > newest.Sides.Theirs.End) {
+			newest = r
+		}
+	}
+	return newest
+}
+
 // hasPrimary reports whether another site is known to be primary too. A replica that has diverged is not.
 func (p *peerCopies) hasPrimary() bool {
 	p.mu.Lock()

@@ -308,7 +308,9 @@ type PeerCopy struct {
 	Promoting bool `json:"promoting"`
 	// Unserved is set if the site answers, but none of its nodes has the copy open.
 	Unserved bool `json:"unserved,omitempty"`
-	// Position is how far that site's journal of the directory reaches. It is set only for a replica.
+	// Replaced is set for a primary that takes no writes, because another site has replaced it.
+	Replaced bool `json:"replaced,omitempty"`
+	// Position is how far that site's journal of the directory reaches. It is set only for a replica or a replaced primary.
 	Position events.Mark `json:"position"`
 	// Error is why the site is unreachable, or cannot report its position.
 	Error string `json:"error,omitempty"`

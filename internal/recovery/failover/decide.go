@@ -132,7 +132,8 @@ func (g Goal) decideByRoles(p *pair) decision {
 	case unrelated(here, there) && !there.drill() && here.status.State != stateResync: // which may be replacing it
 		return g.decideNamesake(p)
 	case p.rival != "":
-		return because(Blocked, "sites %s and %s are both primary", p.peer.Site, p.rival).as(fault.SplitBrain).try(p.details())
+		return because(Blocked, "sites %s and %s are both primary; choose between them first", p.peer.Site, p.rival).
+			as(fault.SplitBrain).try(p.peer.place().Command("mirror", "status", p.targetThere()))
 	case here.primary():
 		return g.decidePrimary(p)
 	}
@@ -215,12 +216,14 @@ func (g Goal) needsFailback(p *pair) decision {
 // decidePrimary is for a directory that is primary here.
 func (g Goal) decidePrimary(p *pair) decision {
 	here, there := &p.here, &p.there
-	diverged := there.status.Split != nil && there.status.State != stateResync || p.peer.client == nil && here.status.Split != nil
+	diverged := there.status.Split != nil && there.status.State != stateResync || p.peer.client == nil && here.splitWith(p.peer.Site)
 	switch {
 	case replaced(here):
 	case there.drill(), !there.primary() && !diverged:
 		return decision{step: Done}
 	case !g.Back && (!there.primary() || p.replacedThere()):
+		return decision{step: Done}
+	case g.Keep == "" && there.strayed() && !promotedOver(p): // no work is there to be moved
 		return decision{step: Done}
 	case g.comesBack && g.Keep == "" && p.replacedThere(): // each site has replaced the other somewhere, and both would refuse
 		return decision{step: Done}
@@ -313,7 +316,7 @@ func replaced(s *side) bool { return s.status.Replaced != nil }
 
 func (p *pair) replacedThere() bool {
 	r := p.here.status.Replaces
-	return replaced(&p.there) || p.there.primary() && r != nil && r.Sides != nil
+	return replaced(&p.there) || p.there.primary() && r != nil && r.Sides != nil && r.Site == p.peer.Site
 }
 
 // promotedAt returns when one side of a split brain was last promoted, or zero if that was before the split.

@@ -80,7 +80,9 @@ type pair struct {
 	name        events.DirectoryName
 	here, there side
 	peer        *peer
-	// rival is a second peer at which the directory is primary.
+	// copies has the copy of each peer that has one.
+	copies map[*peer]side
+	// rival is a second peer at which the directory is primary, and not replaced.
 	rival string
 	// recreated is a peer that has removed the directory here, and is primary of a new one. Only a fail-back looks for it.
 	recreated string
@@ -173,6 +175,7 @@ func (m *Move) observe(ctx context.Context) error {
 		return fmt.Errorf("site %s cannot be read: %w", m.site, err)
 	}
 	m.view = combine(m.Scope, ours, m.peers, m.theirs, m.available)
+	m.observeReplaced(ctx)
 	m.observeStandbys(ctx)
 	return m.observeNamesakes(ctx)
 }
@@ -192,7 +195,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	pairs, silent := map[string]*pair{}, ""
 	at := func(path string) *pair {
 		if pairs[path] == nil {
-			pairs[path] = &pair{name: events.DirectoryName{Pool: scope.Pool, Path: path}, here: ours.sides[path], peer: peers[0]}
+			pairs[path] = &pair{name: events.DirectoryName{Pool: scope.Pool, Path: path}, here: ours.sides[path], peer: peers[0], copies: map[*peer]side{}}
 		}
 		return pairs[path]
 	}
@@ -245,16 +248,19 @@ func (p *pair) consider(at *peer, s side) {
 		case s.drill() || s.ended() || unrelated(&p.here, s):
 			return 1
 		case s.primary() && !replaced(s):
+			return 5
+		case s.status.Demoted:
 			return 4
-		case s.primary() || s.status.Demoted:
+		case s.primary():
 			return 3
 		}
 		return 2
 	}
+	p.copies[at] = s
 	if rank(&s) > rank(&p.there) || rank(&p.there) == 1 && s.primary() && !s.drill() { // a namesake's primary, not its replica
 		p.peer, p.there, at, s = at, s, p.peer, p.there
 	}
-	if s.primary() && rank(&s) > 1 {
+	if s.primary() && !replaced(&s) && rank(&s) > 1 {
 		p.rival = at.Site
 	}
 }

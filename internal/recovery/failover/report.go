@@ -198,6 +198,7 @@ func (m *Move) report(planned bool) Report {
 			if t.here.primary() { // else this site has not answered since the promotion
 				m.leaveForGuests(t, o, &r.Left)
 				m.leaveForSites(t, &r.Left)
+				m.leaveForThirdSites(t, &r.Left)
 			}
 		case Planned:
 			o.Lost = t.expectedLoss()
@@ -355,9 +356,11 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
 		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
 	case t.followed():
+	case t.there.strayed() && t.sent != Overrule:
+		m.leaveResync(t, t.peer, left)
 	case t.replacedThere() && m.comesBack: // a fail-back of the scope would undo this one
 		left.Add(name, "site "+site+" has another history, and does not follow this site", t.peer.place().Command("failback", t.targetThere()))
-	case t.replacedThere() || t.here.status.Split != nil && t.sent != Overrule:
+	case t.replacedThere() || t.here.splitWith(site) && t.sent != Overrule:
 		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
 	case t.peer.client != nil && !t.there.exists() && t.silent == "":
 		left.Add(name, "site "+site+" has removed it, or never had it; remove it here too, or mirror it", t.peer.place().Command("mirror", "add", t.targetThere()))

@@ -72,6 +72,9 @@ type task struct {
 	*pair
 	decision
 
+	// from is the peer from which the move takes the directory, once it is ready for that.
+	from *peer
+
 	blockedRounds int
 	wasReady      bool
 	moves         bool // it has not been primary here all along
@@ -241,6 +244,9 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	for _, p := range m.view.pairs {
 		t := cmp.Or(m.byPath[p.name.Path], &task{})
 		m.byPath[p.name.Path], tasks = t, append(tasks, t)
+		if t.from != nil && p.here.primary() && !replaced(&p.here) { // it has moved, whatever a third site has
+			p.peer, p.there = t.from, p.copies[t.from]
+		}
 		progress = t.update(p, m.decide(p)) || progress
 	}
 	for _, t := range m.tasks { // what only a silent site has is still to be moved
@@ -264,6 +270,9 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 		t.blockedRounds = 0
 	}
 	t.moves = t.moves || d.step != Skip && (!p.here.primary() || replaced(&p.here) || d.step == Yield || d.step == Overrule)
+	if d.step == Switch || t.from == nil && (d.step == Promote || d.step == Overrule) {
+		t.from = p.peer
+	}
 	if d.step == Switch {
 		t.wasReady, t.expected = true, p.there.gateways()
 	}

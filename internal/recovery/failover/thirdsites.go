@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"path"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -54,16 +55,89 @@ func (t *task) decideThirdSites(copies []api.PeerCopy) decision {
 		tag = max(tag, t.here.status.Position.Position.Tag())
 	}
 	for _, c := range copies {
-		status := hints.Place{Site: c.Site, URL: c.URL, Pool: c.RemotePool}.Command("status")
+		at := hints.Place{Site: c.Site, URL: c.URL, Pool: c.RemotePool}
+		status := at.Command("status")
 		switch {
 		case c.Other || c.Site == t.peer.Site:
 		case c.Error != "":
 			return because(Blocked, "site %s cannot say how far its copy has come, and a promotion needs that; repair or remove that replica", c.Site).try(status)
+		case c.IsPrimary() && !c.Replaced: // up to release 0.4.0, policy does not tell a replaced primary from another
+			return because(Blocked, "site %s also has the role of its primary, which prevents a promotion; resync that copy", c.Site).
+				try(hints.Resync(t.name, at, t.peer.Site))
 		case tag != 0 && c.Position.Position.Tag() > tag:
 			return because(Blocked, "site %s has a later history of it than its primary; resync or remove that replica", c.Site).try(status)
 		}
 	}
 	return decision{}
+}
+
+// observeReplaced finds the replaced primaries among the sites without a client, of which a pair knows only the role.
+func (m *Move) observeReplaced(ctx context.Context) {
+	if m.Force || len(m.peers) < 2 || m.view.silent != "" {
+		return
+	}
+	var group errgroup.Group
+	group.SetLimit(admin.ConcurrentCallsMax)
+	for _, p := range m.view.pairs {
+		unknown := func(at *peer) bool { return at.client == nil && p.copies[at].Role == events.Master }
+		followed := p.rival == "" && p.here.status.Primary == p.peer.Site
+		if followed || !slices.ContainsFunc(m.peers, unknown) {
+			continue
+		}
+		group.Go(func() error {
+			copies, err := api.MirrorPeers.Call(ctx, m.Here, p.name)
+			p.reconsider(m.peers, copies)
+			return err
+		})
+	}
+	_ = group.Wait() // without an answer a primary counts as not replaced
+}
+
+// reconsider chooses the other side again, without the primaries that are replaced. It keeps one if there is no other copy.
+func (p *pair) reconsider(peers []*peer, copies []api.PeerCopy) {
+	var rest []*peer
+	for _, at := range peers {
+		s, has := p.copies[at]
+		if has && slices.ContainsFunc(copies, func(c api.PeerCopy) bool { return c.Site == at.Site && c.Replaced }) {
+			s.status.Replaced = &api.Replacement{Site: at.Site}
+			p.copies[at] = s
+		} else if has {
+			rest = append(rest, at)
+		}
+	}
+	if len(rest) == 0 || p.here.primary() && p.rival == "" {
+		return
+	}
+	p.there, p.rival = side{}, ""
+	for _, at := range rest {
+		p.consider(at, p.copies[at])
+	}
+}
+
+func (s *side) splitWith(site string) bool {
+	return s.status.Split != nil && s.status.Split.Peer == site
+}
+
+// strayed reports whether the copy is a replica that has diverged only by following another site.
+func (s *side) strayed() bool {
+	split := s.status.Split
+	return !s.primary() && split != nil && s.status.State != stateResync &&
+		!slices.ContainsFunc(split.Ours.Tags, func(t api.SplitTag) bool { return t.Site == split.Ours.Site })
+}
+
+// leaveForThirdSites lists the copies beside the pair's that cannot follow a directory that is primary here.
+func (m *Move) leaveForThirdSites(t *task, left *Remarks) {
+	for _, at := range m.peers {
+		switch s := t.copies[at]; {
+		case m.Force, at == t.peer, s.status.State == stateResync, unrelated(&t.here, &s):
+		case replaced(&s), s.status.Split != nil, !s.open() && t.here.splitWith(at.Site):
+			m.leaveResync(t, at, left)
+		}
+	}
+}
+
+func (m *Move) leaveResync(t *task, at *peer, left *Remarks) {
+	left.Add(t.name.String(), "site "+at.Site+" has another history; resync it, which keeps what only it has as conflict images", hints.Resync(t.name, at.place(), m.site))
 }
 
 // groupOverrules gives replaced primaries one command for each tree in which it would promote nothing else, such as a

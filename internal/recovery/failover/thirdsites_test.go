@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/proto/api"
 )
 
@@ -33,10 +34,24 @@ func TestClosedCopyAtAThirdSiteIsAnObstacle(t *testing.T) {
 	for c, want := range map[api.PeerCopy]Step{
 		{Site: "north", Error: "not open"}:              Blocked,
 		{Site: "north", Error: "not open", Other: true}: "",
-		{Site: "north"}: "",
+		{Site: "north"}:                                      "",
+		{Site: "north", Role: events.Master}:                 Blocked,
+		{Site: "north", Role: events.Master, Replaced: true}: "",
 	} {
 		if got := d.decideThirdSites([]api.PeerCopy{c}); got.step != want {
 			t.Errorf("%+v: %q, want %q", c, got.step, want)
+		}
+	}
+}
+
+func TestReplacedPrimaryWithoutAContextIsNoRival(t *testing.T) {
+	peers := []*peer{{Peer: api.Peer{Site: "north"}}, {Peer: api.Peer{Site: "west"}}}
+	rows := []api.AvailableDirectory{{Directory: "vms/a", Site: "north"}, {Directory: "vms/a", Site: "west"}}
+	for gone, want := range map[string]string{"north": "west,", "west": "north,", "": "north,west"} {
+		p := combine(pool, listing{sides: map[string]side{"/a": replica()}}, peers, make([]listing, 2), api.Available{Directories: rows}).pairs[0]
+		p.reconsider(peers, []api.PeerCopy{{Site: gone, Replaced: true}})
+		if got := p.peer.Site + "," + p.rival; got != want {
+			t.Errorf("%q is replaced: %q, want %q", gone, got, want)
 		}
 	}
 }

@@ -191,7 +191,7 @@ func (c *Commands) checkConsent(ctx context.Context, id events.DirectoryID, name
 	for _, there := range c.remote.PeerCopies(ctx, id, name, c.timeouts.Request) {
 		switch {
 		case there.Other:
-		case there.Role == events.Master:
+		case there.Role == events.Master && !there.Replaced: // like a replica, a replaced one writes again only by force
 			return fault.New(fault.Busy,
 				"promote %s: site %s is primary of it; demote it there first, or promote with --force and lose what has not arrived",
 				name, there.Site)

@@ -120,6 +120,12 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 				return nil
 			}
 		}
+		if d.Role == events.Master && !result.Unserved {
+			status, _ := api.DirectoryStatus.Call(ctx, api.ToHost(nc, d.ID), api.Nothing{}) // without it, it may take writes
+			if status.Replaced != nil {
+				result.Replaced, result.Position = true, status.Position
+			}
+		}
 		if d.Role == events.Master || d.Promoting {
 			return nil
 		}
