@@ -100,6 +100,9 @@ type Origin struct {
 	Logged Mark          `json:"logged"`
 	At     Instant       `json:"at"`  // by the primary's clock; zero: there was no contact yet
 	Age    time.Duration `json:"age"` // nanoseconds since that contact
+	// Margin is by how much Age may be too short, because of the links and relays before the sender. It is zero only from
+	// releases up to 0.4.0.
+	Margin time.Duration `json:"margin,omitempty"` // nanoseconds
 	// Site is the primary's name, or empty while it is unknown to the sender.
 	Site string `json:"site,omitempty"`
 	// Through has the UUIDs of the sites that have forwarded this, so that no site mistakes its own report for news of the
@@ -118,8 +121,8 @@ type HeadHeard struct {
 	Primary string  `json:"primary,omitempty"`
 	Head    Mark    `json:"head"`
 	At      Instant `json:"at"`
-	// Earliest is set if another site's clock puts the start of a loss before At: it is the primary's time of that contact,
-	// or the time of a [Successor]. Releases up to 0.4.0 do not store it.
+	// Earliest is set if a loss may start before At: it is the primary's time of that contact, At without the delay of
+	// links and relays, or the time of a [Successor]. Releases up to 0.4.0 do not store it.
 	Earliest Instant `json:"earliest,omitempty"`
 	// Reads is the source's [HeadAdvanced.Reads].
 	Reads Revision `json:"reads,omitempty"`

@@ -60,7 +60,8 @@ type Loss struct {
 	Bytes   uint64  `json:"bytes"`
 	Seconds float64 `json:"seconds"` // from the newest entry here to the newest there
 	Heard   float64 `json:"heard_seconds_ago"`
-	// AtRisk is the sum of the two: whatever was written since the last contact is lost too, and cannot be counted.
+	// AtRisk spans the two, and any time between them: whatever was written since the last contact is lost too, and cannot
+	// be counted.
 	AtRisk float64 `json:"seconds_at_risk,omitempty"`
 	// ByClocks is set if the site could not measure those times, as after a restart, so that they rest on the time of day.
 	ByClocks bool `json:"by_clocks,omitempty"`
@@ -125,7 +126,7 @@ func LossOf(s api.Status, read time.Time) *Loss {
 	}
 	heard := max(silence, time.Millisecond).Seconds() // zero would say that nothing is lost
 	return &Loss{
-		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + heard,
+		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + ahead.Idle + heard,
 		Site: ahead.Site, Known: true, Synchronous: ahead.Synchronous, ByClocks: !ahead.Measured,
 	}
 }

@@ -455,6 +455,10 @@ func (h *Heads) withdrawRelayed() {
 // originTimeout is the greatest age at which a head's origin, which sends every second, still counts as in contact.
 const originTimeout = 2500 * time.Millisecond
 
+// RelayDelayMax is for how long a relay's followers may take the primary to be in contact after it has fallen silent: until
+// the first check after originTimeout, whose timer is rounded.
+const RelayDelayMax = originTimeout + headIdleInterval + time.Second
+
 // headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
 // always counts as changed, because followers assume that nothing has changed unless they receive a head.
 func headChanged(last, head *events.HeadAdvanced) bool {

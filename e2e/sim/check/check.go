@@ -88,6 +88,7 @@ type directory struct {
 	contested bool
 	// forced is when the last forced promotion ended, and agreed when the last contest did.
 	forced, agreed time.Time
+	forcedBy       *world.Site
 	// reconfigured is when its mirroring was last set.
 	reconfigured time.Time
 	// backedUp is when the operator began its last successful backup.

@@ -10,12 +10,18 @@ import (
 	"tidemark/internal/proto/api"
 )
 
+// lossTolerance is by how much a stated loss may be short: a primary sends its head a moment after it has answered a flush.
+// The delay of a link is no excuse, because the site measures it.
+const lossTolerance = 100 * time.Millisecond
+
 // outcome is what `failover -o json` says of one directory.
 type outcome struct {
 	Directory, Result string
 	Lost              struct {
 		Known, Synchronous bool
 		AtRisk             float64 `json:"seconds_at_risk"`
+		ByClocks           bool    `json:"by_clocks"`
+		Site               string
 	}
 }
 
@@ -64,7 +70,7 @@ func (c *Checker) expectMove(cmd *command) func() {
 				return o.Directory == im.directory.name && slices.Contains([]string{"already_primary", "skipped", "blocked"}, o.Result)
 			})
 			if !spared {
-				im.directory.forced, im.excused = c.world.Now(), c.stamp
+				im.directory.forced, im.directory.forcedBy, im.excused = c.world.Now(), cmd.site, c.stamp
 			}
 		}
 	}
@@ -89,11 +95,18 @@ func (c *Checker) demandMoved(cmd *command, o outcome) {
 		if o.Lost.Synchronous && !first.IsZero() && first.Before(cmd.began) && im.directory.reconfigured.Before(cmd.began.Add(-stated)) {
 			c.fail(understated, "%s says that no flushed write is lost, but %s lacks one", cmd, im.name)
 		}
-		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+tolerance {
+		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+lossTolerance && !c.cannotKnowLoss(cmd.site, im.directory, o) {
 			c.fail(understated, "%s states a loss of %s, but %s lacks the writes of %s",
 				cmd, stated.Round(time.Millisecond), im.name, lost.Round(time.Millisecond))
 		}
 	}
+}
+
+// cannotKnowLoss reports whether one of the two limits in the manual applies: the period rests on clocks that have been
+// wrong, or a third site was promoted by force. A site that has learned of that promotion names the third site.
+func (c *Checker) cannotKnowLoss(at *world.Site, d *directory, o outcome) bool {
+	third := d.forced.After(d.agreed) && d.forcedBy != at && o.Lost.Site != "" && d.forcedBy.Name != o.Lost.Site
+	return third || o.Lost.ByClocks && c.world.ClocksMoved()
 }
 
 // readConflictImages notes the writes that a site's conflict images have saved.

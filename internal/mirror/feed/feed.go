@@ -208,6 +208,16 @@ func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 // LastSeen returns when the source was last seen. Up to then the directory has had no changes but those received.
 func (f *Feed) LastSeen() time.Time { return f.client.lastSeen(f) }
 
+// Delay returns for how long the last frame may have been on its way. The last round trip alone would miss that a link has
+// become slower since.
+func (f *Feed) Delay() time.Duration {
+	delivered := f.client.window.DeliveredUntil()
+	if delivered.IsZero() {
+		return 0
+	}
+	return max(f.client.window.Trip(), f.LastSeen().Sub(delivered))
+}
+
 // NotifyWhenQuiet arranges for s to be notified every second while the source misses its heartbeats, so that the caller
 // need not poll [Feed.LastSeen].
 func (f *Feed) NotifyWhenQuiet(s *wait.Signal) {

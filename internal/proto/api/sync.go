@@ -131,6 +131,8 @@ type Ahead struct {
 	// LastSeen is the time of the last contact with the source. Known is false if that is not known.
 	LastSeen events.Instant `json:"heard"`
 	Known    bool           `json:"known"`
+	// Idle is the time in seconds from the last missing entry to LastSeen. Releases up to 0.4.0 do not send it.
+	Idle float64 `json:"idle_seconds,omitempty"`
 	// Measured is set if the host has measured the time from LastSeen to [Status.Now], so that no wrong clock shortens it.
 	Measured bool `json:"measured,omitempty"`
 	// ReplacedAt is when Site was promoted over this copy's history. The copy lacks all that was written since.

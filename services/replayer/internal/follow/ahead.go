@@ -24,7 +24,7 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 		return api.Ahead{}
 	}
 	head := h.head.Logged
-	a := api.Ahead{Site: cmp.Or(h.headOrigin(), h.headSite), LastSeen: stampOf(h.lastSeen()), Measured: h.dating == measured}
+	a := api.Ahead{Site: cmp.Or(h.headOrigin(), h.headSite), LastSeen: stampOf(h.lastContact()), Measured: h.dating == measured}
 	if !a.Measured {
 		a.LastSeen = h.earliestStamp()
 	}
@@ -43,6 +43,11 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 			period += h.setBack
 		}
 		a.Seconds, a.Known = max(0, period.Seconds()), a.Known && period > -clockTolerance
+		until := a.LastSeen
+		if h.seen() {
+			until = h.head.At + events.Instant(h.confirmedFor())
+		}
+		a.Idle = max(0, until.Sub(head.Time).Seconds())
 	}
 	return a
 }

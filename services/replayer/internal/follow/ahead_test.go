@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/host"
 )
 
 func TestHeadOfAResyncBoundsNoLoss(t *testing.T) {
@@ -54,6 +55,29 @@ func TestPrimaryWhoseClockIsSetBackShortensNoLoss(t *testing.T) {
 	}
 }
 
+func TestReplicasThatTurnToEachOtherKeepTheirLastContact(t *testing.T) {
+	contact, mark, h := time.Now().Add(-time.Minute), events.Mark{Position: events.At(1, 1)}, &primaryState{}
+	at := events.InstantOf(contact)
+	h.record(&events.HeadAdvanced{Logged: mark, At: at}, contact, mark.Position, false)
+	for _, margin := range []time.Duration{0, time.Millisecond, time.Minute} {
+		stale := &events.Origin{Logged: mark, At: at, Margin: margin}
+		h.record(&events.HeadAdvanced{Origin: stale}, contact.Add(3*time.Second), mark.Position, false)
+		if a := sourceAhead(h, &blockage{}, mark, nil, false); a.LastSeen != at {
+			t.Errorf("with a margin of %s, the contact moves by %s", margin, a.LastSeen.Sub(at))
+		}
+	}
+}
+
+func TestMissingEntriesAgeWhileThePrimaryIsIdle(t *testing.T) {
+	now, h := time.Now(), &primaryState{}
+	written := events.InstantOf(now.Add(-time.Minute))
+	received := events.Mark{Position: events.At(1, 1), Time: written}
+	h.record(&events.HeadAdvanced{Logged: events.Mark{Position: events.At(1, 2), Time: written}, At: events.InstantOf(now)}, now, received.Position, false)
+	if a := sourceAhead(h, &blockage{}, received, nil, false); a.Idle != 60 {
+		t.Errorf("%+v", a)
+	}
+}
+
 func TestRelayDoesNotMakeAnOldContactNew(t *testing.T) {
 	now, mark := time.Now(), events.Mark{Position: events.At(1, 1)}
 	contact := events.InstantOf(now.Add(-time.Hour))
@@ -67,7 +91,7 @@ func TestRelayDoesNotMakeAnOldContactNew(t *testing.T) {
 		for _, origin := range origins {
 			h.record(&events.HeadAdvanced{Origin: &origin}, now, mark.Position, false)
 		}
-		if a := sourceAhead(h, &blockage{}, mark, nil, false); !a.Known || a.LastSeen != contact {
+		if a := sourceAhead(h, &blockage{}, mark, nil, false); !a.Known || a.LastSeen > contact || contact.Sub(a.LastSeen) > host.RelayDelayMax {
 			t.Errorf("%s: %+v", name, a)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/stream/bus"
 )
@@ -101,6 +102,10 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	if state.sourceHead != nil && state.sourceHead.Origin != nil && !state.echo {
 		o.Through = append(o.Through, state.sourceHead.Origin.Through...)
 	}
+	o.Margin = max(state.lastSeen().Sub(state.lastContact()), time.Millisecond)
+	if o.Age <= silenceGrace { // heartbeats will keep this head current, long after an earlier contact has ceased to matter
+		o.Margin = max(o.Margin, state.contact.margin+state.linkDelay())
+	}
 	if state.head != nil {
 		o.Logged, o.At = state.head.Logged, state.head.At
 	}
@@ -171,7 +176,7 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
 	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Followers.Self(), Source: state.headSite, At: stampOf(state.lastSeen())}
-	if earliest := state.earliestStamp(); fact.At.Sub(earliest) > clockTolerance {
+	if earliest := state.earliestStamp(); earliest < fact.At {
 		fact.Earliest = earliest
 	}
 	if state.head != nil {
@@ -239,11 +244,61 @@ type primaryState struct {
 
 	found *events.Successor // see [PrimaryTracker.SetSuccessor]
 
+	contact  contact
 	dating   dating         // of headAt
 	earliest events.Instant // [events.HeadHeard.Earliest], if an earlier process has saved head
 	// setBack is how far the primary's clock was set back before it logged up to setBackBefore.
 	setBack       time.Duration
 	setBackBefore events.Position
+}
+
+// contact bounds the last contact with the primary from below. headAt does not: it includes the delay of the link, and a
+// relay's heartbeats advance it until the relay notices the silence.
+type contact struct {
+	claimed time.Time     // by the source's last head; zero if no head has dated a contact
+	margin  time.Duration // by which relays may have made that too late
+	// reliable is false for a relay of a release up to 0.4.0, whose next head may take the claim back.
+	reliable bool
+	proven   time.Time // by earlier heads
+}
+
+// lastContact returns a time up to which the primary has certainly logged no more than its known head.
+func (p *primaryState) lastContact() time.Time {
+	c, seen := p.contact, p.lastSeen()
+	if at := later(c.proven, c.claimed.Add(p.confirmedFor()-c.margin-p.linkDelay())); !c.claimed.IsZero() && at.Before(seen) {
+		return at
+	}
+	return seen
+}
+
+func (p *primaryState) linkDelay() time.Duration {
+	if !p.keptCurrent() {
+		return 0
+	}
+	return p.feed.Delay()
+}
+
+// recordContact takes the contact that a head of the primary claims. It must be called before that head is stored.
+func (p *primaryState) recordContact(origin *events.HeadAdvanced, seenAt time.Time) {
+	news := p.isNews(origin, seenAt)
+	if isFromRestartedRelay(origin) {
+		if news {
+			p.contact = contact{}
+		}
+		return
+	}
+	next := contact{claimed: seenAt, reliable: true, proven: p.contact.proven}
+	switch {
+	case news && p.head != nil && origin.Logged.Position.Tag() != p.head.Logged.Position.Tag(): // it may be another primary
+		next.proven = time.Time{}
+	case p.contact.reliable:
+		next.proven = p.lastContact()
+	}
+	if o := origin.Origin; o != nil {
+		before := time.Duration(max(len(o.Through)-1, 0)) * host.RelayDelayMax
+		next.margin, next.reliable = cmp.Or(max(o.Margin, 0), before)+host.RelayDelayMax, o.Margin > 0
+	}
+	p.contact = next
 }
 
 // dating says how the time of the last contact with the primary is known.
@@ -274,7 +329,7 @@ func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
 
 // earliestStamp returns the earliest time that any site's clock gives for the last contact, or for a successor.
 func (p *primaryState) earliestStamp() events.Instant {
-	at := stampOf(p.lastSeen())
+	at := stampOf(p.lastContact())
 	if p.seen() {
 		at = min(at, p.head.At+events.Instant(p.confirmedFor()))
 	}
@@ -301,11 +356,13 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	if p.head != nil && applied >= p.head.Logged.Position { // it stayed caught up for as long as the previous head was current
 		p.caughtUp = later(p.caughtUp, p.lastSeen())
 	}
+	origin, seenAt := PrimaryHead(head, at)
 	if echo {
 		p.advanceHeadTimes()
+	} else {
+		p.recordContact(origin, seenAt)
 	}
 	p.sourceHeadAt, p.sourceHead, p.echo = at, head, echo
-	origin, seenAt := PrimaryHead(head, at)
 	if echo || !p.isNews(origin, seenAt) {
 		return
 	}
@@ -332,13 +389,14 @@ func isFromRestartedRelay(origin *events.HeadAdvanced) bool {
 	return origin.Origin != nil && origin.At == 0
 }
 
-// isNews reports whether a head of the primary replaces the known one. An older one does only if it comes from the same
-// site: the first head from a relay of a release up to 0.4.0 can claim a contact that has ended long ago.
+// isNews reports whether a head of the primary replaces the known one. An older one does only if it reaches further, or
+// comes from the same site: the first head from a relay of a release up to 0.4.0 can claim a contact that has ended long ago.
 func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) bool {
 	if isFromRestartedRelay(origin) {
 		return origin.Logged.Position != 0 && (p.head == nil || origin.Logged.Position > p.head.Logged.Position)
 	}
-	return !p.seen() || !seenAt.Before(p.headAt) || p.source != nil && p.source.Site == p.headSite
+	return !p.seen() || !seenAt.Before(p.headAt) || origin.Logged.Position > p.head.Logged.Position ||
+		p.source != nil && p.source.Site == p.headSite
 }
 
 // recordSetBack notes if the primary's clock has lost time since its last head. Its stamps then understate for how long
@@ -403,6 +461,9 @@ func (p *primaryState) keptCurrent() bool {
 // current, or lastSeen would jump back.
 func (p *primaryState) advanceHeadTimes() {
 	confirmed := p.confirmedFor()
+	if !p.contact.claimed.IsZero() {
+		p.contact.claimed = p.contact.claimed.Add(confirmed - p.linkDelay())
+	}
 	p.headAt = p.headAt.Add(confirmed)
 	if p.head != nil && p.head.At != 0 {
 		head := *p.head
