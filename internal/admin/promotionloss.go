@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/surplus"
@@ -21,7 +22,7 @@ func SynchronousText(primary string) string {
 	return "every flushed write is here, unless synchronous mirroring was changed at site " + primary + " since it was last heard"
 }
 
-// BetterCopy returns the peer's copy that a forced promotion of a replica would pass over: a primary, or else the
+// BetterCopy returns the peer's copy that a forced promotion would pass over: a primary, or else the
 // replica that has the most, if that is more than here. It is zero if there is none. If the only peer is the lost
 // primary, it is not waited for.
 func (c *Client) BetterCopy(ctx context.Context, d api.Directory) (api.PeerCopy, error) {
@@ -46,7 +47,11 @@ func (c *Client) BetterCopy(ctx context.Context, d api.Directory) (api.PeerCopy,
 	if here, err = status(); err != nil { // it may have caught up meanwhile
 		return api.PeerCopy{}, err
 	}
-	return bestCopy(copies, here.Position), nil
+	best := bestCopy(copies, here.Position)
+	if r := here.Replaced; best.Site == "" && r != nil && r.MoreAt != nil { // the positions of diverged histories may not show it
+		best, _ = lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == r.MoreAt.Site })
+	}
+	return best, nil
 }
 
 func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
@@ -54,16 +59,16 @@ func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 		// A later position with fewer entries belongs to a newer primary. With as many, it is only a claim.
 		more := p.Position.Entries > here.Entries || p.Position.Position > here.Position && p.Position.Entries < here.Entries
 		switch {
-		case p.IsPrimary():
+		case p.TakesWrites():
 			return p
-		case !p.Other && more && p.Position.Position > best.Position.Position:
+		case !p.Other && !p.Replaced && more && p.Position.Position > best.Position.Position:
 			best = p
 		}
 	}
 	return best
 }
 
-// With adds what the result of [Client.BetterCopy] shows about a replica that ends at here, and returns l.
+// With adds what the result of [Client.BetterCopy] shows about a copy that ends at here, and returns l.
 func (l *Loss) With(better api.PeerCopy, here events.Mark) *Loss {
 	if there := better.Position; better.Role == events.Slave && !there.Same(here) {
 		l.MoreAt, l.Synchronous = better.Site, false

@@ -144,7 +144,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	d, err := c.Resolve(resolveCtx, name)
 	cancelResolve()
 	var better api.PeerCopy
-	if err == nil && d.Role == events.Slave {
+	if err == nil && (d.Role == events.Slave || c.Replacement(ctx, d) != nil) {
 		better, _ = c.BetterCopy(ctx, d) // the loss is an upper bound without it
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
@@ -159,7 +159,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 		return &Loss{Doubtful: true}
 	}
 	if status := c.primaryStatus(ctx, d); status.Replaced != nil {
-		return LossOf(status, time.Now())
+		return LossOf(status, time.Now()).With(better, status.Position)
 	}
 	if d.Role != events.Slave {
 		return nil

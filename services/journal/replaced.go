@@ -266,15 +266,37 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	seen := d.peerCopies.replacement(own.By)
 	switch {
 	case refusal != nil && od.servesReplaced.Load():
-		s.State, s.Error, s.Primary, s.Replaced = api.StateReplaced, refusal.Error(), own.By, new(*cmp.Or(d.peerCopies.withNewestPrimary(own.By), seen, own))
+		s.State, s.Error, s.Replaced = api.StateReplaced, refusal.Error(), new(*cmp.Or(d.peerCopies.withNewestPrimary(own.By), seen, own))
 		s.Replaced.Silent = !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), func(p events.PeerAdded) bool {
 			return p.Site == own.By && !d.peerCopies.isSilent(p.Peer)
 		})
-		s.Split, s.Synchronous = nil, nil
+		if s.Replaced.Silent {
+			d.addThirdSites(s.Replaced)
+		}
+		s.Primary, s.Split, s.Synchronous = s.Replaced.By, nil, nil
 	case seen != nil && seen.By == own.Site:
 		s.Replaces = seen
 	case refusal == nil:
 		s.Replaces = d.unansweredReplacement(od.Store.Tags())
+	}
+}
+
+// addThirdSites adds to a replacement by a silent site what the sites that answer have: a newer primary, or else the
+// replica with the most changes that this site lacks.
+func (d *directory) addThirdSites(r *api.Replacement) {
+	var most uint64
+	for _, peer := range d.peerCopies.withCopy() {
+		seen := d.peerCopies.replacement(peer.Site)
+		if seen == nil || d.peerCopies.isSilent(peer.Peer) {
+			continue
+		}
+		switch theirs := seen.Sides.Theirs; {
+		case theirs.Primary && theirs.Promoted != 0:
+			r.By, r.Sides, r.Silent, r.MoreAt = peer.Site, seen.Sides, false, nil
+			return
+		case !theirs.Primary && theirs.Entries > most:
+			most, r.MoreAt = theirs.Entries, &api.PeerAddress{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool}
+		}
 	}
 }
 

@@ -306,10 +306,10 @@ type PeerCopy struct {
 	Drill bool `json:"drill,omitempty"`
 	// Promoting is set while it is about to own the directory.
 	Promoting bool `json:"promoting"`
+	// Replaced is set if it is a replaced primary, which takes no writes. Releases up to 0.4.0 do not send it.
+	Replaced bool `json:"replaced,omitempty"`
 	// Unserved is set if the site answers, but none of its nodes has the copy open.
 	Unserved bool `json:"unserved,omitempty"`
-	// Replaced is set for a primary that takes no writes, because another site has replaced it.
-	Replaced bool `json:"replaced,omitempty"`
 	// Position is how far that site's journal of the directory reaches. It is set only for a replica or a replaced primary.
 	Position events.Mark `json:"position"`
 	// Error is why the site is unreachable, or cannot report its position.
@@ -318,6 +318,9 @@ type PeerCopy struct {
 
 // IsPrimary reports whether the site has answered that it is the directory's primary.
 func (p PeerCopy) IsPrimary() bool { return p.Role == events.Master && !p.Other }
+
+// TakesWrites reports whether the site is primary, and is not known to be replaced.
+func (p PeerCopy) TakesWrites() bool { return p.IsPrimary() && !p.Replaced }
 
 // Track asks for a peer's directory to be followed.
 type Track struct {

@@ -27,14 +27,24 @@ type Replacement struct {
 	// URL is the address of that site, and Pool the pool's name there if it differs. Only the other site sets them.
 	URL  string `json:"url,omitempty"`
 	Pool string `json:"remote_pool,omitempty"`
-	// By is the site that was promoted, Tag that promotion, and At its time by that site's clock.
+	// By is the site that was promoted, Tag that promotion, and At its time by that site's clock. While that site is silent,
+	// a replaced primary gives as By a site that has taken over since.
 	By  string         `json:"by"`
 	Tag events.Tag     `json:"tag"`
 	At  events.Instant `json:"at"`
 	// Silent is set at a replaced primary while the site By does not answer, or is no peer.
 	Silent bool `json:"silent,omitempty"`
+	// MoreAt is set with Silent if another site answers, and its replica has changes that the replaced primary lacks.
+	MoreAt *PeerAddress `json:"more_at,omitempty"`
 	// Sides compares the two histories. It is nil until the other site has answered this process.
 	Sides *Split `json:"sides,omitempty"`
+}
+
+// PeerAddress is what a command needs to address a pool at another site.
+type PeerAddress struct {
+	Site string `json:"site"`
+	URL  string `json:"url,omitempty"`
+	Pool string `json:"remote_pool,omitempty"` // if its name differs there
 }
 
 // PromotedOver describes the forced promotion with which another site's history left this one.

@@ -192,6 +192,11 @@ func (g Goal) decideMissing(p *pair) decision {
 func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
 	switch {
+	case replaced(here) && !p.there.primary() && here.status.Replaced.MoreAt != nil:
+		r := here.status.Replaced
+		at := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
+		return because(Blocked, "site %s has replaced this site, and does not answer; %s", r.By, admin.MoreAtText(at.Site)).
+			as(fault.SplitBrain).try(at.Command("failover", cmp.Or(at.Pool, p.name.Pool)+p.name.Path, "--force", "--dry-run"))
 	case replaced(here) && !p.there.primary() && (p.silent != "" || here.status.Replaced.Silent):
 		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or, if it is lost for good, go on without all that was written there", here.status.Replaced.By)
 		d.overrules = true

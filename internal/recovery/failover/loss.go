@@ -23,8 +23,9 @@ func (m *Move) assessLosses(ctx context.Context) {
 			switch {
 			case t.step != Force:
 				t.assessed = m.lossOf(ctx, t.pair, t.step)
-			case t.here.open() && !t.there.primary():
+			case t.here.open() && (!t.there.takesWrites() || t.peer.client == nil):
 				t.better, errs[i] = m.Here.BetterCopy(ctx, t.here.Directory)
+				t.askedPeers = errs[i] == nil && len(m.peers) > 1
 			}
 			return nil
 		})
@@ -36,6 +37,14 @@ func (m *Move) assessLosses(ctx context.Context) {
 		}
 	}
 }
+
+// leavesPrimary reports whether a forced promotion leaves another site taking writes. Without that site's context, only
+// its answer to this site shows that it is replaced.
+func (t *task) leavesPrimary() bool {
+	return t.better.TakesWrites() || !t.askedPeers && t.there.takesWrites()
+}
+
+func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }
 
 // lossOf is [givenUp] without the writes that gateways have replayed to the site whose history is kept.
 func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {

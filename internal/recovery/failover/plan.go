@@ -179,7 +179,7 @@ func (t *task) danger(discard bool) string {
 		return t.discardDanger()
 	case t.step == Force && t.better.Role == events.Slave:
 		return admin.MoreAtText(t.better.Site)
-	case t.step == Force && (t.there.primary() || t.better.IsPrimary()):
+	case t.step == Force && t.leavesPrimary():
 		return "site " + cmp.Or(t.better.Site, t.peer.Site) + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
 	case t.step == Overrule:
 		return "what guests wrote at site " + t.peer.Site + " leaves their disks, and stays only in conflict images there"

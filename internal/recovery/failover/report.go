@@ -355,6 +355,9 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 	case lost != nil:
 		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
 		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")
+		if lost != t.peer && t.replacedThere() {
+			left.Add(name, "site "+t.peer.Site+" has another history, and does not follow this site", t.peer.place().Command("status"))
+		}
 	case t.followed():
 	case t.there.strayed() && t.sent != Overrule:
 		m.leaveResync(t, t.peer, left)

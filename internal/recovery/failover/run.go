@@ -86,10 +86,12 @@ type task struct {
 	unrecorded    bool // promoted by force, by a release that does not record it
 	degraded      bool // by a change of its setting
 	lost          *admin.Loss
-	assessed      *admin.Loss         // what the plan expects a resync to give up
-	better        api.PeerCopy        // that a forced promotion passes over
-	tight         bool                // the plan has found that its old and its new copy do not fit side by side
-	expected      []api.ClientSummary // the gateways that used it at the other site
+	assessed      *admin.Loss  // what the plan expects a resync to give up
+	better        api.PeerCopy // that a forced promotion passes over
+	// askedPeers is set if better rests on the answers of all peers.
+	askedPeers bool
+	tight      bool                // the plan has found that its old and its new copy do not fit side by side
+	expected   []api.ClientSummary // the gateways that used it at the other site
 
 	lastPromoted events.Position // of this site, before the move; zero if that is not known
 	unshared     *api.Split      // see [Outcome]

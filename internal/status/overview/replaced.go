@@ -27,11 +27,15 @@ func (row Row) replacementWarnings() []Warning {
 	}
 	pool, path, _ := strings.Cut(row.Directory, "/")
 	do := at.Command("failback", cmp.Or(r.Pool, pool)+"/"+path)
-	if r.Silent {
+	more := ""
+	if r.MoreAt != nil {
+		more = "; site " + r.MoreAt.Site + " has changes that it lacks"
+		do = failOverElsewhere(r) + " " + previewAt(hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}, pool+"/"+path)
+	} else if r.Silent {
 		do = awaitSuccessor(r) + " " + hints.Command("mirror", "peer", "list", pool) + Or + ifSuccessorLost(r) + " " + overrule(pool+"/"+path)
 	}
 	return []Warning{row.warning(condition.PrimaryReplaced, do,
-		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site", r.By, r.Site)}
+		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site%s", r.By, r.Site, more)}
 }
 
 func awaitSuccessor(r *api.Replacement) string {
@@ -42,11 +46,28 @@ func ifSuccessorLost(r *api.Replacement) string {
 	return "if site " + r.By + " is lost for good, go on without all that was written there:"
 }
 
+func failOverElsewhere(r *api.Replacement) string {
+	return "start site " + r.By + " and fail back; if it is gone, see what a fail-over at site " + r.MoreAt.Site + " loses, then omit --dry-run:"
+}
+
+// previewAt returns the dry run of a forced fail-over at another site.
+func previewAt(at hints.Place, scope string) string {
+	pool, path, _ := strings.Cut(scope, "/")
+	return at.Command("failover", cmp.Or(at.Pool, pool)+"/"+path, "--force", "--dry-run")
+}
+
 func overrule(scope string) string { return hints.Command("mirror", "promote", "--force", scope) }
 
 // silentSuccessorRemedy names both choices for replaced primaries whose successor does not answer. Only a person knows
 // whether it will return, so the command to paste gives nothing up.
 func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) (advice, command string) {
+	if r.MoreAt != nil { // what is primary here must stay out of a fail-over there
+		preview := func(scope string) string {
+			pool, _, _ := strings.Cut(scope, "/")
+			return previewAt(g.Map.placeOf(r.MoreAt.Site, pool), scope)
+		}
+		return failOverElsewhere(r), inTurn(lists.Map(g.Map.exactly(replaced, sparesNone), preview))
+	}
 	scopes := g.Map.exactly(replaced, func(d api.Directory) bool {
 		return d.Role == events.Master && (g.rows[d.Name] == nil || g.rows[d.Name].Replaced == nil)
 	})

@@ -27,7 +27,7 @@ func (in invocation) status(ctx context.Context, d api.Directory) (api.Status, e
 // answeringPrimary returns the other site that answers as a directory's primary, or "". With serving, its copy must be open.
 func (in invocation) answeringPrimary(ctx context.Context, d api.Directory, status api.Status, serving bool) (string, error) {
 	copies, err := api.MirrorPeers.Call(ctx, in.site, events.DirectoryName{Pool: d.Pool, Path: d.Path})
-	if primary, ok := lists.Find(copies, func(p api.PeerCopy) bool { return p.IsPrimary() && (!serving || !p.Unserved) }); ok {
+	if primary, ok := lists.Find(copies, func(p api.PeerCopy) bool { return p.TakesWrites() && (!serving || !p.Unserved) }); ok {
 		return primary.Site, nil
 	}
 	isPeer := slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Site == status.Primary })
