@@ -25,11 +25,11 @@ var errDown = errors.New("no node of the site runs")
 // query returns the result of a command that changes nothing. Callers skip a check if a fault makes it fail, so it
 // panics at a mistake of the checker itself.
 func query[T any](s *world.Site, args ...string) (result T, err error) {
-	node, found := lists.Find(s.Nodes, (*world.Host).Up)
-	if !found {
+	nodes := s.RunningNodes()
+	if len(nodes) == 0 {
 		return result, errDown
 	}
-	p := node.Run(append([]string{"--context", s.Name, "-o", "json", "--timeout", probeTimeout.String()}, args...)...)
+	p := nodes[0].Run(append([]string{"--context", s.Name, "-o", "json", "--timeout", probeTimeout.String()}, args...)...)
 	if p.Code == exitUsage {
 		panic(p.Err())
 	}
@@ -90,8 +90,8 @@ func (c *Checker) Primary(directory string) *world.Site {
 // readAt reads an export at the first node of a site that serves it.
 func readAt(s *world.Site, export string) (content model.Content, err error) {
 	err = errDown
-	for _, node := range s.Nodes {
-		if node.Up() && err != nil {
+	for _, node := range s.RunningNodes() {
+		if err != nil {
 			content, err = read(node, world.NBD, export)
 		}
 	}

@@ -128,8 +128,21 @@ func (w *World) SetLink(a, b *Host, to network.Link) error {
 		return w.end(fault)
 	}
 	w.network.SetLink(a.address, b.address, to)
-	w.begin(fault, func() error { w.network.SetLink(a.address, b.address, network.Link{}); return nil })
+	a.badLinks[b], b.badLinks[a] = true, true
+	w.begin(fault, func() error {
+		delete(a.badLinks, b)
+		delete(b.badLinks, a)
+		w.network.SetLink(a.address, b.address, network.Link{})
+		return nil
+	})
 	return nil
+}
+
+// RunningNodes returns the nodes that run, the best connected first. One that is cut off answers with its last state.
+func (s *Site) RunningNodes() []*Host {
+	nodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(h *Host) bool { return !h.Up() })
+	slices.SortStableFunc(nodes, func(a, b *Host) int { return len(a.badLinks) - len(b.badLinks) })
+	return nodes
 }
 
 // SetClock steps a host's wall clock to the true time plus an offset.

@@ -40,6 +40,7 @@ type Host struct {
 	serviceArgs []string
 	service     *Process // nil while it is meant to be down
 	frozen      bool
+	badLinks    map[*Host]bool // cut or slow
 }
 
 func (h *Host) data() string { return filepath.Join(string(h.Disk), "data") }

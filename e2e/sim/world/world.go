@@ -93,7 +93,8 @@ func (w *World) addHost(name string) (*Host, error) {
 	}
 	disk, err := kernel.NewDisk(filepath.Join(kernel.Root, name))
 	h := &Host{
-		Name: name, Disk: disk, address: netip.AddrFrom4([4]byte{192, 0, 2, byte(len(w.Hosts) + 1)}),
+		badLinks: map[*Host]bool{},
+		Name:     name, Disk: disk, address: netip.AddrFrom4([4]byte{192, 0, 2, byte(len(w.Hosts) + 1)}),
 		clock: w.clock, trueClock: &w.clock, network: &w.network,
 	}
 	w.Hosts = append(w.Hosts, h)
