@@ -61,7 +61,8 @@ func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 		switch {
 		case p.TakesWrites():
 			return p
-		case !p.Other && !p.Replaced && more && p.Position.Position > best.Position.Position:
+		case p.Replaced && p.Position.Position < here.Position: // an earlier promotion has given up what it has
+		case !p.Other && more && p.Position.Position > best.Position.Position:
 			best = p
 		}
 	}
@@ -70,7 +71,7 @@ func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 
 // With adds what the result of [Client.BetterCopy] shows about a copy that ends at here, and returns l.
 func (l *Loss) With(better api.PeerCopy, here events.Mark) *Loss {
-	if there := better.Position; better.Role == events.Slave && !there.Same(here) {
+	if there := better.Position; better.IsPassive() && !there.Same(here) {
 		l.MoreAt, l.Synchronous = better.Site, false
 		l.Entries = max(l.Entries, there.Entries-min(here.Entries, there.Entries))
 		l.Bytes = max(l.Bytes, there.Bytes-min(here.Bytes, there.Bytes))

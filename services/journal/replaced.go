@@ -282,7 +282,7 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 }
 
 // addThirdSites adds to a replacement by a silent site what the sites that answer have: a newer primary, or else the
-// replica with the most changes that this site lacks.
+// copy with the most changes that this site lacks.
 func (d *directory) addThirdSites(r *api.Replacement) {
 	var most uint64
 	for _, peer := range d.peerCopies.withCopy() {
@@ -291,10 +291,10 @@ func (d *directory) addThirdSites(r *api.Replacement) {
 			continue
 		}
 		switch theirs := seen.Sides.Theirs; {
-		case theirs.Primary && theirs.Promoted != 0:
+		case theirs.Primary && !theirs.Replaced && theirs.Promoted != 0:
 			r.By, r.Sides, r.Silent, r.MoreAt = peer.Site, seen.Sides, false, nil
 			return
-		case !theirs.Primary && theirs.Entries > most:
+		case theirs.Entries > most && (!theirs.Primary || theirs.Replaced && theirs.End > seen.Sides.Ours.End):
 			most, r.MoreAt = theirs.Entries, &api.PeerAddress{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool}
 		}
 	}

@@ -242,6 +242,9 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		return err
 	}
 	split := divergence.Describe(ctx, at)
+	if n := len(theirs.Tags); n > 0 && divergence.TheirsPrimary {
+		split.Theirs.Replaced = theirs.Tags[n-1].Note().ReplacedBy != ""
+	}
 	if replaced != nil {
 		replaced.Sides, split = split, nil
 	}

@@ -322,6 +322,9 @@ func (p PeerCopy) IsPrimary() bool { return p.Role == events.Master && !p.Other 
 // TakesWrites reports whether the site is primary, and is not known to be replaced.
 func (p PeerCopy) TakesWrites() bool { return p.IsPrimary() && !p.Replaced }
 
+// IsPassive reports whether the site has a replica, or a replaced primary.
+func (p PeerCopy) IsPassive() bool { return p.Role == events.Slave || p.Replaced }
+
 // Track asks for a peer's directory to be followed.
 type Track struct {
 	events.DirectoryName

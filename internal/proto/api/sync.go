@@ -153,6 +153,8 @@ type SplitSide struct {
 	// Promoted is the time of the side's last promotion, and Writes when its data changed. Each is absent if there is none.
 	Promoted events.Instant `json:"promoted,omitempty"`
 	Writes   Period         `json:"writes,omitzero"`
+	// Replaced is set with Primary if the other side takes no writes. Only a primary sets it.
+	Replaced bool `json:"replaced,omitempty"`
 }
 
 // SplitTag is one claim.

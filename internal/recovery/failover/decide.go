@@ -192,12 +192,12 @@ func (g Goal) decideMissing(p *pair) decision {
 func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
 	switch {
-	case replaced(here) && !p.there.primary() && here.status.Replaced.MoreAt != nil:
+	case replaced(here) && !p.there.takesWrites() && here.status.Replaced.MoreAt != nil:
 		r := here.status.Replaced
 		at := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
 		return because(Blocked, "site %s has replaced this site, and does not answer; %s", r.By, admin.MoreAtText(at.Site)).
 			as(fault.SplitBrain).try(at.Command("failover", cmp.Or(at.Pool, p.name.Pool)+p.name.Path, "--force", "--dry-run"))
-	case replaced(here) && !p.there.primary() && (p.silent != "" || here.status.Replaced.Silent):
+	case replaced(here) && (!p.there.primary() && p.silent != "" || !p.there.takesWrites() && here.status.Replaced.Silent):
 		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or, if it is lost for good, go on without all that was written there", here.status.Replaced.By)
 		d.overrules = true
 		return d.as(fault.SplitBrain).try(hints.Command("mirror", "promote", "--force", p.target()))
@@ -250,6 +250,8 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
 	case g.Keep == g.site:
 		return decision{step: Overrule}
+	case g.Keep != "" && g.Keep != p.peer.Site:
+		return because(Blocked, "--keep names site %s, but the choice is between this site and site %s", g.Keep, p.peer.Site).try(p.details())
 	case !p.there.exists() && p.peer.client != nil:
 		return because(Blocked, "site %s was promoted over it, and has removed it since", p.peer.Site).try(hints.Command("failback", p.target(), "--keep", g.site))
 	case g.Keep != p.peer.Site && !promotedOver(p):

@@ -177,7 +177,7 @@ func (t *task) danger(discard bool) string {
 	switch {
 	case discard && t.resyncs():
 		return t.discardDanger()
-	case t.step == Force && t.better.Role == events.Slave:
+	case t.step == Force && t.better.IsPassive():
 		return admin.MoreAtText(t.better.Site)
 	case t.step == Force && t.leavesPrimary():
 		return "site " + cmp.Or(t.better.Site, t.peer.Site) + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"

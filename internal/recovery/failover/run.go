@@ -246,7 +246,8 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	for _, p := range m.view.pairs {
 		t := cmp.Or(m.byPath[p.name.Path], &task{})
 		m.byPath[p.name.Path], tasks = t, append(tasks, t)
-		if t.from != nil && p.here.primary() && !replaced(&p.here) { // it has moved, whatever a third site has
+		contested := p.there.takesWrites() && p.there.open() && !unrelated(&p.here, &p.there)
+		if t.from != nil && p.here.takesWrites() && !contested { // it has moved, whatever else a third site has
 			p.peer, p.there = t.from, p.copies[t.from]
 		}
 		progress = t.update(p, m.decide(p)) || progress

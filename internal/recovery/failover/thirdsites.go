@@ -105,6 +105,9 @@ func (p *pair) reconsider(peers []*peer, copies []api.PeerCopy) {
 			rest = append(rest, at)
 		}
 	}
+	if len(rest) == 0 && p.rival != "" {
+		p.there, p.rival = p.copies[p.peer], ""
+	}
 	if len(rest) == 0 || p.here.primary() && p.rival == "" {
 		return
 	}
@@ -129,7 +132,7 @@ func (s *side) strayed() bool {
 func (m *Move) leaveForThirdSites(t *task, left *Remarks) {
 	for _, at := range m.peers {
 		switch s := t.copies[at]; {
-		case m.Force, at == t.peer, s.status.State == stateResync, unrelated(&t.here, &s):
+		case m.Force, at == t.peer, s.takesWrites(), s.status.State == stateResync, unrelated(&t.here, &s):
 		case replaced(&s), s.status.Split != nil, !s.open() && t.here.splitWith(at.Site):
 			m.leaveResync(t, at, left)
 		}

@@ -47,7 +47,7 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	}
 	primary, err := in.answeringPrimary(ctx, d, status, false)
 	if primary == "" {
-		if better, _ := in.site.BetterCopy(ctx, d); better.Role == events.Slave { // err says if the peers cannot be asked
+		if better, _ := in.site.BetterCopy(ctx, d); better.IsPassive() { // err says if the peers cannot be asked
 			return admin.MoreAtText(better.Site), nil
 		}
 		return "", err
