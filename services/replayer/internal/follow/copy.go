@@ -83,7 +83,15 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 // message that a crash may have left partly applied has been reapplied.
 func (c *Copy) Consistent() bool { return c.Store.Complete() && c.Replayed.Load() }
 
-// received returns the mark that the copy would reach if it were promoted now.
+// promotable returns the mark that the copy would reach if it were promoted now. Without space, it would drop its inbox.
+func (c *Copy) promotable(full bool) events.Mark {
+	if full {
+		return c.Applier.Marks().Safe
+	}
+	return c.received()
+}
+
+// received returns the mark of the newest message in the journal or the inbox.
 func (c *Copy) received() events.Mark {
 	logged, last := c.Applier.Marks().Logged, c.Inbox.Last()
 	if last.Position > logged.Position {

@@ -103,7 +103,7 @@ func (st *Status) Describe() api.Status {
 	defer st.mu.Unlock()
 	h = st.Primary.snapshot()
 	s.Lag = st.catchUp.annotate(st.lag(&h, applied, tag, time.Now()), time.Now())
-	s.Ahead, s.Successor = new(sourceAhead(&h, &st.blockage, own.received(), tag, resyncDue)), h.successor(tag)
+	s.Ahead, s.Successor = new(sourceAhead(&h, &st.blockage, own.promotable(full != nil), tag, resyncDue)), h.successor(tag)
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
