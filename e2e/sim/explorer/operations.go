@@ -231,9 +231,12 @@ func (g *generator) loseSite(d *directory) {
 		g.begin("cut "+link, "heal "+link)
 		g.pause()
 		if g.chance(40) { // and so that the gateway has forgotten them
+			g.add("wait 10s")
 			g.shutDown(d)
+			g.add("wait 25s")
 			g.pause()
 			g.boot(d)
+			g.add("wait 10s")
 			g.pause()
 		}
 	}
