@@ -92,6 +92,15 @@ const (
 	DrillOverdue         Name = "drill_overdue"
 	DrillLeftovers       Name = "drill_leftovers"
 	GuestDiskUnprotected Name = "guest_disk_unprotected"
+	GuestUnprotected     Name = "guest_unprotected"
+	GuestRunsTwice       Name = "guest_runs_twice"
+	GuestPaused          Name = "guest_paused"
+	GuestNotResumed      Name = "guest_not_resumed"
+	GuestPausesAgain     Name = "guest_pauses_again"
+	GuestIOErrors        Name = "guest_io_errors"
+	GuestAwaitsSite      Name = "guest_awaits_site"
+	GuestAwaitsPeers     Name = "guest_awaits_peers"
+	GuestUnwatched       Name = "guest_unwatched"
 )
 
 // The conditions that a site cannot report. See [Condition.ShownAs] for what it reports instead.
@@ -104,7 +113,7 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(), processRows())
+	return slices.Concat(siteRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(), hypervisorRows(), processRows())
 }
 
 func siteRows() []Condition {
@@ -412,6 +421,46 @@ func guestRows() []Condition {
 		Name: DrillLeftovers, Rank: Noted, From: Map, Alert: "DrillLeftovers", For: 24 * time.Hour,
 		Summary: "clones of a drill that is over still take space",
 		Do:      "Run the drill again, which removes them.",
+	}}
+}
+
+func hypervisorRows() []Condition {
+	return []Condition{{
+		Name: GuestRunsTwice, Rank: Grave, From: Hosts, Alert: "GuestRunsTwice",
+		Summary: "a guest runs at two hosts, and only one of them can keep its writes",
+		Do:      "Decide which to keep, and power the other off. `tidemark status` has the command for each choice.",
+	}, {
+		Name: GuestUnprotected, Rank: Broken, From: Hosts, Alert: "GuestUnprotected", For: time.Minute,
+		Summary: "a guest's domain was undefined, or defined without its directory, so a fail-over would start a stale copy",
+		Do:      "Bring the guest back with `guest start`, or retire it.",
+	}, {
+		Name: GuestNotResumed, Rank: Broken, From: Hosts, Alert: "GuestNotResumed",
+		Summary: "a guest is paused, and is never resumed, because its disks may have changed since",
+		Do:      "Power the guest off, and start it again.",
+	}, {
+		Name: GuestPausesAgain, Rank: Broken, From: Hosts, Alert: "GuestPausesAgain",
+		Summary: "a guest pauses again as soon as it is resumed",
+		Do:      "Repair the image that status names, or boot the guest with errors reported.",
+	}, {
+		Name: GuestIOErrors, Rank: Broken, From: Hosts, Alert: "GuestIOErrors",
+		Summary: "I/O errors have reached a guest",
+		Do:      "Shut the guest down, start it again, and check its file systems.",
+	}, {
+		Name: GuestPaused, Rank: Busy, From: Hosts, Alert: "GuestPaused", For: time.Minute,
+		Summary: "a guest is paused until its disks answer again",
+		Do:      "Bring back its gateway or its site, or make room. It then resumes by itself.",
+	}, {
+		Name: GuestAwaitsSite, Rank: Busy, From: Hosts, Alert: "GuestAwaitsSite", For: time.Minute,
+		Summary: "the start of a guest waits for its gateway or its site",
+		Do:      "Start them. The guest then starts by itself.",
+	}, {
+		Name: GuestAwaitsPeers, Rank: Busy, From: Hosts, Alert: "GuestAwaitsPeers", For: time.Minute,
+		Summary: "the start of a guest waits for other sites, which may have taken it over",
+		Do:      "Repair the link. If you know that the guest runs nowhere else, use `guest start`.",
+	}, {
+		Name: GuestUnwatched, Rank: Lagging, From: Hosts, Alert: "GuestUnwatched", For: 5 * time.Minute,
+		Summary: "a guest's hypervisor has stopped reporting, so the guest may be off, paused or unprotected",
+		Do:      "Check that host, its libvirt, and `tidemark-guest-watch.service` there.",
 	}}
 }
 

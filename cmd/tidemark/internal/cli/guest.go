@@ -29,7 +29,7 @@ const hookInputBytesMax = 4 << 20
 
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
-		newGuestProtect(c), newGuestRelease(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestHook(c),
+		newGuestProtect(c), newGuestRelease(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
 	)
 }
 

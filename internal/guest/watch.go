@@ -1,0 +1,181 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/status/condition"
+)
+
+const (
+	roundInterval = time.Second
+	// rereadInterval bounds the age of a domain's XML. Only a change to the running domain alone takes that long to show.
+	rereadInterval = time.Minute
+	// definitionFolder is where libvirt keeps the definitions.
+	definitionFolder = "/etc/libvirt/qemu"
+)
+
+// Trouble is something about a guest that needs an operator's attention now.
+type Trouble struct {
+	Directory, Domain string
+	Kind              condition.Name
+	// Detail is a short line without commands. The site words the advice; see package overview.
+	Detail string
+}
+
+// watched is a domain as a round has seen it. That may be a moment ago, so look again before acting.
+type watched struct {
+	defined
+	// live describes the running domain, or else is the definition.
+	live domain
+
+	mark glance
+	read time.Time
+}
+
+// glance is what is cheap to learn of a domain. While it stays the same, the domain is not read again.
+type glance struct {
+	run     int32
+	paused  bool
+	defined int64 // when the definition's file was written
+}
+
+func (d watched) trouble(kind condition.Name, detail string) Trouble {
+	return Trouble{Directory: d.live.label().Directory, Domain: d.Name, Kind: kind, Detail: detail}
+}
+
+// A duty is one job of the watcher. It gets all domains of the host, which it must not modify, and returns the troubles
+// that hold now. It misses the rounds that begin before it has returned, so it leaves slow work on one guest to a
+// goroutine. ctx ends with the connection to libvirt.
+type duty func(ctx context.Context, host Host, domains []watched) []Trouble
+
+// WatchOptions configure [Watch].
+type WatchOptions struct {
+	URI string // of this machine's libvirt
+	Log *slog.Logger
+}
+
+// duties are made once, so what they remember outlasts a restart of libvirt.
+func (o WatchOptions) duties() []duty {
+	var all []duty
+	return all
+}
+
+type watcher struct {
+	WatchOptions
+	duties []duty
+
+	mu       sync.Mutex
+	troubles [][]Trouble // of each duty
+}
+
+// Watch looks after the guests of this machine until ctx ends. It waits for a libvirt that is away.
+func Watch(ctx context.Context, o WatchOptions) {
+	w := &watcher{WatchOptions: o, duties: o.duties()}
+	w.troubles = make([][]Trouble, len(w.duties))
+	for logged := ""; ; {
+		err := w.follow(ctx)
+		if !wait.Sleep(ctx, roundInterval) {
+			return
+		}
+		if err.Error() != logged {
+			logged = err.Error()
+			o.Log.Warn("waiting for libvirt", "error", err)
+		}
+	}
+}
+
+// follow makes rounds until its connection to libvirt fails.
+func (w *watcher) follow(ctx context.Context) error {
+	conn, err := hypervisor.Connect(ctx, w.URI)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	host, busy := Host{Conn: conn}, make([]sync.Mutex, len(w.duties))
+	for last := []watched(nil); ; {
+		domains, err := host.survey(ctx, last)
+		if err != nil {
+			return err
+		}
+		for i, do := range w.duties {
+			if busy[i].TryLock() {
+				running.Go(func() {
+					defer busy[i].Unlock()
+					if found := do(ctx, host, domains); ctx.Err() == nil {
+						w.note(i, found)
+					}
+				})
+			}
+		}
+		last = domains
+		if !wait.Sleep(ctx, roundInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+func (w *watcher) note(duty int, found []Trouble) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, t := range found {
+		if !slices.ContainsFunc(w.troubles[duty], func(old Trouble) bool { return old.Domain == t.Domain && old.Kind == t.Kind }) {
+			w.Log.Warn("a guest needs attention", "domain", t.Domain, "condition", t.Kind, "detail", t.Detail)
+		}
+	}
+	w.troubles[duty] = found
+}
+
+// survey returns the host's domains, by name. While nothing changes, it costs two calls.
+func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ error) {
+	handles, err := h.Conn.Domains(ctx)
+	if err != nil {
+		return nil, err
+	}
+	paused, err := h.Conn.PausedUUIDs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, handle := range handles {
+		uuid := handle.UUID()
+		mark := glance{run: handle.Run(), paused: slices.Contains(paused, uuid)}
+		if file, err := os.Stat(definitionFolder + "/" + handle.Name() + ".xml"); err == nil {
+			mark.defined = file.ModTime().UnixNano()
+		}
+		i := slices.IndexFunc(last, func(d watched) bool { return d.UUID == uuid })
+		if i >= 0 && last[i].mark == mark && time.Since(last[i].read) < rereadInterval {
+			all = append(all, last[i])
+			continue
+		}
+		switch d, err := readWatched(ctx, handle, mark); {
+		case err == nil:
+			all = append(all, d)
+		case !errors.Is(err, hypervisor.ErrNotFound):
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+func readWatched(ctx context.Context, handle *hypervisor.Domain, mark glance) (d watched, err error) {
+	if d.defined, err = inspect(ctx, handle); err != nil {
+		return d, err
+	}
+	d.live, d.mark, d.read = d.domain, mark, time.Now()
+	d.mark.paused = d.state == hypervisor.Paused // it may have changed since the list was made
+	if d.state.Active() {
+		d.live, err = describe(ctx, handle, hypervisor.Live)
+	}
+	return d, err
+}

@@ -1,0 +1,47 @@
+package overview
+
+import (
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// guestAt names a guest at one hypervisor.
+type guestAt struct{ directory, domain, host string }
+
+// virsh returns a command for the guest's domain, to be run at its host.
+func (g guestAt) virsh(command string) string { return hints.Words("virsh", command, g.domain) }
+
+// advice words a trouble that a hypervisor has reported. The message follows "its guest DOMAIN at host HOST", and the
+// trouble's detail follows the message. A hypervisor's key must not choose what an operator pastes, so all commands are
+// made here. The message is empty for any other condition.
+func (g guestAt) advice(kind condition.Name) (message, do string) {
+	there := "at host " + g.host + ": "
+	text := map[condition.Name][2]string{
+		condition.GuestPaused: {
+			"is paused until its disks answer",
+			"bring back its gateway or its site, or make room; it then resumes by itself",
+		},
+		condition.GuestNotResumed: {
+			"is paused, and will not be resumed",
+			"power it off and start it, " + there + g.virsh("destroy") + " && " + g.virsh("start"),
+		},
+		condition.GuestPausesAgain: {
+			"pauses again as soon as it is resumed",
+			"repair the image",
+		},
+		condition.GuestIOErrors: {
+			"has got I/O errors",
+			"shut it down, start it again, and check its file systems",
+		},
+
+		condition.GuestAwaitsSite: {
+			"starts once its disks are served",
+			"start its gateway and its site",
+		},
+		condition.GuestAwaitsPeers: {
+			"starts once the other sites have answered",
+			"repair the link" + Or + "if it runs nowhere else, " + there + hints.Command("guest", "start", g.directory),
+		},
+	}[kind]
+	return text[0], text[1]
+}
