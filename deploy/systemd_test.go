@@ -358,5 +358,23 @@ func TestAutostartFindsGatewayAndSite(t *testing.T) {
 		if !slices.Contains(units(t)[name].All("Unit", "Before"), "libvirtd.service virtqemud.service") {
 			t.Errorf("%s may start after libvirt", name)
 		}
+		if after := strings.Fields(strings.Join(units(t)[name].All("Unit", "After"), " ")); slices.Contains(after, "network-online.target") {
+			t.Errorf("%s makes libvirt wait for a network", name)
+		}
+	}
+}
+
+// No script has enabled the watcher at a hypervisor that an earlier release set up.
+func TestGatewayStartsTheWatcher(t *testing.T) {
+	const name = "tidemark-guest-watch.service"
+	if wants := units(t)["tidemark-gateway.service"].All("Unit", "Wants"); !strings.Contains(strings.Join(wants, " "), name) {
+		t.Errorf("the gateway wants only %q", wants)
+	}
+	u, err := deploy.ReadUnit(unitFolder, name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := accepts(t, command(t, u)[1:]...); err != nil {
+		t.Error(err)
 	}
 }

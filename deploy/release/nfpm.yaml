@@ -36,6 +36,7 @@ contents:
   - {expand: true, src: "${STAGE}/doc/deploy/nats/nats-server.*", dst: /etc/tidemark/nats/, type: config|noreplace}
   - {expand: true, src: "${STAGE}/doc/deploy/nats/listen*.conf", dst: /etc/tidemark/nats/, type: config|noreplace}
   - {expand: true, src: "${STAGE}/doc/deploy/freeze.d/*", dst: /etc/tidemark/freeze.d/, type: config|noreplace, file_info: {mode: 0755}}
+  - {expand: true, src: "${STAGE}/doc/deploy/needrestart/tidemark.conf", dst: /etc/needrestart/conf.d/, type: config|noreplace}
 
   - {expand: true, src: "${STAGE}/doc", dst: /usr/share/doc/tidemark, type: tree}
   - {expand: true, src: "${STAGE}/man/*.1.gz", dst: /usr/share/man/man1/}

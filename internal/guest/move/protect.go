@@ -242,7 +242,7 @@ func (p *protector) create(ctx context.Context, i *intent, size uint64) (bool, e
 	if err = p.checkExport(ctx, p.Directory.Join(image.UUID)); err == nil && i.disk.Source.Block != nil {
 		ctx, cancel := context.WithTimeout(ctx, p.Site.Timeout)
 		defer cancel()
-		_, err = guest.Mapper(p.Host.Gateway).Map(ctx, device.Request{Image: i.Copy})
+		err = mapDevice(ctx, p.Host.Gateway, i.Copy)
 	}
 	return true, err
 }
