@@ -8,6 +8,8 @@
 // command uses a key only if the socket's process runs as the key's owner or as root, and only over TLS with the
 // certificate that this process has named.
 //
+// A gateway at that host reaches the site without a network: see shortcut.go.
+//
 // Only Linux has abstract sockets. Elsewhere commands need --creds.
 package localsite
 

@@ -59,6 +59,8 @@ type LogInfoReply struct {
 	RefusedFrontLogs []string `json:"refused_front_logs,omitempty"`
 	// Endpoint is how other hosts reach this server. It is set only with `serve --listen`.
 	Endpoint Endpoint `json:"endpoint,omitzero"`
+	// NotListening is why the server does not listen at Endpoint yet, or empty.
+	NotListening string `json:"not_listening,omitempty"`
 }
 
 // Certificates asks each process for the certificates that it presents.

@@ -57,7 +57,7 @@ type Conn struct {
 // dialer, its write timeout, and its handlers for being connected, being closed and discovering servers.
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
-		c := &cluster{dialer: dialer{o}, probe: probe, listed: slices.Concat(o.Servers, more)}
+		c := &cluster{dialer: dialer{options: o}, probe: probe, listed: slices.Concat(o.Servers, more)}
 		o.CustomDialer, o.ConnectedCB, o.DiscoveredServersCB, o.ClosedCB = c, c.remember, c.remember, c.close
 		o.FlusherTimeout = writeTimeout
 		return nil
@@ -80,14 +80,26 @@ func Inherit(old *nats.Conn) nats.Option {
 	}
 }
 
+// Through is the option, after [Allow], with which a connection and its detours leave it to base to resolve and dial an
+// address.
+func Through(base nats.CustomDialer) nats.Option {
+	return func(o *nats.Options) error {
+		if c, ok := o.CustomDialer.(*cluster); ok {
+			c.base, o.SkipHostLookup = base, true
+		}
+		return nil
+	}
+}
+
 // dialer makes connections that end when a write times out. The client would go on without the data.
 type dialer struct {
-	options *nats.Options // those from which the connection has copied its own; they no longer change
+	options *nats.Options     // those from which the connection has copied its own; they no longer change
+	base    nats.CustomDialer // nil without [Through]
 }
 
 // Dial implements [nats.CustomDialer].
 func (d dialer) Dial(network, address string) (net.Conn, error) {
-	conn, err := (&net.Dialer{Timeout: d.options.Timeout}).DialContext(context.Background(), network, address)
+	conn, err := cmp.Or[nats.CustomDialer](d.base, &net.Dialer{Timeout: d.options.Timeout}).Dial(network, address)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ const (
 	LimitReached       Name = "limit_reached"
 	CertificateRefused Name = "certificate_refused"
 	NodeSilent         Name = "node_silent"
+	NotListening       Name = "not_listening"
 	LinkBroken         Name = "link_broken"
 	ServerNotVoting    Name = "server_not_voting"
 	DiskFull           Name = "disk_full"
@@ -193,6 +194,10 @@ func natsRows() []Condition {
 		Name: StreamUnsafe, Rank: Grave, From: Hosts, Alert: "StreamUnsafe",
 		Summary: "a stream has too few replicas, or settings with which it drops messages",
 		Do:      "Undo the change to the stream that status names.",
+	}, {
+		Name: NotListening, Rank: Broken, From: Nodes, Alert: "NotListening", For: time.Minute,
+		Summary: "the site has started without the name or address of --listen, so other hosts cannot reach it",
+		Do:      "Repair the host's network or name server. The site keeps trying, and serves its own host meanwhile.",
 	}, {
 		Name: ServerSilent, Rank: Broken, From: Hosts, Alert: "ServerSilent", For: time.Minute,
 		Summary: "an external NATS server is down or cut off, so one more fault can stop the site",

@@ -183,11 +183,14 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 	return found
 }
 
-// logWarnings warns if an embedded NATS server is running out of connections or disk space, or has refused a front log.
+// logWarnings warns if an embedded NATS server lacks its address, connections or disk space, or has refused a front log.
 func logWarnings(info api.LogInfoReply) (found []Warning) {
 	warn := func(c condition.Name, message, do string) { found = append(found, Warn(c, natsSubject, message, do)) }
 	if info.FullDisk != "" {
 		warn(condition.DiskFull, info.FullDisk+"; nothing starts, and nothing changes", "free space on that disk, or enlarge it")
+	}
+	if info.NotListening != "" {
+		warn(condition.NotListening, "only this host reaches the site: "+info.NotListening, "repair this host's network or name server; the site keeps trying")
 	}
 	for _, file := range info.RefusedFrontLogs {
 		warn(condition.WritesStranded, "a front log was refused, and its last writes are in no image: "+file,

@@ -33,6 +33,7 @@
 // # A second listener
 //
 // The server has one listener for clients. [Server.Relay] serves another over in-process connections (relay.go).
+// [Server.Serve] hands it the sockets of another (serve.go).
 //
 // # What the server would destroy
 //
@@ -191,6 +192,7 @@ type Server struct {
 	offers        atomic.Pointer[nats.Conn] // see AwaitSite
 	stopRestarter func()                    // nil if there is none
 	endpoint      api.Endpoint              // see SetEndpoint
+	notListening  atomic.Value              // a string: see SetNotListening
 }
 
 func (s *Server) srv() *server.Server { return s.server.Load() }
@@ -440,9 +442,10 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 func (s *Server) info(siteKey string) api.LogInfoReply {
 	open, limit := s.Connections()
 	free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
+	notListening, _ := s.notListening.Load().(string)
 	return api.LogInfoReply{
 		Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
-		Limits: diskspace.Limits(s.cfg.Dir), Endpoint: s.endpoint,
+		Limits: diskspace.Limits(s.cfg.Dir), Endpoint: s.endpoint, NotListening: notListening,
 		FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
 	}
 }

@@ -1,7 +1,6 @@
 package natsd
 
 import (
-	"errors"
 	"io"
 	"net"
 	"sync"
@@ -18,21 +17,14 @@ func (s *Server) Relay(l net.Listener) (stop func()) {
 	var running sync.WaitGroup
 	stopped, slots := make(chan struct{}), make(chan struct{}, max(s.limit/2, 1))
 	running.Go(func() {
-		for {
-			client, err := l.Accept()
-			if errors.Is(err, net.ErrClosed) {
-				return
-			} else if err != nil { // the process has no free descriptor
-				time.Sleep(addressPollInterval)
-				continue
-			}
+		acceptAll(l, func(client net.Conn) {
 			select {
 			case slots <- struct{}{}:
 				running.Go(func() { s.relay(client, stopped); <-slots })
 			default:
 				_ = client.Close() // as the server does at its limit
 			}
-		}
+		})
 	})
 	return func() {
 		_ = l.Close() // nothing is buffered

@@ -112,8 +112,9 @@ type process struct {
 	replicasReady   chan struct{} // closed when the wait for its replicas has ended
 	stopLogRequests func()        // stops serving requests about the embedded server
 
-	localURL   string // with --listen, where this host's commands connect; empty if they cannot
-	closeLocal func() // nil if localURL is empty
+	localURL  string   // with --listen, where this host's commands connect; empty if they cannot
+	stopRelay func()   // closes the listener at --nats-listen; nil if there is none
+	listeners []func() // each closes another listener of openListeners
 
 	clusterWait clusterWait
 	// cancel stops the process from within: with an error during startup, or cleanly with nil.
@@ -196,7 +197,7 @@ func (p *process) startNATS(ctx context.Context) error {
 	if p.cfg.NATSURL != "" {
 		return nil
 	}
-	addresses, err := p.natsAddresses(ctx)
+	addresses, err := p.startAddresses(ctx)
 	if err != nil {
 		return err
 	}
@@ -220,7 +221,7 @@ func (p *process) startNATS(ctx context.Context) error {
 	}
 	p.nats = server
 	p.undo = append(p.undo, server.Stop)
-	if err := p.openLocal(ctx, addresses); err != nil || p.member() == nil {
+	if err := p.openListeners(ctx, addresses); err != nil || p.member() == nil {
 		return err
 	}
 	p.watchCluster(ctx)
@@ -376,8 +377,8 @@ func (p *process) actors(out io.Writer) []actor {
 		actors = append(actors, actor{"answers about the log", atEnd(p.stopLogRequests), p.cfg.Timeouts.OtherStop})
 	}
 	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.Timeouts.OtherStop})
-	if p.closeLocal != nil {
-		actors = append(actors, actor{"local listener", atEnd(p.closeLocal), p.cfg.Timeouts.OtherStop})
+	if p.cfg.public.configured() {
+		actors = append(actors, actor{"further listeners", atEnd(p.closeListeners), p.cfg.Timeouts.OtherStop})
 	}
 	if p.nats != nil {
 		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), p.cfg.Timeouts.ServiceStop})

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -109,6 +110,8 @@ type natsAddresses struct {
 	bound string // HOST:PORT of the server's own listener
 	// relayed is the HOST:PORT of a second listener for this host; empty if the first one takes those clients too.
 	relayed string
+	// offline is why bound is not the address of --listen; nil if it is.
+	offline error
 }
 
 // planAddresses decides where to listen, given the addresses that the host of --listen resolves to.
@@ -154,6 +157,19 @@ func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err er
 	if !f.configured() {
 		return natsAddresses{bound: p.cfg.natsListen}, checkAddressFree(ctx, p.cfg.natsListen)
 	}
+	if plan, err = p.resolvePublic(ctx); err != nil {
+		return plan, err
+	}
+	ctx = context.WithoutCancel(ctx) // its deadline is for the lookup
+	if err = f.explain(plan.bound, checkAddressFree(ctx, plan.bound)); err == nil && plan.relayed != "" && f.localGiven {
+		err = checkAddressFree(ctx, plan.relayed)
+	}
+	return plan, err
+}
+
+// resolvePublic looks up the host of --listen, and decides where to listen.
+func (p *process) resolvePublic(ctx context.Context) (plan natsAddresses, err error) {
+	f := p.cfg.public
 	var resolved []netip.Addr
 	if net.ParseIP(f.host) == nil && f.host != "localhost" {
 		if resolved, err = net.DefaultResolver.LookupNetIP(ctx, "ip", f.host); err != nil {
@@ -163,15 +179,16 @@ func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err er
 			p.log.Info("the name of --listen leads to loopback at this host, so NATS listens on all addresses", "name", f.host, "addresses", resolved)
 		}
 	}
-	plan = p.cfg.planAddresses(resolved)
-	if err = checkAddressFree(ctx, plan.bound); errors.Is(err, syscall.EADDRNOTAVAIL) {
-		return plan, fault.New(fault.Usage, "--listen %s: this host does not have the address %s; if a router forwards it here, say --listen 0.0.0.0 --advertise tls://%s",
-			f.given, plan.bound, net.JoinHostPort(f.host, f.port))
+	return p.cfg.planAddresses(resolved), nil
+}
+
+// explain adds advice to the error of listening at an address that this host does not have.
+func (f publicFlags) explain(address string, err error) error {
+	if !errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return err
 	}
-	if err == nil && plan.relayed != "" && f.localGiven {
-		err = checkAddressFree(ctx, plan.relayed)
-	}
-	return plan, err
+	return fault.New(fault.Usage, "--listen %s: this host does not have the address %s; if a router forwards it here, say --listen 0.0.0.0 --advertise tls://%s",
+		f.given, address, net.JoinHostPort(f.host, f.port))
 }
 
 // gossipAddress returns the HOST:PORT that a cluster tells its clients for this node, so that they find it when theirs
@@ -186,27 +203,63 @@ func (cfg *Config) gossipAddress() string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
 }
 
-// openLocal opens the way for this host's commands: the listener at --nats-listen, and the announcement that leads
-// them to the operator's key.
-func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
+// openListeners opens what a server with --listen has besides its own listener.
+func (p *process) openListeners(ctx context.Context, plan natsAddresses) error {
 	if !p.cfg.public.configured() {
 		return nil
 	}
+	p.undo = append(p.undo, p.closeListeners)
+	if err := p.openLocal(ctx, plan); err != nil {
+		return err
+	}
+	p.openShortcuts(ctx)
+	if plan.offline != nil {
+		p.listeners = append(p.listeners, p.listenLater(ctx, plan.offline))
+	}
+	return nil
+}
+
+func (p *process) closeListeners() {
+	for _, stop := range slices.Backward(p.listeners) {
+		stop()
+	}
+	p.closeRelay() // last, because listenLater may replace it
+}
+
+// openRelay serves --nats-listen, and returns that address with the port that the system may have chosen.
+func (p *process) openRelay(ctx context.Context) (address string, _ error) {
+	l, err := listen(ctx, p.cfg.natsListen)
+	if err != nil {
+		return "", err
+	}
+	p.stopRelay = p.nats.Relay(l)
+	return l.Addr().String(), nil
+}
+
+func (p *process) closeRelay() {
+	if p.stopRelay != nil {
+		p.stopRelay()
+		p.stopRelay = nil
+	}
+}
+
+// openLocal opens the way for this host's commands: the listener at --nats-listen, and the announcement that leads
+// them to the operator's key.
+func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
 	address, _, _ := net.SplitHostPort(p.cfg.natsListen) // checked with the flags
 	if isWildcard(address) {
 		address = "127.0.0.1"
 	}
 	address = net.JoinHostPort(address, p.natsPort())
-	stopRelay := func() {}
 	if plan.relayed != "" {
-		l, err := listen(ctx, plan.relayed)
+		relayed, err := p.openRelay(ctx)
 		if err != nil && !p.cfg.public.localGiven {
 			p.log.Warn("commands at this host need --nats-url and --creds, unless --nats-listen names a free address", "error", err)
 			return nil
 		} else if err != nil {
 			return err
 		}
-		address, stopRelay = l.Addr().String(), p.nats.Relay(l)
+		address = relayed
 	}
 	key, err := filepath.Abs(filepath.Join(p.cfg.data, userOperator+keyExtension))
 	stopAnnouncing := func() {}
@@ -219,13 +272,15 @@ func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
 	if err != nil {
 		p.log.Warn("commands at this host need --creds", "error", err)
 	}
-	p.localURL, p.closeLocal = "nats://"+address, func() { stopAnnouncing(); stopRelay() }
-	p.undo = append(p.undo, p.closeLocal)
+	p.localURL, p.listeners = "nats://"+address, append(p.listeners, stopAnnouncing)
 	return nil
 }
 
-// natsPort returns the port of the embedded server, which the system may have chosen.
+// natsPort returns the port of --listen, which the system may have chosen.
 func (p *process) natsPort() string {
+	if port := p.cfg.public.port; port != "0" {
+		return port
+	}
 	address := p.nats.URL()
 	return address[strings.LastIndexByte(address, ':')+1:]
 }

@@ -51,7 +51,7 @@ func TestWhereListenBinds(t *testing.T) {
 		for ip := range strings.FieldsSeq(c.resolved) {
 			resolved = append(resolved, netip.MustParseAddr(ip))
 		}
-		if got := cfg.planAddresses(resolved); got != (natsAddresses{c.bound, c.relayed}) || cfg.gossipAddress() != c.gossip || !cfg.requiresAuth() {
+		if got := cfg.planAddresses(resolved); got != (natsAddresses{bound: c.bound, relayed: c.relayed}) || cfg.gossipAddress() != c.gossip || !cfg.requiresAuth() {
 			t.Errorf("%s: %+v, clients are told %s", c.flags, got, cfg.gossipAddress())
 		}
 	}

@@ -17,5 +17,6 @@
 //   - inspect.go: Does a member still cut its stream back to the snapshot, and replay its log?
 //   - texts.go: Is there a new way in which the server stops storing, and says so only in its log?
 //
-// The tests also cover the private names that natsd reaches with go:linkname: five timeouts and one method.
+// The tests also cover the private names that natsd reaches with go:linkname: five timeouts and two methods. Compare
+// the signatures of those by hand, because the linker does not.
 package jsfile

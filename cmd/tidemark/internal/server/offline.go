@@ -1,0 +1,118 @@
+package server
+
+// This file lets a site serve its own host without the name or the address of --listen, because the name server or the
+// router may be one of its guests. See docs/internals/adr/0053-a-site-without-its-address.md.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"time"
+
+	"tidemark/internal/admin/localsite"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/peers"
+)
+
+const (
+	// startLookupTimeout is how long a start waits for the name of --listen. Later attempts wait as long as the resolver does.
+	startLookupTimeout = time.Second
+	// listenRetryInterval is the pause between attempts to listen at --listen.
+	listenRetryInterval = time.Second
+)
+
+// mayStartOffline reports whether the process may start without --listen. At a new site the cause is more likely a typing
+// error, a cluster serves nothing without a network, and tokens need the port.
+func (cfg *Config) mayStartOffline(founded bool) bool {
+	return founded && cfg.public.configured() && cfg.public.port != "0" && cfg.natsCluster() == nil
+}
+
+// planOffline decides where to listen while --listen is not available.
+func (cfg *Config) planOffline(cause error) natsAddresses {
+	localHost, _, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
+	if isWildcard(localHost) {
+		return cfg.planAddresses(nil) // the name makes no difference
+	}
+	plan := natsAddresses{bound: "127.0.0.1:0", offline: cause} // the server is not healthy without a listener of its own
+	if isLoopback(localHost) {
+		plan.relayed = cfg.natsListen
+	}
+	return plan
+}
+
+// startAddresses returns where the embedded server listens from its start.
+func (p *process) startAddresses(ctx context.Context) (natsAddresses, error) {
+	if !p.cfg.mayStartOffline(p.evidence.Founded()) {
+		return p.natsAddresses(ctx)
+	}
+	ctx, cancel := context.WithTimeout(ctx, startLookupTimeout)
+	defer cancel()
+	plan, err := p.natsAddresses(ctx)
+	if fault.CodeOf(err) == fault.Usage { // not a port that is taken or forbidden
+		return p.cfg.planOffline(err), nil
+	}
+	return plan, err
+}
+
+// openShortcuts lets this host's gateway reach the addresses that the site puts into tokens. The gateway of a cluster must
+// be free to choose its node.
+func (p *process) openShortcuts(ctx context.Context) {
+	if p.member() != nil {
+		return
+	}
+	for _, address := range peers.Addresses(p.ownEndpoint().URL) {
+		u, _ := url.Parse(address) // checked with the flags
+		l, err := localsite.ListenShortcut(ctx, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222")))
+		if err == nil {
+			p.listeners = append(p.listeners, p.nats.Serve(l))
+		} else if !errors.Is(err, errors.ErrUnsupported) {
+			p.log.Warn("a gateway at this host needs the network to reach the site", "error", err)
+		}
+	}
+}
+
+// listenLater tries --listen in the background until it works, and reports the cause meanwhile.
+func (p *process) listenLater(ctx context.Context, cause error) (stop func()) {
+	p.log.Warn("the site serves only this host, and keeps trying its address", "error", cause)
+	p.nats.SetNotListening(cause.Error())
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // peers may connect while the services stop
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for wait.Sleep(ctx, listenRetryInterval) {
+			l, err := p.listenPublic(ctx)
+			if err != nil {
+				p.nats.SetNotListening(err.Error())
+				continue
+			}
+			stopServing := p.nats.Serve(l)
+			p.nats.SetNotListening("")
+			p.log.Info("the site listens for other hosts", "address", l.Addr().String())
+			<-ctx.Done()
+			stopServing()
+		}
+	}()
+	return func() { cancel(); <-done }
+}
+
+// listenPublic makes one attempt to listen at --listen.
+func (p *process) listenPublic(ctx context.Context) (net.Listener, error) {
+	plan, err := p.resolvePublic(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// A listener on all addresses needs the relay's port, and takes its clients from then on.
+	replacesRelay := plan.relayed == "" && p.stopRelay != nil
+	if replacesRelay {
+		p.closeRelay()
+	}
+	l, err := listen(ctx, plan.bound)
+	if err != nil && replacesRelay {
+		_, reopenErr := p.openRelay(ctx)
+		err = errors.Join(err, reopenErr)
+	}
+	return l, p.cfg.public.explain(plan.bound, err)
+}

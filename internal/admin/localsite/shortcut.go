@@ -1,0 +1,150 @@
+package localsite
+
+// This file has the shortcut: an abstract socket that stands for a site's public address, so that a gateway at the same
+// host needs no name server and no network. It carries the same TLS and keys. Each end checks the other's user, because
+// any user can take a free name, and could keep a gateway from the real site.
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"tidemark/internal/base/sockpeer"
+	"tidemark/internal/base/wait"
+)
+
+// dialTimeout bounds the wait for a name, and for each of its addresses. It is the default of NATS clients.
+const dialTimeout = 2 * time.Second
+
+// shortcutName returns the name of the socket for HOST:PORT. ok is false for loopback, which needs no shortcut.
+func shortcutName(address string) (name string, ok bool) {
+	address = strings.ToLower(address)
+	_, loopback := socketName(address)
+	// A host's name can be longer than a socket's.
+	return fmt.Sprintf("@tidemark/shortcut/%x", sha256.Sum256([]byte(address))), runtime.GOOS == "linux" && !loopback
+}
+
+func peerRunsAs(conn net.Conn, users []int) bool {
+	_, uid, err := sockpeer.Of(conn)
+	return err == nil && slices.Contains(users, int(uid))
+}
+
+// ListenShortcut opens the shortcut to HOST:PORT. It returns [errors.ErrUnsupported] if that address has none.
+func ListenShortcut(ctx context.Context, address string) (net.Listener, error) {
+	name, ok := shortcutName(address)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	l, err := new(net.ListenConfig).Listen(ctx, "unix", name)
+	if err != nil {
+		return nil, err
+	}
+	return &userListener{l, []int{os.Geteuid(), 0}}, nil
+}
+
+// userListener accepts only the connections of some users.
+type userListener struct {
+	net.Listener
+	users []int
+}
+
+// Accept implements [net.Listener].
+func (l *userListener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil || peerRunsAs(conn, l.users) {
+			return conn, err
+		}
+		_ = conn.Close() // unused
+	}
+}
+
+// Dialer connects to a site by its shortcut, or else over the network. It is for callers that keep trying: a name server
+// that hangs must not keep them from a site that starts meanwhile, so a slow lookup goes on for a later call.
+type Dialer struct {
+	users      []int // whose shortcuts it takes
+	lookupHost func(ctx context.Context, host string) ([]string, error)
+	lookups    sync.Map // of *lookup by host, until a call has taken the result
+}
+
+// NewDialer returns a dialer that takes the shortcuts of this process's user. Root also takes those of the owner of its
+// key's file, on whom it depends anyway.
+func NewDialer(keyFile string) *Dialer {
+	users := []int{os.Geteuid()}
+	if info, err := os.Stat(keyFile); err == nil && users[0] == 0 {
+		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+			users = append(users, int(stat.Uid))
+		}
+	}
+	return &Dialer{users: users, lookupHost: net.DefaultResolver.LookupHost}
+}
+
+// Dial implements [nats.CustomDialer].
+func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
+	ctx, dialer := context.Background(), net.Dialer{Timeout: dialTimeout}
+	if name, ok := shortcutName(address); ok {
+		if conn, err = dialer.DialContext(ctx, "unix", name); err == nil {
+			if peerRunsAs(conn, d.users) {
+				return conn, nil
+			}
+			_ = conn.Close() // unused
+		}
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	all, err := d.resolve(ctx, host)
+	if err != nil {
+		return nil, err
+	}
+	for _, i := range rand.Perm(len(all)) { // one name may stand for all nodes of a cluster
+		if conn, err = dialer.DialContext(ctx, network, net.JoinHostPort(all[i], port)); err == nil {
+			break
+		}
+	}
+	return conn, err
+}
+
+// lookup is one request to the name server.
+type lookup struct {
+	deadline  time.Time     // until which callers wait
+	done      chan struct{} // closed once the fields below are set
+	addresses []string
+	err       error
+}
+
+// resolve returns at least one address of a host, or an error.
+func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
+	if _, err := netip.ParseAddr(host); err == nil {
+		return []string{host}, nil
+	}
+	stored, running := d.lookups.LoadOrStore(host, &lookup{deadline: time.Now().Add(dialTimeout), done: make(chan struct{})})
+	l, _ := stored.(*lookup)
+	if !running {
+		go func() {
+			defer close(l.done)
+			l.addresses, l.err = d.lookupHost(ctx, host)
+		}()
+	}
+	select {
+	case <-l.done:
+	case <-time.After(time.Until(l.deadline)):
+	}
+	if !wait.Fired(l.done) {
+		return nil, &net.DNSError{Name: host, Err: "the name server has not answered yet", IsTimeout: true}
+	}
+	d.lookups.CompareAndDelete(host, l)
+	return l.addresses, l.err
+}

@@ -1,0 +1,45 @@
+package natsd
+
+import (
+	"errors"
+	"net"
+	"time"
+	"unsafe" // also for go:linkname
+
+	"github.com/nats-io/nats-server/v2/server"
+)
+
+// createClient is what the server calls for each connection to its own listener. It has no option for a second one.
+//
+//go:linkname createClient github.com/nats-io/nats-server/v2/server.(*Server).createClient
+func createClient(s *server.Server, conn net.Conn) unsafe.Pointer
+
+// Serve hands the connections of a further listener to the server, until stop is called, which closes the listener. Unlike
+// those of [Server.Relay], they are like the server's own in TLS, limits and speed, and they end with the server.
+func (s *Server) Serve(l net.Listener) (stop func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		acceptAll(l, func(conn net.Conn) {
+			go createClient(s.srv(), conn) // it waits for the TLS handshake, and closes conn if the server has stopped
+		})
+	}()
+	return func() { _ = l.Close(); <-done } // nothing is buffered
+}
+
+// acceptAll calls serve for each connection, until the listener is closed.
+func acceptAll(l net.Listener, serve func(net.Conn)) {
+	for {
+		switch conn, err := l.Accept(); {
+		case err == nil:
+			serve(conn)
+		case errors.Is(err, net.ErrClosed):
+			return
+		default: // the process has no free descriptor
+			time.Sleep(addressPollInterval)
+		}
+	}
+}
+
+// SetNotListening sets why other hosts cannot reach the server, for its report. An empty reason means that they can.
+func (s *Server) SetNotListening(reason string) { s.notListening.Store(reason) }
