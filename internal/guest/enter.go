@@ -34,6 +34,9 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 		if err := enroll(ctx, dir, host, d); err != nil {
 			return err
 		}
+		if err := host.Conn.Files().Touch(ctx, markerFile(d.UUID)); err != nil {
+			return err
+		}
 		return dir.update(ctx, host, d.handle, setPhase)
 	}
 	if d.protected() {
@@ -44,7 +47,7 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 			return err
 		}
 	}
-	return host.dropPermits(ctx, d.UUID)
+	return host.forget(ctx, d.UUID)
 }
 
 // enroll gives a domain its first record, and only then its label, with which the hook demands that record.

@@ -3,6 +3,7 @@ package guest
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -27,9 +28,13 @@ type Summary struct {
 	Host        string       `json:"host"` // that may run it; empty if none may
 	Stored      time.Time    `json:"stored,omitzero"`
 	Unprotected []string     `json:"unprotected_disks,omitempty"`
+	// Left is set if the domain no longer uses the directory. Phase is still that of the record.
+	Left api.Departure `json:"left,omitempty"`
 	// State is that at the host of [Host.Annotate]. It is empty if that host does not have the guest.
 	State hypervisor.State `json:"state,omitempty"`
 	Error string           `json:"error,omitempty"`
+
+	name events.DirectoryName
 }
 
 // List returns the site's guests, and the directories that it could not search for one.
@@ -50,10 +55,13 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 			r, err := s.Read(ctx, name)
 			all[i] = Summary{
 				Directory: name.String(), Primary: d.Role == events.Master,
-				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored,
+				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored, name: name,
 			}
 			if r.Phase != record.Released {
 				all[i].Unprotected = r.Unprotected()
+			}
+			if r.Phase == record.Protected {
+				all[i].addReports(ctx, directory{Directory: d, site: s})
 			}
 			if r.Permit.Token != "" && r.Directory == name.String() {
 				all[i].Host = r.Permit.Host
@@ -66,6 +74,17 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 	}
 	err = group.Wait()
 	return slices.DeleteFunc(all, func(g Summary) bool { return g.Name == "" && g.Error == "" }), err
+}
+
+// addReports adds what the guest's host has told the site.
+func (g *Summary) addReports(ctx context.Context, dir directory) {
+	status, err := api.DirectoryStatus.Call(ctx, dir, api.Nothing{})
+	if err != nil {
+		g.Error = err.Error()
+	}
+	if g.Left = status.Guest.Left; len(g.Unprotected) == 0 && status.Guest.Unprotected != "" {
+		g.Unprotected = strings.Split(status.Guest.Unprotected, ", ")
+	}
 }
 
 // Annotate adds what the host knows of guests: their state, and unprotected disks that no sync has recorded yet.

@@ -3,6 +3,7 @@ package guest
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -135,20 +136,31 @@ func (d directory) checkDisks(r record.Record) error {
 	return nil
 }
 
-// reportDisks tells the site which disks are not protected, so that it can raise a condition without reading records.
-func (d directory) reportDisks(ctx context.Context, r record.Record) error {
+// noteGuest tells the sites who has the guest, and what is not protected, so that they can raise conditions without
+// reading records. It writes only what has changed.
+func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Departure) error {
 	if d.isDrill() {
 		return nil
 	}
-	request := api.MetadataRequest{Image: record.ImageName, Key: api.KeyUnprotectedDisks}
-	if disks := r.Unprotected(); r.Phase != record.Released && len(disks) > 0 {
-		request.Value = d.name.String() + ": " + strings.Join(disks, ", ")
+	known, err := api.MetadataList.Call(ctx, d, api.ImageRequest{Image: record.ImageName})
+	set := func(key, value string) {
+		if value != "" {
+			value = d.name.String() + ": " + value
+		}
+		if err == nil && known[key] != value {
+			err = api.MetadataSet.Do(ctx, d, api.MetadataRequest{Image: record.ImageName, Key: key, Value: value})
+		}
 	}
-	known, err := api.MetadataList.Call(ctx, d, api.ImageRequest{Image: request.Image})
-	if err != nil || known[request.Key] == request.Value {
-		return err
+	holder, disks := api.GuestHolder{UUID: r.UUID, Domain: r.Name, Epoch: r.Permit.Epoch, Left: left}, r.Unprotected()
+	if r.Phase == record.Released { // only a later permit counts
+		holder.Epoch, disks = holder.Epoch+1, nil
+	} else if r.Permit.Token != "" {
+		holder.Host = r.Permit.Host
 	}
-	return api.MetadataSet.Do(ctx, d, request)
+	text, _ := json.Marshal(holder) // strings and numbers always encode
+	set(api.KeyGuestHolder, string(text))
+	set(api.KeyUnprotectedDisks, strings.Join(disks, ", "))
+	return err
 }
 
 // locked calls f while this process alone may write the record.

@@ -152,7 +152,10 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if s.local, err = earlierDefinition(domains, s.dir.name, result.Name, result.UUID); err != nil {
+	if s.local, err = s.redefined(ctx, domains); err == nil && s.local.handle == nil {
+		s.local, err = earlierDefinition(domains, s.dir.name, result.Name, result.UUID)
+	}
+	if err != nil {
 		return err
 	}
 	if s.local.handle != nil && s.local.Name != result.Name {
@@ -206,7 +209,7 @@ func checkPhase(r record.Record, name events.DirectoryName) error {
 func earlierDefinition(domains []defined, dir events.DirectoryName, name, id string) (defined, error) {
 	if i := slices.IndexFunc(domains, func(d defined) bool { return d.UUID == id }); i >= 0 {
 		if !domains[i].belongsTo(dir) {
-			return defined{}, fault.New(fault.Exists, "this host's domain %s has the guest's UUID %s, and is not protected in %s: use another host, or start a clone of the directory",
+			return defined{}, fault.New(fault.Exists, "this host's domain %s has the guest's UUID %s, and is not protected in %s: undefine it if it is outdated, use another host, or start a clone of the directory",
 				domains[i].Name, id, dir)
 		}
 		return domains[i], nil
@@ -255,7 +258,7 @@ func (s *starter) checkUsers(r record.Record, u users) error {
 // define precedes the permit, so a permitted host never has an outdated definition or outdated saved memory.
 func (s *starter) define(ctx context.Context, permitted bool) error {
 	s.result.Domain = s.local.handle
-	current := permitted && s.local.handle != nil
+	current := permitted && s.local.protected()
 	if current {
 		if s.active() || len(s.options.Networks) == 0 && s.label() == s.local.label() {
 			return nil
@@ -291,6 +294,9 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	}
 	d, err := inspect(ctx, s.result.Domain)
 	if err != nil {
+		return err
+	}
+	if err := setMarker(ctx, s.host.Conn.Files(), nil, d); err != nil {
 		return err
 	}
 	old, next := s.stored, s.stored

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"reflect"
 	"slices"
 
@@ -41,31 +40,20 @@ type Synced struct {
 // Sync updates the records of all protected domains of a host, and goes on after a failure.
 func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
 	domains, err := host.domains(ctx)
+	if err != nil {
+		return nil, err
+	}
+	names, _ := host.Conn.Files().List(ctx, permitFolder) // each protected guest reports that failure
 	for _, d := range domains {
 		if d.protected() && !d.label().Drill {
 			result, err := syncDomain(ctx, site, host, d, true)
-			if err != nil {
+			if err = cmp.Or(err, setMarker(ctx, host.Conn.Files(), names, d)); err != nil {
 				result.Outcome, result.Error = Failed, err.Error()
 			}
 			all = append(all, result)
-		} else if directory := host.lostLabel(ctx, d.domain); directory != "" {
-			all = append(all, Synced{Domain: d.Name, Directory: directory, Outcome: Failed, Error: fmt.Sprintf(
-				"%s has lost Tidemark's <metadata>, so the hook ignores it: run `%s`", d.Name, hints.Command("guest", "protect", d.Name, directory))})
 		}
 	}
-	return all, err
-}
-
-// lostLabel returns the directory of a guest that was defined again without its label, as by a configuration tool.
-func (h Host) lostLabel(ctx context.Context, d domain) string {
-	for _, disk := range d.Disks {
-		if name, found := disk.Source.export(); found && !d.protected() {
-			if p, err := h.permits(ctx, d.UUID); err == nil && len(p.names) > 0 {
-				return name.DirectoryName.String()
-			}
-		}
-	}
-	return ""
+	return append(all, syncDeparted(ctx, site, host, names, domains)...), nil
 }
 
 // SyncDomain updates the record of one domain. It never defers.
@@ -115,7 +103,7 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		return result, err
 	case !u.changes():
 		if result.Outcome = Unchanged; !replaceable {
-			err = dir.reportDisks(ctx, u.next)
+			err = dir.noteGuest(ctx, u.next, "")
 		}
 	case replaceable && mayDefer:
 		result.Outcome = Deferred
@@ -203,7 +191,7 @@ func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Dom
 				return err
 			}
 		}
-		return d.reportDisks(ctx, u.next)
+		return d.noteGuest(ctx, u.next, "")
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"tidemark/internal/admin"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/status/condition"
@@ -16,10 +17,11 @@ import (
 
 const (
 	roundInterval = time.Second
-	// rereadInterval bounds the age of a domain's XML. Only a change to the running domain alone takes that long to show.
+	// rereadInterval bounds the age of a domain's XML.
 	rereadInterval = time.Minute
-	// definitionFolder is where libvirt keeps the definitions.
+	// libvirt has a file for each definition, and one for each running domain.
 	definitionFolder = "/etc/libvirt/qemu"
+	liveFolder       = "/run/libvirt/qemu"
 )
 
 // Trouble is something about a guest that needs an operator's attention now.
@@ -44,7 +46,7 @@ type watched struct {
 type glance struct {
 	run     int32
 	paused  bool
-	defined int64 // when the definition's file was written
+	written [2]int64 // when libvirt's files were
 }
 
 func (d watched) trouble(kind condition.Name, detail string) Trouble {
@@ -60,6 +62,8 @@ type duty func(ctx context.Context, host Host, domains []watched) []Trouble
 type WatchOptions struct {
 	URI string // of this machine's libvirt
 	Log *slog.Logger
+	// Sites returns the sites to report to.
+	Sites func() ([]admin.Config, error)
 }
 
 // duties are made once, so what they remember outlasts a restart of libvirt.
@@ -78,18 +82,26 @@ type watcher struct {
 
 // Watch looks after the guests of this machine until ctx ends. It waits for a libvirt that is away.
 func Watch(ctx context.Context, o WatchOptions) {
-	w := &watcher{WatchOptions: o, duties: o.duties()}
+	w := &watcher{WatchOptions: o}
+	reports := &reporter{log: o.Log, troubles: w.allTroubles}
+	w.duties = append(o.duties(), reports.observe)
 	w.troubles = make([][]Trouble, len(w.duties))
-	for logged := ""; ; {
+	go reports.run(ctx, o.Sites)
+	for failure := lastFailure(""); ; {
 		err := w.follow(ctx)
 		if !wait.Sleep(ctx, roundInterval) {
 			return
 		}
-		if err.Error() != logged {
-			logged = err.Error()
+		if failure.isNew(err) {
 			o.Log.Warn("waiting for libvirt", "error", err)
 		}
 	}
+}
+
+func (w *watcher) allTroubles() []Trouble {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Concat(w.troubles...)
 }
 
 // follow makes rounds until its connection to libvirt fails.
@@ -150,8 +162,10 @@ func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ erro
 	for _, handle := range handles {
 		uuid := handle.UUID()
 		mark := glance{run: handle.Run(), paused: slices.Contains(paused, uuid)}
-		if file, err := os.Stat(definitionFolder + "/" + handle.Name() + ".xml"); err == nil {
-			mark.defined = file.ModTime().UnixNano()
+		for i, folder := range []string{definitionFolder, liveFolder} {
+			if file, err := os.Stat(folder + "/" + handle.Name() + ".xml"); err == nil {
+				mark.written[i] = file.ModTime().UnixNano()
+			}
 		}
 		i := slices.IndexFunc(last, func(d watched) bool { return d.UUID == uuid })
 		if i >= 0 && last[i].mark == mark && time.Since(last[i].read) < rereadInterval {

@@ -3,10 +3,8 @@ package host
 import (
 	"context"
 	"errors"
-	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +14,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/host/ages"
 	"tidemark/internal/host/followers"
+	"tidemark/internal/host/guests"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
@@ -241,11 +240,10 @@ func (c *Copy) Describe(s *api.Status) {
 	if made, known := c.Ages.Date(oldest.Position, oldest.Time); known {
 		s.Contents.LastSnapshot = made
 	}
+	s.Guest = api.GuestStatus{}
 	if record, ok := c.Store.Lookup(api.GuestImage); ok {
-		// The value begins with the directory's name, because a clone inherits it, but not the guest.
-		if disks, own := strings.CutPrefix(record.Metadata()[api.KeyUnprotectedDisks], c.Dir.Name.String()+": "); own {
-			s.Contents.UnprotectedDisks = fmt.Sprintf("%.200s", disks)
-		}
+		stored := guests.StoredIn(record.Metadata(), c.Dir.Name, s.Role)
+		s.Guest, s.Contents.UnprotectedDisks = c.Dir.Guests.Status(stored, s.Role, time.Now()), stored.Unprotected
 	}
 	AddConflicts(s, c.Conflicts.keptByResync())
 	for _, schedule := range c.Store.Schedules().Schedules {

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/host/guests"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -36,6 +37,8 @@ type Directory struct {
 	Drill bool
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Wakeup *wait.Signal
+	// Guests has the reports of hypervisors.
+	Guests guests.Reports
 
 	seat       events.SeatID
 	clonedFrom *events.Source
@@ -105,6 +108,7 @@ func (d *Directory) Status(role events.Role) api.Status {
 	return api.Status{
 		ID: d.ID, Name: d.Name.String(), Node: d.Service.Node.Name, Role: role, Durability: d.Service.Durability, Followers: []api.Follower{},
 		Damage: api.Damage{BadBlocks: d.BadBlocks(nil)}, DrillPlan: d.clonedFrom.DrillPlan(), Now: events.InstantOf(time.Now()),
+		Guest: d.Guests.Status(guests.Stored{}, role, time.Now()),
 	}
 }
 
@@ -118,10 +122,13 @@ func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop fu
 	return d.AlsoWhenAbandoned(stop), nil
 }
 
-// ServeStatus serves the directory's status, in any state, until stop is called.
+// ServeStatus serves the directory's status and takes reports on its guest, in any state, until stop is called.
 func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context) (api.Status, error)) (stop func(), err error) {
 	return d.Serve(ctx, api.DirectoryStatus.Handle(d.ID, func(ctx context.Context, _ api.Nothing) (api.Status, error) {
 		return status(ctx)
+	}), api.GuestTell.Handle(d.ID, func(_ context.Context, r api.GuestReport) (api.Nothing, error) {
+		d.Guests.Hear(r, time.Now())
+		return api.Nothing{}, nil
 	}))
 }
 

@@ -222,6 +222,11 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	od.yieldIfReplaced(ctx, at.Peer, theirs)
+	if _, hasGuest := od.Store.Lookup(api.GuestImage); hasGuest && primary { // it may run at both, on hosts that each know one site
+		if status, err := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{}); err == nil {
+			d.dir.Guests.Relay(status.Guest, time.Now())
+		}
+	}
 	self := d.deps.Node.Site
 	divergence := host.SplitBrain{
 		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Store: od.Store, Journal: od.Journal, Primary: true,

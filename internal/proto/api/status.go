@@ -252,6 +252,8 @@ type Status struct {
 	Since events.Instant `json:"journal_since,omitempty"`
 	// Contents is nil while the copy is not open. Release 0.2.0 sends none.
 	Contents *Contents `json:"contents,omitempty"`
+	// Guest is zero for a directory without one.
+	Guest GuestStatus `json:"guest,omitzero"`
 	// Scrub is nil while the copy is not open, and at a standby. Release 0.2.0 sends none.
 	Scrub *ScrubStatus `json:"scrub,omitempty"`
 	// Schedules are the directory's schedules, by name.

@@ -1,6 +1,7 @@
 package drill
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,12 +14,15 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/plan"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // candidate is a guest on its way through a drill. Each step sets the next of its fields, or excludes it.
 type candidate struct {
 	Guest
 	excluded bool
+	// reportedDisks are unprotected by the word of its host, which may not have been able to store that.
+	reportedDisks string
 
 	source     api.Directory
 	clone      events.DirectoryName
@@ -44,6 +48,10 @@ func (g *candidate) problem(format string, args ...any) {
 
 // assessReplica fails a guest whose copy at this site is not being kept current. It is started all the same.
 func (g *candidate) assessReplica(s api.Status, targets plan.Targets, now time.Time) {
+	if left := overview.LeftProtection(s.Guest.GuestHolder); left != "" {
+		g.problem("%s: see `%s`", left, hints.Command("status"))
+	}
+	g.reportedDisks = s.Guest.Unprotected
 	if flaw := targets.ReplicaFlaw(g.source, s, now); flaw != "" {
 		g.problem("%s: see `%s`", flaw, hints.Command("mirror", "status", g.source.Name))
 	} else if s.Role == events.Master {
@@ -65,8 +73,8 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 			missing = append(missing, disk.Target)
 		}
 	}
-	if len(missing) > 0 {
-		g.problem("not all of its disks are protected: it lacks %s", strings.Join(missing, ", "))
+	if disks := cmp.Or(strings.Join(missing, ", "), g.reportedDisks); disks != "" {
+		g.problem("not all of its disks are protected: it lacks %s", disks)
 	}
 	return nil
 }

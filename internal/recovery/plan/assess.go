@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/failover"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // dataAgeDefault is the age at which a replica is stale if the plan has no target.
@@ -122,6 +123,9 @@ func (a *assessment) checkGuest(g *member) {
 	default:
 		a.Warnings.Add(name, fmt.Sprintf("only the disks move: %v", g.err), "")
 		return
+	}
+	if left := overview.LeftProtection(g.copy.status.Guest.GuestHolder); left != "" {
+		a.problem(g, "%s: run `guest start` or `guest retire` there", left)
 	}
 	if disks := g.record.Unprotected(); len(disks) > 0 {
 		a.problem(g, "these disks are not protected, and stay at its host: %s; repeat `guest protect` there", strings.Join(disks, ", "))

@@ -52,12 +52,3 @@ func DrillSummary(p api.PlanDrills) string {
 	}
 	return result
 }
-
-// guestWarnings reports the disks that a guest has outside its directory, at the site where it runs.
-func (row Row) guestWarnings() []Warning {
-	if row.Role != events.Master || row.contents == nil || row.contents.UnprotectedDisks == "" {
-		return nil
-	}
-	return []Warning{row.warning(condition.GuestDiskUnprotected, "run `guest protect` for the guest again at its hypervisor"+Or+"detach the disks",
-		"a fail-over would lack these disks of its guest: %q", strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))}
-}

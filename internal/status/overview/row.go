@@ -43,9 +43,10 @@ type Row struct {
 	Transition api.Transition `json:"transition,omitempty"`
 
 	contents        *api.Contents // nil if the host has not told
-	mappedTo        string        // the node that should host it, if none has reported it
-	siteLacksQuorum bool          // set by [Survey.Warnings]
-	expectsReplica  bool          // a peer could follow it; set with Transition
+	guest           api.GuestStatus
+	mappedTo        string // the node that should host it, if none has reported it
+	siteLacksQuorum bool   // set by [Survey.Warnings]
+	expectsReplica  bool   // a peer could follow it; set with Transition
 }
 
 // errNoHost is the error of a directory that no report names.
@@ -64,7 +65,7 @@ func RowOf(d api.Directory, status *api.Status) Row {
 		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 		HistoryNearlyFull: status.Retained != nil && status.Retained.NearlyFull, Scrub: status.Scrub, Schedules: status.Schedules,
-		Retention: status.Retention, Backups: status.Backups, contents: status.Contents,
+		Retention: status.Retention, Backups: status.Backups, contents: status.Contents, guest: status.Guest,
 	}
 }
 
@@ -110,7 +111,7 @@ func (row Row) allWarnings() []Warning {
 	if row.hasEnded() {
 		return row.endWarnings()
 	}
-	found := row.replacementWarnings()
+	found := append(row.hypervisorWarnings(), row.replacementWarnings()...)
 	if row.Replaced != nil { // its clients, jobs, schedules and backups are the other site's now
 		if row.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "%s", row.FullDisk))

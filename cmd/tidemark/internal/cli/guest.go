@@ -29,7 +29,7 @@ const hookInputBytesMax = 4 << 20
 
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
-		newGuestProtect(c), newGuestRelease(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
+		newGuestProtect(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
 	)
 }
 
@@ -133,12 +133,36 @@ func parseNetworkFlags(pairs []string) (map[string]definition.Network, error) {
 	return networks, nil
 }
 
+func newGuestRetire(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "retire POOL/DIR", Short: "End the protection of a guest that is gone", Args: takes(1, 1),
+		Long: `Run it at the guest's host, after you have undefined the domain, or defined it
+with other disks on purpose. Status, drills and plans then leave the guest out,
+and the hook lets the domain start. It copies and deletes no image.
+
+'guest start --force' brings a retired guest back. To keep a guest with its
+data, use 'guest release' instead.`,
+	}
+	force := cmd.Flags().Bool("force", false, "retire it although it belongs to another host, or its disks are open")
+	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		if err != nil {
+			return err
+		}
+		if err := guest.Retire(ctx, site, host, name, *force); err != nil {
+			return err
+		}
+		return c.Show(map[string]string{"retired": name.String()}, func(t *term.Table) { t.Row("retired:", name) })
+	})
+}
+
 func newGuestSync(c *cli) *cobra.Command {
 	return c.atHypervisor(&cobra.Command{
 		Use: "sync [DOMAIN]", Short: "Store the definitions of this host's protected guests", Args: takes(0, 1),
 		Long: `Stores the definition, UEFI variables and TPM state of each protected guest that
 this host may run, if they have changed. tidemark-guest-sync.timer runs it.
-It fails if a guest has a disk that is not protected.
+It fails if a guest has a disk that is not protected, or was redefined or
+undefined.
 
 Without DOMAIN, it defers a directory that has taken no write since its site
 started, because another site may have replaced it.`,
@@ -202,6 +226,9 @@ HERE is its state at this machine's libvirt, if there is one, or at --connect.`,
 		err = c.Show(term.List(all), func(t *term.Table) { guestRows(t, all) })
 		for _, g := range all {
 			c.warnOfGuest(g.Name, g.Directory, g.Error, g.Unprotected)
+			if g.Left != "" {
+				c.Warn(guest.DepartureAdvice(g.Name, g.Directory, g.Left))
+			}
 		}
 		return err
 	})
@@ -218,7 +245,7 @@ func guestRows(t *term.Table, all []guest.Summary) {
 		if !g.Stored.IsZero() {
 			stored = g.Stored.Format(time.RFC3339)
 		}
-		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), cmp.Or(string(g.Phase), "unknown"), cmp.Or(g.Host, "-"),
+		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), cmp.Or(string(g.Left), string(g.Phase), "unknown"), cmp.Or(g.Host, "-"),
 			cmp.Or(string(g.State), "-"), cmp.Or(strings.Join(g.Unprotected, ","), "-"), stored)
 	}
 }

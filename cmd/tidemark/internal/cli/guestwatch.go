@@ -3,9 +3,14 @@ package cli
 import (
 	"context"
 	"log/slog"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"tidemark/internal/admin"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/gateway"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
 )
@@ -16,12 +21,34 @@ func newGuestWatch(c *cli) *cobra.Command {
 		Use: "watch", Short: "Resume and start this host's guests, and report on them", Args: takes(0, 0),
 		Long: `tidemark-guest-watch.service runs this as root at each hypervisor. It resumes
 guests that an outage has paused, repeats starts that came too early, and tells
-the sites what needs attention. It runs until it is stopped.`,
+the sites what needs attention. It runs until it is stopped.
+
+It reports to the gateway's sites, with the gateway's keys. So it reads the same
+variables, such as TIDEMARK_GATEWAY_CONTEXT. --context or --nats-url names one
+site instead.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
-		o.Log = slog.New(slog.NewTextHandler(c.Messages, nil))
+		o.Log, o.Sites = c.Logger(slog.LevelInfo), c.gatewaySites
 		guest.Watch(ctx, o)
 		return nil
 	})
 	return cmd
+}
+
+// gatewaySites returns the sites that the gateway's unit would use in this environment, unless flags name one.
+func (c *cli) gatewaySites() ([]admin.Config, error) {
+	if slices.ContainsFunc(append(connectionFlags(), contextFlag), c.site.changed) {
+		return []admin.Config{c.clientConfig()}, nil
+	}
+	cmd, settings := scratchGateway()
+	if err := cmd.ParseFlags(strings.Fields(envOr(gatewayVariable("flags"), ""))); err != nil {
+		return nil, err
+	}
+	if err := settings.load(cmd, nil); err != nil {
+		return nil, err
+	}
+	sites, err := settings.cfg.Sites()
+	return lists.Map(sites, func(s gateway.Site) admin.Config {
+		return admin.Config{URL: s.URL, Creds: s.Creds, CA: s.CA, Options: s.Options, Timeouts: c.timeouts.Timeouts}
+	}), err
 }

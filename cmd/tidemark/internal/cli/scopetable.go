@@ -107,6 +107,7 @@ func treeRefusals() map[string]string {
 		"dir create":      "a tree exists as soon as it has a directory",
 		"gateway forget":  "it reaches no site that could list the tree",
 		"guest protect":   "each guest has a directory of its own",
+		"guest retire":    "each guest is retired at its own host",
 		"guest start":     "a plan starts many guests, in order",
 		"journal discard": "the name of a former journal belongs to one directory",
 		"journal export":  "a file holds one journal",

@@ -103,6 +103,9 @@ func (cfg *Gateway) Validate(flags *pflag.FlagSet) (err error) {
 	return err
 }
 
+// Sites returns the sites that the flags name. It needs no [Gateway.Validate].
+func (cfg *Gateway) Sites() ([]gateway.Site, error) { return cfg.sites.resolve() }
+
 // LogLevel returns the level of --log-level, after [Gateway.Validate].
 func (cfg *Gateway) LogLevel() slog.Level { return cfg.logLevel }
 

@@ -1,0 +1,183 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// byUUID returns a domain without a handle if the host has none.
+func (h Host) byUUID(ctx context.Context, uuid string) (d defined, _ error) {
+	handle, err := h.Conn.DomainByUUID(ctx, uuid)
+	if err == nil {
+		d, err = inspect(ctx, handle)
+	}
+	if errors.Is(err, hypervisor.ErrNotFound) {
+		return defined{}, nil
+	}
+	return d, err
+}
+
+// departure says how a domain for which the host has a permit has left protection, if it has. d is zero if it is gone.
+func (d domain) departure() api.Departure {
+	switch {
+	case d.UUID == "":
+		return api.Undefined
+	case !d.protected():
+		return api.Redefined
+	}
+	return ""
+}
+
+// DepartureAdvice says what to do about a guest that has left protection.
+func DepartureAdvice(domain, directory string, how api.Departure) string {
+	return fmt.Sprintf("%s was %s, and is no longer protected: at its host, `%s` puts it back on its disks, and `%s` gives them up",
+		domain, how, hints.Command("guest", "start", directory), hints.Command("guest", "retire", directory))
+}
+
+// syncDeparted tells the site of the guests that have a permit among names, but no label. Only their records say which
+// directories they had.
+func syncDeparted(ctx context.Context, site Site, host Host, names []string, domains []defined) (all []Synced) {
+	epochs := latestEpochs(names)
+	for _, d := range domains {
+		if d.protected() {
+			delete(epochs, d.UUID)
+		}
+	}
+	if len(epochs) == 0 {
+		return nil
+	}
+	guests, err := site.List(ctx)
+	if err != nil {
+		return []Synced{{Domain: "-", Directory: "-", Outcome: Failed, Error: "look for the guests that this host no longer has: " + err.Error()}}
+	}
+	for _, g := range guests {
+		if epochs[g.UUID] == 0 {
+			continue
+		}
+		if err := noteDeparture(ctx, site, host, g.name); err != nil {
+			all = append(all, Synced{Domain: g.Name, Directory: g.Directory, Outcome: Failed, Error: err.Error()})
+		}
+	}
+	return all
+}
+
+// noteDeparture returns an error if the guest of a directory has left protection at this host.
+func noteDeparture(ctx context.Context, site Site, host Host, name events.DirectoryName) error {
+	dir, err := site.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	r, err := dir.read(ctx)
+	if err != nil || r.Directory != name.String() { // a clone has the original's record
+		return err
+	}
+	p, err := host.permits(ctx, r.UUID)
+	if err != nil {
+		return err
+	}
+	d, err := host.byUUID(ctx, r.UUID)
+	switch {
+	case err != nil, d.protected(), !p.holds(r.Permit), r.Incoming.Token != "", r.Phase == record.Protecting:
+		return err
+	case r.Phase == record.Released: // the release was interrupted at its last step
+		return host.forget(ctx, r.UUID)
+	}
+	replaceable, err := dir.checkPrimary(ctx)
+	if err == nil && !replaceable {
+		err = dir.noteGuest(ctx, r, d.departure())
+	}
+	if err != nil {
+		return fault.Ignore(fault.NotPrimary, err)
+	}
+	return errors.New(DepartureAdvice(r.Name, name.String(), d.departure()))
+}
+
+// redefined returns the guest's domain if it has lost its label while the host has the permit. The permit proves that
+// the record is this domain's own.
+func (s *starter) redefined(ctx context.Context, domains []defined) (defined, error) {
+	i := slices.IndexFunc(domains, func(d defined) bool { return d.UUID == s.result.UUID && !d.protected() })
+	if i < 0 || s.hasOwnDisks() || s.stored.Directory != s.dir.name.String() {
+		return defined{}, nil
+	}
+	d := domains[i]
+	if p, err := s.host.permits(ctx, d.UUID); err != nil || !p.holds(s.stored.Permit) {
+		return defined{}, err
+	}
+	live, err := describe(ctx, d.handle, hypervisor.Live)
+	if err == nil && d.state.Active() && !live.belongsTo(s.dir.name) {
+		return defined{}, fault.New(fault.Busy, "%s runs without protection, and %s may lack what it has written since: shut it down first, or keep it as it is with `%s`",
+			d.Name, s.dir.name, hints.Command("guest", "retire", s.dir.Name))
+	}
+	s.warn("%s was redefined, and gets its stored definition and the disks of %s again", d.Name, s.dir.name)
+	return d, err
+}
+
+// Retire ends the protection of a guest whose domain no longer uses its directory. The images stay. Without force, only
+// the host with the permit may do that. After that, it removes what any host has noted of the guest.
+func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName, force bool) error {
+	dir, err := site.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	r, err := dir.read(ctx)
+	if err != nil {
+		return err
+	}
+	if r.Directory != name.String() {
+		return fault.New(fault.NotFound, "%s is a copy of %s, and has no guest of its own", name, r.Directory)
+	}
+	d, err := host.byUUID(ctx, r.UUID)
+	if err != nil {
+		return err
+	}
+	if d.belongsTo(name) {
+		return fault.New(fault.Busy, "%s still uses %s: shut it down and run `%s`, or move it to files with `guest release`",
+			d.Name, name, hints.Words("virsh", "undefine", "--nvram", d.Name))
+	}
+	if _, err = dir.checkPrimary(ctx); err == nil {
+		err = dir.locked(ctx, func(image record.Device) error { return dir.retire(ctx, image, host, force) })
+	} else if r.Phase == record.Released {
+		err = nil
+	}
+	if err != nil || d.protected() { // then the marker and the permits are those of another directory
+		return err
+	}
+	return host.forget(ctx, r.UUID)
+}
+
+func (d directory) retire(ctx context.Context, image record.Device, host Host, force bool) error {
+	r, err := record.Read(ctx, image)
+	if err != nil {
+		return err
+	}
+	p, err := host.permits(ctx, r.UUID)
+	if err != nil {
+		return err
+	}
+	u, err := d.users(ctx, r)
+	switch {
+	case err != nil:
+		return err
+	case r.Phase == record.Released:
+		return d.noteGuest(ctx, r, "")
+	case force:
+	case len(u.current) > 0:
+		return fault.New(fault.Busy, "%s may still run, because %s has its disks open: shut it down, or add --force if you know that it is off", r.Name, u.current[0])
+	case r.Permit.Token != "" && !p.holds(r.Permit):
+		return fault.New(fault.Busy, "%s belongs to the host %s: run the command there, or add --force if that host no longer has it", r.Name, r.Permit.Host)
+	}
+	r.Phase, r.Permit, r.Incoming = record.Released, record.Permit{Epoch: max(r.Permit.Epoch, r.Incoming.Epoch) + 1, Host: r.Permit.Host}, record.Permit{}
+	if err := record.Write(ctx, image, r); err != nil { // this commits it
+		return err
+	}
+	return d.noteGuest(ctx, r, "")
+}

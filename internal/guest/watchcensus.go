@@ -1,0 +1,112 @@
+package guest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// homeNote has a [home], for the time when the domain has lost its label, or is gone.
+	homeNote     = "home"
+	homeBytesMax = 16 << 10
+)
+
+// home says where a guest belongs.
+type home struct {
+	Directory string `json:"directory"`
+	Domain    string `json:"domain"`
+}
+
+// sighting is a report about a guest, with the directory that it is for.
+type sighting struct {
+	api.GuestReport
+	directory string
+}
+
+// census finds out what the host has to report.
+type census struct {
+	files localFiles
+	// These are by UUID.
+	homes   map[string]home
+	running map[string]time.Time // since when
+}
+
+// take also gives guests their markers and notes. If that fails, as on a full disk, the sightings are still complete.
+func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble, now time.Time) ([]sighting, error) {
+	names, err := c.files.List(ctx, permitFolder)
+	if err = vfs.IgnoreMissing(err); err != nil {
+		return nil, err
+	}
+	epochs, homes, running := latestEpochs(names), map[string]home{}, map[string]time.Time{}
+	for uuid := range epochs {
+		if h := c.homeOf(ctx, uuid); h.Directory != "" {
+			homes[uuid] = h
+		}
+	}
+	for _, d := range domains {
+		switch {
+		case d.lasting():
+			h := home{d.label().Directory, d.Name}
+			if epochs[d.UUID] > 0 && (homes[d.UUID] != h || !slices.Contains(names, d.UUID+"-"+homeNote)) {
+				text, _ := json.Marshal(h) // strings always encode
+				err = errors.Join(err, c.files.write(homeFile(d.UUID), text))
+			}
+			homes[d.UUID], err = h, errors.Join(err, setMarker(ctx, c.files, names, d.defined))
+		case d.live.lasting():
+			homes[d.UUID] = home{d.live.label().Directory, d.Name}
+		case d.protected():
+			delete(homes, d.UUID)
+		}
+		if since, known := c.running[d.UUID]; d.state == hypervisor.Running && known {
+			running[d.UUID] = since
+		} else if d.state == hypervisor.Running {
+			running[d.UUID] = now
+		}
+	}
+	c.homes, c.running = homes, running
+	return lists.Map(slices.Sorted(maps.Keys(homes)), func(uuid string) sighting {
+		d, _ := lists.Find(domains, func(d watched) bool { return d.UUID == uuid })
+		s := sight(d, homes[uuid], troubles)
+		s.UUID, s.Epoch = uuid, epochs[uuid]
+		if since, runs := running[uuid]; runs {
+			s.RunningSeconds = now.Sub(since).Seconds()
+		}
+		return s
+	}), err
+}
+
+func homeFile(uuid string) string { return (&permits{uuid: uuid}).noteFile(homeNote) }
+
+func (c *census) homeOf(ctx context.Context, uuid string) home {
+	h, known := c.homes[uuid]
+	if !known { // without a note, only `guest sync` finds the directory
+		text, _ := c.files.Read(ctx, homeFile(uuid), homeBytesMax)
+		_ = json.Unmarshal(text, &h)
+	}
+	return h
+}
+
+// sight describes a domain, which is zero if it is gone.
+func sight(d watched, h home, troubles []Trouble) sighting {
+	s := sighting{directory: h.Directory}
+	if s.Domain, s.Left = h.Domain, d.departure(); s.Left == "" {
+		s.Unprotected = strings.Join(record.Record{Disks: protectedDisks(d.disks(d.label()), d.live.disks(d.label()))}.Unprotected(), ", ")
+	}
+	for _, t := range troubles {
+		if t.Domain == h.Domain && t.Directory == h.Directory {
+			s.Troubles = append(s.Troubles, api.GuestTrouble{Condition: string(t.Kind), Detail: t.Detail})
+		}
+	}
+	return s
+}

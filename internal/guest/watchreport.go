@@ -1,0 +1,191 @@
+package guest
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// reportTimeout is how long after a round its reports may be sent. A site takes them for the present.
+	reportTimeout = 5 * time.Second
+	// redialInterval is the pause before a site is tried again.
+	redialInterval = 3 * time.Second
+	// deniedInterval is that pause for a site that denies reports, as release 0.4.0 does, and logs each.
+	deniedInterval = 5 * time.Minute
+)
+
+// round is what the watcher has seen at one time.
+type round struct {
+	at        time.Time
+	sightings []sighting
+}
+
+// reporter tells sites about the host's guests. Nothing else waits for it.
+type reporter struct {
+	log      *slog.Logger
+	census   census
+	failure  lastFailure // of the census
+	troubles func() []Trouble
+	latest   atomic.Pointer[round]
+}
+
+// lastFailure keeps a failure that lasts from filling the log.
+type lastFailure string
+
+func (last *lastFailure) isNew(err error) bool {
+	was := *last
+	*last = lastFailure(fmt.Sprint(err))
+	return err != nil && *last != was
+}
+
+// observe is a [duty].
+func (r *reporter) observe(ctx context.Context, _ Host, domains []watched) []Trouble {
+	now := time.Now()
+	all, err := r.census.take(ctx, domains, r.troubles(), now)
+	if r.failure.isNew(err) {
+		r.log.Warn("cannot note which guests are protected", "error", err)
+	}
+	name, _ := os.Hostname()
+	id, _ := os.ReadFile("/etc/machine-id") // either one tells most hosts apart
+	machine := sha256.Sum256(append(id, name...))
+	for i := range all {
+		all[i].Host, all[i].Machine = name, hex.EncodeToString(machine[:8])
+	}
+	r.latest.Store(&round{now, all})
+	return nil
+}
+
+// run reports to each site until ctx ends.
+func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error)) {
+	sites, err := find()
+	for failure := lastFailure(""); err != nil; sites, err = find() {
+		if failure.isNew(err) {
+			r.log.Warn("cannot report, because the gateway's sites are not known", "error", err)
+		}
+		if !wait.Sleep(ctx, api.GuestReportInterval) {
+			return
+		}
+	}
+	var group sync.WaitGroup
+	for _, site := range sites {
+		group.Go(func() {
+			var failure lastFailure
+			warn := func(err error) {
+				if failure.isNew(err) && ctx.Err() == nil {
+					r.log.Warn("cannot report", "site", redact.URL(site.URL), "error", err)
+				}
+			}
+			for again := true; again; again = wait.Sleep(ctx, redialInterval) {
+				r.reportTo(ctx, site, warn)
+			}
+		})
+	}
+	group.Wait()
+}
+
+// reportTo reports until its connection ends.
+func (r *reporter) reportTo(ctx context.Context, site admin.Config, warn func(error)) {
+	var denied atomic.Bool
+	site.Options = append(slices.Clip(site.Options), nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+		denied.Store(errors.Is(err, nats.ErrPermissionViolation))
+	}))
+	client := admin.New(site)
+	defer client.Close()
+	b, err := client.Connect()
+	if warn(err); err != nil {
+		return
+	}
+	nc := b.Conn()
+	var sent map[string]*delivery
+	for refused := (time.Time{}); wait.Sleep(ctx, roundInterval) && nc.IsConnected(); {
+		if nc.Stats().Reconnects > 0 { // the site may have restarted, and then has no reports
+			return
+		}
+		if denied.Swap(false) {
+			refused = time.Now()
+			warn(errors.New("the site takes no reports with this key: restart it with this release"))
+		}
+		if latest := r.latest.Load(); latest != nil && time.Since(refused) > deniedInterval {
+			sent = latest.send(ctx, nc, sent)
+		}
+	}
+}
+
+// delivery is the last attempt to report on a guest to a site.
+type delivery struct {
+	what     sighting
+	next     time.Time
+	id       events.DirectoryID // at that site; empty after a failure
+	resolved time.Time
+}
+
+func (d delivery) isDue(s sighting, now time.Time) bool {
+	if s.RunningSeconds > 0 && d.what.RunningSeconds > 0 {
+		s.RunningSeconds = d.what.RunningSeconds
+	}
+	return !now.Before(d.next) || !reflect.DeepEqual(s, d.what)
+}
+
+// send sends the reports that are due. The deliveries are by UUID and directory.
+func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delivery) map[string]*delivery {
+	ctx, cancel := context.WithDeadline(ctx, r.at.Add(reportTimeout))
+	defer cancel()
+	var group errgroup.Group
+	group.SetLimit(admin.ConcurrentCallsMax)
+	all := map[string]*delivery{}
+	for _, s := range r.sightings {
+		d := last[s.UUID+s.directory]
+		if d == nil {
+			d = &delivery{}
+		}
+		if all[s.UUID+s.directory] = d; ctx.Err() == nil && d.isDue(s, r.at) {
+			group.Go(func() error {
+				if time.Since(d.resolved) > rereadInterval { // an ended replica gives its name to a new directory, and still answers
+					d.id = ""
+				}
+				d.what, d.next = s, r.at.Add(api.GuestReportInterval)
+				if fault.Ignore(fault.NotFound, d.send(ctx, nc)) != nil {
+					d.id, d.next = "", time.Now().Add(redialInterval)
+				}
+				return nil
+			})
+		}
+	}
+	_ = group.Wait() // a site says so itself if it lacks a report
+	return all
+}
+
+func (d *delivery) send(ctx context.Context, nc *nats.Conn) error {
+	if d.id == "" {
+		name, err := events.ParseDirectory(d.what.directory)
+		if err != nil {
+			return err
+		}
+		dir, err := api.DirectoryResolve.Call(ctx, api.ToSite(nc), name)
+		if err != nil {
+			return err
+		}
+		d.id, d.resolved = dir.ID, time.Now()
+	}
+	return api.GuestTell.Do(ctx, api.ToHost(nc, d.id), d.what.GuestReport)
+}

@@ -1,0 +1,70 @@
+package api
+
+import (
+	"time"
+
+	"tidemark/internal/proto/rpc"
+)
+
+// GuestTell gives the host of any copy of a directory a hypervisor's report, in place of that hypervisor's last one. It
+// is kept in memory, so it is no write.
+var GuestTell = OfHost[GuestReport, Nothing]("guest.report", rpc.Plain, V05, Gateway)
+
+// GuestReportInterval is how often a hypervisor repeats a report that has not changed.
+const GuestReportInterval = 10 * time.Second
+
+// KeyGuestHolder is the key, in the metadata of [GuestImage], whose value is the directory's name, ": " and a
+// [GuestHolder] as JSON. It tells a site whose reports to expect, and stands in for them at a site that gets none.
+const KeyGuestHolder = "tidemark.guest.holder"
+
+// Departure says how a domain has left its directory.
+type Departure string
+
+// The departures.
+const (
+	Undefined Departure = "undefined"
+	Redefined Departure = "redefined" // without its label
+)
+
+// GuestHolder describes a guest at one hypervisor.
+type GuestHolder struct {
+	UUID   string `json:"uuid"`
+	Domain string `json:"domain"`
+	Host   string `json:"host"` // empty if no host may run it
+	// Epoch is that of the host's latest permit, or zero if it has none.
+	Epoch uint32    `json:"epoch"`
+	Left  Departure `json:"left,omitempty"`
+}
+
+// GuestReport is what a hypervisor says about a guest.
+type GuestReport struct {
+	GuestHolder
+	Machine string `json:"machine"` // tells hosts of one name apart
+	// RunningSeconds is for how long the guest has been seen to run without a pause; zero if it does not run.
+	RunningSeconds float64        `json:"running_seconds,omitempty"`
+	Unprotected    string         `json:"unprotected_disks,omitempty"`
+	Troubles       []GuestTrouble `json:"troubles,omitempty"`
+
+	// A site sets these. A relayed report has come from another primary.
+	AgeSeconds float64 `json:"age_seconds,omitempty"`
+	Relayed    bool    `json:"relayed,omitempty"`
+}
+
+// GuestTrouble is a condition that a hypervisor has found.
+type GuestTrouble struct {
+	Condition string `json:"condition"`
+	Detail    string `json:"detail,omitempty"`
+}
+
+// GuestStatus is what a site knows of a directory's guest. Releases up to 0.4.0 send none.
+type GuestStatus struct {
+	// GuestHolder is about the host that may run the guest.
+	GuestHolder
+	// Unprotected names the disks outside the directory.
+	Unprotected string `json:"unprotected_disks,omitempty"`
+	// Unwatched is set at a primary to which that host does not report.
+	Unwatched bool `json:"unwatched,omitempty"`
+	// Reports are the recent ones, by host. Twice has those of the hosts that run the guest at the same time.
+	Reports []GuestReport `json:"reports,omitempty"`
+	Twice   []GuestReport `json:"twice,omitempty"`
+}

@@ -1,0 +1,83 @@
+package overview
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// RunsTwice words a guest that runs at several hosts, with a command for each choice. Otherwise it returns nothing.
+func RunsTwice(g api.GuestStatus) (message, do string) {
+	if len(g.Twice) == 0 {
+		return "", ""
+	}
+	var hosts, choices []string
+	for i, keep := range g.Twice {
+		var steps []string
+		for _, other := range slices.Concat(g.Twice[:i], g.Twice[i+1:]) {
+			steps = append(steps, fmt.Sprintf("`%s` at host %s", guestAt{domain: other.Domain}.virsh("destroy"), other.Host))
+		}
+		hosts, choices = append(hosts, keep.Host), append(choices, "to keep the one at "+keep.Host+", run "+strings.Join(steps, " and "))
+	}
+	return fmt.Sprintf("its guest %s runs twice: at the hosts %s", g.Twice[0].Domain, strings.Join(hosts, " and ")),
+		"decide which has the work that you need: " + strings.Join(choices, Or)
+}
+
+// LeftProtection words a guest whose domain no longer uses its directory. Otherwise it returns "".
+func LeftProtection(g api.GuestHolder) string {
+	if g.Left == "" {
+		return ""
+	}
+	return fmt.Sprintf("its guest %s was %s at host %s, and is no longer protected", g.Domain, g.Left, g.Host)
+}
+
+// hypervisorWarnings reports what hypervisors have found. That holds at a site in any role.
+func (row Row) hypervisorWarnings() (found []Warning) {
+	if message, do := RunsTwice(row.guest); message != "" {
+		found = append(found, row.warning(condition.GuestRunsTwice, do, "%s", message))
+	}
+	for _, r := range row.guest.Reports {
+		for _, t := range r.Troubles {
+			kind := condition.Name(t.Condition)
+			if message, do := (guestAt{directory: row.Directory, domain: r.Domain, host: r.Host}).advice(kind); message != "" {
+				found = append(found, row.warning(kind, do, "its guest %s at host %s %s", r.Domain, r.Host, strings.TrimSuffix(message+": "+t.Detail, ": ")))
+			}
+		}
+	}
+	return found
+}
+
+// guestWarnings reports a guest that is not protected, or not known to be.
+func (row Row) guestWarnings() (found []Warning) {
+	g := row.guest
+	command := func(verb string) string {
+		if row.Role != events.Master { // a whole command would be directed to this site
+			return "`" + hints.Words("guest", verb, row.Directory) + "`"
+		}
+		return hints.Command("guest", verb, row.Directory)
+	}
+	if g.Left != "" {
+		return []Warning{row.warning(condition.GuestUnprotected,
+			"at host "+g.Host+", retire it with `guest retire` if that was meant; otherwise put it back on these disks: "+command("start"), "%s", LeftProtection(g.GuestHolder))}
+	}
+	if g.Unwatched {
+		found = append(found, row.warning(condition.GuestUnwatched,
+			"check that host and its libvirt, and there run `systemctl enable --now tidemark-guest-watch` and read that unit's log"+Or+
+				"if the host is gone, run `guest start` at another, or `guest retire --force`",
+			"host %s does not report on its guest, which may be off, paused or unprotected", g.Host))
+	}
+	if row.contents != nil { // a node of release 0.4.0 sends only this
+		g.Unprotected = cmp.Or(g.Unprotected, strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))
+	}
+	if g.Unprotected != "" {
+		found = append(found, row.warning(condition.GuestDiskUnprotected, "run `guest protect` for the guest again at its hypervisor"+Or+"detach the disks",
+			"a fail-over would lack these disks of its guest: %q", g.Unprotected))
+	}
+	return found
+}
