@@ -221,9 +221,19 @@ func TestLibvirtGuestSync(t *testing.T) {
 	first.guestSays(east, 0, "stored", "sync", "web")
 
 	first.virsh("metadata", "web", "urn:tidemark:guest:1", "--remove", "--config")
-	first.guestSays(east, 1, "has lost", "sync")
+	first.guestSays(east, 1, "was redefined", "sync")
+	first.guestSays(east, 0, "was redefined", "list")
+	refusal, failure := first.tryVirsh("start", "web")
+	first.check(unless(failure != nil && contains(refusal, "on purpose: rm "), "a start without the label: %s", refusal))
 	first.must(east, "guest", "protect", "web", "vms/web")
 	first.guestSays(east, 0, "unchanged", "sync")
+
+	first.guestSays(east, 5, "still uses", "retire", "vms/web")
+	first.virsh("undefine", "--nvram", "web")
+	first.guestSays(east, 1, "was undefined", "sync")
+	first.guestSays(east, 0, "retired", "retire", "vms/web")
+	first.guestSays(east, 0, "released", "list")
+	first.must(east, "guest", "sync")
 }
 
 func TestLibvirtGuestCopies(t *testing.T) {

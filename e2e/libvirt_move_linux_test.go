@@ -176,6 +176,8 @@ func TestLibvirtMoveChecksFirst(t *testing.T) {
 	g.virsh("destroy", "web")
 	g.virsh("define", h.write("old.xml", dump))
 	g.wantRefusal("may be older", g.protect()...)
+	g.guestSays(east, 0, "was redefined", "start", "vms/web")
+	g.wantEveryWrite()
 }
 
 func TestLibvirtMoveIsInterruptedInMidCopy(t *testing.T) {

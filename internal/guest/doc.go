@@ -20,6 +20,11 @@
 //
 // Before Start makes a permit, it fences the disks against the clients of earlier runs; see fence.go.
 //
+// # Reports
+//
+// A permit without a labelled domain means that the guest has left protection. [Watch] tells the sites at once, in
+// reports that write nothing. [Sync] stores the same in the record's metadata, unless it must defer.
+//
 // # Firmware
 //
 // Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their
