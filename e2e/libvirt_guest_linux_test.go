@@ -175,7 +175,6 @@ func TestLibvirtGuestFailsOverAndBack(t *testing.T) {
 	away.guestSays(west, 0, "stored", "sync")
 
 	east.start()
-	home.write("libvirt.etc/hooks/qemu.d/tidemark", strings.Replace(textOf(filepath.Join(deployFolder, "libvirt/qemu-hook")), " -- ", " --wait 5s -- ", 1))
 	home.boot()
 	home.runsOnly()
 	home.virshFails("serves no primary", "start", "web")

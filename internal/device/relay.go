@@ -60,6 +60,15 @@ func ask(ctx context.Context, socket string, req deviceproto.Request) (reply dev
 	return reply, nil, err
 }
 
+// AwaitedPeers asks a gateway which sites the primary of an image should hear from before a guest starts.
+func AwaitedPeers(ctx context.Context, socket, image string) (deviceproto.Awaited, error) {
+	reply, _, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Peers, Image: image})
+	if reply.Awaited == nil {
+		return deviceproto.Awaited{}, err
+	}
+	return *reply.Awaited, err
+}
+
 // ContentVersion asks a gateway for a text that stays the same while a name means the same image with the same content.
 func ContentVersion(ctx context.Context, socket, image string) (string, error) {
 	reply, _, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Inspect, Image: image})

@@ -48,7 +48,7 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 // serveHelper returns a session, which has its own reply, or else may fill reply.
 func (c *Client) serveHelper(ctx context.Context, request []byte, reply *deviceproto.Reply) (*deviceSession, error) {
 	var req deviceproto.Request
-	if err := json.Unmarshal(request, &req); err != nil || req.ID == "" && req.Verb != deviceproto.Inspect || len(req.ID) > deviceproto.IDMax {
+	if err := json.Unmarshal(request, &req); err != nil || req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
 	name, err := events.ParseImage(req.Image)
@@ -66,6 +66,9 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		return l.resumeMapping(ctx, m, req.Image)
 	case deviceproto.Inspect:
 		*reply, err = c.inspect(ctx, name)
+		return nil, err
+	case deviceproto.Peers:
+		reply.Awaited, err = c.awaitedPeers(ctx, name)
 		return nil, err
 	case deviceproto.Unmap:
 		if f := req.Failed; f != nil {

@@ -25,6 +25,11 @@
 // A permit without a labelled domain means that the guest has left protection. [Watch] tells the sites at once, in
 // reports that write nothing. [Sync] stores the same in the record's metadata, unless it must defer.
 //
+// # Starts that wait
+//
+// libvirt waits for the hook, so the hook soon refuses a start that lacks its gateway, its site, or the answer of other
+// sites (hookpeers.go). It remembers that start (remembered.go), and the watcher repeats it (repeat.go).
+//
 // # Firmware
 //
 // Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"tidemark/internal/device"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/deviceproto"
 	"tidemark/internal/status/hints"
 )
 
@@ -22,8 +24,9 @@ const runFolder = "/run/libvirt/tidemark"
 //
 //	call      from        to
 //	migrate   any         announced
-//	restore   any         starting
+//	restore   any         restoring
 //	prepare   announced   arriving, unless the host has the permit
+//	prepare   restoring   restoring
 //	prepare   any other   starting
 //	started   any         settled, if the guest may run
 //	release   any         settled; only a guest that was settled has run, and is stored
@@ -34,6 +37,7 @@ const (
 	announced stage = "announced"
 	arriving  stage = "arriving"
 	starting  stage = "starting"
+	restoring stage = "restoring"
 )
 
 // announcementTimeout ends an announcement that no start has followed, as in an offline migration.
@@ -49,18 +53,25 @@ type HookCall struct {
 
 // hook is one call for a protected domain. It must not call libvirt, which waits for it.
 type hook struct {
-	files   localFiles
-	dial    func(_ context.Context, _ Label, image string) (export, error)
-	version func(_ context.Context, gateway, image string) (string, error)
+	files      localFiles
+	dial       func(_ context.Context, _ Label, image string) (export, error)
+	version    func(_ context.Context, gateway, image string) (string, error)
+	awaited    func(_ context.Context, gateway, image string) (deviceproto.Awaited, error)
+	onPeerWait func(reason string) // may be nil
 
-	timeout time.Duration
-	domain  domain
-	permits *permits
+	timeout  time.Duration
+	domain   domain
+	permits  *permits
+	peerWait string // why the start waits for other sites, if it does
+}
+
+func localHook() *hook {
+	return &hook{dial: dialGateway, version: device.ContentVersion, awaited: device.AwaitedPeers}
 }
 
 // Hook returns an error if the domain must not start at this host.
 func Hook(ctx context.Context, call HookCall) error {
-	return (&hook{dial: dialGateway, version: device.ContentVersion}).run(ctx, call)
+	return localHook().run(ctx, call)
 }
 
 func (h *hook) run(ctx context.Context, call HookCall) (err error) {
@@ -88,7 +99,10 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 	if h.permits, err = loadPermits(ctx, h.files, h.domain.UUID); err != nil {
 		return err
 	}
-	return step(ctx)
+	if call.Operation == "migrate" || call.Operation == "release" {
+		return step(ctx)
+	}
+	return h.conclude(ctx, call.Operation, step(ctx))
 }
 
 func (h *hook) stageFile() string { return path.Join(runFolder, h.domain.UUID) }
@@ -113,33 +127,60 @@ func (h *hook) enter(s stage) error {
 	return h.files.write(h.stageFile(), []byte(s))
 }
 
-// admit calls f if this host may run the guest.
-func (h *hook) admit(ctx context.Context, f func(context.Context, record.Record) error) error {
+func (h *hook) checkPermit(ctx context.Context, r record.Record) error {
+	if !h.permits.holds(r.Permit) || r.Incoming.Token != "" {
+		return errors.Join(notPermitted(h.domain, r), h.permits.dropEarlier(ctx, r))
+	}
+	return nil
+}
+
+// admit is [hook.withRecord] if this host may run the guest.
+func (h *hook) admit(ctx context.Context, timeout time.Duration, f func(context.Context, record.Device, record.Record) error) error {
 	if len(h.permits.names) == 0 {
 		return notPermitted(h.domain, record.Record{})
 	}
-	return h.withRecord(ctx, func(ctx context.Context, _ record.Device, r record.Record) error {
-		if !h.permits.holds(r.Permit) || r.Incoming.Token != "" {
-			return errors.Join(notPermitted(h.domain, r), h.permits.dropEarlier(ctx, r))
+	return h.withRecord(ctx, timeout, func(ctx context.Context, image record.Device, r record.Record) error {
+		if err := h.checkPermit(ctx, r); err != nil {
+			return err
+		}
+		return f(ctx, image, r)
+	})
+}
+
+// admitStart calls f if this host may run the guest, and need not wait for other sites.
+func (h *hook) admitStart(ctx context.Context, f func(context.Context, record.Record) error) error {
+	timeout := h.startTimeout()
+	waiting, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return h.admit(ctx, timeout, func(ctx context.Context, image record.Device, _ record.Record) error {
+		if err := h.awaitPeers(waiting); err != nil {
+			return err
+		}
+		r, err := h.read(ctx, image) // the gateway may have turned to another site meanwhile
+		if err != nil {
+			return err
+		}
+		if err := h.checkPermit(ctx, r); err != nil {
+			return err
 		}
 		return f(ctx, r)
 	})
 }
 
 func (h *hook) restore(ctx context.Context) error {
-	if err := h.enter(starting); err != nil {
+	if err := h.enter(restoring); err != nil {
 		return err
 	}
-	return h.admit(ctx, h.checkMemory)
+	return h.admitStart(ctx, h.checkMemory)
 }
 
 func (h *hook) prepare(ctx context.Context) error {
-	migrating := h.stage() == announced
-	if err := h.enter(starting); err != nil {
+	next := cmp.Or(map[stage]stage{announced: arriving, restoring: restoring}[h.stage()], starting)
+	if err := h.enter(next); err != nil {
 		return err
 	}
-	if !migrating {
-		return h.admit(ctx, func(ctx context.Context, r record.Record) error {
+	if next != arriving {
+		return h.admitStart(ctx, func(ctx context.Context, r record.Record) error {
 			if !h.permits.used(r.Permit) {
 				if err := h.acceptLosses(ctx); err != nil {
 					return err
@@ -148,18 +189,15 @@ func (h *hook) prepare(ctx context.Context) error {
 			return h.adoptFirmware(ctx, r)
 		})
 	}
-	return h.withRecord(ctx, func(ctx context.Context, _ record.Device, r record.Record) error {
+	return h.withRecord(ctx, h.timeout, func(ctx context.Context, _ record.Device, r record.Record) error {
 		if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
-			return h.adoptFirmware(ctx, r)
+			return errors.Join(h.enter(starting), h.adoptFirmware(ctx, r))
 		}
 		// The state arrives with the guest, but libvirt needs a file for the NVRAM.
 		if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
 			return err
 		}
-		if err := h.acceptLosses(ctx); err != nil {
-			return err
-		}
-		return h.enter(arriving)
+		return h.acceptLosses(ctx)
 	})
 }
 
@@ -199,12 +237,12 @@ func (h *hook) started(ctx context.Context) error {
 		case err != nil:
 			return err
 		case live:
-			return h.withRecord(ctx, func(ctx context.Context, image record.Device, _ record.Record) error {
+			return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, _ record.Record) error {
 				return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.settle(ctx))
 			})
 		}
 	}
-	return h.admit(ctx, func(ctx context.Context, _ record.Record) error { return h.settle(ctx) })
+	return h.admit(ctx, h.timeout, func(ctx context.Context, _ record.Device, _ record.Record) error { return h.settle(ctx) })
 }
 
 func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Record, error) {
@@ -242,7 +280,7 @@ func (h *hook) release(ctx context.Context, reason string) error {
 		return r, h.permits.dropEarlier(ctx, r)
 	}
 	h.timeout = min(h.timeout, briefTimeout)
-	return h.withRecord(ctx, func(ctx context.Context, image record.Device, r record.Record) error {
+	return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, r record.Record) error {
 		next, err := stopped(ctx, r)
 		if err == nil && (update{old: r, next: next}).changes() { // even the lock is a write
 			err = h.rewrite(ctx, image, stopped)

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/deviceproto"
 )
 
 const (
@@ -31,6 +32,8 @@ type fakeExport struct {
 	readOnly, down bool
 	losses         map[string]int // by image
 	version        string         // of every disk
+	awaited        deviceproto.Awaited
+	awaitedErr     error
 }
 
 // lostExport is a session of an image with a loss.
@@ -97,8 +100,7 @@ func (h *hookHost) takeOver() {
 	h.must(p.store(h.t.Context(), h.image, r, r))
 }
 
-// call makes calls of the hook, up to the first that fails.
-func (h *hookHost) call(operations string) error {
+func (h *hookHost) hook() *hook {
 	dial := func(_ context.Context, _ Label, image string) (export, error) {
 		if h.image.down {
 			return nil, errors.New("down")
@@ -110,8 +112,16 @@ func (h *hookHost) call(operations string) error {
 		return h.image, nil
 	}
 	version := func(context.Context, string, string) (string, error) { return h.image.version, nil }
+	awaited := func(context.Context, string, string) (deviceproto.Awaited, error) {
+		return h.image.awaited, h.image.awaitedErr
+	}
+	return &hook{files: h.files, dial: dial, version: version, awaited: awaited}
+}
+
+// call makes calls of the hook, up to the first that fails. The fakes answer at once, so it need not wait.
+func (h *hookHost) call(operations string) error {
 	for operation := range strings.FieldsSeq(operations) {
-		if err := (&hook{files: h.files, dial: dial, version: version}).run(h.t.Context(), HookCall{operation, "-", h.xml, time.Hour}); err != nil {
+		if err := h.hook().run(h.t.Context(), HookCall{operation, "-", h.xml, time.Nanosecond}); err != nil {
 			return err
 		}
 	}

@@ -47,7 +47,7 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 	if err := vfs.IgnoreMissing(vfs.OS().SyncDir(h.files.path("/etc/libvirt/qemu"))); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, h.timeout)
+	ctx, cancel := context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
 	for _, image := range h.domain.devices() {
 		if h.stage() == arriving {
@@ -74,7 +74,7 @@ func mapWorking(ctx context.Context, m device.Mapper, image string) error {
 
 // unmapDisks gives up a stopped guest's right to write, which another host needs to start it.
 func (h *hook) unmapDisks(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, h.timeout)
+	ctx, cancel := context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
 	for _, image := range h.domain.devices() {
 		err = errors.Join(err, fault.Ignore(fault.NotFound, Mapper(h.domain.label().Gateway).Unmap(ctx, image)))

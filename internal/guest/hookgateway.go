@@ -3,7 +3,6 @@ package guest
 import (
 	"context"
 	"errors"
-	"os"
 	"time"
 
 	"tidemark/events"
@@ -12,18 +11,15 @@ import (
 	"tidemark/internal/guest/record"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
-	"tidemark/internal/status/hints"
 )
 
 const (
-	// HookTimeoutDefault is how long a start waits for a gateway and a site that boot with the host.
-	HookTimeoutDefault = 2 * time.Minute
-	// briefTimeout replaces it when a guest stops, and after another guest has just waited in vain: libvirt autostarts
-	// its domains one by one.
+	// HookTimeoutDefault is how long the hook waits for a gateway and its site. It outlasts a gateway's wait for a second
+	// site that is silent.
+	HookTimeoutDefault = 5 * time.Second
+	// briefTimeout bounds the work with a gateway that has answered, and the waits that no start depends on.
 	briefTimeout = 10 * time.Second
 	dialInterval = 250 * time.Millisecond
-	// gaveUpFile has the time at which a wait last ended in vain.
-	gaveUpFile = runFolder + "/gave-up"
 )
 
 // export is an image at a gateway.
@@ -50,39 +46,52 @@ func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 	}
 }
 
-// withRecord calls f with the guest's record at the primary that the guest's disks would use.
-func (h *hook) withRecord(ctx context.Context, f func(context.Context, record.Device, record.Record) error) error {
-	timeout, l := h.timeout, h.domain.label()
-	if last, err := os.Stat(h.files.path(gaveUpFile)); err == nil && time.Since(last.ModTime()) < briefTimeout {
-		timeout = min(timeout, briefTimeout)
-	}
+// withRecord calls f with the guest's record at the primary that the guest's disks would use. timeout bounds the wait
+// for that primary.
+func (h *hook) withRecord(ctx context.Context, timeout time.Duration, f func(context.Context, record.Device, record.Record) error) error {
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	image, _, err := h.open(dialing, record.ImageName) // a lost write leaves an earlier record, which is whole
 	if err != nil {
-		if dialing.Err() != nil {
-			_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
-		}
-		if l.Backup != "" {
-			return fault.New(fault.NotReady, "%s uses a backup: first run `backup serve` at %s, with its scratch folder (%v)", h.domain.Name, l.Gateway, err)
-		}
-		return fault.New(fault.NotReady, "%s may run elsewhere: the gateway at %s serves no primary of %s (%v); see `%s` and the gateway's log, and then start the guest again",
-			h.domain.Name, l.Gateway, l.Directory, err, hints.Command("status"))
+		return h.unserved(err)
 	}
-	ctx, cancel = context.WithTimeout(ctx, max(h.timeout, writeTimeoutMin))
+	ctx, cancel = context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
 	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
-	if image.ReadOnly() {
+	if l := h.domain.label(); image.ReadOnly() {
 		return fault.New(fault.NotPrimary, "%s is not primary at the site of %s, and a guest runs only on a primary", l.Directory, l.Gateway)
 	}
-	r, err := record.Read(ctx, image)
+	r, err := h.read(ctx, image)
 	if err != nil {
 		return err
 	}
-	if err := checkIdentity(h.domain, r); err != nil {
-		return err
-	}
 	return f(ctx, image, r)
+}
+
+func (h *hook) read(ctx context.Context, image record.Device) (record.Record, error) {
+	r, err := record.Read(ctx, image)
+	if err == nil {
+		return r, checkIdentity(h.domain, r)
+	}
+	if _, ofRecord := errors.AsType[*fault.Error](err); ofRecord {
+		return r, err
+	}
+	return r, h.unserved(err)
+}
+
+// unserved explains a failure to reach an image. Waiting may end it, unless the image is known not to exist.
+func (h *hook) unserved(cause error) error {
+	l, code := h.domain.label(), fault.NotReady
+	if refusal, ok := errors.AsType[*nbdclient.RefusedError](cause); ok && refusal.Reply == wire.RepErrUnknown {
+		code = fault.NotFound
+	}
+	if errors.Is(cause, context.DeadlineExceeded) {
+		cause = errors.New("no answer in time")
+	}
+	if l.Backup != "" {
+		return fault.New(code, "%s uses a backup: first run `backup serve` at %s, with its scratch folder (%v)", h.domain.Name, l.Gateway, cause)
+	}
+	return fault.New(code, "the gateway at %s serves no primary of %s (%v)", l.Gateway, l.Directory, cause)
 }
 
 // acceptLosses ends the losses that this host's gateway remembers of the guest's earlier run, as after a forced
@@ -95,7 +104,7 @@ func (h *hook) acceptLosses(ctx context.Context) error {
 		}
 		image, hadLoss, err := h.open(ctx, disk.Image)
 		if err != nil {
-			return err
+			return h.unserved(err)
 		}
 		if _ = image.Close(ctx); hadLoss { // it has not written
 			if err := h.files.Touch(ctx, h.permits.noteFile(lossNote)); err != nil {

@@ -65,5 +65,6 @@ func (h *hook) settle(ctx context.Context) error {
 	if err := h.permits.dropNote(ctx, disksNote); err != nil {
 		return err
 	}
+	_ = os.Remove(h.files.path(commandFile(h.domain.UUID))) // in case Start was killed
 	return h.enter(settled)
 }

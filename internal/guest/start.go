@@ -8,12 +8,14 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/google/uuid"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
@@ -25,6 +27,12 @@ const HookFile = "/etc/libvirt/hooks/qemu.d/tidemark"
 
 // NotSeenToStop is in the warning of a start about the guest's former host.
 const NotSeenToStop = "was not seen to stop"
+
+// [Start] repeats a start that the hook refuses for now.
+const (
+	launchTimeout  = 2 * time.Minute
+	launchInterval = time.Second
+)
 
 // StartOptions say how a guest is started.
 //
@@ -324,7 +332,7 @@ func (s *starter) boot(ctx context.Context) error {
 		return nil
 	}
 	if !s.active() {
-		if err := d.StartPaused(ctx); err != nil {
+		if err := s.launch(ctx); err != nil {
 			return fmt.Errorf("start %s: %w", d.Name(), err)
 		}
 	}
@@ -337,12 +345,39 @@ func (s *starter) boot(ctx context.Context) error {
 			return errors.Join(err, d.Destroy(ctx))
 		}
 	}
-	if err := d.Resume(ctx); err != nil || !slices.Contains(p.notes, lossNote) {
+	if err := d.Resume(ctx); err != nil && !runs(ctx, d) {
 		return err
+	}
+	if !slices.Contains(p.notes, lossNote) {
+		return nil
 	}
 	s.warn("the disks may lack the last writes of an earlier run of %s at this host: its gateway's log says why, and `%s` shows any that were kept as conflict images",
 		d.Name(), hints.Command("image", "list", s.dir.Name))
 	return p.dropNote(ctx, lossNote)
+}
+
+// launch starts the domain paused, unless the watcher starts it first. The hook must not hold libvirt up, so the wait for
+// a gateway that has yet to find a new primary is here.
+func (s *starter) launch(ctx context.Context) error {
+	d, files := s.result.Domain, s.host.Conn.Files()
+	if err := files.Touch(ctx, commandFile(d.UUID())); err != nil {
+		return err
+	}
+	defer func() { _ = files.Remove(ctx, commandFile(d.UUID())) }() // or else it ends with the next start or boot
+	for began := time.Now(); ; {
+		err := d.StartPaused(ctx)
+		if err == nil || runs(ctx, d) {
+			return nil
+		}
+		if !strings.Contains(err.Error(), notYet) || time.Since(began) > launchTimeout || !wait.Sleep(ctx, launchInterval) {
+			return err
+		}
+	}
+}
+
+func runs(ctx context.Context, d *hypervisor.Domain) bool {
+	state, err := d.State(ctx)
+	return err == nil && state == hypervisor.Running
 }
 
 func (s *starter) withoutHook() error {

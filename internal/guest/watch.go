@@ -69,6 +69,7 @@ type WatchOptions struct {
 // duties are made once, so what they remember outlasts a restart of libvirt.
 func (o WatchOptions) duties() []duty {
 	var all []duty
+	all = append(all, (&repeater{hook: *localHook(), log: o.Log}).round)
 	return all
 }
 

@@ -405,7 +405,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	od.clientServer = attach.NewServer(attach.Config{
 		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions, Unclosed: od.res.unclosed,
 		Lease: od.res.lease, Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, AwaitConfirmation: od.awaitConfirmation,
-		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot, Undisputed: od.isUndisputed,
+		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot, Undisputed: od.isUndisputed, Awaited: od.res.awaitedPeers,
 		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})

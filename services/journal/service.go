@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/feature/backup"
@@ -104,6 +106,7 @@ type environment struct {
 	resumables   resumables
 	scrubService *scrub.Service
 	startQuery   startQuery
+	presence     presence
 	readyAt      time.Time // set before the first acquire
 }
 
@@ -130,6 +133,7 @@ func New(deps Deps) *Service {
 		deps: deps, shared: shared, followers: shared.Followers, overrides: newOverrides(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, shared.Space).Within(shared.Memory.Budget()),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
+		presence:   presence{fs: deps.FS, file: filepath.Join(deps.Node.Data, presenceFile)},
 		startQuery: startQuery{deps: deps, peers: shared.Followers.Peers, context: s.directories.Context},
 	}
 	s.addFeatures()
@@ -164,6 +168,13 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.fronts.Stop()
 	group, inner := errgroup.WithContext(ctx)
 	defer s.directories.Begin(inner)()
+	s.presence.load(time.Now())
+	group.Go(func() error {
+		if wait.Receive(inner, s.started) { // a node that cannot serve is still away
+			s.presence.run(inner, s.deps.Log)
+		}
+		return nil
+	})
 	group.Go(func() error { return s.shared.Run(inner, s, func() { s.readyAt = time.Now(); close(s.started) }) })
 	group.Go(func() error { return s.followSettings(inner) })
 	peerWatch := &splitBrainWatch{deps: s.deps, followers: s.followers, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}

@@ -83,6 +83,14 @@ type AttachReply struct {
 	Promotions []events.Tag `json:"promotions,omitempty"`
 	// Undisputed is set if other sites follow this primary now, and no peer has another history. Only a probe gets it.
 	Undisputed bool `json:"undisputed,omitempty"`
+	// Awaited is set while guests should not start on this primary. Only a probe gets it.
+	Awaited AwaitedPeers `json:"awaited,omitzero"`
+}
+
+// AwaitedPeers are the sites that may have taken a directory over while its site was down for long.
+type AwaitedPeers struct {
+	Sites []string      `json:"sites"`
+	For   time.Duration `json:"for"` // how long the site has run since
 }
 
 // ClientRequest names a client by its id or its name. An empty name selects all absent clients.

@@ -7,6 +7,8 @@
 package deviceproto
 
 import (
+	"time"
+
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/stableid"
@@ -26,6 +28,8 @@ const (
 	Unmap Verb = "unmap"
 	// Inspect returns an image's identity and content, and needs no mapping. A gateway of release 0.3.0 refuses it.
 	Inspect Verb = "inspect"
+	// Peers returns what the primary of an image awaits, and needs no mapping. A gateway of release 0.4.0 refuses it.
+	Peers Verb = "peers"
 )
 
 // Ended is the code of the error that says that a mapping has ended for good.
@@ -88,10 +92,18 @@ type Reply struct {
 	NewName  string   `json:"new_name,omitempty"` // set if the image was renamed while it was mapped
 	// Content answers [Inspect]. It changes with each write, rollback or restore.
 	Content events.Position `json:"content,omitzero"`
+	// Awaited answers [Peers].
+	Awaited *Awaited `json:"awaited,omitempty"`
 
 	Code    fault.Code `json:"code,omitempty"` // set if the request has failed
 	Message string     `json:"message,omitempty"`
 	Writer  *Writer    `json:"writer,omitempty"` // set if it has failed because the image has another writer
+}
+
+// Awaited has the sites that may have taken a directory over while its own was down for long.
+type Awaited struct {
+	Sites []string      `json:"sites"`
+	For   time.Duration `json:"for"` // how long its own has run since
 }
 
 // Writer is the client that has the right to write an image. Its fields are empty if that is not known.

@@ -67,8 +67,9 @@ type Config struct {
 	Lease     *lease.Lease // of this node; nil if the site has no leases
 	// Claim returns the latest claim of this opening.
 	Claim func() *events.TagClaimed
-	// Undisputed returns that field of [api.AttachReply].
+	// Undisputed and Awaited return those fields of [api.AttachReply].
 	Undisputed func() bool
+	Awaited    func() api.AwaitedPeers
 	// BlockedByJob reports whether a job keeps writers from an image.
 	BlockedByJob func(events.ImageID) bool
 	// OpenImage and OpenSnapshot open a device as for an NBD client. release closes the image without a sync.
@@ -227,7 +228,7 @@ func mayBeReplaced(req api.AttachRequest, err error, leased bool) bool {
 func (srv *Server) probeOrAdmit(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
 		reply, err := srv.history().probe(req.State)
-		reply.Undisputed = srv.cfg.Undisputed()
+		reply.Undisputed, reply.Awaited = srv.cfg.Undisputed(), srv.cfg.Awaited()
 		return reply, err
 	}
 	if err := checkAttach(req); err != nil {

@@ -1,0 +1,31 @@
+package gateway
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/deviceproto"
+)
+
+// awaitedPeers is [deviceproto.Peers].
+func (c *Client) awaitedPeers(ctx context.Context, name events.ImageName) (*deviceproto.Awaited, error) {
+	d, err := c.Directory(ctx, name.DirectoryName)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	image, err := d.Open(ctx, name.Image, name.Snapshot, true) // this waits until the link has chosen its site
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = image.Close(ctx) }() // it has not written
+	for site := range d.link.paths {
+		if d.link.paths[site].attached.Load() != 0 {
+			_, reply, err := d.link.attach(ctx, &route{site: site}, name.DirectoryName, api.AttachRequest{Probe: true})
+			return new(deviceproto.Awaited(reply.Awaited)), err
+		}
+	}
+	return nil, fault.New(fault.NotReady, "the connection to the owner of %s has broken", name.DirectoryName)
+}

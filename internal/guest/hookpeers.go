@@ -1,0 +1,83 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/deviceproto"
+)
+
+const (
+	// SettingsFile has a host's settings for its guests.
+	SettingsFile = "/etc/tidemark/guest.env"
+	// ExemptSetting lists the directories whose guests never wait for other sites.
+	ExemptSetting   = "TIDEMARK_GUEST_NO_PEER_WAIT"
+	peerWaitSetting = "TIDEMARK_GUEST_PEER_WAIT"
+	peerWaitDefault = 15 * time.Minute
+	peersInterval   = time.Second
+)
+
+// setting returns the last value of a variable in the text of [SettingsFile].
+func setting(settings, name string) (value string) {
+	for line := range strings.Lines(settings) {
+		if key, text, _ := strings.Cut(line, "="); strings.TrimSpace(key) == name {
+			value = strings.Trim(text, "\"' \t\r\n")
+		}
+	}
+	return value
+}
+
+// peerWait returns why a directory's guest waits for other sites, or "" if it does not.
+func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
+	bound, remark := peerWaitDefault, ""
+	if text := setting(settings, peerWaitSetting); text != "" {
+		if parsed, err := quantity.ParseDuration(text); err == nil && parsed >= 0 {
+			bound = parsed
+		} else {
+			remark = " (" + peerWaitSetting + " is no duration, and is ignored)"
+		}
+	}
+	exempt := strings.Fields(strings.ReplaceAll(setting(settings, ExemptSetting), ",", " "))
+	if len(awaited.Sites) == 0 || awaited.For >= bound || slices.Contains(exempt, directory) {
+		return ""
+	}
+	return fmt.Sprintf("its site was down for long, and %s may have taken it over; the wait ends within %d min%s",
+		strings.Join(awaited.Sites, " or "), (bound-awaited.For-1)/time.Minute+1, remark)
+}
+
+// awaitPeers waits, until ctx ends, while the guest's site should hear from others first. It keeps h.peerWait current.
+func (h *hook) awaitPeers(ctx context.Context) error {
+	l := h.domain.label()
+	if l.Backup != "" {
+		return nil
+	}
+	for {
+		awaited, err := h.awaited(ctx, l.Gateway, l.Directory+"/"+record.ImageName)
+		switch settings, _ := os.ReadFile(h.files.path(SettingsFile)); { // the file is optional
+		case fault.CodeOf(err) == fault.Usage, h.commanded(): // a gateway of release 0.4.0 cannot tell
+			h.peerWait = ""
+		case err == nil:
+			h.peerWait = peerWait(awaited, string(settings), l.Directory)
+		case ctx.Err() == nil || h.peerWait == "":
+			h.peerWait = ""
+			return h.unserved(err)
+		}
+		if h.peerWait == "" {
+			return nil
+		}
+		if h.onPeerWait != nil {
+			h.onPeerWait(h.peerWait)
+		}
+		if !wait.Sleep(ctx, peersInterval) {
+			return fault.New(fault.NotReady, "%s", h.peerWait)
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/status/hints"
+)
+
+const (
+	// notYet is in each refusal that waiting can end. libvirt passes on nothing of the hook but its words.
+	notYet = "cannot start yet"
+	// A domain's name and startSuffix name its [rememberedStart] in runFolder. Operators remove that file to cancel it.
+	startSuffix = ".start"
+	// saveFolder has the memory that `virsh managedsave` has saved.
+	saveFolder = "/var/lib/libvirt/qemu/save"
+
+	// gaveUpFile has the time at which a start was last remembered. For gaveUpFor, further guests get only
+	// hurriedTimeout: libvirt autostarts its domains one by one, and answers nobody meanwhile.
+	gaveUpFile     = runFolder + "/gave-up"
+	gaveUpFor      = 30 * time.Second
+	hurriedTimeout = 100 * time.Millisecond
+)
+
+// rememberedStart is a start that the hook has refused only for now, and that the watcher repeats.
+type rememberedStart struct {
+	Domain string `json:"domain"`
+	UUID   string `json:"uuid"`
+	Order  int    `json:"order"`
+	// Permits are those that the host had. A later one comes from a move, which decides by itself whether the guest runs.
+	Permits  []string `json:"permits"`
+	Reason   string   `json:"reason"`
+	ForPeers bool     `json:"for_peers,omitempty"`
+	// Failed is set if waiting does not help any more. The start is then only reported.
+	Failed bool `json:"failed,omitempty"`
+}
+
+func startFile(domain string) string { return path.Join(runFolder, domain+startSuffix) }
+
+// commandFile exists while [Start] starts a domain. An operator has then decided, so no peer is awaited.
+func commandFile(uuid string) string { return path.Join(runFolder, uuid+".command") }
+
+func (h *hook) commanded() bool { return h.files.exists(commandFile(h.domain.UUID)) }
+
+// rememberedStarts returns the starts in the order of their first refusal.
+func (root localFiles) rememberedStarts() (all []rememberedStart) {
+	entries, _ := os.ReadDir(root.path(runFolder)) // it is missing until the hook has run
+	for _, entry := range entries {
+		if !strings.HasSuffix(entry.Name(), startSuffix) {
+			continue
+		}
+		var s rememberedStart
+		if text, err := os.ReadFile(root.path(path.Join(runFolder, entry.Name()))); err == nil && json.Unmarshal(text, &s) == nil {
+			all = append(all, s)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b rememberedStart) int { return cmp.Compare(a.Order, b.Order) })
+	return all
+}
+
+// remember stores a start after all others, unless its domain has a place among them.
+func (root localFiles) remember(s rememberedStart) error {
+	for _, other := range root.rememberedStarts() {
+		s.Order = other.Order + 1
+		if other.Domain == s.Domain {
+			s.Order = other.Order
+			break
+		}
+	}
+	text, _ := json.Marshal(s) // plain data always encode
+	return root.write(startFile(s.Domain), text)
+}
+
+func (root localFiles) forgetStart(domain string) error {
+	return vfs.IgnoreMissing(os.Remove(root.path(startFile(domain))))
+}
+
+// passing reports whether waiting may end an error.
+func passing(err error) bool {
+	return fault.CodeOf(err) == fault.NotReady || fault.CodeOf(err) == fault.Timeout
+}
+
+// repeatable reports whether a plain start of the domain would do what was asked. libvirt forgets a transient domain,
+// and does not tell the hook which file `virsh restore` reads.
+func (h *hook) repeatable() bool {
+	d, stage := h.domain, h.stage()
+	return !d.label().Drill && h.files.exists(path.Join(definitionFolder, d.Name+".xml")) &&
+		(stage == starting || stage == restoring && h.files.exists(path.Join(saveFolder, d.Name+".save")))
+}
+
+// startTimeout returns how long a start waits for the gateway, the site and its peers.
+func (h *hook) startTimeout() time.Duration {
+	last, err := os.Stat(h.files.path(gaveUpFile))
+	switch {
+	case err != nil, time.Since(last.ModTime()).Abs() > gaveUpFor:
+		return h.timeout
+	case !h.repeatable(), h.commanded(), h.files.exists(startFile(h.domain.Name)): // it is no autostart
+		return h.timeout
+	case h.timeout > HookTimeoutDefault: // the operator prefers waiting
+		return min(h.timeout, briefTimeout)
+	}
+	return min(h.timeout, hurriedTimeout)
+}
+
+// conclude remembers a start whose step has failed only for now. Any other outcome replaces a remembered start.
+func (h *hook) conclude(ctx context.Context, operation string, err error) error {
+	d := h.domain
+	if operation == "restore" {
+		if err == nil { // "prepare" follows
+			return nil
+		}
+		defer func() { _ = h.enter(starting) }() // no "release" follows, and the next start may be a plain one
+	}
+	if !passing(err) {
+		return errors.Join(err, h.files.forgetStart(d.Name))
+	}
+	refusal := d.Name + " " + notYet + ": " + err.Error()
+	if h.peerWait != "" {
+		refusal += ". If you know that it runs nowhere else, use `" + hints.Command("guest", "start", d.label().Directory) + "`"
+	}
+	if !h.repeatable() {
+		return errors.Join(fault.New(fault.NotReady, "%s. Repeat the command later", refusal), h.files.forgetStart(d.Name))
+	}
+	_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
+	start := rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: err.Error(), ForPeers: h.peerWait != ""}
+	if err := h.files.remember(start); err != nil {
+		return fault.New(fault.NotReady, "%s. Repeat the command later, because the start cannot be remembered: %w", refusal, err)
+	}
+	return fault.New(fault.NotReady, "%s. tidemark-guest-watch.service starts it as soon as it can, unless you cancel that with `%s`",
+		refusal, hints.Words("rm", startFile(d.Name)))
+}

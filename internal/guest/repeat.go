@@ -1,0 +1,192 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/condition"
+)
+
+const (
+	// attemptTimeout bounds one wait of the watcher for a gateway. The next round begins another.
+	attemptTimeout = time.Minute
+	// A guest that can start lets an earlier one become ready for orderGrace, because a site opens its directories in any
+	// order. It lets an earlier one's start take slowStart.
+	orderGrace = 5 * time.Second
+	slowStart  = 30 * time.Second
+)
+
+// startable is what a [repeater] needs of a domain.
+type startable interface {
+	Start(ctx context.Context) error
+	State(ctx context.Context) (hypervisor.State, error)
+}
+
+// queuedStart is a remembered start, with what the watcher has found out since.
+type queuedStart struct {
+	rememberedStart
+	cancel       context.CancelFunc // of the attempt; nil between two
+	ready, begun time.Time          // when that attempt found the guest free to start, and asked libvirt
+}
+
+// holdsUp reports whether a later start, which became ready at some time, still leaves the turn to this one.
+func (s *queuedStart) holdsUp(ready, now time.Time) bool {
+	switch {
+	case s.Failed:
+		return false
+	case !s.begun.IsZero():
+		return now.Sub(s.begun) < slowStart
+	}
+	return !s.ready.IsZero() || now.Sub(ready) < orderGrace
+}
+
+// repeater is the watcher's duty to repeat remembered starts. It waits in place of the hook, and calls libvirt only
+// when the hook would agree. The hook still decides.
+type repeater struct {
+	hook hook // without a domain
+	log  *slog.Logger
+
+	mu    sync.Mutex // also guards the fields of each start
+	queue []*queuedStart
+}
+
+func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubles []Trouble) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.refresh()
+	for _, s := range r.queue {
+		i := slices.IndexFunc(domains, func(d watched) bool { return d.UUID == s.UUID && d.Name == s.Domain && d.protected() })
+		if i < 0 {
+			if !r.hook.files.exists(definitionFolder + "/" + s.Domain + ".xml") { // otherwise it may be newer than the round
+				r.forget(s.Domain, "its domain is gone")
+			}
+			continue
+		}
+		d, kind := domains[i], condition.GuestAwaitsSite
+		if s.ForPeers {
+			kind = condition.GuestAwaitsPeers
+		}
+		troubles = append(troubles, d.trouble(kind, s.Reason))
+		if s.cancel == nil && !s.Failed {
+			attempt, cancel := context.WithCancel(ctx)
+			s.cancel = cancel
+			go func() {
+				defer cancel()
+				r.attempt(attempt, s, d.domain, d.handle)
+			}()
+		}
+	}
+	return troubles
+}
+
+// refresh makes the queue agree with the files. The caller holds mu.
+func (r *repeater) refresh() {
+	var next []*queuedStart
+	for _, stored := range r.hook.files.rememberedStarts() {
+		i := slices.IndexFunc(r.queue, func(s *queuedStart) bool {
+			return s.Domain == stored.Domain && s.Failed == stored.Failed && slices.Equal(s.Permits, stored.Permits)
+		})
+		switch {
+		case !slices.ContainsFunc(stored.Permits, func(name string) bool { return r.hook.files.exists(permitFolder + "/" + name) }):
+			r.forget(stored.Domain, "this host has given up its permit")
+		case i < 0:
+			next = append(next, &queuedStart{rememberedStart: stored})
+		default:
+			next = append(next, r.queue[i])
+		}
+	}
+	for _, s := range r.queue {
+		switch {
+		case s.cancel == nil || slices.Contains(next, s):
+		case s.begun.IsZero():
+			s.cancel()
+		default: // the hook has removed its file, and libvirt is not done
+			next = slices.Insert(next, 0, s)
+		}
+	}
+	r.queue = next
+}
+
+func (r *repeater) forget(domain, why string) {
+	if err := r.hook.files.forgetStart(domain); err != nil {
+		r.log.Warn("a remembered start cannot be cancelled", "domain", domain, "error", err)
+		return
+	}
+	r.log.Info("a remembered start is cancelled", "domain", domain, "why", why)
+}
+
+// attempt waits for a while until the guest may start, and starts it.
+func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle startable) {
+	h := r.hook
+	h.domain, h.timeout = d, attemptTimeout
+	h.permits = &permits{files: h.files, uuid: d.UUID, names: slices.Clone(s.Permits)}
+	h.onPeerWait = func(reason string) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		s.Reason, s.ForPeers = reason, true
+	}
+	// The record stays open meanwhile, so the hook does not wait for the gateway to find the primary again.
+	err := h.admitStart(ctx, func(context.Context, record.Record) error { return r.start(ctx, s, handle) })
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.refresh()
+	s.cancel, s.ready, s.begun = nil, time.Time{}, time.Time{}
+	switch {
+	case err == nil, ctx.Err() != nil, !slices.Contains(r.queue, s):
+	case passing(err):
+		s.Reason, s.ForPeers = err.Error(), h.peerWait != ""
+	case fault.CodeOf(err) == fault.Fenced:
+		r.forget(d.Name, err.Error())
+	default:
+		s.Reason, s.ForPeers, s.Failed = "it has failed, and is not tried again: "+strings.Join(strings.Fields(err.Error()), " "), false, true
+		r.log.Error("a remembered start has failed", "domain", d.Name, "error", errors.Join(err, h.files.remember(s.rememberedStart)))
+	}
+	r.refresh()
+}
+
+// start starts a guest in its turn. libvirt restores any memory that it has saved.
+func (r *repeater) start(ctx context.Context, s *queuedStart, handle startable) error {
+	for !r.takeTurn(s, time.Now()) {
+		if !wait.Sleep(ctx, statePollInterval) {
+			return ctx.Err()
+		}
+	}
+	if !r.hook.files.exists(startFile(s.Domain)) {
+		return nil
+	}
+	r.log.Info("a remembered start is repeated", "domain", s.Domain)
+	failure := handle.Start(ctx)
+	if failure == nil {
+		return r.hook.files.forgetStart(s.Domain)
+	}
+	switch state, err := handle.State(ctx); {
+	case err != nil, state.Active(), strings.Contains(failure.Error(), notYet):
+		return fault.New(fault.NotReady, "libvirt could not start it yet")
+	default:
+		return failure
+	}
+}
+
+func (r *repeater) takeTurn(s *queuedStart, now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if s.ready.IsZero() {
+		s.ready = now
+	}
+	place := slices.Index(r.queue, s)
+	if place < 0 || slices.ContainsFunc(r.queue[:place], func(earlier *queuedStart) bool { return earlier.holdsUp(s.ready, now) }) {
+		return false
+	}
+	s.begun = now
+	return true
+}

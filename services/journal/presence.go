@@ -1,0 +1,147 @@
+package journal
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// presenceFile, in the node's data folder, has a [presenceRecord].
+	presenceFile     = "presence"
+	presenceInterval = 30 * time.Second
+	// longAbsence is enough time for somebody to fail over.
+	longAbsence = 10 * time.Minute
+	// returnMax is how long a node remembers that it has returned from a long absence.
+	returnMax = 24 * time.Hour
+)
+
+// presenceRecord says when a node last ran, and what has happened since its last long absence.
+type presenceRecord struct {
+	At       time.Time `json:"at"`
+	Returned bool      `json:"returned,omitempty"`
+	// Ran is the running time since the return, by the monotonic clock.
+	Ran time.Duration `json:"ran,omitempty"`
+	// Confirmed has the directories whose guests need not wait any more.
+	Confirmed []events.DirectoryID `json:"confirmed,omitempty"`
+}
+
+// atStart returns the record of a node that starts now. A clock that has gone back cannot show that the absence was short.
+func (r presenceRecord) atStart(now time.Time) presenceRecord {
+	if away := now.Sub(r.At); away < 0 || away > longAbsence {
+		r = presenceRecord{Returned: true}
+	}
+	r.At = now
+	return r
+}
+
+// ranUntil returns the record of a node that has run until now.
+func (r presenceRecord) ranUntil(now time.Time) presenceRecord {
+	r.Ran, r.At = r.Ran+now.Sub(r.At), now
+	if !r.Returned || r.Ran > returnMax {
+		return presenceRecord{At: now}
+	}
+	return r
+}
+
+// presence knows whether this node was away for so long that guests should wait for the other sites
+// (docs/internals/adr/0052-starts-that-wait.md). A record that cannot be read or stored only makes them wait more.
+type presence struct {
+	fs      vfs.FS
+	file    string
+	changed wait.Signal
+
+	mu     sync.Mutex
+	record presenceRecord
+}
+
+func (p *presence) load(now time.Time) {
+	var last presenceRecord
+	switch data, err := vfs.ReadWhole(p.fs, p.file); {
+	case errors.Is(err, fs.ErrNotExist): // a new node, or one that release 0.4.0 ran
+		last.At = now
+	case err != nil, json.Unmarshal(data, &last) != nil:
+		last = presenceRecord{}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.record = last.atStart(now)
+}
+
+func (p *presence) save(now time.Time) error {
+	p.mu.Lock()
+	p.record = p.record.ranUntil(now)
+	data, err := json.Marshal(p.record)
+	p.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return vfs.WriteWhole(p.fs, p.file, data)
+}
+
+// run keeps the file current until ctx ends.
+func (p *presence) run(ctx context.Context, log *slog.Logger) {
+	for failed := false; ctx.Err() == nil; {
+		changed := p.changed.Watch()
+		err := p.save(time.Now())
+		if err != nil && !failed {
+			log.Warn("the node cannot note that it runs, so guests may wait for other sites after its next start", "error", err)
+		}
+		failed = err != nil
+		select {
+		case <-changed:
+		case <-wait.Tick(presenceInterval):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// awaited returns what a directory's guest should wait for, given the sites that have not confirmed its primary. Once
+// there are none, that holds until the next long absence.
+func (p *presence) awaited(id events.DirectoryID, sites []string, now time.Time) api.AwaitedPeers {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch r := p.record.ranUntil(now); {
+	case !r.Returned || slices.Contains(r.Confirmed, id):
+	case len(sites) > 0:
+		return api.AwaitedPeers{Sites: sites, For: r.Ran}
+	default:
+		p.record.Confirmed = append(r.Confirmed, id)
+		p.changed.Notify()
+	}
+	return api.AwaitedPeers{}
+}
+
+// awaitedPeers returns that field of [api.AttachReply].
+func (d *dirResources) awaitedPeers() api.AwaitedPeers {
+	return d.presence.awaited(d.dir.ID, d.unconfirmedBy(), time.Now())
+}
+
+// unconfirmedBy returns the sites that may have taken the directory over without this primary having given way.
+func (d *dirResources) unconfirmedBy() (sites []string) {
+	if !d.replacement.latch.Unwritten() { // it was promoted, or is in use already
+		return nil
+	}
+	followers := d.followers.Others(d.dir.ID)
+	for _, peer := range successors(d.followers.Peers, d.dir.Name.Pool) {
+		follows := func(f events.PositionCommitted) bool { return f.Site == peer.Peer && f.State != events.ClientRemoved }
+		if slices.ContainsFunc(followers, follows) && !d.peerCopies.compared(peer.Peer) {
+			sites = append(sites, peer.Site)
+		}
+	}
+	// An answer that names a successor must not end the wait: the gateway may not have reached that site yet.
+	if s := d.successor(); s != nil {
+		return []string{s.Site}
+	}
+	return sites
+}
