@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"io"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"

@@ -1,6 +1,8 @@
 package overview
 
 import (
+	"path"
+
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
@@ -16,6 +18,7 @@ func (g guestAt) virsh(command string) string { return hints.Words("virsh", comm
 // made here. The message is empty for any other condition.
 func (g guestAt) advice(kind condition.Name) (message, do string) {
 	there := "at host " + g.host + ": "
+	cancelStart := Or + "to leave it off, " + there + hints.Words("rm", "/run/libvirt/tidemark/"+path.Base(g.domain)+".start")
 	text := map[condition.Name][2]string{
 		condition.GuestPaused: {
 			"is paused until its disks answer",
@@ -35,12 +38,12 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 		},
 
 		condition.GuestAwaitsSite: {
-			"starts once its disks are served",
-			"start its gateway and its site",
+			"has not started yet",
+			"bring back its gateway and its site, and it starts by itself" + Or + "if the start has failed, mend the cause, and " + there + g.virsh("start") + cancelStart,
 		},
 		condition.GuestAwaitsPeers: {
 			"starts once the other sites have answered",
-			"repair the link" + Or + "if it runs nowhere else, " + there + hints.Command("guest", "start", g.directory),
+			"repair the link" + Or + "if it runs nowhere else, " + there + hints.Command("guest", "start", g.directory) + cancelStart,
 		},
 	}[kind]
 	return text[0], text[1]

@@ -22,6 +22,8 @@ reboot the guest has every write: run the same command again, and it goes on.
 
 --timeout limits the wait for each answer of the site, not the whole command.`
 
+const protectedIn = "is protected in"
+
 func newGuestProtect(c *cli) *cobra.Command {
 	var attach string
 	history := flagvalue.Retention{Duration: flagvalue.Duration(move.HistoryDefault)}
@@ -40,7 +42,7 @@ survives that restart only with libvirt 9.2 or later.
 	}
 	cmd.Flags().StringVar(&attach, "attach", "", "how qemu reaches the images: nbd, or device for 'tidemark map' (default: as it does now, or nbd)")
 	cmd.Flags().Var(&history, "history", "the history to turn on if the directory keeps none; drills need one")
-	return c.movingDisks(cmd, "is protected in", func(ctx context.Context, o move.Options, args []string) (move.Result, error) {
+	return c.movingDisks(cmd, protectedIn, func(ctx context.Context, o move.Options, args []string) (move.Result, error) {
 		name, err := admin.ParseDirectory(args[1])
 		if err != nil {
 			return move.Result{}, err
@@ -106,6 +108,11 @@ func movedRows(t *term.Table, r move.Result, done string) {
 	if r.Directory == "" {
 		t.Line(r.Domain + " is not protected")
 		return
+	}
+	if done == protectedIn {
+		t.Line("After a long outage, a mirrored guest waits for the other sites before it starts. If the link to them")
+		t.Line("needs this guest, add " + r.Directory + " to " + guest.ExemptSetting + " in " + guest.SettingsFile + ".")
+		t.Gap()
 	}
 	t.Line(r.Domain + " " + done + " " + r.Directory)
 }
