@@ -57,7 +57,7 @@ type Conn struct {
 // dialer, its write timeout, and its handlers for being connected, being closed and discovering servers.
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
-		c := &cluster{dialer: dialer{options: o}, probe: probe, listed: slices.Concat(o.Servers, more)}
+		c := &cluster{dialer: dialer{o, o.CustomDialer}, probe: probe, listed: slices.Concat(o.Servers, more)}
 		o.CustomDialer, o.ConnectedCB, o.DiscoveredServersCB, o.ClosedCB = c, c.remember, c.remember, c.close
 		o.FlusherTimeout = writeTimeout
 		return nil
@@ -80,12 +80,15 @@ func Inherit(old *nats.Conn) nats.Option {
 	}
 }
 
-// Through is the option, after [Allow], with which a connection and its detours leave it to base to resolve and dial an
-// address.
+// Through is the option, before or after [Allow], with which a connection and its detours leave it to base to resolve
+// and dial an address.
 func Through(base nats.CustomDialer) nats.Option {
 	return func(o *nats.Options) error {
+		o.SkipHostLookup = true
 		if c, ok := o.CustomDialer.(*cluster); ok {
-			c.base, o.SkipHostLookup = base, true
+			c.base = base
+		} else {
+			o.CustomDialer = base
 		}
 		return nil
 	}

@@ -18,7 +18,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/flagvalue"
-	"tidemark/internal/admin/localsite"
 	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/ioflusher"
@@ -30,7 +29,6 @@ import (
 	"tidemark/internal/freezer"
 	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
-	"tidemark/internal/proto/detour"
 )
 
 // The values of --cache.
@@ -152,10 +150,6 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	}
 	cfg.client.Log, cfg.client.Budget = log, guard.Budget()
 	cfg.client.Freezer = freezer.At(string(cfg.freezer), cfg.data)
-	for i := range cfg.client.Sites {
-		site := &cfg.client.Sites[i]
-		site.Options = append(site.Options, detour.Through(localsite.NewDialer(site.Creds)))
-	}
 	client, err := gateway.Open(cfg.client)
 	if err != nil {
 		return err

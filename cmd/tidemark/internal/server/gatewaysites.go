@@ -7,13 +7,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go"
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/internal/admin"
+	"tidemark/internal/admin/localsite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
+	"tidemark/internal/proto/detour"
 )
 
 // siteFlags name the sites of a gateway: by contexts, or by URLs with their keys and authorities.
@@ -67,7 +70,7 @@ func sitesOfURLs(urls, creds, cas []string) (all []gateway.Site, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		site := gateway.Site{URL: url, Creds: creds[i%len(creds)], CA: cas[i%len(cas)]}
+		site := gatewaySite(url, creds[i%len(creds)], cas[i%len(cas)])
 		if flag, err := checkSite(site); err != nil {
 			return nil, fault.New(fault.Usage, "--%s: %w", flag, err)
 		}
@@ -90,13 +93,18 @@ func sitesOfContexts(names []string) (all []gateway.Site, _ error) {
 		case c.Role == userMonitor:
 			return nil, fault.New(fault.Usage, "--context %s has a monitor's key, which cannot open images: get a token with `tidemark access invite gateway`", name)
 		}
-		site := gateway.Site{URL: c.URL(), Creds: c.Creds, CA: c.CA}
+		site := gatewaySite(c.URL(), c.Creds, c.CA)
 		if _, err := checkSite(site); err != nil {
 			return nil, fault.New(fault.Usage, "--context %s: %w", name, err)
 		}
 		all = append(all, site)
 	}
 	return all, nil
+}
+
+// gatewaySite returns a site that needs no network if it runs at this host.
+func gatewaySite(url, creds, ca string) gateway.Site {
+	return gateway.Site{URL: url, Creds: creds, CA: ca, Options: []nats.Option{detour.Through(localsite.NewDialer(creds))}}
 }
 
 // checkSite validates a site's URL and reads its files. flag is the one that an error is about.
