@@ -69,10 +69,16 @@ func AwaitedPeers(ctx context.Context, socket, image string) (deviceproto.Awaite
 	return *reply.Awaited, err
 }
 
+// Ask sends a gateway a request that begins no session.
+func Ask(ctx context.Context, socket string, req deviceproto.Request) (deviceproto.Reply, error) {
+	reply, _, err := ask(ctx, socket, req)
+	return reply, err
+}
+
 // ContentVersion asks a gateway for a text that stays the same while a name means the same image with the same content.
 func ContentVersion(ctx context.Context, socket, image string) (string, error) {
 	reply, _, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Inspect, Image: image})
-	return reply.Identity.UUID() + " " + reply.Content.String(), err
+	return reply.Version(), err
 }
 
 // request is a request of the kernel.

@@ -2,15 +2,18 @@ package gateway
 
 import (
 	"context"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/deviceproto"
 )
 
-// This file supports owners of earlier releases.
+// This file supports owners and gateways of earlier releases.
 
 // doubtSplitBrain returns err, unless that is a split brain from a node of a cluster that does not prove its quorum. An
 // owner of release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link
@@ -43,4 +46,15 @@ func (l *link) probeByAttach(ctx context.Context, at *route, name events.Directo
 		conn.Close()
 	}
 	return reply, err
+}
+
+// inheritsClaim reports whether an image is as a guest has left it that started under a gateway of release 0.4.0, and
+// whether that guest writes to it. found is the image's version at that start. Either nothing has changed since, or the
+// owner has confirmed the right to write that the earlier gateway had, and nobody has used it since.
+func (l *link) inheritsClaim(h *hold, now clientproto.Opened, found string) (proven, writes bool) {
+	image := deviceproto.Reply{Identity: l.identityOf(h), Content: *now.Content}
+	if h.restored && h.mode >= events.Writing && l.mappedWriter(h) == nil {
+		return strings.HasPrefix(found, image.Identity.UUID()), true
+	}
+	return found == image.Version() && now.Cleared <= image.Content, false
 }

@@ -70,6 +70,11 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	case deviceproto.Peers:
 		reply.Awaited, err = c.awaitedPeers(ctx, name)
 		return nil, err
+	case deviceproto.Claim:
+		return nil, c.claim(ctx, name, req)
+	case deviceproto.Vouch:
+		*reply, err = c.vouch(ctx, name, req.Process)
+		return nil, err
 	case deviceproto.Unmap:
 		if f := req.Failed; f != nil {
 			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})
@@ -101,16 +106,25 @@ func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply devi
 	return reply, err
 }
 
-// findMapping returns a mapping with its link. It starts no link, because one with a mapping never leaves.
-func (c *Client) findMapping(name events.DirectoryName, id string) (*link, *mapping, error) {
+// mappedLink returns the link that may have a directory's mappings. It starts none, because one with a mapping never leaves.
+func (c *Client) mappedLink(name events.DirectoryName) (*link, error) {
 	c.mu.Lock()
 	l, closed := c.links[name], c.ctx.Err() != nil
 	c.mu.Unlock()
 	switch {
 	case closed:
-		return nil, nil, errClosed
+		return nil, errClosed
 	case l == nil:
-		return nil, nil, errNotMapped
+		return nil, errNotMapped
+	}
+	return l, nil
+}
+
+// findMapping returns a device's mapping with its link.
+func (c *Client) findMapping(name events.DirectoryName, id string) (*link, *mapping, error) {
+	l, err := c.mappedLink(name)
+	if err != nil {
+		return nil, nil, err
 	}
 	l.mu.Lock()
 	defer l.unlock()
@@ -210,12 +224,14 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 // checkNoWriter returns an error if a guest or a device of this gateway writes to an image, and whether that may end
 // soon. It ends the mapping of a helper that has been away for helperAwayTimeout.
 func (l *link) checkNoWriter(h *hold, name string) (mayPass bool, err error) {
-	if m := l.mappedWriter(h); m != nil && m.session == nil && time.Since(m.since) > helperAwayTimeout {
+	if m := l.mappedWriter(h); m != nil && !m.isClaim() && m.session == nil && time.Since(m.since) > helperAwayTimeout {
 		l.failMapping(m, "the image was mapped again while its helper was away")
 		m.unneeded = true
 	}
 	l.releaseMappings(nil)
 	switch m := l.mappedWriter(h); {
+	case m != nil && m.isClaim():
+		return true, m.errClaimed(name)
 	case m != nil:
 		return m.session == nil || m.Ended != "", l.errMapped(name)
 	case h.writers > 0 || l.isReserved(h) || h.hasGuest() && h.lowering == 0:

@@ -45,6 +45,7 @@ func (l *link) change(r *request) {
 	case r.entry.Event == nil:
 		l.answer(&r.waiter, nil)
 	default:
+		l.recordClaimedWrite(r)
 		l.write(r)
 	}
 }
@@ -225,7 +226,7 @@ func (l *link) restoreReservations() {
 	for _, d := range l.state.Writing {
 		h := cmp.Or(l.holds[d.Subject], &hold{Description: d, seen: map[uint64]events.Position{}}) // a mapping may have one
 		h.mode, h.restored, l.holds[d.Subject] = events.Writing, true, h
-		h.abandoned = h.mappings == 0
+		h.abandoned = h.abandoned || h.mappings == 0
 		l.reserve(h)
 	}
 }
@@ -258,6 +259,7 @@ func (l *link) recordLoss(image events.ImageID, at events.Position, why string) 
 	if l.losses == nil {
 		return
 	}
+	l.failClaims(image, why)
 	if err := l.losses.Record(loss.Image{History: l.state.History, ID: image}, at, why); err != nil {
 		l.logger.Error("a restart would forget a loss", "directory", l.state.Directory.String(), "error", err)
 	}

@@ -127,6 +127,7 @@ type Image struct {
 	cleared events.Position // when an operator had last cleared the image's losses, as the session began
 	mapping *mapping        // nil unless the session is a device's
 	user    string          // see [nbd.User]; empty if the session cannot write
+	process int             // see [nbd.Process]
 
 	// These are guarded by the link's lock.
 	writer bool // the session has requested the right to write
@@ -188,6 +189,9 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 		i.user = nbd.User(ctx)
 		h.guests[i.user], h.opens = h.guests[i.user]+1, h.opens+1
 	}
+	if i.process = nbd.Process(ctx); i.process != 0 {
+		i.hold.local = append(i.hold.local, i)
+	}
 	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
 	return i, nil
 }
@@ -200,11 +204,12 @@ func (i *Image) Take(ctx context.Context) error {
 
 // change submits a change for this session; see [link.change].
 func (i *Image) change(r *request) {
+	if err := i.checkNoOtherWriter(); err != nil {
+		i.link.answer(&r.waiter, err)
+		return
+	}
+	r.process = i.process
 	if !i.writer && i.mapping == nil {
-		if !i.hold.shared && i.link.mappedWriter(i.hold) != nil {
-			i.link.answer(&r.waiter, i.link.errMapped(i.info.Name))
-			return
-		}
 		i.hold.writers++
 	}
 	i.hold.abandoned = i.hold.abandoned && i.writer
@@ -416,6 +421,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 	if !i.closed {
 		i.closed, i.broken = true, broken
 		l.sessions--
+		h.local = slices.DeleteFunc(h.local, func(other *Image) bool { return other == i })
 		h.abandoned = h.abandoned || broken && i.wrote
 		if h.guests[i.user] > 1 {
 			h.guests[i.user]--
@@ -435,6 +441,9 @@ func (i *Image) end(broken bool) (wrote bool) {
 
 // Close implements [nbd.Device]. If ctx ends first, the link continues to deliver the acknowledged writes.
 func (i *Image) Close(ctx context.Context) (err error) {
+	if nbd.Disconnected(ctx) {
+		i.giveUpClaim()
+	}
 	if i.end(false) {
 		err = i.link.flush(ctx, i.hold)
 	}

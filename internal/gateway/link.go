@@ -84,6 +84,7 @@ type link struct {
 	// that all of it is.
 	common   events.Position
 	eviction eviction
+	setbacks uint64        // counts the failures of [isSetback]
 	thaw     chan struct{} // closed to end the last freeze; nil once it is
 }
 
@@ -161,10 +162,11 @@ type token struct{ _ byte }
 // request is a numbered request: a change, an operation or a change of a hold.
 type request struct {
 	waiter
-	entry  events.Entry
-	buffer *[]byte // the pooled buffer that holds its data, or nil
-	bytes  int
-	hold   *hold
+	entry   events.Entry
+	buffer  *[]byte // the pooled buffer that holds its data, or nil
+	bytes   int
+	hold    *hold
+	process int // of its session, or zero
 
 	replay    bool // it was read from the front log
 	cached    bool // it was acknowledged under a lease, before the owner had it
@@ -249,6 +251,7 @@ type hold struct {
 	// guests counts the writable sessions of each [nbd.User], and opens all that there have been.
 	guests map[string]int
 	opens  int
+	local  []*Image // the sessions whose process is known
 	// abandoned is set from when a writer vanishes until another session writes.
 	abandoned bool
 	// lowering counts the requests that lower its mode and have no outcome yet.
@@ -279,6 +282,9 @@ func (l *link) unlock() {
 func (l *link) answer(w *waiter, err error) {
 	if done := w.done; done != nil {
 		w.done, l.callbacks = nil, append(l.callbacks, func() { done(err) })
+		if isSetback(err) {
+			l.setbacks++
+		}
 	}
 }
 

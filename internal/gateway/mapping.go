@@ -34,6 +34,7 @@ type mapping struct {
 	BaseIsBound bool   `json:"base_is_bound,omitempty"`
 	Ended       string `json:"ended,omitempty"` // why it cannot continue
 	HoldFailed  bool   `json:"hold_failed,omitempty"`
+	Process     int    `json:"process,omitempty"` // set in a claim; see claim.go
 
 	hold    *hold
 	session *deviceSession // nil while the helper is away
@@ -60,7 +61,7 @@ func (m *mapping) err() error {
 func (m *mapping) watchesContent() bool { return m.ReadOnly && !m.Shared && m.Image.Snapshot == 0 }
 
 func (l *link) findMapping(id string) *mapping {
-	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.unneeded })
+	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.isClaim() && !m.unneeded })
 	return found
 }
 
@@ -94,6 +95,7 @@ func (l *link) restoreMappings() {
 		}
 		l.attachMapping(m, h)
 	}
+	l.expireClaims()
 }
 
 // endMapping makes a device fail from now on. The mapping keeps its hold until [link.releaseMappings].
@@ -113,16 +115,20 @@ func (l *link) endMapping(m *mapping, why string) {
 
 // failMapping is [link.endMapping] for a device that is still in use.
 func (l *link) failMapping(m *mapping, why string) {
-	if m.Ended == "" {
-		l.logger.Error("a device returns errors until it is unmapped", "image", l.state.Directory.Join(m.Image.Name), "why", why)
-		l.endMapping(m, why)
+	switch image := l.state.Directory.Join(m.Image.Name); {
+	case m.Ended != "":
+	case m.isClaim():
+		l.logger.Error("a guest will not be resumed", "image", image, "why", why)
+	default:
+		l.logger.Error("a device returns errors until it is unmapped", "image", image, "why", why)
 	}
+	l.endMapping(m, why)
 }
 
-// failMappings fails the mappings of a hold, or only the writable ones.
+// failMappings fails the mappings of a hold, or only those of writable devices.
 func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 	for _, m := range l.state.Mapped {
-		if m.hold == h && (!m.ReadOnly || !onlyWritable) {
+		if m.hold == h && (!m.ReadOnly && !m.isClaim() || !onlyWritable) {
 			m.HoldFailed = h.err != nil
 			l.failMapping(m, why)
 		}
@@ -176,6 +182,7 @@ func (l *link) checkRead(m *mapping, versions []events.Position) error {
 // expireMappings ends the mappings whose helper has been away for the link's timeout, and releases those that have
 // ended. It counts only time in which a helper could have resumed.
 func (l *link) expireMappings(now time.Time) {
+	l.expireClaims()
 	for _, m := range l.state.Mapped {
 		switch away := now.Sub(m.since); {
 		case l.stage != serving:
@@ -183,7 +190,7 @@ func (l *link) expireMappings(now time.Time) {
 		case away < helperAwayTimeout:
 		case m.Ended != "":
 			m.unneeded = true
-		case m.session == nil && away > l.timeout:
+		case m.session == nil && !m.isClaim() && away > l.timeout:
 			l.failMapping(m, "its helper was away for too long")
 		}
 	}

@@ -25,7 +25,7 @@ func (s *starter) label() Label {
 
 // build returns the guest's definition for this host, and changes nothing.
 func (s *starter) build(ctx context.Context) (string, error) {
-	stored, err := definition.Parse(s.stored.Definition)
+	stored, err := definition.Parse(withPolicy(s.stored.Definition, ""))
 	if err != nil {
 		return "", err
 	}
@@ -59,11 +59,11 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if s.isCopy && !s.options.KeepMACs {
 		built.XML = withOwnMACs(built, stored.Interfaces)
 	}
-	if s.result.Omitted = built.Omitted; s.local.handle == nil {
-		return built.XML, nil
+	if s.result.Omitted = built.Omitted; s.local.handle != nil {
+		o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
+		built.XML, err = s.keepLocalParts(ctx, built.XML, o)
 	}
-	o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
-	return s.keepLocalParts(ctx, built.XML, o)
+	return withPolicy(built.XML, s.permits.policy(s.label())), err
 }
 
 // keepLocalParts applies to the host's earlier definition only what has changed elsewhere. The rest, with all that the
@@ -73,7 +73,7 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	if err != nil {
 		return "", err
 	}
-	local, err := definition.Parse(s.local.text)
+	local, err := definition.Parse(withPolicy(s.local.text, ""))
 	if err != nil {
 		return "", err
 	}
@@ -85,7 +85,7 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	if err != nil {
 		return "", err
 	}
-	merged, replaced, err := merge(text, base.XML, built)
+	merged, replaced, err := merge(withPolicy(text, ""), base.XML, built)
 	if len(replaced) > 0 && len(base.Omitted) > 0 {
 		s.warn("these parts of this host's earlier definition are replaced as a whole: %s", strings.Join(replaced, ", "))
 	}

@@ -30,6 +30,11 @@
 // libvirt waits for the hook, so the hook soon refuses a start that lacks its gateway, its site, or the answer of other
 // sites (hookpeers.go). It remembers that start (remembered.go), and the watcher repeats it (repeat.go).
 //
+// # Pauses
+//
+// A disk's error pauses its guest (policy.go). The watcher resumes it (resume.go) only while the gateway has the claims
+// that were made when the guest had its disks (claims.go).
+//
 // # Firmware
 //
 // Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their

@@ -25,6 +25,8 @@ type Label struct {
 	Drill     bool   `xml:"drill,attr"`
 	// Backup is set if Gateway is the socket of `backup serve`. It follows the @ in the names of the exports.
 	Backup string `xml:"backup,attr"`
+	// Policies lists the error policies that Tidemark has set; see policy.go.
+	Policies string `xml:"policies,attr"`
 }
 
 // export returns the name of an image at the label's socket.
@@ -38,7 +40,7 @@ func (l Label) attributes() string {
 	if l.Backup != "" {
 		text += ` backup="` + html.EscapeString(l.Backup) + `"`
 	}
-	return text
+	return text + ` policies="` + html.EscapeString(cmp.Or(l.Policies, noPolicies)) + `"`
 }
 
 // XML returns the element for a domain's <metadata>.
@@ -58,6 +60,10 @@ type domain struct {
 	UUID     string `xml:"uuid"`
 	Metadata struct {
 		Label Label `xml:"urn:tidemark:guest:1 guest"`
+		// Move is the intent of package move.
+		Move struct {
+			Stage string `xml:"stage,attr"`
+		} `xml:"urn:tidemark:move:1 move"`
 	} `xml:"metadata"`
 	OS struct {
 		Firmware string `xml:"firmware,attr"`
@@ -73,18 +79,27 @@ type domain struct {
 		Type    string `xml:"type,attr"`
 		Version string `xml:"version,attr"`
 	} `xml:"devices>tpm>backend"`
-	Disks []struct {
-		Device string `xml:"device,attr"`
-		Source source `xml:"source"`
-		Target struct {
-			Dev string `xml:"dev,attr"`
-		} `xml:"target"`
-	} `xml:"devices>disk"`
+	Disks []domainDisk `xml:"devices>disk"`
 
 	text string
 }
 
+type domainDisk struct {
+	Device string `xml:"device,attr"`
+	Driver struct {
+		ErrorPolicy string `xml:"error_policy,attr"`
+	} `xml:"driver"`
+	Source source `xml:"source"`
+	Target struct {
+		Dev string `xml:"dev,attr"`
+	} `xml:"target"`
+	Alias struct {
+		Name string `xml:"name,attr"`
+	} `xml:"alias"`
+}
+
 type source struct {
+	Index    string `xml:"index,attr"` // only in a running domain
 	File     string `xml:"file,attr"`
 	Dev      string `xml:"dev,attr"`
 	Protocol string `xml:"protocol,attr"`
@@ -102,7 +117,12 @@ func parseDomain(text string) (domain, error) {
 	return d, nil
 }
 
-func (d domain) label() Label { return d.Metadata.Label }
+// label leaves the policies out, so that labels are equal if they name the same disks.
+func (d domain) label() Label {
+	l := d.Metadata.Label
+	l.Policies = ""
+	return l
+}
 
 func (d domain) protected() bool { return d.label().Directory != "" && d.label().UUID == d.UUID }
 

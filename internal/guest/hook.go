@@ -181,7 +181,7 @@ func (h *hook) prepare(ctx context.Context) error {
 	}
 	if next != arriving {
 		return h.admitStart(ctx, func(ctx context.Context, r record.Record) error {
-			if !h.permits.used(r.Permit) {
+			if !h.permits.used(r.Permit) || h.givenUp() && next == starting {
 				if err := h.acceptLosses(ctx); err != nil {
 					return err
 				}
@@ -232,6 +232,9 @@ func (h *hook) install(f record.Firmware, replace bool) error {
 
 // started runs once qemu has the disks open. If it fails, libvirt ends that qemu.
 func (h *hook) started(ctx context.Context) error {
+	if err := h.forgetRun(); err != nil {
+		return err
+	}
 	if h.stage() == arriving {
 		switch live, err := h.files.awaitsMigration(h.domain); {
 		case err != nil:
@@ -242,7 +245,10 @@ func (h *hook) started(ctx context.Context) error {
 			})
 		}
 	}
-	return h.admit(ctx, h.timeout, func(ctx context.Context, _ record.Device, _ record.Record) error { return h.settle(ctx) })
+	return h.admit(ctx, h.timeout, func(ctx context.Context, _ record.Device, _ record.Record) error {
+		h.claimDisks(ctx)
+		return h.settle(ctx)
+	})
 }
 
 func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Record, error) {

@@ -26,6 +26,9 @@ func (h *hook) noteDisks(ctx context.Context, reason string) error {
 			if err != nil {
 				return fault.Ignore(fault.Usage, err) // of a gateway of release 0.3.0
 			}
+			if h.givenUp() { // its memory belongs to no content that is known
+				version = "unknown"
+			}
 			versions[name.String()] = version
 		}
 	}

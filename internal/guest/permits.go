@@ -33,15 +33,16 @@ type files interface {
 
 // permits are the permits and bases that one host has for one domain.
 type permits struct {
-	files files
-	uuid  string
-	names []string
-	notes []string
+	files   files
+	uuid    string
+	names   []string
+	notes   []string
+	watched bool // the host has [watcherFile]
 }
 
 func loadPermits(ctx context.Context, f files, uuid string) (*permits, error) {
 	names, err := f.List(ctx, permitFolder)
-	p := &permits{files: f, uuid: uuid}
+	p := &permits{files: f, uuid: uuid, watched: slices.Contains(names, watcherFile)}
 	for _, name := range names {
 		if note, found := strings.CutPrefix(name, uuid+"-"); found {
 			p.notes = append(p.notes, note)

@@ -331,6 +331,13 @@ func (s *starter) boot(ctx context.Context) error {
 	if s.result.AlreadyRunning = s.local.state == hypervisor.Running; s.result.AlreadyRunning {
 		return nil
 	}
+	switch failed, err := d.FailedDisk(ctx); {
+	case err != nil:
+		return err
+	case failed != "": // only the watcher knows whether it may go on
+		return fault.New(fault.Busy, "an error of its disk %s has paused %s: see `%s`, or power it off with `%s` and repeat the command",
+			failed, d.Name(), hints.Command("status"), hints.Words("virsh", "destroy", d.Name()))
+	}
 	if !s.active() {
 		if err := s.launch(ctx); err != nil {
 			return fmt.Errorf("start %s: %w", d.Name(), err)

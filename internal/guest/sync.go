@@ -73,6 +73,11 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	if d.label().Backup != "" {
 		return result, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
 	}
+	if withPolicy(d.text, policyStop) != d.text {
+		if err := host.applyPolicy(ctx, d.handle); err != nil {
+			return result, err
+		}
+	}
 	name, err := admin.ParseDirectory(result.Directory)
 	if err != nil {
 		return result, err
@@ -243,7 +248,7 @@ func capture(ctx context.Context, dir directory, p *permits, d defined, r record
 		return r, err
 	}
 	r.Directory, r.DirectoryID = dir.name.String(), dir.ID
-	r.Name, r.UUID, r.Definition, r.Disks = d.Name, d.UUID, d.text, protectedDisks(d.disks(d.label()), live.disks(d.label()))
+	r.Name, r.UUID, r.Definition, r.Disks = d.Name, d.UUID, d.portable(), protectedDisks(d.disks(d.label()), live.disks(d.label()))
 	if r.Autostart, err = d.handle.Autostart(ctx); err != nil {
 		return r, err
 	}

@@ -68,9 +68,7 @@ type WatchOptions struct {
 
 // duties are made once, so what they remember outlasts a restart of libvirt.
 func (o WatchOptions) duties() []duty {
-	var all []duty
-	all = append(all, (&repeater{hook: *localHook(), log: o.Log}).round)
-	return all
+	return []duty{(&repeater{hook: *localHook(), log: o.Log}).round, newResumer(o.Log).round}
 }
 
 type watcher struct {

@@ -26,3 +26,11 @@ func (t *Tracker) Watch(history string) (map[events.ImageID]events.Position, <-c
 	}
 	return losses, t.changed.Watch()
 }
+
+// Has reports whether an image has a loss. It ends none.
+func (t *Tracker) Has(image Image) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	g := t.groups[image]
+	return g != nil && g.loss.Load() != nil
+}

@@ -153,6 +153,12 @@ func User(ctx context.Context) string {
 	return user
 }
 
+// Process returns the id of the client's process, from the context of [Exports.Open], or zero if that is not known.
+func Process(ctx context.Context) (id int) {
+	_, _ = fmt.Sscanf(User(ctx), "process %d", &id) // any other user leaves it zero
+	return id
+}
+
 // Disconnected reports, from the context of [Device.Close], whether the client has ended the session with DISC, of its
 // own accord. Otherwise it may still use the export, or has died with it in use.
 func Disconnected(ctx context.Context) bool { return ctx.Value(disconnectedKey{}) == true }

@@ -51,7 +51,6 @@ func (s Source) attach(disk *element) {
 	if disk.child("readonly") == nil {
 		driver.set("discard", cmp.Or(driver.get("discard"), "unmap"))
 	}
-	driver.set("error_policy", cmp.Or(driver.get("error_policy"), "report"))
 	if s.Device != "" {
 		disk.set("type", "block")
 		disk.add(newElement("source", "dev", s.Device))

@@ -93,7 +93,13 @@ func (p *protector) protect(ctx context.Context) error {
 	if p.dir.lacksReplica(ctx) {
 		p.warnf("no other site has a replica of %s yet: `plan check` at that site shows when it could take over", p)
 	}
-	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protected)
+	if err := guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protected); err != nil {
+		return err
+	}
+	if v, err = p.look(ctx); err == nil {
+		p.result.Warnings = append(p.result.Warnings, v.unpaused(p.holds, p.Attach == Device || p.version.ReconnectsNBD())...)
+	}
+	return err
 }
 
 func (p *protector) String() string { return p.Directory.String() }
@@ -282,18 +288,38 @@ func (p *protector) reattach(ctx context.Context) error {
 			}
 		}
 	}
-	p.result.Warnings = slices.Concat(p.result.Warnings, leftOut(v.live, p.holds), p.Attach.limits(p.version))
+	p.result.Warnings = slices.Concat(p.result.Warnings, leftOut(v.live, p.holds), p.Attach.limits())
 	return nil
 }
 
 // limits says what a guest with this attachment cannot do.
-func (a Attachment) limits(libvirt hypervisor.Version) []string {
-	switch {
-	case a == Device:
+func (a Attachment) limits() []string {
+	if a == Device {
 		return []string{"a guest on mapped devices cannot migrate while it runs"}
-	case libvirt.ReconnectsNBD():
-		return []string{"the guest sees a grown disk only after it is shut down and started; --attach device avoids that"}
 	}
-	return []string{fmt.Sprintf("with libvirt %s, a restart of the gateway gives the guest I/O errors, and a disk cannot grow while it runs; "+
-		"--attach device avoids both", libvirt)}
+	return []string{"the guest sees a grown disk only after it is shut down and started; --attach device avoids that"}
+}
+
+// unpaused says when the errors of protected disks would reach the guest. waits is set if its requests outlast a restart
+// of the gateway.
+func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
+	risk := "a restart of the gateway or a long outage gives the guest I/O errors"
+	if waits {
+		risk = "a long outage gives the guest I/O errors"
+	}
+	pauses := func(d disk) bool {
+		return d.Driver != nil && d.Driver.ErrorPolicy == "stop" && cmp.Or(d.Driver.RErrorPolicy, "stop") == "stop"
+	}
+	for _, d := range v.next.Devices.Disks {
+		switch target := d.Target.Dev; {
+		case !protected(d), pauses(d) && pauses(diskOf(v.live, target)):
+		case pauses(d):
+			notes = append(notes, "libvirt cannot change the error policy of a running guest: until it is shut down and started, "+risk)
+		case d.Driver.ErrorPolicy != "stop" && guest.OwnsPolicy(v.text, target):
+			notes = append(notes, "nothing at this host resumes a paused guest, so "+risk+": start tidemark-guest-watch.service, and run this command again")
+		default:
+			notes = append(notes, target+" keeps its own error policy, so "+risk+": remove that from the definition to make it a pause")
+		}
+	}
+	return slices.Compact(notes)
 }

@@ -118,10 +118,17 @@ func (r *releaser) room(ctx context.Context) (uint64, error) {
 }
 
 func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, error) {
+	text, err := r.domain.XML(ctx, hypervisor.Inactive)
+	if err != nil {
+		return "", d, err
+	}
 	names, err := r.Host.Conn.Files().List(ctx, r.folder)
 	file := path.Join(r.folder, freeName(r.Domain+"-"+d.Target.Dev, ".qcow2", func(name string) bool { return slices.Contains(names, name) }))
 	driver := *d.Driver
 	driver.Type = "qcow2"
+	if guest.OwnsPolicy(text, d.Target.Dev) { // nothing would resume the guest
+		driver.ErrorPolicy = ""
+	}
 	d.Driver, d.Source, d.BackingStore = &driver, &libvirtxml.DomainDiskSource{File: &libvirtxml.DomainDiskSourceFile{File: file}}, nil
 	return file, d, err
 }

@@ -30,6 +30,12 @@ const (
 	Inspect Verb = "inspect"
 	// Peers returns what the primary of an image awaits, and needs no mapping. A gateway of release 0.4.0 refuses it.
 	Peers Verb = "peers"
+	// Claim keeps an image open for a process that has an NBD session on it, until that process closes it or ends. The ID
+	// is the guest's. A gateway of release 0.4.0 refuses it.
+	Claim Verb = "claim"
+	// Vouch succeeds if a claimed image is served, and is as its process has left it. It fails with [Ended] if that can
+	// never be known again. Without a process it asks only whether a mapped image is served.
+	Vouch Verb = "vouch"
 )
 
 // Ended is the code of the error that says that a mapping has ended for good.
@@ -49,6 +55,10 @@ type Request struct {
 	// Failed is set in the Unmap of a device that has returned errors since its mapping ended. A loss of that image then
 	// counts as reported.
 	Failed *Identity `json:"failed,omitempty"`
+	// Process is the guest's, in a Claim or a Vouch.
+	Process int `json:"process,omitempty"`
+	// Found is set in a Claim that a gateway of release 0.4.0 had refused. It is the [Reply.Version] of that moment.
+	Found string `json:"found,omitempty"`
 }
 
 // Identity identifies an image. Its name can pass to another.
@@ -94,6 +104,10 @@ type Reply struct {
 	Content events.Position `json:"content,omitzero"`
 	// Awaited answers [Peers].
 	Awaited *Awaited `json:"awaited,omitempty"`
+	// Setbacks answers [Vouch]. It changes when the gateway restarts, and when a request fails for lack of space or time.
+	Setbacks string `json:"setbacks,omitempty"`
+	// Detached answers [Vouch]. It is set while the process has no session on the image.
+	Detached bool `json:"detached,omitempty"`
 
 	Code    fault.Code `json:"code,omitempty"` // set if the request has failed
 	Message string     `json:"message,omitempty"`
@@ -105,6 +119,9 @@ type Awaited struct {
 	Sites []string      `json:"sites"`
 	For   time.Duration `json:"for"` // how long its own has run since
 }
+
+// Version returns a text that stays the same while [Inspect] finds the same image with the same content.
+func (r Reply) Version() string { return r.Identity.UUID() + " " + r.Content.String() }
 
 // Writer is the client that has the right to write an image. Its fields are empty if that is not known.
 type Writer struct {

@@ -26,15 +26,16 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 		},
 		condition.GuestNotResumed: {
 			"is paused, and will not be resumed",
-			"power it off and start it, " + there + g.virsh("destroy") + " && " + g.virsh("start"),
+			"power it off and start it, which is refused if another host has it now, " + there + g.virsh("destroy") + " && " + g.virsh("start"),
 		},
 		condition.GuestPausesAgain: {
 			"pauses again as soon as it is resumed",
-			"repair the image",
+			"to boot it with errors reported, set error_policy='report' in that disk's <driver>, " + there +
+				g.virsh("edit") + " && " + g.virsh("destroy") + " && " + g.virsh("start"),
 		},
 		condition.GuestIOErrors: {
 			"has got I/O errors",
-			"shut it down, start it again, and check its file systems",
+			"shut it down, then start it and check its file systems, " + there + g.virsh("shutdown"),
 		},
 
 		condition.GuestAwaitsSite: {

@@ -207,8 +207,11 @@ func serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context
 		}
 	})
 	return func(ctx context.Context, request []byte) ([]byte, nbd.Device) {
-		mark()
-		return client.ServeHelper(ctx, request)
+		reply, device := client.ServeHelper(ctx, request)
+		if device != nil {
+			mark()
+		}
+		return reply, device
 	}
 }
 

@@ -1,0 +1,147 @@
+package client_test
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"testing"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/gateway"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/nbd"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/deviceproto"
+)
+
+// dial connects this process to the image n, as a qemu would.
+func (h *host) dial() *nbdclient.Conn {
+	s := h.site
+	if runtime.GOOS != "linux" {
+		s.t.Skip("only Linux names the process at a socket")
+	}
+	socket := filepath.Join(sitetest.MemoryFolder(s.t), "nbd")
+	listener, err := new(net.ListenConfig).Listen(s.ctx, "unix", socket)
+	must(s.t, err)
+	ctx, stop := context.WithCancel(s.ctx)
+	server, ended := nbd.New(nbd.Config{Exports: h.client.Exports(), Log: s.Log, HangsUp: true}), make(chan error)
+	go func() { ended <- server.Serve(ctx, listener) }()
+	s.t.Cleanup(func() {
+		h.kill()
+		stop()
+		<-ended
+	})
+	conn, err := nbdclient.Dial(s.ctx, "unix", socket, directory+"/n")
+	must(s.t, err)
+	return conn
+}
+
+func (h *host) askAsGuest(verb deviceproto.Verb, found string) (reply deviceproto.Reply) {
+	text, err := json.Marshal(deviceproto.Request{Verb: verb, ID: "web", Image: directory + "/n", Process: os.Getpid(), Found: found})
+	must(h.site.t, err)
+	text, _ = h.client.ServeHelper(h.site.ctx, text)
+	must(h.site.t, json.Unmarshal(text, &reply))
+	return reply
+}
+
+func (h *host) wantAnswer(verb deviceproto.Verb, found string, want fault.Code) {
+	h.site.t.Helper()
+	if reply := h.askAsGuest(verb, found); reply.Code != want {
+		h.site.t.Fatalf("%s: %+v, want the code %q", verb, reply, want)
+	}
+}
+
+func (s *site) writeElsewhere() { s.host("other", gateway.Config{}).connect().put(1, 'x').disconnect() }
+
+func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
+	t.Parallel()
+	evict := func(s *site, _ *host) { ask(s, api.ClientEvict, api.ClientRequest{Client: "h"}) }
+	for name, c := range map[string]struct {
+		idle  bool // the guest has not written
+		event func(*site, *host)
+		want  fault.Code
+	}{
+		"restarts":           {event: func(s *site, h *host) { s.restart(); h.restart() }},
+		"idle, restart":      {idle: true, event: func(_ *site, h *host) { h.restart() }},
+		"a clear":            {event: func(s *site, _ *host) { s.clearImage() }},
+		"unused hand-over":   {event: func(s *site, _ *host) { s.handOver() }},
+		"used hand-over":     {event: func(s *site, _ *host) { s.handOver(); s.writeElsewhere() }, want: deviceproto.Ended},
+		"idle, other writer": {idle: true, event: func(s *site, _ *host) { s.writeElsewhere() }, want: deviceproto.Ended},
+		"a namesake":         {event: func(s *site, _ *host) { s.replaceImage() }, want: fault.Busy},
+		"an eviction that is cleared, and a reconnect": {want: deviceproto.Ended, event: func(s *site, h *host) {
+			h.kill()
+			evict(s, h)
+			s.clearImage()
+			h.start()
+			h.dial()
+		}},
+		"looking at a loss": {want: deviceproto.Ended, event: func(s *site, h *host) {
+			evict(s, h)
+			h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
+			h.connect().wantEIO().disconnect()
+		}},
+		"a writer at this gateway": {event: func(s *site, h *host) {
+			if err := <-h.connect().begin(0, 'x', true); fault.CodeOf(err) != fault.Busy {
+				s.t.Fatalf("its write returns %v", err)
+			}
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := withImage(t)
+			h := s.host("h", gateway.Config{})
+			guest := h.dial()
+			h.wantAnswer(deviceproto.Claim, "", "")
+			if !c.idle {
+				must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
+			}
+			h.restart()
+			h.wantAnswer(deviceproto.Vouch, "", "")
+			c.event(s, h)
+			h.wantAnswer(deviceproto.Vouch, "", c.want)
+			h.restart()
+			h.wantAnswer(deviceproto.Vouch, "", c.want)
+		})
+	}
+}
+
+func TestClaimLastsFromASessionToItsCleanEnd(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{})
+	h.wantAnswer(deviceproto.Claim, "", deviceproto.Ended)
+	guest := h.dial()
+	must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
+	h.wantAnswer(deviceproto.Claim, "", "")
+	must(t, guest.Close(s.ctx))
+	h.awaitLeft()
+	h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
+}
+
+func TestClaimIsInheritedFromAnEarlierGateway(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		event func(*site, *host)
+		want  fault.Code
+	}{
+		"untouched":    {event: func(*site, *host) {}},
+		"the guest's":  {event: func(_ *site, h *host) { h.connect().put(0, 'a') }},
+		"another's":    {event: func(s *site, _ *host) { s.writeElsewhere() }, want: deviceproto.Ended},
+		"a namesake's": {event: func(s *site, h *host) { s.replaceImage(); h.connect().put(0, 'a') }, want: deviceproto.Ended},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := withImage(t)
+			h := s.host("h", gateway.Config{})
+			found := h.askAsGuest(deviceproto.Inspect, "").Version()
+			c.event(s, h)
+			h.restart()
+			h.wantAnswer(deviceproto.Claim, found, c.want)
+			h.wantAnswer(deviceproto.Vouch, "", c.want)
+		})
+	}
+}

@@ -1,0 +1,236 @@
+package gateway
+
+// A claim is a mapping that has a guest's process in place of a helper. The process keeps its ordinary NBD sessions, and
+// the claim keeps the image open between them, for as long as the process lives.
+//
+// A claim is read-only until the process writes, and the content's version shows any change. From then on it keeps the
+// right to write. It ends with its hold and at a loss, and nothing revives it. So while a gateway has the claim, the image
+// is as the process has left it.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/loss"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/deviceproto"
+)
+
+var errNotClaimed = fault.New(deviceproto.Ended, "the gateway could not keep it for the guest, as after an eviction or a loss")
+
+// isAlive also works for the process of another user, which /proc may hide.
+func isAlive(process int) bool { return !errors.Is(syscall.Kill(process, 0), syscall.ESRCH) }
+
+func (m *mapping) isClaim() bool { return m.Process != 0 }
+
+// findClaim returns a claim that has not ended, or nil.
+func (l *link) findClaim(match func(*mapping) bool) *mapping {
+	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.isClaim() && m.Ended == "" && match(m) })
+	return found
+}
+
+func (l *link) claimOf(h *hold, process int) *mapping {
+	return l.findClaim(func(m *mapping) bool { return m.hold == h && m.Process == process })
+}
+
+// sessionOf returns a session that a process has on the hold, or nil.
+func (h *hold) sessionOf(process int) *Image {
+	found, _ := lists.Find(h.local, func(i *Image) bool { return i.process == process })
+	return found
+}
+
+func (l *link) hasSession(process int, image string) bool {
+	l.mu.Lock()
+	defer l.unlock()
+	for _, h := range l.holds {
+		if h.isKnownAs(image) && h.sessionOf(process) != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// claim is [deviceproto.Claim].
+func (c *Client) claim(ctx context.Context, name events.ImageName, req deviceproto.Request) error {
+	if req.Process <= 0 || name.Snapshot != "" {
+		return fault.New(fault.Usage, "a claim needs a process and an image")
+	}
+	// An open adds to the journal, and a watcher keeps asking.
+	if l, err := c.mappedLink(name.DirectoryName); req.Found == "" && (err != nil || !l.hasSession(req.Process, name.Image)) {
+		return errNotClaimed
+	}
+	d, err := c.Directory(ctx, name.DirectoryName)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	image, err := d.Open(ctx, name.Image, "", true)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = image.Close(ctx) }() // it has not written
+	opened, err := d.link.describe(ctx, image.hold, clientproto.LookupRequest{Content: true})
+	if err != nil {
+		return err
+	}
+	opened.Name = name.Image // of its names, the one by which the process reconnects
+	return d.link.beginClaim(image.hold, opened, req)
+}
+
+func (l *link) beginClaim(h *hold, opened clientproto.Opened, req deviceproto.Request) error {
+	l.mu.Lock()
+	defer l.unlock()
+	if err := l.refusal(h, time.Now()); err != nil || l.claimOf(h, req.Process) != nil {
+		return err
+	}
+	if l.losses.Has(loss.Image{History: l.state.History, ID: h.Image}) || opened.Content == nil || h.handedOverAt != 0 {
+		return errNotClaimed
+	}
+	session := h.sessionOf(req.Process)
+	proven, writes := session != nil, session != nil && session.wrote && h.mode >= events.Writing
+	if req.Found != "" && !writes {
+		proven, writes = l.inheritsClaim(h, opened, req.Found)
+	}
+	if !proven {
+		return errNotClaimed
+	}
+	// The id of the guest's former process may have passed to another program.
+	if former := l.findClaim(func(m *mapping) bool { return m.hold == h && m.ID == req.ID }); former != nil {
+		l.endClaim(former)
+	}
+	m := &mapping{ID: req.ID, Boot: l.boot, Process: req.Process, Image: opened.Description, Shared: opened.Shared, ReadOnly: !writes}
+	l.adoptContent(m, *opened.Content)
+	l.state.Mapped = append(l.state.Mapped, m)
+	l.attachMapping(m, h)
+	l.save()
+	l.commit()
+	return nil
+}
+
+// vouch is [deviceproto.Vouch]. It opens nothing, so it neither ends a loss nor adds to the journal.
+func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) (reply deviceproto.Reply, _ error) {
+	l, err := c.mappedLink(name.DirectoryName)
+	if errors.Is(err, errNotMapped) {
+		return reply, errNotClaimed
+	} else if err != nil {
+		return reply, err
+	}
+	// This also waits until the owner has room for the cached writes.
+	named, err := (&Directory{link: l}).Lookup(ctx, name.Image, "")
+	l.mu.Lock()
+	m := l.findClaim(func(m *mapping) bool { return m.Process == process && m.Image.Name == name.Image })
+	reply.Setbacks = fmt.Sprint(l.hello.Incarnation, " ", l.setbacks)
+	reply.Detached = m != nil && m.hold.sessionOf(process) == nil
+	l.unlock()
+	switch {
+	case process == 0:
+		return reply, err
+	case m == nil:
+		return reply, errNotClaimed
+	case err != nil:
+		return reply, err
+	}
+	return reply, l.verifyClaim(ctx, m, named)
+}
+
+// verifyClaim has the owner confirm a claim's hold. It compares the content unless the right to write has kept others out.
+func (l *link) verifyClaim(ctx context.Context, m *mapping, named clientproto.Description) error {
+	h := m.hold
+	l.mu.Lock()
+	req := clientproto.LookupRequest{Content: m.ReadOnly || h.handedOverAt != 0}
+	l.unlock()
+	opened, err := l.describe(ctx, h, req)
+	l.mu.Lock()
+	defer l.unlock()
+	switch err = cmp.Or(m.err(), err, l.err); {
+	case err != nil:
+		return err
+	case named.Subject != h.Subject:
+		return fault.New(fault.Busy, "its name has passed to another image")
+	case h.handedOverAt != 0 && (opened.Content == nil || *opened.Content > h.handedOverAt):
+		l.failHold(h, reasonOvertaken)
+	case m.watchesContent() && (opened.Content == nil || *opened.Content != m.Base):
+		l.failMapping(m, "another client has changed it")
+	default:
+		l.followImage(m, opened)
+	}
+	l.commit()
+	return m.err()
+}
+
+// checkNoOtherWriter refuses a session's change if a device or another guest of this gateway writes to the image.
+func (i *Image) checkNoOtherWriter() error {
+	for _, m := range i.link.state.Mapped {
+		switch {
+		case m.hold != i.hold || m.ReadOnly || i.hold.shared || i.mapping != nil:
+		case !m.isClaim() && !i.writer:
+			return i.link.errMapped(i.info.Name)
+		case m.isClaim() && m.Ended == "" && m.Process != i.process && isAlive(m.Process):
+			return m.errClaimed(i.info.Name)
+		}
+	}
+	return nil
+}
+
+func (m *mapping) errClaimed(name string) error {
+	return fault.New(fault.Busy, "image %s is a disk of the guest with process %d at this gateway: shut that down first", name, m.Process)
+}
+
+// recordClaimedWrite makes a claim keep the right to write, which the link has, before the write leaves.
+func (l *link) recordClaimedWrite(r *request) {
+	if m := l.claimOf(r.hold, r.process); m != nil && m.ReadOnly {
+		m.ReadOnly = false
+		l.save()
+		l.commit()
+	}
+}
+
+// endClaim ends a claim that its process no longer needs.
+func (l *link) endClaim(m *mapping) {
+	l.endMapping(m, "its guest has left it")
+	m.unneeded = true
+}
+
+// giveUpClaim ends the claim of a process that has closed the image on purpose.
+func (i *Image) giveUpClaim() {
+	l := i.link
+	l.mu.Lock()
+	defer l.unlock()
+	if m := l.claimOf(i.hold, i.process); m != nil {
+		l.endClaim(m)
+		l.commit()
+		l.releaseMappings(nil)
+	}
+}
+
+// expireClaims ends the claims of processes that have died.
+func (l *link) expireClaims() {
+	for _, m := range l.state.Mapped {
+		if m.isClaim() && m.Ended == "" && m.hold.sessionOf(m.Process) == nil && !isAlive(m.Process) {
+			m.hold.abandoned = m.hold.abandoned || !m.ReadOnly && m.hold.writers == 0
+			l.endClaim(m)
+		}
+	}
+}
+
+// failClaims ends the claims on an image that has a loss.
+func (l *link) failClaims(image events.ImageID, why string) {
+	for _, m := range l.state.Mapped {
+		if m.isClaim() && m.Image.Image == image {
+			l.failMapping(m, why)
+		}
+	}
+}
+
+// isSetback reports whether a request has failed for a reason that passes.
+func isSetback(err error) bool {
+	return err != nil && slices.Contains([]fault.Code{fault.NoSpace, fault.Timeout}, fault.CodeOf(err))
+}

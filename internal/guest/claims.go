@@ -1,0 +1,154 @@
+package guest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/device"
+	"tidemark/internal/proto/deviceproto"
+)
+
+// askTimeout limits a question to a gateway, which waits for its site.
+const askTimeout = 3 * time.Second
+
+// askFunc sends a request to the gateway at a socket.
+type askFunc func(_ context.Context, socket string, _ deviceproto.Request) (deviceproto.Reply, error)
+
+func askGateway(ctx context.Context, socket string, req deviceproto.Request) (deviceproto.Reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	return device.Ask(ctx, socket, req)
+}
+
+// claims is what a host notes about the disks of one qemu process. A disk is claimed only once, and at a moment when the
+// guest has it: a later claim would vouch for whatever has happened in between.
+type claims struct {
+	Process int `json:"process"`
+	// Disks has the claimed disks, by [domainDisk.key]. The value is empty, unless the gateway was of release 0.4.0: then
+	// it is [deviceproto.Request.Found], for that gateway's successor.
+	Disks map[string]string `json:"disks"`
+	// Never is why the paused guest is never resumed.
+	Never string `json:"never,omitempty"`
+}
+
+func claimsFile(uuid string) string { return path.Join(runFolder, uuid+".claims") }
+
+// errorsFile names a disk whose errors have reached the guest since it started.
+func errorsFile(uuid string) string { return path.Join(runFolder, uuid+".errors") }
+
+// key differs for a disk that was detached and attached again.
+func (k domainDisk) key() string { return k.Target.Dev + " " + k.Source.Index }
+
+func (k domainDisk) image() string {
+	name, _ := k.Source.export()
+	return name.String()
+}
+
+// ownDisks returns the disks that are in the domain's directory.
+func (d domain) ownDisks() (all []domainDisk) {
+	for _, k := range d.Disks {
+		if k.Source.imageIn(d.label()) != "" {
+			all = append(all, k)
+		}
+	}
+	return all
+}
+
+// lastClaims returns those of a domain's present or last process. A note that cannot be read proves nothing.
+func (root localFiles) lastClaims(uuid string) (c claims) {
+	if text, err := os.ReadFile(root.path(claimsFile(uuid))); err != nil || json.Unmarshal(text, &c) != nil || c.Disks == nil {
+		return claims{}
+	}
+	return c
+}
+
+// claims returns those of a domain's present process.
+func (root localFiles) claims(d domain) (claims, error) {
+	text, err := os.ReadFile(root.path("/run/libvirt/qemu/" + d.Name + ".pid"))
+	if err != nil {
+		return claims{}, err
+	}
+	process, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if c := root.lastClaims(d.UUID); c.Process == process {
+		return c, err
+	}
+	return claims{Process: process, Disks: map[string]string{}}, err
+}
+
+func (root localFiles) storeClaims(uuid string, c claims) error {
+	text, _ := json.Marshal(c) // plain data always encode
+	return root.write(claimsFile(uuid), text)
+}
+
+// lacks reports whether a disk needs a claim. A device has its mapping instead.
+func (c claims) lacks(k domainDisk) bool {
+	found, noted := c.Disks[k.key()]
+	return k.Source.Dev == "" && (!noted || found != "")
+}
+
+// claim adds a disk to c.
+func (c claims) claim(ctx context.Context, ask askFunc, d domain, k domainDisk) error {
+	req := deviceproto.Request{Verb: deviceproto.Claim, ID: d.UUID, Image: k.image(), Process: c.Process, Found: c.Disks[k.key()]}
+	_, err := ask(ctx, d.label().Gateway, req)
+	switch {
+	case err == nil:
+		c.Disks[k.key()] = ""
+	case fault.CodeOf(err) == deviceproto.Ended:
+		delete(c.Disks, k.key())
+	case fault.CodeOf(err) == fault.Usage && req.Found == "":
+		req.Verb = deviceproto.Inspect
+		reply, err := ask(ctx, d.label().Gateway, req)
+		if err == nil {
+			c.Disks[k.key()] = reply.Version()
+		}
+		return err
+	}
+	return err
+}
+
+// claimAll adds the disks that c lacks, and goes on after a failure.
+func (c claims) claimAll(ctx context.Context, ask askFunc, d domain) (failures error) {
+	for _, k := range d.ownDisks() {
+		if !c.lacks(k) {
+			continue
+		}
+		if err := c.claim(ctx, ask, d, k); err != nil {
+			failures = errors.Join(failures, fmt.Errorf("%s: %w", k.image(), err))
+		}
+	}
+	return failures
+}
+
+// claimDisks claims the disks of a guest that has just started, so that it can be resumed even if the watcher is not
+// running now. A failure must not end the guest: the watcher claims what is missing.
+func (h *hook) claimDisks(ctx context.Context) {
+	if !h.permits.watched || !h.domain.label().resumable() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	if c, err := h.files.claims(h.domain); err == nil {
+		_ = c.claimAll(ctx, askGateway, h.domain) // see above
+		_ = h.files.storeClaims(h.domain.UUID, c) // likewise
+	}
+}
+
+// givenUp reports whether the watcher has refused to resume the domain's last process, and has said so.
+func (h *hook) givenUp() bool { return h.files.lastClaims(h.domain.UUID).Never != "" }
+
+// forgetRun removes the notes about a domain's last process.
+func (h *hook) forgetRun() (err error) {
+	for _, file := range []string{claimsFile(h.domain.UUID), errorsFile(h.domain.UUID)} {
+		err = errors.Join(err, vfs.IgnoreMissing(os.Remove(h.files.path(file))))
+	}
+	return err
+}

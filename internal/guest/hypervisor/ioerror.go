@@ -1,0 +1,43 @@
+package hypervisor
+
+import (
+	"context"
+
+	"github.com/digitalocean/go-libvirt"
+)
+
+// FailedDisk returns the target of the first disk whose error keeps the domain paused. It is empty if the domain runs,
+// or was paused for another reason.
+func (d *Domain) FailedDisk(ctx context.Context) (string, error) {
+	return call(ctx, d.conn, func() (string, error) {
+		state, code, err := d.conn.rpc.DomainGetState(d.ref, 0)
+		reason := libvirt.DomainPausedReason(code) // it is unknown if libvirt has seen only that qemu stopped
+		if err != nil || libvirt.DomainState(state) != libvirt.DomainPaused || reason != libvirt.DomainPausedIoerror && reason != libvirt.DomainPausedUnknown {
+			return "", err
+		}
+		failed, _, err := d.conn.rpc.DomainGetDiskErrors(d.ref, 1, 0) // go-libvirt cannot decode a longer list
+		if len(failed) == 0 {
+			return "", err
+		}
+		return failed[0].Disk, err
+	})
+}
+
+// OnReportedError calls f for each I/O error that did not pause its guest, until ctx or the connection ends. alias is
+// that of the disk in the live XML.
+func (c *Conn) OnReportedError(ctx context.Context, f func(d *Domain, alias string)) error {
+	return c.do(ctx, func() error {
+		events, err := c.rpc.SubscribeEvents(ctx, libvirt.DomainEventIDIoError, nil)
+		if err != nil {
+			return err
+		}
+		go func() {
+			for event := range events {
+				if e, ok := event.(*libvirt.DomainEventCallbackIOErrorMsg); ok && e.Msg.Action != int32(libvirt.DomainEventIoErrorPause) {
+					f(&Domain{c, e.Msg.Dom}, e.Msg.DevAlias)
+				}
+			}
+		}()
+		return nil
+	})
+}

@@ -1,0 +1,164 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"encoding/xml"
+	"html"
+	"regexp"
+	"slices"
+	"strings"
+
+	"tidemark/internal/guest/hypervisor"
+)
+
+// The error policies that Tidemark gives to disks.
+const (
+	policyStop   = "stop"
+	policyReport = "report"
+)
+
+// noPolicies in a label says that none is Tidemark's. Only release 0.4.0 left the attribute out.
+const noPolicies = "none"
+
+// watcherFile, among a host's permits, says that the host has a watcher.
+const watcherFile = "watcher"
+
+// resumable reports whether a watcher looks after the pauses of a domain. A drill should fail rather than wait, and
+// `backup serve` cannot vouch for a disk.
+func (l Label) resumable() bool { return !l.Drill && l.Backup == "" }
+
+// policy returns the error policy for a guest at this host. Only a guest that something would resume may pause.
+func (p *permits) policy(l Label) string {
+	if p.watched && l.resumable() {
+		return policyStop
+	}
+	return policyReport
+}
+
+// ownPolicies returns the error policies that Tidemark has set and the user has not changed, as TARGET=POLICY.
+func (d domain) ownPolicies() (all []string) {
+	noted := strings.Fields(d.Metadata.Label.Policies)
+	for _, k := range d.Disks {
+		earlier := len(noted) == 0 && k.Driver.ErrorPolicy == policyReport && k.Source.imageIn(d.label()) != ""
+		if earlier || slices.Contains(noted, k.policy()) {
+			all = append(all, k.policy())
+		}
+	}
+	return all
+}
+
+func (k domainDisk) policy() string { return k.Target.Dev + "=" + k.Driver.ErrorPolicy }
+
+// OwnsPolicy reports whether the error policy of a disk in a domain's XML is Tidemark's.
+func OwnsPolicy(text, target string) bool {
+	d, err := parseDomain(text)
+	return err == nil && slices.ContainsFunc(d.ownPolicies(), func(own string) bool { return strings.HasPrefix(own, target+"=") })
+}
+
+// withPolicy gives an error policy to the protected disks of a definition that have none of the user's, and notes that in
+// the label. An empty policy removes Tidemark's. All other text stays as it is, and so does a text that cannot be read.
+func withPolicy(text, policy string) string {
+	d, err := parseDomain(text)
+	if err != nil {
+		return text
+	}
+	var noted []string
+	own := d.ownPolicies()
+	for i, k := range d.Disks {
+		if k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy()) {
+			continue
+		}
+		if k.Driver.ErrorPolicy = ""; policy != "" && k.Source.imageIn(d.label()) != "" {
+			k.Driver.ErrorPolicy = policy
+			noted = append(noted, k.policy())
+		}
+		d.Disks[i] = k
+	}
+	disk := -1
+	return editTags(text, func(path, tag string) string {
+		switch path {
+		case "domain devices disk":
+			disk++
+		case "domain devices disk driver":
+			return withAttribute(tag, "error_policy", d.Disks[disk].Driver.ErrorPolicy)
+		case "domain metadata {" + Namespace + "}guest":
+			return withAttribute(tag, "policies", cmp.Or(strings.Join(noted, " "), noPolicies))
+		}
+		return tag
+	})
+}
+
+// portable returns the definition for a record. The host that starts it may have no watcher, and chooses its own policy.
+func (d domain) portable() string {
+	if d.Metadata.Label.Policies == "" { // an upgrade alone changes no record
+		return d.text
+	}
+	return withPolicy(d.text, "")
+}
+
+// editTags replaces each start tag of a document's root element. path has the names from the root on.
+func editTags(text string, edit func(path, tag string) string) string {
+	const depthMax = 4 // bounds the cost of a stored definition
+	var edited strings.Builder
+	var path []string
+	for decoder := xml.NewDecoder(strings.NewReader(text)); ; {
+		begin := decoder.InputOffset()
+		token, err := decoder.Token()
+		if err != nil {
+			return text
+		}
+		part := text[begin:decoder.InputOffset()]
+		switch token := token.(type) {
+		case xml.StartElement:
+			if path = append(path, strings.TrimPrefix("{"+token.Name.Space+"}", "{}")+token.Name.Local); len(path) <= depthMax {
+				part = edit(strings.Join(path, " "), part)
+			}
+		case xml.EndElement:
+			if path = path[:len(path)-1]; len(path) == 0 {
+				return edited.String() + text[begin:]
+			}
+		}
+		edited.WriteString(part)
+	}
+}
+
+var attributePattern = regexp.MustCompile(`\s+([^\s=]+)\s*=\s*('[^']*'|"[^"]*")`)
+
+// withAttribute sets an attribute in a start tag, or removes it if value is empty.
+func withAttribute(tag, name, value string) string {
+	begin := len(strings.TrimRight(tag, "/>"))
+	end := begin
+	for _, at := range attributePattern.FindAllStringSubmatchIndex(tag, -1) {
+		if tag[at[2]:at[3]] != name {
+			continue
+		}
+		if begin, end = at[0], at[1]; tag[at[4]+1:end-1] == value {
+			return tag
+		}
+	}
+	if value != "" {
+		value = " " + name + `="` + html.EscapeString(value) + `"`
+	}
+	return tag[:begin] + value + tag[end:]
+}
+
+// applyPolicy gives a domain this host's error policy, from its next start.
+func (h Host) applyPolicy(ctx context.Context, handle *hypervisor.Domain) error {
+	p, err := h.permits(ctx, handle.UUID())
+	if err != nil {
+		return err
+	}
+	if persistent, err := handle.Persistent(ctx); err != nil || !persistent {
+		return err
+	}
+	// libvirt cannot replace a definition conditionally, so nothing comes between this look and the change.
+	d, err := describe(ctx, handle, hypervisor.Inactive|hypervisor.Secure)
+	if err != nil || !d.protected() || d.Metadata.Move.Stage != "" {
+		return err
+	}
+	if text := withPolicy(d.text, p.policy(d.label())); text != d.text {
+		_, err = h.Conn.Define(ctx, text)
+	}
+	return err
+}

@@ -1,0 +1,365 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/device"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/status/condition"
+)
+
+const (
+	// relapseWindow is how soon after a resume a pause counts as the same one.
+	relapseWindow = time.Minute
+	// A guest stays paused after so many resumes in vain. qemu needs two to reconnect a disk, and while it is detached it
+	// waits for up to 16 s between its attempts.
+	triesMax, detachedTriesMax = 4, 40
+	// steadyAfter is how long a guest must run before its pause counts as over. Only a resume shows whether a full disk
+	// has room again, and the condition must not end with each.
+	steadyAfter = 3 * time.Second
+	// claimInterval is the pause between attempts to claim the disks of a running guest.
+	claimInterval = 5 * time.Second
+	// permitTimeout limits the reading of a record.
+	permitTimeout = 10 * time.Second
+)
+
+// pausable is what a [resumer] needs of a [hypervisor.Domain].
+type pausable interface {
+	State(ctx context.Context) (hypervisor.State, error)
+	FailedDisk(ctx context.Context) (string, error)
+	XML(ctx context.Context, view hypervisor.View) (string, error)
+	Resume(ctx context.Context) error
+}
+
+// resumer is the duty that resumes the guests which Tidemark's errors have paused, if that is safe.
+type resumer struct {
+	log     *slog.Logger
+	files   localFiles
+	ask     askFunc
+	dial    func(_ context.Context, _ Label, image string) (export, error)
+	devices func(_ context.Context, gateway string) ([]device.Device, error)
+
+	subscribed *hypervisor.Conn
+	runs       map[string]*guestRun // by UUID
+}
+
+// guestRun is what a [resumer] remembers of one qemu process. Safety depends on none of it.
+type guestRun struct {
+	id      int32
+	trouble atomic.Pointer[Trouble]
+
+	busy      sync.Mutex // held while the guest is looked at; guards the rest
+	claimed   string     // the live XML, once all its disks are claimed
+	nextClaim time.Time
+	lastError string
+	tries     tries
+}
+
+// settle forgets the last pause of a guest that has stayed free of errors.
+func (run *guestRun) settle() {
+	since := time.Since(run.tries.resumed)
+	if since > steadyAfter {
+		run.trouble.Store(nil)
+	}
+	if since > relapseWindow {
+		run.tries = tries{}
+	}
+}
+
+// tries counts the resumes after which a guest paused again, although its gateway knows of no cause that passes.
+type tries struct {
+	count   int
+	cause   string // the disk, and the gateway's reply
+	resumed time.Time
+}
+
+// next returns the tries after one more resume, and whether that is worth making.
+func (t tries) next(disk string, gateway deviceproto.Reply, now time.Time) (_ tries, worthwhile bool) {
+	cause, most := fmt.Sprint(disk, gateway.Detached, gateway.Setbacks), triesMax
+	if gateway.Detached {
+		most = detachedTriesMax
+	}
+	if cause != t.cause {
+		t.count = 0
+	}
+	return tries{t.count + 1, cause, now}, t.count < most
+}
+
+func newResumer(log *slog.Logger) *resumer {
+	return &resumer{log: log, ask: askGateway, dial: dialGateway, devices: func(ctx context.Context, gateway string) ([]device.Device, error) {
+		return Mapper(gateway).List(ctx)
+	}}
+}
+
+// round is a [duty].
+func (r *resumer) round(ctx context.Context, host Host, domains []watched) (all []Trouble) {
+	if err := r.setUp(ctx, host.Conn); err != nil {
+		r.log.Warn("the watch over disk errors is incomplete", "error", err)
+	}
+	runs := map[string]*guestRun{}
+	for _, d := range domains {
+		if !d.state.Active() || !d.live.protected() || !d.live.label().resumable() {
+			continue
+		}
+		run := r.runs[d.UUID]
+		if run == nil || run.id != d.handle.Run() {
+			run = &guestRun{id: d.handle.Run()}
+		}
+		runs[d.UUID] = run
+		if t := run.trouble.Load(); t != nil {
+			all = append(all, d.trouble(t.Kind, t.Detail))
+		}
+		if image, err := os.ReadFile(r.files.path(errorsFile(d.UUID))); err == nil {
+			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+string(image)))
+		}
+		if run.busy.TryLock() {
+			go func() {
+				defer run.busy.Unlock()
+				r.tend(ctx, run, d)
+			}()
+		}
+	}
+	r.runs = runs
+	return all
+}
+
+// setUp subscribes to a new connection's errors, and tells commands and the hook that this host resumes its guests.
+func (r *resumer) setUp(ctx context.Context, conn *hypervisor.Conn) error {
+	if r.subscribed != conn {
+		err := conn.OnReportedError(ctx, func(d *hypervisor.Domain, alias string) {
+			if err := r.noteError(ctx, d, alias); err != nil {
+				r.log.Warn("a guest has got an I/O error", "domain", d.Name(), "error", err)
+			}
+		})
+		if err != nil {
+			return err
+		}
+		r.subscribed = conn
+	}
+	if file := path.Join(permitFolder, watcherFile); !r.files.exists(file) {
+		return r.files.Touch(ctx, file)
+	}
+	return nil
+}
+
+func (r *resumer) noteError(ctx context.Context, handle *hypervisor.Domain, alias string) error {
+	if r.files.exists(errorsFile(handle.UUID())) {
+		return nil
+	}
+	d, err := describe(ctx, handle, hypervisor.Live)
+	if k, own := lists.Find(d.ownDisks(), func(k domainDisk) bool { return k.Alias.Name == alias }); own {
+		return r.files.write(errorsFile(d.UUID), []byte(k.image()))
+	}
+	return err
+}
+
+func (r *resumer) tend(ctx context.Context, run *guestRun, d watched) {
+	var err error
+	if d.state == hypervisor.Paused {
+		err = r.tendPaused(ctx, run, d.handle)
+	} else {
+		err = r.tendRunning(ctx, run, d.handle, d.live)
+	}
+	if err != nil && ctx.Err() == nil && err.Error() != run.lastError {
+		run.lastError = err.Error()
+		r.log.Warn("a guest may not be resumed after a disk error", "domain", d.Name, "error", err)
+	}
+}
+
+// tendRunning claims the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
+func (r *resumer) tendRunning(ctx context.Context, run *guestRun, handle pausable, d domain) error {
+	run.settle()
+	if run.claimed == d.text || time.Now().Before(run.nextClaim) {
+		return nil
+	}
+	run.nextClaim = time.Now().Add(claimInterval)
+	c, err := r.files.claims(d)
+	if err != nil {
+		return err
+	}
+	// A guest that was given up and resumed by hand is still not trusted.
+	if c.Never != "" || !slices.ContainsFunc(d.ownDisks(), c.lacks) {
+		run.claimed, run.nextClaim = d.text, time.Time{}
+		return nil
+	}
+	before := maps.Clone(c.Disks)
+	failure := c.claimAll(ctx, r.ask, d)
+	if maps.Equal(before, c.Disks) {
+		return failure
+	}
+	// A qemu that has paused meanwhile may have reconnected, to other content than its guest knows.
+	if state, err := handle.State(ctx); state != hypervisor.Running {
+		return err
+	}
+	return errors.Join(failure, r.files.storeClaims(d.UUID, c))
+}
+
+// tendPaused resumes a guest, or notes why it does not.
+func (r *resumer) tendPaused(ctx context.Context, run *guestRun, handle pausable) error {
+	target, err := handle.FailedDisk(ctx)
+	if target == "" {
+		run.settle()
+		return err
+	}
+	text, err := handle.XML(ctx, hypervisor.Live)
+	if err != nil {
+		return err
+	}
+	d, err := parseDomain(text)
+	failed, ours := lists.Find(d.ownDisks(), func(k domainDisk) bool { return k.Target.Dev == target })
+	if !ours {
+		run.trouble.Store(nil)
+		return err
+	}
+	c, err := r.files.claims(d)
+	if err != nil {
+		return err
+	}
+	report := func(kind condition.Name, detail string) { run.trouble.Store(&Trouble{Kind: kind, Detail: detail}) }
+	if c.Never != "" {
+		report(condition.GuestNotResumed, c.Never)
+		return nil
+	}
+	reply, err := r.checkDisks(ctx, d, c, failed)
+	next, worthwhile := run.tries.next(target, reply, time.Now())
+	if err == nil && worthwhile {
+		err = r.checkPermit(ctx, d)
+	}
+	switch {
+	case fault.CodeOf(err) == deviceproto.Ended:
+		c.Never = err.Error()
+		report(condition.GuestNotResumed, c.Never)
+		return r.files.storeClaims(d.UUID, c)
+	case err != nil:
+		report(condition.GuestPaused, err.Error())
+		return nil
+	case !worthwhile:
+		report(condition.GuestPausesAgain, "the requests to "+failed.image()+" fail")
+		return nil
+	}
+	if still, err := handle.FailedDisk(ctx); still == "" { // the checks took time
+		return err
+	}
+	if time.Since(run.tries.resumed) > relapseWindow {
+		r.log.Info("a guest is resumed", "domain", d.Name, "image", failed.image())
+	}
+	run.tries = next
+	report(condition.GuestPaused, "a request to "+failed.image()+" has failed, and is tried again")
+	return handle.Resume(ctx)
+}
+
+// never returns the error of a guest that must stay paused for good. Any other error is a reason to wait.
+func never(format string, args ...any) error { return fault.New(deviceproto.Ended, format, args...) }
+
+// checkDisks succeeds if all disks are served, and are as the guest has left them. It returns the reply for the failed one.
+func (r *resumer) checkDisks(ctx context.Context, d domain, c claims, failed domainDisk) (ofFailed deviceproto.Reply, _ error) {
+	if d.Metadata.Move.Stage == "switching" { // the guest must not write until its definition is durable
+		return ofFailed, errors.New("a move of one of its disks has not finished")
+	}
+	for _, k := range d.ownDisks() {
+		reply, err := r.checkDisk(ctx, d, c, k)
+		switch {
+		case fault.CodeOf(err) == fault.Usage:
+			return reply, errors.New("its gateway runs an earlier release, and must be restarted")
+		case errors.Is(err, context.DeadlineExceeded):
+			return reply, fmt.Errorf("%s is not served", k.image())
+		case err != nil:
+			return reply, fmt.Errorf("%s: %w", k.image(), err)
+		case k == failed:
+			ofFailed = reply
+		}
+	}
+	return ofFailed, nil
+}
+
+func (r *resumer) checkDisk(ctx context.Context, d domain, c claims, k domainDisk) (reply deviceproto.Reply, err error) {
+	req := deviceproto.Request{Verb: deviceproto.Vouch, ID: d.UUID, Image: k.image(), Process: c.Process}
+	switch found, noted := c.Disks[k.key()]; {
+	case k.Source.Dev != "":
+		req.Process, err = 0, r.checkDevice(ctx, d.label().Gateway, k.image())
+	case !noted:
+		err = never("the gateway was not keeping it for the guest when that paused")
+	case found != "":
+		if err = c.claim(ctx, r.ask, d, k); err == nil {
+			err = r.files.storeClaims(d.UUID, c)
+		}
+	}
+	if err != nil {
+		return reply, err
+	}
+	return r.ask(ctx, d.label().Gateway, req)
+}
+
+// checkDevice relies on the promise of a device: it fails for good rather than continue on other content.
+func (r *resumer) checkDevice(ctx context.Context, gateway, image string) error {
+	all, err := r.devices(ctx, gateway)
+	if err != nil {
+		return err
+	}
+	switch d, _ := lists.Find(all, func(d device.Device) bool { return d.Image == image && !d.ReadOnly }); d.State {
+	case device.Connected:
+		return nil
+	case device.Waiting:
+		return errors.New("its device waits for the gateway")
+	default:
+		return never("its device has failed")
+	}
+}
+
+// checkPeers fails while a start would wait for other sites, one of which may run the guest by now.
+func (r *resumer) checkPeers(ctx context.Context, l Label) error {
+	reply, err := r.ask(ctx, l.Gateway, deviceproto.Request{Verb: deviceproto.Peers, Image: l.Directory + "/" + record.ImageName})
+	if err != nil || reply.Awaited == nil {
+		return err
+	}
+	settings, _ := os.ReadFile(r.files.path(SettingsFile)) // the file is optional
+	if why := peerWait(*reply.Awaited, string(settings), l.Directory); why != "" {
+		return errors.New(why)
+	}
+	return nil
+}
+
+// checkPermit succeeds if the primary's record lets this host run the guest.
+func (r *resumer) checkPermit(ctx context.Context, d domain) error {
+	ctx, cancel := context.WithTimeout(ctx, permitTimeout)
+	defer cancel()
+	image, err := r.dial(ctx, d.label(), record.ImageName)
+	if err != nil {
+		return fault.New(fault.NotReady, "its record is not served: %v", err)
+	}
+	defer func() { _ = image.Close(ctx) }()              // it has not written
+	if err := r.checkPeers(ctx, d.label()); err != nil { // first, because their answer may turn the gateway to another site
+		return err
+	}
+	stored, err := record.Read(ctx, image)
+	if err != nil {
+		cancel() // a clean disconnect would end a loss
+		return fault.New(fault.NotReady, "its record cannot be read: %v", err)
+	}
+	p, err := loadPermits(ctx, r.files, d.UUID)
+	switch {
+	case err != nil:
+		return err
+	case stored.UUID != d.UUID || !p.holds(stored.Permit) && !p.holds(stored.Incoming):
+		return never("this host no longer has its permit")
+	case stored.Incoming.Token != "":
+		return errors.New("its migration has not ended")
+	case image.ReadOnly():
+		return errors.New("its gateway serves no primary")
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package guest
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/device"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/status/condition"
+)
+
+// pausingGuest is a domain that pauses again after each resume, with its gateway.
+type pausingGuest struct {
+	*hookHost
+	other   *hookHost
+	state   hypervisor.State
+	failed  string
+	resumes int
+	full    bool
+	reply   deviceproto.Reply
+	refusal error
+	device  device.State
+}
+
+func (g *pausingGuest) State(context.Context) (hypervisor.State, error)      { return g.state, nil }
+func (g *pausingGuest) FailedDisk(context.Context) (string, error)           { return g.failed, nil }
+func (g *pausingGuest) XML(context.Context, hypervisor.View) (string, error) { return g.xml, nil }
+
+func (g *pausingGuest) Resume(context.Context) error {
+	if g.resumes++; g.full {
+		g.reply.Setbacks += "+"
+	}
+	return nil
+}
+
+func (g *pausingGuest) resumer() *resumer {
+	return &resumer{
+		log: slog.New(slog.DiscardHandler), files: g.files,
+		ask: func(context.Context, string, deviceproto.Request) (deviceproto.Reply, error) {
+			return g.reply, g.refusal
+		},
+		dial: func(context.Context, Label, string) (export, error) { return g.image, nil },
+		devices: func(context.Context, string) ([]device.Device, error) {
+			return []device.Device{{Image: "vms/web/vda", State: g.device}}, nil
+		},
+	}
+}
+
+// boot gives the guest a new process, which the watcher takes to be running.
+func (g *pausingGuest) boot(process string, state hypervisor.State) {
+	g.state = state
+	g.must(g.files.write("/run/libvirt/qemu/web.pid", []byte(process)))
+	d, err := parseDomain(g.xml)
+	g.must(err)
+	g.must(g.resumer().tendRunning(g.t.Context(), &guestRun{}, g, d))
+}
+
+// watch makes the rounds of a new watcher, and returns its last trouble.
+func (g *pausingGuest) watch(rounds int) condition.Name {
+	var run guestRun
+	for range rounds {
+		g.must(g.resumer().tendPaused(g.t.Context(), &run, g))
+	}
+	if t := run.trouble.Load(); t != nil {
+		return t.Kind
+	}
+	return ""
+}
+
+func (g *pausingGuest) onDevice(state device.State) {
+	g.device, g.xml = state, strings.Replace(g.xml, "protocol='nbd' name='", "dev='"+device.LinksDefault+"/", 1)
+}
+
+func TestWhichPausedGuestsAreResumed(t *testing.T) {
+	t.Parallel()
+	const rounds = triesMax + 2
+	for name, c := range map[string]struct {
+		event   func(*pausingGuest)
+		resumes int
+		want    condition.Name
+	}{
+		"a bad block":          {func(*pausingGuest) {}, triesMax, condition.GuestPausesAgain},
+		"a full disk":          {func(g *pausingGuest) { g.full = true }, rounds, condition.GuestPaused},
+		"qemu reconnects":      {func(g *pausingGuest) { g.reply.Detached = true }, rounds, condition.GuestPaused},
+		"paused by a person":   {func(g *pausingGuest) { g.failed = "" }, 0, ""},
+		"another disk's error": {func(g *pausingGuest) { g.failed = "vdb" }, 0, ""},
+		"no site":              {func(g *pausingGuest) { g.refusal = context.DeadlineExceeded }, 0, condition.GuestPaused},
+		"an earlier gateway":   {func(g *pausingGuest) { g.refusal = fault.New(fault.Usage, "upgrade it") }, 0, condition.GuestPaused},
+		"the permit has moved": {func(g *pausingGuest) { g.other.takeOver() }, 0, condition.GuestNotResumed},
+		"claimed too late":     {func(g *pausingGuest) { g.boot("8", hypervisor.Paused) }, 0, condition.GuestNotResumed},
+		"a device":             {func(g *pausingGuest) { g.full = true; g.onDevice(device.Connected) }, rounds, condition.GuestPaused},
+		"a failed device":      {func(g *pausingGuest) { g.onDevice(device.Failed) }, 0, condition.GuestNotResumed},
+		"a disk is switched": {func(g *pausingGuest) {
+			g.xml = strings.Replace(g.xml, "<metadata>", `<metadata><move xmlns="urn:tidemark:move:1" stage="switching"/>`, 1)
+		}, 0, condition.GuestPaused},
+		"peers are awaited": {func(g *pausingGuest) {
+			g.reply.Awaited = &deviceproto.Awaited{Sites: []string{"west"}}
+		}, 0, condition.GuestPaused},
+		"given up earlier": {func(g *pausingGuest) {
+			g.refusal = never("evicted")
+			g.watch(1)
+			g.refusal = nil
+		}, 0, condition.GuestNotResumed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			g := &pausingGuest{failed: "vda"}
+			g.hookHost, g.other = twoHookHosts(t)
+			g.boot("7", hypervisor.Running)
+			c.event(g)
+			if got := g.watch(rounds); got != c.want || g.resumes != c.resumes {
+				t.Errorf("%q after %d resumes, want %q after %d", got, g.resumes, c.want, c.resumes)
+			}
+		})
+	}
+}
