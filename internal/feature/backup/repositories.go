@@ -368,6 +368,9 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 	if err == nil {
 		r.readable.Notify()
 	}
+	for _, id := range v.LostBases {
+		r.table.NoteBase(id, true)
+	}
 	result := api.BackupsVerified{Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}}
 	result.Archived = v.Archived
 	if v.Unrecorded != nil {

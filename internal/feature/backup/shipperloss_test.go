@@ -113,9 +113,15 @@ func TestLostBaseIsNamedAndKept(t *testing.T) {
 			if len(s.damagedOf()) != 1 || len(s.damagedOf(moment)) != 1 {
 				s.Error("a verification misses it")
 			}
+			if s.reader.refresh(ctx); len(s.reader.unrestorable()) != 1 {
+				s.Errorf("the status reports %q", s.reader.unrestorable())
+			}
 			_, err = s.opened.Prune(ctx)
 			s.must(err)
 			putBack()
+			if s.reader.refresh(ctx); len(s.reader.unrestorable()) != 0 {
+				s.Errorf("with its head back, the status reports %q", s.reader.unrestorable())
+			}
 			s.demandMoment(moment, s.at())
 
 			s.loseHead()

@@ -24,7 +24,7 @@ const (
 // watch keeps current what the process knows of the repository, until ctx ends. Each service of a process calls it.
 func (r *Repository) watch(ctx context.Context) {
 	for wait.Sleep(ctx, damageInterval) {
-		if r.present.claimRefresh(time.Now()) || len(r.Damage()) > 0 {
+		if r.present.claimRefresh(time.Now()) || len(r.unrestorable()) > 0 {
 			r.refresh(ctx)
 		}
 	}
@@ -33,10 +33,15 @@ func (r *Repository) watch(ctx context.Context) {
 // Report adds the repositories that have damaged backups to a host's report.
 func (all *Repositories) Report(report *api.Report) {
 	for _, r := range all.sorted() {
-		if found := r.Damage(); len(found) > 0 {
-			report.Repositories = append(report.Repositories, api.RepoHealth{Repo: r.name, Damaged: len(found), Newest: found[len(found)-1].ID})
+		if found := r.unrestorable(); len(found) > 0 {
+			report.Repositories = append(report.Repositories, api.RepoHealth{Repo: r.name, Damaged: len(found), Newest: slices.Max(found)})
 		}
 	}
+}
+
+// unrestorable returns the IDs of the backups that are known to be damaged, or to have lost their heads.
+func (r *Repository) unrestorable() []string {
+	return slices.AppendSeq(r.table.LostBases(), maps.Keys(r.causes()))
 }
 
 // refresh reads which backups exist, and which are damaged. After an error, what was known stays: the next backup
@@ -50,6 +55,11 @@ func (r *Repository) refresh(ctx context.Context) {
 	if ids, err := opened.CommittedIDs(ctx); err == nil {
 		r.present.replace(began, ids)
 		_ = opened.ReadFindings(ctx)
+	}
+	for _, id := range r.table.LostBases() {
+		if lost, err := opened.IsStillLost(ctx, id); err == nil && !lost {
+			r.table.NoteBase(id, false)
+		}
 	}
 }
 

@@ -35,6 +35,8 @@ type DamageTable struct {
 type tableState struct {
 	Findings map[string]tableEntry `json:"findings,omitempty"` // by the name of the object
 	Chunks   []chunkName           `json:"chunks,omitempty"`   // damaged, and in no record
+	// LostBases are in no record either, because a listing shows them.
+	LostBases []string `json:"lost_bases,omitempty"`
 }
 
 type tableEntry struct {
@@ -55,6 +57,7 @@ func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) 
 		}
 		s.Chunks = slices.DeleteFunc(s.Chunks, func(c chunkName) bool { return !chunkPattern.MatchString(string(c)) })
 		maps.DeleteFunc(s.Findings, func(name string, e tableEntry) bool { return e.ID == "" || findingID(name) != e.ID })
+		s.LostBases = slices.DeleteFunc(s.LostBases, func(id string) bool { return !IsID(id) })
 		t.save = save
 		t.saved, _ = json.Marshal(s) // texts always encode
 	})
@@ -64,7 +67,7 @@ func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) 
 func (t *DamageTable) current() tableState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := tableState{map[string]tableEntry{}, slices.Clone(t.state.Chunks)}
+	s := tableState{map[string]tableEntry{}, slices.Clone(t.state.Chunks), slices.Clone(t.state.LostBases)}
 	maps.Copy(s.Findings, t.state.Findings)
 	return s
 }
@@ -92,6 +95,19 @@ func (t *DamageTable) Findings() (all []Finding) {
 		}
 	}
 	return slices.CompactFunc(all, func(a, b Finding) bool { return a.ID == b.ID })
+}
+
+// LostBases returns the IDs of the bases that are noted as lost.
+func (t *DamageTable) LostBases() []string { return t.current().LostBases }
+
+// NoteBase records whether a base has lost its head.
+func (t *DamageTable) NoteBase(id string, lost bool) {
+	t.change(func(s *tableState) {
+		s.LostBases = slices.DeleteFunc(s.LostBases, func(other string) bool { return other == id })
+		if lost {
+			s.LostBases = append(s.LostBases, id)
+		}
+	})
 }
 
 // setResult replaces the earlier findings about a backup by those of a reading. earlier must be from before that: a
