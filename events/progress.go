@@ -93,6 +93,8 @@ type Successor struct {
 	At   Instant `json:"at"` // of the promotion, by that site's clock
 	// Replaced is set if the former primary takes no more writes.
 	Replaced bool `json:"replaced,omitempty"`
+	// Recreated is set if that site has since removed the directory, and has a new one of its name. At is then zero.
+	Recreated bool `json:"recreated,omitempty"`
 }
 
 // Origin is the logged mark of a primary at the last contact with it.

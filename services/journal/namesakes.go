@@ -35,6 +35,9 @@ func (d *directory) orderOfNamesake(ctx context.Context, at host.RemoteCopy, our
 func (p *peerCopies) setNamesake(peer events.PeerAdded, order api.Order) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.namesakes[peer.Peer].order != order {
+		p.dir.Wakeup.Notify() // heads name a newer namesake
+	}
 	delete(p.copies, peer.Peer)
 	p.noCopy[peer.Peer], p.namesakes[peer.Peer] = time.Now(), namesake{peer.Site, order}
 }

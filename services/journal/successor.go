@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/proto/api"
 )
 
 // successor returns the site that was promoted over this primary, or nil. Heads tell it to the replicas, which need not
@@ -14,6 +15,9 @@ func (d *dirResources) successor() *events.Successor {
 	}
 	if s := d.peerCopies.split(); s != nil && s.Theirs.Primary && s.PromotedOver != nil {
 		return &events.Successor{Site: s.Peer, At: s.PromotedOver.At}
+	}
+	if site := d.peerCopies.withNamesakes(api.Replication{}).RecreatedAt(); site != "" {
+		return &events.Successor{Site: site, Recreated: true}
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/rpc"
 )
 
@@ -46,4 +47,10 @@ func OrderOf(here, there SharedDirectory) Order {
 		return Older
 	}
 	return Newer
+}
+
+// RecreatedAt returns a site that has removed a primary's directory and created a new one of its name, or "".
+func (r Replication) RecreatedAt() string {
+	site, _ := lists.Find(r.Namesakes, func(site string) bool { return r.NamesakeOrder[site] == Newer })
+	return site
 }

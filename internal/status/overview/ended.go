@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -87,10 +86,4 @@ func (m Map) namesakeHint(site string, rows, all []Row) string {
 	offer("", "keep the one here: ", site, m.Site.Name)
 	offer("", "keep the one there: ", "", site)
 	return strings.Join(do, Or)
-}
-
-// recreatedAt returns a site that has removed a primary's directory and created a new one of its name, or "".
-func (m Mirror) recreatedAt() string {
-	site, _ := lists.Find(m.Namesakes, func(site string) bool { return m.NamesakeOrder[site] == api.Newer })
-	return site
 }

@@ -52,6 +52,10 @@ func (m Mirror) silenceOf(c sharedCause) string {
 // successorWarning reports a replica that follows a former primary. Only that site can end this without a loss.
 func (row Row) successorWarning() Warning {
 	successor, former := row.Successor.Site, cmp.Or(row.Primary, "its former primary")
+	if row.Successor.Recreated {
+		return row.warning(condition.ReplicaStalled, "choose one, as the status at "+former+" offers",
+			"it follows %s, but %s has removed that directory, and has a newer one of its name", former, successor)
+	}
 	do := "both take writes: choose one, as the status at " + former + " offers"
 	if row.Successor.Replaced {
 		do = "fail back at " + former + Or + "let this site reach " + successor + " as a peer, and it turns there by itself"

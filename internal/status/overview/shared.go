@@ -61,7 +61,7 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 	}
 	if m.lostSite != "" {
 		all = append(all, sharedCause{api.ReplicaSilent, m.lostSite})
-	} else if m.recreatedAt() != "" { // a replica at a third site does not help
+	} else if m.RecreatedAt() != "" { // a replica at a third site does not help
 		all = append(all, sharedCause{outdated, m.Pool()})
 	} else if m.Missing() && m.Replaces == nil {
 		all = append(all, sharedCause{missing, m.Pool()})
@@ -125,8 +125,8 @@ func (c sharedCause) warning(rows, all []Row, m Map, now time.Time) Warning {
 		return Warn(c.condition(), "pool "+c.of, "no site is primary of "+directoryNames(rows),
 			"promote it at the site that is to take writes"+Or+"take them here: "+m.commandsAt("", rows, "mirror", "promote"))
 	case outdated:
-		at := first.recreatedAt()
-		there := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return r.recreatedAt() != at })
+		at := first.RecreatedAt()
+		there := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return r.RecreatedAt() != at })
 		return Warn(c.condition(), "pool "+c.of, "another site has a newer directory in place of "+directoryNames(rows), m.namesakeHint(at, there, all))
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
@@ -317,7 +317,7 @@ func (m Mirror) ReplicaRemark() string {
 			return "no replica"
 		}
 		if t.state == outdated {
-			return "site " + m.recreatedAt() + " has a newer directory of this name"
+			return "site " + m.RecreatedAt() + " has a newer directory of this name"
 		}
 		all = append(all, "replica "+t.of+" is "+string(t.state)+m.silenceOf(t))
 	}

@@ -32,7 +32,7 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 		return a
 	}
 	a.Known, a.Synchronous = h.dating != undated, !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
-	if s := h.successor(claim); s != nil { // nothing was ever heard of its writes
+	if s := h.successor(claim); s != nil && !s.Recreated { // nothing was ever heard of its writes
 		a.Site, a.LastSeen, a.Synchronous, a.Measured = s.Site, min(a.LastSeen, s.At), false, false
 	}
 	if head.Position > received.Position {

@@ -333,7 +333,7 @@ func (p *primaryState) earliestStamp() events.Instant {
 	if p.seen() {
 		at = min(at, p.head.At+events.Instant(p.confirmedFor()))
 	}
-	if s := p.successor(nil); s != nil {
+	if s := p.successor(nil); s != nil && !s.Recreated {
 		at = min(at, s.At)
 	}
 	return min(at, cmp.Or(p.earliest, at))

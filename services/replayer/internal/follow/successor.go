@@ -38,7 +38,7 @@ func (p *primaryState) successor(last *events.TagClaimed) *events.Successor {
 // secondsSince returns for how long a successor, which may be nil, has been primary. No message orders its promotion
 // with anything here, so this alone compares the clocks of two sites.
 func secondsSince(s *events.Successor, now time.Time) float64 {
-	if s == nil {
+	if s == nil || s.Recreated {
 		return 0
 	}
 	return max(now.Sub(s.At.Time()), time.Second).Seconds()
