@@ -49,6 +49,9 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 	if len(awaited.Sites) == 0 || awaited.For >= bound || slices.Contains(exempt, directory) {
 		return ""
 	}
+	if awaited.Offline {
+		return "its site has started without a network, and tries for some seconds to ask " + strings.Join(awaited.Sites, " and ")
+	}
 	return fmt.Sprintf("its site was down for long, and %s may have taken it over; the wait ends within %d min%s",
 		strings.Join(awaited.Sites, " or "), (bound-awaited.For-1)/time.Minute+1, remark)
 }

@@ -24,6 +24,8 @@ const (
 	longAbsence = 10 * time.Minute
 	// returnMax is how long a node remembers that it has returned from a long absence.
 	returnMax = 24 * time.Hour
+	// networkGrace lets the network of a booting machine come up. The site starts before it, and could ask nobody.
+	networkGrace = 30 * time.Second
 )
 
 // presenceRecord says when a node last ran, and what has happened since its last long absence.
@@ -124,7 +126,12 @@ func (p *presence) awaited(id events.DirectoryID, sites []string, now time.Time)
 
 // awaitedPeers returns that field of [api.AttachReply].
 func (d *dirResources) awaitedPeers() api.AwaitedPeers {
-	return d.presence.awaited(d.dir.ID, d.unconfirmedBy(), time.Now())
+	sites := d.unconfirmedBy()
+	awaited := d.presence.awaited(d.dir.ID, sites, time.Now())
+	if ran := time.Since(d.readyAt); len(awaited.Sites) == 0 && len(sites) > 0 && ran < networkGrace && d.startQuery.offline.Load() {
+		return api.AwaitedPeers{Sites: sites, For: ran, Offline: true}
+	}
+	return awaited
 }
 
 // unconfirmedBy returns the sites that may have taken the directory over without this primary having given way.

@@ -2,8 +2,12 @@ package journal
 
 import (
 	"context"
+	"errors"
+	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -34,6 +38,7 @@ type startQuery struct {
 	once    sync.Once
 	pools   map[string][]*peerAnswer
 	expired <-chan struct{}
+	offline atomic.Bool // a peer could not even be dialed
 }
 
 // peerAnswer is what one peer says about one pool.
@@ -81,6 +86,7 @@ func (q *startQuery) start() {
 			q.pools[pool] = append(q.pools[pool], a)
 			asking.Go(func() {
 				if err := q.ask(ctx, a); err != nil {
+					q.offline.CompareAndSwap(false, lacksNetwork(err))
 					q.deps.Log.Info("a peer could not be asked whether it has taken over", "site", peer.Site, "pool", pool, "error", err)
 				}
 			})
@@ -90,6 +96,12 @@ func (q *startQuery) start() {
 		asking.Wait()
 		cancel()
 	}()
+}
+
+// lacksNetwork tells a machine without a route or a name server from a peer that is down.
+func lacksNetwork(err error) bool {
+	_, unresolved := errors.AsType[*net.DNSError](err)
+	return unresolved || errors.Is(err, syscall.ENETUNREACH)
 }
 
 // ask fills in one peer's answer. Unlike [splitBrainWatch] it dials only once, so that a refusal costs no time.

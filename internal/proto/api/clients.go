@@ -91,6 +91,8 @@ type AttachReply struct {
 type AwaitedPeers struct {
 	Sites []string      `json:"sites"`
 	For   time.Duration `json:"for"` // how long the site has run since
+	// Offline is set if the absence was short, but the site has just started without a network. That ends by itself.
+	Offline bool `json:"offline,omitempty"`
 }
 
 // ClientRequest names a client by its id or its name. An empty name selects all absent clients.

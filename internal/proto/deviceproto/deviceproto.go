@@ -118,6 +118,8 @@ type Reply struct {
 type Awaited struct {
 	Sites []string      `json:"sites"`
 	For   time.Duration `json:"for"` // how long its own has run since
+	// Offline is set if the absence was short, but the site has just started without a network. That ends by itself.
+	Offline bool `json:"offline,omitempty"`
 }
 
 // Version returns a text that stays the same while [Inspect] finds the same image with the same content.
