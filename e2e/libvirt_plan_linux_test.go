@@ -93,7 +93,7 @@ func TestLibvirtPlanCheck(t *testing.T) {
 	p.says(p.standby.run(p.west, "drill", "--plan", p.plan("volumes = 'iso'")), 0, "passed")
 	p.says(p.standby.run(p.west, "plan", "check", p.standby.write("smallest.yaml", "scope: vms\nvolumes: iso")), 0, "its agent answers")
 	p.says(p.standby.run(p.west, "failover", "--plan", p.standby.path("smallest.yaml")), 5, "east1 has its disks open")
-	p.says(p.west.run("failover", "--plan", p.plan(), "--dry-run", "-o", "json"), 0, `"runs_on"`, `"steps"`, `"plan": "plan"`)
+	p.says(p.west.run("failover", "--plan", p.plan(powerOff), "--dry-run", "-o", "json"), 0, `"runs_on"`, `"steps"`, `"plan": "plan"`)
 	p.says(p.west.run("failover", "--plan", p.plan(), "--at", "tuesday 14:00"), 5, "a time is written like")
 	p.says(check(`sites.west.networks.default = "lan"`, "guests.g0 = {}"), 5, `no network "lan"`, "did you mean vms/g00")
 	p.says(check(`sites.west.gateway = "/run/tidemark-gateway/other"`), 5, "has no gateway")
@@ -123,7 +123,8 @@ func TestLibvirtPlanCheck(t *testing.T) {
 func TestLibvirtPlanMovesSingleGuests(t *testing.T) {
 	p := startPlannedSites(t, 2)
 	p.home.virsh("destroy", "g01")
-	p.says(p.west.run("failover", "--plan", p.plan()), 5, "g00 has not shut down", "stayed")
+	p.says(p.west.run("failover", "--plan", p.plan()), 5, "vms/g00: it is paused", "nothing was changed")
+	p.says(p.west.run("failover", "--plan", p.plan(), "--ignore-problems"), 5, "g00 has not shut down", "stayed")
 	p.runAt(p.home, 1, "g00")
 	p.runAt(p.standby, 1, "g01")
 	p.home.qemuIO("g00", 0, "write -f -P 2 1M 4k")

@@ -147,6 +147,10 @@ func TestMirrorCommandsAskOnATerminal(t *testing.T) {
 
 	east.kill()
 	west.demandNoQuestion("mirror promote --force vms/d2")
+	west.demandQuestion("failover --force vms/d3", "vms/d3: what may be lost: any writes", "n\n", exitRefused)
+	west.must("failover", "--force", "vms/d3")
+	west.demandNoQuestion("failover --force vms/d3")
+	west.demandNoQuestion("failover --force --yes vms/d4")
 	west.demandQuestion("mirror remove vms/d1", "may be the last copy of 1 image", "y\n", 0)
 	west.demandQuestion("mirror remove --force vms/d1", "may be the last one", "n\n", exitRefused)
 	west.demandQuestion("mirror peer remove vms east", "if it returns, it takes writes", "n\n", exitRefused)

@@ -24,6 +24,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/auth/sshsigner"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/redact"
@@ -56,6 +57,8 @@ type Config struct {
 	// ReadState folds the control streams as policy does. If it is nil, queries fail while no policy service runs.
 	ReadState func(context.Context, *bus.Bus) (api.SiteState, error)
 
+	// Signer, if set, replaces Creds. The client closes it.
+	Signer *sshsigner.Signer
 	// Context names the stored context that URL, Creds and CA come from, or is empty.
 	Context string
 	// Unselected, if set, says that URL is the default because none of the stored contexts is selected.
@@ -96,6 +99,9 @@ func (c *Client) FromLog() bool { return c.fromLog }
 func (c *Client) Close() {
 	if c.bus != nil && !c.borrowed {
 		c.bus.Close()
+	}
+	if c.cfg.Signer != nil && !c.borrowed {
+		c.cfg.Signer.Close()
 	}
 }
 

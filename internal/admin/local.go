@@ -26,6 +26,12 @@ func (cfg Config) dial() (*bus.Bus, error) {
 	if noKey == nil {
 		to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
 	}
+	if cfg.Signer != nil {
+		if _, err := cfg.Signer.Greeting(); err != nil { // it would otherwise look like a silent NATS server
+			return nil, err
+		}
+		to.Options = append(slices.Clip(to.Options), cfg.Signer.Option)
+	}
 	to.Options = append(slices.Clip(to.Options), detour.Allow(api.ProbeQuorum))
 	b, err := bus.Connect(to)
 	if err == nil {
@@ -56,6 +62,9 @@ func (cfg Config) localOperator() ([]nats.Option, error) {
 func (c *Client) GatewaySite() gateway.Site {
 	if operator, err := c.cfg.localOperator(); err == nil {
 		return gateway.Site{URL: c.cfg.URL, Options: operator}
+	}
+	if c.cfg.Signer != nil {
+		return gateway.Site{URL: c.cfg.URL, CA: c.cfg.CA, Options: []nats.Option{c.cfg.Signer.Option}}
 	}
 	return gateway.Site{URL: c.cfg.URL, Creds: c.cfg.Creds, CA: c.cfg.CA}
 }

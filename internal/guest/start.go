@@ -49,6 +49,8 @@ type StartOptions struct {
 	Drill        bool   // label the copy, so that [Sync] skips it and [Remove] accepts it
 	Metadata     string // further XML for the domain's <metadata>
 	Force        bool   // start although the guest may run elsewhere, or the directory may lack some of its writes
+	// StayOff gives the host the definition and the permit, but neither starts the guest nor sets its autostart.
+	StayOff bool
 	// DryRun only checks that the host could define the guest. It works at a replica, and while the guest runs.
 	DryRun bool
 	// Backup starts the guest with no site, from `backup serve` at the host's socket. It is "latest", an ID or a time.
@@ -146,6 +148,9 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 		if err := s.takeOver(ctx, image); err != nil {
 			return err
 		}
+	}
+	if s.options.StayOff {
+		return nil
 	}
 	return s.boot(ctx)
 }
@@ -284,7 +289,7 @@ func (s *starter) define(ctx context.Context, permitted bool) error {
 	if s.result.Domain = d; current {
 		return nil
 	}
-	if err := d.SetAutostart(ctx, s.stored.Autostart && !s.isCopy); err != nil {
+	if err := d.SetAutostart(ctx, s.stored.Autostart && !s.isCopy && !s.options.StayOff); err != nil {
 		return err
 	}
 	if saved, err := d.HasManagedSave(ctx); err != nil || !saved {

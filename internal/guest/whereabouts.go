@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 )
 
@@ -13,6 +14,7 @@ type Presence struct {
 	Label
 	Domain string
 	Active bool
+	Paused bool
 }
 
 // Guests returns the host's protected domains, except those of drills. It needs no site.
@@ -20,7 +22,7 @@ func (h Host) Guests(ctx context.Context) (all []Presence, _ error) {
 	domains, err := h.domains(ctx)
 	for _, d := range domains {
 		if d.protected() && !d.label().Drill {
-			all = append(all, Presence{d.label(), d.Name, d.state.Active()})
+			all = append(all, Presence{d.label(), d.Name, d.state.Active(), d.state == hypervisor.Paused})
 		}
 	}
 	return all, err

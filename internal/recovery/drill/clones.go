@@ -53,7 +53,22 @@ func (r *run) find(ctx context.Context) error {
 	for name, err := range r.plan.Missing(slices.Collect(maps.Keys(r.guests))) {
 		r.addMissing(name, err)
 	}
+	r.leaveOff()
 	return nil
+}
+
+// leaveOff drops the guests that the plan does not start. One that could not move still fails the drill.
+func (r *run) leaveOff() {
+	for _, g := range r.remaining() {
+		switch name := g.source.Name; {
+		case !r.plan.KeepsOff(name):
+		case len(g.Problems) > 0:
+			g.excluded, g.Detail = true, plan.KeptOff
+		default:
+			delete(r.guests, name)
+			r.report.Notes = append(r.report.Notes, name+" was left out: "+plan.KeptOff)
+		}
+	}
 }
 
 // findUnmirrored fails the directories of the scope that only other sites have.

@@ -90,7 +90,7 @@ func (r Report) GuestsPassed() int { return lists.Count(r.Guests, Guest.Passed) 
 
 // Caveat qualifies [Report.GuestsPassed] if some of them had no check, and is otherwise empty.
 func (r Report) Caveat() string {
-	if n := lists.Count(r.Guests, func(g Guest) bool { return g.Passed() && g.State != plan.Up }); n > 0 {
+	if n := lists.Count(r.Guests, func(g Guest) bool { return g.Passed() && g.State == plan.Running }); n > 0 {
 		return fmt.Sprintf(" (%d without a check: started, but not shown to have booted)", n)
 	}
 	return ""
@@ -127,7 +127,7 @@ func (r *Report) conclude(from time.Time) {
 	if r.Recovery.Missed() {
 		r.Problems = append(r.Problems, fmt.Sprintf("the guests took %s to come up, and the target is %s",
 			quantity.Seconds(slowest), quantity.Seconds(r.Recovery.TargetSeconds)))
-	} else if slices.ContainsFunc(r.Guests, func(g Guest) bool { return g.State != plan.Up }) {
+	} else if slices.ContainsFunc(r.Guests, func(g Guest) bool { return g.State != plan.Up && g.State != plan.Off }) {
 		r.Recovery.Seconds = nil // without a check, a target can be missed, but not met
 	}
 	if r.DataAge.Missed() && len(r.Problems) == 0 { // a replica has aged since it was inspected

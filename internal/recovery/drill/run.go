@@ -25,6 +25,8 @@ const removalTimeout = 2 * time.Minute
 type Drill struct {
 	File string // of the plan
 	Site guest.Site
+	// Host is as in [plan.Plan].
+	Host string
 	// At is the moment to clone, or zero for the newest. Moment is how the user wrote it.
 	At     api.PointInTime
 	Moment string
@@ -104,6 +106,7 @@ func (r *run) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	p.Host = r.Host
 	r.plan, r.owner = p, ownerOf(site.UUID, p.Name)
 	r.report.Plan, r.report.File, r.report.Scope = p.Name, p.File, p.Scope.String()
 	r.report.DataAge.TargetSeconds, r.report.Recovery.TargetSeconds = p.Targets.DataAge.Seconds(), p.Targets.RecoveryTime.Seconds()

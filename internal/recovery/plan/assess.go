@@ -22,6 +22,10 @@ import (
 // dataAgeDefault is the age at which a replica is stale if the plan has no target.
 const dataAgeDefault = 15 * time.Minute
 
+// reachRemedy says how a move finds a site's hypervisors.
+const reachRemedy = "in the plan, name each site's hypervisors by URIs that work from this machine, " +
+	"or name none and store the remote site with `tidemark context add NAME --ssh root@HOST`"
+
 // assessment is what follows from a survey.
 type assessment struct {
 	Readiness
@@ -46,6 +50,7 @@ func (s *survey) assess(final bool) *assessment {
 		}
 		if g.isGuest() && s.moves() && !s.Force {
 			a.checkStoppable(g)
+			a.checkActive(g)
 		}
 		if g.momentErr != nil && (final || s.Action != Failback) {
 			a.unsafe.Add(g.name.String(), "it cannot go back to that moment: "+g.momentErr.Error(), "")
@@ -82,6 +87,10 @@ func (a *assessment) checkSites() {
 		}
 	}
 	for _, h := range s.hosts {
+		if other, found := lists.Find(h.aliases, func(o *host) bool { return o.here != h.here }); found {
+			a.Problems.Add("", fmt.Sprintf("the hypervisors of site %s (%s) and site %s (%s) are one host, so the guests would not change hosts: %s",
+				h.site, h.uri, other.site, other.uri, reachRemedy), "")
+		}
 		switch {
 		case h.err == nil:
 		case h.here:
@@ -130,7 +139,7 @@ func (a *assessment) checkGuest(g *member) {
 	if disks := g.record.Unprotected(); len(disks) > 0 {
 		a.problem(g, "these disks are not protected, and stay at its host: %s; repeat `guest protect` there", strings.Join(disks, ", "))
 	}
-	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent {
+	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent && !s.Plan.KeepsOff(name) {
 		a.problem(g, "its check asks the guest agent, but %v", ErrNoAgent)
 	}
 	chosen := g.trials[a.placed[g]]
@@ -178,7 +187,7 @@ func (c localCopy) flaw(t Targets) (why string) {
 
 // checkStoppable makes sure that a planned move knows where a guest runs.
 func (a *assessment) checkStoppable(g *member) {
-	const remedy = "name its hypervisor in the plan, by a URI that works from this machine"
+	const remedy = "name its hypervisor in the plan, by a URI that works from this machine, or store its site with `tidemark context add NAME --ssh root@HOST`"
 	why := ""
 	switch active := g.active(); {
 	case len(active) > 1:
@@ -190,6 +199,29 @@ func (a *assessment) checkStoppable(g *member) {
 		why = "it may be running at the other site: store a context of that site, or " + remedy
 	}
 	a.unsafe.Add(g.name.String(), why, "")
+}
+
+// checkActive looks at a guest that a planned move is going to shut down.
+func (a *assessment) checkActive(g *member) {
+	s, paused := a.survey, &a.Problems
+	if s.Plan.PowerOff {
+		paused = &a.Warnings
+	}
+	answers := func(h *host) bool { return !h.here && h.err == nil }
+	silent := func(h *host) bool { return !h.here && h.err != nil }
+	lookedAway := g.seenAway() || slices.ContainsFunc(s.hosts, answers) && !slices.ContainsFunc(s.hosts, silent)
+	for _, i := range g.active() {
+		if i.host.here && g.arrived {
+			continue
+		}
+		if i.Paused {
+			paused.Add(g.name.String(), "it is paused on "+i.host.uri+", and cannot shut down: resume it if you have paused it, "+
+				"and otherwise see `status` at its site, or power it off", "")
+		}
+		if i.host.here && s.Action == Failback && !lookedAway && !g.survivor {
+			a.problem(g, "it runs on %s, and may also run at the other site, whose hypervisors were not seen: %s", i.host.uri, reachRemedy)
+		}
+	}
 }
 
 func (g *member) seenAway() bool {
@@ -206,6 +238,9 @@ func (a *assessment) place() {
 			a.placed[g] = i.host
 		} else if g.isGuest() {
 			wide, narrow := g.demands(hosts)
+			if s.Plan.KeepsOff(g.name.String()) {
+				wide.Memory, narrow.Memory = 0, 0
+			}
 			anywhere, atHome = append(anywhere, wide), append(atHome, narrow)
 		}
 	}
@@ -251,8 +286,8 @@ func (g *member) demands(hosts []*host) (anywhere, atHome Demand) {
 }
 
 func (a *assessment) prospect(g *member, group string) Prospect {
-	p := Prospect{Guest: g.name.String(), Group: group, DataAgeSeconds: g.copy.age.Seconds()}
-	if g.needs != nil {
+	p := Prospect{Guest: g.name.String(), Group: group, DataAgeSeconds: g.copy.age.Seconds(), Off: a.survey.Plan.KeepsOff(g.name.String())}
+	if g.needs != nil && !p.Off {
 		p.MemoryBytes = g.needs.Memory
 		if c := a.survey.Plan.CheckOf(p.Guest, Failover).orAgent(g.needs.Agent); !c.Empty() {
 			p.Check = c.String()

@@ -36,6 +36,8 @@ type Prospect struct {
 	MemoryBytes    uint64  `json:"memory_bytes"`
 	DataAgeSeconds float64 `json:"data_age_seconds"`
 	Check          string  `json:"check"`
+	// Off is set if the plan does not start it.
+	Off bool `json:"off,omitempty"`
 }
 
 // Err sums up the problems.

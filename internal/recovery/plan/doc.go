@@ -1,7 +1,7 @@
 // Package plan reads recovery plans, checks them, and carries them out. It prints nothing.
 //
-// A survey (survey.go) looks at the guests' directories (site.go) and at the hypervisors (libvirt.go). From that alone,
-// assess.go places the guests and says what would fail. A [Move] (move.go) puts this around package failover:
+// A survey (survey.go) looks at the guests' directories (site.go) and at the hypervisors (hosts.go, libvirt.go). From that
+// alone, assess.go places the guests and says what would fail. A [Move] (move.go) puts this around package failover:
 //
 //	assess ─> sync definitions ─> catch up ─> assess again ─> stop, last group first ─> switch ─> start in order
 //

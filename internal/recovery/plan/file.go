@@ -60,7 +60,7 @@ func (p *Plan) fields() configfile.Fields {
 		"groups":  p.readGroups,
 		"volumes": texts(&p.Volumes),
 		"check":   readCheck(&p.Check),
-		"guests":  byName(&p.Checks, readCheck),
+		"guests":  byName(&p.Checks, readGuest),
 		"stop":    section(configfile.Fields{"timeout": duration(&p.StopTimeout), "power-off": configfile.Parsed(&p.PowerOff, parseBool)}),
 		"hooks":   readHooks(&p.Hooks),
 		"targets": section(configfile.Fields{"data-age": duration(&p.Targets.DataAge), "recovery-time": duration(&p.Targets.RecoveryTime)}),
@@ -104,8 +104,19 @@ func (p *Plan) readGroups(v configfile.Value) {
 	}
 }
 
-func readCheck(c *Check) reader {
-	return section(configfile.Fields{
+func readGuest(c *Check) reader {
+	fields := c.fields()
+	fields["start"] = configfile.Parsed(&c.off, func(text string) (bool, error) {
+		start, err := parseBool(text)
+		return !start, err
+	})
+	return section(fields)
+}
+
+func readCheck(c *Check) reader { return section(c.fields()) }
+
+func (c *Check) fields() configfile.Fields {
+	return configfile.Fields{
 		"agent": func(v configfile.Value) {
 			configfile.Parsed(&c.Agent, parseBool)(v)
 			c.agentSet = true
@@ -113,7 +124,7 @@ func readCheck(c *Check) reader {
 		"port":    configfile.Parsed(&c.Port, parsePort),
 		"command": texts(&c.Command),
 		"timeout": duration(&c.Timeout),
-	})
+	}
 }
 
 func readHooks(h *Hooks) reader {

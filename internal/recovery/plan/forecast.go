@@ -51,7 +51,7 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 	}
 	var copies []Demand // also of the guests that run here
 	for _, g := range s.members {
-		if g.err == nil {
+		if g.err == nil && !s.Plan.KeepsOff(g.name.String()) {
 			a.Warnings.Add(g.name.String(), s.Plan.doubtOfCheck(g.name.String(), g.needs, remote), "")
 			demand, _ := g.demands(hosts)
 			copies = append(copies, demand)

@@ -22,6 +22,8 @@ const closeTimeout = 5 * time.Second
 // inspector examines one hypervisor, and changes nothing.
 type inspector interface {
 	look(ctx context.Context) (inventory, error)
+	// hostname may wait for a name server, so look does without it. It is empty if it is not known.
+	hostname(ctx context.Context) string
 	// try finds what would keep a guest from starting.
 	try(ctx context.Context, g *member) (warnings []string, err error)
 	// tryDrill does the same for the networks of a drill. It gets the real ones that the drill uses.
@@ -33,12 +35,13 @@ type driver interface {
 	inspector
 	sync(ctx context.Context, at location, domain string) error
 	stop(ctx context.Context, at location, o guest.StopOptions) error
-	start(ctx context.Context, at location) (_ Machine, warnings []string, err error)
+	start(ctx context.Context, at location, stayOff bool) (_ Machine, warnings []string, err error)
 	close()
 }
 
 // inventory is what a hypervisor has.
 type inventory struct {
+	uuid   string
 	free   uint64 // memory
 	guests []guest.Presence
 }
@@ -62,8 +65,18 @@ func (d *libvirtDriver) look(ctx context.Context) (has inventory, err error) {
 	if has.free, err = d.host.Conn.FreeMemory(ctx); err != nil {
 		return has, err
 	}
+	caps, err := d.host.Conn.Capabilities(ctx)
+	if err != nil {
+		return has, err
+	}
+	has.uuid = caps.Host.UUID
 	has.guests, err = d.host.Guests(ctx)
 	return has, err
+}
+
+func (d *libvirtDriver) hostname(ctx context.Context) string {
+	name, _ := d.host.Conn.Hostname(ctx) // the next call reports a lost host
+	return name
 }
 
 func (d *libvirtDriver) close() {
@@ -168,13 +181,15 @@ func (d *libvirtDriver) stop(ctx context.Context, at location, o guest.StopOptio
 	return guest.Stop(ctx, at.site, d.host, at.name, o)
 }
 
-func (d *libvirtDriver) start(ctx context.Context, at location) (Machine, []string, error) {
+func (d *libvirtDriver) start(ctx context.Context, at location, stayOff bool) (Machine, []string, error) {
+	o := d.options(false)
+	o.StayOff = stayOff
 	var started guest.Started
 	err := whileBusy(ctx, func() (err error) {
-		started, err = guest.Start(ctx, at.site, d.host, at.name, d.options(false))
+		started, err = guest.Start(ctx, at.site, d.host, at.name, o)
 		return err
 	})
-	return Machine{Domain: started.Name, Hypervisor: d.host.Conn.URI(), Probe: ProbeOf(started.Domain)}, warningsOf(started), err
+	return Machine{Domain: started.Name, Hypervisor: d.host.Conn.URI(), Probe: ProbeOf(started.Domain), Off: stayOff}, warningsOf(started), err
 }
 
 // whileBusy repeats, for up to closeTimeout, a request that needs a guest's disks to be closed.

@@ -27,9 +27,11 @@ type Config struct {
 	// Scope is that of the plan, or a part of it.
 	Scope admin.Scope
 	// Here is the site that takes over.
-	Here   guest.Site
-	Action Action
-	Force  bool
+	Here guest.Site
+	// PeerHosts has the libvirt on the own host of some peers, by their UUIDs. It counts unless the plan names others.
+	PeerHosts map[string]string
+	Action    Action
+	Force     bool
 	// IgnoreProblems lets a planned move stop guests that may not start here.
 	IgnoreProblems bool
 	// At is the moment from which the guests start, or zero for the newest.
@@ -194,7 +196,7 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 		err = fmt.Errorf("no guest was stopped: %w", err)
 	}
 	err = cmp.Or(err, m.startAll(ctx, &r))
-	if len(r.Guests) > 0 && len(failed(r.Guests)) == 0 && !r.OutageBegan.IsZero() {
+	if slices.ContainsFunc(r.Guests, func(g Result) bool { return g.State != Off }) && len(failed(r.Guests)) == 0 && !r.OutageBegan.IsZero() {
 		took := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) }).UpAt.Sub(r.OutageBegan)
 		r.RecoverySeconds = took.Seconds()
 		if target := m.Plan.Targets.RecoveryTime; target > 0 && took > target {
@@ -217,7 +219,7 @@ func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
 			}
 			return command
 		})
-		if !slices.Equal(advice[i].Commands, remark.Commands) {
+		if !slices.Equal(advice[i].Commands, remark.Commands) && len(m.PeerHosts) == 0 {
 			advice[i].Text += " (run it on a machine of the site that takes over)" // where the plan's local URIs and hooks belong
 		}
 	}
@@ -356,7 +358,8 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 			return Machine{}, err
 		}
 	}
-	machine, warnings, err := h.start(ctx, g.here)
+	_, runs := g.activeHere()
+	machine, warnings, err := h.start(ctx, g.here, m.Plan.KeepsOff(name) && (!runs || m.mustStop(g)))
 	for _, warning := range warnings {
 		if !m.Force || !strings.Contains(warning, guest.NotSeenToStop) { // stopAll knows better
 			m.leave(g, warning, "")

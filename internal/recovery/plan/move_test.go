@@ -201,3 +201,68 @@ func TestAmbiguousMomentIsReported(t *testing.T) {
 	r := w.expectMove(Config{At: api.PointInTime{Position: 7}}, allRunning, "")
 	expect(t, slices.ContainsFunc(r.Left, func(left failover.Remark) bool { return left.Text == w.clockNote }), true)
 }
+
+func TestMoveRefusesOneHostForBothSites(t *testing.T) {
+	local := Site{Hypervisors: []string{LocalHypervisor}}
+	for _, cause := range []func(*world){
+		func(w *world) { w.hostnames = map[string]string{"east": "west2"} },
+		func(w *world) { w.plan.Sites = map[string]Site{"east": local, "west": local} },
+		func(w *world) { w.plan.Sites = nil },
+	} {
+		w := newWorld(t, "")
+		for _, d := range w.dirs {
+			clear(d.domains)
+		}
+		cause(w)
+		w.expectMove(Config{PeerHosts: map[string]string{"E": LocalHypervisor}}, "", "are one host")
+	}
+}
+
+func TestSitesOwnHostsAreTheirDefaultHypervisors(t *testing.T) {
+	w := newWorld(t, "")
+	w.plan.Sites, w.plan.Host, w.memory = nil, "qemu+ssh://west/west1", 3<<10
+	w.expectMove(Config{PeerHosts: map[string]string{"E": "qemu+ssh://east/east", "no peer": w.plan.Host}}, allRunning, "")
+	expect(t, w.dirs["db"].domains, map[string]bool{"east": false, "west1": true})
+}
+
+func TestPausedGuestIsNamedBeforeAnyStops(t *testing.T) {
+	w := newWorld(t, "")
+	w.paused = "db"
+	w.expectMove(Config{}, "", "vms/db: it is paused")
+	w.paused, w.after = "", func(string) { w.paused = "app" }
+	w.expectMove(Config{}, "db:stayed app:stayed web:stayed", "vms/app: it is paused")
+	expect(t, w.did("stop"), "")
+	w.plan.PowerOff = true
+	w.expectMove(Config{}, allRunning, "")
+}
+
+func TestFailbackDoubtsAGuestThatRunsAtTheReplacedSite(t *testing.T) {
+	w := newWorld(t, "")
+	delete(w.plan.Sites, "east")
+	for _, name := range []string{"db", "app", "web"} {
+		w.dirs[name].domains["west1"] = true
+	}
+	w.expectMove(Config{Action: Failback}, "", "may also run at the other site")
+	for _, name := range []string{"db", "app", "web"} { // only the disks had failed over
+		w.dirs[name].domains["east"], w.dirs[name].record.Permit.Host = false, "west1"
+	}
+	w.expectMove(Config{Action: Failback}, allRunning, "")
+}
+
+func TestGuestThatIsKeptOffMovesAndNeedsNoMemory(t *testing.T) {
+	w := newWorld(t, "guests.web = {start = false, agent = true}\nguests.db.start = true")
+	w.memory = 1 << 10
+	w.expectMove(Config{}, "db:running app:running web:off", "")
+	expect(t, w.dirs["web"].domains, map[string]bool{"east": false, "west1": false})
+	expect(t, w.dirs["web"].moved, true)
+}
+
+func TestNarrowestPlanIsOffered(t *testing.T) {
+	pool, tree := planOf(t, "scope = 'vms'"), planOf(t, "scope = 'vms/prod/...'")
+	pool.File, tree.File = "pool", "tree"
+	for scope, want := range map[string]string{"vms": "pool", "vms/web": "pool", "vms/prod/db": "tree", "other": "", "--force": ""} {
+		expect(t, FileFor([]*Plan{pool, tree}, scope), want)
+		expect(t, FileFor([]*Plan{tree, pool}, scope), want)
+	}
+	expect(t, FileFor([]*Plan{tree}, "vms"), "")
+}

@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// LocalHypervisor is the hypervisor of a site for which a plan names none.
+// LocalHypervisor is the libvirt on the machine of the command.
 const LocalHypervisor = hypervisor.DefaultURI
 
 // lastGroup has the guests that no group names.
@@ -51,6 +51,8 @@ type Plan struct {
 	Hooks       Hooks
 	Drill       DrillSettings
 	Targets     Targets
+	// Host is not in the file. It replaces [LocalHypervisor] as the default for the site that takes over.
+	Host string
 }
 
 // Site says where guests run at one site.
@@ -95,10 +97,11 @@ type Targets struct {
 }
 
 // At returns the settings of the site at which the command runs, with at least one hypervisor.
-func (p *Plan) At(site string) Site {
-	s := p.Sites[site]
+func (p *Plan) At(site string) Site { return p.Sites[site].orAt(cmp.Or(p.Host, LocalHypervisor)) }
+
+func (s Site) orAt(uri string) Site {
 	if len(s.Hypervisors) == 0 {
-		s.Hypervisors = []string{LocalHypervisor}
+		s.Hypervisors = []string{uri}
 	}
 	return s
 }
@@ -158,13 +161,32 @@ func (p *Plan) Resolve(guest string) (events.DirectoryName, error) {
 
 // Part returns the scope of a guest, or of a tree within the plan.
 func (p *Plan) Part(text string) (admin.Scope, error) {
-	if s, err := admin.ParsePoolScope(text); err == nil && p.Scope.Has(s.DirectoryName) && (p.Scope.Tree || !s.Tree) {
+	if s, err := admin.ParsePoolScope(text); err == nil && p.covers(s) {
 		return s, nil
 	}
 	text, tree := strings.CutSuffix(text, "/...")
 	name, err := p.Resolve(text)
 	return admin.Scope{DirectoryName: name, Tree: tree && p.Scope.Tree}, err
 }
+
+func (p *Plan) covers(s admin.Scope) bool {
+	return p.Scope.Has(s.DirectoryName) && (p.Scope.Tree || !s.Tree)
+}
+
+// FileFor returns the file of the narrowest plan that covers a scope, or "".
+func FileFor(plans []*Plan, scope string) string {
+	s, err := admin.ParsePoolScope(scope)
+	best := new(Plan)
+	for _, p := range plans {
+		if err == nil && p.covers(s) && (best.File == "" || !p.covers(best.Scope)) {
+			best = p
+		}
+	}
+	return best.File
+}
+
+// KeepsOff reports whether a guest is moved and defined, but not started.
+func (p *Plan) KeepsOff(guest string) bool { return p.Checks[guest].off }
 
 // IsVolume reports whether a directory need not hold a guest.
 func (p *Plan) IsVolume(name events.DirectoryName) bool {

@@ -25,6 +25,7 @@ type State string
 const (
 	Up          State = "up"           // it has passed its check
 	Running     State = "running"      // its hypervisor runs it, and it has no check
+	Off         State = "off"          // it is defined here, and the plan does not start it
 	NotUp       State = "not_up"       // it was started, and has not passed its check
 	NotStarted  State = "not_started"  // its start has failed, or was not tried
 	NotRestored State = "not_restored" // it runs here already, but not from the moment that was asked for
@@ -32,14 +33,19 @@ const (
 	Down        State = "down"         // it has not moved, and was not seen to run
 )
 
+// KeptOff says why a guest is not started.
+const KeptOff = "the plan says start = false"
+
 // OK reports whether the guest has done all that the plan asks of it.
-func (s State) OK() bool { return s == Up || s == Running }
+func (s State) OK() bool { return s == Up || s == Running || s == Off }
 
 // Machine is a started guest.
 type Machine struct {
 	// Domain is its name at the hypervisor, and Hypervisor that one's URI.
 	Domain, Hypervisor string
 	Probe              Probe
+	// Off is set if it was only defined.
+	Off bool
 }
 
 // Result describes one guest of a run.
@@ -109,6 +115,10 @@ func (s Starter) startGroup(ctx context.Context, g Group) []Result {
 			*r = Result{Guest: guest, Group: g.Name, Domain: m.Domain, Hypervisor: m.Hypervisor, State: NotStarted}
 			if err != nil {
 				r.Detail = err.Error()
+				return
+			}
+			if m.Off {
+				r.State, r.Detail = Off, KeptOff
 				return
 			}
 			if r.State, r.Detail = s.check(ctx, *r, m.Probe); r.State.OK() {

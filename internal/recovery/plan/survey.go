@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -15,10 +14,8 @@ import (
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
-	"tidemark/internal/base/redact"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
-	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 )
 
@@ -32,9 +29,12 @@ var ErrNoDefinition = errors.New("no stored definition: run `guest protect`, or 
 type host struct {
 	driver
 	uri  string // without a password
-	here bool   // it belongs to the site that takes over
+	site string
+	here bool // it belongs to the site that takes over
 	has  inventory
 	err  error // of the last look
+	// aliases are the plan's other entries for the same machine.
+	aliases []*host
 }
 
 // instance is a guest's domain at one host.
@@ -64,6 +64,7 @@ type member struct {
 
 	instances []instance
 	users     []string // of its disks, if no instance is active
+	survivor  bool     // it runs at this site, on the host that the other site's record permits
 	trials    map[*host]trial
 	moment    moment
 	momentErr error
@@ -131,30 +132,8 @@ func (s *survey) lookAround(ctx context.Context) (err error) {
 		}
 		h.has, h.err = h.look(ctx)
 	})
+	s.dropAliases(ctx)
 	return ctx.Err()
-}
-
-func (s *survey) listHosts() {
-	add := func(settings Site, here bool) {
-		for _, uri := range settings.Hypervisors {
-			known := slices.ContainsFunc(s.hosts, func(h *host) bool { return h.uri == redact.URL(uri) })
-			if !known && (here || !isThisMachine(uri)) {
-				s.hosts = append(s.hosts, &host{driver: s.newDriver(uri, settings), uri: redact.URL(uri), here: here})
-			}
-		}
-	}
-	add(s.Plan.At(s.site), true)
-	if s.moves() {
-		for _, site := range slices.Sorted(maps.Keys(s.Plan.Sites)) {
-			add(s.Plan.Sites[site], false)
-		}
-	}
-}
-
-// isThisMachine reports whether a URI means whichever machine runs the command, so that it cannot lead to another site.
-func isThisMachine(uri string) bool {
-	u, err := hypervisor.ParseURI(uri)
-	return err == nil && u.Host == "" && !u.Query().Has("socket")
 }
 
 // activeDirectories returns the directories whose guests run, by their names at this site.
@@ -217,6 +196,9 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 		if g.users, err = s.storage.users(ctx, g.source, g.record); err != nil {
 			return err
 		}
+	}
+	if i, runs := g.activeHere(); runs && g.source.site.Client != s.Here.Client {
+		g.survivor = i.host.hostname(ctx) == g.record.Permit.Host
 	}
 	g.needs, err = definition.Parse(g.record.Definition)
 	return err

@@ -30,6 +30,7 @@ type Check struct {
 
 	agentSet    bool // also to false, which is how a guest says that it has no check
 	portSkipped bool
+	off         bool // its guest is not started
 }
 
 // Empty reports whether the check looks only at the hypervisor, which cannot tell whether a guest has booted.

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"path"
@@ -37,6 +38,8 @@ type world struct {
 	// after is called after each effect.
 	after     func(effect string)
 	noContext bool
+	paused    string            // a guest
+	hostnames map[string]string // of the hosts that have another one
 
 	mu      sync.Mutex
 	dirs    map[string]*fakeDirectory
@@ -74,7 +77,7 @@ func (w *world) attach(s *survey) *survey {
 
 // move does what the command does.
 func (w *world) move(ctx context.Context, cfg Config) (Report, error) {
-	cfg.Action, w.effects = Failover, nil
+	cfg.Action, w.effects = cmp.Or(cfg.Action, Failover), nil
 	m := NewMove(cfg, w)
 	defer w.attach(m.survey).Close()
 	intended, _, err := m.Check(ctx)
@@ -146,7 +149,7 @@ func (w *world) Primary(name events.DirectoryName) (*admin.Client, events.Direct
 }
 
 func (w *world) outline(context.Context, admin.Scope) (outline, error) {
-	o := outline{site: "west", peers: []api.Peer{{Site: "east"}}, copies: map[events.DirectoryName]localCopy{}}
+	o := outline{site: "west", peers: []api.Peer{{Site: "east", Peer: "E"}}, copies: map[events.DirectoryName]localCopy{}}
 	for name, d := range w.dirs {
 		c := localCopy{api.Directory{ID: "west", Pool: "vms", Path: "/" + name}, api.Status{Role: events.Slave}, d.age}
 		o.copies[nameOf(c.Directory)] = c
@@ -197,14 +200,16 @@ func (h fakeHost) look(context.Context) (inventory, error) {
 	if err := h.errors["look "+h.name]; err != nil {
 		return inventory{}, err
 	}
-	has := inventory{free: h.memory}
+	has := inventory{uuid: "of all boards", free: h.memory}
 	for name, d := range h.dirs {
 		if runs, defined := d.domains[h.name]; defined {
-			has.guests = append(has.guests, guest.Presence{Label: guest.Label{Directory: "vms/" + name}, Domain: name, Active: runs})
+			has.guests = append(has.guests, guest.Presence{Label: guest.Label{Directory: "vms/" + name}, Domain: name, Active: runs, Paused: name == h.paused})
 		}
 	}
 	return has, nil
 }
+
+func (h fakeHost) hostname(context.Context) string { return cmp.Or(h.hostnames[h.name], h.name) }
 
 func (h fakeHost) call(verb string, at location) string {
 	return verb + " " + at.name.Path[1:] + "@" + h.name
@@ -223,7 +228,10 @@ func (h fakeHost) stop(ctx context.Context, at location, o guest.StopOptions) er
 	return h.do(ctx, h.call(verb, at), func() { h.dir(at.name).domains[h.name] = false })
 }
 
-func (h fakeHost) start(ctx context.Context, at location) (Machine, []string, error) {
+func (h fakeHost) start(ctx context.Context, at location, stayOff bool) (Machine, []string, error) {
+	if stayOff {
+		return Machine{Off: true}, nil, h.do(ctx, h.call("define", at), func() { h.dir(at.name).domains[h.name] = false })
+	}
 	return Machine{Probe: fakeProbe{}}, nil, h.do(ctx, h.call("start", at), func() {
 		d := h.dir(at.name)
 		d.domains[h.name], d.record.DirectoryID = true, events.DirectoryID(h.name[:4])

@@ -47,7 +47,7 @@ func Redirect(text string, flags func(command string, at Place) string) string {
 		words, end := wordsFrom(text, first-1)
 		var at Place
 		if m[4] >= 0 {
-			value := strings.NewReplacer(`\'`, "'", "'", "").Replace(text[m[6]:m[7]])
+			value := unquoted(text[m[6]:m[7]])
 			if text[m[4]:m[5]] == urlFlag {
 				at.URL = value
 			} else {

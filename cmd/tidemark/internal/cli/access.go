@@ -36,7 +36,7 @@ import (
 // newAccess returns the commands for keys, the users of an external NATS server, and access after a restore.
 func newAccess(c *cli) *cobra.Command {
 	return group("access", "Invite, list and revoke the keys that may use the site",
-		newAccessInvite(c), newAccessList(c), newAccessRevoke(c), newAccessKey(c), newAccessUsers(c), newAccessCompare(c),
+		newAccessInvite(c), newAccessList(c), newAccessRevoke(c), newAccessKey(c), newAccessUsers(c), newAccessCompare(c), newAccessSign(c),
 	)
 }
 

@@ -48,6 +48,9 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 			return ""
 		}
 		if at == (hints.Place{}) || at.URL == redact.URL(to.URL()) || a.sites(ctx, to).here.IsHere(at) {
+			if !isOperator(to) && (command == "failover" || command == "failback") && a.cli.isLocal(ctx, to) {
+				return a.flagsOf(ctx, a.cli.localTarget())
+			}
 			return a.flagsOf(ctx, to)
 		}
 		flags, onlyAt := a.sites(ctx, to).flagsFor(at)
@@ -80,7 +83,7 @@ func (a *advice) note() string {
 	sites := strings.Join(a.elsewhere, ", ")
 	a.elsewhere = nil
 	return fmt.Sprintf("run each command with --only-at at the site that it names (%s), or first store a token from `access invite operator` there "+
-		"with `tidemark context add NAME --token-file FILE` here", sites)
+		"with `tidemark context add NAME --token-file FILE` here, or your ssh login with `tidemark context add NAME --ssh root@HOST`", sites)
 }
 
 // flagsOf returns the flags with which another command reaches this command's site, quoted for a shell.
@@ -131,13 +134,7 @@ func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites 
 		endpoint := here.Site.Endpoint
 		known.here, known.ownKey = here, known.ownKey || endpoint.Authority != "" || endpoint.Auth && to.Creds == ""
 	}
-	store := contexts.UserStore()
-	names, _ := store.Names() // advice does without contexts that cannot be read
-	for _, name := range names {
-		if one, err := store.Load(name); err == nil {
-			known.stored = append(known.stored, one)
-		}
-	}
+	known.stored = contexts.UserStore().Readable()
 	return known
 }
 

@@ -24,10 +24,12 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/admin"
+	"tidemark/internal/auth/sshsigner"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
@@ -309,11 +311,23 @@ func takes(least, most int) cobra.PositionalArgs {
 // clientConfig returns how the command reaches its site. Only a command that calls it depends on the stored contexts.
 func (c *cli) clientConfig() admin.Config {
 	to, err := c.target()
-	return admin.Config{
-		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name, OnlyAt: c.site.onlyAt, Err: err, Unselected: c.unselected(),
+	cfg := c.configOf(to)
+	cfg.OnlyAt, cfg.Err, cfg.Unselected = c.site.onlyAt, err, c.unselected()
+	return cfg
+}
+
+func (c *cli) configOf(to contexts.Context) admin.Config {
+	cfg := admin.Config{
+		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name,
 		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts, ReadState: policy.ReadSiteState,
 	}
+	if to.SSH != "" {
+		cfg.Signer = &sshsigner.Signer{Login: to.SSH}
+	}
+	return cfg
 }
+
+func (c *cli) clientOf(to contexts.Context) *admin.Client { return admin.New(c.configOf(to)) }
 
 func (c *cli) client() *admin.Client {
 	if c.member != nil {
@@ -367,7 +381,7 @@ func (c *cli) runUntilDenied(ctx context.Context, command func(context.Context) 
 		}
 		detail := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
 		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key, "+
-			"or --context to a context from `access invite operator`", c.keyName(), detail)
+			"or --context to a context from `access invite operator`; root at the site's host needs no context", c.keyName(), detail)
 		if subject, _ := jsfile.DeniedSubject(err); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
 			denials.Deny(subject, denied)
 		} else {

@@ -18,7 +18,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/status/hints"
-	"tidemark/services/policy"
 )
 
 func newContext(c *cli) *cobra.Command {
@@ -50,6 +49,7 @@ type shownContext struct {
 	URLs     []string `json:"urls"`
 	Creds    string   `json:"creds,omitempty"` // the file's name
 	CA       string   `json:"ca,omitempty"`
+	SSH      string   `json:"ssh,omitempty"`
 	Error    string   `json:"error,omitempty"` // why it cannot be used
 }
 
@@ -57,7 +57,7 @@ func showContext(store contexts.Store, name string) shownContext {
 	selected, _ := store.Selected() // `context list` reports that error
 	one, err := store.Load(name)
 	shown := shownContext{
-		Name: name, Selected: name == selected, Site: one.Site, SiteUUID: one.SiteUUID, Role: one.Role, URLs: []string{}, Creds: one.Creds, CA: one.CA,
+		Name: name, Selected: name == selected, Site: one.Site, SiteUUID: one.SiteUUID, Role: one.Role, URLs: []string{}, Creds: one.Creds, CA: one.CA, SSH: one.SSH,
 	}
 	if err != nil {
 		shown.Error = err.Error()
@@ -68,22 +68,26 @@ func showContext(store contexts.Store, name string) shownContext {
 }
 
 func newContextAdd(c *cli) *cobra.Command {
-	var tokenFile string
+	var tokenFile, login string
 	var force bool
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Store a context, from a token or from flags", Args: takes(1, 1), SuggestFor: []string{"create", "new", "save"},
+		Use: "add NAME", Short: "Store a context, from a token, an ssh login or flags", Args: takes(1, 1), SuggestFor: []string{"create", "new", "save"},
 		Long: `Stores a context from the token that 'tidemark access invite' printed. The token's file
 is not needed afterwards. The context is not selected.
 
 For a site with certificates and keys of your own, give --nats-url, --creds and
 --nats-ca instead. The context then refers to those files, and the command connects to
-the site to learn its identity.`,
+the site to learn its identity.
+
+With --ssh the context stores no key. Each command logs in at the site's host, and has
+the operator's key used there. Plans take that host as the site's hypervisor, unless
+they name others.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
 			name, store := args[0], contexts.UserStore()
 			if err := contexts.CheckName(name); err != nil {
 				return err
 			}
-			draft, err := c.draftContext(ctx, name, tokenFile)
+			draft, err := c.draftContext(ctx, name, tokenFile, login)
 			if err != nil {
 				return err
 			}
@@ -102,13 +106,17 @@ the site to learn its identity.`,
 				}
 				t.Message("added context " + name + ": " + about + strings.Join(shown.URLs, ","))
 			})
-			if !shown.Selected {
+			if !worthSelecting(draft.Context) {
+				c.Infof("give commands --context %s", name)
+			} else if !shown.Selected {
 				c.Infof("give commands --context %s, or select it with `%s`", name, hints.Command("context", "use", name))
 			}
 			return err
 		}),
 	}
 	cmd.Flags().StringVar(&tokenFile, "token-file", "", "`file` with the token; - is standard input")
+	cmd.Flags().StringVar(&login, "ssh", "", "a `login` at the site's host that needs no password, such as root@HOST")
+	cmd.MarkFlagsMutuallyExclusive("ssh", "token-file")
 	cmd.Flags().BoolVar(&force, "force", false, "replace a context of that name")
 	return cmd
 }
@@ -119,19 +127,24 @@ func refreshExport(store contexts.Store, name string) error {
 		return nil
 	}
 	one, err := store.Load(name)
+	if one.SSH != "" { // the exported key is gone
+		return store.RemoveExport(name)
+	}
 	if err == nil {
 		_, err = store.Export(contexts.Draft{Context: one}, false)
 	}
 	return err
 }
 
-// draftContext returns the context that a token or the connection flags describe.
-func (c *cli) draftContext(ctx context.Context, name, tokenFile string) (contexts.Draft, error) {
+// draftContext returns the context that a token, an ssh login or the connection flags describe.
+func (c *cli) draftContext(ctx context.Context, name, tokenFile, login string) (contexts.Draft, error) {
 	switch {
+	case login != "":
+		return c.draftFromLogin(login)
 	case tokenFile != "" && slices.ContainsFunc(connectionFlags(), c.site.changed):
 		return contexts.Draft{}, fault.New(fault.Usage, "a token has its own addresses, key and authority: give --token-file without --nats-url, --creds and --nats-ca")
 	case tokenFile == "" && !c.site.changed("nats-url"):
-		return contexts.Draft{}, fault.New(fault.Usage, "give --token-file with a token from `tidemark access invite`, or --nats-url with any --creds and --nats-ca")
+		return contexts.Draft{}, fault.New(fault.Usage, "give --token-file with a token from `tidemark access invite`, or --nats-url with any --creds and --nats-ca, or --ssh")
 	case tokenFile == "":
 		return c.draftFromFlags(ctx, name)
 	case invite.Is(tokenFile):
@@ -169,12 +182,8 @@ func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft
 	if err != nil {
 		return d, fault.New(fault.Usage, "%w", err)
 	}
-	s := admin.New(admin.Config{
-		URL: d.URL(), Creds: d.Creds, CA: d.CA, Context: name,
-		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts, ReadState: policy.ReadSiteState,
-	})
-	defer s.Close()
-	site, err := s.Identity(ctx)
+	d.Name = name
+	site, err := c.identify(ctx, d.Context)
 	if err != nil {
 		c.Infof("warning: the site could not be asked for its identity: %v", err)
 	}
@@ -200,6 +209,9 @@ func newContextUse(c *cli) *cobra.Command {
 				return err
 			}
 			c.warnOfVariables()
+			if to, err := contexts.Load(name); err == nil && !isOperator(to) {
+				c.Infof("warning: the role %s may run few commands; `tidemark context use --none` ends the selection", to.Role)
+			}
 			return c.Show(map[string]string{"selected": name}, func(t *term.Table) { t.Row("selected " + cmp.Or(name, "no context")) })
 		}),
 	}

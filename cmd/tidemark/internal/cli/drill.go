@@ -48,7 +48,7 @@ one has left.`,
 	flags.BoolVar(&clean, "clean", false, "only remove what earlier drills of the plan have left")
 	flagvalue.DurationVar(flags, &d.Limit, "limit", api.DefaultDrillLimit, "fail a drill that takes longer than this")
 	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
-		d.Site, d.At = guest.Site{Client: s, Timeout: c.timeout}, at.PointInTime
+		d.Site, d.Host, d.At = guest.Site{Client: s, Timeout: c.timeout}, c.targetHypervisor(), at.PointInTime
 		if d.At != (api.PointInTime{}) {
 			d.Moment = at.String()
 		}
@@ -90,6 +90,9 @@ func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 	report, failure := d.Run(ctx)
 	if report == nil {
 		return failure
+	}
+	if report.Scope != "" { // the file is a plan
+		rememberDrilled(report.Plan, report.File)
 	}
 	if err := c.Show(report, func(t *term.Table) { drillReportRows(t, *report) }); err != nil {
 		return err

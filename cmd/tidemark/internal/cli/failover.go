@@ -20,7 +20,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/failover"
 	"tidemark/internal/status/overview"
-	"tidemark/services/policy"
 )
 
 const (
@@ -34,7 +33,8 @@ const moveHelp = `
 
 Send it to the site that is to become primary. POOL alone is the whole pool, and
 POOL/TREE/... a tree. The command reaches the other site through your stored context of
-that site. Without one, it prints what to run there, and waits.
+that site, or directly if it runs on this machine. Otherwise it prints what to run
+there, and waits.
 
 It can be interrupted at any step: run it again. --timeout is how long it goes on
 without progress. It exits with 0 only if all that it has not skipped is primary here.`
@@ -52,7 +52,8 @@ func newFailover(c *cli) *cobra.Command {
 	cmd := c.moveCommand(f, "failover", "Make this site the primary of a pool, a tree or a directory",
 		`Checks both sites, copies the directories that this site lacks, and then demotes each
 directory there and promotes it here. Guests on gateways pause briefly, and no write is
-lost. With --force it promotes without the other site, and shows what is lost.`)
+lost. With --force it promotes without the other site, and shows what is lost. On a
+terminal it asks first.`)
 	cmd.Flags().BoolVar(&f.Force, "force", false, "the primary is lost: promote without it, and without the writes that only it has")
 	return cmd
 }
@@ -79,7 +80,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 	f.define(cmd)
 	cmd.Flags().StringSliceVar(&f.Only, "only", nil, "move only these `directories` of the scope, as POOL/DIR with commas between")
 	c.yesFlag(cmd)
-	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
 		scope, recovery, err := f.read(args)
 		if err != nil {
 			return err
@@ -87,10 +88,16 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		if cmd.Flags().Changed("only") && (len(f.Only) == 0 || recovery != nil) {
 			return fault.New(fault.Usage, "--only needs at least one directory, and cannot be used with --plan")
 		}
+		if err := c.chooseOperator(ctx, f.dryRun); err != nil {
+			return err
+		}
+		s, others := c.client(), c.otherSites(ctx)
+		defer s.Close()
 		f.Scope = scope
 		progress := c.Progress()
 		defer progress.End()
 		cfg := c.moveConfig(f.Goal, s, progress)
+		cfg.Find = others.clientsOfPeer
 		if f.from != "" {
 			from, err := contexts.Load(f.from)
 			if err != nil {
@@ -107,7 +114,8 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		}
 		defer m.Close()
 		if recovery != nil {
-			return c.moveGuests(ctx, m, recovery, f, progress)
+			recovery.Host = c.targetHypervisor()
+			return c.moveGuests(ctx, m, recovery, others, f, progress)
 		}
 		return c.move(ctx, m, f.dryRun, progress)
 	})
@@ -117,7 +125,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.Progress) failover.Config {
 	progress.SetUnit(func(n uint64) string { return quantity.Count(int(n), "directory", "directories") })
 	cfg := failover.Config{
-		Goal: goal, Here: here, Find: c.clientsOfPeer, Timeout: c.timeout,
+		Goal: goal, Here: here, Timeout: c.timeout,
 		Progress: func(stage string, done, total int) {
 			if c.JSON() {
 				return
@@ -144,27 +152,6 @@ func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.
 
 func isOperator(to contexts.Context) bool { return to.Role == "" || to.Role == grants.RoleOperator }
 
-func (c *cli) clientOf(to contexts.Context) *admin.Client {
-	return admin.New(admin.Config{
-		URL: to.URL(), Creds: to.Creds, CA: to.CA, Context: to.Name,
-		Options: c.natsOptions, Timeouts: c.timeouts.Timeouts, ReadState: policy.ReadSiteState,
-	})
-}
-
-// clientsOfPeer returns a client for each stored context that may be an operator's at a peer.
-func (c *cli) clientsOfPeer(p api.Peer) (clients []*admin.Client) {
-	store := contexts.UserStore()
-	names, _ := store.Names() // a move can do without contexts
-	for _, name := range names {
-		to, err := store.Load(name)
-		likely := to.SiteUUID == "" && (name == p.Site || overview.ShareAddress(to.URL(), p.URL))
-		if err == nil && isOperator(to) && (to.SiteUUID == p.Peer || likely) {
-			clients = append(clients, c.clientOf(to))
-		}
-	}
-	return clients
-}
-
 // move shows the plan, asks if that is dangerous, carries it out, and shows the result.
 func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress *term.Progress) error {
 	plan, err := m.Check(ctx)
@@ -174,7 +161,7 @@ func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress 
 	if dryRun || plan.Refused() {
 		return c.showIntended(plan, plan, func(*term.Table) {})
 	}
-	if err := c.confirmMove(ctx, plan); err != nil {
+	if err := c.confirmMove(ctx, plan, m.Force); err != nil {
 		return err
 	}
 	report, failure := m.Run(ctx)
@@ -200,16 +187,30 @@ func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table
 	return err
 }
 
-func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
+func (c *cli) confirmMove(ctx context.Context, plan failover.Plan, force bool) error {
 	for _, line := range planLines(plan) {
 		c.Infof("%s", line)
 	}
 	dangers := lists.Map(plan.Dangers, failover.Remark.String)
+	if force && c.asks() {
+		dangers = append(dangers, forcedLosses(plan)...)
+	}
 	if len(dangers) == 0 || !c.asks() {
 		c.Warn(dangers...)
 		return nil
 	}
 	return c.confirm(ctx, "Go on?", dangers...)
+}
+
+// forcedLosses says what a forced move is about to give up.
+func forcedLosses(p failover.Plan) []string {
+	var losses failover.Remarks
+	for _, d := range p.Directories {
+		if d.Result == failover.Planned {
+			losses.Add(d.Directory, "what may be lost: "+moveLossText(d), "")
+		}
+	}
+	return lists.Map(losses, failover.Remark.String)
 }
 
 func planLines(p failover.Plan) (lines []string) {

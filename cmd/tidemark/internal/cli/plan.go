@@ -46,11 +46,12 @@ works with a key for drills. It exits with 0 only if it has found no problem.`,
 			if err != nil {
 				return err
 			}
+			p.Host = c.targetHypervisor()
 			r, err := p.Assess(ctx, guest.Site{Client: s, Timeout: c.timeout})
 			if err != nil {
 				return err
 			}
-			return cmp.Or(c.Show(r, func(t *term.Table) { readinessRows(t, r) }), r.Err())
+			return cmp.Or(c.Show(r, func(t *term.Table) { readinessRows(t, r, false) }), r.Err())
 		}),
 	})
 }
@@ -115,10 +116,10 @@ func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
 }
 
 // moveGuests is [cli.move] with a recovery plan.
-func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *plan.Plan, f *moveFlags, progress *term.Progress) error {
+func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *plan.Plan, others otherSites, f *moveFlags, progress *term.Progress) error {
 	cfg := plan.Config{
 		Plan: p, Scope: f.Scope, Here: guest.Site{Client: directories.Here, Timeout: c.timeout}, Action: plan.Failover,
-		Force: f.Force, IgnoreProblems: f.ignoreProblems, At: f.at.PointInTime, Log: new(plan.Log),
+		Force: f.Force, IgnoreProblems: f.ignoreProblems, At: f.at.PointInTime, Log: new(plan.Log), PeerHosts: others.hypervisors(),
 	}
 	if f.Back {
 		cfg.Action = plan.Failback
@@ -134,10 +135,10 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 		return c.showIntended(intended, struct {
 			ofDirectories
 			plan.Readiness
-		}{intended, ready}, func(t *term.Table) { t.Gap(); readinessRows(t, ready) })
+		}{intended, ready}, func(t *term.Table) { t.Gap(); readinessRows(t, ready, intended.Err != nil) })
 	}
 	c.Warn(lists.Map(append(ready.Problems, ready.Warnings...), failover.Remark.String)...)
-	if err := c.confirmMove(ctx, intended); err != nil {
+	if err := c.confirmMove(ctx, intended, f.Force); err != nil {
 		return err
 	}
 	// The operator's session may lead through a guest that is about to stop, and its end must not leave all of them down.
@@ -169,13 +170,17 @@ func (c *cli) printStep(s plan.Step) {
 	c.Print(text)
 }
 
-func readinessRows(t *term.Table, r plan.Readiness) {
+// readinessRows gives no all-clear for a move that is refused, whose guests may not have been checked.
+func readinessRows(t *term.Table, r plan.Readiness, refused bool) {
 	t.Row("GUEST", "GROUP", "HYPERVISOR", "MEMORY", "DATA AGE", "UP WHEN")
 	for _, g := range r.Guests {
+		if g.Off {
+			g.Check = "never: " + plan.KeptOff
+		}
 		t.Row(g.Guest, g.Group, g.Hypervisor, quantity.Size(g.MemoryBytes), quantity.Seconds(g.DataAgeSeconds), g.Check)
 	}
 	remarkRows(t, "warnings:", r.Warnings)
-	if remarkRows(t, "problems:", r.Problems); len(r.Problems) == 0 {
+	if remarkRows(t, "problems:", r.Problems); len(r.Problems) == 0 && !refused {
 		t.Gap()
 		t.Line("the guests have no problems")
 	}

@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/config"
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 )
 
 // The flags that every command but serve has.
@@ -119,12 +120,20 @@ func (c *cli) unselected() string {
 	if to, err := c.target(); err != nil || to.Name != "" || c.site.overridden() {
 		return ""
 	}
-	names, _ := contexts.UserStore().Names() // the remark does without contexts that cannot be read
-	if len(names) == 0 {
+	stored := contexts.UserStore().Readable()
+	if len(stored) == 0 {
 		return ""
+	}
+	names := lists.Map(stored, func(to contexts.Context) string { return to.Name })
+	if !slices.ContainsFunc(stored, worthSelecting) {
+		return "no context is selected (stored: " + strings.Join(names, ", ") + "), so the command is for the site on this machine"
 	}
 	return "no context is selected (stored: " + strings.Join(names, ", ") + "): add --context NAME, or run `tidemark context use NAME`"
 }
+
+// worthSelecting reports whether advice may offer a context as the default. With a lesser role most commands fail, and a
+// standby that selects its ssh login would send the fail-over to the lost site.
+func worthSelecting(to contexts.Context) bool { return isOperator(to) && to.SSH == "" }
 
 // flagTarget returns what the connection flags and their variables say.
 func (c *cli) flagTarget() contexts.Context {

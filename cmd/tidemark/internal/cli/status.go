@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/admin"
@@ -94,9 +95,10 @@ about directories that have one master in a cluster, or that are being set up or
 			if err != nil {
 				return err
 			}
-			if remark := c.unselected(); remark != "" {
+			if remark := c.unselected(); remark != "" && slices.ContainsFunc(contexts.UserStore().Readable(), worthSelecting) {
 				c.Infof("%s", remark)
 			}
+			c.offerPlans(ctx, status)
 			if everything {
 				return c.Show(status, status.table)
 			}

@@ -44,6 +44,8 @@ type Context struct {
 	// paths.
 	Creds string `json:"creds,omitempty"`
 	CA    string `json:"ca,omitempty"`
+	// SSH, if set, replaces Creds. It is a login at the site's host, where the operator's key stays.
+	SSH string `json:"ssh,omitempty"`
 	// Site and SiteUUID identify the site, and Role is what the key may do there. They are empty if not known.
 	Site     string `json:"site,omitempty"`
 	SiteUUID string `json:"site_uuid,omitempty"`
@@ -146,6 +148,17 @@ func (s Store) Names() ([]string, error) {
 		}
 	}
 	return names, nil
+}
+
+// Readable returns the contexts that can be read, in order.
+func (s Store) Readable() (all []Context) {
+	names, _ := s.Names() // `context list` reports the errors
+	for _, name := range names {
+		if c, err := s.Load(name); err == nil {
+			all = append(all, c)
+		}
+	}
+	return all
 }
 
 // Draft is a context that is to be stored.

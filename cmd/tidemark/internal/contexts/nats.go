@@ -49,6 +49,9 @@ func (s Store) Export(c Draft, replace bool) (string, error) {
 	if _, err := s.folderOf(c.Name); err != nil {
 		return "", err
 	}
+	if c.SSH != "" {
+		return "", fault.New(fault.Usage, "context %s has an ssh login, and no key that the nats command could use", c.Name)
+	}
 	file := s.natsFile(c.Name)
 	if _, err := os.Lstat(file); err == nil && !replace && !s.IsExported(c.Name) {
 		return "", fault.New(fault.Exists, "the nats command has a context %s of its own, in %s: replace it with --force", c.Name, file)

@@ -90,6 +90,8 @@ func sitesOfContexts(names []string) (all []gateway.Site, _ error) {
 			return nil, fmt.Errorf("--context: %w", err)
 		case slices.Contains(names[:i], name):
 			return nil, fault.New(fault.Usage, "--context %s is given twice: name each site once", name)
+		case c.SSH != "":
+			return nil, fault.New(fault.Usage, "--context %s has an ssh login, and a gateway needs a key: get a token with `tidemark access invite gateway`", name)
 		case c.Role == userMonitor:
 			return nil, fault.New(fault.Usage, "--context %s has a monitor's key, which cannot open images: get a token with `tidemark access invite gateway`", name)
 		}

@@ -1,0 +1,75 @@
+package cli
+
+import (
+	"context"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"tidemark/cmd/tidemark/internal/contexts"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/plan"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+// planFiles matches the plans of tidemark-drill@.service.
+const planFiles = "/etc/tidemark/plans/*ml"
+
+// drilledLink names the link to the file from which this user last drilled a plan, or is empty. The site does not keep
+// that path: a plan names programs, so a key for drills must not choose the one that an operator pastes.
+func drilledLink(name string) string {
+	home := contexts.UserStore().Home
+	if home == "" {
+		return ""
+	}
+	return filepath.Join(home, "tidemark", "drilled", url.PathEscape(name)+".plan")
+}
+
+// rememberDrilled ignores failures, because only advice depends on the link.
+func rememberDrilled(name, file string) {
+	if link := drilledLink(name); link != "" && os.MkdirAll(filepath.Dir(link), 0o700) == nil {
+		_ = os.Remove(link)
+		_ = os.Symlink(file, link)
+	}
+}
+
+// drilledPlans reads those of a site's plans that this machine has.
+func drilledPlans(drills []api.PlanDrills) (plans []*plan.Plan) {
+	for _, d := range drills {
+		files, _ := filepath.Glob(planFiles) // the pattern is valid
+		if file, err := os.Readlink(drilledLink(d.Plan)); err == nil {
+			files = slices.Insert(files, 0, file)
+		}
+		for _, file := range files {
+			if p, err := plan.Read(file); err == nil && p.Name == d.Plan {
+				plans = append(plans, p)
+				break
+			}
+		}
+	}
+	return plans
+}
+
+// offerPlans adds the drilled plans to the moves that a status is about to print, which would otherwise leave the guests
+// behind. A peer on this machine counts too, because the standby drills the plan that also leads back.
+func (c *cli) offerPlans(ctx context.Context, s siteStatus) {
+	var moves []string
+	for _, a := range s.Attention {
+		moves = append(moves, hints.MovedScopes(a.Do)...)
+	}
+	if len(moves) == 0 {
+		return
+	}
+	drills, local := s.Drills, c.localSite(ctx)
+	if slices.ContainsFunc(s.Peers, func(p overview.PoolPeer) bool { return p.Peer.Peer == local.UUID }) {
+		drills = slices.Concat(drills, local.Drills)
+	}
+	plans, redirect := drilledPlans(drills), c.Redirect
+	fileFor := func(scope string) string { return plan.FileFor(plans, scope) }
+	c.Redirect = func(text string) string { return redirect(hints.WithPlan(text, fileFor)) }
+	if len(drills) > 0 && slices.ContainsFunc(moves, func(scope string) bool { return fileFor(scope) == "" }) {
+		c.Infof("failover and failback move only the disks: to move guests too, give them --plan with the file of a plan from `%s`", hints.Command("drill", "list"))
+	}
+}

@@ -1,0 +1,192 @@
+// Package sshsigner logs in at a site with an operator's key that stays on the site's host.
+//
+// A [Signer] runs `tidemark access sign` there through ssh, which is [Serve]. That sends a [Greeting], and then answers
+// each challenge of the NATS server with its signature. Each message is a line of JSON. One session serves all
+// connections of a command, because a move opens more of them at once than sshd admits logins.
+package sshsigner
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/url"
+	"os/exec"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+)
+
+const (
+	// answerTimeout limits the login, and each signature.
+	answerTimeout = 20 * time.Second
+	// exitTimeout limits the wait for a child of ssh that keeps its pipes open.
+	exitTimeout = time.Second
+)
+
+// Greeting describes a site. It has no secret.
+type Greeting struct {
+	Key       string `json:"key"` // the public half
+	Site      string `json:"site"`
+	UUID      string `json:"uuid"`
+	URL       string `json:"url"`
+	Authority string `json:"authority,omitempty"`
+}
+
+// Serve greets, and signs challenges until its input ends.
+func Serve(in io.Reader, out io.Writer, g Greeting, key *keys.Key) error {
+	lines, answers := bufio.NewScanner(in), json.NewEncoder(out)
+	g.Key = key.Public()
+	if err := answers.Encode(g); err != nil {
+		return err
+	}
+	for lines.Scan() {
+		var challenge []byte
+		if err := json.Unmarshal(lines.Bytes(), &challenge); err != nil {
+			return err
+		}
+		signature, err := key.Sign(challenge)
+		if err != nil {
+			return err
+		}
+		if err := answers.Encode(signature); err != nil {
+			return err
+		}
+	}
+	return lines.Err()
+}
+
+// CheckLogin accepts [USER@]HOST[:PORT], which also fits into a URI of libvirt.
+func CheckLogin(login string) error {
+	u, err := url.Parse("ssh://" + login)
+	if err != nil || u.Hostname() == "" || strings.HasPrefix(u.Host, "-") || strings.Contains(u.User.String(), ":") || strings.ContainsAny(login, "/?#") {
+		return fault.New(fault.Usage, "write the ssh login as USER@HOST or USER@HOST:PORT, without a password")
+	}
+	return nil
+}
+
+// Signer asks one host for signatures. It logs in at its first use, and is safe for concurrent use.
+type Signer struct {
+	Login string
+
+	mu      sync.Mutex
+	session *session // nil while there is none
+}
+
+// Greeting returns what the host says of its site.
+func (s *Signer) Greeting() (Greeting, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.open(); err != nil {
+		return Greeting{}, err
+	}
+	return s.session.greeting, nil
+}
+
+// Option lets a connection authenticate as the site's operator. It requires TLS, because a server that is not verified
+// could pass a signature on.
+func (s *Signer) Option(o *nats.Options) error {
+	g, err := s.Greeting()
+	if err != nil {
+		return err
+	}
+	o.Secure, o.Nkey, o.SignatureCB, o.InboxPrefix = true, g.Key, s.sign, grants.Inbox(g.Key)
+	return nil
+}
+
+// sign logs in again if necessary, because a resync can outlast a session.
+func (s *Signer) sign(challenge []byte) (signature []byte, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for range 2 {
+		if err := s.open(); err != nil {
+			return nil, err
+		}
+		_ = json.NewEncoder(s.session.in).Encode(challenge) // then no answer comes, and ssh says why
+		if err = s.session.receive(&signature); err == nil {
+			break
+		}
+		s.session = nil
+	}
+	return signature, err
+}
+
+func (s *Signer) open() (err error) {
+	if s.session != nil {
+		return nil
+	}
+	if s.session, err = logIn(s.Login); err != nil {
+		return fault.New(fault.Timeout, "ssh %s: %w (it must log in without a question, at a host with a running site and a Tidemark later than 0.4.0)", s.Login, err)
+	}
+	return nil
+}
+
+// Close ends the session, if there is one.
+func (s *Signer) Close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.session != nil {
+		s.session.end()
+		s.session = nil
+	}
+}
+
+// session is one ssh process. It also ends with this process, because its input does.
+type session struct {
+	cmd      *exec.Cmd
+	in       io.WriteCloser
+	out      io.ReadCloser
+	lines    *bufio.Scanner
+	messages strings.Builder
+	greeting Greeting
+}
+
+func logIn(login string) (_ *session, err error) {
+	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", "-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no",
+		"-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=30", "ssh://"+login, "tidemark access sign")}
+	s.cmd.Stderr, s.cmd.WaitDelay = &s.messages, exitTimeout
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a move goes on after its terminal has closed
+	if s.in, err = s.cmd.StdinPipe(); err != nil {
+		return nil, err
+	}
+	if s.out, err = s.cmd.StdoutPipe(); err != nil {
+		return nil, err
+	}
+	if err := s.cmd.Start(); err != nil {
+		return nil, err
+	}
+	s.lines = bufio.NewScanner(s.out)
+	if err := s.receive(&s.greeting); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// receive reads a message, or ends the session. It skips what the login's shell prints.
+func (s *session) receive(into any) error {
+	limit := time.AfterFunc(answerTimeout, func() { _ = s.out.Close() }) // which ends the read
+	defer limit.Stop()
+	for s.lines.Scan() {
+		if json.Unmarshal(s.lines.Bytes(), into) == nil {
+			return nil
+		}
+	}
+	s.end()
+	return errors.New(cmp.Or(strings.Join(strings.Fields(s.messages.String()), " "), "no answer"))
+}
+
+// end gives ssh a moment to pass on the host's last message.
+func (s *session) end() {
+	limit := time.AfterFunc(exitTimeout, func() { _ = s.cmd.Process.Kill() }) // it may just have ended
+	defer limit.Stop()
+	_, _ = s.in.Close(), s.cmd.Wait() // the messages say more
+}

@@ -1,0 +1,64 @@
+package plan
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// listHosts lists this site's hypervisors, and for a move those of the other sites after them.
+func (s *survey) listHosts() {
+	own := s.Plan.At(s.site)
+	for _, uri := range own.Hypervisors {
+		s.hosts = append(s.hosts, &host{driver: s.newDriver(uri, own), uri: redact.URL(uri), site: s.site, here: true})
+	}
+	if !s.moves() {
+		return
+	}
+	others, hostOf := map[string]Site{}, map[string]string{}
+	maps.Copy(others, s.Plan.Sites)
+	for _, p := range s.peers {
+		if uri := s.PeerHosts[p.Peer]; uri != "" {
+			others[p.Site], hostOf[p.Site] = others[p.Site].orAt(uri), uri
+		}
+	}
+	delete(others, s.site)
+	for _, site := range slices.Sorted(maps.Keys(others)) {
+		for _, uri := range others[site].Hypervisors {
+			h := &host{driver: s.newDriver(uri, others[site]), uri: redact.URL(uri), site: site}
+			if first, known := lists.Find(s.hosts, func(o *host) bool { return o.uri == h.uri }); known {
+				first.aliases = append(first.aliases, h)
+			} else if !isThisMachine(uri) || hostOf[site] == LocalHypervisor {
+				s.hosts = append(s.hosts, h)
+			}
+		}
+	}
+}
+
+// isThisMachine reports whether a URI means whichever machine runs the command.
+func isThisMachine(uri string) bool {
+	u, err := hypervisor.ParseURI(uri)
+	return err == nil && u.Host == "" && !u.Query().Has("socket")
+}
+
+// dropAliases keeps the first of the URIs that lead to one host. Otherwise its guests would seem to run twice, and a
+// forced move would cut the power of those that have arrived. The names count too, because boards can share a UUID.
+func (s *survey) dropAliases(ctx context.Context) {
+	var kept []*host
+	for _, h := range s.hosts {
+		same := func(o *host) bool {
+			return h.has.uuid != "" && o.has.uuid == h.has.uuid && o.hostname(ctx) == h.hostname(ctx)
+		}
+		if first, known := lists.Find(kept, same); known {
+			first.aliases = append(first.aliases, h)
+			h.close()
+		} else {
+			kept = append(kept, h)
+		}
+	}
+	s.hosts = kept
+}
