@@ -189,9 +189,12 @@ func (c localCopy) flaw(t Targets) (why string) {
 func (a *assessment) checkStoppable(g *member) {
 	const remedy = "name its hypervisor in the plan, by a URI that works from this machine, or store its site with `tidemark context add NAME --ssh root@HOST`"
 	why := ""
+	twice, choices := overview.RunsTwice(g.copy.status.Guest)
 	switch active := g.active(); {
 	case len(active) > 1:
 		why = fmt.Sprintf("it runs both on %s and on %s: power off the one whose writes you give up", active[0].host.uri, active[1].host.uri)
+	case twice != "" && len(g.instances) < 2: // otherwise the survey is newer than the hypervisors' reports
+		why = twice + "; " + choices
 	case len(active) == 1 || g.arrived:
 	case len(g.users) > 0:
 		why = fmt.Sprintf("it seems to run where the plan cannot stop it, because %s has its disks open: shut it down, or %s", strings.Join(g.users, ", "), remedy)

@@ -49,6 +49,7 @@ type world struct {
 type fakeDirectory struct {
 	record      *record.Record
 	moved, left bool
+	twice       []api.GuestReport
 	age         time.Duration
 	domains     map[string]bool // whether it runs, by host
 	restored    api.Job
@@ -152,6 +153,7 @@ func (w *world) outline(context.Context, admin.Scope) (outline, error) {
 	o := outline{site: "west", peers: []api.Peer{{Site: "east", Peer: "E"}}, copies: map[events.DirectoryName]localCopy{}}
 	for name, d := range w.dirs {
 		c := localCopy{api.Directory{ID: "west", Pool: "vms", Path: "/" + name}, api.Status{Role: events.Slave}, d.age}
+		c.status.Guest.Twice = d.twice
 		o.copies[nameOf(c.Directory)] = c
 	}
 	return o, nil
