@@ -1,4 +1,4 @@
-# What .ci/systemd and .ci/boot share: both start hosts with Debian and the package, and run the manual's commands there.
+# What .ci/systemd, .ci/boot and .ci/kvm share: they start hosts with Debian and the package, and run the manual's commands there.
 PATH=$PATH:/usr/sbin:/sbin
 
 BASE_PACKAGES=systemd,systemd-sysv,dbus,udev,kmod,e2fsprogs,xfsprogs,libnbd-bin
@@ -18,6 +18,22 @@ prepare_hosts() {
 	mkdir -p "$BASE.new"
 	unshare --mount debootstrap --variant=minbase --include=$BASE_PACKAGES bookworm "$BASE.new" >/dev/null
 	mv "$BASE.new" "$BASE"
+}
+
+# Prints the folders of this script's control group, in the hierarchies that systemd tracks processes with.
+own_cgroups() {
+	findmnt -nro TARGET -t cgroup2 | sed "s|\$|$(sed -n 's/^0:://p' /proc/$$/cgroup)|"
+	findmnt -nro TARGET -t cgroup -O name=systemd | sed "s|\$|$(sed -n 's/.*:name=systemd://p' /proc/$$/cgroup)|"
+}
+
+# This machine need not run systemd, so the subshell that becomes a container makes its own control group, below $1.
+enter_cgroup() {
+	local cgroup
+	for cgroup in $(own_cgroups); do
+		cgroup+=/$1/$BASHPID
+		mkdir -p "$cgroup"
+		echo "$BASHPID" >"$cgroup/cgroup.procs"
+	done
 }
 
 # Prints the code blocks of a language in one section of a page.

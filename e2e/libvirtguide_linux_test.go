@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -24,36 +23,6 @@ func TestKVMGuideIsShort(t *testing.T) {
 	}
 	if claim := fmt.Sprint(count, " commands"); count > 12 || !contains(page, claim) || !contains(textOf("../README.md"), claim) {
 		t.Errorf("the guide takes %s: it and the README must say so, and 12 are the limit", claim)
-	}
-}
-
-// TestLibvirtGuide follows docs/guides/kvm.md, and runs the units of the timers that it enables.
-func TestLibvirtGuide(t *testing.T) {
-	p := bootLibvirtPair(t)
-	guests := []libvirtDomain{{name: "web", linux: true}, {name: "db", linux: true}}
-	for _, d := range guests {
-		p.east.define(d)
-		p.east.virsh("start", d.name)
-	}
-	for _, d := range guests {
-		p.east.awaitRecord(d)
-	}
-	untilDrill, disaster, _ := strings.Cut(pageBefore(t, kvmGuide, "## Next steps"), kvmGuideDisaster)
-	p.follow(untilDrill)
-
-	p.east.shell("virsh desc web --config edited; systemctl start tidemark-guest-sync.service")
-	p.west.shell("systemctl start tidemark-drill@vms.service")
-	if reports, err := filepath.Glob(p.west.path("/var/lib/tidemark-drill/*.html")); len(reports) != 1 {
-		t.Errorf("the nightly drill has left the reports %v (%v)", reports, err)
-	}
-
-	p.east.kill()
-	p.follow(disaster)
-	for _, d := range guests {
-		p.west.awaitRecord(d)
-	}
-	if got := p.west.virsh("desc", "web"); got != "edited" {
-		t.Errorf("west lacks the edit of web's definition: %s", got)
 	}
 }
 

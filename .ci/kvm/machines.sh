@@ -1,0 +1,121 @@
+# The hosts east and west: containers with Debian's systemd and libvirt, on a network that leads nowhere else. All their
+# state is in $work, so that a later run can go on with them.
+
+HOST_PACKAGES=systemd,systemd-sysv,dbus,libpam-systemd,udev,kmod,procps,iproute2,iptables,openssh-server,openssh-client
+HOST_PACKAGES+=,ca-certificates,jq,libvirt-daemon-system,libvirt-clients,qemu-system-x86,qemu-utils,dnsmasq-base,virtinst
+HOST_PACKAGES+=,netcat-openbsd,apparmor,needrestart,e2fsprogs
+HOST_ROOT=$CACHE/root-$(cksum <<<$HOST_PACKAGES | cut -d' ' -f1)
+declare -A NUMBER=([east]=1 [west]=2) # the end of a host's addresses
+
+# eventually COMMAND... repeats a command until it succeeds, for $within seconds at most.
+eventually() {
+	local deadline=$((SECONDS + ${within:-180})) output
+	until output=$("$@" 2>&1); do
+		((SECONDS < deadline)) || fail "not within ${within:-180} s: $*"$'\n'"$output"
+		sleep 0.5
+	done
+}
+
+systemd_of() { [[ -e $work/$1.pid ]] && pgrep -P "$(<"$work/$1.pid")" -x systemd; }
+is_off() { ! systemd_of "$1" >/dev/null; }
+
+# on HOST SCRIPT runs a script as root.
+on() {
+	timeout --foreground 600 nsenter --all --target "$(systemd_of "$1")" \
+		env -i PATH=/usr/sbin:/usr/bin HOME=/root SHELL=/bin/bash LANG=C.UTF-8 bash -eo pipefail -c "cd; $2"
+}
+
+# Both hosts keep their carrier, and the link stays as it is through their reboots.
+cut_link() { ip -n "$network-switch" link set switch down; }
+mend_link() { ip -n "$network-switch" link set switch up; }
+
+# The hosts look names up only in this file.
+stop_dns() { echo '127.0.0.1 localhost' >"$work/$1/etc/hosts"; }
+start_dns() { printf '%s\n' '127.0.0.1 localhost' '192.0.2.1 east.example.org east' '192.0.2.2 west.example.org west' >"$work/$1/etc/hosts"; }
+
+# Each boot has a new network namespace, or libvirt's bridge and firewall would outlive a reboot.
+power_on() {
+	ip netns add "$network-$1"
+	ip -n "$network-switch" link add "$1" up master switch type veth peer eth0 address "02:00:00:00:00:0${NUMBER[$1]}" netns "$network-$1"
+	ip -n "$network-$1" -batch - <<<"address add 192.0.2.${NUMBER[$1]}/24 dev eth0"$'\nlink set eth0 up\nlink set lo up'
+	(
+		enter_cgroup "$network"
+		echo "$BASHPID" >"$work/$1.pid"
+		export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network # libvirt sets ip_forward
+		exec setsid nsenter --net="/run/netns/$network-$1" systemd-nspawn --quiet --boot --register=no --keep-unit \
+			--console=read-only --link-journal=no --resolv-conf=off --capability=CAP_NET_ADMIN,CAP_IPC_LOCK \
+			--bind "$work/records:/srv/records" --machine "$network-$1" --directory "$work/$1"
+	) </dev/null &>>"$work/$1.console" &
+	disown
+	eventually on "$1" 'systemctl is-active basic.target'
+}
+
+# stop_host SIGNAL HOST
+stop_host() {
+	kill -s "$1" "$(systemd_of "$2")"
+	eventually test ! -e "/proc/$(<"$work/$2.pid")/exe"
+	rm "$work/$2.pid"
+	ip -n "$network-switch" link delete "$2"
+	ip netns delete "$network-$2"
+}
+
+shut_down() { stop_host RTMIN+4 "$1"; }
+cut_power() { stop_host KILL "$1"; }
+
+make_host_root() {
+	[[ ! -d $HOST_ROOT ]] || return 0
+	rm -rf --one-file-system "$HOST_ROOT.new"
+	unshare --mount mmdebstrap --quiet --variant=apt --include=$HOST_PACKAGES --dpkgopt=force-unsafe-io \
+		--dpkgopt='path-exclude=/usr/share/locale/*' --aptopt='Acquire::Check-Date "false"' bookworm "$HOST_ROOT.new"
+	mv "$HOST_ROOT.new" "$HOST_ROOT"
+}
+
+# new_host HOST PACKAGE boots a host with the package in root's folder. It has a file system of its own, which a stage can fill.
+new_host() {
+	local root=$work/$1
+	mkfs.ext4 -q -d "$HOST_ROOT" "$root.disk" 8G >/dev/null
+	mount --mkdir -o loop,nobarrier,noinit_itable "$root.disk" "$root"
+	cp "$2" "$root/root"
+	echo "$1" >"$root/etc/hostname"
+	systemd-id128 new >"$root/etc/machine-id"
+	sed -i 's/^hosts:.*/hosts: files/' "$root/etc/nsswitch.conf"
+	: >"$root/etc/resolv.conf"
+	start_dns "$1"
+	echo 'cgroup_controllers = []' >>"$root/etc/libvirt/qemu.conf" # those of version 1 are read-only in a container
+	cp .ci/kvm/*.service "$root/etc/systemd/system"
+	systemctl --quiet --root "$root" enable bridges.service witness.service
+	power_on "$1"
+	on "$1" 'virsh -q net-autostart default; virsh -q net-start default'
+}
+
+# new_hosts PACKAGE replaces the hosts by what the guide starts from.
+new_hosts() {
+	remove_hosts
+	touch "$work"/{records,given-up}
+	ip netns add "$network-switch"
+	ip -n "$network-switch" link add switch up type bridge
+	new_host east "$1"
+	new_guests
+	new_host west "$1"
+	on west 'ssh-keygen -q -t ed25519 -N "" -f ~/.ssh/id_ed25519'
+	install -D -m 600 "$work/west/root/.ssh/id_ed25519.pub" "$work/east/root/.ssh/authorized_keys"
+	on west 'ssh -q -o StrictHostKeyChecking=accept-new root@east.example.org true'
+	await_records east
+}
+
+remove_hosts() {
+	local host cgroup
+	for host in east west; do
+		is_off $host || cut_power $host
+		! mountpoint -q "$work/$host" || umount "$work/$host"
+		[[ ! -d $work/$host ]] || rmdir "$work/$host"
+		rm -f "$work/$host".{disk,console,pid}
+	done
+	for host in east west switch; do
+		[[ ! -e /run/netns/$network-$host ]] || ip netns delete "$network-$host"
+	done
+	for cgroup in $(own_cgroups); do
+		[[ ! -d $cgroup/$network ]] || eventually find "$cgroup/$network" -type d -delete
+	done
+	rm -f "$work"/{records,given-up}
+}

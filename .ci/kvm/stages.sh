@@ -1,0 +1,238 @@
+# The stages, in their order. The first two make new hosts. Unless its comment says otherwise, each of the others finds the
+# guests running at east and leaves them so, and can be repeated. A guest pauses at errors only from its first start after
+# `guest protect`, so the reboot comes before all faults.
+STAGES=(upgrade guide reboot_without_dns killed_gateway removal redefined full_disk outage rollback
+	east_lost east_returns way_back planned_move paused_fail_over)
+
+RELEASE=50c68b26b8ff332b3eb8714e13dd1b000eec13ad # 0.4.0
+PLAN=/etc/tidemark/plans/vms.toml
+GATEWAY='tidemark-gateway.socket tidemark-gateway.service'
+PAUSED='paused (I/O error)'
+
+# Leaves the release's package and guide in $CACHE/$RELEASE. Without tags, its version sorts before every later commit's.
+build_release() {
+	[[ ! -d $CACHE/$RELEASE ]] || return 0
+	rm -rf "$CACHE/clone"
+	git clone --quiet --shared --no-tags --no-checkout . "$CACHE/clone"
+	git -C "$CACHE/clone" checkout --quiet $RELEASE
+	"$CACHE/clone/deploy/release/build" deb
+	cp "$CACHE/clone/docs/guides/kvm.md" "$CACHE/clone/dist"
+	mv "$CACHE/clone/dist" "$CACHE/$RELEASE"
+	rm -rf "$CACHE/clone"
+}
+
+protect_guests() {
+	follow 'Set up the hosts'
+	follow 'Protect the guests'
+	follow 'Write a plan'
+}
+
+main_pid() { on "$1" "systemctl show --value --property MainPID $2"; }
+
+upgrade() {
+	local gateway site
+	gateway=$(main_pid "$1" tidemark-gateway) site=$(main_pid "$1" "tidemark-site@$1")
+	cp "$package" "$work/$1/srv/new.deb"
+	on "$1" 'DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=a apt-get install -qy -o Dpkg::Use-Pty=0 /srv/new.deb'
+	[[ $(main_pid "$1" "tidemark-site@$1") != "$site" ]] || fail "needrestart has not restarted the site at $1"
+	[[ $(main_pid "$1" tidemark-gateway) == "$gateway" ]] || fail "the upgrade has restarted the gateway at $1"
+}
+
+# Hosts and guests that the release has set up need no command after the upgrade.
+stage_upgrade() {
+	local guest
+	build_release
+	new_hosts "$CACHE/$RELEASE"/*.deb
+	GUIDE=$CACHE/$RELEASE/kvm.md protect_guests
+	without_reboot upgrade west
+	without_reboot upgrade east
+	on east 'systemctl start tidemark-guest-sync' # as its timer does within a minute
+	for guest in "${GUESTS[@]}"; do prints east "virsh dumpxml --inactive $guest" "error_policy='stop'"; done
+	stage_reboot_without_dns
+	stage_killed_gateway
+}
+
+stage_guide() {
+	new_hosts "$package"
+	without_reboot protect_guests
+	without_reboot follow 'Run a drill'
+	on west 'systemctl start tidemark-drill@vms; ls /var/lib/tidemark-drill/*.html' # as its timer does at night
+	await_ok
+}
+
+stage_killed_gateway() {
+	without_reboot on east 'systemctl kill --signal KILL tidemark-gateway'
+	without_reboot on east 'systemctl restart tidemark-gateway'
+	await_ok
+}
+
+stage_removal() {
+	without_reboot refuses east 'apt-get remove -qy tidemark' TIDEMARK_FORCE_REMOVE
+	on east 'for unit in tidemark-{site@east,gateway,guest-watch,guest-sync.timer}; do
+		systemctl --quiet is-active $unit; systemctl --quiet is-enabled $unit
+	done'
+}
+
+# A configuration tool defines web as it was before it was protected.
+stage_redefined() {
+	on east 'virsh dumpxml --inactive web >web.xml; virsh shutdown web'
+	eventually guests_are east 'shut off' web
+	on east 'virsh define web-unprotected.xml'
+	refuses east 'virsh start web' 'rm .*/var/lib/libvirt/tidemark'
+	await_condition east guest_unprotected
+	await_condition west guest_unprotected
+	on east 'virsh define web.xml; virsh start web'
+	check_guests east
+	await_ok
+}
+
+# pause_between CAUSE REMEDY runs two scripts at east. The guests must pause after the first, and resume after the second.
+pause_between() {
+	on east "$1"
+	eventually guests_are east "$PAUSED"
+	on east "$2"
+	within=30 eventually guests_are east running
+}
+
+stage_full_disk() {
+	without_reboot pause_between 'fallocate --length $(df --block-size 1 --output=avail / | tail -n 1) /ballast' 'rm /ballast'
+	await_ok
+}
+
+# The default would take five minutes.
+shorten_patience() {
+	without_reboot on east "sed -i 's/^TIDEMARK_GATEWAY_FLAGS=.*/TIDEMARK_GATEWAY_FLAGS=--patience=15s/' /etc/tidemark/tidemark.env
+		systemctl restart tidemark-gateway"
+}
+
+stage_outage() {
+	shorten_patience
+	without_reboot pause_between 'systemctl stop tidemark-site@east' 'systemctl start tidemark-site@east'
+	await_ok
+}
+
+# Both guests pause, and only web is rolled back, so db shows when web would have been resumed.
+stage_rollback() {
+	local before=$EPOCHREALTIME snapshot=vms/web/vda@at-$EPOCHSECONDS
+	on east "tidemark snap create $snapshot"
+	await_records east
+	on east "systemctl stop $GATEWAY"
+	eventually guests_are east "$PAUSED"
+	on east "tidemark snap rollback --yes $snapshot; systemctl start $GATEWAY"
+	await_condition east guest_not_resumed
+	await_records east db
+	guests_are east "$PAUSED" web
+	give_up_since "$before" east web
+	take_advice east guest_not_resumed
+	check_guests east
+	await_ok
+}
+
+stage_reboot_without_dns() {
+	shut_down east
+	stop_dns east
+	power_on east
+	check_guests east
+	without_reboot start_dns east
+	await_ok
+}
+
+# Types the emergency command, and gives up the records that it reports as lost.
+fail_over_by_force() {
+	local began=$EPOCHSECONDS guest period
+	follow 'If east is lost'
+	on_screen '[y/N] ...'
+	for guest in "${GUESTS[@]}"; do
+		period=$(sed -En "s|^vms/$guest +forced .*any writes of the last ([0-9.ms]+).*|\1|p" "$work/screen")
+		[[ -n $period ]] || fail "the fail-over does not say what $guest has lost"
+		give_up_since "$(awk -F m -v now="$began" '{ printf "%f", now - (NF > 1 ? 60 * $1 + $2 : $1) }' <<<"$period")" west "$guest"
+	done
+	check_guests west
+}
+
+# Leaves east off, the link cut, and the guests at west.
+stage_east_lost() {
+	local description=edited-$EPOCHSECONDS
+	on east "virsh desc web --config $description; systemctl start tidemark-guest-sync"
+	await_records east
+	await_ok
+	cut_link
+	await_records east # which west will lack
+	cut_power east
+	eventually prints west 'tidemark status' "failover .*--plan $PLAN"
+	on west 'tidemark context use drill' # the command must work whichever context is selected
+	fail_over_by_force
+	prints west 'virsh desc web' "$description"
+}
+
+awaits_west() {
+	await_condition east guest_awaits_peers
+	guests_are east 'shut off'
+	check_guests west
+}
+
+# Follows east_lost. Power returns an hour later, fails again, and returns, all before the link.
+stage_east_returns() {
+	local began=$EPOCHREALTIME guest
+	printf '{"at":"%s"}' "$(date -u -d '1 hour ago' +%FT%TZ)" >"$work/east/var/lib/tidemark/east/presence"
+	power_on east
+	awaits_west
+	cut_power east
+	power_on east
+	awaits_west
+	mend_link
+	eventually on east '! ls /run/libvirt/tidemark/*.start' # the remembered starts are cancelled
+	guests_are east 'shut off'
+	for guest in "${GUESTS[@]}"; do
+		[[ -z $(records_since "$began" east "$guest") ]] || fail "$guest has run at east"
+	done
+	check_guests west
+}
+
+# Follows east_returns or paused_fail_over. What only east had must be in a conflict image.
+stage_way_back() {
+	local guest image last
+	follow 'Move the guests back'
+	check_guests east
+	guests_are west 'shut off'
+	for guest in "${GUESTS[@]}"; do
+		last=$(grep " $guest " "$work/given-up" | tail -n 1 | cut -d' ' -f4,5)
+		for image in $(on east "tidemark image list --conflicts vms/$guest" | awk '$2 == "vda" { print $1 }'); do
+			image_records east "vms/$guest/${image##*/}"
+		done >"$work/on-disk"
+		grep -qx "$last" "$work/on-disk" || fail "no conflict image of $guest has its record $last"
+	done
+	on east 'tidemark image remove --conflicts --yes vms'
+	await_ok
+}
+
+stage_planned_move() {
+	follow 'Move the guests on purpose'
+	check_guests west
+	guests_are east 'shut off'
+	follow 'Move the guests back'
+	check_guests east
+	guests_are west 'shut off'
+	await_ok
+}
+
+# East is cut off with paused guests. West has their definitions from an earlier move, boots, and takes over at once.
+# Leaves the guests at west.
+stage_paused_fail_over() {
+	shorten_patience
+	prints west 'virsh list --all --autostart --name' web
+	cut_link
+	await_records east
+	on east 'systemctl stop tidemark-site@east'
+	shut_down west
+	eventually guests_are east "$PAUSED"
+	power_on west
+	on west 'systemctl start tidemark-site@west tidemark-gateway; timeout 30 virsh list' # the hook does not hold libvirt up
+	fail_over_by_force
+	mend_link
+	on east 'systemctl start tidemark-site@east'
+	await_condition east 'guest_\(not_resumed\|runs_twice\)'
+	check_guests west
+	guests_are east "$PAUSED"
+	on east 'virsh destroy web; virsh destroy db'
+}
