@@ -246,6 +246,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a process is running out of open files or connections"
           description: "Raise its limit of open files, and start it again."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: NotListening
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="not_listening"})
+        for: 1m
+        labels: { severity: critical, condition: not_listening }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the site has started without the name or address of --listen, so other hosts cannot reach it"
+          description: "Repair the host's network or name server. The site keeps trying, and serves its own host meanwhile."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: CertificateRefused
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="certificate_refused"})
@@ -907,4 +916,81 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: clones of a drill that is over still take space"
           description: "Run the drill again, which removes them."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestRunsTwice
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_runs_twice"})
+        labels: { severity: critical, condition: guest_runs_twice }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest runs at two hosts, and only one of them can keep its writes"
+          description: "Decide which to keep, and power the other off. `tidemark status` has the command for each choice."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestUnprotected
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_unprotected"})
+        for: 1m
+        labels: { severity: critical, condition: guest_unprotected }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest's domain was undefined, or defined without its directory, so a fail-over would start a stale copy"
+          description: "Bring the guest back with `guest start`, or retire it."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestNotResumed
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_not_resumed"})
+        labels: { severity: critical, condition: guest_not_resumed }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is paused, and is never resumed, because its disks may have changed since"
+          description: "Power the guest off, and start it again."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestPausesAgain
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_pauses_again"})
+        labels: { severity: critical, condition: guest_pauses_again }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest pauses again as soon as it is resumed"
+          description: "Repair the image that status names, or boot the guest with errors reported."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestIOErrors
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_io_errors"})
+        labels: { severity: critical, condition: guest_io_errors }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: I/O errors have reached a guest"
+          description: "Shut the guest down, start it again, and check its file systems."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestPaused
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_paused"})
+        for: 1m
+        labels: { severity: warning, condition: guest_paused }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is paused until its disks answer again"
+          description: "Bring back its gateway or its site, or make room. It then resumes by itself."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestAwaitsSite
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_awaits_site"})
+        for: 1m
+        labels: { severity: warning, condition: guest_awaits_site }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the start of a guest waits for its gateway or its site"
+          description: "Start them. The guest then starts by itself."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestAwaitsPeers
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_awaits_peers"})
+        for: 1m
+        labels: { severity: warning, condition: guest_awaits_peers }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the start of a guest waits for other sites, which may have taken it over"
+          description: "Repair the link. If you know that the guest runs nowhere else, use `guest start`."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestUnwatched
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_unwatched"})
+        for: 5m
+        labels: { severity: warning, condition: guest_unwatched }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest's hypervisor has stopped reporting, so the guest may be off, paused or unprotected"
+          description: "Check that host, its libvirt, and `tidemark-guest-watch.service` there."
           runbook: docs/operate/monitoring.md#alerts

@@ -67,6 +67,11 @@ func Announce(ctx context.Context, address string, current func() Announcement) 
 	if !ok {
 		return func() {}, nil
 	}
+	return answer(ctx, name, current)
+}
+
+// answer sends the current value to each caller of a socket, until stop is called.
+func answer[T any](ctx context.Context, name string, current func() T) (stop func(), err error) {
 	l, err := new(net.ListenConfig).Listen(ctx, "unix", name)
 	if err != nil {
 		return func() {}, err

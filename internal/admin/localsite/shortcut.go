@@ -1,14 +1,16 @@
 package localsite
 
-// This file has the shortcut: an abstract socket that stands for a site's public address, so that a gateway at the same
-// host needs no name server and no network. It carries the same TLS and keys. Each end checks the other's user, because
-// any user can take a free name, and could keep a gateway from the real site.
+// This file has the shortcut: a loopback listener that stands for a site's public address, with the same TLS and keys, so
+// that a gateway at the same host needs no name server and no network. An abstract socket tells its port. The caller checks
+// that socket's user, because any user can take a free name, and could keep a gateway from the real site.
 
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -35,39 +37,23 @@ func shortcutName(address string) (name string, ok bool) {
 	return fmt.Sprintf("@tidemark/shortcut/%x", sha256.Sum256([]byte(address))), runtime.GOOS == "linux" && !loopback
 }
 
-func peerRunsAs(conn net.Conn, users []int) bool {
-	_, uid, err := sockpeer.Of(conn)
-	return err == nil && slices.Contains(users, int(uid))
-}
-
-// ListenShortcut opens the shortcut to HOST:PORT. It returns [errors.ErrUnsupported] if that address has none.
-func ListenShortcut(ctx context.Context, address string) (net.Listener, error) {
+// OpenShortcut has serve take the connections for HOST:PORT that come from this host, until stop is called. It does nothing
+// if that address has no shortcut.
+func OpenShortcut(ctx context.Context, address string, serve func(net.Listener) (stop func())) (stop func(), _ error) {
 	name, ok := shortcutName(address)
 	if !ok {
-		return nil, errors.ErrUnsupported
+		return func() {}, nil
 	}
-	l, err := new(net.ListenConfig).Listen(ctx, "unix", name)
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	return &userListener{l, []int{os.Geteuid(), 0}}, nil
-}
-
-// userListener accepts only the connections of some users.
-type userListener struct {
-	net.Listener
-	users []int
-}
-
-// Accept implements [net.Listener].
-func (l *userListener) Accept() (net.Conn, error) {
-	for {
-		conn, err := l.Listener.Accept()
-		if err != nil || peerRunsAs(conn, l.users) {
-			return conn, err
-		}
-		_ = conn.Close() // unused
+	stopAnswering, err := answer(ctx, name, l.Addr().String)
+	if err != nil {
+		return nil, errors.Join(err, l.Close())
 	}
+	stopServing := serve(l)
+	return func() { stopAnswering(); stopServing() }, nil
 }
 
 // Dialer connects to a site by its shortcut, or else over the network. It is for callers that keep trying: a name server
@@ -93,12 +79,9 @@ func NewDialer(keyFile string) *Dialer {
 // Dial implements [nats.CustomDialer].
 func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
 	ctx, dialer := context.Background(), net.Dialer{Timeout: dialTimeout}
-	if name, ok := shortcutName(address); ok {
-		if conn, err = dialer.DialContext(ctx, "unix", name); err == nil {
-			if peerRunsAs(conn, d.users) {
-				return conn, nil
-			}
-			_ = conn.Close() // unused
+	if local, ok := d.shortcut(ctx, address); ok {
+		if conn, err = dialer.DialContext(ctx, network, local.String()); err == nil {
+			return conn, nil
 		}
 	}
 	host, port, err := net.SplitHostPort(address)
@@ -115,6 +98,25 @@ func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
 		}
 	}
 	return conn, err
+}
+
+// shortcut returns the loopback address that stands for HOST:PORT, if a trusted user names one.
+func (d *Dialer) shortcut(ctx context.Context, address string) (local netip.AddrPort, ok bool) {
+	name, ok := shortcutName(address)
+	if !ok {
+		return local, false
+	}
+	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "unix", name)
+	if err != nil {
+		return local, false
+	}
+	defer func() { _ = conn.Close() }() // only read
+	if _, user, err := sockpeer.Of(conn); err != nil || !slices.Contains(d.users, int(user)) {
+		return local, false
+	}
+	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout)) // fails only if reading does
+	err = json.NewDecoder(io.LimitReader(conn, bytesMax)).Decode(&local)
+	return local, err == nil && local.Addr().IsLoopback()
 }
 
 // lookup is one request to the name server.

@@ -3,8 +3,6 @@ package localsite
 import (
 	"context"
 	"crypto/rand"
-	"errors"
-	"io"
 	"net"
 	"strings"
 	"testing"
@@ -21,32 +19,29 @@ func TestShortcutIsOnlyForTheSameUser(t *testing.T) {
 	address := strings.Replace(public.Addr().String(), "127.0.0.1", strings.Repeat(rand.Text()+".", 5)+"invalid", 1)
 	d := NewDialer("")
 	d.lookupHost = func(context.Context, string) ([]string, error) { return []string{"127.0.0.1"}, nil }
-	dial := func(when, network string) net.Conn {
+	expect := func(when string, want net.Listener) {
 		conn, err := d.Dial("tcp", address)
-		if err != nil || conn.RemoteAddr().Network() != network {
-			t.Fatalf("%s: got %T, %v, want %s", when, conn, err, network)
+		if err != nil {
+			t.Fatalf("%s: %v", when, err)
 		}
-		t.Cleanup(func() { _ = conn.Close() })
-		return conn
+		if got := conn.RemoteAddr().String(); got != want.Addr().String() {
+			t.Errorf("%s: reached %s, want %s", when, got, want.Addr())
+		}
+		_ = conn.Close()
 	}
-	dial("without a shortcut", "tcp")
-	l, err := ListenShortcut(t.Context(), strings.ToLower(address))
+	expect("without a shortcut", public)
+	var local net.Listener
+	stop, err := OpenShortcut(t.Context(), strings.ToLower(address), func(l net.Listener) func() {
+		local = l
+		return func() { _ = l.Close() }
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = l.Close() }()
-	conn := dial("with a shortcut", "unix")
+	defer stop()
+	expect("with a shortcut", local)
 	d.users[0]++
-	dial("with another user's shortcut", "tcp")
-
-	go func() {
-		if conn, err := (&userListener{l, d.users}).Accept(); err == nil {
-			_, _ = io.WriteString(conn, "INFO")
-		}
-	}()
-	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("another user's connection is served: %v", err)
-	}
+	expect("with another user's shortcut", public)
 }
 
 func TestSlowLookupServesALaterCall(t *testing.T) {

@@ -139,6 +139,10 @@ func siteRows() []Condition {
 		Summary: "a process is running out of open files or connections",
 		Do:      "Raise its limit of open files, and start it again.",
 	}, {
+		Name: NotListening, Rank: Grave, From: Nodes, Alert: "NotListening", For: time.Minute,
+		Summary: "the site has started without the name or address of --listen, so other hosts cannot reach it",
+		Do:      "Repair the host's network or name server. The site keeps trying, and serves its own host meanwhile.",
+	}, {
 		Name: CertificateRefused, Rank: Grave, From: Nodes, Alert: "CertificateRefused",
 		Summary: "clients refuse a listener's certificate",
 		Do:      "Replace the certificate's files.",
@@ -194,10 +198,6 @@ func natsRows() []Condition {
 		Name: StreamUnsafe, Rank: Grave, From: Hosts, Alert: "StreamUnsafe",
 		Summary: "a stream has too few replicas, or settings with which it drops messages",
 		Do:      "Undo the change to the stream that status names.",
-	}, {
-		Name: NotListening, Rank: Broken, From: Nodes, Alert: "NotListening", For: time.Minute,
-		Summary: "the site has started without the name or address of --listen, so other hosts cannot reach it",
-		Do:      "Repair the host's network or name server. The site keeps trying, and serves its own host meanwhile.",
 	}, {
 		Name: ServerSilent, Rank: Broken, From: Hosts, Alert: "ServerSilent", For: time.Minute,
 		Summary: "an external NATS server is down or cut off, so one more fault can stop the site",

@@ -65,10 +65,10 @@ func (p *process) openShortcuts(ctx context.Context) {
 	}
 	for _, address := range peers.Addresses(p.ownEndpoint().URL) {
 		u, _ := url.Parse(address) // checked with the flags
-		l, err := localsite.ListenShortcut(ctx, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222")))
+		stop, err := localsite.OpenShortcut(ctx, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222")), p.nats.Serve)
 		if err == nil {
-			p.listeners = append(p.listeners, p.nats.Serve(l))
-		} else if !errors.Is(err, errors.ErrUnsupported) {
+			p.listeners = append(p.listeners, stop)
+		} else {
 			p.log.Warn("a gateway at this host needs the network to reach the site", "error", err)
 		}
 	}
