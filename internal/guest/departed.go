@@ -46,13 +46,13 @@ func DepartureAdvice(domain, directory string, how api.Departure) string {
 // syncDeparted tells the site of the guests that have a permit among names, but no label. Only their records say which
 // directories they had.
 func syncDeparted(ctx context.Context, site Site, host Host, names []string, domains []defined) (all []Synced) {
-	epochs := latestEpochs(names)
+	held := latestPermits(names)
 	for _, d := range domains {
 		if d.protected() {
-			delete(epochs, d.UUID)
+			delete(held, d.UUID)
 		}
 	}
-	if len(epochs) == 0 {
+	if len(held) == 0 {
 		return nil
 	}
 	guests, err := site.List(ctx)
@@ -60,7 +60,7 @@ func syncDeparted(ctx context.Context, site Site, host Host, names []string, dom
 		return []Synced{{Domain: "-", Directory: "-", Outcome: Failed, Error: "look for the guests that this host no longer has: " + err.Error()}}
 	}
 	for _, g := range guests {
-		if epochs[g.UUID] == 0 {
+		if held[g.UUID].Epoch == 0 {
 			continue
 		}
 		if err := noteDeparture(ctx, site, host, g.name); err != nil {

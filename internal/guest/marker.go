@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
 )
 
 // markerPrefix and a UUID name an empty file in [permitFolder]. While it exists, the hook's script refuses that domain
@@ -43,13 +44,13 @@ func (h Host) forget(ctx context.Context, uuid string) error {
 	return h.dropPermits(ctx, uuid)
 }
 
-// latestEpochs returns, by UUID, the epoch of the latest permit among the names in [permitFolder].
-func latestEpochs(names []string) map[string]uint32 {
-	epochs := map[string]uint32{}
+// latestPermits returns, by UUID, the latest permit among the names in [permitFolder].
+func latestPermits(names []string) map[string]record.Permit {
+	latest := map[string]record.Permit{}
 	for _, name := range names {
-		if uuid, _, found := strings.Cut(name, "."); found && epochOf(name) > 0 {
-			epochs[uuid] = max(epochs[uuid], epochOf(name))
+		if parts := strings.Split(name, "."); len(parts) == 3 && epochOf(name) > latest[parts[0]].Epoch {
+			latest[parts[0]] = record.Permit{Epoch: epochOf(name), Token: parts[2]}
 		}
 	}
-	return epochs
+	return latest
 }

@@ -152,10 +152,10 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 		}
 	}
 	holder, disks := api.GuestHolder{UUID: r.UUID, Domain: r.Name, Epoch: r.Permit.Epoch, Left: left}, r.Unprotected()
-	if r.Phase == record.Released { // only a later permit counts
-		holder.Epoch, disks = holder.Epoch+1, nil
+	if r.Phase == record.Released {
+		disks = nil
 	} else if r.Permit.Token != "" {
-		holder.Host = r.Permit.Host
+		holder.Host, holder.Token = r.Permit.Host, r.Permit.Token
 	}
 	text, _ := json.Marshal(holder) // strings and numbers always encode
 	set(api.KeyGuestHolder, string(text))

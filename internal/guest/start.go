@@ -327,6 +327,9 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 		return errors.Join(err, record.Write(context.WithoutCancel(ctx), image, old))
 	}
 	s.stored = next
+	if s.options.Backup == "" {
+		_ = s.dir.noteGuest(ctx, next, "") // the next sync repeats it, and the guest must not stay off for it
+	}
 	return nil
 }
 

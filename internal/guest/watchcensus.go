@@ -48,8 +48,8 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 	if err = vfs.IgnoreMissing(err); err != nil {
 		return nil, err
 	}
-	epochs, homes, running := latestEpochs(names), map[string]home{}, map[string]time.Time{}
-	for uuid := range epochs {
+	held, homes, running := latestPermits(names), map[string]home{}, map[string]time.Time{}
+	for uuid := range held {
 		if h := c.homeOf(ctx, uuid); h.Directory != "" {
 			homes[uuid] = h
 		}
@@ -58,7 +58,7 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 		switch {
 		case d.lasting():
 			h := home{d.label().Directory, d.Name}
-			if epochs[d.UUID] > 0 && (homes[d.UUID] != h || !slices.Contains(names, d.UUID+"-"+homeNote)) {
+			if held[d.UUID].Epoch > 0 && (homes[d.UUID] != h || !slices.Contains(names, d.UUID+"-"+homeNote)) {
 				text, _ := json.Marshal(h) // strings always encode
 				err = errors.Join(err, c.files.write(homeFile(d.UUID), text))
 			}
@@ -78,7 +78,7 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 	return lists.Map(slices.Sorted(maps.Keys(homes)), func(uuid string) sighting {
 		d, _ := lists.Find(domains, func(d watched) bool { return d.UUID == uuid })
 		s := sight(d, homes[uuid], troubles)
-		s.UUID, s.Epoch = uuid, epochs[uuid]
+		s.UUID, s.Epoch, s.Token = uuid, held[uuid].Epoch, held[uuid].Token
 		if since, runs := running[uuid]; runs {
 			s.RunningSeconds = now.Sub(since).Seconds()
 		}

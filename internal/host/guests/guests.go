@@ -69,7 +69,7 @@ func plain(text string) string {
 }
 
 func plainHolder(h api.GuestHolder) api.GuestHolder {
-	h.UUID, h.Host, h.Left = plain(h.UUID), plain(h.Host), api.Departure(plain(string(h.Left)))
+	h.UUID, h.Token, h.Host, h.Left = plain(h.UUID), plain(h.Token), plain(h.Host), api.Departure(plain(string(h.Left)))
 	if plain(h.Domain) != h.Domain {
 		h.Domain = h.UUID // which virsh takes too
 	}
@@ -142,19 +142,33 @@ func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.Gue
 	return judge(stored, recent, role == events.Master && now.Sub(r.awaitedSince) > lifetime)
 }
 
-// judge believes the host with the latest permit. due is set if that host should have reported by now.
+// judge believes the host that may run the guest. due is set if that host should have reported by now.
 func judge(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus {
 	s := api.GuestStatus{GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent}
+	if r, found := holderAmong(recent, stored.GuestHolder); found {
+		// A disk counts as protected only once the record has it.
+		s.GuestHolder, s.Unprotected, s.Unwatched = r.GuestHolder, cmp.Or(r.Unprotected, stored.Unprotected), false
+	}
 	for _, r := range recent {
-		if r.Epoch >= max(s.Epoch, 1) {
-			// A disk counts as protected only once the record has it.
-			s.GuestHolder, s.Unprotected, s.Unwatched = r.GuestHolder, cmp.Or(r.Unprotected, stored.Unprotected), false
-		}
 		if slices.ContainsFunc(recent, func(other api.GuestReport) bool { return ranTogether(r, other) }) {
 			s.Twice = append(s.Twice, r)
 		}
 	}
 	return s
+}
+
+// holderAmong finds the report with the stored permit. A later permit may be that of a migration that no sync has stored
+// yet, or else of a history that was given up. So it counts only while the guest runs there.
+func holderAmong(recent []api.GuestReport, stored api.GuestHolder) (latest api.GuestReport, found bool) {
+	for _, r := range recent {
+		switch {
+		case r.Token != "" && r.Token == stored.Token:
+			return r, true
+		case r.Epoch > max(stored.Epoch, latest.Epoch) && (r.RunningSeconds > 0 || stored.UUID == ""):
+			latest, found = r, true
+		}
+	}
+	return latest, found
 }
 
 // ranTogether compares times, because the last report of a host that has died says that the guest runs.

@@ -9,24 +9,27 @@ import (
 )
 
 func report(host string, epoch uint32, left api.Departure) api.GuestReport {
-	return api.GuestReport{Machine: host, GuestHolder: api.GuestHolder{UUID: "u", Domain: "web", Host: host, Epoch: epoch, Left: left}}
+	return api.GuestReport{Machine: host, GuestHolder: api.GuestHolder{UUID: "u", Domain: "web", Host: host, Token: host, Epoch: epoch, Left: left}}
 }
 
-func TestTheLatestPermitSpeaksForAGuest(t *testing.T) {
+func TestThePermittedHostSpeaksForAGuest(t *testing.T) {
 	namesake := report("west", 9, api.Undefined)
 	namesake.UUID = "other"
+	migrated := report("west", 2, api.Redefined)
+	migrated.RunningSeconds, namesake.RunningSeconds = 1, 1
 	for name, c := range map[string]struct {
 		stored, heard api.GuestReport
 		want          api.Departure
 	}{
-		"before a sync":    {report("east", 1, ""), report("east", 1, api.Redefined), api.Redefined},
-		"nothing stored":   {api.GuestReport{}, report("east", 1, api.Undefined), api.Undefined},
-		"put back":         {report("east", 1, api.Redefined), report("east", 1, ""), ""},
-		"started anew":     {report("east", 1, api.Undefined), report("west", 2, ""), ""},
-		"at a former host": {report("west", 2, ""), report("east", 1, api.Undefined), ""},
-		"only stored":      {report("west", 2, api.Undefined), report("east", 1, ""), api.Undefined},
-		"without a permit": {api.GuestReport{}, report("east", 0, api.Redefined), ""},
-		"an earlier guest": {report("east", 1, ""), namesake, ""},
+		"before a sync":         {report("east", 1, ""), report("east", 1, api.Redefined), api.Redefined},
+		"nothing stored":        {api.GuestReport{}, report("east", 1, api.Undefined), api.Undefined},
+		"put back":              {report("east", 1, api.Redefined), report("east", 1, ""), ""},
+		"migrated":              {report("east", 1, ""), migrated, api.Redefined},
+		"its side was given up": {report("east", 1, ""), report("west", 2, api.Undefined), ""},
+		"at a former host":      {report("west", 2, ""), report("east", 1, api.Undefined), ""},
+		"only stored":           {report("west", 2, api.Undefined), report("east", 1, ""), api.Undefined},
+		"without a permit":      {api.GuestReport{}, report("east", 0, api.Redefined), ""},
+		"an earlier guest":      {report("east", 1, ""), namesake, ""},
 	} {
 		var r Reports
 		r.Hear(c.heard, time.Now())

@@ -31,7 +31,8 @@ type GuestHolder struct {
 	UUID   string `json:"uuid"`
 	Domain string `json:"domain"`
 	Host   string `json:"host"` // empty if no host may run it
-	// Epoch is that of the host's latest permit, or zero if it has none.
+	// Token and Epoch are those of the host's latest permit, if it has one.
+	Token string    `json:"token,omitempty"`
 	Epoch uint32    `json:"epoch"`
 	Left  Departure `json:"left,omitempty"`
 }

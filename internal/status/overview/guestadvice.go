@@ -42,9 +42,9 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 			"has not started yet",
 			"bring back its gateway and its site, and it starts by itself" + Or + "if the start has failed, mend the cause, and " + there + g.virsh("start") + cancelStart,
 		},
-		condition.GuestAwaitsPeers: {
+		condition.GuestAwaitsPeers: { // status would offer a whole command for pasting, and this one needs thought
 			"starts once the other sites have answered",
-			"repair the link" + Or + "if it runs nowhere else, " + there + hints.Command("guest", "start", g.directory) + cancelStart,
+			"repair the link" + Or + "if it runs nowhere else, " + there + "`" + hints.Words("guest", "start", g.directory) + "`" + cancelStart,
 		},
 	}[kind]
 	return text[0], text[1]

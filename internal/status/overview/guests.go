@@ -56,15 +56,13 @@ func (row Row) hypervisorWarnings() (found []Warning) {
 // guestWarnings reports a guest that is not protected, or not known to be.
 func (row Row) guestWarnings() (found []Warning) {
 	g := row.guest
-	command := func(verb string) string {
-		if row.Role != events.Master { // a whole command would be directed to this site
-			return "`" + hints.Words("guest", verb, row.Directory) + "`"
-		}
-		return hints.Command("guest", verb, row.Directory)
+	start := hints.Command("guest", "start", row.Directory)
+	if row.Role != events.Master { // a whole command would be directed to this site
+		start = "`" + hints.Words("guest", "start", row.Directory) + "`"
 	}
 	if g.Left != "" {
 		return []Warning{row.warning(condition.GuestUnprotected,
-			"at host "+g.Host+", retire it with `guest retire` if that was meant; otherwise put it back on these disks: "+command("start"), "%s", LeftProtection(g.GuestHolder))}
+			"at host "+g.Host+", retire it with `guest retire` if that was meant; otherwise put it back on these disks: "+start, "%s", LeftProtection(g.GuestHolder))}
 	}
 	if g.Unwatched {
 		found = append(found, row.warning(condition.GuestUnwatched,

@@ -57,6 +57,12 @@ func Merge(all []Warning) []Warning {
 		seen[w] = true
 		return known
 	})
-	slices.SortStableFunc(once, func(x, y Warning) int { return cmp.Compare(x.Rank, y.Rank) })
+	order := func(w Warning) condition.Rank {
+		if w.Condition == condition.GuestRunsTwice { // that choice comes before the remedy for its split brain
+			return w.Rank - 1
+		}
+		return w.Rank
+	}
+	slices.SortStableFunc(once, func(x, y Warning) int { return cmp.Compare(order(x), order(y)) })
 	return once
 }
