@@ -51,7 +51,9 @@ func (r *run) find(ctx context.Context) error {
 	}
 	r.findUnmirrored(ctx, directories)
 	for name, err := range r.plan.Missing(slices.Collect(maps.Keys(r.guests))) {
-		r.addMissing(name, err)
+		if !r.plan.KeepsOff(name) || !slices.ContainsFunc(directories, func(d api.Directory) bool { return d.Name == name }) {
+			r.addMissing(name, err)
+		}
 	}
 	r.leaveOff()
 	return nil

@@ -121,7 +121,7 @@ func (a *assessment) checkGuest(g *member) {
 	}
 	switch contents := g.copy.status.Contents; {
 	case g.err == nil:
-	case g.isGuest() || slices.Contains(s.Plan.Named(), name):
+	case g.isGuest() || slices.Contains(s.Plan.Named(), name) && !s.Plan.KeepsOff(name):
 		a.problem(g, "%v", g.err)
 		return
 	case s.Plan.IsVolume(g.name), contents != nil && contents.Images == 0:

@@ -14,7 +14,7 @@ import (
 func (s *survey) listHosts() {
 	own := s.Plan.At(s.site)
 	for _, uri := range own.Hypervisors {
-		s.hosts = append(s.hosts, &host{driver: s.newDriver(uri, own), uri: redact.URL(uri), site: s.site, here: true})
+		s.hosts = append(s.hosts, &host{driver: s.newDriver(uri, own), uri: withoutPassword(uri), site: s.site, here: true})
 	}
 	if !s.moves() {
 		return
@@ -29,7 +29,7 @@ func (s *survey) listHosts() {
 	delete(others, s.site)
 	for _, site := range slices.Sorted(maps.Keys(others)) {
 		for _, uri := range others[site].Hypervisors {
-			h := &host{driver: s.newDriver(uri, others[site]), uri: redact.URL(uri), site: site}
+			h := &host{driver: s.newDriver(uri, others[site]), uri: withoutPassword(uri), site: site}
 			if first, known := lists.Find(s.hosts, func(o *host) bool { return o.uri == h.uri }); known {
 				first.aliases = append(first.aliases, h)
 			} else if !isThisMachine(uri) || hostOf[site] == LocalHypervisor {
@@ -37,6 +37,14 @@ func (s *survey) listHosts() {
 			}
 		}
 	}
+}
+
+// withoutPassword keeps the user's name, which [redact.URL] takes for a token.
+func withoutPassword(uri string) string {
+	if u, err := hypervisor.ParseURI(uri); err == nil {
+		return u.Redacted()
+	}
+	return redact.URL(uri)
 }
 
 // isThisMachine reports whether a URI means whichever machine runs the command.

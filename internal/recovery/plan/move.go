@@ -330,7 +330,7 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 
 // missing returns a result for each guest that the plan names in vain.
 func (m *Move) missing() (results []Result) {
-	missing := m.Plan.Missing(m.names((*member).isGuest))
+	missing := m.Plan.Missing(m.names(func(g *member) bool { return g.isGuest() || m.Plan.KeepsOff(g.name.String()) }))
 	for _, group := range m.Plan.Order(m.Plan.Named()) {
 		for _, name := range group.Guests {
 			if parsed, err := admin.ParseDirectory(name); err == nil && m.Scope.Has(parsed) && missing[name] != nil {

@@ -258,6 +258,13 @@ func TestGuestThatIsKeptOffMovesAndNeedsNoMemory(t *testing.T) {
 	expect(t, w.dirs["web"].moved, true)
 }
 
+func TestGuestThatIsKeptOffMayBeReleasedButNotMisspelt(t *testing.T) {
+	newWorld(t, "guests.wbe.start = false").expectMove(Config{}, "", "did you mean vms/web")
+	w := newWorld(t, "guests.web.start = false")
+	w.dirs["web"].record.Phase, w.dirs["web"].domains = record.Released, nil
+	w.expectMove(Config{}, "db:running app:running", "")
+}
+
 func TestNarrowestPlanIsOffered(t *testing.T) {
 	pool, tree := planOf(t, "scope = 'vms'"), planOf(t, "scope = 'vms/prod/...'")
 	pool.File, tree.File = "pool", "tree"
