@@ -27,7 +27,7 @@ func (cfg Config) dial() (*bus.Bus, error) {
 		to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
 	}
 	if cfg.Signer != nil {
-		if _, err := cfg.Signer.Greeting(); err != nil { // it would otherwise look like a silent NATS server
+		if _, err := cfg.Signer.Hello(); err != nil { // it would otherwise look like a silent NATS server
 			return nil, err
 		}
 		to.Options = append(slices.Clip(to.Options), cfg.Signer.Option)

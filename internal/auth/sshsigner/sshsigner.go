@@ -1,6 +1,6 @@
 // Package sshsigner logs in at a site with an operator's key that stays on the site's host.
 //
-// A [Signer] runs `tidemark access sign` there through ssh, which is [Serve]. That sends a [Greeting], and then answers
+// A [Signer] runs `tidemark access sign` there through ssh, which is [Serve]. That sends a [Hello], and then answers
 // each challenge of the NATS server with its signature. Each message is a line of JSON. One session serves all
 // connections of a command, because a move opens more of them at once than sshd admits logins.
 package sshsigner
@@ -33,8 +33,8 @@ const (
 	exitTimeout = time.Second
 )
 
-// Greeting describes a site. It has no secret.
-type Greeting struct {
+// Hello describes a site. It has no secret.
+type Hello struct {
 	Key       string `json:"key"` // the public half
 	Site      string `json:"site"`
 	UUID      string `json:"uuid"`
@@ -42,11 +42,11 @@ type Greeting struct {
 	Authority string `json:"authority,omitempty"`
 }
 
-// Serve greets, and signs challenges until its input ends.
-func Serve(in io.Reader, out io.Writer, g Greeting, key *keys.Key) error {
+// Serve sends the hello, and signs challenges until its input ends.
+func Serve(in io.Reader, out io.Writer, h Hello, key *keys.Key) error {
 	lines, answers := bufio.NewScanner(in), json.NewEncoder(out)
-	g.Key = key.Public()
-	if err := answers.Encode(g); err != nil {
+	h.Key = key.Public()
+	if err := answers.Encode(h); err != nil {
 		return err
 	}
 	for lines.Scan() {
@@ -82,24 +82,24 @@ type Signer struct {
 	session *session // nil while there is none
 }
 
-// Greeting returns what the host says of its site.
-func (s *Signer) Greeting() (Greeting, error) {
+// Hello returns what the host says of its site.
+func (s *Signer) Hello() (Hello, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.open(); err != nil {
-		return Greeting{}, err
+		return Hello{}, err
 	}
-	return s.session.greeting, nil
+	return s.session.hello, nil
 }
 
 // Option lets a connection authenticate as the site's operator. It requires TLS, because a server that is not verified
 // could pass a signature on.
 func (s *Signer) Option(o *nats.Options) error {
-	g, err := s.Greeting()
+	h, err := s.Hello()
 	if err != nil {
 		return err
 	}
-	o.Secure, o.Nkey, o.SignatureCB, o.InboxPrefix = true, g.Key, s.sign, grants.Inbox(g.Key)
+	o.Secure, o.Nkey, o.SignatureCB, o.InboxPrefix = true, h.Key, s.sign, grants.Inbox(h.Key)
 	return nil
 }
 
@@ -147,7 +147,7 @@ type session struct {
 	out      io.ReadCloser
 	lines    *bufio.Scanner
 	messages strings.Builder
-	greeting Greeting
+	hello    Hello
 }
 
 func logIn(login string) (_ *session, err error) {
@@ -165,7 +165,7 @@ func logIn(login string) (_ *session, err error) {
 		return nil, err
 	}
 	s.lines = bufio.NewScanner(s.out)
-	if err := s.receive(&s.greeting); err != nil {
+	if err := s.receive(&s.hello); err != nil {
 		return nil, err
 	}
 	return s, nil

@@ -70,7 +70,7 @@ func TestGuestThatCannotBeStoppedIsNeverIgnored(t *testing.T) {
 	for want, cause := range map[string]func(*world){
 		"east has its disks open": func(w *world) { w.plan.Sites["east"] = Site{Hypervisors: []string{LocalHypervisor}} },
 		"may be running":          func(w *world) { w.errors["look east"], w.noContext = errInjected, true },
-		"runs twice":              func(w *world) { w.dirs["db"].twice = []api.GuestReport{{Host: "east"}, {Host: "north"}} },
+		"runs twice":              func(w *world) { w.dirs["db"].twice = make([]api.GuestReport, 2) },
 		"runs both":               func(w *world) { w.dirs["db"].domains["west1"] = true },
 	} {
 		w := newWorld(t, "")

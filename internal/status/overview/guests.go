@@ -37,6 +37,9 @@ func LeftProtection(g api.GuestHolder) string {
 	return fmt.Sprintf("its guest %s was %s at host %s, and is no longer protected", g.Domain, g.Left, g.Host)
 }
 
+// HasGuest reports whether a hypervisor is known to have the directory's guest.
+func (row Row) HasGuest() bool { return row.guest.Domain != "" }
+
 // hypervisorWarnings reports what hypervisors have found. That holds at a site in any role.
 func (row Row) hypervisorWarnings() (found []Warning) {
 	if message, do := RunsTwice(row.guest); message != "" {

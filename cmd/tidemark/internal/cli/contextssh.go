@@ -32,7 +32,7 @@ func newAccessSign(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return sshsigner.Serve(c.In, c.Out, sshsigner.Greeting{Site: site.Name, UUID: site.UUID, URL: site.Endpoint.URL, Authority: site.Endpoint.Authority}, key)
+			return sshsigner.Serve(c.In, c.Out, sshsigner.Hello{Site: site.Name, UUID: site.UUID, URL: site.Endpoint.URL, Authority: site.Endpoint.Authority}, key)
 		}),
 	}
 }
@@ -47,9 +47,9 @@ func (c *cli) draftFromLogin(login string) (d contexts.Draft, _ error) {
 	}
 	signer := sshsigner.Signer{Login: login}
 	defer signer.Close()
-	g, err := signer.Greeting()
-	d.Context = contexts.Context{URLs: strings.Split(g.URL, ","), SSH: login, Site: g.Site, SiteUUID: g.UUID, Role: grants.RoleOperator}
-	if d.Authority = g.Authority; c.site.changed("nats-ca") {
+	h, err := signer.Hello()
+	d.Context = contexts.Context{URLs: strings.Split(h.URL, ","), SSH: login, Site: h.Site, SiteUUID: h.UUID, Role: grants.RoleOperator}
+	if d.Authority = h.Authority; c.site.changed("nats-ca") {
 		d.CA = absolute(c.natsCA)
 	}
 	return d, err

@@ -31,7 +31,7 @@ func (c *cli) isLocal(ctx context.Context, to contexts.Context) bool {
 	return to.SiteUUID != "" && c.localSite(ctx).UUID == to.SiteUUID
 }
 
-// chooseOperator makes sure that a move has an operator's key. An emergency must not fail because somebody once selected
+// chooseOperator makes sure that a move has an operator's key. An emergency must not fail because the user once selected
 // a lesser context of this machine's own site. A context that was named for this command is never replaced.
 func (c *cli) chooseOperator(ctx context.Context, dryRun bool) error {
 	to, err := c.target()

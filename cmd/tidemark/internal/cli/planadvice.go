@@ -52,8 +52,8 @@ func drilledPlans(drills []api.PlanDrills) (plans []*plan.Plan) {
 	return plans
 }
 
-// offerPlans adds the drilled plans to the moves that a status is about to print, which would otherwise leave the guests
-// behind. A peer on this machine counts too, because the standby drills the plan that also leads back.
+// offerPlans adds the drilled plans to the moves that a status is about to print, which would otherwise take only the
+// disks. A peer on this machine counts too, because the standby drills the plan that also leads back.
 func (c *cli) offerPlans(ctx context.Context, s siteStatus) {
 	var moves []string
 	for _, a := range s.Attention {
@@ -69,7 +69,8 @@ func (c *cli) offerPlans(ctx context.Context, s siteStatus) {
 	plans, redirect := drilledPlans(drills), c.Redirect
 	fileFor := func(scope string) string { return plan.FileFor(plans, scope) }
 	c.Redirect = func(text string) string { return redirect(hints.WithPlan(text, fileFor)) }
-	if len(drills) > 0 && slices.ContainsFunc(moves, func(scope string) bool { return fileFor(scope) == "" }) {
-		c.Infof("failover and failback move only the disks: to move guests too, give them --plan with the file of a plan from `%s`", hints.Command("drill", "list"))
+	hasGuests := len(drills) > 0 || slices.ContainsFunc(s.Directories, overview.Row.HasGuest)
+	if hasGuests && slices.ContainsFunc(moves, func(scope string) bool { return fileFor(scope) == "" }) {
+		c.Infof("failover and failback move only the disks: to move guests too, run them with --plan FILE on the machine that has the plan")
 	}
 }
