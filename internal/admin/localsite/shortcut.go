@@ -81,7 +81,7 @@ func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
 	ctx, dialer := context.Background(), net.Dialer{Timeout: dialTimeout}
 	if local, ok := d.shortcut(ctx, address); ok {
 		if conn, err = dialer.DialContext(ctx, network, local.String()); err == nil {
-			return conn, nil
+			return shortcutConn{conn, publicAddress(address)}, nil
 		}
 	}
 	host, port, err := net.SplitHostPort(address)
@@ -99,6 +99,25 @@ func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
 	}
 	return conn, err
 }
+
+// shortcutConn reports the address that it stands for. Package transport would take another port for that of a tunnel, and
+// send all data through NATS instead of the owner's socket.
+type shortcutConn struct {
+	net.Conn
+	public publicAddress
+}
+
+// RemoteAddr implements [net.Conn].
+func (c shortcutConn) RemoteAddr() net.Addr { return c.public }
+
+// publicAddress is a HOST:PORT that has not been resolved.
+type publicAddress string
+
+// Network implements [net.Addr].
+func (publicAddress) Network() string { return "tcp" }
+
+// String implements [net.Addr].
+func (a publicAddress) String() string { return string(a) }
 
 // shortcut returns the loopback address that stands for HOST:PORT, if a trusted user names one.
 func (d *Dialer) shortcut(ctx context.Context, address string) (local netip.AddrPort, ok bool) {

@@ -24,6 +24,13 @@ func TestShortcutIsOnlyForTheSameUser(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", when, err)
 		}
+		if want != public {
+			short, ok := conn.(shortcutConn)
+			if !ok || conn.RemoteAddr().String() != address {
+				t.Fatalf("%s: the connection reports %s, not the public address", when, conn.RemoteAddr())
+			}
+			conn = short.Conn
+		}
 		if got := conn.RemoteAddr().String(); got != want.Addr().String() {
 			t.Errorf("%s: reached %s, want %s", when, got, want.Addr())
 		}
