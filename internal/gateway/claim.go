@@ -1,7 +1,7 @@
 package gateway
 
 // A claim is a mapping that has a guest's process in place of a helper. The process keeps its ordinary NBD sessions, and
-// the claim keeps the image open between them, for as long as the process lives.
+// the claim keeps the image open between them, for as long as the process exists.
 //
 // A claim is read-only until the process writes, and the content's version shows any change. From then on it keeps the
 // right to write. It ends with its hold and at a loss, and nothing revives it. So while a gateway has the claim, the image

@@ -146,9 +146,10 @@ func (h *hook) claimDisks(ctx context.Context) {
 func (h *hook) givenUp() bool { return h.files.lastClaims(h.domain.UUID).Never != "" }
 
 // forgetRun removes the notes about a domain's last process.
-func (h *hook) forgetRun() (err error) {
-	for _, file := range []string{claimsFile(h.domain.UUID), errorsFile(h.domain.UUID)} {
-		err = errors.Join(err, vfs.IgnoreMissing(os.Remove(h.files.path(file))))
+func (h *hook) forgetRun() error {
+	remove := func(file string) error { return vfs.IgnoreMissing(os.Remove(h.files.path(file))) }
+	if err := remove(claimsFile(h.domain.UUID)); err != nil || h.stage() == restoring { // saved memory has seen the errors
+		return err
 	}
-	return err
+	return remove(errorsFile(h.domain.UUID))
 }

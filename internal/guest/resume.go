@@ -129,7 +129,7 @@ func (r *resumer) round(ctx context.Context, host Host, domains []watched) (all 
 		if run.busy.TryLock() {
 			go func() {
 				defer run.busy.Unlock()
-				r.tend(ctx, run, d)
+				r.maintain(ctx, run, d)
 			}()
 		}
 	}
@@ -167,12 +167,12 @@ func (r *resumer) noteError(ctx context.Context, handle *hypervisor.Domain, alia
 	return err
 }
 
-func (r *resumer) tend(ctx context.Context, run *guestRun, d watched) {
+func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {
 	var err error
 	if d.state == hypervisor.Paused {
-		err = r.tendPaused(ctx, run, d.handle)
+		err = r.maintainPaused(ctx, run, d.handle)
 	} else {
-		err = r.tendRunning(ctx, run, d.handle, d.live)
+		err = r.maintainRunning(ctx, run, d.handle, d.live)
 	}
 	if err != nil && ctx.Err() == nil && err.Error() != run.lastError {
 		run.lastError = err.Error()
@@ -180,8 +180,8 @@ func (r *resumer) tend(ctx context.Context, run *guestRun, d watched) {
 	}
 }
 
-// tendRunning claims the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
-func (r *resumer) tendRunning(ctx context.Context, run *guestRun, handle pausable, d domain) error {
+// maintainRunning claims the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
+func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pausable, d domain) error {
 	run.settle()
 	if run.claimed == d.text || time.Now().Before(run.nextClaim) {
 		return nil
@@ -208,8 +208,8 @@ func (r *resumer) tendRunning(ctx context.Context, run *guestRun, handle pausabl
 	return errors.Join(failure, r.files.storeClaims(d.UUID, c))
 }
 
-// tendPaused resumes a guest, or notes why it does not.
-func (r *resumer) tendPaused(ctx context.Context, run *guestRun, handle pausable) error {
+// maintainPaused resumes a guest, or notes why it does not.
+func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle pausable) error {
 	target, err := handle.FailedDisk(ctx)
 	if target == "" {
 		run.settle()

@@ -56,14 +56,14 @@ func (g *pausingGuest) boot(process string, state hypervisor.State) {
 	g.must(g.files.write("/run/libvirt/qemu/web.pid", []byte(process)))
 	d, err := parseDomain(g.xml)
 	g.must(err)
-	g.must(g.resumer().tendRunning(g.t.Context(), &guestRun{}, g, d))
+	g.must(g.resumer().maintainRunning(g.t.Context(), &guestRun{}, g, d))
 }
 
 // watch makes the rounds of a new watcher, and returns its last trouble.
 func (g *pausingGuest) watch(rounds int) condition.Name {
 	var run guestRun
 	for range rounds {
-		g.must(g.resumer().tendPaused(g.t.Context(), &run, g))
+		g.must(g.resumer().maintainPaused(g.t.Context(), &run, g))
 	}
 	if t := run.trouble.Load(); t != nil {
 		return t.Kind
@@ -116,5 +116,30 @@ func TestWhichPausedGuestsAreResumed(t *testing.T) {
 				t.Errorf("%q after %d resumes, want %q after %d", got, g.resumes, c.want, c.resumes)
 			}
 		})
+	}
+}
+
+func TestOnlyABootEndsTheNoteOfErrors(t *testing.T) {
+	t.Parallel()
+	h, _ := twoHookHosts(t)
+	h.must(h.call("prepare started"))
+	for calls, stays := range map[string]bool{"release restore prepare started": true, "release prepare started": false} {
+		h.must(h.files.Touch(t.Context(), errorsFile(webUUID)))
+		if h.must(h.call(calls)); h.files.exists(errorsFile(webUUID)) != stays {
+			t.Errorf("%s: the note stays: %t, want %t", calls, !stays, stays)
+		}
+	}
+}
+
+func TestGivenUpGuestBootsButIsNotRestored(t *testing.T) {
+	t.Parallel()
+	h, _ := twoHookHosts(t)
+	h.must(h.call("prepare started"))
+	h.must(h.files.storeClaims(webUUID, claims{Disks: map[string]string{}, Never: "evicted"}))
+	h.image.losses = map[string]int{"vda": 1}
+	h.refuses(fault.Busy, "release restore")
+	h.must(h.call("prepare started"))
+	if c := h.files.lastClaims(webUUID); h.image.losses["vda"] != 0 || c.Never != "" {
+		t.Errorf("after a boot: losses %v, claims %+v", h.image.losses, c)
 	}
 }
