@@ -3,6 +3,7 @@ package guest
 import (
 	"context"
 	"errors"
+	"os"
 	"time"
 
 	"tidemark/events"
@@ -85,7 +86,7 @@ func (h *hook) unserved(cause error) error {
 	if refusal, ok := errors.AsType[*nbdclient.RefusedError](cause); ok && refusal.Reply == wire.RepErrUnknown {
 		code = fault.NotFound
 	}
-	if errors.Is(cause, context.DeadlineExceeded) {
+	if errors.Is(cause, context.DeadlineExceeded) || errors.Is(cause, os.ErrDeadlineExceeded) {
 		cause = errors.New("no answer in time")
 	}
 	if l.Backup != "" {
