@@ -9,8 +9,8 @@ new_guests() {
 	local guest file address=10
 	e2e/testdata/libvirt/make-disk "$work/guest.raw" .ci/kvm/guest-init
 	for guest in "${GUESTS[@]}"; do
-		file=/var/lib/libvirt/images/$guest.qcow2
-		echo "$guest 192.168.122.$((address++))" | dd of="$work/guest.raw" seek=$((FIRST_RECORD - 1)) conv=sync,notrunc status=none
+		file=/var/lib/libvirt/images/$guest.qcow2 address=$((address + 1))
+		echo "$guest 192.168.122.$address" | dd of="$work/guest.raw" seek=$((FIRST_RECORD - 1)) conv=sync,notrunc status=none
 		qemu-img convert -f raw -O qcow2 "$work/guest.raw" "$work/east$file"
 		on east "virt-install --quiet --name $guest --memory 256 --vcpus 1 --osinfo debian11 --import --disk $file \
 			--graphics vnc --autostart --noautoconsole

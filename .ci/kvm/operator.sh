@@ -13,6 +13,7 @@ prints() {
 refuses() {
 	local output
 	! output=$(on "$1" "$2" 2>&1) && grep -q -- "$3" <<<"$output" || fail "at $1, '$2' must fail with '$3', but:"$'\n'"$output"
+	echo "$output"
 }
 
 # await_condition HOST NAME
@@ -27,7 +28,7 @@ await_ok() {
 # without progress bars and colours.
 type_in() {
 	on "$1" "TERM=dumb script --quiet --return --echo never --command 'set -e; '${2@Q} /dev/null" <<<y |
-		sed 's/\r*$//; s/.*\r//; s/\x1b\[[0-9;]*[mK]//g' | tee "$work/screen"
+		sed 's/\r*$//; s/\(\[y.N\]\).*/\1/; s/.*\r//; s/\x1b\[[0-9;]*[mK]//g' | tee "$work/screen"
 }
 
 # take_advice HOST CONDITION types the command that status offers for that host.

@@ -118,7 +118,9 @@ stage_rollback() {
 	await_records east
 	on east "systemctl stop $GATEWAY"
 	eventually guests_are east "$PAUSED"
-	on east "tidemark snap rollback --yes $snapshot; systemctl start $GATEWAY"
+	await_condition east guest_paused
+	eventually on east "tidemark client evict vms/web; tidemark snap rollback --yes $snapshot" # once the gateway counts as away
+	on east "systemctl start $GATEWAY"
 	await_condition east guest_not_resumed
 	await_records east db
 	guests_are east "$PAUSED" web
@@ -234,5 +236,6 @@ stage_paused_fail_over() {
 	await_condition east 'guest_\(not_resumed\|runs_twice\)'
 	check_guests west
 	guests_are east "$PAUSED"
+	refuses west "tidemark --context east failback --dry-run --plan $PLAN" 'vms/web.*\(both\|twice\|two\)'
 	on east 'virsh destroy web; virsh destroy db'
 }
