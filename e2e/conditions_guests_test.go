@@ -95,7 +95,7 @@ func TestConditionOfAGuestThatRunsTwice(t *testing.T) {
 	t.Parallel()
 	east, west := pairWithAGuest(t)
 	east.kill()
-	west.must("mirror", "promote", "--force", "vms/a")
+	west.must("failover", "--force", "vms")
 	east.start()
 	atEast, atWest := observe(t, east), observe(t, west)
 	atEast.expect(condition.PrimaryReplaced, "vms/a")
@@ -106,4 +106,5 @@ func TestConditionOfAGuestThatRunsTwice(t *testing.T) {
 	atWest.expect(condition.GuestRunsTwice, "vms/a")
 	stale.RunningSeconds = 0
 	atWest.remedy(condition.GuestRunsTwice, "vms/a", byHand("`virsh destroy web` at host hv1", func() { tellEast(stale) }))
+	atEast.expectEnded(condition.GuestRunsTwice, "vms/a")
 }

@@ -136,7 +136,7 @@ func (d directory) checkDisks(r record.Record) error {
 	return nil
 }
 
-// noteGuest tells the sites who has the guest, and what is not protected, so that they can raise conditions without
+// noteGuest tells the sites which host has the guest, and what is not protected, so that they can raise conditions without
 // reading records. It writes only what has changed.
 func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Departure) error {
 	if d.isDrill() {

@@ -139,11 +139,11 @@ func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.Gue
 		}
 	}
 	slices.SortFunc(recent, func(a, b api.GuestReport) int { return strings.Compare(a.Host+" "+a.Machine, b.Host+" "+b.Machine) })
-	return judge(stored, recent, role == events.Master && now.Sub(r.awaitedSince) > lifetime)
+	return conclude(stored, recent, role == events.Master && now.Sub(r.awaitedSince) > lifetime)
 }
 
-// judge believes the host that may run the guest. due is set if that host should have reported by now.
-func judge(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus {
+// conclude believes the host that may run the guest. due is set if that host should have reported by now.
+func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus {
 	s := api.GuestStatus{GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent}
 	if r, found := holderAmong(recent, stored.GuestHolder); found {
 		// A disk counts as protected only once the record has it.

@@ -33,6 +33,8 @@ func (s Survey) Covers(w Warning) bool {
 		return true
 	case w.What == natsSubject:
 		return !slices.Contains(s.Details.Failed, condition.Nodes)
+	case strings.HasPrefix(string(w.Condition), "guest_"): // any open copy knows, also a replaced primary or one without replicas
+		return len(s.Reports.Silent) == 0 && !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.contents == nil && s.dependsOn(w, row) })
 	}
 	return len(s.Reports.Silent) == 0 && !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.isUnsettled() && s.dependsOn(w, row) })
 }
