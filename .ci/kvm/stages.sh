@@ -91,7 +91,7 @@ pause_between() {
 	on east "$1"
 	eventually guests_are east "$PAUSED"
 	on east "$2"
-	within=30 eventually guests_are east running
+	within=10 eventually guests_are east running
 }
 
 stage_full_disk() {
