@@ -25,7 +25,7 @@ const (
 	saveFolder = "/var/lib/libvirt/qemu/save"
 
 	// gaveUpFile has the time at which a start was last remembered. For gaveUpFor, further guests get only
-	// hurriedTimeout: libvirt autostarts its domains one by one, and answers nobody meanwhile.
+	// hurriedTimeout: libvirt autostarts its domains one by one, and answers no client meanwhile.
 	gaveUpFile     = runFolder + "/gave-up"
 	gaveUpFor      = 30 * time.Second
 	hurriedTimeout = 100 * time.Millisecond

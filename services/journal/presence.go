@@ -20,11 +20,11 @@ const (
 	// presenceFile, in the node's data folder, has a [presenceRecord].
 	presenceFile     = "presence"
 	presenceInterval = 30 * time.Second
-	// longAbsence is enough time for somebody to fail over.
+	// longAbsence is enough time for an operator to fail over.
 	longAbsence = 10 * time.Minute
 	// returnMax is how long a node remembers that it has returned from a long absence.
 	returnMax = 24 * time.Hour
-	// networkGrace lets the network of a booting machine come up. The site starts before it, and could ask nobody.
+	// networkGrace lets the network of a booting machine come up. The site starts before it, and could ask no peer.
 	networkGrace = 30 * time.Second
 )
 

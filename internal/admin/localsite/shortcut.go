@@ -65,7 +65,7 @@ type Dialer struct {
 }
 
 // NewDialer returns a dialer that takes the shortcuts of this process's user. Root also takes those of the owner of its
-// key's file, on whom it depends anyway.
+// key's file, because it trusts that user anyway.
 func NewDialer(keyFile string) *Dialer {
 	users := []int{os.Geteuid()}
 	if info, err := os.Stat(keyFile); err == nil && users[0] == 0 {
