@@ -62,11 +62,14 @@ func (r *run) find(ctx context.Context) error {
 // leaveOff drops the guests that the plan does not start. One that could not move still fails the drill.
 func (r *run) leaveOff() {
 	for _, g := range r.remaining() {
-		switch name := g.source.Name; {
-		case !r.plan.KeepsOff(name):
-		case len(g.Problems) > 0:
+		name := g.source.Name
+		if !r.plan.KeepsOff(name) {
+			continue
+		}
+		g.assessDisks(nil)
+		if len(g.Problems) > 0 {
 			g.excluded, g.Detail = true, plan.KeptOff
-		default:
+		} else {
 			delete(r.guests, name)
 			r.report.Notes = append(r.report.Notes, name+" was left out: "+plan.KeptOff)
 		}

@@ -73,10 +73,15 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 			missing = append(missing, disk.Target)
 		}
 	}
+	g.assessDisks(missing)
+	return nil
+}
+
+// assessDisks fails a guest that lacks these disks, or those that its host has reported.
+func (g *candidate) assessDisks(missing []string) {
 	if disks := cmp.Or(strings.Join(missing, ", "), g.reportedDisks); disks != "" {
 		g.problem("not all of its disks are protected: it lacks %s", disks)
 	}
-	return nil
 }
 
 // chooseCheck fails a guest of which no check could show that it has booted. It is started all the same.

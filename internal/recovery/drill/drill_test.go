@@ -222,3 +222,23 @@ func TestEndedReplicaDoesNotStandForItsSuccessor(t *testing.T) {
 		}
 	}
 }
+
+func TestGuestThatIsKeptOffNeedsAllItsDisks(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "plan.toml")
+	if err := os.WriteFile(file, []byte("scope = 'vms'\nguests.a.start = false\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p, err := plan.Read(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, disks := range []string{"", "vdb"} {
+		g := newCandidate(api.Directory{Name: "vms/a"})
+		g.reportedDisks = disks
+		r := run{plan: p, guests: map[string]*candidate{"vms/a": g}}
+		r.leaveOff()
+		if dropped := len(r.guests) == 0; dropped != (disks == "") || !says(strings.Join(g.Problems, ""), disks) {
+			t.Errorf("without %q: dropped %v, with the problems %q", disks, dropped, g.Problems)
+		}
+	}
+}
