@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode"
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
@@ -68,8 +69,18 @@ func plain(text string) string {
 	}, fmt.Sprintf("%.*s", textRunesMax, text)), "tidemark ", "Tidemark ")
 }
 
+// oneWord is for a host's name, which advice puts right before a command, without quotes.
+func oneWord(name string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("._-", r) {
+			return r
+		}
+		return '?'
+	}, plain(name))
+}
+
 func plainHolder(h api.GuestHolder) api.GuestHolder {
-	h.UUID, h.Token, h.Host, h.Left = plain(h.UUID), plain(h.Token), plain(h.Host), api.Departure(plain(string(h.Left)))
+	h.UUID, h.Token, h.Host, h.Left = plain(h.UUID), plain(h.Token), oneWord(h.Host), api.Departure(plain(string(h.Left)))
 	if plain(h.Domain) != h.Domain {
 		h.Domain = h.UUID // which virsh takes too
 	}

@@ -107,3 +107,11 @@ func TestANameOffersNoCommand(t *testing.T) {
 		}
 	}
 }
+
+func TestAHostIsOneWord(t *testing.T) {
+	for name, want := range map[string]string{"kvm-1.example.org": "kvm-1.example.org", "a: true #": "a??true??"} {
+		if got := plainHolder(api.GuestHolder{Host: name}).Host; got != want {
+			t.Errorf("%q is shown as %q", name, got)
+		}
+	}
+}
