@@ -152,6 +152,7 @@ type session struct {
 
 func logIn(login string) (_ *session, err error) {
 	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", "-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no",
+		"-oForwardAgent=no", "-oForwardX11=no", // the host must get no power over this one, whatever the user's configuration says
 		"-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=30", "ssh://"+login, "tidemark access sign")}
 	s.cmd.Stderr, s.cmd.WaitDelay = &s.messages, exitTimeout
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a move goes on after its terminal has closed

@@ -1,0 +1,24 @@
+package sshsigner
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestLoginForwardsNothing(t *testing.T) {
+	bin := t.TempDir()
+	if err := os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\n"+`printf '{"site":"%s"}\n' "$*"`), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", bin)
+	s := Signer{Login: "root@east.invalid"}
+	defer s.Close()
+	h, err := s.Hello()
+	for _, option := range []string{"-oForwardAgent=no", "-oForwardX11=no", "-oClearAllForwardings=yes"} {
+		if err != nil || !strings.Contains(h.Site, option) {
+			t.Errorf("ssh %s lacks %s: %v", h.Site, option, err)
+		}
+	}
+}
