@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -12,6 +13,8 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/record"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/deviceproto"
 )
 
@@ -56,6 +59,12 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 		strings.Join(awaited.Sites, " or "), (bound-awaited.For-1)/time.Minute+1, remark)
 }
 
+// cannotTell reports whether a server does not know the question: a gateway of release 0.4.0, or a site's own NBD socket.
+func cannotTell(err error) bool {
+	refusal, refused := errors.AsType[*nbdclient.RefusedError](err)
+	return fault.CodeOf(err) == fault.Usage || refused && refusal.Reply == wire.RepErrUnsup
+}
+
 // awaitPeers waits, until ctx ends, while the guest's site should hear from others first. It keeps h.peerWait current.
 func (h *hook) awaitPeers(ctx context.Context) error {
 	l := h.domain.label()
@@ -65,7 +74,7 @@ func (h *hook) awaitPeers(ctx context.Context) error {
 	for {
 		awaited, err := h.awaited(ctx, l.Gateway, l.Directory+"/"+record.ImageName)
 		switch settings, _ := os.ReadFile(h.files.path(SettingsFile)); { // the file is optional
-		case fault.CodeOf(err) == fault.Usage, h.commanded(): // a gateway of release 0.4.0 cannot tell
+		case cannotTell(err), h.commanded():
 			h.peerWait = ""
 		case err == nil:
 			h.peerWait = peerWait(awaited, string(settings), l.Directory)

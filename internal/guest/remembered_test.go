@@ -10,6 +10,8 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/deviceproto"
 )
 
@@ -95,6 +97,10 @@ func TestHookAwaitsPeersUnlessCommanded(t *testing.T) {
 	a.refuses(fault.NotReady, "prepare")
 	a.image.awaitedErr = fault.New(fault.Usage, "an old gateway")
 	a.must(a.call("prepare"))
+	a.image.awaitedErr = fault.New(fault.Denied, "no gateway: %w", &nbdclient.RefusedError{Reply: wire.RepErrUnsup})
+	a.must(a.call("prepare"))
+	a.image.awaitedErr = fault.New(fault.Denied, "a gateway that stops: %w", &nbdclient.RefusedError{Reply: wire.RepErrShutdown})
+	a.refuses(fault.NotReady, "prepare")
 }
 
 func TestPeerWaitFollowsTheSettings(t *testing.T) {
