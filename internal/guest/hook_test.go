@@ -286,3 +286,14 @@ func TestGuestThatNoHostMayRunCannotMigrate(t *testing.T) {
 	b.qemuHas("-incoming")
 	b.refuses(fault.Fenced, "migrate prepare started")
 }
+
+func TestRefusalSaysThatTheHostHasNoWatcher(t *testing.T) {
+	a, _ := hostWithRememberedStart(t)
+	a.image.down = true
+	for _, want := range []bool{true, false} {
+		if err := a.call("prepare"); strings.Contains(fmt.Sprint(err), "No watcher") != want {
+			t.Errorf("%v: want it to miss the watcher: %t", err, want)
+		}
+		a.must(a.files.Touch(t.Context(), permitFolder+"/"+watcherFile))
+	}
+}

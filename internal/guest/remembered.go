@@ -135,6 +135,9 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 	if err := h.files.remember(start); err != nil {
 		return fault.New(fault.NotReady, "%s. Repeat the command later, because the start cannot be remembered: %w", refusal, err)
 	}
+	if !h.permits.watched {
+		refusal += ". No watcher has run at this host yet, so enable it or repeat the command later"
+	}
 	return fault.New(fault.NotReady, "%s. tidemark-guest-watch.service starts it as soon as it can, unless you cancel that with `%s`",
 		refusal, hints.Words("rm", startFile(d.Name)))
 }
