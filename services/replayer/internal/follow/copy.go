@@ -23,6 +23,8 @@ type Copy struct {
 	History *history.Manager // nil for a standby and a staging copy
 	// endUnknown is set while the journal may have messages that the applier has not seen.
 	endUnknown bool
+	// refused is set if the journal had no space for the inbox's oldest message. Unlike the wait for space, it outlasts a session.
+	refused atomic.Bool
 	// Replayed is set once every message that a crash may have left partly applied has been reapplied.
 	Replayed atomic.Bool
 	// Filling is set from the opening of an incomplete copy until the job of its first sync has ended.
@@ -46,7 +48,16 @@ func (c *Copy) AwaitReplay(ctx context.Context) error {
 
 // storeOldest moves the inbox's oldest message into the journal.
 func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
-	if err := c.Accept(ctx, oldest, whileFull); err != nil {
+	noting := func(ctx context.Context, store func() error) error {
+		return whileFull(ctx, func() error {
+			err := store()
+			if err == nil || errors.Is(err, bus.ErrFull) {
+				c.refused.Store(err != nil)
+			}
+			return err
+		})
+	}
+	if err := c.Accept(ctx, oldest, noting); err != nil {
 		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // the other writer may be an earlier attempt, stored late
 		return err
 	}
@@ -85,7 +96,7 @@ func (c *Copy) Consistent() bool { return c.Store.Complete() && c.Replayed.Load(
 
 // promotable returns the mark that the copy would reach if it were promoted now. Without space, it would drop its inbox.
 func (c *Copy) promotable(full bool) events.Mark {
-	if full {
+	if full || c.refused.Load() {
 		return c.Applier.Marks().Safe
 	}
 	return c.received()
