@@ -86,7 +86,6 @@ func (q *startQuery) start() {
 			q.pools[pool] = append(q.pools[pool], a)
 			asking.Go(func() {
 				if err := q.ask(ctx, a); err != nil {
-					q.offline.CompareAndSwap(false, lacksNetwork(err))
 					q.deps.Log.Info("a peer could not be asked whether it has taken over", "site", peer.Site, "pool", pool, "error", err)
 				}
 			})
@@ -104,7 +103,18 @@ func lacksNetwork(err error) bool {
 	return unresolved || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// ask fills in one peer's answer. Unlike [splitBrainWatch] it dials only once, so that a refusal costs no time.
+// dialOnceOnline waits for the network of a booting machine, until ctx ends. A peer's refusal costs no time.
+func (q *startQuery) dialOnceOnline(ctx context.Context, dial func() (*nats.Conn, error)) (*nats.Conn, error) {
+	for {
+		conn, err := dial()
+		q.offline.CompareAndSwap(false, lacksNetwork(err))
+		if !lacksNetwork(err) || !wait.Sleep(ctx, startRetryInterval) {
+			return conn, err
+		}
+	}
+}
+
+// ask fills in one peer's answer.
 func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	listed := sync.OnceFunc(func() { close(a.listed) })
 	defer listed()
@@ -112,8 +122,9 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	if err != nil {
 		return err
 	}
-	conn, err := peers.Reach(a.peer.URL, append(options, nats.Name("tidemark watch of "+q.deps.Node.Site.Name), nats.NoReconnect(),
-		nats.Timeout(q.deps.Timeouts.PeerRequest), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))...) // the watch reports them
+	options = append(options, nats.Name("tidemark watch of "+q.deps.Node.Site.Name), nats.NoReconnect(),
+		nats.Timeout(q.deps.Timeouts.PeerRequest), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})) // the watch reports them
+	conn, err := q.dialOnceOnline(ctx, func() (*nats.Conn, error) { return peers.Reach(a.peer.URL, options...) })
 	if err != nil {
 		return err
 	}
