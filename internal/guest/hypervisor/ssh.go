@@ -51,6 +51,7 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 // sshArguments never lets ssh ask, because a plan connects to many hosts at once, and also at night.
 func sshArguments(u *url.URL) []string {
 	args := []string{"-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no", "-oClearAllForwardings=yes", "-oServerAliveInterval=30"}
+	args = append(args, "-oForwardAgent=no", "-oForwardX11=no") // the other host must not get this one's logins
 	query := u.Query()
 	for _, option := range [][]string{{"-l", u.User.Username()}, {"-p", u.Port()}, {"-i", query.Get("keyfile")}} {
 		if option[1] != "" {
