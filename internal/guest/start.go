@@ -378,7 +378,11 @@ func (s *starter) launch(ctx context.Context) error {
 	if err := files.Touch(ctx, commandFile(d.UUID())); err != nil {
 		return err
 	}
-	defer func() { _ = files.Remove(ctx, commandFile(d.UUID())) }() // or else it ends with the next start or boot
+	defer func() { // also after Ctrl-C, or a remembered start would skip the wait for peers
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefTimeout)
+		defer cancel()
+		_ = files.Remove(ctx, commandFile(d.UUID())) // or else it ends with the next start or boot
+	}()
 	for began := time.Now(); ; {
 		err := d.StartPaused(ctx)
 		if err == nil || runs(ctx, d) {
