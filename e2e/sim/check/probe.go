@@ -90,8 +90,8 @@ func (c *Checker) Primary(directory string) *world.Site {
 // readAt reads an export at the first node of a site that serves it.
 func readAt(s *world.Site, export string) (content model.Content, err error) {
 	err = errDown
-	for _, node := range s.RunningNodes() {
-		if err != nil {
+	for i, node := range s.RunningNodes() {
+		if err != nil && (i == 0 || !s.Isolates(node)) { // that one may have an image which the others have removed
 			content, err = read(node, world.NBD, export)
 		}
 	}
