@@ -99,7 +99,37 @@ func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, 
 	if len(restore.In(admin.RestoreRunning)) > 0 {
 		c.Infof("the site goes on restoring: the same command with --wait follows that")
 	}
-	return cmp.Or(err, restore.Err())
+	if err = cmp.Or(err, restore.Err()); err != nil || !s.DryRun {
+		return err
+	}
+	return checkRestoreFits(ctx, r, restore.In(admin.RestorePlanned))
+}
+
+// checkRestoreFits is for dry runs. A real run is not refused, so that it restores what fits.
+func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.DirectoryRestore) error {
+	ctx, cancel := context.WithTimeout(ctx, r.cli.timeout)
+	defer cancel()
+	site, err := api.SiteInfo.Call(ctx, r.Client, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	b, err := r.Connect()
+	if err != nil {
+		return err
+	}
+	var needed, room uint64
+	for _, d := range planned {
+		needed += max(d.Backup.Bytes, 1) // an empty directory needs space too
+	}
+	disks := overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks
+	for _, d := range disks {
+		room += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes)
+	}
+	if len(disks) > 0 && needed > room {
+		return fault.New(fault.NoSpace, "the backups have %s, and this site has room for %s: free space, or restore fewer directories",
+			quantity.Size(needed), quantity.Size(room))
+	}
+	return nil
 }
 
 // notedAgeMin is the age from which the row of a restore says how old its backup is.
