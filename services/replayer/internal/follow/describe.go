@@ -182,6 +182,9 @@ func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaim
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	if st.halted() {
 		l.SilentFor = 0
+		if h.head == nil && applied.Time != 0 { // as after a take-over: only the copy's last entry bounds its age
+			l.Seconds = max(l.Seconds, now.Sub(applied.Time.Time()).Seconds())
+		}
 	}
 	return l
 }
