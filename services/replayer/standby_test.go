@@ -90,18 +90,35 @@ func (p *party) handOver() {
 	}
 }
 
-// frozen returns what puts the node's files back as they are now, in use: as a kill would leave them. They must be quiet.
+// frozen returns what puts the node's files back as they are now, in use: as a kill would leave them.
 func (p *party) frozen() (putBack func()) {
 	p.t.Helper()
 	folder, kept := p.at.Node.ReplicaDir(p.id), sitetest.Folder(p.t)
-	if err := os.CopyFS(kept, os.DirFS(folder)); err != nil {
-		p.t.Fatal(err)
-	}
+	sitetest.Eventually(p.t, "no checkpoint changes the files while they are copied", func() bool {
+		before := fileVersions(folder)
+		err := errors.Join(os.RemoveAll(kept), os.CopyFS(kept, os.DirFS(folder)))
+		if vfs.IgnoreMissing(err) != nil {
+			p.t.Fatal(err)
+		}
+		return err == nil && fileVersions(folder) == before
+	})
 	return func() {
 		if err := errors.Join(os.RemoveAll(folder), os.CopyFS(folder, os.DirFS(kept))); err != nil {
 			p.t.Fatal(err)
 		}
 	}
+}
+
+// fileVersions returns a text that changes when a file in a folder does.
+func fileVersions(folder string) string {
+	var all strings.Builder
+	err := filepath.Walk(folder, func(name string, info os.FileInfo, err error) error {
+		if err == nil {
+			fmt.Fprintln(&all, name, info.Size(), info.ModTime())
+		}
+		return err
+	})
+	return fmt.Sprint(all.String(), err)
 }
 
 func lastOf[F events.Fact](p *party, subject string) (f F, sequence uint64) {
