@@ -34,9 +34,9 @@ to it, and stores the definition, UEFI variables and TPM state in the directory.
 It creates the directory, and the pool if the site has none. The old files stay.
 Run it again to take in a disk that was added later, or to change --attach.
 
-With --attach device, a disk can grow while the guest runs, and the guest survives
-a restart of its gateway, but cannot migrate live. With nbd it can migrate, and
-survives that restart only with libvirt 9.2 or later.
+With --attach device, a disk can grow while the guest runs, but the guest cannot
+migrate live. With nbd it can migrate. From the guest's next start, a restart of
+the gateway is only a pause, provided that tidemark-guest-watch.service runs.
 
 ` + diskMoveHelp,
 	}
