@@ -54,6 +54,7 @@ type Record struct {
 	Definition string   `json:"definition"` // libvirt's XML, unfiltered
 	Autostart  bool     `json:"autostart"`
 	Disks      []Disk   `json:"disks"`
+	Skipped    []Skip   `json:"skipped,omitempty"` // these are not among Disks
 	Firmware   Firmware `json:"-"`
 
 	// Permit is that of the host that may run the guest. It has no token after that host has given the guest up.
@@ -66,6 +67,19 @@ type Record struct {
 type Disk struct {
 	Target string `json:"target"`          // such as vda
 	Image  string `json:"image,omitempty"` // its name in the directory; empty if the disk is not protected
+}
+
+// Skip is a disk that stays outside the directory on purpose. At another host, the definition lacks it.
+type Skip struct {
+	Target string `json:"target"`
+	Source string `json:"source"` // it is compared and shown, but never opened
+}
+
+func (s Skip) String() string { return s.Target + " (" + s.Source + ")" }
+
+// Skips reports whether the disk with a target is left out on purpose.
+func (r Record) Skips(target string) bool {
+	return slices.ContainsFunc(r.Skipped, func(s Skip) bool { return s.Target == target })
 }
 
 // Firmware is the state that a hypervisor keeps for a guest besides its disks.
@@ -117,7 +131,7 @@ func (r Record) validate() error {
 		return fmt.Errorf("the definition has more than %d bytes", DefinitionBytesMax)
 	case max(len(r.Firmware.NVRAM), len(r.Firmware.TPM)) > FirmwareBytesMax:
 		return fmt.Errorf("the firmware's state has more than %d bytes", FirmwareBytesMax)
-	case len(r.Disks) > disksMax:
+	case len(r.Disks)+len(r.Skipped) > disksMax:
 		return fmt.Errorf("there are more than %d disks", disksMax)
 	}
 	texts := []string{r.Directory, r.Name, r.Permit.Host, r.Incoming.Host}
@@ -126,6 +140,9 @@ func (r Record) validate() error {
 			return fmt.Errorf("%.40q is no disk of the directory", d.Image)
 		}
 		texts = append(texts, d.Target)
+	}
+	for _, s := range r.Skipped {
+		texts = append(texts, s.Target, s.Source)
 	}
 	for _, text := range texts {
 		if len(text) > textBytesMax || strings.ContainsFunc(text, unicode.IsControl) {

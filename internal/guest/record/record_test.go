@@ -100,6 +100,7 @@ func TestDamageNeverRevivesAnEarlierRecord(t *testing.T) {
 func TestHostileRecordsAreRefused(t *testing.T) {
 	for name, spoil := range map[string]func(*Record){
 		"another guest's disk": func(r *Record) { r.Disks[0].Image = "sub/vda" },
+		"an escape in a skip":  func(r *Record) { r.Skipped = []Skip{{Target: "vdb", Source: "\x1b[2J"}} },
 		"the record as a disk": func(r *Record) { r.Disks[0].Image = ImageName },
 		"a path as UUID":       func(r *Record) { r.UUID = "../x" },
 		"a path as name":       func(r *Record) { r.Name = "../x" },
