@@ -59,6 +59,13 @@ func (c *Conn) Define(ctx context.Context, xml string) (*Domain, error) {
 	return c.domain(ctx, func() (libvirt.Domain, error) { return c.rpc.DomainDefineXML(xml) })
 }
 
+// Judge fails if libvirt would not define the domain, or could not make qemu's command line for it. libvirt keeps nothing
+// of it and calls no hook, so a domain of the same name or UUID is not affected. It does not look for files or networks.
+func (c *Conn) Judge(ctx context.Context, xml string) error {
+	_, err := call(ctx, c, func() (string, error) { return c.rpc.ConnectDomainXMLToNative("qemu-argv", xml, 0) })
+	return err
+}
+
 // StartFlags say how a domain starts.
 type StartFlags uint32
 
@@ -186,9 +193,15 @@ func (d *Domain) Resume(ctx context.Context) error {
 
 // Undefine removes the definition, with its UEFI variables, TPM state and saved memory. It removes no disk.
 func (d *Domain) Undefine(ctx context.Context) error {
-	return d.conn.do(ctx, func() error {
-		return d.conn.rpc.DomainUndefineFlags(d.ref, libvirt.DomainUndefineNvram|libvirt.DomainUndefineManagedSave)
-	})
+	version, err := d.conn.Version(ctx)
+	if err != nil {
+		return err
+	}
+	flags := libvirt.DomainUndefineNvram | libvirt.DomainUndefineManagedSave
+	if version >= 8_009_000 { // without this flag, a TPM with persistent_state stays
+		flags |= libvirt.DomainUndefineTpm
+	}
+	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainUndefineFlags(d.ref, flags) })
 }
 
 func (d *Domain) is(ctx context.Context, ask func(libvirt.Domain) (int32, error)) (bool, error) {

@@ -2,6 +2,7 @@ package hypervisor
 
 import (
 	"context"
+	"encoding/xml"
 
 	"github.com/digitalocean/go-libvirt"
 	"github.com/google/uuid"
@@ -28,10 +29,30 @@ func (c *Conn) Filters(ctx context.Context) ([]Filter, error) {
 	})
 }
 
+// FiltersIn returns the names of the filters that a filter includes.
+func (c *Conn) FiltersIn(ctx context.Context, f Filter) (names []string, _ error) {
+	text, err := call(ctx, c, func() (string, error) {
+		return c.rpc.NwfilterGetXMLDesc(libvirt.Nwfilter{Name: f.Name, UUID: libvirt.UUID(f.UUID)}, 0)
+	})
+	if err != nil {
+		return nil, err
+	}
+	var parsed struct {
+		Included []struct {
+			Name string `xml:"filter,attr"`
+		} `xml:"filterref"`
+	}
+	err = xml.Unmarshal([]byte(text), &parsed)
+	for _, included := range parsed.Included {
+		names = append(names, included.Name)
+	}
+	return names, err
+}
+
 // DefineFilter creates or replaces a network filter.
-func (c *Conn) DefineFilter(ctx context.Context, xml string) error {
+func (c *Conn) DefineFilter(ctx context.Context, text string) error {
 	return c.do(ctx, func() error {
-		_, err := c.rpc.NwfilterDefineXML(xml)
+		_, err := c.rpc.NwfilterDefineXML(text)
 		return err
 	})
 }

@@ -1,0 +1,60 @@
+package hypervisor
+
+import (
+	"context"
+	"errors"
+	"net"
+	"path"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/digitalocean/go-libvirt"
+
+	"tidemark/internal/base/wait"
+)
+
+// absentFile exists at no host.
+const absentFile = "/proc/tidemark-absent"
+
+// LacksSocket reports whether the host is known to have no server at a Unix socket. Of another machine it can tell only
+// whether the file exists.
+func (c *Conn) LacksSocket(ctx context.Context, file string) bool {
+	if !c.Local() || c.uri.Query().Has("socket") {
+		return c.Lacks(ctx, file)
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", file)
+	if err == nil {
+		_ = conn.Close() // nothing was written
+	}
+	return errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
+}
+
+// Lacks reports whether the host is known to have no file of any kind at a path.
+//
+// A storage pool lists no sockets, and one on /dev would open every device. But libvirt says why it cannot open a path as
+// a folder. It translates that reason, so the one for a missing file is learnt from the host.
+func (c *Conn) Lacks(ctx context.Context, file string) bool {
+	why := c.whyNoFolder(ctx, path.Clean(file))
+	return why != "" && why == c.whyNoFolder(ctx, absentFile)
+}
+
+// whyNoFolder returns libvirt's message without the path, or "" if it is a folder or libvirt does not say.
+func (c *Conn) whyNoFolder(ctx context.Context, file string) string {
+	why, _ := call(ctx, c, func() (string, error) { // the next call reports a lost host
+		c.pools.Lock()
+		defer c.pools.Unlock()
+		for attempt := 1; ; attempt++ {
+			pool, err := c.openPool(file, 0)
+			switch {
+			case strings.HasPrefix(pool.Name, poolPrefix):
+				return "", c.rpc.StoragePoolDestroy(pool)
+			case hasCode(err, libvirt.ErrSystemError):
+				return strings.ReplaceAll(err.Error(), file, ""), nil
+			case err == nil, attempt == poolAttempts, !wait.Sleep(ctx, wait.Jitter(time.Duration(attempt)*poolRetryInterval)):
+				return "", err
+			}
+		}
+	})
+	return why
+}
