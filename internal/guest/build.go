@@ -38,15 +38,21 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if err := checkLeftovers(ctx, s.host.Conn.Files(), stored, s.result, s.local.domain); err != nil {
 		return "", err
 	}
+	if err := s.checkStateIsStored(stored); err != nil {
+		return "", err
+	}
 	version, err := s.host.Conn.Version(ctx)
 	if err != nil {
 		return "", err
 	}
 	o := definition.Options{
 		Name: s.result.Name, UUID: s.result.UUID, Metadata: s.label().XML() + s.options.Metadata, Variables: s.stored.Firmware.NVRAM,
-		Disks: s.sources(s.stored.Disks, s.stored.Definition, s.label(), version),
+		Disks: s.sources(s.stored.Disks, s.stored.Definition, s.label(), version), Libvirt: uint64(version),
 	}
 	if o.Capabilities, err = s.capabilities(ctx, stored); err != nil {
+		return "", err
+	}
+	if o.Loaders, err = s.loaders(ctx, stored, o.Capabilities); err != nil {
 		return "", err
 	}
 	if o.Networks, err = s.networks(ctx, stored); err != nil {
@@ -61,6 +67,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	}
 	if s.result.Omitted = built.Omitted; s.local.handle != nil {
 		o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
+		o.Libvirt = stored.Libvirt(o.Libvirt) // nobody has removed what the other host's libvirt could not hold
 		built.XML, err = s.keepLocalParts(ctx, built.XML, o)
 	}
 	return withPolicy(built.XML, s.permits.policy(s.label())), err
@@ -81,6 +88,9 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	for _, card := range local.Interfaces {
 		o.Networks[card.Network.Name] = card.Network
 	}
+	if !local.Fits(o) && s.stored.Definition != s.local.text {
+		o.Variables = nil // the guest has got other firmware elsewhere, so its <os> must count as changed
+	}
 	base, err := local.Build(o)
 	if err != nil {
 		return "", err
@@ -91,6 +101,35 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	}
 	s.result.Omitted = slices.DeleteFunc(s.result.Omitted, func(part string) bool { return slices.Contains(base.Omitted, part) })
 	return merged, err
+}
+
+// loaders measures the host's UEFI firmware, and that of its earlier definition, if stored variables must fit one.
+func (s *starter) loaders(ctx context.Context, stored *definition.Definition, host *libvirtxml.DomainCaps) (sizes map[string]uint64, _ error) {
+	if !stored.UEFI || len(s.stored.Firmware.NVRAM) == 0 {
+		return sizes, nil
+	}
+	files := definition.Loaders(host)
+	if local, err := definition.Parse(s.local.text); err == nil && local.UEFI && local.Loader() != "" {
+		files = append(files, local.Loader())
+	}
+	return s.host.Conn.Files().Sizes(ctx, files)
+}
+
+// checkStateIsStored fails a check or a drill of a guest that would lack its TPM's state or its UEFI variables. A real
+// start only warns, because the guest may well run without them.
+func (s *starter) checkStateIsStored(stored *definition.Definition) error {
+	if stored.Unstored == "" {
+		return nil
+	}
+	if local, err := definition.Parse(s.local.text); err == nil && local.Unstored == stored.Unstored {
+		return nil // this host has that state
+	}
+	const lacks = "%s lacks some of its firmware's state at this host, because %s"
+	if s.options.DryRun || s.options.Drill {
+		return fault.New(fault.NotReady, lacks, s.stored.Name, stored.Unstored)
+	}
+	s.warn(lacks, s.stored.Name, stored.Unstored)
+	return nil
 }
 
 // checkFirmwareIsFree keeps a stored name from selecting the NVRAM of another domain, which keeps its file when it is

@@ -25,8 +25,7 @@ const (
 	tpm2File  = "tpm2/tpm2-00.permall"
 )
 
-// nvramStem returns the file that libvirt chooses for a domain's UEFI variables, without the ending of its format.
-func nvramStem(domain string) string { return "/var/lib/libvirt/qemu/nvram/" + domain + "_VARS." }
+func nvramStem(domain string) string { return definition.VariablesStem(domain) }
 
 // checkLeftovers keeps a stored name or UUID from selecting the firmware files of a domain that was undefined, which the
 // guest would read, or the hook replace. Only the files of the guest's earlier definition at the host are its own.

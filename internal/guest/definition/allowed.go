@@ -25,6 +25,7 @@ var (
 	wordPattern    = regexp.MustCompile(`^(-[0-9]{1,20}|\w[\w.:+-]{0,127})$`)
 	wordsPattern   = regexp.MustCompile(`^[\w.+ -]{1,128}$`)
 	zonePattern    = regexp.MustCompile(`^\w[\w/+-]{0,63}$`)
+	tapPattern     = regexp.MustCompile(`^(vnet|macvtap)[0-9]+$`) // the names that libvirt gives
 	numbersPattern = regexp.MustCompile(`^[0-9][0-9,^-]{0,999}$`)
 )
 
@@ -32,6 +33,7 @@ var (
 type rule struct {
 	names    []string
 	ignored  bool
+	checked  bool // dropped, after naming what the rule does not list
 	repeats  bool
 	fields   map[string]string // the allowed values, by attribute
 	children []*rule
@@ -62,6 +64,7 @@ func allowList() *rule {
 func parseRule(names string, fields []string) *rule {
 	r := &rule{fields: map[string]string{}}
 	names, r.ignored = strings.CutPrefix(names, "-")
+	names, r.checked = strings.CutPrefix(names, "~")
 	names, r.repeats = strings.CutSuffix(names, "*")
 	r.names = strings.Split(names, "|")
 	for _, field := range fields {
@@ -74,7 +77,7 @@ func parseRule(names string, fields []string) *rule {
 // find returns the first rule for a child whose required attributes the child has.
 func (r *rule) find(child *element) *rule {
 	for _, c := range r.children {
-		if (slices.Contains(c.names, child.name) || c.names[0] == "ANY") && c.selects(child) {
+		if slices.Contains(c.names, child.name) && c.selects(child) {
 			return c
 		}
 	}
@@ -105,6 +108,8 @@ func accepts(values, value string) bool {
 		return numbersPattern.MatchString(value)
 	case "ZONE":
 		return zonePattern.MatchString(value)
+	case "TAP":
+		return tapPattern.MatchString(value)
 	case "LINES":
 		return accepts("LINE", strings.NewReplacer("\n", " ", "\r", " ", "\t", " ").Replace(value))
 	case "LINE":
@@ -114,8 +119,10 @@ func accepts(values, value string) bool {
 	}
 }
 
-// filter removes from e all that r does not allow. Path names e for the user.
-func (r *rule) filter(e *element, path string, omitted *omissions) {
+// filter removes from e all that r does not allow. Path names e for the user. It reports whether e has lost all that it
+// held: libvirt refuses many an empty element.
+func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool) {
+	lost := false
 	keep := func(field, value string) string {
 		values, listed := r.fields[field]
 		_, required := r.fields[field+"!"]
@@ -123,7 +130,8 @@ func (r *rule) filter(e *element, path string, omitted *omissions) {
 			return value
 		}
 		if _, ignored := r.fields["-"+field]; !ignored {
-			omitted.add(fmt.Sprintf("%s %s=%.80q", strings.TrimSuffix(path, "/"), strings.ToLower(field), value))
+			omitted.add(attribute(strings.TrimSuffix(path, "/"), field, value))
+			lost = true
 		}
 		return ""
 	}
@@ -141,21 +149,32 @@ func (r *rule) filter(e *element, path string, omitted *omissions) {
 			return true
 		case c == nil || seen[child.name] && !c.repeats || !c.complete(child):
 			omitted.add(path + describe(child))
+			lost = true
 			return true
 		}
 		seen[child.name] = true
-		c.filter(child, path+child.name+"/", omitted)
-		return false
+		emptied := c.filter(child, path+child.name+"/", omitted)
+		lost = lost || emptied
+		return emptied || c.checked
 	})
+	return lost && e.text == "" && len(e.attrs)+len(e.children) == 0
 }
 
-// complete reports whether a device that needs a backend has an allowed one.
+// complete reports whether the children that an element needs are allowed.
 func (r *rule) complete(e *element) bool {
-	if _, needs := r.fields["+backend"]; !needs {
-		return true
+	for field := range r.fields {
+		if name, needed := strings.CutPrefix(field, "+"); needed && (e.child(name) == nil || r.find(e.child(name)) == nil) {
+			return false
+		}
 	}
-	backend := e.child("backend")
-	return backend != nil && r.find(backend) != nil
+	return true
+}
+
+func attribute(path, name, value string) string {
+	if name == textField {
+		name = "text"
+	}
+	return fmt.Sprintf("%s %s=%.80q", path, name, value)
 }
 
 func describe(e *element) string {
@@ -163,14 +182,35 @@ func describe(e *element) string {
 	if strings.HasPrefix(namespace, "http://libvirt.org/schemas/domain/qemu/") {
 		text = "qemu:" + text
 	}
-	if kind := e.get("type"); kind != "" {
-		text += fmt.Sprintf(" type=%.40q", kind)
+	for _, name := range []string{"type", "model", "name"} {
+		if value := e.get(name); value != "" {
+			return attribute(text, name, value)
+		}
 	}
 	return text
 }
 
 // omissions names what was left out, each thing once.
 type omissions []string
+
+// drop removes children of the element at path, and names them with a reason.
+func (o *omissions) drop(e *element, path, why string, names ...string) {
+	for _, name := range names {
+		if child := e.child(name); child != nil {
+			o.add(path + "/" + describe(child) + " (" + why + ")")
+			e.remove(name)
+		}
+	}
+}
+
+// compare names those attributes of the element at path that it no longer has as they were.
+func (o *omissions) compare(was, is *element, path string, names ...string) {
+	for _, name := range names {
+		if value := was.get(name); value != "" && value != is.get(name) {
+			o.add(attribute(path, name, value))
+		}
+	}
+}
 
 func (o *omissions) add(what string) {
 	what = fmt.Sprintf("%.200s", strings.TrimSpace(what))

@@ -8,6 +8,7 @@ package definition
 import (
 	"cmp"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -18,6 +19,9 @@ import (
 
 // nameBytesMax leaves room for what libvirt adds to a domain's name in the names of files.
 const nameBytesMax = 200
+
+// emulatorPattern matches the paths at which distributions install qemu.
+var emulatorPattern = regexp.MustCompile(`^/usr/(bin|libexec)/(kvm|qemu-kvm|qemu-system-\w+)$`)
 
 var uuidPattern = regexp.MustCompile(`^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$`)
 
@@ -33,9 +37,12 @@ type Definition struct {
 	UEFI, TPM           bool
 	Agent               bool // it has the channel of qemu's guest agent
 	Screen              bool // it has a video device
+	// Unstored says why a record cannot hold the guest's TPM state or UEFI variables, and what to do. It is empty if it can.
+	Unstored string
 
 	root     *element
 	firmware firmware
+	emulator string // not trusted: only compared with the host's
 	omitted  omissions
 }
 
@@ -60,11 +67,14 @@ func Parse(stored string) (*Definition, error) {
 	if root.name != "domain" {
 		return nil, invalid("is not that of a libvirt domain")
 	}
-	d := &Definition{root: root, firmware: storedFirmware(root)}
+	d := &Definition{root: root, firmware: storedFirmware(root), Unstored: unstoredState(root)}
 	if !d.firmware.uefi && d.firmware.loader != "" {
 		d.omitted.add("os/loader")
 	}
 	devices := root.ensure("devices")
+	d.emulator = devices.child("emulator").content()
+	metadata := root.ensure("metadata") // Tidemark's own comes from the options
+	metadata.children = slices.DeleteFunc(metadata.children, func(e *element) bool { return strings.HasPrefix(e.name, "{urn:tidemark:") })
 	for _, device := range devices.children {
 		detach(device, &d.omitted)
 	}
@@ -72,7 +82,7 @@ func Parse(stored string) (*Definition, error) {
 	if err := d.summarize(); err != nil {
 		return nil, err
 	}
-	return d, d.listDevices(devices)
+	return d, d.listDevices(root.ensure("devices"))
 }
 
 func (d *Definition) summarize() error {
@@ -136,7 +146,9 @@ type Options struct {
 	// Capabilities are the host's for the definition's architecture and machine. They give the type of virtualization,
 	// the emulator and the firmware. If they are nil, the type stays and libvirt chooses the emulator.
 	Capabilities *libvirtxml.DomainCaps
-	Variables    []byte // the stored UEFI variables, if any: the firmware must match them
+	Variables    []byte            // the stored UEFI variables, if any: the firmware must match them
+	Loaders      map[string]uint64 // the sizes of the host's files of UEFI firmware, see [Loaders]; needed only with variables
+	Libvirt      uint64            // the host's version, such as 9_000_000; 0 for the latest
 
 	Disks    map[string]Source  // by target; only images of the directory that is being started
 	Networks map[string]Network // by the stored network's name; each one needs an entry
@@ -162,12 +174,13 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	root.set("type", d.Type)
 	root.ensure("name").text, root.ensure("uuid").text = built.Name, built.UUID
 	root.ensure("metadata").trusted = o.Metadata
-	useEmulator(root, o.Capabilities, &omitted)
-	if err := d.firmware.install(root, o); err != nil {
+	leaveOutAdditions(root, o, &omitted)
+	d.useEmulator(root, o.Capabilities, &omitted)
+	if err := d.firmware.install(root, o, &omitted); err != nil {
 		return Domain{}, err
 	}
 	devices := root.child("devices")
-	if err := attachNetworks(devices, o.Networks); err != nil {
+	if err := attachNetworks(devices, o.Networks, &omitted); err != nil {
 		return Domain{}, err
 	}
 	attachDisks(devices, o.Disks, &omitted)
@@ -178,17 +191,21 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	return built, nil
 }
 
-func useEmulator(root *element, host *libvirtxml.DomainCaps, omitted *omissions) {
+func (d *Definition) useEmulator(root *element, host *libvirtxml.DomainCaps, omitted *omissions) {
+	if d.emulator != "" && !emulatorPattern.MatchString(d.emulator) && (host == nil || host.Path != d.emulator) {
+		omitted.add(attribute("devices/emulator", textField, d.emulator) + " (the guest gets this host's)")
+	}
 	if host == nil {
 		return
 	}
 	root.set("type", cmp.Or(host.Domain, root.get("type")))
+	omitted.compare(d.root, root, "domain", "type")
 	if host.Path != "" {
 		root.child("devices").ensure("emulator").text = host.Path
 	}
 	if cpu := root.child("cpu"); host.Domain == "qemu" && cpu.get("mode") == "host-passthrough" {
 		cpu.set("mode", "maximum")
-		cpu.remove("cache")
+		omitted.drop(cpu, "cpu", "this host has no KVM", "cache", "maxphysaddr")
 		omitted.add("cpu mode=\"host-passthrough\" (this host has no KVM)")
 	}
 }

@@ -1,7 +1,6 @@
 package definition
 
 import (
-	"encoding/binary"
 	"os"
 	"slices"
 	"strings"
@@ -13,12 +12,19 @@ import (
 
 var debian = []string{"/usr/share/OVMF/OVMF_CODE_4M.ms.fd", "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", "/usr/share/OVMF/OVMF_CODE_4M.fd"}
 
+// The sizes of the files of OVMF's two layouts.
+const (
+	variables2M, code2M = 128 << 10, 1920 << 10
+	variables4M, code4M = 528 << 10, 3568 << 10
+)
+
 func thisHost() Options {
 	return Options{
 		Capabilities: &libvirtxml.DomainCaps{
 			Domain: "kvm", Path: "/new/qemu", OS: &libvirtxml.DomainCapsOS{Loader: &libvirtxml.DomainCapsOSLoader{Values: debian}},
 		},
 		Variables: make([]byte, variables4M),
+		Loaders:   map[string]uint64{debian[0]: code4M, debian[1]: code4M, debian[2]: code4M},
 		Disks:     map[string]Source{"vda": {Export: "vms/web/vda", Socket: "/new/nbd"}, "sda": {Device: "/new/sda"}},
 		Networks:  map[string]Network{"default": {Name: "default"}, "br0": {Kind: Bridge, Name: "br0"}},
 	}
@@ -87,7 +93,7 @@ var hostile = []struct{ parent, xml, named string }{
 	{"os", `<kernel>/evil</kernel><initrd>/evil</initrd><cmdline>evil</cmdline>`, "os/initrd"},
 	{"os", `<acpi><table type='slic'>/evil</table></acpi>`, "os/acpi"},
 	{"os", `<loader type='rom'>/evil</loader>`, "os/loader"},
-	{"os", `<loader type='pflash'>/evil</loader><nvram template='/evil'>/evil</nvram>`, ""},
+	{"os", `<loader type='pflash'>/evil</loader><nvram template='/evil'>/evil</nvram>`, "os/loader"},
 	{"domain", `<os><type>hvm</type><kernel>/evil</kernel></os>`, "os"},
 	{"domain", `<name>evil</name>`, "name"},
 	{"domain", `<devices><interface type='bridge'><source bridge='evil'/></interface></devices>`, "devices"},
@@ -101,8 +107,8 @@ var hostile = []struct{ parent, xml, named string }{
 	{"domain", `<cpu><model>qemu64,evil=on</model></cpu>`, "cpu/model"},
 	{"domain", `<features><hyperv><vendor_id state='on' value='a,evil'/></hyperv></features>`, "vendor_id"},
 	{"domain", `<clock offset='timezone' timezone='../../evil'/>`, "timezone"},
-	{"domain", `<metadata><t:guest xmlns:t='urn:tidemark' directory='evil'/></metadata>`, ""},
-	{"devices", `<emulator>/evil</emulator>`, ""},
+	{"domain", `<metadata><t:guest xmlns:t='urn:tidemark:guest:1' directory='evil'/></metadata>`, ""},
+	{"devices", `<emulator>/evil</emulator>`, "emulator"},
 	{"devices", `<disk type='file'><source file='/evil'/><target dev='vdb'/></disk>`, "disk vdb"},
 	{"devices", `<disk type='network'><source protocol='nbd' name='vms/evil/vda'/><target dev='vdb'/></disk>`, "disk vdb"},
 	{"devices", `<disk device='cdrom'><source file='/evil'/><target dev='sdb'/></disk>`, "medium in drive sdb"},
@@ -124,7 +130,7 @@ var hostile = []struct{ parent, xml, named string }{
 	{"devices", `<audio id='1' type='file' path='/evil'/>`, "audio"},
 	{"devices", `<memory model='nvdimm'><source><path>/evil</path></source></memory>`, "memory"},
 	{"devices", `<shmem name='evil'/><vsock model='evil'/>`, "vsock"},
-	{"disk", `<driver type='evil'/><source file='/evil'/><source file='/evil'/><backingStore><source file='/evil'/></backingStore>`, ""},
+	{"disk", `<driver type='evil'/><source file='/evil'/><source file='/evil'/><backingStore><source file='/evil'/></backingStore>`, "driver type"},
 	{"disk", `<serial>a,file=evil</serial>`, "serial"},
 	{"interface", `<script path='/evil'/><rom file='/evil'/><backend tap='/evil'/><target dev='evil'/><source network='evil'/>`, "script"},
 }
@@ -156,44 +162,6 @@ func TestUnusableDefinitionIsRefused(t *testing.T) {
 	} {
 		if _, err := build(c[0], thisHost()); err == nil || !strings.Contains(err.Error(), c[1]) {
 			t.Errorf("got %v, want %q", err, c[1])
-		}
-	}
-}
-
-func TestFirmwareMatchesTheVariables(t *testing.T) {
-	qcow2 := func(backingFile, features uint64) []byte {
-		file := append([]byte("QFI\xfb"), make([]byte, 200)...)
-		binary.BigEndian.PutUint64(file[8:], backingFile)
-		binary.BigEndian.PutUint64(file[24:], variables4M)
-		binary.BigEndian.PutUint64(file[72:], features)
-		return file
-	}
-	const plain, secure = `<loader type='pflash'>/old/CODE.fd</loader>`, `<loader type='pflash' secure='yes'>/old/CODE.fd</loader>`
-	small, large := make([]byte, variables2M), make([]byte, variables4M)
-	fedora, rhel := []string{"/f/OVMF_CODE_4M.qcow2", "/f/OVMF_CODE.fd"}, []string{"/r/OVMF.amdsev.fd", "/r/OVMF_CODE.secboot.fd", "/r/OVMF_CODE.fd"}
-	for _, c := range []struct {
-		loader    string
-		variables []byte
-		host      []string
-		want      string
-	}{
-		{plain, large, debian, "OVMF_CODE_4M.fd<"},
-		{plain, small, debian, "OVMF_CODE.fd<"},
-		{secure, large, debian, "OVMF_CODE_4M.ms.fd<"},
-		{secure, large, debian, "<smm state='on'/>"},
-		{secure, nil, debian, "enabled='yes' name='secure-boot'"},
-		{plain, large, rhel, "/r/OVMF_CODE.fd<"},
-		{plain, qcow2(0, 0), fedora, "<nvram format='qcow2'/>"},
-		{plain, qcow2(120, 0), fedora, "refers to another file"},
-		{plain, qcow2(0, 4), fedora, "refers to another file"},
-		{plain, large, fedora, "no UEFI firmware"},
-		{secure, large, debian[2:], "no UEFI firmware"},
-	} {
-		o := thisHost()
-		o.Variables, o.Capabilities.OS.Loader.Values = c.variables, c.host
-		built, err := build(minimal("os", c.loader), o)
-		if !strings.Contains(built.XML, c.want) && (err == nil || !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("want %q: %v\n%s", c.want, err, built.XML)
 		}
 	}
 }

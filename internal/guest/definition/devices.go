@@ -3,7 +3,7 @@ package definition
 import (
 	"cmp"
 	"fmt"
-	"net/netip"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -81,6 +81,7 @@ func detach(e *element, omitted *omissions) {
 		if cmp.Or(source.get("file"), source.get("dev"), source.get("name"), source.get("volume"), source.get("dir")) != "" {
 			e.ensure("medium")
 		}
+		omitted.drop(source, "devices/disk/source", "the guest gets an image as it is", "encryption", "slices")
 	case "serial", "console", "parallel":
 		replace("pty", "null", "vc")
 	case "audio":
@@ -113,13 +114,19 @@ func attachDisks(devices *element, sources map[string]Source, omitted *omissions
 		disk, loaded := storedDisk(e), e.child("medium") != nil
 		e.remove("medium")
 		source, found := sources[disk.Target]
+		driver := e.ensure("driver").clone()
 		switch {
 		case found:
 			source.attach(e)
+			omitted.compare(driver, e.child("driver"), "devices/disk/driver", "name", "type", "cache", "io", "copy_on_read", "discard_no_unref")
+		case disk.Removable && e.child("target").get("bus") == "usb":
+			omitted.add("disk " + disk.Target + " (a USB drive cannot be empty)")
+			return true
 		case disk.Removable:
 			e.set("type", "file")
 			e.remove("driver")
 			e.add(newElement("driver", "name", "qemu", "type", "raw"))
+			omitted.compare(driver, e.child("driver"), "devices/disk/driver", slices.Sorted(maps.Keys(driver.attrs))...)
 			if loaded {
 				omitted.add("the medium in drive " + disk.Target)
 			}
@@ -167,7 +174,8 @@ func storedNetwork(e *element) Network {
 	return Network{Kind: kind, Name: source.get(kind.attribute())}
 }
 
-func attachNetworks(devices *element, networks map[string]Network) error {
+func attachNetworks(devices *element, networks map[string]Network, omitted *omissions) error {
+	const path = "devices/interface"
 	for _, e := range devices.all("interface") {
 		from, old := storedNetwork(e), e.child("source")
 		to, found := networks[from.Name]
@@ -177,19 +185,21 @@ func attachNetworks(devices *element, networks map[string]Network) error {
 		kind := cmp.Or(to.Kind, Virtual)
 		source := newElement("source", kind.attribute(), to.Name)
 		switch {
-		case to.Plain:
+		case to.Plain: // a drill's report says that it does not try these
 			e.remove("vlan", "virtualport", "filterref", "port", "bandwidth")
 			if to.Filter != "" {
 				e.add(newElement("filterref", "filter", to.Filter))
 			}
 		case kind == Direct:
 			source.set("mode", cmp.Or(old.get("mode"), "bridge"))
+			omitted.drop(e, path, "not with macvtap", "vlan", "virtualport", "filterref", "port", "mtu")
 		case kind == Virtual:
 			source.set("portgroup", old.get("portgroup"))
 		}
 		if kind != from.Kind {
-			e.remove("virtualport")
+			omitted.drop(e, path, "not on this network", "virtualport")
 		}
+		omitted.compare(old, source, path+"/source", "portgroup", "mode")
 		e.set("type", string(kind))
 		e.remove("source")
 		e.add(source)
@@ -199,11 +209,16 @@ func attachNetworks(devices *element, networks map[string]Network) error {
 
 func listenOnLoopback(screen *element, omitted *omissions) {
 	old := screen.child("listen")
-	if address := cmp.Or(old.get("address"), screen.get("listen")); address != "" && address != "localhost" {
-		if ip, err := netip.ParseAddr(address); err != nil || !ip.IsLoopback() {
-			omitted.add(fmt.Sprintf("devices/graphics listen=%.60q (it listens on 127.0.0.1)", address))
-		}
+	if address := cmp.Or(old.get("address"), screen.get("listen"), "localhost"); address != "127.0.0.1" && address != "localhost" {
+		omitted.add(attribute("devices/graphics", "listen", address) + " (it listens on 127.0.0.1)")
 	}
+	for _, name := range []string{"port", "tlsPort"} {
+		if port, _ := strconv.Atoi(screen.get(name)); port > 0 && screen.get("autoport") != "yes" {
+			omitted.add(attribute("devices/graphics", name, screen.get(name)) + " (libvirt chooses one)")
+		}
+		screen.set(name, "")
+	}
+	screen.set("autoport", "")
 	screen.set("listen", "")
 	screen.remove("listen")
 	// A screen that had no port gets none: every user of the host could connect to it.

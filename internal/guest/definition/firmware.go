@@ -2,7 +2,9 @@ package definition
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -12,70 +14,121 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// The sizes of the variables of OVMF's two layouts. With the other layout's variables, a guest hangs at a black screen.
+// VariablesStem returns the file that libvirt chooses for a domain's UEFI variables, without the ending of its format.
+func VariablesStem(domain string) string { return "/var/lib/libvirt/qemu/nvram/" + domain + "_VARS." }
+
+// The formats of loaders and variables.
 const (
-	variables2M = 128 << 10
-	variables4M = 528 << 10
+	raw   = "raw"
+	qcow2 = "qcow2"
 )
 
 // firmware is what a stored definition says about its firmware.
 type firmware struct {
-	uefi     bool
-	secure   bool   // the build that can enforce secure boot; the variables say whether it does
+	uefi, x86 bool
+	// secure is "yes" for the build that can enforce secure boot; the variables say whether it does. It is empty if unknown.
+	secure   string
 	enrolled string // "yes" or "no" if it is known whether new variables should hold the vendors' keys
-	loader   string // not trusted: only compared with the host's
+	format   string // of the variables
+
+	loader, template string // not trusted: only compared with the host's
 }
 
 func storedFirmware(root *element) firmware {
 	system := root.child("os")
-	loader := system.child("loader")
-	f := firmware{uefi: system.get("firmware") == "efi" || loader.get("type") == "pflash", loader: loader.content()}
-	// If libvirt chose and did not record its choice, take the secure build where it can run: it suits all variables.
-	canBeSecure := strings.Contains(system.child("type").get("machine"), "q35") && root.child("features").child("smm").get("state") != "off"
-	f.secure = loader.get("secure") == "yes" || canBeSecure && (isSecure(f.loader) || f.loader == "" && loader.get("secure") == "")
+	loader, nvram := system.child("loader"), system.child("nvram")
+	f := firmware{
+		uefi:   system.get("firmware") == "efi" || loader.get("type") == "pflash",
+		x86:    slices.Contains([]string{"", "x86_64", "i686"}, system.child("type").get("arch")),
+		format: cmp.Or(nvram.get("format"), loader.get("format"), raw), loader: loader.content(), template: nvram.get("template"),
+	}
+	switch {
+	case f.x86:
+		// If libvirt chose and did not record its choice, take the secure build where it can run: it suits all variables.
+		canBeSecure := strings.Contains(system.child("type").get("machine"), "q35") && root.child("features").child("smm").get("state") != "off"
+		f.secure = yesNo(loader.get("secure") == "yes" || canBeSecure && (isSecure(f.loader) || f.loader == "" && loader.get("secure") == ""))
+	case isSecure(f.loader):
+		f.secure = "yes"
+	}
 	if f.loader != "" {
-		f.enrolled = yesNo(f.secure && (isSecure(system.child("nvram").get("template")) || strings.Contains(f.loader, ".ms.")))
+		f.enrolled = yesNo(f.secure == "yes" && (isSecure(f.template) || strings.Contains(f.loader, ".ms.")))
 	}
 	for _, feature := range system.child("firmware").all("feature") {
-		switch enabled := feature.get("enabled") == "yes"; feature.get("name") {
+		switch enabled := yesNo(feature.get("enabled") == "yes"); feature.get("name") {
 		case "secure-boot":
 			f.secure = enabled
 		case "enrolled-keys":
-			f.enrolled = yesNo(enabled)
+			f.enrolled = enabled
 		}
 	}
 	return f
 }
 
-func (f firmware) install(root *element, o Options) error {
+// unstoredState returns [Definition.Unstored]. A record has a file of variables, and swtpm's file in libvirt's folder.
+func unstoredState(root *element) string {
+	for _, tpm := range root.child("devices").all("tpm") {
+		switch backend := tpm.child("backend"); {
+		case backend.get("type") != "emulator":
+			return "its TPM is a device or a program of its host: give it a TPM of the type emulator, or none"
+		case backend.child("encryption") != nil:
+			return "its TPM's state is encrypted with a secret of its host: give it a TPM without <encryption>"
+		case backend.child("source") != nil:
+			return "its TPM's state is not in libvirt's own folder: give it a TPM without <source>"
+		}
+	}
+	loader, nvram := root.child("os").child("loader"), root.child("os").child("nvram")
+	if cmp.Or(nvram.get("type"), "file") != "file" || loader.get("type") == "pflash" && loader.get("readonly") == "no" && nvram == nil {
+		return "its UEFI variables are not in a file of their own: give it an <nvram> of the type file"
+	}
+	return ""
+}
+
+func (f firmware) install(root *element, o Options, omitted *omissions) error {
 	if !f.uefi {
 		return nil
 	}
-	system := root.child("os")
-	if f.secure {
+	system, smm := root.child("os"), f.x86 && f.secure == "yes"
+	if smm {
 		root.ensure("features").ensure("smm").set("state", "on")
 	}
-	if len(o.Variables) == 0 { // any layout will do, so libvirt chooses
-		system.set("firmware", "efi")
-		features := system.ensure("firmware").add(newElement("feature", "name", "secure-boot", "enabled", yesNo(f.secure)))
-		if f.enrolled != "" {
-			features.add(newElement("feature", "name", "enrolled-keys", "enabled", f.enrolled))
-		}
+	if len(o.Variables) == 0 { // any layout will do
+		f.letLibvirtChoose(system, listedLoaders(o.Capabilities), omitted)
 		return nil
 	}
 	size, format, err := inspectVariables(o.Variables)
 	if err != nil {
 		return err
 	}
-	loader := newElement("loader", "readonly", "yes", "type", "pflash", "secure", yesNo(f.secure), "format", format)
-	if loader.text, err = f.choose(hostLoaders(o.Capabilities), size, format); err != nil {
+	loader := newElement("loader", "readonly", "yes", "type", "pflash", "secure", yesNo(smm))
+	if loader.text, err = f.choose(o, size, format); err != nil {
 		return err
 	}
-	if format != "" {
-		system.ensure("nvram").set("format", format)
+	if f.loader != "" && f.loader != loader.text {
+		omitted.add(attribute("os/loader", textField, f.loader) + " (the guest gets " + loader.text + ")")
 	}
-	system.add(loader)
+	if system.add(loader); format == qcow2 || formatOf(loader.text) == qcow2 {
+		// Without a path, libvirt would give the variables the format of its template.
+		nvram := newElement("nvram", "format", format)
+		nvram.text = VariablesStem(root.child("name").text) + strings.Replace(format, raw, "fd", 1)
+		loader.set("format", formatOf(loader.text))
+		system.add(nvram)
+	}
 	return nil
+}
+
+func (f firmware) letLibvirtChoose(system *element, loaders []string, omitted *omissions) {
+	system.set("firmware", "efi")
+	for feature := range slices.Chunk([]string{"secure-boot", f.secure, "enrolled-keys", f.enrolled}, 2) {
+		if feature[1] != "" {
+			system.ensure("firmware").add(newElement("feature", "name", feature[0], "enabled", feature[1]))
+		}
+	}
+	if f.loader != "" && !slices.Contains(loaders, f.loader) {
+		omitted.add(attribute("os/loader", textField, f.loader) + " (libvirt chooses one)")
+	}
+	if f.template != "" && path.Dir(f.template) != path.Dir(f.loader) {
+		omitted.add(attribute("os/nvram", "template", f.template) + " (libvirt chooses one)")
+	}
 }
 
 // CheckVariables refuses stored UEFI variables that would make qemu open another file.
@@ -84,57 +137,86 @@ func CheckVariables(file []byte) error {
 	return err
 }
 
-// inspectVariables returns the size that the guest sees, and the file's format unless that is raw.
+// inspectVariables returns the size that the guest sees, and the file's format.
 func inspectVariables(file []byte) (size uint64, format string, err error) {
 	const headerBytes, externalDataFile = 104, 1 << 2
 	if !bytes.HasPrefix(file, []byte("QFI\xfb")) {
-		return uint64(len(file)), "", nil
+		return uint64(len(file)), raw, nil
 	}
 	field := func(offset int) uint64 { return binary.BigEndian.Uint64(file[offset:]) }
 	const backingFile, virtualSize, incompatibleFeatures = 8, 24, 72
 	if len(file) < headerBytes || field(backingFile) != 0 || field(incompatibleFeatures)&externalDataFile != 0 {
 		return 0, "", fault.New(fault.Corrupt, "the stored UEFI variables are a qcow2 file that is cut short or refers to another file")
 	}
-	return field(virtualSize), "qcow2", nil
+	return field(virtualSize), qcow2, nil
 }
 
-// debianFolder holds both layouts, of which libvirt lists only the larger.
-const debianFolder = "/usr/share/OVMF/"
-
-func hostLoaders(host *libvirtxml.DomainCaps) []string {
+func listedLoaders(host *libvirtxml.DomainCaps) []string {
 	if host == nil || host.OS == nil || host.OS.Loader == nil {
 		return nil
 	}
-	loaders := slices.Clone(host.OS.Loader.Values)
-	for _, loader := range host.OS.Loader.Values {
-		if strings.HasPrefix(loader, debianFolder+"OVMF_CODE_4M") {
+	return host.OS.Loader.Values
+}
+
+// Loaders returns the files in which a host may have UEFI firmware. Debian 12 also has the builds of 2 MiB, which its
+// libvirt does not list. Debian 13 lacks them.
+func Loaders(host *libvirtxml.DomainCaps) []string {
+	loaders := slices.Clone(listedLoaders(host))
+	for _, loader := range listedLoaders(host) {
+		if strings.HasPrefix(loader, "/usr/share/OVMF/OVMF_CODE_4M") {
 			loaders = append(loaders, strings.Replace(loader, "_4M", "", 1))
 		}
 	}
 	return loaders
 }
 
-// choose picks one of the host's loaders. libvirt tells only their paths, so it relies on how distributions name them.
-func (f firmware) choose(loaders []string, size uint64, format string) (string, error) {
-	large := func(loader string) bool { return nameHas(loader, "4m") }
-	marksLayouts := slices.ContainsFunc(loaders, large)
-	fitting := slices.DeleteFunc(loaders, func(loader string) bool {
-		wrongLayout := marksLayouts && size != map[bool]uint64{false: variables2M, true: variables4M}[large(loader)]
-		return wrongLayout || nameHas(loader, ".qcow2") != (format == "qcow2")
-	})
-	if slices.Contains(fitting, f.loader) {
-		return f.loader, nil
-	}
-	for _, loader := range fitting {
-		if isSecure(loader) == f.secure && !nameHas(loader, "sev", "tdx", ".cc.", "snakeoil") {
-			return loader, nil
-		}
-	}
-	return "", fault.New(fault.NotFound, "this host has no UEFI firmware for the guest's %d bytes of variables (secure boot: %s): "+
-		"install the package ovmf or edk2-ovmf that its old host had", size, yesNo(f.secure))
+// Loader returns the file of the firmware, if the definition names one. Open it only if the definition is the host's own.
+func (d *Definition) Loader() string { return d.firmware.loader }
+
+// Fits reports whether a definition of the host's can use the stored variables as it stands.
+func (d *Definition) Fits(o Options) bool {
+	size, format, err := inspectVariables(o.Variables)
+	loader := cmp.Or(d.Loader(), cmp.Or(listedLoaders(o.Capabilities)...)) // libvirt prefers the first
+	return err == nil && format == d.firmware.format && d.firmware.fits(o.Loaders[loader], size)
 }
 
-func isSecure(file string) bool { return nameHas(file, "secboot", "secure", ".ms.", "smm", "snakeoil") }
+// fits tells OVMF's layouts apart: code and variables together fill a flash chip of 2 or 4 MiB. With the variables of
+// the other layout, a guest hangs at a black screen.
+func (f firmware) fits(loaderBytes, variablesBytes uint64) bool {
+	return loaderBytes > 0 && (!f.x86 || (loaderBytes+variablesBytes)%(1<<20) == 0)
+}
+
+// choose picks one of the host's loaders. For their features, it relies on how distributions name them.
+func (f firmware) choose(o Options, size uint64, format string) (string, error) {
+	inOrder := slices.Concat(Loaders(o.Capabilities), slices.Sorted(maps.Keys(o.Loaders)))
+	fitting := slices.DeleteFunc(inOrder, func(loader string) bool {
+		unsuited := f.secure != "" && yesNo(isSecure(loader)) != f.secure || nameHas(loader, "sev", "tdx", ".cc.", "snakeoil")
+		return !f.fits(o.Loaders[loader], size) || unsuited && loader != f.loader
+	})
+	if len(fitting) == 0 {
+		return "", fault.New(fault.NotFound, "this host has no UEFI firmware for the guest's %d bytes of variables (secure boot: %s): "+
+			"install the firmware that its old host had, %.200q", size, cmp.Or(f.secure, "any"), cmp.Or(f.loader, "ovmf"))
+	}
+	fitting = slices.DeleteFunc(fitting, func(loader string) bool { return formatOf(loader) != format && !o.has(mixedFirmware) })
+	switch {
+	case len(fitting) == 0:
+		return "", fault.New(fault.NotFound, "the guest's UEFI variables have the format %s, and this host's firmware has another: that needs libvirt 10.10", format)
+	case slices.Contains(fitting, f.loader):
+		return f.loader, nil
+	}
+	return fitting[0], nil
+}
+
+func formatOf(loader string) string {
+	if nameHas(loader, ".qcow2") {
+		return qcow2
+	}
+	return raw
+}
+
+func isSecure(file string) bool {
+	return nameHas(file, "secboot", "secure", ".ms.", "smm", "snakeoil") && !nameHas(file, "no-secboot")
+}
 
 func nameHas(file string, parts ...string) bool {
 	name := strings.ToLower(path.Base(file))

@@ -116,8 +116,11 @@ func (p *protector) checkHost(ctx context.Context, v view) (err error) {
 	if !slices.ContainsFunc(v.next.Devices.Disks, func(d disk) bool { return !removable(d) }) {
 		return fault.New(fault.Usage, "%s has no disk", p.Domain)
 	}
-	if _, err := definition.Parse(v.text); err != nil {
+	switch d, err := definition.Parse(v.text); {
+	case err != nil:
 		return fmt.Errorf("no other host could start %s: %w", p.Domain, err)
+	case d.Unstored != "" && p.label.Directory == "":
+		return fault.New(fault.Usage, "%s would lack some of its firmware's state at another host, because %s", p.Domain, d.Unstored)
 	}
 	if err := p.checkDomain(ctx); err != nil {
 		return err
