@@ -14,7 +14,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
@@ -44,6 +43,7 @@ type StartOptions struct {
 	// Networks maps stored networks to the host's. One that is not listed keeps its name. Without a kind, a name means
 	// a network of libvirt's, or else a bridge.
 	Networks     map[string]definition.Network
+	Replace      Replacements
 	KeepMACs     bool   // of a copy
 	KeepIdentity bool   // the directory is no copy, whatever its name
 	Drill        bool   // label the copy, so that [Sync] skips it and [Remove] accepts it
@@ -69,6 +69,8 @@ type Started struct {
 	Warnings       []string `json:"warnings,omitempty"`
 
 	Domain *hypervisor.Domain `json:"-"` // nil after a dry run
+	// XML is the definition for the host. It may have the passwords of consoles.
+	XML string `json:"-"`
 }
 
 // starter is one call of [Start].
@@ -80,6 +82,7 @@ type starter struct {
 	stored  record.Record
 	isCopy  bool
 	local   defined // the host's earlier definition of the guest; without a handle if it has none
+	kept    string  // that definition with its passwords, if the start builds no other
 	permits *permits
 	result  Started
 }
@@ -111,20 +114,6 @@ func (s *starter) warn(format string, args ...any) {
 	s.result.Warnings = append(s.result.Warnings, fmt.Sprintf(format, args...))
 }
 
-func (s *starter) check(ctx context.Context) error {
-	if err := s.identify(ctx); err != nil {
-		return err
-	}
-	if _, err := s.build(ctx); err != nil {
-		return err
-	}
-	hooks, err := s.host.Conn.Files().List(ctx, path.Dir(HookFile))
-	if vfs.IgnoreMissing(err) != nil || slices.Contains(hooks, path.Base(HookFile)) {
-		return err
-	}
-	return s.withoutHook()
-}
-
 func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	if s.stored, err = record.Read(ctx, image); err != nil {
 		return err
@@ -132,7 +121,7 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	if err := s.identify(ctx); err != nil {
 		return err
 	}
-	permitted := !s.isCopy && s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == "" && !s.untouchedBackup(s.stored)
+	permitted := s.permitted()
 	if !permitted {
 		if err := s.checkScratch(s.stored); err != nil {
 			return err
@@ -141,7 +130,7 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 			return err
 		}
 	}
-	if err := s.define(ctx, permitted); err != nil {
+	if err := s.define(ctx); err != nil {
 		return err
 	}
 	if !permitted {
@@ -269,24 +258,19 @@ func (s *starter) checkUsers(r record.Record, u users) error {
 }
 
 // define precedes the permit, so a permitted host never has an outdated definition or outdated saved memory.
-func (s *starter) define(ctx context.Context, permitted bool) error {
-	s.result.Domain = s.local.handle
-	current := permitted && s.local.protected()
-	if current {
-		if s.active() || len(s.options.Networks) == 0 && s.label() == s.local.label() {
-			return nil
-		}
-		s.stored.Definition, s.stored.Disks = s.local.text, s.local.disks(s.local.label())
-	}
-	text, err := s.build(ctx)
+func (s *starter) define(ctx context.Context) error {
+	text, err := s.nextDefinition(ctx)
 	if err != nil {
 		return err
 	}
+	if s.result.Domain = s.local.handle; s.atHome() && (s.active() || text == s.kept) {
+		return nil
+	}
 	d, err := s.host.Conn.Define(ctx, text)
 	if err != nil {
-		return fmt.Errorf("define %s: %w", s.result.Name, err)
+		return s.withWayPast(fmt.Errorf("define %s: %w", s.result.Name, err))
 	}
-	if s.result.Domain = d; current {
+	if s.result.Domain = d; s.atHome() {
 		return nil
 	}
 	if err := d.SetAutostart(ctx, s.stored.Autostart && !s.isCopy && !s.options.StayOff); err != nil {
@@ -397,13 +381,4 @@ func (s *starter) launch(ctx context.Context) error {
 func runs(ctx context.Context, d *hypervisor.Domain) bool {
 	state, err := d.State(ctx)
 	return err == nil && state == hypervisor.Running
-}
-
-func (s *starter) withoutHook() error {
-	const remedy = "install it as " + HookFile + ", and restart libvirt's daemon"
-	if f := s.stored.Firmware; len(f.NVRAM)+len(f.TPM) > 0 {
-		return fault.New(fault.NotReady, "the host %s does not run Tidemark's hook, which gives %s its UEFI variables and TPM state: %s", s.result.Host, s.result.Name, remedy)
-	}
-	s.warn("the host %s does not run Tidemark's hook, so it could start %s while that runs elsewhere: %s", s.result.Host, s.result.Name, remedy)
-	return nil
 }

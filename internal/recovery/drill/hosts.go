@@ -109,6 +109,7 @@ func (r *run) startOptions(g *candidate, h *host) guest.StartOptions {
 	id := r.owner.newUUID()
 	o := guest.StartOptions{
 		Name: nameOf(id, g.definition.Name), UUID: id.String(), Drill: true, KeepMACs: true, Networks: map[string]definition.Network{},
+		Replace: r.plan.At(r.site.Name).Replace,
 	}
 	for _, card := range g.definition.Interfaces {
 		stored := card.Network.Name

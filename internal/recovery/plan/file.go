@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -79,6 +80,8 @@ func readSite(s *Site) reader {
 	return section(configfile.Fields{
 		"gateway":  text(&s.Gateway),
 		"networks": byName(&s.Networks, text),
+		"machines": byName(&s.Replace.Machines, hardwareName),
+		"cpus":     byName(&s.Replace.CPUs, hardwareName),
 		"hypervisors": func(v configfile.Value) {
 			for _, item := range v.List() {
 				uri := item.Text()
@@ -160,6 +163,17 @@ func duration(into *time.Duration) reader {
 			return 0, errors.New("it must be longer than 0")
 		}
 		return d, err
+	})
+}
+
+var hardwarePattern = regexp.MustCompile(`^\w[\w.+-]{0,127}$`)
+
+func hardwareName(into *string) reader {
+	return configfile.Parsed(into, func(text string) (string, error) {
+		if !hardwarePattern.MatchString(text) {
+			return "", errors.New("write one name as libvirt has it, such as pc-q35-7.2 or host-model")
+		}
+		return text, nil
 	})
 }
 

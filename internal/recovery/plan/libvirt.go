@@ -87,7 +87,7 @@ func (d *libvirtDriver) close() {
 
 // options keep the guest's identity also in a pool of another name. A survey leaves clones out.
 func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
-	o := guest.StartOptions{KeepIdentity: true, DryRun: dryRun, Networks: map[string]definition.Network{}}
+	o := guest.StartOptions{KeepIdentity: true, DryRun: dryRun, Replace: d.settings.Replace, Networks: map[string]definition.Network{}}
 	for from, to := range d.settings.Networks {
 		o.Networks[from] = definition.Network{Name: to}
 	}

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/spelling"
+	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
 )
 
@@ -63,6 +64,8 @@ type Site struct {
 	Gateway string
 	// Networks maps the networks and bridges that stored definitions name to those of this site.
 	Networks map[string]string
+	// Replace does the same for machine types and CPUs.
+	Replace guest.Replacements
 }
 
 // Group is guests that start together.

@@ -1,0 +1,90 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// permitted reports whether the host may run the guest already.
+func (s *starter) permitted() bool {
+	return !s.isCopy && s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == "" && !s.untouchedBackup(s.stored)
+}
+
+// atHome reports whether the host's definition is the guest's current one, of which the record has only a copy.
+func (s *starter) atHome() bool { return s.local.protected() && s.permits != nil && s.permitted() }
+
+// nextDefinition returns the definition that a start would use, and puts it into the result. It changes nothing.
+func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
+	switch {
+	case s.keepsDefinition():
+		s.kept, err = s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
+		if text = s.kept; err == nil && !s.active() {
+			text, err = s.replaceHardware(text), s.dir.checkDisks(s.newest())
+		}
+	default:
+		text, err = s.fromNewest(ctx, s.build)
+	}
+	if err != nil {
+		return "", s.withWayPast(err)
+	}
+	s.result.XML = text
+	return text, nil
+}
+
+// keepsDefinition reports whether the host's definition has the right disks and networks, and needs no filter.
+func (s *starter) keepsDefinition() bool {
+	return s.atHome() && (s.active() || len(s.options.Networks) == 0 && s.label() == s.local.label())
+}
+
+// newest returns the record with the guest's current definition.
+func (s *starter) newest() record.Record {
+	r := s.stored
+	if s.atHome() {
+		r.Definition, r.Disks = s.local.text, s.local.disks(s.local.label())
+	}
+	return r
+}
+
+// fromNewest calls build while s.stored has the current definition, with the replacements.
+func (s *starter) fromNewest(ctx context.Context, build func(context.Context) (string, error)) (string, error) {
+	defer func(stored record.Record) { s.stored = stored }(s.stored) // a start that loses a race writes it back
+	s.stored = s.newest()
+	s.stored.Definition = s.replaceHardware(s.stored.Definition)
+	return build(ctx)
+}
+
+func (s *starter) replaceHardware(text string) string {
+	text, changes := s.options.Replace.apply(text)
+	for _, change := range changes {
+		s.warn("the plan gives it %s", change)
+	}
+	return text
+}
+
+// withWayPast adds to the refusal of a definition how to start the guest all the same.
+func (s *starter) withWayPast(err error) error {
+	if code := fault.CodeOf(err); err == nil || code == fault.Exists || code == fault.Timeout { // no definition helps
+		return err
+	}
+	command := []string{"guest", "start", s.dir.name.String(), "--print-xml"}
+	if s.dir.isDrill() {
+		command[2] = s.dir.ClonedFrom.Name
+	}
+	if s.options.Backup != "" {
+		command = append(command, "--backup", s.options.Backup, "--gateway", s.host.Gateway)
+	}
+	setting := ""
+	switch reason := err.Error(); {
+	case strings.Contains(reason, "CPU"):
+		setting = "choose another CPU with sites.SITE.cpus in a plan, or "
+	case strings.Contains(reason, "machine type"):
+		setting = "choose another machine type with sites.SITE.machines in a plan, or "
+	}
+	return fmt.Errorf("%w; to get past this, %sedit what `%s` prints at that host, and start the guest with --xml FILE", err, setting, hints.Command(command...))
+}
