@@ -1,26 +1,148 @@
 package guest
 
 import (
+	"cmp"
 	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
 )
 
+// check is the dry run of a start.
 func (s *starter) check(ctx context.Context) error {
 	if err := s.identify(ctx); err != nil {
 		return err
 	}
-	if _, err := s.nextDefinition(ctx); err != nil {
+	text, err := s.nextDefinition(ctx)
+	if err != nil {
 		return err
+	}
+	if !s.atHome() || !s.active() { // or else a start leaves it alone
+		if err := s.judge(ctx, text); errors.Is(err, hypervisor.ErrUnreachable) {
+			return err
+		} else if err != nil {
+			return s.withWayPast(err)
+		}
 	}
 	hooks, err := s.host.Conn.Files().List(ctx, path.Dir(HookFile))
 	if vfs.IgnoreMissing(err) != nil || slices.Contains(hooks, path.Base(HookFile)) {
 		return err
 	}
 	return s.withoutHook()
+}
+
+// judge finds what would keep the host from starting a definition.
+func (s *starter) judge(ctx context.Context, text string) error {
+	if d, err := definition.Parse(text); err == nil { // libvirt judges what only an operator may write
+		if err := s.host.checkCPU(ctx, d); err != nil {
+			return fault.New(fault.NotReady, "the host %s cannot provide its CPU: %w", s.result.Host, err)
+		}
+	}
+	n, err := s.needsOf(text)
+	if err != nil {
+		return err
+	}
+	has, err := s.host.supplies(ctx, slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" }))
+	if err != nil {
+		return err
+	}
+	if missing := has.missing(n); len(missing) > 0 {
+		return fault.New(fault.NotFound, "the host %s lacks %s", s.result.Host, strings.Join(missing, ", and "))
+	}
+	if err := s.host.Conn.Judge(ctx, text); err != nil {
+		return fault.New(fault.NotReady, "libvirt at the host %s refuses its definition: %w", s.result.Host, err)
+	}
+	for _, d := range n.Devices.All {
+		if d.XMLName.Local == "hostdev" && d.file() == "" {
+			s.warn("it uses a %s device of the host %s, which was not looked for", d.Type, s.result.Host)
+		}
+	}
+	return nil
+}
+
+func (s *starter) needsOf(text string) (n needs, err error) {
+	err = xml.Unmarshal([]byte(text), &n)
+	if len(s.stored.Firmware.NVRAM) > 0 { // the hook writes the file, so libvirt copies no template
+		n.NVRAM.Template = ""
+	}
+	for _, to := range s.options.Networks {
+		if to.Filter != "" { // a drill makes its isolated networks after its dry runs
+			n.Devices.All = slices.DeleteFunc(n.Devices.All, func(d neededDevice) bool { return d.Source.Network == to.Name })
+		}
+	}
+	return n, err
+}
+
+// checkPortGroups is the only part of the check that a real start repeats. libvirt refuses all else by itself, but
+// ignores an unknown port group, which puts the guest into another VLAN.
+func (s *starter) checkPortGroups(ctx context.Context, text string) error {
+	n, err := s.needsOf(text)
+	if err != nil || s.atHome() { // there `virsh start` would do the same
+		return err
+	}
+	has, err := s.host.supplies(ctx, false)
+	if err != nil {
+		return err
+	}
+	for _, card := range n.Devices.All {
+		switch missing := has.missingPortGroup(card); {
+		case missing == "":
+		case s.stored.Permit.Host == s.result.Host: // a move that has failed must be able to start it where it ran
+			s.warn("the host %s lacks %s, so the guest may be in the wrong VLAN", s.result.Host, missing)
+		default:
+			return s.withWayPast(fault.New(fault.NotFound, "the host %s lacks %s", s.result.Host, missing))
+		}
+	}
+	return nil
+}
+
+// supplies reads the network filters only on demand, because a host need not run their daemon.
+func (h Host) supplies(ctx context.Context, withFilters bool) (has supplies, err error) {
+	has.lacks = func(file string) bool { return h.Conn.Lacks(ctx, file) }
+	if has.version, err = h.Conn.Version(ctx); err != nil {
+		return has, err
+	}
+	if has.networks, err = h.Conn.Networks(ctx); err != nil || !withFilters {
+		return has, err
+	}
+	has.filters, err = h.Conn.FilterIncludes(ctx)
+	return has, err
+}
+
+func (h Host) checkCPU(ctx context.Context, d *definition.Definition) error {
+	cpu := d.CPU
+	if cpu == nil || cpu.Model == nil || cpu.Model.Value == "" || cmp.Or(cpu.Mode, "custom") != "custom" {
+		return nil
+	}
+	platform := hypervisor.Platform{Type: d.Type, Arch: d.Arch, Machine: d.Machine}
+	if cpu.Check != "none" {
+		text, err := cpu.Marshal()
+		if err != nil {
+			return err
+		}
+		return h.Conn.CompareCPU(ctx, platform, text)
+	}
+	// Such a guest starts without the features that the host lacks, if qemu knows the model.
+	caps, err := h.Conn.DomainCapabilities(ctx, platform)
+	if err != nil || caps.CPU == nil {
+		return err
+	}
+	for _, mode := range caps.CPU.Modes {
+		for _, model := range mode.Models {
+			if model.Name == cpu.Model.Value {
+				return nil
+			}
+		}
+	}
+	return fmt.Errorf("the model %q is unknown there", cpu.Model.Value)
 }
 
 func (s *starter) withoutHook() error {

@@ -51,7 +51,7 @@ type StartOptions struct {
 	Force        bool   // start although the guest may run elsewhere, or the directory may lack some of its writes
 	// StayOff gives the host the definition and the permit, but neither starts the guest nor sets its autostart.
 	StayOff bool
-	// DryRun only checks that the host could define the guest. It works at a replica, and while the guest runs.
+	// DryRun only checks that the host could start the guest. It works at a replica, and while the guest runs.
 	DryRun bool
 	// Backup starts the guest with no site, from `backup serve` at the host's socket. It is "latest", an ID or a time.
 	Backup string
@@ -265,6 +265,9 @@ func (s *starter) define(ctx context.Context) error {
 	}
 	if s.result.Domain = s.local.handle; s.atHome() && (s.active() || text == s.kept) {
 		return nil
+	}
+	if err := s.checkPortGroups(ctx, text); err != nil {
+		return err
 	}
 	d, err := s.host.Conn.Define(ctx, text)
 	if err != nil {

@@ -104,24 +104,3 @@ func powerOff(ctx context.Context, d defined, o StopOptions) error {
 		}
 	}
 }
-
-// Remove removes all that a host has of a drill's guest: its domain, firmware state and permit.
-func Remove(ctx context.Context, host Host, uuid string) error {
-	handle, err := host.Conn.DomainByUUID(ctx, uuid)
-	if errors.Is(err, hypervisor.ErrNotFound) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	d, err := inspect(ctx, handle)
-	if err != nil {
-		return err
-	}
-	if !d.protected() || !d.label().Drill {
-		return fault.New(fault.Busy, "domain %s does not belong to a drill", d.Name)
-	}
-	if err := errors.Join(host.dropPermits(ctx, d.UUID), handle.Destroy(ctx)); err != nil {
-		return err
-	}
-	return handle.Undefine(ctx)
-}

@@ -6,6 +6,9 @@ import (
 
 	"github.com/digitalocean/go-libvirt"
 	"github.com/google/uuid"
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/internal/base/lists"
 )
 
 // Filter is one of libvirt's network filters.
@@ -29,24 +32,28 @@ func (c *Conn) Filters(ctx context.Context) ([]Filter, error) {
 	})
 }
 
-// FiltersIn returns the names of the filters that a filter includes.
-func (c *Conn) FiltersIn(ctx context.Context, f Filter) (names []string, _ error) {
-	text, err := call(ctx, c, func() (string, error) {
-		return c.rpc.NwfilterGetXMLDesc(libvirt.Nwfilter{Name: f.Name, UUID: libvirt.UUID(f.UUID)}, 0)
-	})
-	if err != nil {
-		return nil, err
+// FilterIncludes returns the names of the host's network filters, each with those of the filters that it includes.
+func (c *Conn) FilterIncludes(ctx context.Context) (map[string][]string, error) {
+	filters, err := c.Filters(ctx)
+	includes := map[string][]string{}
+	for _, f := range filters {
+		text, err := call(ctx, c, func() (string, error) {
+			return c.rpc.NwfilterGetXMLDesc(libvirt.Nwfilter{Name: f.Name, UUID: libvirt.UUID(f.UUID)}, 0)
+		})
+		if hasCode(err, libvirt.ErrNoNwfilter) { // it was removed meanwhile
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		var parsed struct {
+			Included []libvirtxml.NWFilterRef `xml:"filterref"`
+		}
+		if err := xml.Unmarshal([]byte(text), &parsed); err != nil {
+			return nil, err
+		}
+		includes[f.Name] = lists.Map(parsed.Included, func(r libvirtxml.NWFilterRef) string { return r.Filter })
 	}
-	var parsed struct {
-		Included []struct {
-			Name string `xml:"filter,attr"`
-		} `xml:"filterref"`
-	}
-	err = xml.Unmarshal([]byte(text), &parsed)
-	for _, included := range parsed.Included {
-		names = append(names, included.Name)
-	}
-	return names, err
+	return includes, err
 }
 
 // DefineFilter creates or replaces a network filter.

@@ -1,0 +1,62 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// Remove removes all that a host has of a drill's guest. The domain goes last, because it is how the next drill finds what
+// a killed removal has left.
+func Remove(ctx context.Context, host Host, uuid string) error {
+	handle, err := host.Conn.DomainByUUID(ctx, uuid)
+	if errors.Is(err, hypervisor.ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	d, err := inspect(ctx, handle)
+	if err != nil {
+		return err
+	}
+	if !d.protected() || !d.label().Drill {
+		return fault.New(fault.Busy, "domain %s does not belong to a drill", d.Name)
+	}
+	// Without its permit the hook stores nothing.
+	if err := errors.Join(host.dropPermits(ctx, d.UUID), handle.Destroy(ctx)); err != nil {
+		return err
+	}
+	return errors.Join(host.removeTraces(ctx, d.domain), handle.Undefine(ctx))
+}
+
+// removeTraces removes the files that would outlive a domain's definition.
+func (h Host) removeTraces(ctx context.Context, d domain) (failures error) {
+	for folder, prefix := range map[string]string{
+		permitFolder:                  d.UUID,
+		runFolder:                     d.UUID,
+		"/var/log/libvirt/qemu":       d.Name + ".log",
+		"/var/log/swtpm/libvirt/qemu": d.Name + "-swtpm.log",
+	} {
+		names, err := h.Conn.Files().List(ctx, folder)
+		failures = errors.Join(failures, vfs.IgnoreMissing(err))
+		for _, name := range names {
+			if strings.HasPrefix(name, prefix) {
+				failures = errors.Join(failures, vfs.IgnoreMissing(h.Conn.Files().Remove(ctx, path.Join(folder, name))))
+			}
+		}
+	}
+	// libvirt keeps a domain's AppArmor profile, and its own profile forbids it to remove one. Only root at the host can.
+	if profile := "/etc/apparmor.d/libvirt/libvirt-" + d.UUID; h.Conn.Local() && localFiles("").exists(profile) {
+		if err := os.Remove(profile); !errors.Is(err, fs.ErrPermission) {
+			failures = errors.Join(failures, err)
+		}
+	}
+	return failures
+}
