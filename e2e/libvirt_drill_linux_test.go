@@ -42,7 +42,7 @@ func (l drillLab) inventory() string {
 		clones += len(p.Clones)
 	}
 	return fmt.Sprintln(clones, l.shell(`virsh -q 'list --all --name; net-list --all --name; nwfilter-list; pool-list --all --name' | sort
-		ls /sys/class/net; find /var/lib/libvirt/{tidemark,qemu/nvram,swtpm,dnsmasq} -type f 2>/dev/null | sort`))
+		ls /sys/class/net; find /var/lib/libvirt/{tidemark,qemu/nvram,swtpm,dnsmasq} /var/log/{,swtpm/}libvirt -type f 2>/dev/null | sort`))
 }
 
 func (l drillLab) demandInventory(want string) {
@@ -195,12 +195,13 @@ func TestLibvirtDrillFails(t *testing.T) {
 	fails(1, "no network", up+"drill.networks.default = 'lab'")
 	fails(1, "cannot be written", up, "--report", l.path("absent/page"))
 	fails(1, "did not end within", "", "--limit", "1s")
+	l.drill(0, "restoring that moment", l.write("a.toml", "scope = 'vms'\n"+up), "--at", "whole")
 
 	l.shell("truncate -s 1M /var/tmp/late; virsh attach-disk --config web /var/tmp/late vdb")
 	l.run(l.east, "guest", "sync")
 	awaitLevel(t, l.east, l.west, "vms/web")
-	fails(1, "it lacks vdb", up)
-	l.drill(0, "passed", l.path("a.toml"), "--at", "whole")
+	fails(1, "stay at its host: vdb", up)
+	fails(1, "stay at its host: vdb", up, "--at", "whole")
 
 	l.west.must("mirror", "pause", "vms/web")
 	fails(1, "its replica is paused", up, "--at", "whole")

@@ -2,21 +2,16 @@ package drill
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/plan"
-	"tidemark/internal/status/hints"
 )
 
 // clonesMax bounds the clones that are being built at once, while the site also replays.
@@ -42,17 +37,19 @@ func (r *run) find(ctx context.Context) error {
 			r.report.Notes = append(r.report.Notes, d.Name+" was left out: site "+d.Ended.Site+" has removed the directory")
 			continue
 		}
-		g := newCandidate(d)
+		g := newCandidate(d, r.found)
 		if exemption := r.inspect(ctx, g); exemption != "" {
 			r.report.Notes = append(r.report.Notes, d.Name+" was left out: "+exemption)
 		} else {
 			r.guests[d.Name] = g
 		}
 	}
-	r.findUnmirrored(ctx, directories)
-	for name, err := range r.plan.Missing(slices.Collect(maps.Keys(r.guests))) {
-		if !r.plan.KeepsOff(name) || !slices.ContainsFunc(directories, func(d api.Directory) bool { return d.Name == name }) {
-			r.addMissing(name, err)
+	for _, problem := range r.found.Problems {
+		for _, name := range problem.Names {
+			if r.guests[name] == nil { // this site lacks it
+				r.guests[name] = newCandidate(api.Directory{Name: name}, r.found)
+				r.guests[name].excluded = true
+			}
 		}
 	}
 	r.leaveOff()
@@ -66,44 +63,13 @@ func (r *run) leaveOff() {
 		if !r.plan.KeepsOff(name) {
 			continue
 		}
-		g.assessDisks(nil)
 		if len(g.Problems) > 0 {
-			g.excluded, g.Detail = true, plan.KeptOff
+			g.excluded = true
 		} else {
 			delete(r.guests, name)
-			r.report.Notes = append(r.report.Notes, name+" was left out: "+plan.KeptOff)
+			r.report.Notes = append(r.report.Notes, name+" was checked, but not booted: "+plan.KeptOff)
 		}
 	}
-}
-
-// findUnmirrored fails the directories of the scope that only other sites have.
-func (r *run) findUnmirrored(ctx context.Context, here []api.Directory) {
-	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
-	defer cancel()
-	available, _ := api.MirrorAvailable.Call(ctx, r.Site.Client, api.PoolFilter{Pool: r.plan.Scope.Pool}) // a drill needs no other site
-	for _, row := range available.Directories {
-		switch name, err := admin.ParseDirectory(row.Directory); {
-		case row.Directory == "":
-			r.report.Notes = append(r.report.Notes, "another site could not be asked for guests that have no replica here: "+row.Error)
-		case err != nil, !r.plan.Scope.Has(name), accountsFor(here, row):
-		case strings.HasPrefix(row.Reason, api.ReasonRemovedHere):
-			r.report.Notes = append(r.report.Notes, row.Directory+" was left out: "+row.Reason)
-		case r.plan.IsVolume(name):
-			r.report.Notes = append(r.report.Notes, row.Directory+" has no replica here, and was left out: the plan lists it under volumes")
-		default:
-			r.addMissing(row.Directory, fmt.Errorf("this site has no replica of it: see `%s`", hints.Command("mirror", "available")))
-		}
-	}
-}
-
-// accountsFor reports whether one of this site's directories stands for a peer's. An ended replica follows no primary.
-func accountsFor(here []api.Directory, row api.AvailableDirectory) bool {
-	return slices.ContainsFunc(here, func(d api.Directory) bool { return d.Name == row.Directory && (d.Ended == nil || row.Site == "") })
-}
-
-func (r *run) addMissing(name string, why error) {
-	r.guests[name] = newCandidate(api.Directory{Name: name})
-	r.guests[name].exclude(why)
 }
 
 // inspect looks at a directory as it is now. It returns a reason if the directory has no guest to try.
@@ -111,12 +77,9 @@ func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()
 	owner := r.Site.Client.HostUnlessStalled(g.source)
-	status, err := api.DirectoryStatus.Call(ctx, owner, api.Nothing{})
-	if err != nil {
-		g.exclude(err)
-		return ""
+	if g.source.Role == events.Master {
+		g.note("this site is its primary, so the drill shows nothing about a replica")
 	}
-	g.assessReplica(status, r.plan.Targets, time.Now())
 	stored, err := r.Site.Read(ctx, nameOfDirectory(g.source))
 	switch {
 	case len(g.Problems) > 0: // what a stale replica lacks proves nothing
@@ -128,6 +91,8 @@ func (r *run) inspect(ctx context.Context, g *candidate) (exemption string) {
 		if images, err := api.ImageList.Call(ctx, owner, api.Nothing{}); err == nil && len(images) == 0 {
 			return "it has no images"
 		}
+	}
+	if fault.CodeOf(err) == fault.NotFound {
 		err = plan.ErrNoDefinition
 	}
 	if r.Moment == "" { // an earlier record may be sound

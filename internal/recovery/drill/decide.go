@@ -1,38 +1,30 @@
 package drill
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"tidemark/events"
+	"tidemark/internal/device"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/plan"
-	"tidemark/internal/status/hints"
-	"tidemark/internal/status/overview"
 )
 
 // candidate is a guest on its way through a drill. Each step sets the next of its fields, or excludes it.
 type candidate struct {
 	Guest
 	excluded bool
-	// reportedDisks are unprotected by the word of its host, which may not have been able to store that.
-	reportedDisks string
+	mapped   bool // its real disks are devices
 
 	source     api.Directory
 	clone      events.DirectoryName
 	definition *definition.Definition
 	host       *host
 	domain     *hypervisor.Domain
-}
-
-func newCandidate(source api.Directory) *candidate {
-	return &candidate{source: source, Guest: Guest{Result: plan.Result{Guest: source.Name, State: plan.NotStarted}}}
 }
 
 // exclude gives up on the guest, unless err is nil.
@@ -43,21 +35,10 @@ func (g *candidate) exclude(err error) {
 }
 
 func (g *candidate) problem(format string, args ...any) {
-	g.Problems = append(g.Problems, fmt.Sprintf(format, args...))
+	g.Problems = appendNew(g.Problems, fmt.Sprintf(format, args...))
 }
 
-// assessReplica fails a guest whose copy at this site is not being kept current. It is started all the same.
-func (g *candidate) assessReplica(s api.Status, targets plan.Targets, now time.Time) {
-	if left := overview.LeftProtection(s.Guest.GuestHolder); left != "" {
-		g.problem("%s: see `%s`", left, hints.Command("status"))
-	}
-	g.reportedDisks = s.Guest.Unprotected
-	if flaw := targets.ReplicaFlaw(g.source, s, now); flaw != "" {
-		g.problem("%s: see `%s`", flaw, hints.Command("mirror", "status", g.source.Name))
-	} else if s.Role == events.Master {
-		g.Notes = append(g.Notes, "this site is its primary, so the drill shows nothing about a replica")
-	}
-}
+func (g *candidate) note(text string) { g.Notes = appendNew(g.Notes, text) }
 
 // assessRecord fails a guest that lacks a disk, and returns an error for one that cannot be started.
 func (g *candidate) assessRecord(stored record.Record) (err error) {
@@ -69,19 +50,15 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 	}
 	missing := stored.Unprotected()
 	for _, disk := range g.definition.Disks {
-		if !disk.Removable && !slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Target == disk.Target }) {
+		if !disk.Removable && !stored.Skips(disk.Target) && !slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Target == disk.Target }) {
 			missing = append(missing, disk.Target)
 		}
 	}
-	g.assessDisks(missing)
-	return nil
-}
-
-// assessDisks fails a guest that lacks these disks, or those that its host has reported.
-func (g *candidate) assessDisks(missing []string) {
-	if disks := cmp.Or(strings.Join(missing, ", "), g.reportedDisks); disks != "" {
-		g.problem("not all of its disks are protected: it lacks %s", disks)
+	if len(missing) > 0 {
+		g.problem("%s", plan.LacksDisks(strings.Join(missing, ", ")))
 	}
+	g.mapped = strings.Contains(stored.Definition, "dev='"+device.LinksDefault+"/")
+	return nil
 }
 
 // chooseCheck fails a guest of which no check could show that it has booted. It is started all the same.

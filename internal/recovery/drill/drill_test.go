@@ -50,7 +50,7 @@ func TestOnlyAFlawlessDrillPasses(t *testing.T) {
 func TestUncheckedGuestShowsInTheResultAndMeetsNoTarget(t *testing.T) {
 	r := Report{Guests: []Guest{{Result: plan.Result{State: plan.Running}}}, Recovery: Measure{TargetSeconds: 60}}
 	r.conclude(time.Now())
-	page, err := r.HTML()
+	page, err := r.HTML(strings.Clone)
 	if text := string(page); err != nil || !r.Passed || !says(text, "1 of 1 (1 without a check") || says(text, ">met<") || says(text, "Boot and check") {
 		t.Fatalf("%v: %s", err, page)
 	}
@@ -73,38 +73,19 @@ func TestMoveToAChosenMomentCountsFromItAndHasNoTarget(t *testing.T) {
 	}
 }
 
-func TestStaleReplicaFails(t *testing.T) {
-	cutOff := api.Status{Role: events.Slave}
-	cutOff.Applied.Time = 1
-	idle := cutOff
-	idle.Ahead = &api.Ahead{Known: true}
-	for _, c := range []struct {
-		status api.Status
-		target time.Duration
-		want   string
-	}{
-		{idle, time.Second, ""},
-		{cutOff, 0, "old"},
-		{cutOff, 2 * time.Hour, ""},
-		{api.Status{Role: events.Master, Replaced: &api.Replacement{}}, 0, "another history"},
-	} {
-		g := newCandidate(api.Directory{Name: "vms/a"})
-		g.assessReplica(c.status, plan.Targets{DataAge: c.target}, cutOff.Applied.Time.Time().Add(time.Hour))
-		if !says(strings.Join(g.Problems, ""), c.want) {
-			t.Errorf("got %q, want %q", g.Problems, c.want)
-		}
-	}
-}
-
 func TestPartlyProtectedGuestFails(t *testing.T) {
 	stored := record.Record{
 		Phase: record.Protected, Disks: []record.Disk{{Target: "vda", Image: "vda"}, {Target: "vdb"}},
 		Definition: `<domain><memory>1</memory><os><type>hvm</type></os><devices><disk><target dev='vda'/></disk><disk><target dev='vdb'/></disk>
 			<disk><target dev='vdc'/></disk><disk device='cdrom'><target dev='sda'/></disk></devices></domain>`,
 	}
-	g := newCandidate(api.Directory{})
-	if err := g.assessRecord(stored); err != nil || !strings.HasSuffix(g.Summary(), "lacks vdb, vdc") {
+	g := newCandidate(api.Directory{}, plan.Readiness{})
+	if err := g.assessRecord(stored); err != nil || !says(g.Summary(), ": vdb, vdc;") {
 		t.Errorf("%q, %v", g.Problems, err)
+	}
+	stored.Disks, stored.Skipped, g.Problems = stored.Disks[:1], []record.Skip{{Target: "vdb"}, {Target: "vdc"}}, nil
+	if err := g.assessRecord(stored); err != nil || len(g.Problems) > 0 {
+		t.Errorf("with skipped disks: %q, %v", g.Problems, err)
 	}
 	stored.Phase = record.Protecting
 	if g.assessRecord(stored) == nil {
@@ -132,7 +113,7 @@ func TestGuestNeedsEvidenceThatItBooted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		g := newCandidate(api.Directory{Name: "vms/a"})
+		g := newCandidate(api.Directory{Name: "vms/a"}, plan.Readiness{})
 		g.definition = &definition.Definition{Agent: c.agent, Interfaces: []definition.Interface{{Network: definition.Network{Name: "lan"}}}}
 		if got := g.chooseCheck(p).String(); !says(got, c.check) || !says(strings.Join(g.Problems, ""), c.flaw) {
 			t.Errorf("%+v: %s; %q", c, got, g.Problems)
@@ -187,13 +168,13 @@ func TestTextStaysTextInThePage(t *testing.T) {
 	const x = `"></title></pre><script>ü`
 	xs := []string{x}
 	page, err := Report{
-		Plan: x, File: x, Scope: x, Site: x, Operator: x, Moment: x, Problems: xs, Notes: xs, DataAge: Measure{Seconds: new(0.0), TargetSeconds: 60},
+		Plan: x, File: x, Scope: x, Site: x, Operator: x, Moment: x, Problems: xs, Notes: []string{"`" + x + "`"}, Untried: xs, DataAge: Measure{Seconds: new(0.0), TargetSeconds: 60},
 		Steps: []plan.Step{{Name: x, Guest: x, Error: x, Output: x}},
 		Guests: []Guest{{
 			Result: plan.Result{Guest: x, Group: x, Domain: x, Hypervisor: x, Detail: x},
 			Data:   &Data{}, Notes: xs, Networks: xs, Omitted: xs, Screenshot: []byte(x),
 		}},
-	}.HTML()
+	}.HTML(strings.Clone)
 	for part, want := range map[string]bool{"<script": false, "&lt;script&gt;ü": true, `src="data:image/png;base64,`: true, "FAILED": true, ">met<": true} {
 		if err != nil || bytes.Contains(page, []byte(part)) != want {
 			t.Fatalf("%q: %v\n%s", part, err, page)
@@ -210,35 +191,6 @@ func TestScreenshotOfAnOlderHypervisor(t *testing.T) {
 	for _, bad := range []string{"", "<svg/>", "P6\n2 1\n255\nabc", "P6\n-1 -1\n255\nabc"} {
 		if _, err := asPNG([]byte(bad)); err == nil {
 			t.Errorf("%q is accepted", bad)
-		}
-	}
-}
-
-func TestEndedReplicaDoesNotStandForItsSuccessor(t *testing.T) {
-	row := api.AvailableDirectory{Directory: "vms/db", Site: "east"}
-	for _, end := range []*events.DirectoryEnd{nil, {Site: "east"}} {
-		if got := accountsFor([]api.Directory{{Name: "vms/db", Ended: end}}, row); got != (end == nil) {
-			t.Errorf("with the end %v: %v", end, got)
-		}
-	}
-}
-
-func TestGuestThatIsKeptOffNeedsAllItsDisks(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "plan.toml")
-	if err := os.WriteFile(file, []byte("scope = 'vms'\nguests.a.start = false\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	p, err := plan.Read(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, disks := range []string{"", "vdb"} {
-		g := newCandidate(api.Directory{Name: "vms/a"})
-		g.reportedDisks = disks
-		r := run{plan: p, guests: map[string]*candidate{"vms/a": g}}
-		r.leaveOff()
-		if dropped := len(r.guests) == 0; dropped != (disks == "") || !says(strings.Join(g.Problems, ""), disks) {
-			t.Errorf("without %q: dropped %v, with the problems %q", disks, dropped, g.Problems)
 		}
 	}
 }

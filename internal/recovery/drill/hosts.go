@@ -93,7 +93,7 @@ func (r *run) demand(ctx context.Context, g *candidate) plan.Demand {
 		o := r.startOptions(g, h)
 		o.DryRun = true
 		_, err := guest.Start(ctx, r.Site, h.Host, g.clone, o)
-		if refusals = errors.Join(refusals, err); err == nil {
+		if refusals = errors.Join(refusals, g.ofOriginal(err, o.Name)); err == nil {
 			d.Hosts = append(d.Hosts, i)
 		}
 	}
@@ -123,11 +123,12 @@ func (r *run) startOptions(g *candidate, h *host) guest.StartOptions {
 
 func (r *run) start(ctx context.Context, name string) (plan.Machine, error) {
 	g := r.guests[name]
-	started, err := guest.Start(context.WithoutCancel(ctx), r.Site, g.host.Host, g.clone, r.startOptions(g, g.host))
+	o := r.startOptions(g, g.host)
+	started, err := guest.Start(context.WithoutCancel(ctx), r.Site, g.host.Host, g.clone, o)
 	if err != nil {
-		return plan.Machine{}, err
+		return plan.Machine{}, g.ofOriginal(err, o.Name)
 	}
-	g.domain, g.Omitted, g.Notes = started.Domain, started.Omitted, append(g.Notes, started.Warnings...)
+	g.assessStart(started, g.host.Conn.URI())
 	g.Networks = lists.Map(g.definition.Interfaces, func(card definition.Interface) string {
 		if to := r.plan.Drill.Networks[card.Network.Name]; to != "" {
 			return card.Network.Name + ": connected to " + to + ", as the plan says"

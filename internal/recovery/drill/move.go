@@ -1,6 +1,8 @@
 package drill
 
 import (
+	"slices"
+	"strings"
 	"time"
 
 	"tidemark/internal/base/lists"
@@ -13,7 +15,7 @@ func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
 	p := cfg.Plan
 	r := Report{
 		Move: cfg.Action, Plan: p.Name, File: p.File, Scope: moved.Scope, Site: moved.Site, Began: moved.Began, Ended: time.Now(),
-		Notes: lists.Map(moved.Left, failover.Remark.String), Steps: moved.Timeline,
+		Notes: lists.Map(moved.Left, inFull), Steps: moved.Timeline,
 		DataAge: Measure{TargetSeconds: p.Targets.DataAge.Seconds()}, Recovery: Measure{TargetSeconds: p.Targets.RecoveryTime.Seconds()},
 	}
 	for _, result := range moved.Guests {
@@ -34,6 +36,9 @@ func OfMove(cfg plan.Config, moved plan.Report, failure error) Report {
 		r.Notes = append(r.Notes, "an earlier command began this recovery, so its time is not known")
 	}
 	r.conclude(moved.OutageBegan)
-	r.fail(failure)
+	// The failure may only sum up the guests.
+	if failure != nil && !slices.ContainsFunc(r.Guests, func(g Guest) bool { return !g.Passed() && strings.HasSuffix(failure.Error(), g.Guest+": "+g.Detail) }) {
+		r.fail(failure)
+	}
 	return r
 }

@@ -6,20 +6,25 @@ import (
 	"encoding/base64"
 	"fmt"
 	"html/template"
+	"strings"
 	"time"
 )
 
 //go:embed page.html
 var pageText string
 
-// HTML returns the report as one page that loads nothing else.
-func (r Report) HTML() ([]byte, error) {
+// HTML returns the report as one page that loads nothing else. complete gets each message, to make its commands fit for
+// pasting.
+func (r Report) HTML(complete func(string) string) ([]byte, error) {
 	page, err := template.New("report").Funcs(template.FuncMap{
 		"date":  func(t time.Time) string { return t.UTC().Format(time.DateTime + " UTC") },
 		"clock": func(t time.Time) string { return t.UTC().Format(time.TimeOnly) },
 		"plus": func(t time.Time, seconds float64) time.Time {
 			return t.Add(time.Duration(seconds * float64(time.Second)))
 		},
+		"problem":  r.ProblemNumber,
+		"parts":    func(text string) []string { return splitAtCommands(complete(text)) },
+		"odd":      func(i int) bool { return i%2 == 1 },
 		"duration": durationText,
 		"picture": func(png []byte) template.URL {
 			return template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(png))
@@ -31,6 +36,14 @@ func (r Report) HTML() ([]byte, error) {
 	var text bytes.Buffer
 	err = page.Execute(&text, r)
 	return text.Bytes(), err
+}
+
+// splitAtCommands returns the parts of a message, of which every second was in backquotes.
+func splitAtCommands(text string) []string {
+	if parts := strings.Split(text, "`"); len(parts)%2 == 1 {
+		return parts
+	}
+	return []string{text}
 }
 
 func durationText(seconds float64) string {

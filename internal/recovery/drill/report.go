@@ -1,6 +1,7 @@
 package drill
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
+	"tidemark/internal/recovery/failover"
 	"tidemark/internal/recovery/plan"
 )
 
@@ -21,6 +23,8 @@ type Report struct {
 	// Problems are the reasons why it has not passed. Notes limit what it shows, and do not fail it.
 	Problems []string `json:"problems"`
 	Notes    []string `json:"notes,omitempty"`
+	// Untried are the parts of a real fail-over that the drill has not tried.
+	Untried []string `json:"not_tried,omitempty"`
 
 	Plan     string    `json:"plan"`
 	File     string    `json:"file"`
@@ -79,10 +83,49 @@ func (g Guest) Passed() bool { return g.State.OK() && len(g.Problems) == 0 }
 
 // Summary gives the evidence if the guest has passed, and else the reasons why not.
 func (g Guest) Summary() string {
-	if g.State.OK() && !g.Passed() {
-		return strings.Join(g.Problems, "; ")
+	if g.Passed() {
+		return g.Detail
 	}
-	return strings.Join(append([]string{g.Detail}, g.Problems...), "; ")
+	return strings.Join(g.Reasons(), "; ")
+}
+
+// Reasons says why the guest has not passed, and each thing once.
+func (g Guest) Reasons() (all []string) {
+	if !g.State.OK() {
+		all = []string{g.Detail}
+	}
+	return appendNew(all, g.Problems...)
+}
+
+// appendNew keeps only the longer of two texts if one has the other as its cause, or as one of its lines.
+func appendNew(all []string, texts ...string) []string {
+	for _, text := range texts {
+		if !slices.ContainsFunc(all, func(known string) bool { return repeats(known, text) }) {
+			all = append(slices.DeleteFunc(all, func(known string) bool { return repeats(text, known) }), text)
+		}
+	}
+	return all
+}
+
+func repeats(long, short string) bool {
+	long = "\n" + long + "\n"
+	return strings.Contains(long, "\n"+short+"\n") || strings.Contains(long, ": "+short+"\n")
+}
+
+// ProblemNumber returns the place of an error among the report's problems, from 1, or 0 if they lack it.
+func (r Report) ProblemNumber(text string) int {
+	return 1 + slices.IndexFunc(r.Problems, func(problem string) bool { return repeats(problem, text) })
+}
+
+// OtherProblems returns the problems that no guest has.
+func (r Report) OtherProblems() []string {
+	others := slices.Clone(r.Problems)
+	for _, g := range r.Guests {
+		for _, reason := range g.Reasons() {
+			others = slices.DeleteFunc(others, func(problem string) bool { return repeats(problem, reason) })
+		}
+	}
+	return others
 }
 
 // GuestsPassed counts the guests that have passed.
@@ -107,10 +150,11 @@ func (r *Report) waiveDataAge() {
 // conclude takes the measures and decides whether the drill has passed. The recovery began at from, unless that is zero.
 func (r *Report) conclude(from time.Time) {
 	var oldest, slowest float64
+	var failures failover.Remarks
 	cloned, up := len(r.Guests) > 0, len(r.Guests) > 0
 	for _, g := range r.Guests {
-		if !g.Passed() {
-			r.Problems = append(r.Problems, g.Guest+": "+g.Summary())
+		for _, reason := range g.Reasons() {
+			failures.Add(g.Guest, cmp.Or(reason, string(g.State)), "")
 		}
 		if g.Data != nil {
 			oldest = max(oldest, g.Data.AgeSeconds)
@@ -118,6 +162,7 @@ func (r *Report) conclude(from time.Time) {
 		slowest = max(slowest, g.UpAt.Sub(from).Seconds())
 		cloned, up = cloned && g.Data != nil, up && g.State.OK()
 	}
+	r.Problems = appendNew(r.Problems, lists.Map(failures, failover.Remark.String)...)
 	if cloned {
 		r.DataAge.Seconds = &oldest
 	}
@@ -143,7 +188,7 @@ func (r *Report) conclude(from time.Time) {
 // fail adds a problem, unless err is nil.
 func (r *Report) fail(err error) {
 	if err != nil {
-		r.Passed, r.Problems = false, append(r.Problems, err.Error())
+		r.Passed, r.Problems = false, appendNew(r.Problems, err.Error())
 	}
 }
 

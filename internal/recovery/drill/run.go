@@ -49,6 +49,7 @@ type run struct {
 	owner  owner
 	hosts  []*host
 	guests map[string]*candidate // by directory; only one goroutine at a time works on each
+	found  plan.Readiness
 	report Report
 }
 
@@ -129,6 +130,9 @@ func (r *run) perform(parent context.Context) {
 	// Without one hypervisor the drill fails, but still shows what the others can do.
 	r.report.fail(r.Log.Do("connect to the hypervisors", "", func() error { return r.connect(ctx) }))
 	err := r.Log.Do("remove earlier drills", "", func() error { return r.remove(ctx) })
+	if err == nil { // after the removal, which frees memory
+		err = r.check(ctx)
+	}
 	from := time.Now()
 	if err == nil && len(r.hosts) > 0 {
 		err = r.Log.Do("find the guests", "", func() error { return r.find(ctx) })
@@ -147,10 +151,16 @@ func (r *run) perform(parent context.Context) {
 		err = fault.New(fault.Timeout, "it did not end within %s: see --limit", r.Limit)
 	}
 	r.report.fail(err)
+	r.reportOtherFindings()
+	r.report.Untried = r.untried()
 	for _, group := range r.plan.Order(slices.Collect(maps.Keys(r.guests))) {
 		for _, name := range group.Guests {
 			g := r.guests[name].Guest
-			g.Group, g.Detail = group.Name, cmp.Or(g.Detail, "the drill ended before its start")
+			if g.Group = group.Name; len(g.Problems) == 0 {
+				g.Detail = cmp.Or(g.Detail, "the drill ended before its start")
+			} else {
+				g.Detail = cmp.Or(g.Detail, g.Problems[0])
+			}
 			r.report.Guests = append(r.report.Guests, g)
 		}
 	}

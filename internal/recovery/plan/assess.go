@@ -136,13 +136,39 @@ func (a *assessment) checkGuest(g *member) {
 	if left := overview.LeftProtection(g.copy.status.Guest.GuestHolder); left != "" {
 		a.problem(g, "%s: run `guest start` or `guest retire` there", left)
 	}
-	if disks := g.record.Unprotected(); len(disks) > 0 {
-		a.problem(g, "these disks are not protected, and stay at its host: %s; repeat `guest protect` there", strings.Join(disks, ", "))
+	disks := strings.Join(g.record.Unprotected(), ", ")
+	if !s.moves() { // its host may not have been able to store what it reports; a move stores that first
+		disks = cmp.Or(disks, g.copy.status.Guest.Unprotected)
+	}
+	if disks != "" {
+		a.problem(g, "%s", LacksDisks(disks))
 	}
 	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent && !s.Plan.KeepsOff(name) {
 		a.problem(g, "its check asks the guest agent, but %v", ErrNoAgent)
 	}
-	chosen := g.trials[a.placed[g]]
+	a.checkTrials(g)
+}
+
+// LacksDisks words the problem of a guest with disks outside its directory.
+func LacksDisks(targets string) string {
+	return "these disks are not protected, and stay at its host: " + targets + "; repeat `guest protect` there"
+}
+
+// LacksHook words the problem of a hypervisor whose start has warned of [guest.HookFile].
+func LacksHook(uri string) string {
+	return uri + " lacks the hook that keeps a guest from running twice: install " + guest.HookFile + ", and restart libvirt's daemon"
+}
+
+// checkTrials reports what the dry runs of a guest have found.
+func (a *assessment) checkTrials(g *member) {
+	s, name, at := a.survey, g.name.String(), a.placed[g]
+	chosen := g.trials[at]
+	namesake := func(o *member) bool {
+		return o != g && a.placed[o] == at && o.trials[at].err == nil && o.trials[at].Name == chosen.Name
+	}
+	if chosen.Name != "" && chosen.err == nil && slices.ContainsFunc(s.members, namesake) {
+		a.problem(g, "%s can have only one domain named %s: rename the others where they run", at.uri, chosen.Name)
+	}
 	for _, h := range s.hosts {
 		if err := g.trials[h].err; err != nil && chosen.err != nil {
 			a.problem(g, "%v", err)
@@ -150,9 +176,9 @@ func (a *assessment) checkGuest(g *member) {
 			a.Warnings.Add(name, err.Error(), "")
 		}
 	}
-	for _, warning := range chosen.warnings {
+	for _, warning := range warningsOf(chosen.Started) {
 		if strings.Contains(warning, guest.HookFile) {
-			a.problem(g, "%s lacks the hook that keeps a guest from running twice: install %s, and restart libvirt's daemon", a.placed[g].uri, guest.HookFile)
+			a.problem(g, "%s", LacksHook(at.uri))
 		} else {
 			a.Warnings.Add(name, warning, "")
 		}
@@ -163,11 +189,7 @@ func (a *assessment) checkReplica(g *member) {
 	a.Problems.Add(g.name.String(), g.copy.flaw(a.survey.Plan.Targets), hints.Command("mirror", "status", g.name.Pool))
 }
 
-// ReplicaFlaw says why a site's copy of a directory is not fit for a recovery, or returns "".
-func (t Targets) ReplicaFlaw(d api.Directory, s api.Status, now time.Time) string {
-	return localCopy{Directory: d, status: s, age: admin.DataAge(s, now)}.flaw(t)
-}
-
+// flaw says why the copy is not fit for a recovery, or returns "".
 func (c localCopy) flaw(t Targets) (why string) {
 	switch limit := cmp.Or(t.DataAge, dataAgeDefault+time.Duration(c.Delay)*time.Second); {
 	case c.primary():
@@ -297,7 +319,8 @@ func (a *assessment) prospect(g *member, group string) Prospect {
 		}
 	}
 	if h := a.placed[g]; h != nil {
-		p.Hypervisor = h.uri
+		p.Hypervisor, p.Omitted = h.uri, g.trials[h].Omitted
+		p.Retained = slices.ContainsFunc(g.instances, func(i instance) bool { return i.host == h })
 	}
 	if active := g.active(); len(active) > 0 {
 		p.RunsOn = active[0].host.uri

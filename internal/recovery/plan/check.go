@@ -38,6 +38,10 @@ type Prospect struct {
 	Check          string  `json:"check"`
 	// Off is set if the plan does not start it.
 	Off bool `json:"off,omitempty"`
+	// Retained is set if that hypervisor has an earlier definition, whose own parts the start keeps.
+	Retained bool `json:"-"`
+	// Omitted is what the start would leave out of its stored definition.
+	Omitted []string `json:"left_out,omitempty"`
 }
 
 // Err sums up the problems.
@@ -56,25 +60,48 @@ func sumUp(problems failover.Remarks) error {
 
 // Assess finds what would fail if a site had to take over now. It changes nothing, and needs no other site.
 func (p *Plan) Assess(ctx context.Context, here guest.Site) (Readiness, error) {
-	s := newSurvey(Config{Plan: p, Scope: p.Scope, Here: here})
+	return newSurvey(Config{Plan: p, Scope: p.Scope, Here: here}).checkSite(ctx)
+}
+
+// AssessInDrill is [Plan.Assess] without the warnings of what the drill is about to find out.
+func (p *Plan) AssessInDrill(ctx context.Context, here guest.Site) (Readiness, error) {
+	return newSurvey(Config{Plan: p, Scope: p.Scope, Here: here, Action: Drill}).checkSite(ctx)
+}
+
+func (s *survey) checkSite(ctx context.Context) (Readiness, error) {
 	defer s.Close()
 	r, err := s.check(ctx)
 	if err != nil {
 		return r, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, here.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Here.Timeout)
 	defer cancel()
-	available, _ := api.MirrorAvailable.Call(ctx, here.Client, api.PoolFilter{Pool: p.Scope.Pool}) // a lost peer shows in the replicas' age
+	available, err := api.MirrorAvailable.Call(ctx, s.Here.Client, api.PoolFilter{Pool: s.Scope.Pool})
+	if err != nil {
+		available.Directories = []api.AvailableDirectory{{Error: err.Error()}}
+	}
 	for _, row := range available.Directories {
-		if name, err := admin.ParseDirectory(row.Directory); err == nil && p.Scope.Has(name) && s.member(name.String()) == nil {
-			remarks := &r.Problems
-			if strings.HasPrefix(row.Reason, api.ReasonRemovedHere) || p.IsVolume(name) {
-				remarks = &r.Warnings
-			}
-			remarks.Add(row.Directory, "this site has no replica, so it would not come back", hints.Command("mirror", "add", row.Directory))
-		}
+		s.checkMirrored(&r, row)
 	}
 	return r, nil
+}
+
+// checkMirrored looks for the replica of a directory that another site has.
+func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
+	const lost = "this site has no replica, so it would not come back"
+	add, removed := hints.Command("mirror", "add", row.Directory), strings.HasPrefix(row.Reason, api.ReasonRemovedHere)
+	switch name, err := admin.ParseDirectory(row.Directory); {
+	case row.Directory == "": // a lost peer shows in the replicas' age
+		r.Warnings.Add("", "another site could not be asked for guests that have no replica here: "+row.Error, "")
+	case err != nil, !s.Scope.Has(name), s.member(name.String()) != nil:
+	case row.Site == "" && (removed || slices.Contains(s.ended, row.Directory)): // it was removed, and is primary nowhere
+	case s.Plan.IsVolume(name):
+		r.Warnings.Add(row.Directory, lost, add)
+	case removed:
+		r.Problems.Add(row.Directory, lost+"; if that is meant, list it under volumes in the plan", add)
+	default:
+		r.Problems.Add(row.Directory, lost, add)
+	}
 }
 
 func (s *survey) check(ctx context.Context) (Readiness, error) {
@@ -84,7 +111,9 @@ func (s *survey) check(ctx context.Context) (Readiness, error) {
 	err := s.lookAt(ctx, lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember))
 	a := s.assess(true)
 	a.checkNetworkNames()
-	a.forecastDrill(ctx)
+	if s.Action != Drill {
+		a.forecastDrill(ctx)
+	}
 	r := a.Readiness
 	s.Plan.checkPrograms(&r, Failover)
 	s.Plan.checkPrograms(&r, Drill)

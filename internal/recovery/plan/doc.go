@@ -5,7 +5,7 @@
 //
 //	assess ─> sync definitions ─> catch up ─> assess again ─> stop, last group first ─> switch ─> start in order
 //
-// Drills share the last step, the [Starter].
+// Drills share the first step, and the last, the [Starter].
 //
 // # Failures
 //

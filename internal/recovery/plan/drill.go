@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -48,3 +50,22 @@ func (c Check) WithoutAgent() bool { return c.agentSet && !c.Agent }
 
 // Waived reports whether the plan says that the guest needs no check.
 func (c Check) Waived() bool { return c.Empty() && c.WithoutAgent() && !c.portSkipped }
+
+// UntriedByDrill names the hooks and checks of a fail-over of these guests that a drill does not run.
+func (p *Plan) UntriedByDrill(guests []string) (parts []string) {
+	hooks := []Command{p.Hooks.BeforeStop, p.Hooks.BeforeStart, p.Hooks.AfterStart}
+	for _, g := range p.Groups {
+		hooks = append(hooks, g.Before, g.After)
+	}
+	if len(slices.Concat(hooks...)) > 0 {
+		parts = append(parts, "running the fail-over's hooks")
+	}
+	replaced := slices.DeleteFunc(slices.Clone(guests), func(name string) bool {
+		usual, drilled := p.CheckOf(name, Failover), p.CheckOf(name, Drill)
+		return usual.Port == "" && (!usual.Agent || drilled.Agent) && (len(usual.Command) == 0 || slices.Equal(usual.Command, drilled.Command))
+	})
+	if len(replaced) > 0 {
+		parts = append(parts, "the fail-over's own check of "+strings.Join(replaced, ", "))
+	}
+	return parts
+}

@@ -19,13 +19,16 @@ import (
 // closeTimeout is how long a site may take to learn that a stopped guest's disks are closed.
 const closeTimeout = 5 * time.Second
 
+// LeftOut begins the warning that lists [guest.Started.Omitted].
+const LeftOut = "left out of its definition: "
+
 // inspector examines one hypervisor, and changes nothing.
 type inspector interface {
 	look(ctx context.Context) (inventory, error)
 	// hostname may wait for a name server, so look does without it. It is empty if it is not known.
 	hostname(ctx context.Context) string
 	// try finds what would keep a guest from starting.
-	try(ctx context.Context, g *member) (warnings []string, err error)
+	try(ctx context.Context, g *member) (guest.Started, error)
 	// tryDrill does the same for the networks of a drill. It gets the real ones that the drill uses.
 	tryDrill(ctx context.Context, networks []string) error
 }
@@ -94,14 +97,14 @@ func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
 	return o
 }
 
-func (d *libvirtDriver) try(ctx context.Context, g *member) ([]string, error) {
+func (d *libvirtDriver) try(ctx context.Context, g *member) (guest.Started, error) {
 	at := g.source
 	if at.name != g.name { // this site's domains are labelled with this site's pool
 		at = g.here
 	}
 	started, err := guest.Start(ctx, at.site, d.host, at.name, d.options(true))
 	if err != nil {
-		return nil, err
+		return started, err
 	}
 	socket := device.GatewayDefault
 	for _, i := range g.instances {
@@ -110,12 +113,9 @@ func (d *libvirtDriver) try(ctx context.Context, g *member) ([]string, error) {
 		}
 	}
 	if socket = cmp.Or(d.host.Gateway, socket); d.host.Conn.LacksSocket(ctx, socket) {
-		return nil, fmt.Errorf("the host %s has no gateway at %s: start one, or name its socket in the plan", started.Host, socket)
+		return started, fmt.Errorf("the host %s has no gateway at %s: start one, or name its socket in the plan", started.Host, socket)
 	}
-	if err := d.checkCPU(ctx, g.needs); err != nil {
-		return nil, fmt.Errorf("the host %s cannot provide its CPU: %w", started.Host, err)
-	}
-	return warningsOf(started), nil
+	return started, nil
 }
 
 func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
@@ -137,39 +137,11 @@ func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
 	return nil
 }
 
-func (d *libvirtDriver) checkCPU(ctx context.Context, needs *definition.Definition) error {
-	cpu := needs.CPU
-	if cpu == nil || cpu.Model == nil || cpu.Model.Value == "" || cmp.Or(cpu.Mode, "custom") != "custom" {
-		return nil
-	}
-	platform := hypervisor.Platform{Type: needs.Type, Arch: needs.Arch, Machine: needs.Machine}
-	if cpu.Check != "none" {
-		text, err := cpu.Marshal()
-		if err != nil {
-			return err
-		}
-		return d.host.Conn.CompareCPU(ctx, platform, text)
-	}
-	// Such a guest starts without the features that the host lacks, if qemu knows the model.
-	caps, err := d.host.Conn.DomainCapabilities(ctx, platform)
-	if err != nil || caps.CPU == nil {
-		return err
-	}
-	for _, mode := range caps.CPU.Modes {
-		for _, model := range mode.Models {
-			if model.Name == cpu.Model.Value {
-				return nil
-			}
-		}
-	}
-	return fmt.Errorf("the model %q is unknown there", cpu.Model.Value)
-}
-
 func warningsOf(s guest.Started) []string {
 	if len(s.Omitted) == 0 {
 		return s.Warnings
 	}
-	return append(s.Warnings, "left out of its definition: "+strings.Join(s.Omitted, ", "))
+	return append(s.Warnings, LeftOut+strings.Join(s.Omitted, ", "))
 }
 
 func (d *libvirtDriver) sync(ctx context.Context, at location, domain string) error {

@@ -39,7 +39,7 @@ type Config struct {
 	Log *Log
 }
 
-func (c Config) moves() bool    { return c.Action != "" }
+func (c Config) moves() bool    { return c.Action == Failover || c.Action == Failback }
 func (c Config) goesBack() bool { return c.At != (api.PointInTime{}) }
 
 // Directories moves the directories of a scope, as a [failover.Move] does.

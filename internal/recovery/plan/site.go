@@ -36,6 +36,7 @@ type outline struct {
 	site   string
 	peers  []api.Peer
 	copies map[events.DirectoryName]localCopy
+	ended  []string // the replicas whose directories their primaries have removed
 }
 
 // localCopy is this site's copy of a directory.
@@ -70,7 +71,13 @@ func (s liveStorage) outline(ctx context.Context, scope admin.Scope) (outline, e
 		return o, err
 	}
 	all, err := s.Client.ListDirectories(ctx, api.PoolFilter{Pool: scope.Pool})
-	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(nameOf(d)) || d.DrillSince != 0 || d.Ended != nil })
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(nameOf(d)) || d.DrillSince != 0 })
+	for _, d := range all {
+		if d.Ended != nil {
+			o.ended = append(o.ended, d.Name)
+		}
+	}
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.Ended != nil })
 	for _, d := range all {
 		o.copies[nameOf(d)] = localCopy{Directory: d}
 	}

@@ -45,8 +45,8 @@ type instance struct {
 
 // trial is the result of [inspector.try].
 type trial struct {
-	warnings []string
-	err      error
+	guest.Started
+	err error
 }
 
 // member is what a survey has seen of one directory and its guest.
@@ -173,8 +173,8 @@ func (s *survey) lookAt(ctx context.Context, members []*member) error {
 		}
 		for _, h := range s.hosts {
 			if g.err == nil && h.here && h.err == nil {
-				warnings, err := h.try(ctx, g)
-				g.trials[h] = trial{warnings, err}
+				started, err := h.try(ctx, g)
+				g.trials[h] = trial{started, err}
 			}
 		}
 	})

@@ -217,8 +217,8 @@ func (h fakeHost) call(verb string, at location) string {
 	return verb + " " + at.name.Path[1:] + "@" + h.name
 }
 
-func (h fakeHost) try(_ context.Context, g *member) ([]string, error) {
-	return nil, h.errors[h.call("start", g.here)]
+func (h fakeHost) try(_ context.Context, g *member) (guest.Started, error) {
+	return guest.Started{Name: g.name.Path}, h.errors[h.call("start", g.here)]
 }
 
 func (h fakeHost) sync(ctx context.Context, at location, _ string) error {

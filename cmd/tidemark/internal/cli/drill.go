@@ -32,8 +32,9 @@ plan's order in isolated networks, checks them, takes screenshots, and removes
 everything. Production and mirroring go on. Of the plan's hooks, only those under
 drill.hooks run.
 
-The exit code is 0 only if every guest came up, with all of its disks, from a current
-replica, and within the plan's targets. The site records the result.
+The exit code is 0 only if "plan check" finds no problem, and every guest came up within
+the plan's targets. The site records the result. The report says which parts of a
+fail-over were not tried.
 
 An interrupt removes the drill too. The next drill of the plan removes what a killed
 one has left.`,
@@ -80,7 +81,7 @@ func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 		if page == "" {
 			return nil
 		}
-		file, err := saveDrillReport(r, page)
+		file, err := c.saveDrillReport(r, page)
 		if err != nil {
 			return fmt.Errorf("the report cannot be written: %w", err)
 		}
@@ -118,8 +119,8 @@ func operatorName() string {
 	return name
 }
 
-func saveDrillReport(r drill.Report, to string) (file string, _ error) {
-	page, err := r.HTML()
+func (c *cli) saveDrillReport(r drill.Report, to string) (file string, _ error) {
+	page, err := r.HTML(c.Redirect)
 	if err != nil {
 		return "", err
 	}
@@ -131,6 +132,9 @@ func saveDrillReport(r drill.Report, to string) (file string, _ error) {
 
 func drillReportRows(t *term.Table, r drill.Report) {
 	if len(r.Guests) == 0 {
+		for _, problem := range r.Problems[min(1, len(r.Problems)):] { // the command's error has the first
+			t.Message("problem: " + problem)
+		}
 		return
 	}
 	result := map[bool]string{true: "passed", false: "failed"}
@@ -151,7 +155,7 @@ func drillReportRows(t *term.Table, r drill.Report) {
 			t.Message(g.Guest + " runs as " + g.Domain + " on " + g.Hypervisor)
 		}
 		if len(g.Omitted) > 0 {
-			t.Message(g.Guest + ": left out of its definition: " + strings.Join(g.Omitted, "; "))
+			t.Message(g.Guest + ": " + plan.LeftOut + strings.Join(g.Omitted, "; "))
 		}
 		for _, note := range g.Notes {
 			t.Message(g.Guest + ": " + note)
@@ -159,6 +163,10 @@ func drillReportRows(t *term.Table, r drill.Report) {
 	}
 	for _, note := range r.Notes {
 		t.Message(note)
+	}
+	t.Message("not tried: " + strings.Join(r.Untried, "; "))
+	for _, problem := range r.OtherProblems() {
+		t.Message("problem: " + problem)
 	}
 	t.Message(fmt.Sprintf("drill %s %s: %d of %s passed", r.Plan, result[r.Passed], r.GuestsPassed(), quantity.Count(len(r.Guests), "guest", "guests")) + r.Caveat())
 }

@@ -37,7 +37,8 @@ func newPlan(c *cli) *cobra.Command {
 		Use: "check FILE", Short: "Find what would keep a plan's guests from starting at this site", Args: takes(1, 1),
 		Long: `Compares a recovery plan with this site's replicas and hypervisors. It finds missing
 networks, gateways and hooks, too little memory, CPU models, names that are taken, stale
-replicas, unprotected disks, and guests without a stored definition.
+replicas, unprotected disks, and guests without a stored definition. libvirt judges
+the definition with which each guest would start.
 
 Send it to the site that would take over. It changes nothing, needs no other site, and
 works with a key for drills. It exits with 0 only if it has found no problem.`,
@@ -151,7 +152,7 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 	if f.report != "" {
 		page := drill.OfMove(cfg, report, failure)
 		page.Operator, page.Version, page.Moment = operatorName(), server.Version().Version, f.at.String()
-		if _, err := saveDrillReport(page, f.report); err != nil { // the exit code is about the guests
+		if _, err := c.saveDrillReport(page, f.report); err != nil { // the exit code is about the guests
 			c.Warn("the report cannot be written: " + err.Error())
 		}
 	}

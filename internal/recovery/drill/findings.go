@@ -1,0 +1,125 @@
+package drill
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/guest"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/failover"
+	"tidemark/internal/recovery/plan"
+)
+
+// check runs the plan's check. Its problems fail the drill, but do not end it.
+func (r *run) check(ctx context.Context) (err error) {
+	_ = r.Log.Do("check the plan", "", func() error { // this error is only for the step
+		if r.found, err = r.plan.AssessInDrill(ctx, r.Site); err == nil && len(r.found.Problems) > 0 {
+			return errors.New("it found " + quantity.Count(len(r.found.Problems), "problem", "problems"))
+		}
+		return err
+	})
+	return err
+}
+
+// newCandidate gives a guest what the check has found about it.
+func newCandidate(source api.Directory, found plan.Readiness) *candidate {
+	g := &candidate{source: source, Guest: Guest{Result: plan.Result{Guest: source.Name, State: plan.NotStarted}}}
+	for _, problem := range found.Problems {
+		if slices.Contains(problem.Names, source.Name) {
+			g.problem("%s", withCommands(problem))
+		}
+	}
+	for _, warning := range found.Warnings {
+		if slices.Contains(warning.Names, source.Name) && !strings.HasPrefix(warning.Text, plan.LeftOut) {
+			g.note(withCommands(warning))
+		}
+	}
+	prospect, _ := lists.Find(found.Guests, func(p plan.Prospect) bool { return p.Guest == source.Name })
+	g.Omitted = slices.Clone(prospect.Omitted)
+	return g
+}
+
+// reportOtherFindings reports what the check has found, and no candidate has.
+func (r *run) reportOtherFindings() {
+	others := func(all failover.Remarks) (texts []string) {
+		for _, remark := range all {
+			general := len(remark.Names) == 0
+			remark.Names = slices.DeleteFunc(slices.Clone(remark.Names), func(name string) bool { return r.guests[name] != nil })
+			if general || len(remark.Names) > 0 {
+				texts = append(texts, inFull(remark))
+			}
+		}
+		return texts
+	}
+	r.report.Problems = appendNew(r.report.Problems, others(r.found.Problems)...)
+	r.report.Notes = appendNew(r.report.Notes, others(r.found.Warnings)...)
+}
+
+func withCommands(r failover.Remark) string {
+	if len(r.Commands) == 0 {
+		return r.Text
+	}
+	return r.Text + ": `" + strings.Join(r.Commands, "`, `") + "`"
+}
+
+// inFull returns a remark with all of its names and commands.
+func inFull(r failover.Remark) string {
+	if len(r.Names) == 0 {
+		return withCommands(r)
+	}
+	return strings.Join(r.Names, ", ") + ": " + withCommands(r)
+}
+
+// assessStart takes over what the start of the copy has said. Only a start shows that libvirt does call the hook.
+func (g *candidate) assessStart(started guest.Started, uri string) {
+	g.domain, g.Omitted = started.Domain, appendNew(g.Omitted, started.Omitted...)
+	for _, warning := range started.Warnings {
+		if strings.Contains(warning, guest.HookFile) {
+			g.problem("%s", plan.LacksHook(uri))
+		} else {
+			g.note(g.withRealNames(warning, started.Name))
+		}
+	}
+}
+
+// withRealNames words a message about the copy as the check does. The copy is gone when somebody reads it.
+func (g *candidate) withRealNames(text, domain string) string {
+	return strings.NewReplacer(domain, g.definition.Name, g.clone.String(), g.source.Name).Replace(text)
+}
+
+// ofOriginal is [candidate.withRealNames] for an error, which may be nil.
+func (g *candidate) ofOriginal(err error, domain string) error {
+	if err == nil {
+		return nil
+	}
+	return errors.New(g.withRealNames(err.Error(), domain))
+}
+
+// untried names the parts of a real fail-over that this drill does not show.
+func (r *run) untried() []string {
+	parts := []string{"stopping the real guests", "promoting the replicas", "traffic on the real networks"}
+	names := slices.Sorted(maps.Keys(r.guests))
+	add := func(part string, match func(*candidate, plan.Prospect) bool) {
+		var matching []string
+		for _, p := range r.found.Guests {
+			if g := r.guests[p.Guest]; g != nil && g.Domain != "" && match(g, p) {
+				matching = append(matching, p.Guest)
+			}
+		}
+		if len(matching) > 0 {
+			parts = append(parts, part+strings.Join(matching, ", "))
+		}
+	}
+	add("mapping the devices of ", func(g *candidate, _ plan.Prospect) bool { return g.mapped })
+	add("booting the hypervisor's own definition of ", func(_ *candidate, p plan.Prospect) bool { return p.Retained })
+	add("the hypervisor that a fail-over would choose for ", func(g *candidate, p plan.Prospect) bool { return p.Hypervisor != g.Hypervisor })
+	if r.Moment != "" {
+		parts = append(parts, "restoring that moment, and checking the names and networks that the guests had then")
+	}
+	return append(parts, r.plan.UntriedByDrill(names)...)
+}
