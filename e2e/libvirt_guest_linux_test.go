@@ -132,7 +132,8 @@ func TestLibvirtGuestMigrates(t *testing.T) {
 	first.guestSays(east, 0, "other", "list")
 	second.virsh("destroy", "web")
 
-	// At a boot, libvirt may be ready before the gateway and the site.
+	// At a boot, libvirt may be ready before the gateway and the site. This host has no watcher, so its hook must wait.
+	second.shell("mkdir -p /etc/tidemark && echo TIDEMARK_GUEST_WAIT=2m >/etc/tidemark/guest.env")
 	second.gateway.terminate()
 	east.terminate()
 	start := startProcess(t, "virsh", second.path("virsh.log"), "virsh", "--connect", second.uri(), "start", "web")

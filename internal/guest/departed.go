@@ -139,7 +139,11 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 	if err != nil {
 		return err
 	}
-	if d.belongsTo(name) {
+	live, err := d.running(ctx)
+	if err != nil {
+		return err
+	}
+	if d.belongsTo(name) && slices.ContainsFunc(slices.Concat(d.disks(d.label()), live.disks(d.label())), hasImage) {
 		return fault.New(fault.Busy, "%s still uses %s: shut it down and run `%s`, or move it to files with `guest release`",
 			d.Name, name, hints.Words("virsh", "undefine", "--nvram", d.Name))
 	}
@@ -148,10 +152,21 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 	} else if r.Phase == record.Released {
 		err = nil
 	}
-	if err != nil || d.protected() { // then the marker and the permits are those of another directory
+	if err == nil && d.belongsTo(name) {
+		err = host.removeLabel(ctx, d.handle)
+	}
+	if err != nil || d.protected() && !d.belongsTo(name) { // then the marker and the permits are those of another directory
 		return err
 	}
 	return host.forget(ctx, r.UUID)
+}
+
+// removeLabel first takes Tidemark's error policy from the disks, which are all outside the directory.
+func (h Host) removeLabel(ctx context.Context, handle *hypervisor.Domain) error {
+	if err := h.applyPolicy(ctx, handle); err != nil {
+		return err
+	}
+	return handle.SetMetadata(ctx, Namespace, "", "")
 }
 
 func (d directory) retire(ctx context.Context, image record.Device, host Host, force bool) error {

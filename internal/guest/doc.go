@@ -23,7 +23,8 @@
 // # Reports
 //
 // A permit without a labelled domain means that the guest has left protection. [Watch] tells the sites at once, in
-// reports that write nothing. [Sync] stores the same in the record's metadata, unless it must defer.
+// reports that write nothing. [Sync] stores the same in the record's metadata, unless it must defer. A domain that
+// keeps its label but has other disks in place of its images has left too (replaced.go): its record keeps the images.
 //
 // # Starts that wait
 //

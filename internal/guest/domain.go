@@ -17,6 +17,9 @@ import (
 // Namespace is that of a [Label] in a domain's <metadata>.
 const Namespace = "urn:tidemark:guest:1"
 
+// labelPath is where [editTags] finds the label.
+const labelPath = "domain metadata {" + Namespace + "}guest"
+
 // Label marks a domain as protected.
 type Label struct {
 	Directory string `xml:"directory,attr"`
@@ -27,6 +30,10 @@ type Label struct {
 	Backup string `xml:"backup,attr"`
 	// Policies lists the error policies that Tidemark has set; see policy.go.
 	Policies string `xml:"policies,attr"`
+	// Skipped has the source of each disk that is left out on purpose, and Settings has what each disk's <driver> had
+	// before it moved in. Both are [notes].
+	Skipped  string `xml:"skipped,attr"`
+	Settings string `xml:"settings,attr"`
 }
 
 // export returns the name of an image at the label's socket.
@@ -37,9 +44,7 @@ func (l Label) export(dir events.DirectoryName, image string) string {
 func (l Label) attributes() string {
 	text := fmt.Sprintf(`directory="%s" gateway="%s" uuid="%s" drill="%t"`,
 		html.EscapeString(l.Directory), html.EscapeString(l.Gateway), html.EscapeString(l.UUID), l.Drill)
-	if l.Backup != "" {
-		text += ` backup="` + html.EscapeString(l.Backup) + `"`
-	}
+	text = withAttribute(withAttribute(withAttribute(text, "backup", l.Backup), "skipped", l.Skipped), "settings", l.Settings)
 	return text + ` policies="` + html.EscapeString(cmp.Or(l.Policies, noPolicies)) + `"`
 }
 
@@ -80,17 +85,19 @@ type domain struct {
 		Version string `xml:"version,attr"`
 	} `xml:"devices>tpm>backend"`
 	Disks []domainDisk `xml:"devices>disk"`
+	MACs  []struct {
+		Address string `xml:"address,attr"`
+	} `xml:"devices>interface>mac"`
 
 	text string
 }
 
 type domainDisk struct {
-	Device string `xml:"device,attr"`
-	Driver struct {
-		ErrorPolicy string `xml:"error_policy,attr"`
-	} `xml:"driver"`
-	Source source `xml:"source"`
-	Target struct {
+	Device  string     `xml:"device,attr"`
+	Driver  diskDriver `xml:"driver"`
+	Address address    `xml:"address"`
+	Source  source     `xml:"source"`
+	Target  struct {
 		Dev string `xml:"dev,attr"`
 	} `xml:"target"`
 	Alias struct {
@@ -98,15 +105,44 @@ type domainDisk struct {
 	} `xml:"alias"`
 }
 
+func (k domainDisk) removable() bool { return k.Device == "cdrom" || k.Device == "floppy" }
+
+// address is that of a PCI device.
+type address struct {
+	Type     string `xml:"type,attr"`
+	Bus      string `xml:"bus,attr"`
+	Slot     string `xml:"slot,attr"`
+	Function string `xml:"function,attr"`
+}
+
 type source struct {
-	Index    string `xml:"index,attr"` // only in a running domain
-	File     string `xml:"file,attr"`
-	Dev      string `xml:"dev,attr"`
-	Protocol string `xml:"protocol,attr"`
-	Name     string `xml:"name,attr"`
+	Index    string  `xml:"index,attr"` // only in a running domain
+	File     string  `xml:"file,attr"`
+	Dev      string  `xml:"dev,attr"`
+	Dir      string  `xml:"dir,attr"`
+	Path     string  `xml:"path,attr"`
+	Pool     string  `xml:"pool,attr"`
+	Volume   string  `xml:"volume,attr"`
+	Address  address `xml:"address"`
+	Protocol string  `xml:"protocol,attr"`
+	Name     string  `xml:"name,attr"`
 	Host     struct {
 		Socket string `xml:"socket,attr"`
 	} `xml:"host"`
+}
+
+// location names a source in the same way whether its domain runs or not.
+func (s source) location() string {
+	switch {
+	case s.Volume != "":
+		return "volume " + s.Pool + "/" + s.Volume
+	case s.Protocol != "":
+		return s.Protocol + ":" + s.Name
+	case s.Address.Bus != "":
+		return "NVMe " + s.Address.Bus + ":" + s.Address.Slot + "." + s.Address.Function
+	}
+	file, _, _ := strings.Cut(s.File, ".TRANSIENT") // libvirt's overlay for a transient disk
+	return cmp.Or(file, s.Dev, s.Dir, s.Path)
 }
 
 func parseDomain(text string) (domain, error) {
@@ -117,10 +153,10 @@ func parseDomain(text string) (domain, error) {
 	return d, nil
 }
 
-// label leaves the policies out, so that labels are equal if they name the same disks.
+// label leaves the notes on disks out, so that labels are equal if they name the same disks.
 func (d domain) label() Label {
 	l := d.Metadata.Label
-	l.Policies = ""
+	l.Policies, l.Skipped, l.Settings = "", "", ""
 	return l
 }
 
@@ -128,14 +164,14 @@ func (d domain) protected() bool { return d.label().Directory != "" && d.label()
 
 // sharesDisks reports whether the domain is a copy of a protected one, and still names that one's disks.
 func (d domain) sharesDisks() bool {
-	return !d.protected() && slices.ContainsFunc(d.disks(d.label()), func(k record.Disk) bool { return k.Image != "" })
+	return !d.protected() && slices.ContainsFunc(d.disks(d.label()), hasImage)
 }
 
 // disks lists the domain's disks, with the images of those that are in the label's directory. A CD from elsewhere has
-// none of the guest's data, and is left out.
+// none of the guest's data, and is left out, as is a skipped disk.
 func (d domain) disks(l Label) (all []record.Disk) {
 	for _, disk := range d.Disks {
-		if image := disk.Source.imageIn(l); image != "" || disk.Device != "cdrom" && disk.Device != "floppy" {
+		if image := disk.Source.imageIn(l); image != "" || !disk.removable() && !d.skips(disk) {
 			all = append(all, record.Disk{Target: disk.Target.Dev, Image: image})
 		}
 	}

@@ -1,8 +1,8 @@
 package guest
 
 import (
+	"cmp"
 	"context"
-	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -38,16 +38,14 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 		if err := host.Conn.Files().Touch(ctx, markerFile(d.UUID)); err != nil {
 			return err
 		}
-		if err := host.applyPolicy(ctx, d.handle); err != nil {
-			return err
-		}
-		return dir.update(ctx, host, d.handle, setPhase)
+		failure := host.applyPolicy(ctx, d.handle)
+		return cmp.Or(dir.update(ctx, host, d.handle, setPhase), failure)
 	}
 	if d.protected() {
 		if err := dir.update(ctx, host, d.handle, setPhase); err != nil {
 			return err
 		}
-		if err := d.handle.SetMetadata(ctx, Namespace, "", ""); err != nil {
+		if err := host.removeLabel(ctx, d.handle); err != nil {
 			return err
 		}
 	}
@@ -56,7 +54,7 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 
 // enroll gives a domain its first record, and only then its label, with which the hook demands that record.
 func enroll(ctx context.Context, dir directory, host Host, d defined) error {
-	d.Metadata.Label = Label{Directory: dir.name.String(), Gateway: host.gateway(d.label()), UUID: d.UUID, Policies: strings.Join(d.ownPolicies(), " ")}
+	d.Metadata.Label = d.notedLabel(Label{Directory: dir.name.String(), Gateway: host.gateway(d.label()), UUID: d.UUID})
 	err := api.ImageCreate.Do(ctx, dir, api.ImageCreateRequest{Image: record.ImageName, Size: record.ImageBytes})
 	if fault.Ignore(fault.Exists, err) != nil {
 		return err
@@ -64,7 +62,7 @@ func enroll(ctx context.Context, dir directory, host Host, d defined) error {
 	if err := dir.locked(ctx, func(image record.Device) error { return storeFirst(ctx, dir, image, host, d) }); err != nil {
 		return err
 	}
-	return d.handle.SetMetadata(ctx, Namespace, "tidemark", "<guest "+d.Metadata.Label.attributes()+"/>")
+	return setLabel(ctx, d.handle, d.Metadata.Label)
 }
 
 // storeFirst writes a record, unless the directory has one of this domain at this host.

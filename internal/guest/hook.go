@@ -92,6 +92,9 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 		return fault.New(fault.Busy, "%s is a copy of the guest in %s, and would write to that guest's disks: make a copy with `clone` and `guest start`",
 			h.domain.Name, h.domain.label().Directory)
 	}
+	if call.Operation == "prepare" && !h.domain.protected() {
+		return h.files.checkNamesake(ctx, h.domain)
+	}
 	if !h.domain.protected() {
 		return nil
 	}
@@ -181,6 +184,9 @@ func (h *hook) prepare(ctx context.Context) error {
 	}
 	if next != arriving {
 		return h.admitStart(ctx, func(ctx context.Context, r record.Record) error {
+			if err := h.domain.refuseReplacements(h.domain.replacements(r, domain{})); err != nil && next == starting {
+				return err
+			}
 			if !h.permits.used(r.Permit) || h.givenUp() && next == starting {
 				if err := h.acceptLosses(ctx); err != nil {
 					return err

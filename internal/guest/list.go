@@ -20,14 +20,15 @@ const listConcurrency = 8
 
 // Summary describes a guest.
 type Summary struct {
-	Directory   string       `json:"directory"`
-	Primary     bool         `json:"primary"`
-	Name        string       `json:"domain"`
-	UUID        string       `json:"uuid"`
-	Phase       record.Phase `json:"phase"`
-	Host        string       `json:"host"` // that may run it; empty if none may
-	Stored      time.Time    `json:"stored,omitzero"`
-	Unprotected []string     `json:"unprotected_disks,omitempty"`
+	Directory   string        `json:"directory"`
+	Primary     bool          `json:"primary"`
+	Name        string        `json:"domain"`
+	UUID        string        `json:"uuid"`
+	Phase       record.Phase  `json:"phase"`
+	Host        string        `json:"host"` // that may run it; empty if none may
+	Stored      time.Time     `json:"stored,omitzero"`
+	Unprotected []string      `json:"unprotected_disks,omitempty"`
+	Skipped     []record.Skip `json:"skipped_disks,omitempty"`
 	// Left is set if the domain no longer uses the directory. Phase is still that of the record.
 	Left api.Departure `json:"left,omitempty"`
 	// State is that at the host of [Host.Annotate]. It is empty if that host does not have the guest.
@@ -58,7 +59,7 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored, name: name,
 			}
 			if r.Phase != record.Released {
-				all[i].Unprotected = r.Unprotected()
+				all[i].Unprotected, all[i].Skipped = r.Unprotected(), r.Skipped
 			}
 			if r.Phase == record.Protected {
 				all[i].addReports(ctx, directory{Directory: d, site: s})

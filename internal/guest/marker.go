@@ -25,6 +25,13 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	if !d.lasting() || slices.Contains(names, markerPrefix+d.UUID) {
 		return nil
 	}
+	if d.Metadata.Label.Policies == "" { // release 0.4.0 has not noted the old disks
+		for _, mac := range d.MACs {
+			if err := at.Touch(ctx, oldMarker(d.UUID, d.Name, mac.Address)); err != nil {
+				return err
+			}
+		}
+	}
 	if err := at.Touch(ctx, markerFile(d.UUID)); err != nil {
 		return err
 	}
@@ -33,12 +40,22 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	if now.protected() || err != nil && !errors.Is(err, hypervisor.ErrNotFound) {
 		return err
 	}
-	return vfs.IgnoreMissing(at.Remove(ctx, markerFile(d.UUID)))
+	return dropMarkers(ctx, at, d.UUID)
 }
 
-// forget removes the marker and the permits of a guest whose protection has ended.
+func dropMarkers(ctx context.Context, at files, uuid string) error {
+	names, err := at.List(ctx, permitFolder)
+	for _, name := range names {
+		if err == nil && (name == markerPrefix+uuid || strings.HasPrefix(name, oldPrefix+uuid)) {
+			err = vfs.IgnoreMissing(at.Remove(ctx, permitFolder+"/"+name))
+		}
+	}
+	return vfs.IgnoreMissing(err)
+}
+
+// forget removes the markers and the permits of a guest whose protection has ended.
 func (h Host) forget(ctx context.Context, uuid string) error {
-	if err := vfs.IgnoreMissing(h.Conn.Files().Remove(ctx, markerFile(uuid))); err != nil {
+	if err := dropMarkers(ctx, h.Conn.Files(), uuid); err != nil {
 		return err
 	}
 	return h.dropPermits(ctx, uuid)
@@ -48,7 +65,7 @@ func (h Host) forget(ctx context.Context, uuid string) error {
 func latestPermits(names []string) map[string]record.Permit {
 	latest := map[string]record.Permit{}
 	for _, name := range names {
-		if parts := strings.Split(name, "."); len(parts) == 3 && epochOf(name) > latest[parts[0]].Epoch {
+		if parts := strings.Split(name, "."); len(parts) == 3 && !strings.HasPrefix(name, oldPrefix) && epochOf(name) > latest[parts[0]].Epoch {
 			latest[parts[0]] = record.Permit{Epoch: epochOf(name), Token: parts[2]}
 		}
 	}

@@ -17,7 +17,9 @@ func (s *starter) permitted() bool {
 }
 
 // atHome reports whether the host's definition is the guest's current one, of which the record has only a copy.
-func (s *starter) atHome() bool { return s.local.protected() && s.permits != nil && s.permitted() }
+func (s *starter) atHome() bool {
+	return s.local.protected() && s.permits != nil && s.permitted() && len(s.replaced) == 0
+}
 
 // nextDefinition returns the definition that a start would use, and puts it into the result. It changes nothing.
 func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
@@ -33,6 +35,7 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	if err != nil {
 		return "", s.withWayPast(err)
 	}
+	s.reportSkips(text)
 	s.result.XML = text
 	return text, nil
 }
@@ -47,6 +50,7 @@ func (s *starter) newest() record.Record {
 	r := s.stored
 	if s.atHome() {
 		r.Definition, r.Disks = s.local.text, s.local.disks(s.local.label())
+		r.Skipped = s.local.skipped()
 	}
 	return r
 }
@@ -56,7 +60,11 @@ func (s *starter) fromNewest(ctx context.Context, build func(context.Context) (s
 	defer func(stored record.Record) { s.stored = stored }(s.stored) // a start that loses a race writes it back
 	s.stored = s.newest()
 	s.stored.Definition = s.replaceHardware(s.stored.Definition)
-	return build(ctx)
+	text, err := build(ctx)
+	if err != nil {
+		return "", err
+	}
+	return withoutFiles(s.withNotes(text), s.replaced)
 }
 
 func (s *starter) replaceHardware(text string) string {

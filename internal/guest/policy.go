@@ -75,14 +75,9 @@ func withPolicy(text, policy string) string {
 		}
 		d.Disks[i] = k
 	}
-	disk := -1
+	text = d.editDisks("driver", func(k domainDisk, tag string) string { return withAttribute(tag, "error_policy", k.Driver.ErrorPolicy) })
 	return editTags(text, func(path, tag string) string {
-		switch path {
-		case "domain devices disk":
-			disk++
-		case "domain devices disk driver":
-			return withAttribute(tag, "error_policy", d.Disks[disk].Driver.ErrorPolicy)
-		case "domain metadata {" + Namespace + "}guest":
+		if path == labelPath {
 			return withAttribute(tag, "policies", cmp.Or(strings.Join(noted, " "), noPolicies))
 		}
 		return tag
@@ -95,6 +90,20 @@ func (d domain) portable() string {
 		return d.text
 	}
 	return withPolicy(d.text, "")
+}
+
+// editDisks returns the domain's text with the start tag of one child of each disk replaced.
+func (d domain) editDisks(child string, edit func(k domainDisk, tag string) string) string {
+	disk := -1
+	return editTags(d.text, func(path, tag string) string {
+		switch path {
+		case "domain devices disk":
+			disk++
+		case "domain devices disk " + child:
+			return edit(d.Disks[disk], tag)
+		}
+		return tag
+	})
 }
 
 // editTags replaces each start tag of a document's root element. path has the names from the root on.

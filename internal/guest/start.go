@@ -68,6 +68,8 @@ type Started struct {
 	Unprotected    []string `json:"unprotected_disks,omitempty"`
 	Warnings       []string `json:"warnings,omitempty"`
 
+	Skipped []record.Skip `json:"skipped_disks,omitempty"`
+
 	Domain *hypervisor.Domain `json:"-"` // nil after a dry run
 	// XML is the definition for the host. It may have the passwords of consoles.
 	XML string `json:"-"`
@@ -85,6 +87,8 @@ type starter struct {
 	kept    string  // that definition with its passwords, if the start builds no other
 	permits *permits
 	result  Started
+
+	replaced []string // the targets at which the earlier definition has other disks in place of images
 }
 
 // Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
@@ -167,8 +171,10 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	if result.Host, err = s.host.Conn.Hostname(ctx); err != nil {
 		return err
 	}
-	s.permits, err = s.host.permits(ctx, result.UUID)
-	return err
+	if s.permits, err = s.host.permits(ctx, result.UUID); err != nil {
+		return err
+	}
+	return s.findReplacements(ctx)
 }
 
 func (s *starter) chooseIdentity() error {

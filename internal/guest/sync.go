@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
 
@@ -30,11 +31,12 @@ const (
 
 // Synced is the result of [Sync] for one domain.
 type Synced struct {
-	Domain      string   `json:"domain"`
-	Directory   string   `json:"directory"`
-	Outcome     Outcome  `json:"result"`
-	Unprotected []string `json:"unprotected_disks,omitempty"`
-	Error       string   `json:"error,omitempty"`
+	Domain      string        `json:"domain"`
+	Directory   string        `json:"directory"`
+	Outcome     Outcome       `json:"result"`
+	Unprotected []string      `json:"unprotected_disks,omitempty"`
+	Skipped     []record.Skip `json:"skipped_disks,omitempty"`
+	Error       string        `json:"error,omitempty"`
 }
 
 // Sync updates the records of all protected domains of a host, and goes on after a failure.
@@ -69,15 +71,19 @@ func SyncDomain(ctx context.Context, site Site, host Host, name string) (Synced,
 }
 
 func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
-	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Elsewhere}
 	if d.label().Backup != "" {
-		return result, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
+		return Synced{Domain: d.Name, Directory: d.label().Directory}, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
 	}
-	if withPolicy(d.text, policyStop) != d.text {
-		if err := host.applyPolicy(ctx, d.handle); err != nil {
-			return result, err
-		}
+	failure := host.applyPolicy(ctx, d.handle)
+	result, err := syncRecord(ctx, site, host, d, mayDefer)
+	if result.Skipped = d.skipped(); failure != nil {
+		result.Error = "set the error policy of " + d.Name + ": " + failure.Error()
 	}
+	return result, err
+}
+
+func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
+	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Elsewhere}
 	name, err := admin.ParseDirectory(result.Directory)
 	if err != nil {
 		return result, err
@@ -108,7 +114,7 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		return result, err
 	case !u.changes():
 		if result.Outcome = Unchanged; !replaceable {
-			err = dir.noteGuest(ctx, u.next, "")
+			err = dir.noteGuest(ctx, u.next, u.departure())
 		}
 	case replaceable && mayDefer:
 		result.Outcome = Deferred
@@ -116,7 +122,7 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		result.Outcome = Stored
 		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
 	}
-	return result, cmp.Or(err, dir.checkDisks(u.next))
+	return result, cmp.Or(err, d.refuseReplacements(u.replaced), dir.checkDisks(u.next))
 }
 
 // hasStayed reports whether a guest has stayed at its host while the primary has left the site that the host syncs to.
@@ -139,7 +145,7 @@ func syncAtGateway(ctx context.Context, dir directory, host Host, d defined, atS
 	if u.changes() {
 		result.Outcome = Stored
 	}
-	return result, err
+	return result, cmp.Or(err, d.refuseReplacements(u.replaced))
 }
 
 func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (u update, _ error) {
@@ -179,6 +185,15 @@ func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (
 type update struct {
 	permits   *permits
 	old, next record.Record
+	replaced  []string // see [domain.replacements]
+}
+
+// departure says whether the host that may run the guest has given it other disks.
+func (u update) departure() api.Departure {
+	if len(u.replaced) > 0 && u.next.Phase == record.Protected && u.next.Permit.Token != "" {
+		return api.Redefined
+	}
+	return ""
 }
 
 func (u update) changes() bool { return !reflect.DeepEqual(u.old, u.next) }
@@ -196,7 +211,7 @@ func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Dom
 				return err
 			}
 		}
-		return d.noteGuest(ctx, u.next, "")
+		return d.noteGuest(ctx, u.next, u.departure())
 	})
 }
 
@@ -226,7 +241,13 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 	case u.permits.holds(next.Incoming):
 		u.next = u.old
 	case u.permits.holds(next.Permit):
+		if u.replaced, err = d.replaced(ctx, next); err != nil {
+			return u, err
+		}
 		u.next, err = capture(ctx, dir, u.permits, d, next)
+		if len(u.replaced) > 0 { // the images still have the guest's data, so any start must find them
+			u.next.Definition, u.next.Disks, u.next.Skipped = next.Definition, next.Disks, next.Skipped
+		}
 	default:
 		err = notPermitted(d.domain, u.old)
 	}
@@ -249,6 +270,7 @@ func capture(ctx context.Context, dir directory, p *permits, d defined, r record
 	}
 	r.Directory, r.DirectoryID = dir.name.String(), dir.ID
 	r.Name, r.UUID, r.Definition, r.Disks = d.Name, d.UUID, d.portable(), protectedDisks(d.disks(d.label()), live.disks(d.label()))
+	r.Skipped = d.skipped()
 	if r.Autostart, err = d.handle.Autostart(ctx); err != nil {
 		return r, err
 	}

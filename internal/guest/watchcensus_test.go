@@ -58,3 +58,22 @@ func TestTheScriptRefusesAMarkedDomainWithoutALabel(t *testing.T) {
 		}
 	}
 }
+
+func TestTheScriptRefusesANamesakeOnlyIfTheProgramDoes(t *testing.T) {
+	root := localFiles(t.TempDir())
+	script, err := os.ReadFile("../../deploy/libvirt/qemu-hook")
+	if err := errors.Join(err, root.Touch(t.Context(), oldMarker("u", "our web", "/old"))); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name, operation, exit string
+		refused               bool
+	}{{"our web", "prepare", "5", true}, {"our web", "prepare", "0", false}, {"our web", "prepare", "127", false}, {"our web", "restore", "5", false}, {"*", "prepare", "5", false}} {
+		text := "tidemark() { return " + c.exit + "; }\n" + strings.ReplaceAll(string(script), permitFolder, root.path(permitFolder))
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", text, "hook", c.name, c.operation)
+		cmd.Stdin = strings.NewReader("<domain><uuid>new</uuid></domain>")
+		if out, err := cmd.CombinedOutput(); (err != nil) != c.refused {
+			t.Errorf("%+v: %v: %s", c, err, out)
+		}
+	}
+}

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/device"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
 	"tidemark/internal/status/hints"
 )
 
@@ -40,10 +41,11 @@ type Options struct {
 
 // Result says what a command has done, also if it has failed.
 type Result struct {
-	Domain    string   `json:"domain"`
-	Directory string   `json:"directory"` // empty if a release finds the domain unprotected
-	Moved     []Moved  `json:"moved"`
-	Warnings  []string `json:"warnings,omitempty"`
+	Domain    string        `json:"domain"`
+	Directory string        `json:"directory"` // empty if a release finds the domain unprotected
+	Moved     []Moved       `json:"moved"`
+	Skipped   []record.Skip `json:"skipped_disks,omitempty"`
+	Warnings  []string      `json:"warnings,omitempty"`
 }
 
 // Moved is a disk that has moved. Its old place keeps the data that it had then.

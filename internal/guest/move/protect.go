@@ -37,6 +37,7 @@ type Protection struct {
 	Directory events.DirectoryName
 	Attach    Attachment    // empty: as the guest's other disks, or else NBD
 	History   time.Duration // for a directory that keeps none
+	Disks     guest.Choice
 }
 
 // protector is the [destination] of [Protect].
@@ -67,9 +68,12 @@ func (p *protector) protect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if p.result.Skipped, err = p.Disks.Skips(ctx, p.domain, guest.Label{Directory: p.String(), Gateway: p.Host.Gateway}); err != nil {
+		return err
+	}
 	targets, err := v.pending(p.lacks)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w; --skip TARGET leaves a disk out on purpose", err)
 	}
 	if err := p.checkHost(ctx, v); err != nil {
 		return err
@@ -84,6 +88,9 @@ func (p *protector) protect(ctx context.Context) error {
 		return err
 	}
 	if err := p.reattach(ctx); err != nil {
+		return err
+	}
+	if err := guest.SetSkips(ctx, p.Site, p.Host, p.domain, p.Directory, p.result.Skipped); err != nil {
 		return err
 	}
 	// Only now, because the bulk copy would double the space, and has no moment at which the guest could start.
@@ -109,12 +116,17 @@ func (p *protector) holds(d disk) bool {
 	return image.DirectoryName == p.Directory && image.Snapshot == ""
 }
 
-func (p *protector) lacks(d disk) bool { return !removable(d) && !p.holds(d) }
+// wants reports whether a disk belongs in the directory.
+func (p *protector) wants(d disk) bool {
+	return !removable(d) && !record.Record{Skipped: p.result.Skipped}.Skips(d.Target.Dev)
+}
+
+func (p *protector) lacks(d disk) bool { return p.wants(d) && !p.holds(d) }
 
 // checkHost checks what needs no site, and chooses the attachment.
 func (p *protector) checkHost(ctx context.Context, v view) (err error) {
-	if !slices.ContainsFunc(v.next.Devices.Disks, func(d disk) bool { return !removable(d) }) {
-		return fault.New(fault.Usage, "%s has no disk", p.Domain)
+	if !slices.ContainsFunc(v.next.Devices.Disks, p.wants) {
+		return fault.New(fault.Usage, "%s has no disk to protect", p.Domain)
 	}
 	switch d, err := definition.Parse(v.text); {
 	case err != nil:
@@ -162,6 +174,9 @@ func (p *protector) checkDirectory(ctx context.Context, v view) error {
 	case p.label.Directory == "" && stored.Phase == record.Protected && !slices.ContainsFunc(v.live.Devices.Disks, p.holds):
 		return fault.New(fault.Exists, "%s already has the disks of %s, and this definition names others, which may be older: compare `%s` and `%s`, or choose another directory",
 			p, p.Domain, hints.Words("virsh", "domblklist", p.Domain), hints.Command("image", "list", p.String()))
+	}
+	if err := p.Disks.CheckReplacements(ctx, p.domain, stored); err != nil {
+		return err
 	}
 	p.entered = true
 	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, stored.Phase) // only the permitted host gets further

@@ -56,8 +56,15 @@ func (r *releaser) release(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	stored, err := r.Site.Read(ctx, r.dir.name)
+	if err != nil {
+		return err
+	}
+	if err := (guest.Choice{}).CheckReplacements(ctx, r.domain, stored); err != nil {
+		return err
+	}
 	if len(targets) > 0 {
-		if err := r.check(ctx, v, targets); err != nil {
+		if err := r.check(ctx, v, targets, stored.Phase); err != nil {
 			return err
 		}
 	}
@@ -67,7 +74,16 @@ func (r *releaser) release(ctx context.Context) error {
 	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, record.Released); err != nil {
 		return err
 	}
+	if v, err = r.look(ctx); err == nil && slices.ContainsFunc(targets, v.driverDiffers) {
+		r.warnf("libvirt cannot change the cache mode or the error policy of a running guest: the disks get their own settings when it is next shut down and started")
+	}
 	return r.forget(ctx) // another save makes the removal of the label durable
+}
+
+// driverDiffers reports whether a disk gets another cache mode or error policy at the next start.
+func (v view) driverDiffers(target string) bool {
+	live, next := diskOf(v.live, target).Driver, diskOf(v.next, target).Driver
+	return live != nil && next != nil && (live.Cache != next.Cache || live.ErrorPolicy != next.ErrorPolicy)
 }
 
 // checkReleased lets a repeated command succeed, but not for a domain that still depends on an image.
@@ -80,15 +96,11 @@ func (r *releaser) checkReleased(v view) error {
 	return nil
 }
 
-func (r *releaser) check(ctx context.Context, v view, targets []string) error {
+func (r *releaser) check(ctx context.Context, v view, targets []string, phase record.Phase) error {
 	if err := r.checkDomain(ctx); err != nil {
 		return err
 	}
-	stored, err := r.Site.Read(ctx, r.dir.name)
-	if err != nil {
-		return err
-	}
-	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, stored.Phase); err != nil { // only the permitted host gets further
+	if err := guest.Enter(ctx, r.Site, r.Host, r.Domain, r.dir.name, phase); err != nil { // only the permitted host gets further
 		return err
 	}
 	var need hypervisor.DiskSize
@@ -122,13 +134,15 @@ func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, er
 	if err != nil {
 		return "", d, err
 	}
+	driver, known, err := guest.OwnDriver(text, d.Target.Dev)
+	if err != nil {
+		return "", d, err
+	}
+	if !known {
+		r.warnf("%s keeps its present settings for cache and discard, because no earlier ones are noted", d.Target.Dev)
+	}
 	names, err := r.Host.Conn.Files().List(ctx, r.folder)
 	file := path.Join(r.folder, freeName(r.Domain+"-"+d.Target.Dev, ".qcow2", func(name string) bool { return slices.Contains(names, name) }))
-	driver := *d.Driver
-	driver.Type = "qcow2"
-	if guest.OwnsPolicy(text, d.Target.Dev) { // nothing would resume the guest
-		driver.ErrorPolicy = ""
-	}
 	d.Driver, d.Source, d.BackingStore = &driver, &libvirtxml.DomainDiskSource{File: &libvirtxml.DomainDiskSourceFile{File: file}}, nil
 	return file, d, err
 }

@@ -42,6 +42,7 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 	case switched:
 		m.result.Moved = append(m.result.Moved, Moved{Target: i.target(), From: i.From, To: i.Copy})
 		m.unmap(ctx, i.From)
+		m.markOld(ctx, i)
 	case doubtful:
 		m.unmap(ctx, location(i.disk.Source))
 		m.warnf("an interrupted move has left %s. It has no writes that the guest lacks, unless you resumed the guest or changed its disks by hand: otherwise remove it", i.Copy)
@@ -51,6 +52,16 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 		}
 	}
 	return result, m.forget(ctx)
+}
+
+// markOld lets the hook know the disk that a guest has left for an image. qemu has closed it by now.
+func (m *mover) markOld(ctx context.Context, i *intent) {
+	if path.IsAbs(i.Copy) || i.disk.ReadOnly != nil { // a disk that the guest cannot change does not go stale
+		return
+	}
+	if err := m.Host.MarkOldDisk(ctx, m.domain, i.From); err != nil {
+		m.warnf("the hook cannot refuse a new domain %s on %s (%v): remove that disk once the guest works", m.Domain, i.From, err)
+	}
 }
 
 // conclude ends the intent's job, and finds out which disk the guest has.

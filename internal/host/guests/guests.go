@@ -159,6 +159,9 @@ func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus
 	if r, found := holderAmong(recent, stored.GuestHolder); found {
 		// A disk counts as protected only once the record has it.
 		s.GuestHolder, s.Unprotected, s.Unwatched = r.GuestHolder, cmp.Or(r.Unprotected, stored.Unprotected), false
+		if r.Unprotected != "" && stored.Left == api.Redefined { // only a sync sees that such disks have replaced images
+			s.Left = stored.Left
+		}
 	}
 	for _, r := range recent {
 		if slices.ContainsFunc(recent, func(other api.GuestReport) bool { return ranTogether(r, other) }) {

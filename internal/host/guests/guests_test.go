@@ -15,6 +15,8 @@ func report(host string, epoch uint32, left api.Departure) api.GuestReport {
 func TestThePermittedHostSpeaksForAGuest(t *testing.T) {
 	namesake := report("west", 9, api.Undefined)
 	namesake.UUID = "other"
+	onFiles := report("east", 1, "")
+	onFiles.Unprotected = "vda"
 	migrated := report("west", 2, api.Redefined)
 	migrated.RunningSeconds, namesake.RunningSeconds = 1, 1
 	for name, c := range map[string]struct {
@@ -23,6 +25,7 @@ func TestThePermittedHostSpeaksForAGuest(t *testing.T) {
 	}{
 		"before a sync":         {report("east", 1, ""), report("east", 1, api.Redefined), api.Redefined},
 		"nothing stored":        {api.GuestReport{}, report("east", 1, api.Undefined), api.Undefined},
+		"still on old files":    {report("east", 1, api.Redefined), onFiles, api.Redefined},
 		"put back":              {report("east", 1, api.Redefined), report("east", 1, ""), ""},
 		"migrated":              {report("east", 1, ""), migrated, api.Redefined},
 		"its side was given up": {report("east", 1, ""), report("west", 2, api.Undefined), ""},

@@ -161,8 +161,8 @@ func newGuestSync(c *cli) *cobra.Command {
 		Use: "sync [DOMAIN]", Short: "Store the definitions of this host's protected guests", Args: takes(0, 1),
 		Long: `Stores the definition, UEFI variables and TPM state of each protected guest that
 this host may run, if they have changed. tidemark-guest-sync.timer runs it.
-It fails if a guest has a disk that is not protected, or was redefined or
-undefined.
+It fails if a guest has a disk that is neither protected nor skipped, or was
+redefined or undefined.
 
 Without DOMAIN, it defers a directory that has taken no write since its site
 started, because another site may have replaced it.`,
@@ -179,7 +179,7 @@ started, because another site may have replaced it.`,
 		err = c.Show(term.List(all), func(t *term.Table) {
 			t.Row("DOMAIN", "DIRECTORY", "RESULT", "UNPROTECTED")
 			for _, g := range all {
-				t.Row(g.Domain, g.Directory, string(g.Outcome), cmp.Or(strings.Join(g.Unprotected, ","), "-"))
+				t.Row(g.Domain, g.Directory, string(g.Outcome), disksOutside(g.Unprotected, g.Skipped))
 			}
 		})
 		for _, g := range all {
@@ -197,7 +197,7 @@ func (c *cli) warnOfGuest(domain, directory, failure string, unprotected []strin
 		c.Warn(directory + ": " + strings.TrimPrefix(failure, directory+": "))
 	}
 	if len(unprotected) > 0 {
-		c.Warn(fmt.Sprintf("%s would start elsewhere without %s: run `%s` at its host",
+		c.Warn(fmt.Sprintf("%s would start elsewhere without %s: run `%s` at its host, with --skip if that is meant",
 			domain, strings.Join(unprotected, ", "), hints.Command("guest", "protect", domain, directory)))
 	}
 }
@@ -246,7 +246,7 @@ func guestRows(t *term.Table, all []guest.Summary) {
 			stored = g.Stored.Format(time.RFC3339)
 		}
 		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), cmp.Or(string(g.Left), string(g.Phase), "unknown"), cmp.Or(g.Host, "-"),
-			cmp.Or(string(g.State), "-"), cmp.Or(strings.Join(g.Unprotected, ","), "-"), stored)
+			cmp.Or(string(g.State), "-"), disksOutside(g.Unprotected, g.Skipped), stored)
 	}
 }
 
@@ -263,7 +263,11 @@ may run, and installs and stores UEFI variables and TPM state. It needs no key.`
 				return err
 			}
 			call.Operation, call.Reason, call.XML = args[1], args[3], string(input)
-			return guest.Hook(ctx, call)
+			if err := guest.Hook(ctx, call); err != nil {
+				return err
+			}
+			_, err = io.WriteString(c.Out, call.Amended())
+			return err
 		}),
 	}
 	flagvalue.DurationVar(cmd.Flags(), &call.Timeout, "wait", guest.HookTimeoutDefault, "how long a start waits for the gateway and its site")

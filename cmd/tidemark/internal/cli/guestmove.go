@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 	"slices"
@@ -13,8 +14,10 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/admin"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/move"
+	"tidemark/internal/guest/record"
 )
 
 const diskMoveHelp = `A running guest is paused for a moment at the end of each disk. After a kill or a
@@ -26,6 +29,7 @@ const protectedIn = "is protected in"
 
 func newGuestProtect(c *cli) *cobra.Command {
 	var attach string
+	var disks guest.Choice
 	history := flagvalue.Retention{Duration: flagvalue.Duration(move.HistoryDefault)}
 	cmd := &cobra.Command{
 		Use: "protect DOMAIN POOL/DIR", Short: "Move a libvirt domain's disks into a directory, while it runs", Args: takes(2, 2),
@@ -34,6 +38,9 @@ to it, and stores the definition, UEFI variables and TPM state in the directory.
 It creates the directory, and the pool if the site has none. The old files stay.
 Run it again to take in a disk that was added later, or to change --attach.
 
+--skip leaves a scratch or media disk where it is. At another host the guest
+starts without it. The skip lasts until you name the disk with --include.
+
 With --attach device, a disk can grow while the guest runs, but the guest cannot
 migrate live. With nbd it can migrate. From the guest's next start, a restart of
 the gateway is only a pause, provided that tidemark-guest-watch.service runs.
@@ -41,13 +48,15 @@ the gateway is only a pause, provided that tidemark-guest-watch.service runs.
 ` + diskMoveHelp,
 	}
 	cmd.Flags().StringVar(&attach, "attach", "", "how qemu reaches the images: nbd, or device for 'tidemark map' (default: as it does now, or nbd)")
+	cmd.Flags().StringSliceVar(&disks.Skip, "skip", nil, "leave the disk with this `target`, such as vdb, unprotected on purpose (repeatable)")
+	cmd.Flags().StringSliceVar(&disks.Include, "include", nil, "move in the disk with this `target`, although it was skipped or has replaced an image (repeatable)")
 	cmd.Flags().Var(&history, "history", "the history to turn on if the directory keeps none; drills need one")
 	return c.movingDisks(cmd, protectedIn, func(ctx context.Context, o move.Options, args []string) (move.Result, error) {
 		name, err := admin.ParseDirectory(args[1])
 		if err != nil {
 			return move.Result{}, err
 		}
-		how := move.Protection{Directory: name, Attach: move.Attachment(strings.ToLower(attach)), History: time.Duration(history.Duration)}
+		how := move.Protection{Directory: name, Attach: move.Attachment(strings.ToLower(attach)), History: time.Duration(history.Duration), Disks: disks}
 		if !slices.Contains([]move.Attachment{"", move.NBD, move.Device}, how.Attach) {
 			return move.Result{}, fault.New(fault.Usage, "--attach %q: it is nbd or device", attach)
 		}
@@ -105,6 +114,9 @@ func movedRows(t *term.Table, r move.Result, done string) {
 		}
 		t.Gap()
 	}
+	for _, skip := range r.Skipped {
+		t.Line(skip.String() + " is skipped: at another host, the guest starts without it.")
+	}
 	if r.Directory == "" {
 		t.Line(r.Domain + " is not protected")
 		return
@@ -115,4 +127,10 @@ func movedRows(t *term.Table, r move.Result, done string) {
 		t.Gap()
 	}
 	t.Line(r.Domain + " " + done + " " + r.Directory)
+}
+
+// disksOutside is a table's cell with the disks that a guest has outside its directory.
+func disksOutside(unprotected []string, skipped []record.Skip) string {
+	marked := lists.Map(skipped, func(s record.Skip) string { return s.Target + "(skipped)" })
+	return cmp.Or(strings.Join(slices.Concat(unprotected, marked), ","), "-")
 }

@@ -1,0 +1,81 @@
+package guest
+
+import (
+	"cmp"
+	"strconv"
+	"strings"
+
+	"libvirt.org/go/libvirtxml"
+)
+
+// diskDriver is a disk's <driver>. An image needs other settings than a file, so the label notes the disk's own.
+type diskDriver libvirtxml.DomainDiskDriver
+
+// note returns the settings that an attachment to an image changes, as NAME:VALUE with commas between them.
+func (d diskDriver) note() string {
+	var cacheBytes string
+	if d.MetadataCache != nil && d.MetadataCache.MaxSize != nil { // libvirt always writes bytes
+		cacheBytes = strconv.Itoa(d.MetadataCache.MaxSize.Value)
+	}
+	var set []string
+	for _, s := range [][2]string{
+		{"cache", d.Cache}, {"io", d.IO}, {"discard", d.Discard},
+		{"copy_on_read", d.CopyOnRead}, {"discard_no_unref", d.DiscardNoUnref}, {"metadata_cache", cacheBytes},
+	} {
+		if s[1] != "" {
+			set = append(set, s[0]+":"+s[1])
+		}
+	}
+	return strings.Join(set, ",")
+}
+
+// restore brings back the settings of a note, except those that the user has changed since.
+func (d diskDriver) restore(note string) diskDriver {
+	own := map[string]string{}
+	for setting := range strings.SplitSeq(note, ",") {
+		name, value, _ := strings.Cut(setting, ":")
+		own[name] = value
+	}
+	if d.Cache == "none" && d.IO == "" { // they go together, because io='native' works only with some modes of the cache
+		d.Cache, d.IO = own["cache"], own["io"]
+	}
+	if d.Discard == "unmap" && own["discard"] == "" {
+		d.Discard = ""
+	}
+	d.CopyOnRead, d.DiscardNoUnref = cmp.Or(d.CopyOnRead, own["copy_on_read"]), cmp.Or(d.DiscardNoUnref, own["discard_no_unref"])
+	if size, err := strconv.Atoi(own["metadata_cache"]); err == nil {
+		d.MetadataCache = &libvirtxml.DomainDiskMetadataCache{MaxSize: &libvirtxml.DomainDiskMetadataCacheSize{Unit: "bytes", Value: size}}
+	}
+	return d
+}
+
+// OwnDriver returns the <driver> of a protected domain's disk on a qcow2 file, without what Tidemark has set. known is
+// false if the label does not say what the disk had before. Then only the error policy is taken back.
+func OwnDriver(text, target string) (_ libvirtxml.DomainDiskDriver, known bool, _ error) {
+	d, err := parseDomain(withPolicy(text, ""))
+	k, _ := d.disk(target)
+	note, known := parseNotes(d.Metadata.Label.Settings)[target]
+	if k.Driver.Type = "qcow2"; known {
+		k.Driver = k.Driver.restore(note)
+	}
+	return libvirtxml.DomainDiskDriver(k.Driver), known, err
+}
+
+// Amended returns the XML that libvirt should use in place of the call's, or "". A guest that was protected while it
+// ran keeps discard_no_unref in its saved or migrating state, and libvirt refuses that setting for a raw disk.
+func (c HookCall) Amended() string {
+	d, err := parseDomain(c.XML)
+	if err != nil || c.Operation != "restore" && c.Operation != "migrate" {
+		return ""
+	}
+	text := d.editDisks("driver", func(k domainDisk, tag string) string {
+		if k.Source.imageIn(d.label()) == "" {
+			return tag
+		}
+		return withAttribute(tag, "discard_no_unref", "")
+	})
+	if text == c.XML {
+		return ""
+	}
+	return text
+}

@@ -1,0 +1,65 @@
+package guest
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/status/hints"
+)
+
+// oldPrefix begins the markers by which the hook knows a guest's old XML under a new UUID. Each stands for the domain's
+// name together with a trait: the location of an old disk, or a MAC address if release 0.4.0 has moved the disks. The
+// name is plain, so that the hook's script calls the program for no other unlabelled domain.
+const oldPrefix = "old-"
+
+func oldSuffix(domain, trait string) string {
+	return fmt.Sprintf("-%.6x@%s", sha256.Sum256([]byte(trait)), domain)
+}
+
+func oldMarker(uuid, domain, trait string) string {
+	return path.Join(permitFolder, oldPrefix+uuid+oldSuffix(domain, trait))
+}
+
+// MarkOldDisk notes that a guest has left the disk at a location.
+func (h Host) MarkOldDisk(ctx context.Context, d *hypervisor.Domain, location string) error {
+	return h.Conn.Files().Touch(ctx, oldMarker(d.UUID(), d.Name(), location))
+}
+
+// checkNamesake refuses an unprotected domain that has the name and a trait of a guest with another UUID.
+func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
+	names, _ := root.List(ctx, permitFolder) // no failure of Tidemark's may stop another domain
+	var markers []string
+	match := func(trait, file string) {
+		for _, name := range names {
+			marker := path.Join(permitFolder, name)
+			if strings.HasSuffix(name, oldSuffix(d.Name, trait)) && !strings.HasPrefix(name, oldPrefix+d.UUID) && !root.writtenAfter(file, marker) {
+				markers = append(markers, marker)
+			}
+		}
+	}
+	for _, k := range d.Disks {
+		match(k.Source.location(), k.Source.File)
+	}
+	for _, mac := range d.MACs {
+		match(mac.Address, "")
+	}
+	if len(markers) == 0 {
+		return nil
+	}
+	return fault.New(fault.Busy, "%s is protected by Tidemark, but was defined again with a new UUID, and may now have old disks that lack all that it has written since. "+
+		"`%s` names its directory. After `%s`, `guest start POOL/DIR` puts it back on its disks. To start it as it is, on purpose: %s",
+		d.Name, hints.Command("guest", "list"), hints.Words("virsh", "undefine", "--nvram", d.Name), hints.Words(append([]string{"rm"}, markers...)...))
+}
+
+// writtenAfter tells a new guest's file from the old one whose path it has.
+func (root localFiles) writtenAfter(file, marker string) bool {
+	disk, errDisk := os.Stat(root.path(file))
+	marked, errMarker := os.Stat(root.path(marker))
+	return errDisk == nil && errMarker == nil && disk.Mode().IsRegular() && disk.ModTime().After(marked.ModTime())
+}

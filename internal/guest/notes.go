@@ -1,0 +1,78 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+
+	"tidemark/internal/guest/hypervisor"
+)
+
+// notes have a text for each of some disks, by target. In a label they are words of the form TARGET=TEXT.
+type notes map[string]string
+
+func parseNotes(attribute string) notes {
+	n := notes{}
+	for word := range strings.FieldsSeq(attribute) {
+		target, escaped, _ := strings.Cut(word, "=")
+		if text, err := url.PathUnescape(escaped); err == nil {
+			n[target] = text
+		}
+	}
+	return n
+}
+
+func (n notes) String() string {
+	var words []string
+	for _, target := range slices.Sorted(maps.Keys(n)) {
+		words = append(words, target+"="+(&url.URL{Path: n[target]}).EscapedPath())
+	}
+	return strings.Join(words, " ")
+}
+
+func setLabel(ctx context.Context, handle *hypervisor.Domain, l Label) error {
+	return handle.SetMetadata(ctx, Namespace, "tidemark", "<guest "+l.attributes()+"/>")
+}
+
+// notedLabel returns l with what the domain's label notes of its disks, and with the settings of those that may move in.
+func (d domain) notedLabel(l Label) Label {
+	settings := notes{}
+	if d.protected() { // a copy of a domain has the notes of the original
+		l.Skipped, settings = d.Metadata.Label.Skipped, parseNotes(d.Metadata.Label.Settings)
+	}
+	for _, k := range d.Disks {
+		// A disk on a backup has Tidemark's settings already.
+		_, noted := settings[k.Target.Dev]
+		if !k.removable() && k.Source.imageIn(l) == "" && (!noted || k.Source.Protocol != "nbd") {
+			settings[k.Target.Dev] = k.Driver.note()
+		}
+	}
+	l.Policies, l.Settings = strings.Join(d.ownPolicies(), " "), settings.String()
+	return l
+}
+
+// withNotes gives the label of a new definition the notes that came with the guest. The host's own fill the gaps,
+// because a host of release 0.4.0 passes none on.
+func (s *starter) withNotes(text string) string {
+	d, err := parseDomain(text)
+	if err != nil { // libvirt will say why
+		return text
+	}
+	stored, _ := parseDomain(s.stored.Definition)
+	own := s.local.Metadata.Label
+	skips := skipNotes(s.stored.Skipped)
+	for _, k := range d.Disks {
+		if s.local.skips(k) {
+			skips[k.Target.Dev] = k.Source.location()
+		}
+	}
+	return withFreeSlots(editTags(text, func(path, tag string) string {
+		if path != labelPath {
+			return tag
+		}
+		return withAttribute(withAttribute(tag, "skipped", skips.String()), "settings", cmp.Or(stored.Metadata.Label.Settings, own.Settings))
+	}))
+}

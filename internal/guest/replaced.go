@@ -1,0 +1,109 @@
+package guest
+
+import (
+	"context"
+	"html"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// replacements returns the targets at which a definition has other disks in place of the record's images, most likely
+// the files from before the protection. A disk that was only added is none. Nor is one that the guest runs on already,
+// because that has its latest writes: live is the running domain, or zero.
+func (d domain) replacements(r record.Record, live domain) (targets []string) {
+	if !d.lasting() || r.Phase != record.Protected || d.Metadata.Move.Stage != "" {
+		return nil
+	}
+	disks := d.disks(d.label())
+	lost := slices.DeleteFunc(slices.Clone(r.Disks), func(was record.Disk) bool {
+		return !hasImage(was) || slices.ContainsFunc(disks, func(k record.Disk) bool { return k.Image == was.Image })
+	})
+	allLost := len(lost) > 0 && !slices.ContainsFunc(disks, hasImage)
+	for _, k := range d.Disks {
+		target := k.Target.Dev
+		switch now, found := live.disk(target); {
+		case k.removable(), k.Source.imageIn(d.label()) != "", found && now.Source.imageIn(live.label()) == "":
+		case slices.ContainsFunc(lost, func(was record.Disk) bool { return was.Target == target }), // old XML can also bring back a skip
+			allLost && !d.skips(k) && !slices.Contains(r.Unprotected(), target):
+			targets = append(targets, target)
+		}
+	}
+	return targets
+}
+
+func hasImage(k record.Disk) bool { return k.Image != "" }
+
+// running describes the domain as it runs, and is zero if it does not.
+func (d defined) running(ctx context.Context) (domain, error) {
+	if d.handle == nil || !d.state.Active() {
+		return domain{}, nil
+	}
+	return describe(ctx, d.handle, hypervisor.Live)
+}
+
+// replaced is [domain.replacements] for the domain as it is now.
+func (d defined) replaced(ctx context.Context, r record.Record) ([]string, error) {
+	live, err := d.running(ctx)
+	return d.replacements(r, live), err
+}
+
+// refuseReplacements fails unless targets is empty.
+func (d domain) refuseReplacements(targets []string) error {
+	if len(targets) == 0 {
+		return nil
+	}
+	dir, list := d.label().Directory, strings.Join(targets, ",")
+	leave := "--skip in place of --include leaves them out"
+	if !slices.ContainsFunc(d.disks(d.label()), hasImage) {
+		leave = "`" + hints.Command("guest", "retire", dir) + "` ends the protection"
+	}
+	return fault.New(fault.Busy, "%s was redefined with other disks at %s, which may lack all that it has written to %s: `%s` puts it back on its images. "+
+		"To use the other disks on purpose, `%s` moves them in, and %s",
+		d.Name, list, dir, hints.Command("guest", "start", dir), hints.Command("guest", "protect", d.Name, dir, "--include", list), leave)
+}
+
+// CheckReplacements fails if a domain has other disks in place of the record's images, unless the choice names them.
+func (c Choice) CheckReplacements(ctx context.Context, handle *hypervisor.Domain, r record.Record) error {
+	d, err := inspect(ctx, handle)
+	if err != nil {
+		return err
+	}
+	targets, err := d.replaced(ctx, r)
+	if err != nil {
+		return err
+	}
+	named := slices.Concat(c.Skip, c.Include)
+	return d.refuseReplacements(slices.DeleteFunc(targets, func(target string) bool { return slices.Contains(named, target) }))
+}
+
+// findReplacements lets a start at the permitted host put the guest back on its images.
+func (s *starter) findReplacements(ctx context.Context) (err error) {
+	if s.permitted() {
+		s.replaced, err = s.local.replaced(ctx, s.stored)
+	}
+	if len(s.replaced) > 0 {
+		s.warn("%s was redefined with other disks at %s, and gets its stored definition and the disks of %s again", s.local.Name, strings.Join(s.replaced, ","), s.dir.name)
+	}
+	return err
+}
+
+// withoutFiles removes the disks at some targets from a definition, unless they are images. The guest could boot from them.
+func withoutFiles(text string, targets []string) (string, error) {
+	d, _ := parseDomain(text) // libvirt refuses what cannot be read
+	var disks strings.Builder
+	for _, target := range targets {
+		if k, found := d.disk(target); found && k.Source.imageIn(d.label()) == "" {
+			disks.WriteString("<disk><target dev='" + html.EscapeString(target) + "'/></disk>")
+		}
+	}
+	if disks.Len() == 0 {
+		return text, nil
+	}
+	text, _, err := merge(text, "<domain><devices>"+disks.String()+"</devices></domain>", "<domain><devices></devices></domain>")
+	return text, err
+}

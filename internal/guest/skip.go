@@ -1,0 +1,156 @@
+package guest
+
+import (
+	"context"
+	"encoding/xml"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/guest/record"
+)
+
+// Choice is what an operator has decided about disks outside a guest's directory, by their targets.
+type Choice struct {
+	Skip    []string // these stay where they are
+	Include []string // these move in, although they were skipped or have replaced an image
+}
+
+func (d domain) disk(target string) (domainDisk, bool) {
+	return lists.Find(d.Disks, func(k domainDisk) bool { return k.Target.Dev == target })
+}
+
+// skips reports whether a disk is left out on purpose. Another disk at the same target is not.
+func (d domain) skips(k domainDisk) bool {
+	source, found := parseNotes(d.Metadata.Label.Skipped)[k.Target.Dev]
+	return found && source == k.Source.location() && k.Source.imageIn(d.label()) == ""
+}
+
+// skipped lists the skips, also those of disks that have stayed at another host.
+func (d domain) skipped() (all []record.Skip) {
+	noted := parseNotes(d.Metadata.Label.Skipped)
+	for _, target := range slices.Sorted(maps.Keys(noted)) {
+		if k, found := d.disk(target); !found || d.skips(k) {
+			all = append(all, record.Skip{Target: target, Source: noted[target]})
+		}
+	}
+	return all
+}
+
+// Skips returns all skips that a domain has after the choice, if it is protected as l says. It changes nothing.
+func (c Choice) Skips(ctx context.Context, handle *hypervisor.Domain, l Label) ([]record.Skip, error) {
+	next, err := describe(ctx, handle, hypervisor.Inactive)
+	if err != nil {
+		return nil, err
+	}
+	live, err := describe(ctx, handle, hypervisor.Live)
+	if err != nil {
+		return nil, err
+	}
+	return c.apply(next, live, l)
+}
+
+func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
+	next.Metadata.Label = next.notedLabel(l)
+	next.Disks = slices.Concat(next.Disks, live.Disks)
+	skips := parseNotes(next.Metadata.Label.Skipped)
+	for _, target := range slices.Concat(c.Skip, c.Include) {
+		k, found := next.disk(target)
+		_, skipped := parseNotes(next.Metadata.Label.Skipped)[target]
+		switch include := slices.Contains(c.Include, target); {
+		case !found && !skipped:
+			return nil, fault.New(fault.NotFound, "%s has no disk %q: `virsh domblklist` shows the targets", next.Name, target)
+		case include && slices.Contains(c.Skip, target):
+			return nil, fault.New(fault.Usage, "give %s either to --skip or to --include", target)
+		case k.removable():
+			return nil, fault.New(fault.Usage, "%s is a drive for removable media, which are never copied: do not name it", target)
+		case include:
+			delete(skips, target)
+		case k.Source.imageIn(l) != "":
+			return nil, fault.New(fault.Usage, "%s is already in %s, and only a disk outside can be skipped: `guest release` moves the disks out", target, l.Directory)
+		case found:
+			skips[target] = k.Source.location()
+		}
+	}
+	next.Metadata.Label.Skipped = skips.String()
+	all := next.skipped()
+	for _, skip := range all {
+		if k, found := live.disk(skip.Target); found && !next.skips(k) {
+			return nil, fault.New(fault.Busy, "%s is %s now, but %s at the next start: correct the definition, or shut the guest down", skip.Target, k.Source.location(), skip.Source)
+		}
+	}
+	return all, nil
+}
+
+// SetSkips replaces the skips of a protected domain: first in its label, and then in its record.
+func SetSkips(ctx context.Context, site Site, host Host, handle *hypervisor.Domain, name events.DirectoryName, all []record.Skip) error {
+	d, err := describe(ctx, handle, hypervisor.Inactive)
+	if err != nil || len(all) == 0 && d.Metadata.Label.Skipped == "" {
+		return err
+	}
+	l := d.notedLabel(d.label())
+	l.Skipped = skipNotes(all).String()
+	if err := setLabel(ctx, handle, l); err != nil {
+		return err
+	}
+	dir, err := site.find(ctx, name)
+	if err != nil {
+		return err
+	}
+	return dir.update(ctx, host, handle, func(r *record.Record) { // the record gives up an image that such a disk has replaced
+		r.Skipped = all
+		r.Disks = slices.DeleteFunc(slices.Clone(r.Disks), func(k record.Disk) bool { return r.Skips(k.Target) })
+	})
+}
+
+func skipNotes(all []record.Skip) notes {
+	n := notes{}
+	for _, skip := range all {
+		n[skip.Target] = skip.Source
+	}
+	return n
+}
+
+// reportSkips names the skipped disks of the definition with which a guest starts.
+func (s *starter) reportSkips(text string) {
+	d, _ := parseDomain(text) // libvirt refuses what cannot be read
+	s.result.Skipped = d.skipped()
+	for _, skip := range s.result.Skipped {
+		if _, attached := d.disk(skip.Target); attached {
+			s.warn("%s is skipped on purpose, and is attached as this host has it: it is stale if %s has since run elsewhere or gone back in time", skip, s.result.Name)
+		} else {
+			s.warn("%s is skipped on purpose: at this host, %s starts without it", skip, s.result.Name)
+		}
+	}
+}
+
+// withFreeSlots lets libvirt choose another PCI address for a skipped disk, if a device that was added at another host
+// has taken its own.
+func withFreeSlots(text string) string {
+	d, err := parseDomain(text)
+	var all struct {
+		Devices struct {
+			Each []struct {
+				Address address `xml:"address"`
+			} `xml:",any"`
+		} `xml:"devices"`
+	}
+	if err != nil || xml.Unmarshal([]byte(text), &all) != nil {
+		return text
+	}
+	users := map[address]int{}
+	for _, device := range all.Devices.Each {
+		users[device.Address]++
+	}
+	return d.editDisks("address", func(k domainDisk, tag string) string {
+		if d.skips(k) && k.Address.Type == "pci" && users[k.Address] > 1 {
+			for _, name := range []string{"domain", "bus", "slot", "function"} {
+				tag = withAttribute(tag, name, "")
+			}
+		}
+		return tag
+	})
+}
