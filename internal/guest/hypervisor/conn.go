@@ -97,8 +97,16 @@ func dial(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 	if strings.HasSuffix(u.Scheme, "+ssh") {
 		return dialSSH(ctx, u)
 	}
-	rpc, err := libvirt.ConnectToURI(withSocket(*u))
-	return rpc, cmp.Or(errors.Unwrap(err), err)
+	dialer, err := dialerForURI(withSocket(*u))
+	if err != nil {
+		return nil, err
+	}
+	conn, err := dialer.Dial()
+	if err != nil {
+		return nil, err
+	}
+	rpc := newRPC(conn)
+	return rpc, rpc.ConnectToURI(libvirt.RemoteURI(u))
 }
 
 // ParseURI checks the form of a libvirt URI.

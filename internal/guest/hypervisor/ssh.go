@@ -12,7 +12,6 @@ import (
 	"syscall"
 
 	"github.com/digitalocean/go-libvirt"
-	"github.com/digitalocean/go-libvirt/socket/dialers"
 
 	"tidemark/internal/status/hints"
 )
@@ -40,7 +39,7 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 		_, _ = io.Copy(input, theirs) // either side has ended the connection
 	}()
 	ended := begin(func() (struct{}, error) { return struct{}{}, errors.Join(cmd.Wait(), theirs.Close()) })
-	rpc := libvirt.NewWithDialer(dialers.NewAlreadyConnected(ours))
+	rpc := newRPC(ours)
 	if err = rpc.ConnectToURI(libvirt.RemoteURI(u)); !isLost(err) {
 		return rpc, err
 	}
