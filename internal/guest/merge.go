@@ -81,6 +81,9 @@ func split(text string) (container, error) {
 		switch token := token.(type) {
 		case xml.EndElement:
 			c.end = text[begin:]
+			if open, empty := strings.CutSuffix(c.open, "/>"); empty { // it may get children
+				c.open, c.end = open+">", "</"+token.Name.Local+">"
+			}
 			return c, nil
 		case xml.StartElement:
 			if c.open == "" {

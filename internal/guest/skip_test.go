@@ -176,3 +176,12 @@ func TestHookDropsAQcow2SettingFromImagesOnly(t *testing.T) {
 		}
 	}
 }
+
+// libvirt writes <metadata/> once the last element in it was removed, as by a release or a failed protect.
+func TestMergeFillsAnEmptyElement(t *testing.T) {
+	want := webWith(t, Label{})
+	text, _, err := merge("<domain><metadata/></domain>", "<domain><metadata></metadata></domain>", want.text)
+	if got, _ := parseDomain(text); err != nil || got.label() != want.label() {
+		t.Errorf("%s, %v", text, err)
+	}
+}

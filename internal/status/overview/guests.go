@@ -77,7 +77,7 @@ func (row Row) guestWarnings() (found []Warning) {
 		g.Unprotected = cmp.Or(g.Unprotected, strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))
 	}
 	if g.Unprotected != "" {
-		found = append(found, row.warning(condition.GuestDiskUnprotected, "run `guest protect` for the guest again at its hypervisor"+Or+"detach the disks",
+		found = append(found, row.warning(condition.GuestDiskUnprotected, "run `guest protect` for the guest again at its hypervisor, with --skip for a disk that needs no protection"+Or+"detach the disks",
 			"a fail-over would lack these disks of its guest: %q", g.Unprotected))
 	}
 	return found
