@@ -103,7 +103,7 @@ func TestLibvirtCheckAndDrillLeaveTheHostAsItWas(t *testing.T) {
 	l.home.virsh("start", "--paused", "g00")
 	l.home.must(l.east, "guest", "protect", "g00", "vms/g00")
 	l.guests = []string{"g00"}
-	l.edit(l.home, "s|version='2.0'|& persistent_state='yes'|")
+	l.edit(l.home, "s|version='2.0'|& persistent_state='yes'|; /<controller type='usb'/d")
 	l.says(l.west.run("failover", "--plan", l.plan()), 0)
 	l.says(l.east.run("failback", "--plan", l.plan()), 0)
 	l.home.virsh("destroy", "g00")
@@ -124,10 +124,11 @@ func TestLibvirtCheckAndDrillLeaveTheHostAsItWas(t *testing.T) {
 	unchanged()
 
 	l.settings = "guests.g00.start = false"
-	l.edit(west, "s|<devices>|&<disk type='file' device='cdrom'><source file='/var/tmp/tools.iso'/><target dev='sda'/></disk>|")
-	l.allFail("lacks /var/tmp/tools.iso")
-	west.shell("touch /var/tmp/tools.iso")
-	l.says(l.west.run("plan", "check", l.plan()), 0)
+	l.edit(west, "s|</os>|<kernel>/var/tmp/kernel</kernel>&<numatune><memory placement='auto'/></numatune>|;"+
+		"s|<devices>|&<hostdev type='usb'><source><vendor id='0x1234'/><product id='0x1234'/></source></hostdev>|")
+	l.allFail("lacks /var/tmp/kernel")
+	west.shell("touch /var/tmp/kernel")
+	l.says(l.west.run("plan", "check", l.plan()), 0, "usb device of the host west1, which was not looked for")
 	l.edit(west, "s|/usr/share/OVMF/OVMF_CODE_4M.fd|/var/tmp/gone.fd|; s| firmware='efi'||; /<firmware>/,/firmware>/d")
 	l.allFail("lacks /var/tmp/gone.fd")
 }

@@ -180,7 +180,7 @@ func (r *Report) conclude(from time.Time) {
 			quantity.Seconds(oldest), quantity.Seconds(r.DataAge.TargetSeconds)))
 	}
 	if len(r.Guests) == 0 && len(r.Problems) == 0 {
-		r.Problems = append(r.Problems, "this site has no guest in "+r.Scope)
+		r.Problems = append(r.Problems, "this site has no guest to boot in "+r.Scope)
 	}
 	r.Passed = len(r.Problems) == 0
 }
