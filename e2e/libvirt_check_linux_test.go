@@ -105,6 +105,7 @@ func TestLibvirtCheckAndDrillLeaveTheHostAsItWas(t *testing.T) {
 	l.guests = []string{"g00"}
 	l.edit(l.home, "s|version='2.0'|& persistent_state='yes'|; /<controller type='usb'/d")
 	l.says(l.west.run("failover", "--plan", l.plan()), 0)
+	l.says(l.east.run("failback", "--dry-run", "--plan", l.plan("sites.east.networks.default = 'lo'")), 5, `"lo"`)
 	l.says(l.east.run("failback", "--plan", l.plan()), 0)
 	l.home.virsh("destroy", "g00")
 	l.awaitMirrored()

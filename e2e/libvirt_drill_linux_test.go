@@ -202,6 +202,10 @@ func TestLibvirtDrillFails(t *testing.T) {
 	awaitLevel(t, l.east, l.west, "vms/web")
 	fails(1, "stay at its host: vdb", up)
 	fails(1, "stay at its host: vdb", up, "--at", "whole")
+	l.must(l.east, "guest", "protect", "web", "vms/web", "--skip", "vdb")
+	awaitLevel(t, l.east, l.west, "vms/web")
+	before = l.inventory()
+	l.drill(0, "vdb (/var/tmp/late) is skipped on purpose", l.path("a.toml"))
 
 	l.west.must("mirror", "pause", "vms/web")
 	fails(1, "its replica is paused", up, "--at", "whole")

@@ -47,6 +47,8 @@ func (s *survey) assess(final bool) *assessment {
 		outdated := !g.atPrimary && !g.arrived && (g.err != nil || s.Action == Failback) || g.source.name != g.name
 		if final || !outdated {
 			a.checkGuest(g)
+		} else if g.isGuest() {
+			a.Warnings.Add(g.name.String(), "its definition is checked only when this site has caught up, before any guest is stopped", "")
 		}
 		if g.isGuest() && s.moves() && !s.Force {
 			a.checkStoppable(g)

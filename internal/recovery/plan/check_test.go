@@ -51,3 +51,15 @@ func TestDrillFindsWhatTheCheckFinds(t *testing.T) {
 		}
 	}
 }
+
+func TestDryRunOfAFailbackJudgesOrSaysThatItCannot(t *testing.T) {
+	for noContext, want := range map[bool]string{false: "injected", true: "checked only when"} {
+		w := newWorld(t, "volumes = 'iso'")
+		w.noContext, w.errors["start db@west1"], w.errors["start db@west2"] = noContext, errInjected, errInjected
+		m := NewMove(Config{Action: Failback}, w)
+		w.attach(m.survey)
+		_, r, err := m.Check(t.Context())
+		expectError(t, err, "")
+		expectError(t, sumUp(append(r.Problems, r.Warnings...)), want)
+	}
+}
