@@ -364,6 +364,29 @@ func TestAutostartFindsGatewayAndSite(t *testing.T) {
 	}
 }
 
+// .ci/systemd shows the wait under a live systemd.
+func TestSiteWaitsForTheNetworkUnlessItsHostHasProtectedGuests(t *testing.T) {
+	const waits = "start network-online.target\n"
+	for _, c := range []struct{ domain, online, want string }{
+		{"", "false", waits},
+		{"<domain/>", "false", waits},
+		{"<domain/>", "true", ""},
+		{`<domain><metadata><guest xmlns="urn:tidemark:guest:1"/></metadata></domain>`, "false", ""},
+	} {
+		folder := t.TempDir()
+		if c.domain != "" {
+			if err := os.WriteFile(filepath.Join(folder, "web.xml"), []byte(c.domain), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		standIns := strings.NewReplacer("-+/bin/sh", "sh", "/etc/libvirt/qemu", folder, "timeout 300 systemctl", "echo", "systemctl", c.online)
+		script := standIns.Replace(units(t)["tidemark-site@.service"].Get("Service", "ExecStartPre"))
+		if out, err := exec.CommandContext(t.Context(), "sh", "-c", script).CombinedOutput(); err != nil || string(out) != c.want {
+			t.Errorf("%+v: got %q, %v", c, out, err)
+		}
+	}
+}
+
 // No script has enabled the watcher at a hypervisor that an earlier release set up.
 func TestGatewayStartsTheWatcher(t *testing.T) {
 	const name = "tidemark-guest-watch.service"

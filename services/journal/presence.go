@@ -128,7 +128,7 @@ func (p *presence) awaited(id events.DirectoryID, sites []string, now time.Time)
 func (d *dirResources) awaitedPeers() api.AwaitedPeers {
 	sites := d.unconfirmedBy()
 	awaited := d.presence.awaited(d.dir.ID, sites, time.Now())
-	if ran := time.Since(d.readyAt); len(awaited.Sites) == 0 && len(sites) > 0 && ran < networkGrace && d.startQuery.offline.Load() {
+	if ran := time.Since(d.readyAt); len(awaited.Sites) == 0 && len(sites) > 0 && ran < networkGrace && d.startQuery.wasOffline() {
 		return api.AwaitedPeers{Sites: sites, For: ran, Offline: true}
 	}
 	return awaited

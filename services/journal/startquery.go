@@ -39,6 +39,8 @@ type startQuery struct {
 	pools   map[string][]*peerAnswer
 	expired <-chan struct{}
 	offline atomic.Bool // a peer could not even be dialed
+	// unresolved counts the peers whose lookups have not ended, or ended only after the query.
+	unresolved atomic.Int32
 }
 
 // peerAnswer is what one peer says about one pool.
@@ -103,10 +105,24 @@ func lacksNetwork(err error) bool {
 	return unresolved || errors.Is(err, syscall.ENETUNREACH)
 }
 
+// wasOffline reports whether the query has lacked a route or a name server.
+func (q *startQuery) wasOffline() bool { return q.offline.Load() || q.unresolved.Load() > 0 }
+
 // dialOnceOnline waits for the network of a booting machine, until ctx ends. A peer's refusal costs no time.
-func (q *startQuery) dialOnceOnline(ctx context.Context, dial func() (*nats.Conn, error)) (*nats.Conn, error) {
+func (q *startQuery) dialOnceOnline(ctx context.Context, dial func(*net.Dialer) (*nats.Conn, error)) (*nats.Conn, error) {
+	q.unresolved.Add(1) // the error of a lookup that hangs would come too late
+	resolved := sync.OnceFunc(func() {
+		if ctx.Err() == nil {
+			q.unresolved.Add(-1)
+		}
+	})
+	defer resolved()
+	dialer := &net.Dialer{Timeout: q.deps.Timeouts.PeerRequest, Control: func(string, string, syscall.RawConn) error {
+		resolved()
+		return nil
+	}}
 	for {
-		conn, err := dial()
+		conn, err := dial(dialer)
 		q.offline.CompareAndSwap(false, lacksNetwork(err))
 		if !lacksNetwork(err) || !wait.Sleep(ctx, startRetryInterval) {
 			return conn, err
@@ -124,7 +140,9 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	}
 	options = append(options, nats.Name("tidemark watch of "+q.deps.Node.Site.Name), nats.NoReconnect(),
 		nats.Timeout(q.deps.Timeouts.PeerRequest), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})) // the watch reports them
-	conn, err := q.dialOnceOnline(ctx, func() (*nats.Conn, error) { return peers.Reach(a.peer.URL, options...) })
+	conn, err := q.dialOnceOnline(ctx, func(d *net.Dialer) (*nats.Conn, error) {
+		return peers.Reach(a.peer.URL, append(options, func(o *nats.Options) error { o.Dialer = d; return nil })...)
+	})
 	if err != nil {
 		return err
 	}
