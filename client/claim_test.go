@@ -40,8 +40,12 @@ func (h *host) dial() *nbdclient.Conn {
 	return conn
 }
 
-func (h *host) askAsGuest(verb deviceproto.Verb, found string) (reply deviceproto.Reply) {
-	text, err := json.Marshal(deviceproto.Request{Verb: verb, ID: "web", Image: directory + "/n", Process: os.Getpid(), Found: found})
+func (h *host) askAsGuest(verb deviceproto.Verb, found string) deviceproto.Reply {
+	return h.askAs(os.Getpid(), verb, found)
+}
+
+func (h *host) askAs(process int, verb deviceproto.Verb, found string) (reply deviceproto.Reply) {
+	text, err := json.Marshal(deviceproto.Request{Verb: verb, ID: "web", Image: directory + "/n", Process: process, Found: found})
 	must(h.site.t, err)
 	text, _ = h.client.ServeHelper(h.site.ctx, text)
 	must(h.site.t, json.Unmarshal(text, &reply))
@@ -54,6 +58,8 @@ func (h *host) wantAnswer(verb deviceproto.Verb, found string, want fault.Code) 
 		h.site.t.Fatalf("%s: %+v, want the code %q", verb, reply, want)
 	}
 }
+
+func (h *host) writeAsGuest() { must(h.site.t, h.dial().WriteAt(h.site.ctx, []byte("b"), 0, true)) }
 
 func (s *site) writeElsewhere() { s.host("other", gateway.Config{}).connect().put(1, 'x').disconnect() }
 
@@ -84,6 +90,10 @@ func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
 			h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
 			h.connect().wantEIO().disconnect()
 		}},
+		"idle, own write":               {idle: true, event: func(_ *site, h *host) { h.writeAsGuest() }},
+		"idle, other writer, own write": {idle: true, event: func(s *site, h *host) { s.writeElsewhere(); h.writeAsGuest() }, want: deviceproto.Ended},
+		"idle, local writer, own write": {idle: true, event: func(_ *site, h *host) { h.connect().put(1, 'x'); h.writeAsGuest() }, want: deviceproto.Ended},
+		"unused hand-over, own write":   {event: func(s *site, h *host) { s.handOver(); h.writeAsGuest() }},
 		"a writer at this gateway": {event: func(s *site, h *host) {
 			if err := <-h.connect().begin(0, 'x', true); fault.CodeOf(err) != fault.Busy {
 				s.t.Fatalf("its write returns %v", err)
@@ -117,8 +127,10 @@ func TestClaimLastsFromASessionToItsCleanEnd(t *testing.T) {
 	guest := h.dial()
 	must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
 	h.wantAnswer(deviceproto.Claim, "", "")
+	h.wantAnswer(deviceproto.Claimed, "", "")
 	must(t, guest.Close(s.ctx))
 	h.awaitLeft()
+	h.wantAnswer(deviceproto.Claimed, "", deviceproto.Ended)
 	h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
 }
 
@@ -144,4 +156,33 @@ func TestClaimIsInheritedFromAnEarlierGateway(t *testing.T) {
 			h.wantAnswer(deviceproto.Vouch, "", c.want)
 		})
 	}
+}
+
+// The parent process stands for the source, and gets its claim by inheritance.
+func TestGuestMigratesWithinOneGateway(t *testing.T) {
+	t.Parallel()
+	s := withImage(t)
+	h := s.host("h", gateway.Config{})
+	found := h.askAsGuest(deviceproto.Inspect, "").Version()
+	source := func(verb deviceproto.Verb, want fault.Code) {
+		t.Helper()
+		if reply := h.askAs(os.Getppid(), verb, found); reply.Code != want {
+			t.Fatalf("%s: %+v, want the code %q", verb, reply, want)
+		}
+	}
+	h.connect().put(0, 'a')
+	h.restart()
+	source(deviceproto.Claim, "")
+	h.wantAnswer(deviceproto.Arrive, "", "")
+	if h.dial().WriteAt(s.ctx, []byte("b"), 0, true) == nil {
+		t.Fatal("a process writes that came after the announcement")
+	}
+	h.wantAnswer(deviceproto.Arrive, "", "")
+	h.restart()
+	source(deviceproto.Vouch, "")
+	h.writeAsGuest()
+	source(deviceproto.Vouch, deviceproto.Ended)
+	h.wantAnswer(deviceproto.Claim, "", "")
+	h.restart()
+	h.wantAnswer(deviceproto.Vouch, "", "")
 }

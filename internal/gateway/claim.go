@@ -4,8 +4,8 @@ package gateway
 // the claim keeps the image open between them, for as long as the process exists.
 //
 // A claim is read-only until the process writes, and the content's version shows any change. From then on it keeps the
-// right to write. It ends with its hold and at a loss, and nothing revives it. So while a gateway has the claim, the image
-// is as the process has left it.
+// right to write. It ends with its hold, at a loss and at another process's write, and nothing revives it. So while a
+// gateway has the claim, the image is as the process has left it.
 
 import (
 	"cmp"
@@ -23,6 +23,8 @@ import (
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/deviceproto"
 )
+
+const reasonOtherWriter = "another client has changed it"
 
 var errNotClaimed = fault.New(deviceproto.Ended, "the gateway could not keep it for the guest, as after an eviction or a loss")
 
@@ -115,6 +117,32 @@ func (l *link) beginClaim(h *hold, opened clientproto.Opened, req deviceproto.Re
 	return nil
 }
 
+// withClaim calls f, under the link's lock, with a claim on an image.
+func (c *Client) withClaim(name events.ImageName, match func(*mapping) bool, f func(*link, *mapping)) error {
+	l, err := c.mappedLink(name.DirectoryName)
+	if errors.Is(err, errNotMapped) {
+		return errNotClaimed
+	} else if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	m := l.findClaim(func(m *mapping) bool { return m.Image.Name == name.Image && match(m) })
+	if m == nil {
+		return errNotClaimed
+	}
+	f(l, m)
+	return nil
+}
+
+// admitDestinations is [deviceproto.Arrive]. The destination writes before the source has ended. Until then the claim
+// stays, because the migration may fail.
+func (l *link) admitDestinations(m *mapping) {
+	m.Destinations = lists.Map(m.hold.local, func(i *Image) int { return i.process })
+	l.save()
+	l.commit()
+}
+
 // vouch is [deviceproto.Vouch]. It opens nothing, so it neither ends a loss nor adds to the journal.
 func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) (reply deviceproto.Reply, _ error) {
 	l, err := c.mappedLink(name.DirectoryName)
@@ -158,7 +186,7 @@ func (l *link) verifyClaim(ctx context.Context, m *mapping, named clientproto.De
 	case h.handedOverAt != 0 && (opened.Content == nil || *opened.Content > h.handedOverAt):
 		l.failHold(h, reasonOvertaken)
 	case m.watchesContent() && (opened.Content == nil || *opened.Content != m.Base):
-		l.failMapping(m, "another client has changed it")
+		l.failMapping(m, reasonOtherWriter)
 	default:
 		l.followImage(m, opened)
 	}
@@ -173,7 +201,7 @@ func (i *Image) checkNoOtherWriter() error {
 		case m.hold != i.hold || m.ReadOnly || i.hold.shared || i.mapping != nil:
 		case !m.isClaim() && !i.writer:
 			return i.link.errMapped(i.info.Name)
-		case m.isClaim() && m.Ended == "" && m.Process != i.process && isAlive(m.Process):
+		case m.isClaim() && m.Ended == "" && m.Process != i.process && !slices.Contains(m.Destinations, i.process) && isAlive(m.Process):
 			return m.errClaimed(i.info.Name)
 		}
 	}
@@ -184,11 +212,62 @@ func (m *mapping) errClaimed(name string) error {
 	return fault.New(fault.Busy, "image %s is a disk of the guest with process %d at this gateway: shut that down first", name, m.Process)
 }
 
-// recordClaimedWrite makes a claim keep the right to write, which the link has, before the write leaves.
+// uncomparedClaim returns the claim whose first write is r, if another client may have changed the image before. Otherwise
+// it returns nil.
+func (l *link) uncomparedClaim(r *request) *mapping {
+	if m := l.claimOf(r.hold, r.process); m != nil && m.watchesContent() && r.entry.Event != nil {
+		return m
+	}
+	return nil
+}
+
+// compareClaims lets the claims of parked first writes keep the right to write, or ends them if the content has changed.
+// The write would hide that change. The link has the right by now, so no other change can come in between.
+func (l *link) compareClaims(ctx context.Context, h *hold) error {
+	l.mu.Lock()
+	due := h.hasMode(l.writeMode()) && slices.ContainsFunc(h.parked, func(r *request) bool { return l.uncomparedClaim(r) != nil })
+	l.unlock()
+	if !due {
+		return nil
+	}
+	opened, err := l.describe(ctx, h, clientproto.LookupRequest{Content: true})
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.unlock()
+	for _, r := range h.parked {
+		switch m := l.uncomparedClaim(r); {
+		case m == nil:
+		case opened.Content == nil || *opened.Content != m.Base:
+			l.failMapping(m, reasonOtherWriter)
+		default:
+			m.ReadOnly = false
+			l.save()
+		}
+	}
+	l.commit()
+	return nil
+}
+
+// recordClaimedWrite updates the claims on an image before a write leaves. The writer's own keeps the right to write, and
+// any other ends.
 func (l *link) recordClaimedWrite(r *request) {
-	if m := l.claimOf(r.hold, r.process); m != nil && m.ReadOnly {
-		m.ReadOnly = false
-		l.save()
+	for _, m := range l.state.Mapped {
+		if m.hold != r.hold || !m.isClaim() || m.Ended != "" {
+			continue
+		}
+		switch own := m.Process == r.process; {
+		case own && m.ReadOnly:
+			m.ReadOnly = false
+			l.save()
+		case own, r.hold.shared:
+			continue
+		case slices.Contains(m.Destinations, r.process), !isAlive(m.Process):
+			l.endClaim(m)
+		default:
+			l.failMapping(m, reasonOtherWriter)
+		}
 		l.commit()
 	}
 }

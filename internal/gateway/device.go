@@ -75,6 +75,10 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	case deviceproto.Vouch:
 		*reply, err = c.vouch(ctx, name, req.Process)
 		return nil, err
+	case deviceproto.Claimed:
+		return nil, c.withClaim(name, func(m *mapping) bool { return m.Process == req.Process }, func(*link, *mapping) {})
+	case deviceproto.Arrive:
+		return nil, c.withClaim(name, func(m *mapping) bool { return m.ID == req.ID }, (*link).admitDestinations)
 	case deviceproto.Unmap:
 		if f := req.Failed; f != nil {
 			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})

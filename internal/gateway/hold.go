@@ -37,7 +37,7 @@ func (h *hold) hasMode(mode events.HoldMode) bool {
 func (l *link) change(r *request) {
 	h := r.hold
 	switch {
-	case h.acquiring || !h.hasMode(l.writeMode()):
+	case h.acquiring || !h.hasMode(l.writeMode()) || l.uncomparedClaim(r) != nil:
 		if h.parked = append(h.parked, r); !h.acquiring {
 			h.acquiring = true
 			go l.acquire(h)
@@ -67,6 +67,9 @@ func (l *link) acquire(h *hold) {
 			l.save()
 			l.submitter(h.modeRequest(r, l.writeMode()))()
 		})
+	}
+	if err == nil {
+		err = l.compareClaims(ctx, h)
 	}
 	l.mu.Lock()
 	defer l.unlock()
@@ -131,7 +134,7 @@ func (l *link) repark(h *hold) {
 			r.abandoned = true
 			l.answer(&r.waiter, nil)
 		case !r.isBarrier():
-			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h})
+			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h, process: r.process})
 			r.done, r.buffer, r.abandoned = nil, nil, true
 		}
 	}

@@ -35,6 +35,8 @@ type mapping struct {
 	Ended       string `json:"ended,omitempty"` // why it cannot continue
 	HoldFailed  bool   `json:"hold_failed,omitempty"`
 	Process     int    `json:"process,omitempty"` // set in a claim; see claim.go
+	// Destinations are the processes to which the guest of a claim may be migrating.
+	Destinations []int `json:"destinations,omitempty"`
 
 	hold    *hold
 	session *deviceSession // nil while the helper is away

@@ -142,6 +142,16 @@ func (h *hook) claimDisks(ctx context.Context) {
 	}
 }
 
+// announceArrival lets a guest that migrates here write, even if its source has claimed the disks at the same gateway.
+func (h *hook) announceArrival(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	for _, k := range h.domain.ownDisks() {
+		req := deviceproto.Request{Verb: deviceproto.Arrive, ID: h.domain.UUID, Image: k.image()}
+		_, _ = askGateway(ctx, h.files.path(h.domain.label().Gateway), req) // any other gateway refuses
+	}
+}
+
 // givenUp reports whether the watcher has refused to resume the domain's last process, and has said so.
 func (h *hook) givenUp() bool { return h.files.lastClaims(h.domain.UUID).Never != "" }
 

@@ -246,6 +246,7 @@ func (h *hook) started(ctx context.Context) error {
 		case err != nil:
 			return err
 		case live:
+			h.announceArrival(ctx)
 			return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, _ record.Record) error {
 				return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.settle(ctx))
 			})

@@ -36,6 +36,11 @@ const (
 	// Vouch succeeds if a claimed image is served, and is as its process has left it. It fails with [Ended] if that can
 	// never be known again. Without a process it asks only whether a mapped image is served.
 	Vouch Verb = "vouch"
+	// Claimed fails with [Ended] unless a process has a claim on an image. It does not ask the site.
+	Claimed Verb = "claimed"
+	// Arrive announces a live migration of the guest with that ID. If its source has a claim on the image at this gateway,
+	// the processes that have the image open now may write to it, which ends that claim.
+	Arrive Verb = "arrive"
 )
 
 // Ended is the code of the error that says that a mapping has ended for good.
@@ -55,7 +60,7 @@ type Request struct {
 	// Failed is set in the Unmap of a device that has returned errors since its mapping ended. A loss of that image then
 	// counts as reported.
 	Failed *Identity `json:"failed,omitempty"`
-	// Process is the guest's, in a Claim or a Vouch.
+	// Process is the guest's, in a Claim, a Claimed or a Vouch.
 	Process int `json:"process,omitempty"`
 	// Found is set in a Claim that a gateway of release 0.4.0 had refused. It is the [Reply.Version] of that moment.
 	Found string `json:"found,omitempty"`
