@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +32,7 @@ const (
 	// steadyAfter is how long a guest must run before its pause counts as over. Only a resume shows whether a full disk
 	// has room again, and the condition must not end with each.
 	steadyAfter = 3 * time.Second
-	// claimInterval is the pause between attempts to claim the disks of a running guest.
+	// claimInterval is the pause between looks at the claims of a running guest.
 	claimInterval = 5 * time.Second
 	// permitTimeout limits the reading of a record.
 	permitTimeout = 10 * time.Second
@@ -61,9 +62,11 @@ type resumer struct {
 type guestRun struct {
 	id      int32
 	trouble atomic.Pointer[Trouble]
+	// unclaimed says why the running guest would not be resumed after a pause.
+	unclaimed atomic.Pointer[Trouble]
 
 	busy      sync.Mutex // held while the guest is looked at; guards the rest
-	claimed   string     // the live XML, once all its disks are claimed
+	checked   string     // the live XML at the last look at its claims
 	nextClaim time.Time
 	lastError string
 	tries     tries
@@ -120,7 +123,7 @@ func (r *resumer) round(ctx context.Context, host Host, domains []watched) (all 
 			run = &guestRun{id: d.handle.Run()}
 		}
 		runs[d.UUID] = run
-		if t := run.trouble.Load(); t != nil {
+		if t := cmp.Or(run.trouble.Load(), run.unclaimed.Load()); t != nil {
 			all = append(all, d.trouble(t.Kind, t.Detail))
 		}
 		if image, err := os.ReadFile(r.files.path(errorsFile(d.UUID))); err == nil {
@@ -180,22 +183,60 @@ func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {
 	}
 }
 
-// maintainRunning claims the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
+// maintainRunning completes the claims of a guest, and notes if it would not be resumed.
 func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pausable, d domain) error {
 	run.settle()
-	if run.claimed == d.text || time.Now().Before(run.nextClaim) {
+	if run.checked == d.text && time.Now().Before(run.nextClaim) {
 		return nil
 	}
-	run.nextClaim = time.Now().Add(claimInterval)
-	c, err := r.files.claims(d)
-	if err != nil {
-		return err
+	run.checked, run.nextClaim = d.text, time.Now().Add(claimInterval)
+	c, failure := r.files.claims(d)
+	if failure == nil && c.Never == "" { // a guest that was given up and resumed by hand is still not trusted
+		failure = r.claimMissing(ctx, handle, d, c)
+		c, _ = r.files.claims(d) // only what is stored counts, and an error leaves no disk noted
 	}
-	// A guest that was given up and resumed by hand is still not trusted.
-	if c.Never != "" || !slices.ContainsFunc(d.ownDisks(), c.lacks) {
-		run.claimed, run.nextClaim = d.text, time.Time{}
+	switch err := r.checkClaims(ctx, d, c); {
+	case err == nil:
+		run.unclaimed.Store(nil)
+	case fault.CodeOf(err) == deviceproto.Ended:
+		if state, _ := handle.State(ctx); state == hypervisor.Running { // a guest that stops gives its claims up
+			run.unclaimed.Store(&Trouble{Kind: condition.GuestUnclaimed, Detail: err.Error()})
+		}
+	}
+	return failure
+}
+
+// checkClaims fails with [deviceproto.Ended] if a running guest would never be resumed. Any other error decides nothing.
+func (r *resumer) checkClaims(ctx context.Context, d domain, c claims) (undecided error) {
+	if !slices.ContainsFunc(d.ownDisks(), domainDisk.mayPause) {
 		return nil
 	}
+	if c.Never != "" {
+		return never("%s", c.Never)
+	}
+	for _, k := range d.ownDisks() {
+		switch found, noted := c.Disks[k.key()]; {
+		case k.Source.Dev != "", found != "":
+		case !noted:
+			return never("its gateway has not claimed %s", k.image())
+		default:
+			_, err := r.ask(ctx, d.label().Gateway, deviceproto.Request{Verb: deviceproto.Claimed, ID: d.UUID, Image: k.image(), Process: c.Process})
+			if fault.CodeOf(err) == deviceproto.Ended {
+				return never("its claim on %s has ended", k.image())
+			}
+			undecided = cmp.Or(undecided, err)
+		}
+	}
+	return undecided
+}
+
+// mayPause also holds without a policy, because qemu then pauses on a full disk.
+func (k domainDisk) mayPause() bool {
+	return k.Driver.ErrorPolicy != policyReport && k.Driver.ErrorPolicy != "ignore"
+}
+
+// claimMissing claims the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
+func (r *resumer) claimMissing(ctx context.Context, handle pausable, d domain, c claims) error {
 	before := maps.Clone(c.Disks)
 	failure := c.claimAll(ctx, r.ask, d)
 	if maps.Equal(before, c.Disks) {

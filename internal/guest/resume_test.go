@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
@@ -116,6 +117,35 @@ func TestWhichPausedGuestsAreResumed(t *testing.T) {
 				t.Errorf("%q after %d resumes, want %q after %d", got, g.resumes, c.want, c.resumes)
 			}
 		})
+	}
+}
+
+func TestRunningGuestThatWouldNotBeResumedIsReported(t *testing.T) {
+	t.Parallel()
+	g := &pausingGuest{state: hypervisor.Running}
+	g.hookHost, _ = twoHookHosts(t)
+	g.must(g.files.write("/run/libvirt/qemu/web.pid", []byte("7")))
+	var run guestRun
+	for _, step := range []struct {
+		name, policy string
+		refusal      error
+		want         bool
+	}{
+		{"it cannot pause", policyReport, never("unknown process"), false},
+		{"the claim is refused", policyStop, never("unknown process"), true},
+		{"the claim gets no answer", policyStop, context.DeadlineExceeded, true},
+		{"the claim is made", policyStop, nil, false},
+		{"the gateway restarts", policyStop, context.DeadlineExceeded, false},
+		{"the claim has ended", policyStop, never("another writer"), true},
+		{"the gateway restarts again", policyStop, context.DeadlineExceeded, true},
+	} {
+		d, err := parseDomain(strings.Replace(g.xml, "<disk>", "<disk><driver error_policy='"+step.policy+"'/>", 1))
+		g.must(err)
+		g.refusal, run.nextClaim = step.refusal, time.Time{}
+		err = g.resumer().maintainRunning(t.Context(), &run, g, d)
+		if got := run.unclaimed.Load(); (got != nil) != step.want {
+			t.Errorf("%s: %+v (%v)", step.name, got, err)
+		}
 	}
 }
 

@@ -101,6 +101,7 @@ const (
 	GuestIOErrors        Name = "guest_io_errors"
 	GuestAwaitsSite      Name = "guest_awaits_site"
 	GuestAwaitsPeers     Name = "guest_awaits_peers"
+	GuestUnclaimed       Name = "guest_unclaimed"
 	GuestUnwatched       Name = "guest_unwatched"
 )
 
@@ -462,6 +463,10 @@ func hypervisorRows() []Condition {
 		Name: GuestAwaitsPeers, Rank: Busy, From: Hosts, Alert: "GuestAwaitsPeers", For: time.Minute,
 		Summary: "the start of a guest waits for other sites, which may have taken it over",
 		Do:      "Repair the link. If you know that the guest runs nowhere else, use `guest start`.",
+	}, {
+		Name: GuestUnclaimed, Rank: Lagging, From: Hosts, Alert: "GuestUnclaimed", For: 5 * time.Minute,
+		Summary: "a guest runs, but would not be resumed after a pause, because its gateway has no claim on one of its disks",
+		Do:      "Shut the guest down, and start it again. It must use a gateway in the PID namespace of its qemu.",
 	}, {
 		Name: GuestUnwatched, Rank: Lagging, From: Hosts, Alert: "GuestUnwatched", For: 5 * time.Minute,
 		Summary: "a guest's hypervisor has stopped reporting, so the guest may be off, paused or unprotected",

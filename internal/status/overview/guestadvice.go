@@ -33,6 +33,10 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 			"to boot it with errors reported, set error_policy='report' in that disk's <driver>, " + there +
 				g.virsh("edit") + " && " + g.virsh("destroy") + " && " + g.virsh("start"),
 		},
+		condition.GuestUnclaimed: {
+			"would not be resumed after a pause",
+			"check that it uses a gateway in the PID namespace of its qemu; shut it down and then start it, " + there + g.virsh("shutdown"),
+		},
 		condition.GuestIOErrors: {
 			"has got I/O errors",
 			"shut it down, then start it and check its file systems, " + there + g.virsh("shutdown"),
