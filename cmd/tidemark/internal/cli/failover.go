@@ -53,7 +53,7 @@ func newFailover(c *cli) *cobra.Command {
 		`Checks both sites, copies the directories that this site lacks, and then demotes each
 directory there and promotes it here. Guests on gateways pause briefly, and no write is
 lost. With --force it promotes without the other site, and shows what is lost. On a
-terminal it asks first.`)
+terminal it asks first if that site still answers, or a third one has more.`)
 	cmd.Flags().BoolVar(&f.Force, "force", false, "the primary is lost: promote without it, and without the writes that only it has")
 	return cmd
 }
@@ -161,7 +161,7 @@ func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress 
 	if dryRun || plan.Refused() {
 		return c.showIntended(plan, plan, func(*term.Table) {})
 	}
-	if err := c.confirmMove(ctx, plan, m.Force); err != nil {
+	if err := c.confirmMove(ctx, plan); err != nil {
 		return err
 	}
 	report, failure := m.Run(ctx)
@@ -187,30 +187,16 @@ func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table
 	return err
 }
 
-func (c *cli) confirmMove(ctx context.Context, plan failover.Plan, force bool) error {
+func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
 	for _, line := range planLines(plan) {
 		c.Infof("%s", line)
 	}
 	dangers := lists.Map(plan.Dangers, failover.Remark.String)
-	if force && c.asks() {
-		dangers = append(dangers, forcedLosses(plan)...)
-	}
 	if len(dangers) == 0 || !c.asks() {
 		c.Warn(dangers...)
 		return nil
 	}
 	return c.confirm(ctx, "Go on?", dangers...)
-}
-
-// forcedLosses says what a forced move is about to give up.
-func forcedLosses(p failover.Plan) []string {
-	var losses failover.Remarks
-	for _, d := range p.Directories {
-		if d.Result == failover.Planned {
-			losses.Add(d.Directory, "what may be lost: "+moveLossText(d), "")
-		}
-	}
-	return lists.Map(losses, failover.Remark.String)
 }
 
 func planLines(p failover.Plan) (lines []string) {

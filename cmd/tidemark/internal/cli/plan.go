@@ -139,7 +139,7 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 		}{intended, ready}, func(t *term.Table) { t.Gap(); readinessRows(t, ready, intended.Err != nil) })
 	}
 	c.Warn(lists.Map(append(ready.Problems, ready.Warnings...), failover.Remark.String)...)
-	if err := c.confirmMove(ctx, intended, f.Force); err != nil {
+	if err := c.confirmMove(ctx, intended); err != nil {
 		return err
 	}
 	// The operator's session may lead through a guest that is about to stop, and its end must not leave all of them down.
