@@ -92,6 +92,9 @@ func (c *Client) Borrow() *Client { return &Client{cfg: c.cfg, bus: c.bus, borro
 // URL returns the site's NATS URL.
 func (c *Client) URL() string { return c.cfg.URL }
 
+// UsesSSH reports whether connecting begins with an ssh login.
+func (c *Client) UsesSSH() bool { return c.cfg.Signer != nil }
+
 // FromLog reports whether an earlier result was derived from the control streams, because policy did not answer.
 func (c *Client) FromLog() bool { return c.fromLog }
 

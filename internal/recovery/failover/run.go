@@ -27,6 +27,8 @@ const (
 	roundInterval = 200 * time.Millisecond
 	// forcedPeerTimeout is how long a forced move waits for a sign of the other sites.
 	forcedPeerTimeout = time.Second
+	// forcedLoginTimeout is added for an ssh login.
+	forcedLoginTimeout = 5 * time.Second
 	// attemptsMax is how often a directory's request may be refused. Another move may have been faster.
 	attemptsMax = 3
 )
@@ -40,6 +42,8 @@ type Config struct {
 	From *admin.Client
 	// Find returns unconnected clients that may lead to a peer with an operator's key. The move closes them.
 	Find func(api.Peer) []*admin.Client
+	// WithPlan is set if the moves that are advised get --plan, which excludes --only.
+	WithPlan bool
 	// Timeout is how long the move goes on without progress. OperatorTimeout replaces it after a call of Ask.
 	Timeout, OperatorTimeout time.Duration
 	// Progress is told how many directories have passed a stage. Ask passes on commands for a site without a client.
@@ -155,7 +159,16 @@ func (m *Move) withPeerTimeout(ctx context.Context) (context.Context, context.Ca
 
 // identify returns the site that a client leads to, or closes the client. Connecting cannot be cancelled, so that may
 // outlast the call.
-func identify(ctx context.Context, c *admin.Client) (api.Site, error) {
+func (m *Move) identify(ctx context.Context, c *admin.Client) (api.Site, error) {
+	timeout := m.Timeout
+	if m.Force {
+		timeout = forcedPeerTimeout
+	}
+	if c.UsesSSH() {
+		timeout += forcedLoginTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	var site api.Site
 	answered := make(chan error)
 	go func() {
@@ -180,10 +193,8 @@ func identify(ctx context.Context, c *admin.Client) (api.Site, error) {
 
 // connect gives each peer the first client that leads to it.
 func (m *Move) connect(ctx context.Context) error {
-	ctx, cancel := m.withPeerTimeout(ctx)
-	defer cancel()
 	if m.From != nil {
-		site, err := identify(ctx, m.From)
+		site, err := m.identify(ctx, m.From)
 		switch p, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == site.UUID }); {
 		case found:
 			p.client = m.From
@@ -199,7 +210,7 @@ func (m *Move) connect(ctx context.Context) error {
 			if p.client != nil {
 				break
 			}
-			switch site, err := identify(ctx, c); {
+			switch site, err := m.identify(ctx, c); {
 			case site.UUID == p.Peer.Peer:
 				p.client = c
 			case err == nil:
@@ -211,7 +222,9 @@ func (m *Move) connect(ctx context.Context) error {
 		if p.client == nil {
 			continue
 		}
-		theirs, _ := api.PeerList.Call(ctx, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool}) // without it, more gateways count as refused
+		asking, cancel := m.withPeerTimeout(ctx)
+		theirs, _ := api.PeerList.Call(asking, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool}) // without it, more gateways count as refused
+		cancel()
 		for _, other := range theirs {
 			if other.Peer != m.siteUUID {
 				p.others += other.URL + ","

@@ -58,7 +58,7 @@ func (m *Move) condense(left Remarks) {
 				return t.here.open() && t.there.open() && !unrelated(&t.here, &t.there)
 			})
 		}
-		left[i].Commands = condensed(lists.Map(r.Commands, m.narrowed), lists.Map(tasks, func(t *task) string { return t.name.Path }))
+		left[i].Commands = m.condensed(lists.Map(r.Commands, m.narrowed), lists.Map(tasks, func(t *task) string { return t.name.Path }))
 	}
 }
 
@@ -97,8 +97,8 @@ func directoryIn(command string) (step hints.Step, at int) {
 }
 
 // condensed joins commands that differ only in their directory. paths are those of all directories in the move's scope. A
-// move that no tree suits lists its directories.
-func condensed(commands, paths []string) []string {
+// move that no tree suits lists its directories, unless it has a plan.
+func (m *Move) condensed(commands, paths []string) []string {
 	var before, after hints.Step
 	var names []string
 	for _, command := range commands {
@@ -117,7 +117,7 @@ func condensed(commands, paths []string) []string {
 		return commands // some name a tree already
 	}
 	scopes := overview.Scopes(names, others)
-	if len(scopes) > 1 && before.Is("failover", "failback") {
+	if len(scopes) > 1 && !m.WithPlan && before.Is("failover", "failback") {
 		scopes, after = overview.Scopes(names, nil), append(after, onlyFlag, strings.Join(names, ","))
 	}
 	return lists.Map(scopes, func(scope string) string { return slices.Concat(before, hints.Step{scope}, after).String() })

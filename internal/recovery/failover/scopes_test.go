@@ -19,7 +19,7 @@ func TestCondensedCommandsAffectTheSameDirectories(t *testing.T) {
 		{"failback %s", "vms/a/... vms/b", "failback vms/a/...; failback vms/b"},
 	} {
 		commands := lists.Map(strings.Fields(c.names), func(name string) string { return "tidemark " + fmt.Sprintf(c.command, name) })
-		if got := strings.ReplaceAll(strings.Join(condensed(commands, paths), "; "), "tidemark ", ""); got != c.want {
+		if got := strings.ReplaceAll(strings.Join(new(Move).condensed(commands, paths), "; "), "tidemark ", ""); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)
 		}
 	}
@@ -30,5 +30,12 @@ func TestRefusalKeepsToOnly(t *testing.T) {
 	m.tasks = []*task{{pair: pairAt("/a", replica()), decision: because(Blocked, "silent").try("tidemark failover " + argument(pool) + " --force")}}
 	if err := m.obstacle(); err == nil || !strings.Contains(err.Error(), "--force --only vms/a`") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestAdviceWithAPlanHasNoOnly(t *testing.T) {
+	m, commands := &Move{Config: Config{WithPlan: true}}, "tidemark failback vms/a; tidemark failback vms/b"
+	if got := strings.Join(m.condensed(strings.Split(commands, "; "), []string{"/a", "/b", "/c"}), "; "); got != commands {
+		t.Errorf("got %q", got)
 	}
 }

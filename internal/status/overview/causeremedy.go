@@ -125,7 +125,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 	})
 	if len(scopes) > namesShown {
 		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
-		advice = strings.TrimSuffix(advice, ":") + "; see the plan first, and narrow it with --only if it moves directories that are to stay:"
+		advice = strings.TrimSuffix(advice, ":") + "; see the plan first, and narrow its scope if it moves directories that are to stay:"
 	}
 	return advice, inTurn(lists.Map(scopes, func(scope string) string {
 		pool := ancestors(scope)[0]

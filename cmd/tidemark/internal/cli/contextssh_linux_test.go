@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -37,6 +38,8 @@ func TestMovesBothWaysWithAnSSHLogin(t *testing.T) {
 	if files := u.must(`ls "$XDG_CONFIG_HOME/tidemark/context/east"`); files != "ca.pem\ncontext.json\n" {
 		t.Errorf("the context has %q", files)
 	}
+	ssh(east + `sleep 1.5; for last; do :; done; tee ` + bin + `/challenges | $last`) // a slow login
+	u.must(west + "tidemark failover --force --dry-run vms && test -s " + bin + "/challenges")
 	ssh("echo Permission denied >&2; exit 255")
 	if code, _, messages := u.run(west + "tidemark --context east status"); code != 6 || !strings.Contains(messages, "ssh root@east: Permission denied") {
 		t.Errorf("without the login: exit code %d: %s", code, messages)
@@ -86,7 +89,7 @@ func TestStatusOffersADrilledPlan(t *testing.T) {
 	if err := os.WriteFile(file, []byte("scope = 'vms'"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	rememberDrilled("nightly", file)
+	rememberDrilled("nightly", file, true)
 	const offer = "tidemark failback vms"
 	for drilled, want := range map[string]string{"nightly": "tidemark failback --plan " + file + " vms", "elsewhere": offer} {
 		c, messages := new(cli), new(strings.Builder)
@@ -94,6 +97,28 @@ func TestStatusOffersADrilledPlan(t *testing.T) {
 		c.offerPlans(t.Context(), siteStatus{Attention: []overview.Attention{{Do: offer}}, Drills: []api.PlanDrills{{Plan: drilled}}})
 		if got := c.Redirect(offer); got != want || strings.Contains(messages.String(), "--plan") != (want == offer) {
 			t.Errorf("after a drill of %s: %s\n%s", drilled, got, messages)
+		}
+	}
+}
+
+func TestStatusPrefersThePlanThatHasPassed(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	const offer = "tidemark failback vms"
+	var want string
+	for _, drill := range []struct{ passed, offered bool }{{false, true}, {true, true}, {false, false}} {
+		file := filepath.Join(t.TempDir(), "nightly.toml")
+		if err := os.WriteFile(file, []byte("scope = 'vms'"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if rememberDrilled("nightly", file, drill.passed); drill.offered {
+			want = file
+		}
+		c, messages := new(cli), new(strings.Builder)
+		c.Messages, c.Redirect = messages, func(text string) string { return text }
+		drills := []api.PlanDrills{{Plan: "nightly", Last: &events.DrillResult{Passed: drill.passed}}}
+		c.offerPlans(t.Context(), siteStatus{Attention: []overview.Attention{{Do: offer}}, Drills: drills})
+		if got := c.Redirect(offer); !strings.Contains(got, want) || strings.Contains(messages.String(), "failed") == drill.passed {
+			t.Errorf("%+v: %s\n%s", drill, got, messages)
 		}
 	}
 }

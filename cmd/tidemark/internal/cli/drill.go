@@ -93,7 +93,7 @@ func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 		return failure
 	}
 	if report.Scope != "" { // the file is a plan
-		rememberDrilled(report.Plan, report.File)
+		rememberDrilled(report.Plan, report.File, failure == nil)
 	}
 	if err := c.Show(report, func(t *term.Table) { drillReportRows(t, *report) }); err != nil {
 		return err

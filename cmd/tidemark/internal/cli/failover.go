@@ -97,7 +97,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		progress := c.Progress()
 		defer progress.End()
 		cfg := c.moveConfig(f.Goal, s, progress)
-		cfg.Find = others.clientsOfPeer
+		cfg.Find, cfg.WithPlan = others.clientsOfPeer, recovery != nil
 		if f.from != "" {
 			from, err := contexts.Load(f.from)
 			if err != nil {
