@@ -56,6 +56,10 @@ func (row Row) successorWarning() Warning {
 		return row.warning(condition.ReplicaStalled, "choose one, as the status at "+former+" offers",
 			"it follows %s, but %s has removed that directory, and has a newer one of its name", former, successor)
 	}
+	if successor == row.site && row.Successor.Replaced { // this site has since given up its promotion
+		return row.warning(condition.ReplicaStalled, "make "+former+" the primary again, as the status there offers",
+			"no site takes writes: it follows %s, which still counts as replaced by this site", former)
+	}
 	do := "both take writes: choose one, as the status at " + former + " offers"
 	if row.Successor.Replaced {
 		do = "fail back at " + former + Or + "let this site reach " + successor + " as a peer, and it turns there by itself"

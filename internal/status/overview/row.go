@@ -46,6 +46,7 @@ type Row struct {
 	guest           api.GuestStatus
 	mappedTo        string // the node that should host it, if none has reported it
 	siteLacksQuorum bool   // set by [Survey.Warnings]
+	site            string // likewise
 	expectsReplica  bool   // a peer could follow it; set with Transition
 }
 

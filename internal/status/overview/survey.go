@@ -64,7 +64,7 @@ func (s Survey) Warnings() []Warning {
 		found = append(found, Unassessed("no answer: this status was read from the log, and nothing can be changed"))
 	}
 	for _, row := range s.Rows {
-		row.siteLacksQuorum = s.Map.Site.NoQuorum
+		row.site, row.siteLacksQuorum = s.Map.Site.Name, s.Map.Site.NoQuorum
 		found = append(found, row.Warnings()...)
 	}
 	return Merge(found)
