@@ -985,6 +985,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the start of a guest waits for other sites, which may have taken it over"
           description: "Repair the link. If you know that the guest runs nowhere else, use `guest start`."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestUnclaimed
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_unclaimed"})
+        for: 5m
+        labels: { severity: warning, condition: guest_unclaimed }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest runs, but would not be resumed after a pause, because its gateway has no claim on one of its disks"
+          description: "Shut the guest down, and start it again. It must use a gateway in the PID namespace of its qemu."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GuestUnwatched
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_unwatched"})
