@@ -102,7 +102,7 @@ func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply devi
 	defer func() { _ = image.Close(ctx) }() // it has not written
 	opened, err := d.link.describe(ctx, image.hold, clientproto.LookupRequest{Content: true})
 	if opened.Content != nil {
-		reply.Content = *opened.Content
+		reply.Content, reply.Timeline = *opened.Content, opened.Timeline
 	}
 	d.link.mu.Lock()
 	defer d.link.unlock()

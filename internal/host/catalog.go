@@ -133,8 +133,11 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 		Names:    i.Names, Features: i.Features, Snapshots: i.Snapshots, SnapshotLimit: limit,
 		Parent: c.parentName(i.Parent, i.Snapshot), UUID: c.Store.Identity().ImageUUID(i.ID),
 	}
-	if kept, ok := c.Store.Image(i.ID); ok && strings.Contains(i.Name, conflictInfix) {
-		image.ConflictOf = kept.Metadata()[ConflictOfKey]
+	if stored, ok := c.Store.Image(i.ID); ok {
+		image.Timeline = c.Store.Timeline(stored)
+		if strings.Contains(i.Name, conflictInfix) {
+			image.ConflictOf = stored.Metadata()[ConflictOfKey]
+		}
 	}
 	if i.Quarantine != nil {
 		quarantine := quarantineOf(i.Name, *i.Quarantine)

@@ -532,6 +532,29 @@ func (img *Image) ContentVersion() events.Position {
 	return newest
 }
 
+// Timeline returns a text that changes whenever an image may have gone back in time: at a rollback or a restore, and at
+// a claim that may have lost entries. Writes, compaction and orderly promotions keep it. No two images have the same.
+func (st *Store) Timeline(img *Image) string {
+	var lossy events.Tag
+	for _, t := range st.Tags() {
+		if t.Reason == events.TagForced || t.Reason == events.TagLost {
+			lossy = t.Tag
+		}
+	}
+	return fmt.Sprintf("%s/%d/%d", st.Identity().ImageUUID(img.id), lossy, img.newestFloor())
+}
+
+// newestFloor returns the version of the image's last rebase, or zero. A merge moves a floor, but never drops the newest.
+func (img *Image) newestFloor() events.Position {
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
+	l := img.active
+	for l.floor == 0 && l.parent != nil {
+		l = l.parent
+	}
+	return l.floor
+}
+
 // ShownVersions returns a text that changes whenever a change to what an image's reads show is applied. It walks all
 // objects, and nothing is applied meanwhile.
 func (st *Store) ShownVersions(img *Image) string {

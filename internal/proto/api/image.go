@@ -281,6 +281,8 @@ type Image struct {
 	SnapshotLimit uint32 `json:"snapshot_limit"` // zero: no limit of its own
 	// ConflictOf is the original name of a conflict image: one from a copy that a resync replaced, or with refused writes.
 	ConflictOf string `json:"conflict_of,omitempty"`
+	// Timeline changes when the image may have gone back in time, as by a rollback or a forced fail-over. Only compare it.
+	Timeline string `json:"timeline,omitempty"`
 	// Quarantine is set for an image that is quarantined here.
 	Quarantine *Quarantine `json:"aside,omitempty"`
 }

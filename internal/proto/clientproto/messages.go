@@ -63,6 +63,8 @@ type Opened struct {
 	Cleared events.Position `json:"cleared,omitzero"` // see [clienttable.Table]
 	// Content is the newest version among the image's objects.
 	Content *events.Position `json:"content,omitempty"`
+	// Timeline comes with Content. It changes when the image may have gone back in time.
+	Timeline string `json:"timeline,omitempty"`
 }
 
 // RightRequest specifies how a client waits for other writers.

@@ -107,6 +107,8 @@ type Reply struct {
 	NewName  string   `json:"new_name,omitempty"` // set if the image was renamed while it was mapped
 	// Content answers [Inspect]. It changes with each write, rollback or restore.
 	Content events.Position `json:"content,omitzero"`
+	// Timeline answers [Inspect]. It changes when the image may have gone back in time. Release 0.4.0 has none.
+	Timeline string `json:"timeline,omitempty"`
 	// Awaited answers [Peers].
 	Awaited *Awaited `json:"awaited,omitempty"`
 	// Setbacks answers [Vouch]. It changes when the gateway restarts, and when a request fails for lack of space or time.

@@ -361,7 +361,7 @@ func (cc *clientConn) answerLookup(ctx context.Context, h *handle, s clienttable
 	if req.Content && h.Snapshot == 0 {
 		applier := cc.server.cfg.Applier // reads also show the writes that are not applied yet
 		err = applier.AwaitApplied(ctx, applier.Marks().Logged.Position)
-		opened.Content = new(h.image.ContentVersion())
+		opened.Content, opened.Timeline = new(h.image.ContentVersion()), cc.server.cfg.Store.Timeline(h.image)
 	}
 	return opened, toClientError(err)
 }
