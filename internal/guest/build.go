@@ -29,16 +29,16 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := s.dir.checkDisks(s.stored); err != nil {
+	if err := s.dir.checkDisks(s.stored); err != nil && !s.lenient {
 		return "", err
 	}
-	if err := s.checkFirmwareIsFree(ctx, stored); err != nil {
+	if err := s.checkFirmwareIsFree(ctx, stored); err != nil && !s.lenient {
 		return "", err
 	}
-	if err := checkLeftovers(ctx, s.host.Conn.Files(), stored, s.result, s.local.domain); err != nil {
+	if err := checkLeftovers(ctx, s.host.Conn.Files(), stored, s.result, s.local.domain); err != nil && !s.lenient {
 		return "", err
 	}
-	if err := s.checkStateIsStored(stored); err != nil {
+	if err := s.checkStateIsStored(stored); err != nil && !s.lenient {
 		return "", err
 	}
 	version, err := s.host.Conn.Version(ctx)
@@ -59,6 +59,11 @@ func (s *starter) build(ctx context.Context) (string, error) {
 		return "", err
 	}
 	built, err := stored.Build(o)
+	if err != nil && s.lenient && len(o.Variables) > 0 {
+		s.warn("name a <loader> that fits the guest's UEFI variables, or it may not boot")
+		o.Variables = nil
+		built, err = stored.Build(o)
+	}
 	if err != nil {
 		return "", err
 	}
@@ -166,6 +171,9 @@ func (s *starter) sources(disks []record.Disk, like string, l Label, version hyp
 
 func (s *starter) capabilities(ctx context.Context, d *definition.Definition) (*libvirtxml.DomainCaps, error) {
 	caps, err := s.host.Conn.DomainCapabilities(ctx, hypervisor.Platform{Type: d.Type, Arch: d.Arch, Machine: d.Machine})
+	if err != nil && s.lenient {
+		return s.nearestCapabilities(ctx, d), nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("the host %s cannot run a %s guest of the machine type %s: %w", s.result.Host, d.Type, d.Machine, err)
 	}
@@ -187,12 +195,16 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 		network, isVirtual := lists.Find(virtual, func(n hypervisor.Network) bool { return n.Name == to.Name })
 		switch {
 		case to.Kind != "":
-		case isVirtual && !network.Active:
+		case isVirtual && !network.Active && !s.lenient:
 			return nil, fault.New(fault.NotReady, "the network %q of the host %s is not started", to.Name, s.result.Host)
 		case isVirtual:
 			to.Kind = definition.Virtual
 		case (mapped || from.Kind == definition.Bridge) && (!listed || slices.Contains(devices, to.Name)):
 			to.Kind = definition.Bridge
+		case s.lenient && from.Kind == definition.Bridge:
+			to.Kind = definition.Bridge
+		case s.lenient:
+			to.Kind = definition.Virtual
 		default: // also for macvtap, because a stored definition may not choose a device of the host
 			return nil, fault.New(fault.NotFound, "the host %s has no network %q: map the guest's network %q to one that it has, with --network OLD=NEW or in the plan",
 				s.result.Host, to.Name, from.Name)

@@ -36,6 +36,11 @@
 // A disk's error pauses its guest (policy.go). The watcher resumes it (resume.go) only while the gateway has the claims
 // that were made when the guest had its disks (claims.go).
 //
+// # Definitions
+//
+// Checks, drills and starts get the definition for a host from next.go. It is the host's own, one that is built from the
+// record (build.go), or the operator's (ownxml.go). generation.go decides whether it needs a new generation ID.
+//
 // # Firmware
 //
 // Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their

@@ -61,9 +61,10 @@ func LabelOf(text string) (_ Label, protected bool) {
 
 // domain is what this package needs of a domain's XML. That comes from the host's libvirt, and is trusted.
 type domain struct {
-	Name     string `xml:"name"`
-	UUID     string `xml:"uuid"`
-	Metadata struct {
+	Name         string  `xml:"name"`
+	UUID         string  `xml:"uuid"`
+	GenerationID *string `xml:"genid"`
+	Metadata     struct {
 		Label Label `xml:"urn:tidemark:guest:1 guest"`
 		// Move is the intent of package move.
 		Move struct {

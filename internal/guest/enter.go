@@ -38,7 +38,7 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 		if err := host.Conn.Files().Touch(ctx, markerFile(d.UUID)); err != nil {
 			return err
 		}
-		failure := host.applyPolicy(ctx, d.handle)
+		failure := cmp.Or(host.applyPolicy(ctx, d.handle), dir.noteFirstTimelines(ctx, host, d.domain))
 		return cmp.Or(dir.update(ctx, host, d.handle, setPhase), failure)
 	}
 	if d.protected() {

@@ -21,7 +21,8 @@ func (s *starter) fence(ctx context.Context) error {
 	if s.hasOwnDisks() {
 		return nil
 	}
-	for _, disk := range s.stored.Disks {
+	r := s.withOwnDisks(s.stored)
+	for _, disk := range r.Disks {
 		if image, found := s.dir.image(disk.Image); !found || image.ReadOnly {
 			continue
 		}
@@ -29,11 +30,11 @@ func (s *starter) fence(ctx context.Context) error {
 			return fmt.Errorf("fence %s: %w", s.dir.name.Join(disk.Image), err)
 		}
 	}
-	u, err := s.dir.users(ctx, s.stored)
+	u, err := s.dir.users(ctx, r)
 	if err != nil {
 		return err
 	}
-	if err := s.checkUsers(s.stored, u); err != nil { // one may have come since the last check
+	if err := s.checkUsers(r, u); err != nil { // one may have come since the last check
 		return err
 	}
 	for _, id := range u.writers {

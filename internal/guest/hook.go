@@ -57,6 +57,7 @@ type hook struct {
 	dial       func(_ context.Context, _ Label, image string) (export, error)
 	version    func(_ context.Context, gateway, image string) (string, error)
 	awaited    func(_ context.Context, gateway, image string) (deviceproto.Awaited, error)
+	ask        askFunc
 	onPeerWait func(reason string) // may be nil
 
 	timeout  time.Duration
@@ -66,7 +67,7 @@ type hook struct {
 }
 
 func localHook() *hook {
-	return &hook{dial: dialGateway, version: device.ContentVersion, awaited: device.AwaitedPeers}
+	return &hook{dial: dialGateway, version: device.ContentVersion, awaited: device.AwaitedPeers, ask: device.Ask}
 }
 
 // Hook returns an error if the domain must not start at this host.
@@ -192,18 +193,24 @@ func (h *hook) prepare(ctx context.Context) error {
 					return err
 				}
 			}
+			if err := h.checkGeneration(ctx); err != nil {
+				return err
+			}
 			return h.adoptFirmware(ctx, r)
 		})
 	}
 	return h.withRecord(ctx, h.timeout, func(ctx context.Context, _ record.Device, r record.Record) error {
 		if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
-			return errors.Join(h.enter(starting), h.adoptFirmware(ctx, r))
+			return errors.Join(h.enter(starting), h.checkGeneration(ctx), h.adoptFirmware(ctx, r))
 		}
 		// The state arrives with the guest, but libvirt needs a file for the NVRAM.
 		if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
 			return err
 		}
-		return h.acceptLosses(ctx)
+		if err := h.acceptLosses(ctx); err != nil {
+			return err
+		}
+		return h.adoptTimelines(ctx)
 	})
 }
 
@@ -301,6 +308,8 @@ func (h *hook) release(ctx context.Context, reason string) error {
 		if !h.permits.holds(next.Permit) {
 			return err
 		}
-		return errors.Join(err, h.noteDisks(ctx, reason))
+		err = errors.Join(err, h.noteDisks(ctx, reason))
+		_, unnoted := h.noteTimelines(ctx) // its gateway may have followed a forced fail-over, which a resync can undo
+		return errors.Join(err, unnoted)
 	})
 }

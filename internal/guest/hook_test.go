@@ -33,6 +33,7 @@ type fakeExport struct {
 	losses         map[string]int // by image
 	version        string         // of every disk
 	awaited        deviceproto.Awaited
+	timeline       string // of every disk
 	awaitedErr     error
 }
 
@@ -115,7 +116,10 @@ func (h *hookHost) hook() *hook {
 	awaited := func(context.Context, string, string) (deviceproto.Awaited, error) {
 		return h.image.awaited, h.image.awaitedErr
 	}
-	return &hook{files: h.files, dial: dial, version: version, awaited: awaited}
+	ask := func(context.Context, string, deviceproto.Request) (deviceproto.Reply, error) {
+		return deviceproto.Reply{Timeline: h.image.timeline}, nil
+	}
+	return &hook{files: h.files, ask: ask, dial: dial, version: version, awaited: awaited}
 }
 
 // call makes calls of the hook, up to the first that fails. The fakes answer at once, so it need not wait.

@@ -24,9 +24,11 @@ func (s *starter) atHome() bool {
 // nextDefinition returns the definition that a start would use, and puts it into the result. It changes nothing.
 func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	switch {
+	case s.options.Own != nil:
+		text, err = s.ownDefinition(ctx)
 	case s.keepsDefinition():
 		s.kept, err = s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
-		if text = s.kept; err == nil && !s.active() {
+		if text = s.kept; err == nil && !s.active() && !s.lenient {
 			text, err = s.replaceHardware(text), s.dir.checkDisks(s.newest())
 		}
 	default:
@@ -36,6 +38,7 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 		return "", s.withWayPast(err)
 	}
 	s.reportSkips(text)
+	text = s.withGeneration(text)
 	s.result.XML = text
 	return text, nil
 }
@@ -78,6 +81,9 @@ func (s *starter) replaceHardware(text string) string {
 // withWayPast adds to the refusal of a definition how to start the guest all the same.
 func (s *starter) withWayPast(err error) error {
 	if code := fault.CodeOf(err); err == nil || code == fault.Exists || code == fault.Timeout { // no definition helps
+		return err
+	}
+	if s.options.Own != nil || s.options.Draft { // the operator is on that way
 		return err
 	}
 	command := []string{"guest", "start", s.dir.name.String(), "--print-xml"}

@@ -28,7 +28,7 @@ func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name
 		return s.result, err
 	}
 	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
-	if image.ReadOnly() != o.DryRun {
+	if image.ReadOnly() != o.DryRun && !o.Draft {
 		return s.result, fault.New(fault.Usage, "a start needs `backup serve` with --scratch, and a dry run needs it without, because a read would pin the backup")
 	}
 	if s.stored, err = record.Read(opening, image); err != nil {
@@ -41,7 +41,7 @@ func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name
 		s.warn("a backup cannot tell whether %s still runs, as at the host %s: make sure that it is off there", s.stored.Name, s.stored.Permit.Host)
 	}
 	if o.DryRun {
-		err = s.check(ctx)
+		err = s.dryRun(ctx)
 	} else if err = s.run(ctx, image); err == nil {
 		s.warn("%s", onBackup(s.result.Name, s.label()))
 	}

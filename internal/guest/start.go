@@ -53,6 +53,10 @@ type StartOptions struct {
 	StayOff bool
 	// DryRun only checks that the host could start the guest. It works at a replica, and while the guest runs.
 	DryRun bool
+	// Draft makes a dry run give [Started.XML] also if the check fails. The failure is then a warning.
+	Draft bool
+	// Own replaces the stored definition, if it is not nil.
+	Own *OwnXML
 	// Backup starts the guest with no site, from `backup serve` at the host's socket. It is "latest", an ID or a time.
 	Backup string
 }
@@ -64,6 +68,7 @@ type Started struct {
 	Directory      string   `json:"directory"`
 	Host           string   `json:"host"`
 	AlreadyRunning bool     `json:"already_running"`
+	NewGeneration  bool     `json:"new_generation_id,omitempty"`
 	Omitted        []string `json:"left_out,omitempty"`
 	Unprotected    []string `json:"unprotected_disks,omitempty"`
 	Warnings       []string `json:"warnings,omitempty"`
@@ -89,6 +94,7 @@ type starter struct {
 	result  Started
 
 	replaced []string // the targets at which the earlier definition has other disks in place of images
+	lenient  bool     // build a definition although the host cannot run it
 }
 
 // Start defines and starts the guest of a directory at a host, which becomes the only one that may run it. After a
@@ -106,7 +112,7 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 		return s.result, err
 	}
 	if o.DryRun {
-		err = s.check(ctx)
+		err = s.dryRun(ctx)
 	} else if _, err = dir.checkPrimary(ctx); err == nil {
 		// The lock lasts until qemu has the disks open, which is how the next start learns of this one.
 		err = dir.locked(ctx, func(image record.Device) error { return s.run(ctx, image) })
@@ -115,7 +121,9 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 }
 
 func (s *starter) warn(format string, args ...any) {
-	s.result.Warnings = append(s.result.Warnings, fmt.Sprintf(format, args...))
+	if text := fmt.Sprintf(format, args...); !slices.Contains(s.result.Warnings, text) {
+		s.result.Warnings = append(s.result.Warnings, text)
+	}
 }
 
 func (s *starter) run(ctx context.Context, image record.Device) (err error) {
@@ -136,6 +144,11 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	}
 	if err := s.define(ctx); err != nil {
 		return err
+	}
+	if s.renews() { // only now has the definition lost the ID that those notes were about
+		if err := s.permits.forgetTimelines(ctx); err != nil {
+			return err
+		}
 	}
 	if !permitted {
 		if err := s.takeOver(ctx, image); err != nil {
@@ -179,6 +192,12 @@ func (s *starter) identify(ctx context.Context) (err error) {
 
 func (s *starter) chooseIdentity() error {
 	r, o, result := s.stored, s.options, &s.result
+	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
+	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, o.Own.name(), r.Name), r.UUID, r.Unprotected()
+	if s.isCopy {
+		result.Name = cmp.Or(o.Name, o.Own.name(), path.Base(s.dir.Name))
+		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
+	}
 	if err := s.dir.checkLasting(); err != nil && !o.Drill {
 		return err
 	}
@@ -187,12 +206,6 @@ func (s *starter) chooseIdentity() error {
 			return err
 		}
 		s.warn("%s is %s, so its disks may lack some of the guest's writes", s.dir.name, r.Phase)
-	}
-	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
-	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, r.Name), r.UUID, r.Unprotected()
-	if s.isCopy {
-		result.Name = cmp.Or(o.Name, path.Base(s.dir.Name))
-		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
 	}
 	return nil
 }
@@ -258,7 +271,6 @@ func (s *starter) checkUsers(r record.Record, u users) error {
 	}
 	if len(u.current)+len(u.former) > 0 {
 		s.warn("%s %s at the host %s: make sure that it is off there", r.Name, NotSeenToStop, r.Permit.Host)
-		s.result.Warnings = slices.Compact(s.result.Warnings)
 	}
 	return nil
 }
@@ -340,8 +352,10 @@ func (s *starter) boot(ctx context.Context) error {
 			failed, d.Name(), hints.Command("status"), hints.Words("virsh", "destroy", d.Name()))
 	}
 	if !s.active() {
-		if err := s.launch(ctx); err != nil {
+		if err := s.launch(ctx); err != nil && strings.Contains(err.Error(), HookFile) { // the hook gives its own advice
 			return fmt.Errorf("start %s: %w", d.Name(), err)
+		} else if err != nil {
+			return s.withWayPast(fmt.Errorf("start %s: %w", d.Name(), err))
 		}
 	}
 	p, err := s.host.permits(ctx, d.UUID())

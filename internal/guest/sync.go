@@ -122,6 +122,9 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		result.Outcome = Stored
 		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
 	}
+	if err == nil && d.state.Active() { // a guest that is off may have gone back already
+		err = dir.noteFirstTimelines(ctx, host, d.domain)
+	}
 	return result, cmp.Or(err, d.refuseReplacements(u.replaced), dir.checkDisks(u.next))
 }
 

@@ -59,6 +59,17 @@ func TestPlansOfTheManual(t *testing.T) {
 	expect(t, fuller.CheckOf("vms/web", Failover).Timeout, defaultCheckTimeout)
 }
 
+func TestMachinesAndCPUsOfASite(t *testing.T) {
+	const west = "scope = 'vms'\n[sites.west]\n"
+	p := planOf(t, west+`machines = {"pc-q35-10.0" = "pc-q35-7.2"}`+"\ncpus.EPYC-Rome = 'host-model'")
+	got := (&libvirtDriver{settings: p.At("west")}).options(true).Replace
+	expect(t, got.Machines["pc-q35-10.0"]+" "+got.CPUs["EPYC-Rome"], "pc-q35-7.2 host-model")
+	_, err := readText(t, "p.toml", west+"machines.pc-q35-10.0 = 'q35'")
+	expectError(t, err, "needs quotes")
+	_, err = readText(t, "p.toml", west+"cpus.EPYC = 'qemu64,+aes'")
+	expectError(t, err, "write one name")
+}
+
 func TestYAMLAsPeopleSaveIt(t *testing.T) {
 	got, err := readText(t, "office.YML", "\ufeff---\r\nScope: vms/prod/...\r\ngroups:\r\n- guests: [007, no, prod/büro]\r\nstop: {power_off: yes}\r\n"+
 		"guests:\r\n  007: &ssh {port: 22}\r\n  no: {<<: *ssh, timeout: 2 minutes}\r\n---\r\n")

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
 	"path"
 	"strings"
 	"time"
@@ -68,6 +69,7 @@ func (c *cli) atHypervisor(cmd *cobra.Command, f func(context.Context, guest.Sit
 func newGuestStart(c *cli) *cobra.Command {
 	var o guest.StartOptions
 	var networks []string
+	var file string
 	cmd := &cobra.Command{
 		Use: "start POOL/DIR", Short: "Define and start a directory's guest at this host", Args: takes(1, 1),
 		Long: `Defines the guest from its stored definition, and starts it. From then on, no
@@ -79,6 +81,9 @@ It refuses a replica, and a guest whose disks another host has open.
 The guest of a clone, or of a backup that was restored under another name, gets
 its own name, UUID and MAC addresses, so it can run next to the original.
 
+If this host cannot run the definition, edit what --print-xml prints, and give
+it to --xml. Nothing is left out of that file, and it is stored for other hosts.
+
 With --backup it needs no site: the disks are those of 'backup serve --scratch',
 whose socket is --gateway. 'guest protect' later moves the guest into a site.`,
 	}
@@ -89,6 +94,8 @@ whose socket is --gateway. 'guest protect' later moves the guest into a site.`,
 	flags.BoolVar(&o.KeepIdentity, "keep-identity", false, "give a clone the original's name, UUID and MAC addresses")
 	flags.BoolVar(&o.Force, "force", false, "start although the guest may run elsewhere, or is not completely protected")
 	flags.BoolVar(&o.DryRun, "dry-run", false, "only check the definition against this host; also at a replica")
+	flags.BoolVar(&o.Draft, "print-xml", false, "only print the definition for this host, even if a start would be refused")
+	flags.StringVar(&file, "xml", "", "start with the definition in this `file`, or - for standard input")
 	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, args []string) error {
 		name, err := admin.ParseDirectory(args[0])
 		if err != nil {
@@ -97,21 +104,62 @@ whose socket is --gateway. 'guest protect' later moves the guest into a site.`,
 		if o.Networks, err = parseNetworkFlags(networks); err != nil {
 			return err
 		}
+		if cmd.Flags().Changed("xml") {
+			if o.Own, err = c.readOwnXML(file, o); err != nil {
+				return err
+			}
+		}
+		o.DryRun = o.DryRun || o.Draft
 		started, err := guest.Start(ctx, site, host, name, o)
 		c.Warn(lists.Map(started.Omitted, func(part string) string { return "left out: " + part })...)
 		if c.Warn(started.Warnings...); err != nil {
 			return err
 		}
-		result := "started"
-		if o.DryRun {
-			result = "checked"
-		} else if started.AlreadyRunning {
-			result = "already running"
+		return c.showStarted(started, o)
+	})
+}
+
+func (c *cli) readOwnXML(file string, o guest.StartOptions) (*guest.OwnXML, error) {
+	if len(o.Networks) > 0 {
+		return nil, fault.New(fault.Usage, "--network does not change the file of --xml: name the network in that file")
+	}
+	from := c.In
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return nil, fault.New(fault.Usage, "--xml: %w", err)
 		}
-		return c.Show(started, func(t *term.Table) {
-			t.Row("DOMAIN", "DIRECTORY", "HOST", "RESULT")
-			t.Row(started.Name, started.Directory, started.Host, result)
-		})
+		defer func() { _ = f.Close() }() // it was only read
+		from = f
+	}
+	own, err := guest.ReadOwnXML(from)
+	if err != nil {
+		return nil, fault.New(fault.Usage, "--xml %s: %w", file, err)
+	}
+	return own, nil
+}
+
+func (c *cli) showStarted(started guest.Started, o guest.StartOptions) error {
+	result := "started"
+	switch {
+	case o.Draft && c.JSON():
+		return c.ShowVerbatim(struct {
+			guest.Started
+			XML string `json:"xml"`
+		}{started, started.XML}, func(*term.Table) {})
+	case o.Draft:
+		_, err := fmt.Fprintln(c.Out, strings.TrimSpace(started.XML))
+		return err
+	case o.DryRun:
+		result = "checked"
+	case started.AlreadyRunning:
+		result = "already running"
+	case started.NewGeneration:
+		c.Warn(started.Name + " has a new generation ID")
+	}
+	return c.Show(started, func(t *term.Table) {
+		t.Row("DOMAIN", "DIRECTORY", "HOST", "RESULT")
+		t.Row(started.Name, started.Directory, started.Host, result)
 	})
 }
 

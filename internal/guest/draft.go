@@ -1,0 +1,45 @@
+package guest
+
+import (
+	"context"
+	"strings"
+
+	"libvirt.org/go/libvirtxml"
+
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// dryRun checks a start. For [StartOptions.Draft] it then builds the definition that a refusal has prevented. That is
+// filtered like any other, because the operator will hand it back as trusted.
+func (s *starter) dryRun(ctx context.Context) error {
+	refusal := s.check(ctx)
+	if refusal == nil || !s.options.Draft {
+		return refusal
+	}
+	if s.result.XML == "" {
+		if s.lenient = true; s.permits == nil {
+			s.permits = &permits{}
+		}
+		if _, err := s.nextDefinition(ctx); err != nil {
+			return err
+		}
+	}
+	s.warn("as it is, this definition fails the check: %v", refusal)
+	return nil
+}
+
+// nearestCapabilities returns those of the host's newest machine type of the same family, whose emulator and firmware will
+// suit the type that the operator chooses. It returns nil if the host has none.
+func (s *starter) nearestCapabilities(ctx context.Context, d *definition.Definition) *libvirtxml.DomainCaps {
+	family, _, _ := strings.Cut(d.Machine, "-")
+	if strings.Contains(d.Machine, "q35") {
+		family = "q35"
+	}
+	for _, kind := range []string{d.Type, ""} {
+		if caps, err := s.host.Conn.DomainCapabilities(ctx, hypervisor.Platform{Type: kind, Arch: d.Arch, Machine: family}); err == nil {
+			return caps
+		}
+	}
+	return nil
+}

@@ -1,0 +1,138 @@
+package guest
+
+// A guest with a generation ID must get a new one when it goes back in time. A rollback also takes the record back, so it
+// is the host that remembers: it has a note for each timeline on which the guest has used a disk since its ID was renewed.
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/status/hints"
+)
+
+// timelinePrefix, and the digests of an image's name and of its timeline, make such a note.
+const timelinePrefix = "timeline-"
+
+func timelineStem(image string) string {
+	return fmt.Sprintf("%s%.8x-", timelinePrefix, sha256.Sum256([]byte(image)))
+}
+
+func timelineNote(image, timeline string) string {
+	return fmt.Sprintf("%s%.8x", timelineStem(image), sha256.Sum256([]byte(timeline)))
+}
+
+func (p *permits) notesWith(prefix string) []string {
+	return slices.DeleteFunc(slices.Clone(p.notes), func(note string) bool { return !strings.HasPrefix(note, prefix) })
+}
+
+// stayedOn reports whether the guest is known to have used an image on this timeline alone.
+func (p *permits) stayedOn(image, timeline string) bool {
+	return slices.Equal(p.notesWith(timelineStem(image)), []string{timelineNote(image, timeline)})
+}
+
+// noteTimeline ignores the empty timeline, which a site or a gateway of release 0.4.0 gives.
+func (p *permits) noteTimeline(ctx context.Context, image, timeline string) error {
+	note := timelineNote(image, timeline)
+	if timeline == "" || slices.Contains(p.notes, note) {
+		return nil
+	}
+	p.notes = append(p.notes, note)
+	return p.files.Touch(ctx, p.noteFile(note))
+}
+
+func (p *permits) forgetTimelines(ctx context.Context) error {
+	for _, note := range p.notesWith(timelinePrefix) {
+		if err := p.dropNote(ctx, note); err != nil {
+			return err
+		}
+		p.notes = slices.DeleteFunc(p.notes, func(other string) bool { return other == note })
+	}
+	return nil
+}
+
+// generationDisks returns the disks whose timelines matter.
+func (d domain) generationDisks() []domainDisk {
+	if d.GenerationID == nil || !d.lasting() {
+		return nil
+	}
+	return d.ownDisks()
+}
+
+// noteTimelines notes the present timelines, and returns an image that the guest has also used on another.
+func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
+	for _, k := range h.domain.generationDisks() {
+		reply, err := h.ask(ctx, h.domain.label().Gateway, deviceproto.Request{Verb: deviceproto.Inspect, Image: k.image()})
+		if code := fault.CodeOf(err); code == fault.Usage || code == fault.NotFound {
+			continue // the gateway is of release 0.3.0, or qemu says what is missing
+		} else if err != nil {
+			return "", h.unserved(err)
+		}
+		if err := h.permits.noteTimeline(ctx, k.image(), reply.Timeline); err != nil {
+			return "", err
+		}
+		if reply.Timeline != "" && !h.permits.stayedOn(k.image(), reply.Timeline) {
+			changed = k.image()
+		}
+	}
+	return changed, nil
+}
+
+// checkGeneration fails if the guest needs a new generation ID. The hook cannot change the definition of a start.
+func (h *hook) checkGeneration(ctx context.Context) error {
+	changed, err := h.noteTimelines(ctx)
+	if changed == "" {
+		return err
+	}
+	return fault.New(fault.Busy, "%s needs a new generation ID, because %s may have gone back in time: `%s` starts it with one",
+		h.domain.Name, changed, hints.Command("guest", "start", h.domain.label().Directory))
+}
+
+// adoptTimelines replaces the notes of an earlier stay, for a guest that arrives while it runs.
+func (h *hook) adoptTimelines(ctx context.Context) error {
+	if err := h.permits.forgetTimelines(ctx); err != nil {
+		return err
+	}
+	return h.checkGeneration(ctx)
+}
+
+func (d directory) timeline(of domain, k domainDisk) string {
+	image, _ := d.image(k.Source.imageIn(of.label()))
+	return image.Timeline
+}
+
+// noteFirstTimelines covers the disks that a guest has got without the hook: by `guest protect`, or before an upgrade.
+func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain) error {
+	if of.GenerationID == nil {
+		return nil
+	}
+	p, err := host.permits(ctx, of.UUID)
+	for _, k := range of.generationDisks() {
+		if err == nil && len(p.notesWith(timelineStem(k.image()))) == 0 {
+			err = p.noteTimeline(ctx, k.image(), d.timeline(of, k))
+		}
+	}
+	return err
+}
+
+// renews reports whether a start renews the generation ID. It does unless the guest is known not to have gone back.
+func (s *starter) renews() bool {
+	return !s.atHome() || !s.active() && slices.ContainsFunc(s.local.generationDisks(), func(k domainDisk) bool {
+		return !s.permits.stayedOn(k.image(), s.dir.timeline(s.local.domain, k))
+	})
+}
+
+// withGeneration empties an ID that is to be renewed. libvirt then makes one when it defines the domain.
+func (s *starter) withGeneration(text string) string {
+	if !s.renews() {
+		return text
+	}
+	return editElements(text, func(string) string {
+		s.result.NewGeneration = true
+		return "<genid/>"
+	}, "domain genid")
+}

@@ -1,0 +1,71 @@
+package guest
+
+import (
+	"strings"
+	"testing"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+func hostsWithGenerationID(t *testing.T) (a, b *hookHost) {
+	t.Helper()
+	a, b = twoHookHosts(t)
+	a.xml = withFirstChild(a.xml, "domain", "<genid>"+webUUID+"</genid>")
+	b.xml, a.image.timeline = a.xml, "first"
+	return a, b
+}
+
+func (h *hookHost) startRenews(want bool) {
+	h.t.Helper()
+	d, err := parseDomain(h.xml)
+	h.must(err)
+	s := starter{stored: h.record(), local: defined{domain: d}, dir: directory{images: []api.Image{{Image: "vda", Timeline: h.image.timeline}}}}
+	s.permits, err = loadPermits(h.t.Context(), h.files, webUUID)
+	h.must(err)
+	if text := s.withGeneration(h.xml); strings.Contains(text, "<genid/>") != want || s.result.NewGeneration != want {
+		h.t.Fatalf("want a renewal: %t, in %s", want, text)
+	}
+}
+
+func TestGuestThatWentBackNeedsANewGenerationID(t *testing.T) {
+	a, b := hostsWithGenerationID(t)
+	a.startRenews(true)                       // nothing is known yet
+	a.must(a.call("prepare started prepare")) // a power cut
+	a.startRenews(false)
+	b.startRenews(true)
+	a.image.timeline = "" // of release 0.4.0
+	a.must(a.call("prepare started"))
+	a.startRenews(true)
+	a.image.timeline = "rolled back"
+	for _, start := range []string{"prepare", "prepare", "migrate prepare", "restore prepare"} {
+		a.startRenews(true)
+		a.refuses(fault.Busy, start)
+	}
+	a.xml = webXML()
+	a.must(a.call("prepare"))
+	a.startRenews(false)
+}
+
+func TestResyncToTheFormerTimelineGoesBackToo(t *testing.T) {
+	a, _ := hostsWithGenerationID(t)
+	a.must(a.call("prepare started"))
+	a.image.timeline = "forced"
+	a.must(a.call("release"))
+	a.image.timeline = "first"
+	a.refuses(fault.Busy, "prepare")
+}
+
+func TestMigrationReplacesTheTimelinesOfAnEarlierStay(t *testing.T) {
+	a, b := hostsWithGenerationID(t)
+	a.must(a.call("prepare started release"))
+	a.image.timeline = "second"
+	b.takeOver()
+	b.must(b.call("prepare started"))
+	a.qemuHas("-incoming")
+	a.must(a.call("migrate prepare started"))
+	b.must(b.call("release"))
+	a.startRenews(false)
+	a.image.timeline = "third"
+	a.refuses(fault.Busy, "prepare")
+}

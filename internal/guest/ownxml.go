@@ -1,0 +1,151 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"encoding/xml"
+	"html"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/guest/definition"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
+)
+
+// OwnXML is a definition that the operator has written. It is trusted, and so it is not filtered.
+type OwnXML struct{ domain }
+
+// declarationPattern finds the line that names an encoding, which editors do not keep true.
+var declarationPattern = regexp.MustCompile(`^<\?xml\s[^>]*>`)
+
+// ReadOwnXML reads a definition in UTF-8, or in UTF-16 with a byte order mark.
+func ReadOwnXML(from io.Reader) (*OwnXML, error) {
+	text, err := textfile.Read(from, record.DefinitionBytesMax)
+	if err != nil {
+		return nil, err
+	}
+	text = declarationPattern.ReplaceAllString(strings.TrimSpace(text), "")
+	if !strings.HasPrefix(strings.TrimSpace(text), "<") {
+		return nil, fault.New(fault.Usage, "it does not begin with XML: save only the standard output of --print-xml")
+	}
+	var root struct {
+		XMLName xml.Name `xml:"domain"`
+	}
+	d, err := parseDomain(text)
+	if err = cmp.Or(xml.Unmarshal([]byte(text), &root), err); err != nil {
+		return nil, fault.New(fault.Usage, "it is no definition of a libvirt domain: %w", err)
+	}
+	return &OwnXML{d}, nil
+}
+
+// name returns the name that the operator has chosen, if any.
+func (o *OwnXML) name() string {
+	if o == nil {
+		return ""
+	}
+	return strings.TrimSpace(o.Name)
+}
+
+// ownDefinition returns the operator's definition with the guest's identity and label, by which the hook knows it.
+func (s *starter) ownDefinition(ctx context.Context) (string, error) {
+	if err := s.checkOwnTakesEffect(ctx); err != nil {
+		return "", err
+	}
+	d, err := s.labelOwn()
+	if err != nil {
+		return "", err
+	}
+	if err := s.checkOwnDisks(d); err != nil {
+		return "", err
+	}
+	return d.text, s.checkOwnFirmware(ctx, d)
+}
+
+func (s *starter) checkOwnTakesEffect(ctx context.Context) error {
+	if s.options.DryRun {
+		return nil
+	}
+	if s.active() {
+		return fault.New(fault.Busy, "%s is %s already: shut it down, or leave --xml out", s.local.Name, s.local.state)
+	}
+	if !s.atHome() {
+		return nil
+	}
+	if saved, err := s.local.handle.HasManagedSave(ctx); err != nil || !saved {
+		return err
+	}
+	return fault.New(fault.Busy, "%s has saved memory, which brings its own definition: discard that with `%s`, or leave --xml out",
+		s.local.Name, hints.Words("virsh", "managedsave-remove", s.local.Name))
+}
+
+func (s *starter) labelOwn() (domain, error) {
+	own, as := s.options.Own, s.result
+	if id := strings.TrimSpace(own.UUID); id != "" && !strings.EqualFold(id, as.UUID) {
+		return domain{}, fault.New(fault.Usage, "the XML has the UUID %.40q, but the guest of %s has %s: if it is the right file, remove its <uuid>", id, s.dir.name, as.UUID)
+	}
+	if err := definition.CheckName(as.Name); err != nil {
+		return domain{}, err
+	}
+	const metadata = "domain metadata"
+	text := withoutElements(withPolicy(own.text, ""), "domain name", "domain uuid", labelPath, metadata+" {urn:tidemark:move:1}move")
+	identity := "<name>" + html.EscapeString(as.Name) + "</name><uuid>" + as.UUID + "</uuid>"
+	if withoutElements(text, metadata) == text {
+		identity += "<metadata/>"
+	}
+	text = withFirstChild(withFirstChild(text, "domain", identity), metadata, s.label().XML())
+	return parseDomain(withPolicy(s.withNotes(text), s.permits.policy(s.label())))
+}
+
+// checkOwnDisks refuses a file from before `guest protect`, or that of a clone's original. The guest would run on disks
+// that are outdated, or that its permit does not cover.
+func (s *starter) checkOwnDisks(d domain) error {
+	const remedy = "take the <disk> elements from the output of --print-xml"
+	next := record.Record{Disks: d.disks(d.label())}
+	for _, k := range d.Disks {
+		if name, found := k.Source.export(); found && s.isCopy && name.DirectoryName.String() == s.stored.Directory {
+			return fault.New(fault.Usage, "the XML names %s, which is a disk of the original guest: %s", name, remedy)
+		}
+	}
+	for _, had := range s.newest().Disks {
+		switch {
+		case had.Image == "", slices.ContainsFunc(next.Disks, func(k record.Disk) bool { return k.Image == had.Image }):
+		case slices.Contains(next.Disks, record.Disk{Target: had.Target}), len(d.ownDisks()) == 0:
+			return fault.New(fault.Usage, "the XML does not take the disk %s from %s at the socket %s: %s", had.Target, s.dir.name.Join(had.Image), d.label().Gateway, remedy)
+		default:
+			s.warn("the XML leaves out %s, which was the disk %s", s.dir.name.Join(had.Image), had.Target)
+		}
+	}
+	if s.result.Unprotected = next.Unprotected(); len(s.result.Unprotected) > 0 {
+		s.warn("these disks of the XML are not protected: %s", strings.Join(s.result.Unprotected, ", "))
+	}
+	return s.dir.checkDisks(next)
+}
+
+// checkOwnFirmware keeps the hook from replacing the firmware state of another domain.
+func (s *starter) checkOwnFirmware(ctx context.Context, d domain) error {
+	domains, err := s.host.domains(ctx)
+	if err != nil {
+		return err
+	}
+	file := d.nvramFile()
+	for _, other := range domains {
+		if other.UUID != d.UUID && file != "" && other.nvramFile() == file {
+			return fault.New(fault.Exists, "the domain %s uses the file %s: name another in the XML's <nvram>", other.Name, file)
+		}
+	}
+	uses := &definition.Definition{UEFI: strings.HasPrefix(file, nvramStem(d.Name)), TPM: d.tpmFile() != ""}
+	return checkLeftovers(ctx, s.host.Conn.Files(), uses, s.result, s.local.domain)
+}
+
+// withOwnDisks returns r with the further disks that the operator's definition has.
+func (s *starter) withOwnDisks(r record.Record) record.Record {
+	if own := s.options.Own; own != nil {
+		r.Disks = slices.Concat(r.Disks, slices.DeleteFunc(own.disks(s.label()), func(k record.Disk) bool { return slices.Contains(r.Disks, k) }))
+	}
+	return r
+}
