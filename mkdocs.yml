@@ -93,6 +93,7 @@ nav:
       - reference/gateways.md
       - reference/hypervisors.md
       - reference/guests.md
+      - reference/definitions.md
       - reference/paused-guests.md
       - reference/devices.md
       - reference/volumes.md

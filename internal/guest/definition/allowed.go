@@ -153,7 +153,8 @@ func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool
 			return true
 		}
 		seen[child.name] = true
-		emptied := c.filter(child, path+child.name+"/", omitted)
+		_, name := child.split()
+		emptied := c.filter(child, path+name+"/", omitted)
 		lost = lost || emptied
 		return emptied || c.checked
 	})

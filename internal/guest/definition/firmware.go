@@ -89,7 +89,9 @@ func (f firmware) install(root *element, o Options, omitted *omissions) error {
 	}
 	system, smm := root.child("os"), f.x86 && f.secure == "yes"
 	if smm {
-		root.ensure("features").ensure("smm").set("state", "on")
+		feature := root.ensure("features").ensure("smm")
+		omitted.compare(feature, newElement("smm", "state", "on"), "features/smm", "state")
+		feature.set("state", "on")
 	}
 	if len(o.Variables) == 0 { // any layout will do
 		f.letLibvirtChoose(system, listedLoaders(o.Capabilities), omitted)
