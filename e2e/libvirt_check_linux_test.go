@@ -130,8 +130,8 @@ func TestLibvirtCheckAndDrillLeaveTheHostAsItWas(t *testing.T) {
 	l.allFail("lacks /var/tmp/kernel")
 	west.shell("touch /var/tmp/kernel")
 	l.says(l.west.run("plan", "check", l.plan()), 0, "usb device of the host west1, which was not looked for")
-	l.edit(west, "s|/usr/share/OVMF/OVMF_CODE_4M.fd|/var/tmp/gone.fd|; s| firmware='efi'||; /<firmware>/,/firmware>/d")
-	l.allFail("lacks /var/tmp/gone.fd")
+	west.shell("mount -t tmpfs none /usr/share/OVMF") // only in its namespace; libvirt still lists those files
+	l.allFail("has no UEFI firmware")
 }
 
 // killCheckAt kills a check when it has sent west's libvirt a request with a text, and before it can send another.
