@@ -144,10 +144,19 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 		if b.ID != "" && (!b.AgeUnknown || !c.world.ClocksMoved()) {
 			demand(b.ID, b.AgeSeconds)
 		}
-		if b.Continuous != nil && b.Continuous.ID != "" {
-			demand(b.Continuous.ID, b.Continuous.AgeSeconds+row.Lag.Seconds)
+		if b.Continuous == nil || b.Continuous.ID == "" {
+			continue
+		}
+		if age := b.Continuous.AgeSeconds + row.Lag.Seconds; !c.wasEmpty(path.Dir(im.name), st.asked.Add(-seconds(age)-tolerance)) {
+			demand(b.Continuous.ID, age)
 		}
 	}
+}
+
+// wasEmpty reports whether a directory may have been without images since a time. There is then nothing to back up, and
+// its last moment does not age.
+func (c *Checker) wasEmpty(directory string, since time.Time) bool {
+	return !slices.ContainsFunc(c.imagesIn(directory), func(im *image) bool { return !im.Had(model.Absent(), model.Span{From: since}) })
 }
 
 func (c *Checker) readBackup(im *image, id string) (model.Content, error) {
