@@ -95,7 +95,7 @@ func (g Goal) decide(p *pair) decision {
 	if g.abandoned[p.name] != "" { // the request for that resync has chosen the history
 		g.Keep = cmp.Or(g.Keep, p.peer.Site)
 	}
-	return g.foreseeGateways(p, checkNodes(p, g.decideByRoles(p)))
+	return g.foreseeGateways(p, g.checkLogSpace(p, checkNodes(p, g.decideByRoles(p))))
 }
 
 // foreseeGateways returns d, unless the plan is being made, and a gateway would prevent the switch to which d leads.

@@ -46,6 +46,7 @@ type side struct {
 	// noJournalService is set if the only copy is at a node that cannot host a primary.
 	noJournalService bool
 	readAt           time.Time // when the status arrived
+	fullLog          string    // see [fullLog]
 }
 
 func (s *side) exists() bool  { return s.Role != "" }
@@ -131,15 +132,28 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	if b.Conn().ConnectedClusterName() != "" {
 		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks)) // a host checks again before it gives up a journal
 	}
+	full := fullLog(ctx, api.ToSite(b.Conn()), reports.Disks)
 	for _, d := range directories {
 		if scope.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) {
 			journal := func(i api.Instance) bool {
 				return i.Service == events.ServiceJournal && (i.Node == d.Node || d.Cluster != nil)
 			}
-			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal), readAt}
+			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal), readAt, full}
 		}
 	}
 	return l
+}
+
+// fullLog describes the disk that is too full for a site to record any change, if there is one. One server answers for the
+// site, so it is asked only if no node has room.
+func fullLog(ctx context.Context, site api.Target, disks map[string]api.Disk) string {
+	for _, d := range disks {
+		if d.FreeBytes >= d.ReserveBytes {
+			return ""
+		}
+	}
+	info, _ := api.LogInfo.Call(ctx, site, api.Nothing{}) // an external server does not reply
+	return info.FullDisk
 }
 
 // read reads one directory.
