@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"time"
 
 	"tidemark/e2e/sim/model"
@@ -31,6 +33,10 @@ type guest struct {
 	flushes   int   // how often it has flushed a write
 	ioError   error // the first since it was started
 	lastError error // also of an attempt to open the image
+	// undecided has the possible results of a write that failed without a quorum, on the content undecidedOn. That write can take
+	// effect until a later one is acknowledged, even if reads have not shown it.
+	undecided   []model.Content
+	undecidedOn model.Content
 }
 
 // StartGuest starts the guest of an image, at the first of some hosts that serves it for writing.
@@ -107,6 +113,10 @@ func (c *Checker) boot(im *image) error {
 	if err == nil {
 		c.world.Logf("guest", "%s at %s: finds %s", im.name, host.Name, content)
 		c.observe(im, content)
+		if content != g.undecidedOn {
+			g.undecided = nil
+		}
+		im.Offer(c.world.Now(), g.undecided...)
 		g.lastError = nil
 		err = c.work(context.Background(), im, disk, content)
 	}
@@ -182,18 +192,36 @@ func (c *Checker) write(ctx context.Context, im *image, disk *nbdclient.Conn, ol
 	offset, fua, zero := uint64(first)*model.SectorBytes, rand.N(8) == 0, rand.N(8) == 0
 	c.stamp++
 	stamp := c.stamp
-	next := old.With(first, count, stamp)
+	written, g := stamp, &im.guest
 	if zero {
-		next = old.With(first, count, 0)
+		written = 0
 	}
-	im.Offer(c.world.Now(), next)
+	next := old.With(first, count, written)
+	results := []model.Content{next}
+	for _, u := range g.undecided {
+		results = append(results, u.With(first, count, written))
+	}
+	im.Offer(c.world.Now(), results...)
 	if zero {
 		err = disk.Zero(ctx, offset, uint64(count)*model.SectorBytes, fua)
 	} else {
 		err = disk.WriteAt(ctx, next.Encode(first, count), offset, fua)
 	}
 	if err != nil {
+		if strings.Contains(err.Error(), "may still take effect") {
+			g.undecided, g.undecidedOn = append(g.undecided, results...), old
+		}
 		return old, fmt.Errorf("write #%d: %w", stamp, err)
+	}
+	g.undecided = nil
+	if len(results) > 1 {
+		im.Confirm(c.world.Now(), results...)
+		if next, err = readContent(ctx, disk); err != nil {
+			return old, err
+		}
+		if !slices.Contains(results, next) {
+			c.fail(lostWrite, "the guest of %s reads %s after its write #%d", im.name, next, stamp)
+		}
 	}
 	im.Confirm(c.world.Now(), next)
 	return next, nil
