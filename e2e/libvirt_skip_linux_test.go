@@ -56,6 +56,17 @@ func TestLibvirtSkippedDisk(t *testing.T) {
 	g.restart()
 }
 
+func TestLibvirtDrillNamesASkippedDisk(t *testing.T) {
+	l := newDrillLab(t)
+	d := libvirtDomain{name: "web", disks: 2}
+	l.define(d)
+	l.must(l.east, "guest", "protect", "web", "vms/web", "--skip", "vdb")
+	l.protectAndMirror("web")
+	named := d.file(1) + ") is skipped"
+	l.drill(0, named, l.write("a.toml", "scope = 'vms'\n"+checkOfCopy), "--report", l.path("page"))
+	l.check(unless(contains(textOf(l.path("page")), named), "the report does not name the disk"))
+}
+
 func TestLibvirtOldFilesAreRefused(t *testing.T) {
 	needLibvirt(t)
 	east := startSite(t, "east")
