@@ -117,13 +117,16 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 	if err != nil {
 		return err
 	}
+	return checkRoom(planned, overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks)
+}
+
+func checkRoom(planned []*admin.DirectoryRestore, disks map[string]api.Disk) error {
 	var needed, room uint64
 	for _, d := range planned {
 		needed += max(d.Backup.Bytes, 1) // an empty directory needs space too
 	}
-	disks := overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks
 	for _, d := range disks {
-		room += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes)
+		room += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
 	}
 	if len(disks) > 0 && needed > room {
 		return fault.New(fault.NoSpace, "the backups have %s, and this site has room for %s: free space, or restore fewer directories",
