@@ -79,6 +79,8 @@ type Goal struct {
 	Keep string
 	// Discard resyncs one directory at a time, and keeps no conflict images here. It needs Back.
 	Discard bool
+	// DryRun is set if only [Move.Check] will be called.
+	DryRun bool
 
 	// comesBack is set once the move has seen a directory for which another site was promoted over this one.
 	comesBack bool

@@ -63,6 +63,7 @@ func TestDecide(t *testing.T) {
 	earlier := func(s *side) { s.status.Split.PromotedOver.LastWrite, s.status.Split.PromotedOver.At = 4, 5 }
 	demoted := func(s *side) { s.status.Demoted, s.status.Primary = true, "" }
 	emptied := func(s *side) { s.status.Contents.Images, s.status.Primary = 0, "" }
+	fullLog := func(s *side) { s.fullLog = "full" }
 	drill := func(s *side) { s.DrillSince = 1 }
 	lagging := func(s *side) { s.status.Lag = api.Lag{Bytes: 1 << 30, Seconds: 60} }
 	state := func(name string) func(*side) { return func(s *side) { s.status.State = name } }
@@ -90,6 +91,9 @@ func TestDecide(t *testing.T) {
 		{"first sync", planned, replica(state(stateSyncing)), primary(), nil, Wait},
 		{"disconnected", planned, replica(state(stateDisconnected)), primary(), nil, Blocked},
 		{"full disk", planned, replica(), primary(), func(p *pair) { p.here.status.FullDisk = "full" }, Blocked},
+		{"full log there", planned, replica(), primary(fullLog), nil, Blocked},
+		{"a failed promotion gives it back", planned, replica(fullLog), replica(demoted), nil, Promote},
+		{"a dry run foresees that failure", Goal{DryRun: true}, replica(fullLog), replica(demoted), nil, Blocked},
 		{"no journal service", planned, replica(), primary(), func(p *pair) { p.here.noJournalService = true }, Blocked},
 		{"recovery there", planned, replica(), primary(), func(p *pair) { p.there.status.Recovery = &api.Recovery{} }, Wait},
 		{"a peer is silent", planned, replica(), primary(), silent, Blocked},

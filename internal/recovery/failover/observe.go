@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/admin"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/guest/record"
@@ -145,10 +146,10 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 }
 
 // fullLog describes the disk that is too full for a site to record any change, if there is one. One server answers for the
-// site, so it is asked only if no node has room.
+// site, and a cluster can do without that one, so it is asked only if no node has room.
 func fullLog(ctx context.Context, site api.Target, disks map[string]api.Disk) string {
 	for _, d := range disks {
-		if d.FreeBytes >= d.ReserveBytes {
+		if (diskspace.Store{Free: d.FreeBytes, Reserve: d.ReserveBytes}).Admits(diskspace.Recovery) {
 			return ""
 		}
 	}

@@ -35,11 +35,12 @@ func checkNodes(p *pair, d decision) decision {
 	return d
 }
 
-// checkLogSpace returns d, unless a site has no space to record the change of roles to which d leads.
+// checkLogSpace returns d, unless a site has no space to record the change of roles to which d leads. A real run tries the
+// promotion of a demoted directory all the same, because its failure gives the directory back to the other site.
 func (g Goal) checkLogSpace(p *pair, d decision) decision {
 	switches := d.step == Switch || g.announced == nil && !g.Force && slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step)
 	switch {
-	case p.here.fullLog != "" && (switches && !g.Discard || d.step == Promote || d.step == Force):
+	case p.here.fullLog != "" && (switches && !g.Discard || d.step == Promote && g.DryRun || d.step == Force):
 		return because(Blocked, "%s; free space on that disk, or enlarge it", p.here.fullLog).as(fault.NoSpace).try(hints.Command("df"))
 	case p.there.fullLog != "" && (switches && p.there.primary() || d.step == Overrule):
 		return because(Blocked, "at site %s, %s; free space on that disk, or enlarge it", p.peer.Site, p.there.fullLog).

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"context"
 	"slices"
 	"testing"
 
@@ -59,4 +60,15 @@ func TestDiscardsOneAtATime(t *testing.T) {
 	want("while the sync of a killed move runs")
 	first.step, first.here = Switch, replica()
 	want("afterwards", m.tasks[1])
+}
+
+func TestOneFullNodeDoesNotSpeakForItsCluster(t *testing.T) {
+	for free, want := range map[uint64]bool{0: true, 79: false} {
+		asked := false
+		site := api.TargetFunc(func(context.Context, api.Call) error { asked = true; return nil })
+		other := api.Disk{FreeBytes: free, ReserveBytes: 80}
+		if fullLog(t.Context(), site, map[string]api.Disk{"a": {ReserveBytes: 80}, "b": other, "c": other}); asked != want {
+			t.Errorf("with %d bytes free at the other nodes, a server was asked: %v", free, asked)
+		}
+	}
 }

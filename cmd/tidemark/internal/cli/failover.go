@@ -43,8 +43,7 @@ without progress. It exits with 0 only if all that it has not skipped is primary
 type moveFlags struct {
 	failover.Goal
 	planFlags
-	from   string
-	dryRun bool
+	from string
 }
 
 func newFailover(c *cli) *cobra.Command {
@@ -76,7 +75,7 @@ one does not fit twice, its copy here is deleted first. Try it with --dry-run.`)
 func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: name + " POOL[/DIR]", Short: short, Long: long + moveHelp + planMoveHelp}
 	cmd.Flags().StringVar(&f.from, "from-context", "", "`name` of the other site's context (default: the one with that site's identity)")
-	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "check and show the plan, but change nothing")
+	cmd.Flags().BoolVar(&f.DryRun, "dry-run", false, "check and show the plan, but change nothing")
 	f.define(cmd)
 	cmd.Flags().StringSliceVar(&f.Only, "only", nil, "move only these `directories` of the scope, as POOL/DIR with commas between")
 	c.yesFlag(cmd)
@@ -88,7 +87,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		if cmd.Flags().Changed("only") && (len(f.Only) == 0 || recovery != nil) {
 			return fault.New(fault.Usage, "--only needs at least one directory, and cannot be used with --plan")
 		}
-		if err := c.chooseOperator(ctx, f.dryRun); err != nil {
+		if err := c.chooseOperator(ctx, f.DryRun); err != nil {
 			return err
 		}
 		s, others := c.client(), c.otherSites(ctx)
@@ -117,7 +116,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 			recovery.Host = c.targetHypervisor()
 			return c.moveGuests(ctx, m, recovery, others, f, progress)
 		}
-		return c.move(ctx, m, f.dryRun, progress)
+		return c.move(ctx, m, f.DryRun, progress)
 	})
 	return cmd
 }

@@ -131,7 +131,7 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 	if progress.End(); err != nil {
 		return err
 	}
-	if f.dryRun || intended.Refused() {
+	if f.DryRun || intended.Refused() {
 		type ofDirectories = failover.Plan // a name that leaves the key "plan" to the recovery plan
 		return c.showIntended(intended, struct {
 			ofDirectories
