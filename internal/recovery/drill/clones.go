@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 
@@ -56,16 +57,16 @@ func (r *run) find(ctx context.Context) error {
 	return nil
 }
 
-// leaveOff drops the guests that the plan does not start. One that could not move still fails the drill.
+// leaveOff drops the guests that a fail-over would not start. One that could not move still fails the drill.
 func (r *run) leaveOff() {
 	for _, g := range r.remaining() {
 		name := g.source.Name
-		if !r.plan.KeepsOff(name) {
-			continue
-		}
-		if len(g.Problems) > 0 {
-			g.excluded = true
-		} else {
+		switch {
+		case len(g.Problems) > 0:
+			g.excluded = r.plan.KeepsOff(name)
+		case slices.ContainsFunc(g.Notes, func(note string) bool { return strings.HasPrefix(note, plan.OnlyDisks) }):
+			delete(r.guests, name) // the report has that warning of the check
+		case r.plan.KeepsOff(name):
 			delete(r.guests, name)
 			r.report.Notes = append(r.report.Notes, name+" was checked, but not booted: "+plan.KeptOff)
 		}

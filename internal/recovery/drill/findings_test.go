@@ -110,3 +110,12 @@ func TestReportSaysWhatWasNotTried(t *testing.T) {
 		}
 	}
 }
+
+func TestDrillCountsNoGuestThatAFailoverWouldNotStart(t *testing.T) {
+	r := checkedRun(t, "", plan.Readiness{Warnings: failover.Remarks{{Text: plan.OnlyDisks + "a clone", Names: []string{"vms/b"}}}})
+	r.leaveOff()
+	if r.reportOtherFindings(); r.guests["vms/a"] == nil || r.guests["vms/b"] != nil {
+		t.Errorf("the guests: %v", r.guests)
+	}
+	demandOnce(t, r.report, "vms/b: only the disks move")
+}

@@ -22,6 +22,9 @@ import (
 // dataAgeDefault is the age at which a replica is stale if the plan has no target.
 const dataAgeDefault = 15 * time.Minute
 
+// OnlyDisks begins the warning about a directory from which a move starts no guest.
+const OnlyDisks = "only the disks move: "
+
 // reachRemedy says how a move finds a site's hypervisors.
 const reachRemedy = "in the plan, name each site's hypervisors by URIs that work from this machine, " +
 	"or name none and store the remote site with `tidemark context add NAME --ssh root@HOST`"
@@ -132,18 +135,18 @@ func (a *assessment) checkGuest(g *member) {
 		a.problem(g, "%v", g.err)
 		return
 	default:
-		a.Warnings.Add(name, fmt.Sprintf("only the disks move: %v", g.err), "")
+		a.Warnings.Add(name, OnlyDisks+g.err.Error(), "")
 		return
 	}
 	if left := overview.LeftProtection(g.copy.status.Guest.GuestHolder); left != "" {
 		a.problem(g, "%s: run `guest start` or `guest retire` there", left)
 	}
-	disks := strings.Join(g.record.Unprotected(), ", ")
-	if !s.moves() { // its host may not have been able to store what it reports; a move stores that first
-		disks = cmp.Or(disks, g.copy.status.Guest.Unprotected)
-	}
-	if disks != "" {
-		a.problem(g, "%s", LacksDisks(disks))
+	// Its host may not have been able to store what it reports.
+	switch stored, reported := strings.Join(g.record.Unprotected(), ", "), g.copy.status.Guest.Unprotected; {
+	case stored != "", reported != "" && !s.moves():
+		a.problem(g, "%s", LacksDisks(cmp.Or(stored, reported)))
+	case reported != "": // the report may be outdated, and a planned move stores the truth before it checks again
+		a.Warnings.Add(name, "its host last reported that "+LacksDisks(reported), "")
 	}
 	if s.Plan.CheckOf(name, Failover).Agent && !g.needs.Agent && !s.Plan.KeepsOff(name) {
 		a.problem(g, "its check asks the guest agent, but %v", ErrNoAgent)

@@ -98,7 +98,7 @@ func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
 	case s.Plan.IsVolume(name):
 		r.Warnings.Add(row.Directory, lost, add)
 	case removed:
-		r.Problems.Add(row.Directory, lost+"; if that is meant, list it under volumes in the plan", add)
+		r.Problems.Add(row.Directory, lost+"; list it under volumes in the plan if that is meant, or else add it again", add)
 	default:
 		r.Problems.Add(row.Directory, lost, add)
 	}

@@ -63,3 +63,13 @@ func TestDryRunOfAFailbackJudgesOrSaysThatItCannot(t *testing.T) {
 		expectError(t, sumUp(append(r.Problems, r.Warnings...)), want)
 	}
 }
+
+func TestMoveNamesDisksThatWereOnlyReported(t *testing.T) {
+	w := newWorld(t, "volumes = 'iso'")
+	m := NewMove(Config{Action: Failover, Force: true}, w)
+	w.attach(m.survey)
+	_, _, err := m.Check(t.Context())
+	expectError(t, err, "")
+	m.member("vms/db").copy.status.Guest.Unprotected = "vdb"
+	expectError(t, sumUp(m.assess(true).Warnings), "stay at its host: vdb")
+}
