@@ -58,12 +58,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if o.Networks, err = s.networks(ctx, stored); err != nil {
 		return "", err
 	}
-	built, err := stored.Build(o)
-	if err != nil && s.lenient && len(o.Variables) > 0 {
-		s.warn("name a <loader> that fits the guest's UEFI variables, or it may not boot")
-		o.Variables = nil
-		built, err = stored.Build(o)
-	}
+	built, err := s.buildStored(stored, &o)
 	if err != nil {
 		return "", err
 	}
@@ -76,6 +71,17 @@ func (s *starter) build(ctx context.Context) (string, error) {
 		built.XML, err = s.keepLocalParts(ctx, built.XML, o)
 	}
 	return withPolicy(built.XML, s.permits.policy(s.label())), err
+}
+
+// buildStored takes the UEFI variables out of o if a draft cannot be built with them.
+func (s *starter) buildStored(stored *definition.Definition, o *definition.Options) (definition.Domain, error) {
+	built, err := stored.Build(*o)
+	if err == nil || !s.lenient || len(o.Variables) == 0 {
+		return built, err
+	}
+	s.warn("name a <loader> that fits the guest's UEFI variables, or it may not boot")
+	o.Variables = nil
+	return stored.Build(*o)
 }
 
 // keepLocalParts applies to the host's earlier definition only what has changed elsewhere. The rest, with all that the

@@ -1,6 +1,8 @@
 package guest
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"tidemark/internal/guest/definition"
@@ -24,5 +26,21 @@ func TestUnstoredTPMFailsChecksAndDrills(t *testing.T) {
 		if err := c.checkStateIsStored(stored); (err != nil) != c.fails || (len(c.result.Warnings) > 0) != c.warns {
 			t.Errorf("%s: %v, %q", name, err, c.result.Warnings)
 		}
+	}
+}
+
+func TestOnlyADraftIsBuiltWhenNoFirmwareFits(t *testing.T) {
+	stored, err := definition.Parse(`<domain type='kvm'><memory>1</memory><os><type>hvm</type><loader type='pflash'>/root/secret</loader></os></domain>`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, o := starter{}, definition.Options{Name: "web", UUID: webUUID, Variables: make([]byte, 512)}
+	if _, err := s.buildStored(stored, &o); !strings.Contains(fmt.Sprint(err), "no UEFI firmware") {
+		t.Fatalf("a start: %v", err)
+	}
+	s.lenient = true
+	draft, err := s.buildStored(stored, &o)
+	if err != nil || !strings.Contains(draft.XML, "firmware='efi'") || strings.Contains(draft.XML, "secret") || len(s.result.Warnings) != 1 {
+		t.Fatalf("a draft: %v, %q, %s", err, s.result.Warnings, draft.XML)
 	}
 }
