@@ -101,16 +101,13 @@ func TestLibvirtGuestThatGoesBackGetsANewGenerationID(t *testing.T) {
 		h.qemuIO("dc", 0, "write -f -P 7 1M 4k")
 		h.virsh("destroy", "dc")
 	}
-	wentBack := func(s *site, lost ...string) {
+	wentBack := func(s *site) {
 		t.Helper()
 		await(t, waitTimeout, "the hook refuses the old ID", func() error {
 			out, err := h.tryShell("virsh start dc")
 			h.check(unless(err != nil, "the guest has started with its old ID"))
 			return unless(contains(out, "needs a new generation ID"), "%s", out)
 		})
-		for _, image := range lost {
-			s.must("client", "clear", image)
-		}
 		h.guestSays(s, 0, "has a new generation ID", "start", "vms/dc")
 		ran(h, true)
 		h.virsh("start", "dc")
@@ -150,10 +147,10 @@ func TestLibvirtGuestThatGoesBackGetsANewGenerationID(t *testing.T) {
 	east.kill()
 	west.start()
 	west.must("failover", "vms", "--force", "--yes")
-	wentBack(west, "vms/dc/vda")
+	wentBack(west)
 	east.start()
 	east.mustUnless("the sites have not met", "failback", "vms", "--keep", "east", "--yes")
-	wentBack(east, "vms/dc/vda")
+	wentBack(east)
 
 	other := startLibvirtHost(t, "other", east)
 	for _, to := range []*libvirtHost{other, h} { // the second has an earlier definition

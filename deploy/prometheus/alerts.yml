@@ -942,6 +942,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is paused, and is never resumed, because its disks may have changed since"
           description: "Power the guest off, and start it again."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestNotStarted
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_not_started"})
+        for: 1m
+        labels: { severity: critical, condition: guest_not_started }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the start of a guest has failed, as for lack of a new generation ID, and is not tried again"
+          description: "Run `guest start` at its host. That starts the guest, or says what is in the way."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GuestPausesAgain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_pauses_again"})

@@ -67,8 +67,8 @@ func (d domain) generationDisks() []domainDisk {
 func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
 	for _, k := range h.domain.generationDisks() {
 		reply, err := h.ask(ctx, h.domain.label().Gateway, deviceproto.Request{Verb: deviceproto.Inspect, Image: k.image()})
-		if code := fault.CodeOf(err); code == fault.Usage || code == fault.NotFound {
-			continue // the gateway is of release 0.3.0, or qemu says what is missing
+		if cannotTell(err) || fault.CodeOf(err) == fault.NotFound { // qemu says what is missing
+			continue
 		} else if err != nil {
 			return "", h.unserved(err)
 		}
@@ -88,6 +88,7 @@ func (h *hook) checkGeneration(ctx context.Context) error {
 	if changed == "" {
 		return err
 	}
+	h.obstacle = "it needs a new generation ID"
 	return fault.New(fault.Busy, "%s needs a new generation ID, because %s may have gone back in time: `%s` starts it with one",
 		h.domain.Name, changed, hints.Command("guest", "start", h.domain.label().Directory))
 }

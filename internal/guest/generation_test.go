@@ -5,7 +5,10 @@ import (
 	"testing"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 )
 
 func hostsWithGenerationID(t *testing.T) (a, b *hookHost) {
@@ -68,4 +71,34 @@ func TestMigrationReplacesTheTimelinesOfAnEarlierStay(t *testing.T) {
 	a.startRenews(false)
 	a.image.timeline = "third"
 	a.refuses(fault.Busy, "prepare")
+}
+
+func TestGuestWithAGenerationIDStartsAtASitesOwnSocket(t *testing.T) {
+	a, _ := hostsWithGenerationID(t)
+	a.image.askErr = fault.New(fault.Denied, "no gateway: %w", &nbdclient.RefusedError{Reply: wire.RepErrUnsup})
+	a.must(a.call("prepare started"))
+	a.image.askErr = fault.New(fault.Denied, "a gateway that stops: %w", &nbdclient.RefusedError{Reply: wire.RepErrShutdown})
+	a.refuses(fault.NotReady, "prepare")
+}
+
+func TestAutostartThatIsRefusedAfterARollbackIsACondition(t *testing.T) {
+	for operation, detail := range map[string]string{"prepare": "generation ID", "restore": "memory"} {
+		a, _ := hostsWithGenerationID(t)
+		a.must(a.files.write(definitionFolder+"/web.xml", nil))
+		a.must(a.files.write(saveFolder+"/web.save", nil))
+		a.must(a.call("prepare started release"))
+		a.image.timeline, a.image.version = "rolled back", "rolled back"
+		a.refuses(fault.Busy, operation)
+		d, err := parseDomain(a.xml)
+		a.must(err)
+		found := (&repeater{hook: *a.hook()}).round(t.Context(), Host{}, []watched{{defined: defined{domain: d}, live: d}})
+		if len(found) != 1 || found[0].Kind != condition.GuestNotStarted || !strings.Contains(found[0].Detail, detail) {
+			t.Fatalf("%s: %+v", operation, found)
+		}
+		p, err := loadPermits(t.Context(), a.files, webUUID)
+		a.must(err)
+		a.must(p.forgetTimelines(t.Context()))
+		a.must(a.call("prepare"))
+		a.remembers("")
+	}
 }

@@ -64,6 +64,7 @@ type hook struct {
 	domain   domain
 	permits  *permits
 	peerWait string // why the start waits for other sites, if it does
+	obstacle string // why the start needs an operator, if no other condition would say so
 }
 
 func localHook() *hook {
@@ -188,7 +189,7 @@ func (h *hook) prepare(ctx context.Context) error {
 			if err := h.domain.refuseReplacements(h.domain.replacements(r, domain{})); err != nil && next == starting {
 				return err
 			}
-			if !h.permits.used(r.Permit) || h.givenUp() && next == starting {
+			if !h.permits.used(r.Permit) || (h.givenUp() || h.commanded()) && next == starting {
 				if err := h.acceptLosses(ctx); err != nil {
 					return err
 				}

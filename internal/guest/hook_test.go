@@ -35,6 +35,7 @@ type fakeExport struct {
 	awaited        deviceproto.Awaited
 	timeline       string // of every disk
 	awaitedErr     error
+	askErr         error
 }
 
 // lostExport is a session of an image with a loss.
@@ -117,7 +118,7 @@ func (h *hookHost) hook() *hook {
 		return h.image.awaited, h.image.awaitedErr
 	}
 	ask := func(context.Context, string, deviceproto.Request) (deviceproto.Reply, error) {
-		return deviceproto.Reply{Timeline: h.image.timeline}, nil
+		return deviceproto.Reply{Timeline: h.image.timeline}, h.image.askErr
 	}
 	return &hook{files: h.files, ask: ask, dial: dial, version: version, awaited: awaited}
 }
@@ -278,6 +279,19 @@ func TestHookEndsLossesOnlyForAnUnusedPermitAndNotesThem(t *testing.T) {
 	}
 	a.takeOver()
 	if a.must(a.call("prepare")); a.image.losses["vda"] != 0 || !a.files.exists(note) {
+		t.Fatalf("the losses %v remain, or were not noted", a.image.losses)
+	}
+}
+
+func TestGuestStartAtHomeEndsLossesUnlessItRestoresMemory(t *testing.T) {
+	a, _ := twoHookHosts(t)
+	a.must(a.call("prepare started release"))
+	a.image.losses = map[string]int{"vda": 1}
+	a.must(a.files.write(commandFile(webUUID), nil))
+	if a.must(a.call("restore prepare release")); a.image.losses["vda"] != 1 {
+		t.Fatal("a loss was hidden from saved memory")
+	}
+	if a.must(a.call("prepare")); a.image.losses["vda"] != 0 || !a.files.exists(permitFolder+"/"+webUUID+"-"+lossNote) {
 		t.Fatalf("the losses %v remain, or were not noted", a.image.losses)
 	}
 }

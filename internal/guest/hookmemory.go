@@ -38,10 +38,13 @@ func (h *hook) noteDisks(ctx context.Context, reason string) error {
 
 // checkMemory fails if the guest's firmware state or one of its disks is known to have changed since it stopped.
 func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
-	outdated := fault.New(fault.Busy, "the disks of %s have changed since its memory was saved: `%s` boots it without that memory",
-		h.domain.Name, hints.Words("virsh", "start", "--force-boot", h.domain.Name))
+	outdated := func() error {
+		h.obstacle = "its disks have changed since its memory was saved"
+		return fault.New(fault.Busy, "the disks of %s have changed since its memory was saved: `%s` boots it without that memory",
+			h.domain.Name, hints.Words("virsh", "start", "--force-boot", h.domain.Name))
+	}
 	if !h.permits.basedOn(r) {
-		return outdated
+		return outdated()
 	}
 	file := h.files.path(h.permits.noteFile(disksNote))
 	text, err := os.ReadFile(file)
@@ -57,7 +60,7 @@ func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
 		case err != nil:
 			return err
 		case version != noted:
-			return outdated
+			return outdated()
 		}
 	}
 	return nil

@@ -111,7 +111,8 @@ func (h *hook) startTimeout() time.Duration {
 	return min(h.timeout, hurriedTimeout)
 }
 
-// conclude remembers a start whose step has failed only for now. Any other outcome replaces a remembered start.
+// conclude remembers a start whose step has failed only for now, or at an obstacle. Any other outcome replaces a
+// remembered start.
 func (h *hook) conclude(ctx context.Context, operation string, err error) error {
 	d := h.domain
 	if operation == "restore" {
@@ -119,6 +120,9 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 			return nil
 		}
 		defer func() { _ = h.enter(starting) }() // no "release" follows, and the next start may be a plain one
+	}
+	if h.obstacle != "" && h.repeatable() { // nobody sees the refusal of an autostart
+		return errors.Join(err, h.files.remember(rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: h.obstacle, Failed: true}))
 	}
 	if !passing(err) {
 		return errors.Join(err, h.files.forgetStart(d.Name))

@@ -72,7 +72,9 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 			continue
 		}
 		d, kind := domains[i], condition.GuestAwaitsSite
-		if s.ForPeers {
+		if s.Failed {
+			kind = condition.GuestNotStarted
+		} else if s.ForPeers {
 			kind = condition.GuestAwaitsPeers
 		}
 		troubles = append(troubles, d.trouble(kind, s.Reason))
@@ -148,7 +150,7 @@ func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle
 	case fault.CodeOf(err) == fault.Fenced:
 		r.forget(d.Name, err.Error())
 	default:
-		s.Reason, s.ForPeers, s.Failed = "it has failed, and is not tried again: "+strings.Join(strings.Fields(err.Error()), " "), false, true
+		s.Reason, s.ForPeers, s.Failed = strings.Join(strings.Fields(err.Error()), " "), false, true
 		r.log.Error("a remembered start has failed", "domain", d.Name, "error", errors.Join(err, h.files.remember(s.rememberedStart)))
 	}
 	r.refresh()

@@ -97,6 +97,7 @@ const (
 	GuestRunsTwice       Name = "guest_runs_twice"
 	GuestPaused          Name = "guest_paused"
 	GuestNotResumed      Name = "guest_not_resumed"
+	GuestNotStarted      Name = "guest_not_started"
 	GuestPausesAgain     Name = "guest_pauses_again"
 	GuestIOErrors        Name = "guest_io_errors"
 	GuestAwaitsSite      Name = "guest_awaits_site"
@@ -443,6 +444,10 @@ func hypervisorRows() []Condition {
 		Name: GuestNotResumed, Rank: Broken, From: Hosts, Alert: "GuestNotResumed",
 		Summary: "a guest is paused, and is never resumed, because its disks may have changed since",
 		Do:      "Power the guest off, and start it again.",
+	}, {
+		Name: GuestNotStarted, Rank: Broken, From: Hosts, Alert: "GuestNotStarted", For: time.Minute,
+		Summary: "the start of a guest has failed, as for lack of a new generation ID, and is not tried again",
+		Do:      "Run `guest start` at its host. That starts the guest, or says what is in the way.",
 	}, {
 		Name: GuestPausesAgain, Rank: Broken, From: Hosts, Alert: "GuestPausesAgain",
 		Summary: "a guest pauses again as soon as it is resumed",

@@ -44,7 +44,11 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 
 		condition.GuestAwaitsSite: {
 			"has not started yet",
-			"bring back its gateway and its site, and it starts by itself" + Or + "if the start has failed, mend the cause, and " + there + g.virsh("start") + cancelStart,
+			"bring back its gateway and its site, and it starts by itself" + cancelStart,
+		},
+		condition.GuestNotStarted: { // a whole command would be directed to this site, which may have only a replica
+			"has failed to start, and stays off",
+			"start it, or learn what is in the way, " + there + "`" + hints.Words("guest", "start", g.directory) + "`" + cancelStart,
 		},
 		condition.GuestAwaitsPeers: { // status would offer a whole command for pasting, and this one needs thought
 			"starts once the other sites have answered",
