@@ -69,7 +69,7 @@ func TestTheScriptRefusesANamesakeOnlyIfTheProgramDoes(t *testing.T) {
 		name, operation, exit string
 		refused               bool
 	}{{"our web", "prepare", "5", true}, {"our web", "prepare", "0", false}, {"our web", "prepare", "127", false}, {"our web", "restore", "5", false}, {"*", "prepare", "5", false}} {
-		text := "tidemark() { return " + c.exit + "; }\n" + strings.ReplaceAll(string(script), permitFolder, root.path(permitFolder))
+		text := "env() { return " + c.exit + "; }\n" + strings.ReplaceAll(string(script), permitFolder, root.path(permitFolder))
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", text, "hook", c.name, c.operation)
 		cmd.Stdin = strings.NewReader("<domain><uuid>new</uuid></domain>")
 		if out, err := cmd.CombinedOutput(); (err != nil) != c.refused {
