@@ -1,9 +1,12 @@
 # The guests, and the checks of what they write. witness.service at both hosts appends to $work/records:
-#   TIME HOST GUEST BOOT NUMBER ERRORS
+#   TIME HOST GUEST BOOT NUMBER ERRORS [UEFI-MARKS TPM-MARKS]
 # $work/given-up has those of its lines that Tidemark has reported as lost, or was told to roll back.
 
 GUESTS=(web db)
 FIRST_RECORD=98304 # the sector, as in guest-init
+declare -A OPTIONS=() # further options of virt-install, by guest
+# The guests' boot loader is not signed.
+UEFI_AND_TPM='--boot firmware=efi,firmware.feature0.name=secure-boot,firmware.feature0.enabled=no --tpm default'
 
 new_guests() {
 	local guest file address=10
@@ -13,10 +16,16 @@ new_guests() {
 		echo "$guest 192.168.122.$address" | dd of="$work/guest.raw" seek=$((FIRST_RECORD - 1)) conv=sync,notrunc status=none
 		qemu-img convert -f raw -O qcow2 "$work/guest.raw" "$work/east$file"
 		on east "virt-install --quiet --name $guest --memory 256 --vcpus 1 --osinfo debian11 --import --disk $file \
-			--graphics vnc --autostart --noautoconsole
+			--graphics vnc --autostart --noautoconsole ${OPTIONS[$guest]-}
 			virsh dumpxml --inactive $guest >$guest-unprotected.xml"
 	done
 	rm "$work/guest.raw"
+}
+
+# new_empty_guest HOST NAME OPTIONS starts a guest without a system.
+new_empty_guest() {
+	on "$1" "virt-install --quiet --name $2 --memory 128 --vcpus 1 --osinfo debian11 --import --disk size=0.0078125 \
+		--graphics vnc --noautoconsole $3"
 }
 
 # records_since TIME HOST GUEST

@@ -3,8 +3,8 @@
 
 HOST_PACKAGES=systemd,systemd-sysv,dbus,libpam-systemd,udev,kmod,procps,iproute2,iptables,openssh-server,openssh-client
 HOST_PACKAGES+=,ca-certificates,jq,libvirt-daemon-system,libvirt-clients,qemu-system-x86,qemu-utils,dnsmasq-base,virtinst
-HOST_PACKAGES+=,netcat-openbsd,apparmor,needrestart,e2fsprogs
-HOST_ROOT=$CACHE/root-$(cksum <<<$HOST_PACKAGES | cut -d' ' -f1)
+HOST_PACKAGES+=,netcat-openbsd,apparmor,needrestart,e2fsprogs,ovmf,swtpm-tools
+ROOTS=$CACHE/roots-$(cksum <<<$HOST_PACKAGES | cut -d' ' -f1) # has a folder for each release of Debian
 declare -A NUMBER=([east]=1 [west]=2) # the end of a host's addresses
 
 # eventually COMMAND... repeats a command until it succeeds, for $within seconds at most.
@@ -17,12 +17,16 @@ eventually() {
 }
 
 systemd_of() { [[ -e $work/$1.pid ]] && pgrep -P "$(<"$work/$1.pid")" -x systemd; }
-is_off() { ! systemd_of "$1" >/dev/null; }
+is_off() { ! is_emulated "$1" && ! systemd_of "$1" >/dev/null; }
 
 # on HOST SCRIPT runs a script as root.
 on() {
-	timeout --foreground 600 nsenter --all --target "$(systemd_of "$1")" \
-		env -i PATH=/usr/sbin:/usr/bin HOME=/root SHELL=/bin/bash LANG=C.UTF-8 bash -eo pipefail -c "cd; $2"
+	local shell=(env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin HOME=/root SHELL=/bin/bash LANG=C.UTF-8 bash -eo pipefail -c "cd; $2")
+	if is_emulated "$1"; then
+		log_in "$1" "${shell[*]@Q}"
+	else
+		timeout --foreground 600 nsenter --all --target "$(systemd_of "$1")" "${shell[@]}"
+	fi
 }
 
 # Both hosts keep their carrier, and the link stays as it is through their reboots.
@@ -62,18 +66,22 @@ stop_host() {
 shut_down() { stop_host RTMIN+4 "$1"; }
 cut_power() { stop_host KILL "$1"; }
 
+# make_host_root RELEASE
 make_host_root() {
-	[[ ! -d $HOST_ROOT ]] || return 0
-	rm -rf --one-file-system "$HOST_ROOT.new"
+	local root=$ROOTS/$1
+	[[ ! -d $root ]] || return 0
+	rm -rf --one-file-system "$root.new"
+	mkdir -p "$ROOTS"
 	unshare --mount mmdebstrap --quiet --variant=apt --include=$HOST_PACKAGES --dpkgopt=force-unsafe-io \
-		--dpkgopt='path-exclude=/usr/share/locale/*' --aptopt='Acquire::Check-Date "false"' bookworm "$HOST_ROOT.new"
-	mv "$HOST_ROOT.new" "$HOST_ROOT"
+		--dpkgopt='path-exclude=/usr/share/locale/*' --aptopt='Acquire::Check-Date "false"' "$1" "$root.new"
+	mv "$root.new" "$root"
 }
 
-# new_host HOST PACKAGE boots a host with the package in root's folder. It has a file system of its own, which a stage can fill.
-new_host() {
+# install_host HOST PACKAGE RELEASE leaves the package in root's folder. The host has a file system of its own, which a stage can fill.
+install_host() {
 	local root=$work/$1
-	mkfs.ext4 -q -d "$HOST_ROOT" "$root.disk" 8G >/dev/null
+	make_host_root "$3"
+	mkfs.ext4 -q -d "$ROOTS/$3" "$root.disk" 8G >/dev/null
 	mount --mkdir -o loop,nobarrier,noinit_itable "$root.disk" "$root"
 	cp "$2" "$root/root"
 	echo "$1" >"$root/etc/hostname"
@@ -81,35 +89,51 @@ new_host() {
 	sed -i 's/^hosts:.*/hosts: files/' "$root/etc/nsswitch.conf"
 	: >"$root/etc/resolv.conf"
 	start_dns "$1"
+	mkdir -p "$root/etc/libvirt/qemu/networks/autostart"
+	ln -s ../default.xml "$root/etc/libvirt/qemu/networks/autostart/"
+	install -D -m 600 "$work/key.pub" "$root/root/.ssh/authorized_keys"
+	[[ $1 == east ]] || install -m 600 "$work/key" "$root/root/.ssh/id_ed25519"
+}
+
+# new_host HOST PACKAGE [RELEASE]
+new_host() {
+	local root=$work/$1
+	install_host "$1" "$2" "${3:-bookworm}"
 	echo 'cgroup_controllers = []' >>"$root/etc/libvirt/qemu.conf" # those of version 1 are read-only in a container
 	cp .ci/kvm/*.service "$root/etc/systemd/system"
 	systemctl --quiet --root "$root" enable bridges.service witness.service
 	power_on "$1"
-	on "$1" 'virsh -q net-autostart default; virsh -q net-start default'
 }
 
-# new_hosts PACKAGE replaces the hosts by what the guide starts from.
-new_hosts() {
+# Replaces the hosts by an empty network.
+new_network() {
 	remove_hosts
 	touch "$work"/{records,given-up}
+	ssh-keygen -q -t ed25519 -N '' -f "$work/key"
 	ip netns add "$network-switch"
 	ip -n "$network-switch" link add switch up type bridge
-	new_host east "$1"
+}
+
+first_login() { eventually on west 'ssh -q -o StrictHostKeyChecking=accept-new root@east.example.org true'; }
+
+# new_hosts PACKAGE [EAST'S RELEASE] [WEST'S RELEASE] replaces the hosts by what the guide starts from.
+new_hosts() {
+	new_network
+	new_host east "$1" "${2-}"
 	new_guests
-	new_host west "$1"
-	on west 'ssh-keygen -q -t ed25519 -N "" -f ~/.ssh/id_ed25519'
-	install -D -m 600 "$work/west/root/.ssh/id_ed25519.pub" "$work/east/root/.ssh/authorized_keys"
-	on west 'ssh -q -o StrictHostKeyChecking=accept-new root@east.example.org true'
+	new_host west "$1" "${3-}"
+	first_login
 	await_records east
 }
 
 remove_hosts() {
 	local host cgroup
 	for host in east west; do
+		! is_emulated $host || end_emulation $host
 		is_off $host || cut_power $host
 		! mountpoint -q "$work/$host" || umount "$work/$host"
 		[[ ! -d $work/$host ]] || rmdir "$work/$host"
-		rm -f "$work/$host".{disk,console,pid}
+		rm -f "$work/$host".{disk,console,pid,qemu}
 	done
 	for host in east west switch; do
 		[[ ! -e /run/netns/$network-$host ]] || ip netns delete "$network-$host"
@@ -117,5 +141,5 @@ remove_hosts() {
 	for cgroup in $(own_cgroups); do
 		[[ ! -d $cgroup/$network ]] || eventually find "$cgroup/$network" -type d -delete
 	done
-	rm -f "$work"/{records,given-up}
+	rm -f "$work"/{records,given-up,key,key.pub}
 }

@@ -143,7 +143,7 @@ stage_reboot_without_dns() {
 fail_over_by_force() {
 	local began=$EPOCHSECONDS guest period
 	follow 'If east is lost'
-	on_screen '[y/N] ...'
+	! grep -qF '[y/N]' "$work/screen" || fail 'the fail-over has asked, although east is silent'
 	for guest in "${GUESTS[@]}"; do
 		period=$(sed -En "s|^vms/$guest +forced .*any writes of the last ([0-9.ms]+).*|\1|p" "$work/screen")
 		[[ -n $period ]] || fail "the fail-over does not say what $guest has lost"
