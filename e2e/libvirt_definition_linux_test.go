@@ -47,7 +47,7 @@ func TestLibvirtAcceptsFilteredGuests(t *testing.T) {
 		}
 		out, err := h.tryVirsh("define", "--validate", h.write("built.xml", built.XML))
 		if err == nil {
-			err = conn.Judge(t.Context(), built.XML)
+			err = conn.Validate(t.Context(), built.XML)
 		}
 		if err != nil || !complete {
 			t.Errorf("%s: %v %s%s; left out: %s", c.options, err, printed, out, named)

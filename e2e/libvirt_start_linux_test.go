@@ -82,7 +82,7 @@ func TestLibvirtPlanReplacesMachineAndCPU(t *testing.T) {
 	p.home.definitionHas("g01", machine, "Conroe")
 }
 
-func TestLibvirtGuestThatGoesBackGetsANewGenerationID(t *testing.T) {
+func TestLibvirtGuestThatGoesBackGetsAnotherGenerationID(t *testing.T) {
 	needLibvirt(t)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	east, west := pair(t)

@@ -67,7 +67,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	}
 	if s.result.Omitted = built.Omitted; s.local.handle != nil {
 		o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
-		o.Libvirt = stored.Libvirt(o.Libvirt) // nobody has removed what the other host's libvirt could not hold
+		o.Libvirt = stored.Libvirt(o.Libvirt) // the operator has not removed what the other host's libvirt could not hold
 		built.XML, err = s.keepLocalParts(ctx, built.XML, o)
 	}
 	return withPolicy(built.XML, s.permits.policy(s.label())), err

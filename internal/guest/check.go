@@ -26,7 +26,7 @@ func (s *starter) check(ctx context.Context) error {
 		return err
 	}
 	if !s.atHome() || !s.active() { // or else a start leaves it alone
-		if err := s.judge(ctx, text); errors.Is(err, hypervisor.ErrUnreachable) {
+		if err := s.validate(ctx, text); errors.Is(err, hypervisor.ErrUnreachable) {
 			return err
 		} else if err != nil {
 			return s.withWayPast(err)
@@ -39,9 +39,9 @@ func (s *starter) check(ctx context.Context) error {
 	return s.withoutHook()
 }
 
-// judge finds what would keep the host from starting a definition.
-func (s *starter) judge(ctx context.Context, text string) error {
-	if d, err := definition.Parse(text); err == nil { // libvirt judges what only an operator may write
+// validate finds what would keep the host from starting a definition.
+func (s *starter) validate(ctx context.Context, text string) error {
+	if d, err := definition.Parse(text); err == nil { // libvirt validates what only an operator may write
 		if err := s.host.checkCPU(ctx, d); err != nil {
 			return fault.New(fault.NotReady, "the host %s cannot provide its CPU: %w", s.result.Host, err)
 		}
@@ -57,7 +57,7 @@ func (s *starter) judge(ctx context.Context, text string) error {
 	if missing := has.missing(n); len(missing) > 0 {
 		return fault.New(fault.NotFound, "the host %s lacks %s", s.result.Host, strings.Join(missing, ", and "))
 	}
-	if err := s.host.Conn.Judge(ctx, text); err != nil {
+	if err := s.host.Conn.Validate(ctx, text); err != nil {
 		return fault.New(fault.NotReady, "libvirt at the host %s refuses its definition: %w", s.result.Host, err)
 	}
 	for _, d := range n.Devices.All {

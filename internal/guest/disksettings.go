@@ -19,8 +19,12 @@ func (d diskDriver) note() string {
 	}
 	var set []string
 	for _, s := range [][2]string{
-		{"cache", d.Cache}, {"io", d.IO}, {"discard", d.Discard},
-		{"copy_on_read", d.CopyOnRead}, {"discard_no_unref", d.DiscardNoUnref}, {"metadata_cache", cacheBytes},
+		{"cache", d.Cache},
+		{"io", d.IO},
+		{"discard", d.Discard},
+		{"copy_on_read", d.CopyOnRead},
+		{"discard_no_unref", d.DiscardNoUnref},
+		{"metadata_cache", cacheBytes},
 	} {
 		if s[1] != "" {
 			set = append(set, s[0]+":"+s[1])

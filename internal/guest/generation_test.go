@@ -31,7 +31,7 @@ func (h *hookHost) startRenews(want bool) {
 	}
 }
 
-func TestGuestThatWentBackNeedsANewGenerationID(t *testing.T) {
+func TestGuestThatWentBackNeedsAnotherGenerationID(t *testing.T) {
 	a, b := hostsWithGenerationID(t)
 	a.startRenews(true)                       // nothing is known yet
 	a.must(a.call("prepare started prepare")) // a power cut

@@ -104,7 +104,7 @@ func (has supplies) missing(n needs) (all []string) {
 // file returns what must exist before the device starts, or "".
 func (d neededDevice) file() string {
 	number := func(text string) uint64 {
-		n, _ := strconv.ParseUint(text, 0, 32) // libvirt has judged it, and takes a missing one for 0
+		n, _ := strconv.ParseUint(text, 0, 32) // libvirt has validated it, and takes a missing one for 0
 		return n
 	}
 	switch s, a := d.Source, d.Source.Address; {

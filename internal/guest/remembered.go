@@ -121,7 +121,7 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 		}
 		defer func() { _ = h.enter(starting) }() // no "release" follows, and the next start may be a plain one
 	}
-	if h.obstacle != "" && h.repeatable() { // nobody sees the refusal of an autostart
+	if h.obstacle != "" && h.repeatable() { // no operator sees the refusal of an autostart
 		return errors.Join(err, h.files.remember(rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: h.obstacle, Failed: true}))
 	}
 	if !passing(err) {

@@ -117,7 +117,7 @@ func TestHookRefusesAFileInPlaceOfAnImage(t *testing.T) {
 	a.must(a.call("prepare"))
 }
 
-func TestHookKnowsOldXMLUnderANewUUID(t *testing.T) {
+func TestHookKnowsOldXMLUnderAnotherUUID(t *testing.T) {
 	a, _ := twoHookHosts(t)
 	for _, file := range []string{"/old", "/reused", oldMarker(webUUID, "web", "/old"), oldMarker(webUUID, "web", "/reused"), oldMarker(webUUID, "web", "52:54")} {
 		a.must(a.files.Touch(t.Context(), file))

@@ -13,7 +13,7 @@ const (
 )
 
 // addition is an allowed part that libvirt has learnt since 9.0. An earlier one refuses it, or drops it without a word.
-// Models of devices that somebody chose are not listed: the guest may need them, so libvirt's refusal stands.
+// Models of devices that the operator chose are not listed: the guest may need them, so libvirt's refusal stands.
 type addition struct {
 	since     uint64
 	path      string

@@ -64,9 +64,9 @@ func (c *Conn) Define(ctx context.Context, xml string) (*Domain, error) {
 // USB devices up, and asks numad.
 var resolvedAtStart = regexp.MustCompile(`(?s)<hostdev\s[^>]*type=['"]usb['"].*?</hostdev>|<numatune>.*?</numatune>|\splacement=['"]auto['"]`)
 
-// Judge fails if libvirt would not define the domain, or could not make qemu's command line for it. libvirt keeps nothing
+// Validate fails if libvirt would not define the domain, or could not make qemu's command line for it. libvirt keeps nothing
 // of it and calls no hook, so a domain of the same name or UUID is not affected. It does not look for files or networks.
-func (c *Conn) Judge(ctx context.Context, xml string) error {
+func (c *Conn) Validate(ctx context.Context, xml string) error {
 	xml = resolvedAtStart.ReplaceAllString(xml, "")
 	_, err := call(ctx, c, func() (string, error) { return c.rpc.ConnectDomainXMLToNative("qemu-argv", xml, 0) })
 	return err

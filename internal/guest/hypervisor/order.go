@@ -19,7 +19,7 @@ const (
 	procedureScreenshot = 211
 )
 
-// go-libvirt has no public way to the connection behind a URI.
+// go-libvirt has no public way to the connection for a URI.
 //
 //go:linkname dialerForURI github.com/digitalocean/go-libvirt.dialerForURI
 func dialerForURI(*url.URL) (socket.Dialer, error)

@@ -87,7 +87,7 @@ func (g *candidate) assessStart(started guest.Started, uri string) {
 	}
 }
 
-// withRealNames words a message about the copy as the check does. The copy is gone when somebody reads it.
+// withRealNames words a message about the copy as the check does. The copy is gone when the operator reads it.
 func (g *candidate) withRealNames(text, domain string) string {
 	return strings.NewReplacer(domain, g.definition.Name, g.clone.String(), g.source.Name).Replace(text)
 }

@@ -52,7 +52,7 @@ func TestDrillFindsWhatTheCheckFinds(t *testing.T) {
 	}
 }
 
-func TestDryRunOfAFailbackJudgesOrSaysThatItCannot(t *testing.T) {
+func TestDryRunOfAFailbackValidatesOrSaysThatItCannot(t *testing.T) {
 	for noContext, want := range map[bool]string{false: "injected", true: "checked only when"} {
 		w := newWorld(t, "volumes = 'iso'")
 		w.noContext, w.errors["start db@west1"], w.errors["start db@west2"] = noContext, errInjected, errInjected

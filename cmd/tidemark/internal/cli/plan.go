@@ -37,7 +37,7 @@ func newPlan(c *cli) *cobra.Command {
 		Use: "check FILE", Short: "Find what would keep a plan's guests from starting at this site", Args: takes(1, 1),
 		Long: `Compares a recovery plan with this site's replicas and hypervisors. It finds missing
 networks, gateways and hooks, too little memory, CPU models, names that are taken, stale
-replicas, unprotected disks, and guests without a stored definition. libvirt judges
+replicas, unprotected disks, and guests without a stored definition. libvirt validates
 the definition with which each guest would start.
 
 Send it to the site that would take over. It changes nothing, needs no other site, and
