@@ -156,7 +156,7 @@ func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 // wasEmpty reports whether a directory may have been without images since a time. There is then nothing to back up, and
 // its last moment does not age.
 func (c *Checker) wasEmpty(directory string, since time.Time) bool {
-	return !slices.ContainsFunc(c.imagesIn(directory), func(im *image) bool { return !im.Had(model.Absent(), model.Span{From: since}) })
+	return model.AbsentTogether(since, lists.Map(c.imagesIn(directory), func(im *image) *model.History { return im.History })...)
 }
 
 func (c *Checker) readBackup(im *image, id string) (model.Content, error) {

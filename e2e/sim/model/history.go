@@ -108,6 +108,21 @@ func (h *History) Had(c Content, s Span) bool {
 	return slices.ContainsFunc(h.versions, func(v *version) bool { return s.has(v) && v.content == c })
 }
 
+// AbsentTogether reports whether there may have been a moment since a time at which none of the images existed.
+func AbsentTogether(since time.Time, images ...*History) bool {
+	moments, absent := []time.Time{since}, Absent()
+	for _, h := range images {
+		for _, v := range h.versions {
+			if v.content == absent && v.offered.After(since) {
+				moments = append(moments, v.offered)
+			}
+		}
+	}
+	return slices.ContainsFunc(moments, func(at time.Time) bool {
+		return !slices.ContainsFunc(images, func(h *History) bool { return !h.Had(absent, Span{From: at, To: at}) })
+	})
+}
+
 // FirstMissed returns when the first change was flushed that a copy with this content lacks. It ignores changes up to a
 // time. It returns zero if there is none.
 func (h *History) FirstMissed(c Content, after time.Time) (first time.Time) {

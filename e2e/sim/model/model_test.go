@@ -19,8 +19,24 @@ func TestDecodeNoticesTornAndMisplacedSectors(t *testing.T) {
 	}
 }
 
+func at(second int64) time.Time { return time.Unix(second, 0) }
+
+func TestAbsentTogether(t *testing.T) {
+	early, late := NewHistory(), NewHistory()
+	early.Confirm(at(10), Content{1})
+	late.Confirm(at(20), Content{2})
+	early.Confirm(at(30), Absent())
+	if AbsentTogether(at(15), early, late) || !AbsentTogether(at(5), early, late) {
+		t.Error("both were absent only until second 10")
+	}
+	late.Confirm(at(40), Absent())
+	late.Confirm(at(50), Content{3})
+	if !AbsentTogether(at(15), early, late) {
+		t.Error("both were absent from second 40 to 50")
+	}
+}
+
 func TestHistory(t *testing.T) {
-	at := func(second int64) time.Time { return time.Unix(second, 0) }
 	first, second, cached, unanswered := Content{1}, Content{1, 2}, Content{1, 2, 3}, Content{1, 4, 3}
 	h := NewHistory()
 	h.Confirm(at(10), first)
