@@ -50,7 +50,7 @@ func (s *starter) validate(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	has, err := s.host.supplies(ctx, slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" }))
+	has, err := s.supplies(ctx, slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" }))
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (s *starter) checkPortGroups(ctx context.Context, text string) error {
 	if err != nil || s.atHome() { // there `virsh start` would do the same
 		return err
 	}
-	has, err := s.host.supplies(ctx, false)
+	has, err := s.supplies(ctx, false)
 	if err != nil {
 		return err
 	}
@@ -105,8 +105,15 @@ func (s *starter) checkPortGroups(ctx context.Context, text string) error {
 }
 
 // supplies reads the network filters only on demand, because a host need not run their daemon.
-func (h Host) supplies(ctx context.Context, withFilters bool) (has supplies, err error) {
-	has.lacks = func(file string) bool { return h.Conn.Lacks(ctx, file) }
+func (s *starter) supplies(ctx context.Context, withFilters bool) (has supplies, err error) {
+	h := s.host
+	has.lacks = func(file string) bool {
+		lacks, err := h.Conn.Lacks(ctx, file)
+		if err != nil { // no failure, because a stopped storage pool on a folder that exists has the same effect
+			s.warn("it is not known whether the host %s has %s: %v", s.result.Host, file, err)
+		}
+		return lacks
+	}
 	if has.version, err = h.Conn.Version(ctx); err != nil {
 		return has, err
 	}

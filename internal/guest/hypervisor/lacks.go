@@ -21,7 +21,8 @@ const absentFile = "/proc/tidemark-absent"
 // whether the file exists.
 func (c *Conn) LacksSocket(ctx context.Context, file string) bool {
 	if !c.Local() || c.uri.Query().Has("socket") {
-		return c.Lacks(ctx, file)
+		lacks, _ := c.Lacks(ctx, file) // then it is not known
+		return lacks
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", file)
 	if err == nil {
@@ -30,18 +31,22 @@ func (c *Conn) LacksSocket(ctx context.Context, file string) bool {
 	return errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// Lacks reports whether the host is known to have no file of any kind at a path.
+// Lacks reports whether the host has no file of any kind at a path. It fails if libvirt does not say.
 //
 // A storage pool lists no sockets, and one on /dev would open every device. But libvirt says why it cannot open a path as
 // a folder. It translates that reason, so the one for a missing file is learnt from the host.
-func (c *Conn) Lacks(ctx context.Context, file string) bool {
-	why := c.whyNoFolder(ctx, path.Clean(file))
-	return why != "" && why == c.whyNoFolder(ctx, absentFile)
+func (c *Conn) Lacks(ctx context.Context, file string) (bool, error) {
+	why, err := c.whyNoFolder(ctx, path.Clean(file))
+	if why == "" {
+		return false, err
+	}
+	absent, err := c.whyNoFolder(ctx, absentFile)
+	return why == absent, err
 }
 
-// whyNoFolder returns libvirt's message without the path, or "" if it is a folder or libvirt does not say.
-func (c *Conn) whyNoFolder(ctx context.Context, file string) string {
-	why, _ := call(ctx, c, func() (string, error) { // the next call reports a lost host
+// whyNoFolder returns libvirt's message without the path, or "" if it is a folder.
+func (c *Conn) whyNoFolder(ctx context.Context, file string) (string, error) {
+	return call(ctx, c, func() (string, error) {
 		c.pools.Lock()
 		defer c.pools.Unlock()
 		for attempt := 1; ; attempt++ {
@@ -56,5 +61,4 @@ func (c *Conn) whyNoFolder(ctx context.Context, file string) string {
 			}
 		}
 	})
-	return why
 }
