@@ -26,7 +26,8 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 		},
 		condition.GuestNotResumed: {
 			"is paused, and will not be resumed",
-			"power it off and start it, which is refused if another host has it now, " + there + g.virsh("destroy") + " && " + g.virsh("start"),
+			"power it off and start it, which is refused if another host has it now or it needs `guest start` for a new generation ID, " +
+				there + g.virsh("destroy") + " && " + g.virsh("start"),
 		},
 		condition.GuestPausesAgain: {
 			"pauses again as soon as it is resumed",
