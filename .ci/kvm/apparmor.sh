@@ -56,10 +56,13 @@ stage_confined_fail_over() {
 }
 
 stage_confined_protect() {
+	local before profiles='ls /etc/apparmor.d/libvirt'
+	before=$(on west "$profiles")
 	on west 'tidemark pool create own; tidemark guest protect early own/early'
 	runs_confined early
 	on west 'tidemark guest release early --to /var/lib/libvirt/images'
 	runs_confined early
+	[[ $(on west "$profiles") == "$before" ]] || fail 'protect and release have left profiles'
 }
 
 # An installation without a package has the program in a folder that libvirtd's profile does not name.

@@ -33,16 +33,16 @@ func Remove(ctx context.Context, host Host, uuid string) error {
 	if err := errors.Join(host.dropPermits(ctx, d.UUID), handle.Destroy(ctx)); err != nil {
 		return err
 	}
-	return errors.Join(host.removeTraces(ctx, d.domain), handle.Undefine(ctx))
+	return errors.Join(host.RemoveTraces(ctx, d.Name, d.UUID), handle.Undefine(ctx))
 }
 
-// removeTraces removes the files that would outlive a domain's definition.
-func (h Host) removeTraces(ctx context.Context, d domain) (failures error) {
+// RemoveTraces removes the files that would outlive a domain's definition.
+func (h Host) RemoveTraces(ctx context.Context, domain, uuid string) (failures error) {
 	for folder, prefix := range map[string]string{
-		permitFolder:                  d.UUID,
-		runFolder:                     d.UUID,
-		"/var/log/libvirt/qemu":       d.Name + ".log",
-		"/var/log/swtpm/libvirt/qemu": d.Name + "-swtpm.log",
+		permitFolder:                  uuid,
+		runFolder:                     uuid,
+		"/var/log/libvirt/qemu":       domain + ".log",
+		"/var/log/swtpm/libvirt/qemu": domain + "-swtpm.log",
 	} {
 		names, err := h.Conn.Files().List(ctx, folder)
 		failures = errors.Join(failures, vfs.IgnoreMissing(err))
@@ -53,7 +53,7 @@ func (h Host) removeTraces(ctx context.Context, d domain) (failures error) {
 		}
 	}
 	// libvirt keeps a domain's AppArmor profile, and its own profile forbids it to remove one. Only root at the host can.
-	if profile := "/etc/apparmor.d/libvirt/libvirt-" + d.UUID; h.Conn.Local() && localFiles("").exists(profile) {
+	if profile := "/etc/apparmor.d/libvirt/libvirt-" + uuid; h.Conn.Local() && localFiles("").exists(profile) {
 		if err := os.Remove(profile); !errors.Is(err, fs.ErrPermission) {
 			failures = errors.Join(failures, err)
 		}

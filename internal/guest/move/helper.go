@@ -22,6 +22,13 @@ const (
 	helperMemoryMiB = 32
 )
 
+var barePrefixes = []string{guest.MoveHelperPrefix, probePrefix}
+
+// bareUUID is the same in each command, so that one finds the files that another has left.
+func (m *mover) bareUUID(prefix string) string {
+	return uuid.NewSHA1(uuid.NameSpaceURL, []byte(guest.Namespace+prefix+m.domain.UUID())).String()
+}
+
 // startBare starts a paused domain like the guest, with nothing but some disks. It ends with the connection.
 func (m *mover) startBare(ctx context.Context, prefix string, label guest.Label, disks ...disk) (*hypervisor.Domain, error) {
 	like, err := m.domain.Describe(ctx, hypervisor.Inactive)
@@ -29,7 +36,7 @@ func (m *mover) startBare(ctx context.Context, prefix string, label guest.Label,
 		return nil, err
 	}
 	bare := libvirtxml.Domain{
-		Type: like.Type, Name: prefix + like.UUID, UUID: label.UUID, SecLabel: like.SecLabel,
+		Type: like.Type, Name: prefix + like.UUID, UUID: m.bareUUID(prefix), SecLabel: like.SecLabel,
 		Memory: &libvirtxml.DomainMemory{Value: helperMemoryMiB, Unit: "MiB"},
 		OS:     &libvirtxml.DomainOS{Type: like.OS.Type},
 		Devices: &libvirtxml.DomainDeviceList{
@@ -74,7 +81,7 @@ func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain,
 
 // stopHelper ends the guest's helper and probe. A libvirtd that was restarted has forgotten to do so.
 func (m *mover) stopHelper(ctx context.Context) error {
-	for _, prefix := range []string{guest.MoveHelperPrefix, probePrefix} {
+	for _, prefix := range barePrefixes {
 		d, err := m.Host.Conn.Domain(ctx, prefix+m.domain.UUID())
 		if err == nil {
 			err = d.Destroy(ctx)
@@ -86,10 +93,20 @@ func (m *mover) stopHelper(ctx context.Context) error {
 	return nil
 }
 
+// removeHelperFiles removes the logs and AppArmor profiles of the guest's helper and probe.
+func (m *mover) removeHelperFiles(ctx context.Context) {
+	for _, prefix := range barePrefixes {
+		name := prefix + m.domain.UUID()
+		if err := m.Host.RemoveTraces(ctx, name, m.bareUUID(prefix)); err != nil {
+			m.warnf("the log of the temporary domain %s may remain: %v", name, err)
+		}
+	}
+}
+
 // checkHook starts a domain that the hook must refuse. The hook's file proves nothing, because libvirt looks for hooks
 // only when it starts.
 func (m *mover) checkHook(ctx context.Context) error {
-	label := guest.Label{Directory: "probe/of-the-hook", Gateway: m.Host.Gateway, UUID: uuid.NewString()}
+	label := guest.Label{Directory: "probe/of-the-hook", Gateway: m.Host.Gateway, UUID: m.bareUUID(probePrefix)}
 	probe, err := m.startBare(ctx, probePrefix, label)
 	switch {
 	case err == nil:

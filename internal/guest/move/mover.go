@@ -111,6 +111,9 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 	default:
 		err = f(m)
 	}
+	if err == nil { // or else the logs may say why it has failed
+		m.removeHelperFiles(ctx)
+	}
 	return m.result, err
 }
 
