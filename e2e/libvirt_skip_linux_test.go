@@ -114,9 +114,27 @@ func TestLibvirtOldFilesAreRefused(t *testing.T) {
 	g.wantNoTrace()
 }
 
+func TestLibvirtGuestReturnsToADefinitionWithItsOldFile(t *testing.T) {
+	needLibvirt(t)
+	east := startSite(t, "east")
+	home, away := startLibvirtHost(t, "home", east), startLibvirtHost(t, "away", east)
+	g := newMovingGuest(home, east, libvirtDomain{name: "web", disks: 1})
+	home.must(east, g.protect()...)
+	g.writeNext()
+	home.virsh("destroy", "web")
+	away.must(east, "guest", "start", "vms/web")
+	away.virsh("destroy", "web")
+
+	home.virsh("attach-disk", "web", g.domain.file(0), "vdc", "--subdriver", "qcow2", "--config")
+	home.virsh("detach-disk", "web", "vda", "--config")
+	home.guestSays(east, 0, "other disks at vdc", "start", "vms/web")
+	home.check(unless(home.webPart("dev='vdc'") == "", "the old file is still attached"))
+	g.wantEveryWrite()
+}
+
 func (h *libvirtHost) wantNoTrace() {
 	h.t.Helper()
-	left := h.shell("ls /var/lib/libvirt/tidemark") + h.webPart("tidemark")
+	left := h.shell("ls /var/lib/libvirt/tidemark; find /var/log/libvirt -name 'tidemark-*'") + h.webPart("tidemark")
 	h.check(unless(left == "", "this remains of the protection: %s", left))
 }
 

@@ -81,13 +81,15 @@ func (c Choice) CheckReplacements(ctx context.Context, handle *hypervisor.Domain
 	return d.refuseReplacements(slices.DeleteFunc(targets, func(target string) bool { return slices.Contains(named, target) }))
 }
 
-// findReplacements lets a start at the permitted host put the guest back on its images.
+// findReplacements lets a start put the guest back on its images.
 func (s *starter) findReplacements(ctx context.Context) (err error) {
-	if s.permitted() {
-		s.replaced, err = s.local.replaced(ctx, s.stored)
-	}
-	if len(s.replaced) > 0 {
-		s.warn("%s was redefined with other disks at %s, and gets its stored definition and the disks of %s again", s.local.Name, strings.Join(s.replaced, ","), s.dir.name)
+	s.replaced, err = s.local.replaced(ctx, s.stored)
+	switch targets := strings.Join(s.replaced, ","); {
+	case targets == "", s.options.Own != nil:
+	case s.permitted():
+		s.warn("%s was redefined with other disks at %s, and gets its stored definition and the disks of %s again", s.local.Name, targets, s.dir.name)
+	default:
+		s.warn("this host's earlier definition of %s has other disks at %s, which the disks of %s replace", s.local.Name, targets, s.dir.name)
 	}
 	return err
 }
