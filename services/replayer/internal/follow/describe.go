@@ -180,11 +180,13 @@ func (st *Status) idle() bool {
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
+	// Without a head, as after a take-over, only the copy's last entry bounds its age. That would be a false alarm for an
+	// idle directory whose first head is about to arrive.
+	if h.head == nil && applied.Time != 0 && (st.halted() || l.SilentFor > 0) {
+		l.Seconds = max(l.Seconds, now.Sub(applied.Time.Time()).Seconds())
+	}
 	if st.halted() {
 		l.SilentFor = 0
-		if h.head == nil && applied.Time != 0 { // as after a take-over: only the copy's last entry bounds its age
-			l.Seconds = max(l.Seconds, now.Sub(applied.Time.Time()).Seconds())
-		}
 	}
 	return l
 }
