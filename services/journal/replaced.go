@@ -272,6 +272,10 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 		})
 		if s.Replaced.Silent {
 			d.addThirdSites(s.Replaced)
+		} else if od.isFollowedBy(own.By) {
+			s.Replaced.Followed = true
+			s.Error = "site " + own.By + " has given up its promotion, and this site takes no writes until `" +
+				hints.Command("mirror", "promote", "--force", hints.Directory(d.dir.Name.String())) + "`"
 		}
 		s.Primary, s.Split, s.Synchronous = s.Replaced.By, nil, nil
 	case seen != nil && seen.By == own.Site:
@@ -279,6 +283,14 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	case refusal == nil:
 		s.Replaces = d.unansweredReplacement(od.Store.Tags())
 	}
+}
+
+// isFollowedBy decides [api.Replacement].Followed for a successor that is a peer. A peer that has not answered could be primary.
+func (od *openDirectory) isFollowedBy(successor string) bool {
+	d := od.res
+	return d.peerCopies.replacement("") == nil && !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), func(p events.PeerAdded) bool {
+		return !d.peerCopies.compared(p.Peer) || d.peerCopies.isSilent(p.Peer) || p.Site == successor && !od.siteIsCurrent(p.Peer)
+	})
 }
 
 // addThirdSites adds to a replacement by a silent site what the sites that answer have: a newer primary, or else the

@@ -34,6 +34,9 @@ type Replacement struct {
 	At  events.Instant `json:"at"`
 	// Silent is set at a replaced primary while the site By does not answer, or is no peer.
 	Silent bool `json:"silent,omitempty"`
+	// Followed is set at a replaced primary if the site By follows it again, and no peer has another history. There is
+	// then nothing to fail back from.
+	Followed bool `json:"followed,omitempty"`
 	// MoreAt is set with Silent if another site answers, and its replica has changes that the replaced primary lacks.
 	MoreAt *PeerAddress `json:"more_at,omitempty"`
 	// Sides compares the two histories. It is nil until the other site has answered this process.

@@ -100,6 +100,9 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 		}
 	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaced != nil && first.Replaced.Silent:
 		return g.silentSuccessorRemedy(first.Replaced, only(func(r *Row) bool { return r.Replaced != nil }))
+	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaced != nil && first.Replaced.Followed:
+		followed := only(func(r *Row) bool { return r.Replaced != nil && r.Replaced.Followed })
+		return takeWritesAgain, inTurn(lists.Map(g.Map.exactly(followed, sparesNone), overrule))
 	case c.Condition == condition.ReplicaUnheard:
 		site = strings.TrimPrefix(c.Warnings[0].What, "site ")
 		advice, moved = whenBack, only(func(r *Row) bool { return r.lostSite == site })
@@ -145,7 +148,7 @@ func (row Row) canTakeOver() bool {
 
 // promotedOver reports whether another site was promoted over this one, and has the history to keep.
 func (row Row) promotedOver() bool {
-	return row.Replaced != nil || row.Split != nil && FailbackHint(row.Directory, row.Split) != ""
+	return row.Replaced != nil && !row.Replaced.Followed || row.Split != nil && FailbackHint(row.Directory, row.Split) != ""
 }
 
 // widened returns the command that does for several directories what their warnings offer for each, or "".

@@ -33,10 +33,15 @@ func (row Row) replacementWarnings() []Warning {
 		do = failOverElsewhere(r) + " " + previewAt(hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}, pool+"/"+path)
 	} else if r.Silent {
 		do = awaitSuccessor(r) + " " + hints.Command("mirror", "peer", "list", pool) + Or + ifSuccessorLost(r) + " " + overrule(pool+"/"+path)
+	} else if r.Followed {
+		more = "; site " + r.By + " has since given up its promotion"
+		do = takeWritesAgain + " " + overrule(pool+"/"+path)
 	}
 	return []Warning{row.warning(condition.PrimaryReplaced, do,
 		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site%s", r.By, r.Site, more)}
 }
+
+const takeWritesAgain = "no other site is primary, so let this one take writes again:"
 
 func awaitSuccessor(r *api.Replacement) string {
 	return "start site " + r.By + " or repair the link, and then fail back; see why it is not reached:"

@@ -57,7 +57,7 @@ func (row Row) successorWarning() Warning {
 			"it follows %s, but %s has removed that directory, and has a newer one of its name", former, successor)
 	}
 	if successor == row.site && row.Successor.Replaced { // this site has since given up its promotion
-		return row.warning(condition.ReplicaStalled, "fail back at "+former+", with --keep "+former,
+		return row.warning(condition.ReplicaStalled, "let "+former+" take writes again, as the status there offers",
 			"no site takes writes: it follows %s, which still counts as replaced by this site", former)
 	}
 	do := "both take writes: choose one, as the status at " + former + " offers"
