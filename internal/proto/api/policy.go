@@ -450,6 +450,8 @@ type SharedFilter struct {
 	// Removed asks instead which of the directories with these histories their primaries have removed. The reply has
 	// only Pool, Path, History and Ended. Releases up to 0.4.0 refuse it.
 	Removed []string `json:"removed,omitempty"`
+	// Revived makes Removed include the directories of which the site has a copy in use again.
+	Revived bool `json:"revived,omitempty"`
 }
 
 // SharedDirectory is a directory as it is described to a peer.

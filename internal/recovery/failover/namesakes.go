@@ -1,11 +1,13 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/admin"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
@@ -45,6 +47,40 @@ func (m *Move) observeNamesakes(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// noteRemovals names the directories that one site has removed, and that a fail-back keeps because another still had them.
+func (m *Move) noteRemovals(ctx context.Context) {
+	if !m.Back || m.view.silent != "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/6) // the plan needs the rest
+	defer cancel()
+	m.noteRemovalsAt(ctx, m.Here, m.Scope.Pool, func(t *task) (side, side) { return t.here, t.there })
+	for _, at := range m.peers {
+		if at.client != nil {
+			m.noteRemovalsAt(ctx, at.client, at.scopeOf(m.Scope).Pool, func(t *task) (side, side) { return t.copies[at], t.here })
+		}
+	}
+}
+
+// noteRemovalsAt asks one site. Where that site is primary again, the removal belongs to an earlier outage.
+func (m *Move) noteRemovalsAt(ctx context.Context, site *admin.Client, pool string, sides func(*task) (own, other side)) {
+	var histories []string
+	for _, t := range m.tasks {
+		if own, other := sides(t); t.step != Skip && !own.primary() && other.primary() {
+			histories = append(histories, cmp.Or(other.status.History, own.status.History))
+		}
+	}
+	for some := range slices.Chunk(histories, api.RemovedMax) {
+		removed, _ := api.SharedList.At(pool).Call(ctx, site, api.SharedFilter{Pool: pool, Removed: some, Revived: true}) // only a note depends on it
+		slices.SortFunc(removed, func(a, b api.SharedDirectory) int { return cmp.Compare(a.Path, b.Path) })
+		for _, d := range removed {
+			if t := m.byPath[d.Path]; t != nil && d.Ended != nil {
+				m.notes.Add(t.name.String(), "site "+d.Ended.Site+" has removed it, but another site has kept it; if it is not wanted, remove it here after the fail-back", "")
+			}
+		}
+	}
 }
 
 const hasNamesake = "site %s has an unrelated directory of the same name"

@@ -57,6 +57,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	m.checkThirdSites(ctx)
 	m.assessLosses(ctx)
 	m.assessConflicts(ctx)
+	m.noteRemovals(ctx)
 	m.announced = map[events.DirectoryName]bool{}
 	var steps, dangers Remarks
 	for _, t := range m.tasks {

@@ -112,7 +112,7 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	if len(r.Removed) > api.RemovedMax {
 		return nil, fault.New(fault.Usage, "ask for at most %d removed directories at a time", api.RemovedMax)
 	} else if len(r.Removed) > 0 {
-		return statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.SharedDirectory, error) { return st.RemovedAmong(r.Pool, r.Removed), nil })
+		return statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.SharedDirectory, error) { return st.RemovedAmong(r), nil })
 	}
 	all, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) { return st.DirectoryList(r.Pool, statelog.Now()) })
 	if err != nil {

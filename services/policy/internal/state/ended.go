@@ -143,11 +143,11 @@ func (d *Directory) under(name events.DirectoryName) *Directory {
 }
 
 // RemovedAmong answers [api.SharedFilter].Removed. A primary's removal counts once it can no longer be refused.
-func (s *State) RemovedAmong(pool string, histories []string) []api.SharedDirectory {
+func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 	all := []api.SharedDirectory{}
 	add := func(d *Directory) {
-		if end := s.endOf(d); end != nil && d.Name.Pool == pool && slices.Contains(histories, s.identityOf(d)) && !s.isRevived(d) {
-			all = append(all, api.SharedDirectory{Directory: api.Directory{Pool: pool, Path: d.Name.Path, Ended: end}, History: s.identityOf(d)})
+		if end := s.endOf(d); end != nil && d.Name.Pool == f.Pool && slices.Contains(f.Removed, s.identityOf(d)) && (f.Revived || !s.isRevived(d)) {
+			all = append(all, api.SharedDirectory{Directory: api.Directory{Pool: f.Pool, Path: d.Name.Path, Ended: end}, History: s.identityOf(d)})
 		}
 	}
 	for _, d := range s.Forgotten {
