@@ -160,6 +160,14 @@ func (m Mirror) primaryState() string {
 	return ""
 }
 
+// ShownPrimary returns the primary's site as tables display it. A disconnected copy would not learn of a fail-over.
+func (m Mirror) ShownPrimary() string {
+	if m.State == Disconnected && m.Primary != "" {
+		return m.Primary + "?"
+	}
+	return m.Primary
+}
+
 // ShownState returns the state as tables display it. In JSON a primary, a paused replica and a replica that is queued
 // for a sync are all stopped.
 func (m Mirror) ShownState() string {

@@ -252,7 +252,7 @@ and how long the rest takes.`,
 			return c.Show(term.List(states), func(t *term.Table) {
 				t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.LagText(m.Lag), quantity.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
+					t.Row(m.Directory, m.Role, m.ShownPrimary(), m.ShownState(), m.Position, overview.LagText(m.Lag), quantity.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
 				}
 				for _, m := range states {
 					if m.Progress != nil {

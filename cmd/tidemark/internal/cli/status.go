@@ -240,7 +240,7 @@ func (s siteStatus) directoryRows(t *term.Table) {
 			quorum = "one master" // the durability "quorum" alone would suggest more
 		}
 		cells := []any{
-			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, quantity.Size(d.Bytes), quorum,
+			d.Directory, d.Role, d.ShownPrimary(), d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, quantity.Size(d.Bytes), quorum,
 		}
 		t.Row(cells[:len(head)]...)
 	}
