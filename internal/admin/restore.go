@@ -47,6 +47,12 @@ type DirectoryRestore struct {
 	job  api.Job
 }
 
+// BytesToAdd estimates how much data the directory has yet to get.
+func (d *DirectoryRestore) BytesToAdd() uint64 {
+	b := d.Backup
+	return b.Bytes - min(b.Bytes, max(b.ExcessBytes, d.job.Cur)) // what the job has read may include the excess
+}
+
 // RestoreOptions say what a [Restore] is to do.
 type RestoreOptions struct {
 	api.BackupChooseRequest

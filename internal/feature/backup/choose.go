@@ -43,6 +43,9 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 	for _, b := range s.chosen {
 		one := api.ChosenBackup{Backup: *r.describe(b, repo.Complete), History: b.History, AfterGap: b.AfterGap}
 		one.Damage = s.damageOf(b)
+		for _, image := range b.Images {
+			one.ExcessBytes += image.Bytes - min(image.Bytes, image.Size)
+		}
 		out.Backups = append(out.Backups, one)
 	}
 	out.Schedules, out.Warnings, out.LeftOut = schedulesOf(s.chosen), s.warnings, s.leftOut

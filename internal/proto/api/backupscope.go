@@ -45,6 +45,8 @@ type ChosenBackup struct {
 	History string `json:"history,omitempty"` // as in [Status]
 	// AfterGap is the ID of the last moment that was asked for, and that the Gap cuts off. It can be salvaged.
 	AfterGap string `json:"after_gap,omitempty"`
+	// ExcessBytes is by how much Bytes exceeds the sizes of the images, because a moment overwrites data of its base.
+	ExcessBytes uint64 `json:"excess_bytes,omitempty"`
 }
 
 // BackupResumeRequest names a [ChosenBackup].

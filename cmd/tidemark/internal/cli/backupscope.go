@@ -102,7 +102,7 @@ func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, 
 	if err = cmp.Or(err, restore.Err()); err != nil || !s.DryRun {
 		return err
 	}
-	return checkRestoreFits(ctx, r, restore.In(admin.RestorePlanned))
+	return checkRestoreFits(ctx, r, append(restore.In(admin.RestorePlanned), restore.In(admin.RestoreRunning)...))
 }
 
 // checkRestoreFits is for dry runs. A real run is not refused, so that it restores what fits.
@@ -123,13 +123,13 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 func checkRoom(planned []*admin.DirectoryRestore, disks map[string]api.Disk) error {
 	var needed, room uint64
 	for _, d := range planned {
-		needed += max(d.Backup.Bytes, 1) // an empty directory needs space too
+		needed += max(d.BytesToAdd(), 1) // an empty directory needs space too
 	}
 	for _, d := range disks {
 		room += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
 	}
 	if len(disks) > 0 && needed > room {
-		return fault.New(fault.NoSpace, "the backups have %s, and this site has room for %s: free space, or restore fewer directories",
+		return fault.New(fault.NoSpace, "the data to restore take up to %s, and this site has room for %s: free space, or restore fewer directories",
 			quantity.Size(needed), quantity.Size(room))
 	}
 	return nil
