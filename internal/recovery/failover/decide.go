@@ -162,9 +162,17 @@ func argument(s admin.Scope) string {
 
 func (g Goal) unreachable(p *pair) decision {
 	d := because(Blocked, "%s", p.silent)
-	if d.passing = true; !g.Back || !p.there.primary() && (!p.here.primary() || replaced(&p.here)) {
+	d.passing = true
+	switch {
+	case !g.Back || !p.there.primary() && (!p.here.primary() || replaced(&p.here)):
 		d.why += "; if it is lost, see what --force would give up"
 		d.command = hints.Command("failover", argument(g.Scope), "--force", "--dry-run")
+	case p.there.takesWrites() && !p.peerIsSilent:
+		d.why += "; start it, or, if it is lost for good, remove it with `mirror peer remove`"
+		if s := p.here.status.Sides(); replaced(&p.here) && writtenAfter(s) == api.WrittenNo && s.Peer == p.peer.Site && p.rival == "" && g.Keep != g.site {
+			d.why += "; until then, follow site " + p.peer.Site + " as a replica"
+			d.command = hints.Resync(p.name, hints.Place{}, p.peer.Site)
+		}
 	}
 	return d
 }

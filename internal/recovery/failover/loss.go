@@ -7,7 +7,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/internal/admin"
-	"tidemark/internal/proto/api"
 )
 
 // assessLosses asks the other sites what they have of the changes that the move would give up.
@@ -77,9 +76,8 @@ func (m *Move) lostPeer(t *task) *peer {
 		candidates = append(candidates, t.lost.Site)
 	}
 	for _, site := range append(candidates, t.peer.Site) {
-		unreachable := func(row api.AvailableDirectory) bool { return row.Site == site && row.Directory == "" }
 		i := slices.IndexFunc(m.peers, func(p *peer) bool { return p.Site == site })
-		if i >= 0 && (m.theirs[i].err != nil || slices.ContainsFunc(m.available.Directories, unreachable)) {
+		if i >= 0 && (m.theirs[i].err != nil || isUnreachable(m.available, site)) {
 			return m.peers[i]
 		}
 	}

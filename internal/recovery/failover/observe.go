@@ -92,6 +92,8 @@ type pair struct {
 	excluded bool
 	// silent names a peer that gives no answer, with the cause. It could be primary.
 	silent string
+	// peerIsSilent is set if this site cannot reach peer, which may still answer the operator.
+	peerIsSilent bool
 	// lacksServer is set if this site cannot create a journal until a node returns.
 	lacksServer bool
 	standbys    standbys
@@ -249,9 +251,14 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	v := view{silent: silent, trees: available.Trees, disks: ours.disks}
 	for _, path := range slices.Sorted(maps.Keys(pairs)) {
 		pairs[path].silent, pairs[path].lacksServer = silent, ours.lacksServer
+		pairs[path].peerIsSilent = isUnreachable(available, pairs[path].peer.Site)
 		v.pairs = append(v.pairs, pairs[path])
 	}
 	return v
+}
+
+func isUnreachable(available api.Available, site string) bool {
+	return slices.ContainsFunc(available.Directories, func(row api.AvailableDirectory) bool { return row.Site == site && row.Directory == "" })
 }
 
 // consider makes a peer's copy the other side, unless the pair has one that matters more.
