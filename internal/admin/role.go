@@ -333,6 +333,10 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 	case i >= 0 && copies[i].Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
 			keep, name, hints.FollowNamesake(name, keep))
+	case i >= 0 && copies[i].Replaced && len(copies) > 1: // with several peers, a resync takes no replaced site for the primary
+		there := hints.Place{Site: keep, URL: copies[i].URL, Pool: copies[i].RemotePool}
+		return fault.New(fault.Busy, "site %s was replaced as the primary of %s, so this site would not follow it; to give up all that was written since, first run `%s`",
+			keep, name, there.Command("mirror", "promote", "--force", there.NameOf(name)))
 	case following == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
