@@ -143,7 +143,9 @@ func (h *libvirtHost) login(command ...string) []string {
 func (h *libvirtHost) tryShell(script string) (string, error) {
 	h.t.Helper()
 	command := h.login("timeout", "--verbose", "--kill-after=10", fmt.Sprint(libvirtTimeout.Seconds()), "bash", "-ec", script)
-	out, err := exec.Command("nsenter", command...).CombinedOutput()
+	cmd := exec.Command("nsenter", command...)
+	cmd.WaitDelay = waitTimeout // a process that outlives the script, such as a shared ssh connection, can keep its output open
+	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
