@@ -64,7 +64,7 @@ func TestLibvirtDrillFindsWhatAFailoverNeeds(t *testing.T) {
 	west.shell("install -m 644 /root/hook /etc/libvirt/hooks/qemu.d/tidemark")
 	l.drill(1, "lacks the hook")
 	west.shell("chmod +x /etc/libvirt/hooks/qemu.d/tidemark; mv /usr/local/bin/tidemark /root")
-	l.drill(1, "tidemark: not found")
+	l.drill(1, "exit status 127")
 	west.shell("mv /root/tidemark /usr/local/bin")
 
 	l.settings = "guests.g00.start = false"
