@@ -462,6 +462,26 @@ func (p *party) secondMaster() *party {
 	return other
 }
 
+// All options of an NBD handshake share one deadline. That it has passed does not mean that the owner is away.
+func TestLateExportOfALaggingCopyIsRefused(t *testing.T) {
+	t.Parallel()
+	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
+	n2 := n1.secondMaster()
+	n2.seat(events.Master)
+	n2.copyOf(n1)
+	n2.set(events.DirectoryConfigured{Delay: time.Hour})
+	sitetest.Eventually(t, "the copy holds back", func() bool {
+		_, delayed := n2.follower.standbys.Get(n2.id).Status.Copy().Store.Markers().RecordedDue()
+		return delayed
+	})
+	n1.write("disk0", []byte{1}, 0)
+	late, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := n2.exports().Open(late, "vms/prod/disk0"); fault.CodeOf(err) != fault.NotReady {
+		t.Errorf("the export of a copy that lacks a write opens with %v", err)
+	}
+}
+
 func TestCopiesAtASiteThatMirrors(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -41,6 +41,7 @@ type delayState struct {
 	// The log had the messages up to the sequence seen at the time seenAt. See [Applier.boundWait].
 	seen   uint64
 	seenAt time.Time
+	dueTo  events.Position // see [Applier.MakeDue]
 }
 
 // delayLoop holds messages back as long as there is a delay, and queues them when they are due.
@@ -94,7 +95,7 @@ func (a *Applier) currentDelay() delayState {
 // recorded as due.
 func (a *Applier) beginDelay() error {
 	a.mu.Lock()
-	a.delayed = delayState{on: true, next: a.lastSeq + 1, due: a.lastSeq}
+	a.delayed = delayState{on: true, next: a.lastSeq + 1, due: a.lastSeq, dueTo: a.delayed.dueTo}
 	due := a.lastSeq
 	a.mu.Unlock()
 	return a.cfg.Store.Markers().RecordDue(due)
@@ -109,6 +110,14 @@ func (a *Applier) endDelay() error {
 	defer a.mu.Unlock()
 	a.delayed.on = a.delayed.next <= a.lastSeq
 	return nil
+}
+
+// MakeDue exempts the messages up to a position from any delay, even if they are not logged yet.
+func (a *Applier) MakeDue(position events.Position) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.delayed.dueTo = max(a.delayed.dueTo, position)
+	wait.Wake(a.moreDelayed)
 }
 
 // makeAllDue makes all messages logged so far due, and returns the last sequence.
@@ -200,7 +209,7 @@ type dueReader struct {
 
 // untilDue returns the time until a message is due. The message's time is from the source's clock.
 func (d *dueReader) untilDue(m events.JournalMessage, seq uint64) time.Duration {
-	if seq <= d.applier.currentDelay().due || firstPosition(m) <= d.reach {
+	if state := d.applier.currentDelay(); seq <= state.due || firstPosition(m) <= max(d.reach, state.dueTo) {
 		return 0
 	}
 	return m.Ends().Time.Time().Add(d.delay).Sub(d.applier.cfg.Clock())

@@ -434,13 +434,14 @@ func (sb *Standby) isOpening() bool {
 // awaitCaughtUp waits until the copy has applied everything that reads at the owner return now. If the owner is
 // unreachable it returns nil at once: no write is acknowledged without an owner, so the copy is read as it is.
 func (sb *Standby) awaitCaughtUp(ctx context.Context, own *follow.Copy) error {
-	owner, err := sb.Heads.queryOwner(ctx)
+	owner, err := sb.Heads.queryOwner(context.WithoutCancel(ctx)) // an earlier option of the handshake may have used up ctx
 	if err != nil {
 		return nil //nolint:nilerr // see above
 	}
 	shown := owner.Position.Position
 	if owner.Role != events.Master { // a follower shows what it has applied, perhaps with a delay
 		shown = owner.Applied.Position
+		own.Applier.MakeDue(shown) // a pause may have stopped this copy at an earlier position than the owner
 	}
 	if err := own.Applier.AwaitApplied(ctx, shown); err != nil {
 		return fault.New(fault.NotReady, "the copy of %s here is at %v, and its owner at %v: try again, or read at node %s",
