@@ -85,7 +85,7 @@ func (g *movingGuest) launchSlowly(args []string) *process {
 	g.t.Helper()
 	before := len(textOf(g.path("commands.log")))
 	p := g.launch(g.site, append(args, "--bandwidth", "1KiB")...)
-	await(g.t, waitTimeout, "the copy begins", func() error { return unless(contains(textOf(p.log)[before:], "copying vd"), "%s", p.lastWords()) })
+	await(g.t, waitTimeout, "the copy begins", func() error { return unless(contains(textOf(p.log)[before:], "copying "), "%s", p.lastWords()) })
 	return p
 }
 
