@@ -132,6 +132,28 @@ func TestLibvirtGuestReturnsToADefinitionWithItsOldFile(t *testing.T) {
 	g.wantEveryWrite()
 }
 
+func TestLibvirtOverlayStaysUntilTheGuestRunsElsewhere(t *testing.T) {
+	east, home, away := guestAtTwoHosts(t, false)
+	const overlay = libvirtImages + "/web.overlay"
+	home.virsh("snapshot-create-as", "web", "s", "--disk-only", "--no-metadata", "--diskspec", "vda,file="+overlay)
+	home.qemuIO("web", 0, "write -f -P 7 1M 4k")
+	home.virsh("destroy", "web")
+	home.virsh("start", "web")
+	home.virsh("destroy", "web")
+	home.must(east, "guest", "start", "vms/web")
+	home.qemuIO("web", 0, "read -P 7 1M 4k")
+	home.virsh("destroy", "web")
+
+	away.must(east, "guest", "start", "vms/web")
+	away.virsh("destroy", "web")
+	home.guestSays(east, 0, overlay+" is detached", "start", "vms/web")
+	home.check(unless(home.webPart(overlay) == "", "the stale overlay is still attached"))
+
+	home.virsh("snapshot-create-as", "web", "s", "--disk-only", "--no-metadata", "--diskspec", "vda,file="+overlay+"2")
+	home.virsh("destroy", "web")
+	home.guestSays(east, 1, "without vda", "sync")
+}
+
 func (h *libvirtHost) wantNoTrace() {
 	h.t.Helper()
 	left := h.shell("ls /var/lib/libvirt/tidemark; find /var/log/libvirt -name 'tidemark-*'") + h.webPart("tidemark")

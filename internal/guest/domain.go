@@ -98,12 +98,19 @@ type domainDisk struct {
 	Driver  diskDriver `xml:"driver"`
 	Address address    `xml:"address"`
 	Source  source     `xml:"source"`
+	Backing *backing   `xml:"backingStore"`
 	Target  struct {
 		Dev string `xml:"dev,attr"`
 	} `xml:"target"`
 	Alias struct {
 		Name string `xml:"name,attr"`
 	} `xml:"alias"`
+}
+
+// backing is a link of an overlay's backing chain.
+type backing struct {
+	Source source   `xml:"source"`
+	Next   *backing `xml:"backingStore"`
 }
 
 func (k domainDisk) removable() bool { return k.Device == "cdrom" || k.Device == "floppy" }

@@ -186,7 +186,8 @@ func (h *hook) prepare(ctx context.Context) error {
 	}
 	if next != arriving {
 		return h.admitStart(ctx, func(ctx context.Context, r record.Record) error {
-			if err := h.domain.refuseReplacements(h.domain.replacements(r, domain{})); err != nil && next == starting {
+			replaced := h.domain.withoutOverlays(r, domain{}).replacements(r, domain{})
+			if err := h.domain.refuseReplacements(replaced); err != nil && next == starting {
 				return err
 			}
 			if !h.permits.used(r.Permit) || (h.givenUp() || h.commanded()) && next == starting {

@@ -38,6 +38,7 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 		return "", s.withWayPast(err)
 	}
 	s.reportSkips(text)
+	s.reportDetached(text)
 	text = s.withGeneration(text)
 	s.result.XML = text
 	return text, nil

@@ -36,6 +36,22 @@ func (d domain) replacements(r record.Record, live domain) (targets []string) {
 	return targets
 }
 
+// withoutOverlays puts the record's images in place of the overlays on them, as from an external snapshot. At the
+// permitted host such an overlay has the latest writes, so it is no replacement, unless the guest runs without it.
+func (d domain) withoutOverlays(r record.Record, live domain) domain {
+	d.Disks = slices.Clone(d.Disks)
+	for i, k := range d.Disks {
+		for b := k.Backing; b != nil; b = b.Next {
+			image := b.Source.imageIn(d.label())
+			same := func(other record.Disk) bool { return other.Image == image }
+			if image != "" && slices.ContainsFunc(r.Disks, same) && !slices.ContainsFunc(live.disks(live.label()), same) {
+				d.Disks[i].Source = b.Source
+			}
+		}
+	}
+	return d
+}
+
 func hasImage(k record.Disk) bool { return k.Image != "" }
 
 // running describes the domain as it runs, and is zero if it does not.
@@ -46,10 +62,10 @@ func (d defined) running(ctx context.Context) (domain, error) {
 	return describe(ctx, d.handle, hypervisor.Live)
 }
 
-// replaced is [domain.replacements] for the domain as it is now.
+// replaced is [domain.replacements] for the domain as it is now, at the permitted host.
 func (d defined) replaced(ctx context.Context, r record.Record) ([]string, error) {
 	live, err := d.running(ctx)
-	return d.replacements(r, live), err
+	return d.withoutOverlays(r, live).replacements(r, live), err
 }
 
 // refuseReplacements fails unless targets is empty.
@@ -82,8 +98,13 @@ func (c Choice) CheckReplacements(ctx context.Context, handle *hypervisor.Domain
 }
 
 // findReplacements lets a start put the guest back on its images.
-func (s *starter) findReplacements(ctx context.Context) (err error) {
-	s.replaced, err = s.local.replaced(ctx, s.stored)
+func (s *starter) findReplacements(ctx context.Context) error {
+	live, err := s.local.running(ctx)
+	d := s.local.domain
+	if s.permitted() { // otherwise the guest may have written to the images since
+		d = d.withoutOverlays(s.stored, live)
+	}
+	s.replaced = d.replacements(s.stored, live)
 	switch targets := strings.Join(s.replaced, ","); {
 	case targets == "", s.options.Own != nil:
 	case s.permitted():
@@ -92,6 +113,18 @@ func (s *starter) findReplacements(ctx context.Context) (err error) {
 		s.warn("this host's earlier definition of %s has other disks at %s, which the disks of %s replace", s.local.Name, targets, s.dir.name)
 	}
 	return err
+}
+
+// reportDetached names the disks outside the directory that the host's earlier definition has, and the next one lacks.
+func (s *starter) reportDetached(text string) {
+	next, _ := parseDomain(text) // libvirt refuses what cannot be read
+	for _, k := range s.local.Disks {
+		file := k.Source.location()
+		stays := slices.ContainsFunc(next.Disks, func(n domainDisk) bool { return n.Source.location() == file })
+		if !stays && !k.removable() && k.Source.imageIn(s.local.label()) == "" {
+			s.warn("%s is detached from %s, but not deleted: %s starts without what was written only there", file, k.Target.Dev, s.local.Name)
+		}
+	}
 }
 
 // withoutFiles removes the disks at some targets from a definition, unless they are images. The guest could boot from them.

@@ -103,6 +103,25 @@ func TestOnlyADiskInPlaceOfAnImageIsAReplacement(t *testing.T) {
 	}
 }
 
+func TestAnOverlayOnAnImageIsNoReplacement(t *testing.T) {
+	r := record.Record{Phase: record.Protected, Disks: []record.Disk{{Target: "vda", Image: "a"}}}
+	overlayOn := func(image string) string {
+		chain := strings.ReplaceAll("<disk><source file='/middle'/>"+diskOnImage("", image)+"</disk>", "disk>", "backingStore>")
+		return strings.Replace(diskOnFile("vda", "/top"), "<target", chain+"<target", 1)
+	}
+	for name, c := range map[string]struct{ next, live, want string }{
+		"on the image":        {next: overlayOn("a")},
+		"with a further disk": {next: overlayOn("a") + diskOnFile("vdb", "/new")},
+		"on an earlier image": {next: overlayOn("old"), want: "vda"},
+		"it runs without it":  {next: overlayOn("a"), live: diskOnImage("vda", "a"), want: "vda"},
+	} {
+		live := webWith(t, Label{}, c.live)
+		if got := strings.Join(webWith(t, Label{}, c.next).withoutOverlays(r, live).replacements(r, live), " "); got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
 func TestHookRefusesAFileInPlaceOfAnImage(t *testing.T) {
 	a, _ := twoHookHosts(t)
 	r := a.record()
