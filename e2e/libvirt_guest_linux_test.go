@@ -218,6 +218,22 @@ func TestLibvirtGuestSync(t *testing.T) {
 	first.virsh("autostart", "--disable", "web")
 	first.guestSays(east, 0, "deferred", "sync")
 	first.guestSays(east, 0, "stored", "sync", "web")
+	for _, kind := range []string{"not mirrored", "mirrored"} {
+		east.terminate()
+		east.start()
+		first.virsh("desc", "--config", "web", kind)
+		first.guestSays(east, 0, "deferred", "sync")
+		west.start()
+		await(t, waitTimeout, "the peer's answer ends the deferral: "+kind, func() error {
+			r := first.run(east, "guest", "sync")
+			return unless(contains(r.stdout, "stored"), "%s", r)
+		})
+		if kind != "mirrored" {
+			west.must("mirror", "add", "vms/web")
+			awaitLevel(t, east, west, "vms/web")
+		}
+		west.terminate()
+	}
 
 	first.virsh("metadata", "web", "urn:tidemark:guest:1", "--remove", "--config")
 	first.guestSays(east, 1, "was redefined", "sync")

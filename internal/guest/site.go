@@ -102,7 +102,7 @@ func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 }
 
 // checkPrimary fails unless the directory takes writes. replaceable is set if it has taken none since its site started,
-// so that it may yet learn of a fail-over.
+// and lacks the answer of a peer, so that it may yet learn of a fail-over.
 func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error) {
 	if d.Role != events.Master {
 		return false, fault.New(fault.NotPrimary, "%s is a replica at this site, and a guest runs only on a primary: use the primary's site, or see `%s`",
@@ -113,7 +113,7 @@ func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error)
 		return false, fault.New(fault.NotPrimary, "site %s has replaced this site as the primary of %s: use that site, or see `%s`",
 			status.Replaced.By, d.name, hints.Command("failback", d.Name, "--dry-run"))
 	}
-	return status.Replaceable, err
+	return status.Replaceable && !status.Unchallenged, err
 }
 
 func (d directory) isDrill() bool { return d.ClonedFrom.DrillPlan() != "" }

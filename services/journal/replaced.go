@@ -283,6 +283,18 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	case refusal == nil:
 		s.Replaces = d.unansweredReplacement(od.Store.Tags())
 	}
+	s.Unchallenged = s.Replaceable && refusal == nil && od.isUnchallenged()
+}
+
+// isUnchallenged decides [api.Status].Unchallenged. An earlier answer is not enough: the peer may have taken over since.
+func (od *openDirectory) isUnchallenged() bool {
+	d := od.res
+	for _, peer := range successors(d.followers.Peers, d.dir.Name.Pool) {
+		if !od.Heads.Journal().FeedsSite(peer.Peer) && !d.peerCopies.lacksCopy(peer.Peer, time.Now().Add(-2*watchInterval)) {
+			return false
+		}
+	}
+	return d.successor() == nil && d.peerCopies.split() == nil
 }
 
 // isFollowedBy decides [api.Replacement].Followed for a successor that is a peer. A peer that has not answered could be primary.

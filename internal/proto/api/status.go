@@ -239,6 +239,8 @@ type Status struct {
 	Successor *events.Successor `json:"successor,omitempty"`
 	// Replaceable is set at a primary that has taken no write since its site started.
 	Replaceable bool `json:"replaceable,omitempty"`
+	// Unchallenged is set with Replaceable while each site that could take over follows this primary, or has no copy.
+	Unchallenged bool `json:"unchallenged,omitempty"`
 	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since
 	// this node acquired the directory.
 	Failures   uint64 `json:"failure_count"`

@@ -213,7 +213,7 @@ It fails if a guest has a disk that is neither protected nor skipped, or was
 redefined or undefined.
 
 Without DOMAIN, it defers a directory that has taken no write since its site
-started, because another site may have replaced it.`,
+started, while a site that may have replaced it does not follow it.`,
 	}, func(ctx context.Context, site guest.Site, host guest.Host, args []string) (err error) {
 		all := make([]guest.Synced, 1)
 		if len(args) == 0 {
