@@ -150,10 +150,20 @@ func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle
 	case fault.CodeOf(err) == fault.Fenced:
 		r.forget(d.Name, err.Error())
 	default:
-		s.Reason, s.ForPeers, s.Failed = strings.Join(strings.Fields(err.Error()), " "), false, true
+		s.Reason, s.ForPeers, s.Failed = startFailure(err), false, true
 		r.log.Error("a remembered start has failed", "domain", d.Name, "error", errors.Join(err, h.files.remember(s.rememberedStart)))
 	}
 	r.refresh()
+}
+
+// startFailure returns why a start has failed, in one line. A report has no room for what libvirt puts before the hook's words.
+func startFailure(err error) string {
+	text := strings.Join(strings.Fields(err.Error()), " ")
+	_, call, _ := strings.Cut(text, HookFile)
+	if _, words, found := strings.Cut(call, " tidemark: "); found {
+		return words
+	}
+	return text
 }
 
 // start starts a guest in its turn. libvirt restores any memory that it has saved.
