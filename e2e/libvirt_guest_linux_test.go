@@ -249,6 +249,9 @@ func TestLibvirtGuestSync(t *testing.T) {
 	first.guestSays(east, 0, "retired", "retire", "vms/web")
 	first.guestSays(east, 0, "released", "list")
 	first.must(east, "guest", "sync")
+	east.must("image", "remove", "vms/web/vda", "--with-snapshots")
+	east.must("image", "remove", "vms/web/tidemark-guest", "--with-snapshots")
+	east.must("dir", "remove", "vms/web")
 }
 
 func TestLibvirtGuestCopies(t *testing.T) {
