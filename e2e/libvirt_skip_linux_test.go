@@ -156,7 +156,7 @@ func TestLibvirtOverlayStaysUntilTheGuestRunsElsewhere(t *testing.T) {
 
 func (h *libvirtHost) wantNoTrace() {
 	h.t.Helper()
-	left := h.shell("ls /var/lib/libvirt/tidemark; find /var/log/libvirt -name 'tidemark-*'") + h.webPart("tidemark")
+	left := h.shell("ls /var/lib/libvirt/tidemark; find /run/libvirt -name '*.claims'; find /var/log/libvirt -name 'tidemark-*'") + h.webPart("tidemark")
 	h.check(unless(left == "", "this remains of the protection: %s", left))
 }
 
@@ -199,8 +199,14 @@ func TestLibvirtDiskKeepsItsOwnSettings(t *testing.T) {
 	g.virsh("destroy", "web")
 	g.libvirtHost = away
 	g.must(east, "guest", "start", "vms/web")
+	g.shell("touch /run/libvirt/tidemark/" + strings.TrimSpace(g.virsh("domuuid", "web")) + ".claims") // as a watcher does
 	g.guestSays(east, 0, "next shut down", g.release()[1:]...)
 	g.check(unless(g.webPart(driver) == own, "the disk has %s, and had %s", g.webPart(driver), own))
 	g.restart()
 	g.wantNoTrace()
+
+	home.virshFails("it was released; `virsh undefine", "start", "web")
+	home.virshFails("If it is released, `virsh undefine", "start", "web") // it has dropped its permit
+	home.virsh("undefine", "--nvram", "web")
+	home.must(east, "guest", "retire", "vms/web")
 }

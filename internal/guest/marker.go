@@ -53,10 +53,13 @@ func dropMarkers(ctx context.Context, at files, uuid string) error {
 	return vfs.IgnoreMissing(err)
 }
 
-// forget removes the markers and the permits of a guest whose protection has ended.
+// forget removes the markers, the claims and the permits of a guest whose protection has ended.
 func (h Host) forget(ctx context.Context, uuid string) error {
 	if err := dropMarkers(ctx, h.Conn.Files(), uuid); err != nil {
 		return err
+	}
+	for _, file := range []string{claimsFile(uuid), errorsFile(uuid)} {
+		_ = h.Conn.Files().Remove(ctx, file) // if it exists and stays, the next boot removes it
 	}
 	return h.dropPermits(ctx, uuid)
 }

@@ -304,12 +304,19 @@ func checkIdentity(d domain, r record.Record) error {
 
 func notPermitted(d domain, r record.Record) error {
 	reason := "its record permits the host " + r.Permit.Host
+	cleanUp := "`" + hints.Words("virsh", "undefine", "--nvram", d.Name) + "` and `" + hints.Command("guest", "retire", d.label().Directory) + "` remove it from this host"
+	var otherwise string
+	if r.UUID == "" { // a host without any permit does not wait for the record
+		otherwise = " or `guest list` shows it as released. If it is released, " + cleanUp
+	}
 	switch {
+	case r.Phase == record.Released:
+		return fault.New(fault.Fenced, "this host may not run %s: it was released; %s", d.Name, cleanUp)
 	case r.Incoming.Token != "":
 		reason = "it may have migrated to the host " + r.Incoming.Host
 	case r.Permit.Token == "":
 		reason = "it was moved away, or stopped for a move"
 	}
-	return fault.New(fault.Fenced, "this host may not run %s: %s; `%s` brings it here, unless it runs elsewhere",
-		d.Name, reason, hints.Command("guest", "start", d.label().Directory))
+	return fault.New(fault.Fenced, "this host may not run %s: %s; `%s` brings it here, unless it runs elsewhere%s",
+		d.Name, reason, hints.Command("guest", "start", d.label().Directory), otherwise)
 }
