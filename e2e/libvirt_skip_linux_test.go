@@ -40,6 +40,8 @@ func TestLibvirtSkippedDisk(t *testing.T) {
 	away.guestSays(east, 0, "stored", "sync")
 	away.guestSays(east, 0, "vdb(skipped),vdc(skipped)", "list")
 	away.virsh("destroy", "web")
+	home.virsh("net-define", home.write("lan.xml", "<network><name>lan</name></network>"))
+	home.guestSays(east, 0, "`virsh net-start lan`", "start", "vms/web", "--network", "default=lan", "--print-xml")
 	home.guestSays(east, 0, "it is stale", "start", "vms/web")
 	g.wantEveryWrite()
 
@@ -92,6 +94,7 @@ func TestLibvirtOldFilesAreRefused(t *testing.T) {
 	refusal, _ := g.tryVirsh("start", "web")
 	_, onPurpose, refused := strings.Cut(refusal, "on purpose: ")
 	g.check(unless(refused, "a start with a new UUID: %s", refusal))
+	g.guestSays(east, 4, "undefine it if it is outdated", "start", "vms/web")
 	g.shell("qemu-img create -f qcow2 " + g.domain.file(1) + " 1M")
 	g.redefine(g.domain.file(0), g.domain.file(1))
 	g.virsh("start", "web")

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/record"
+	"tidemark/internal/status/hints"
 )
 
 func (s *starter) label() Label {
@@ -202,7 +203,8 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 		switch {
 		case to.Kind != "":
 		case isVirtual && !network.Active && !s.lenient:
-			return nil, fault.New(fault.NotReady, "the network %q of the host %s is not started", to.Name, s.result.Host)
+			return nil, fault.New(fault.NotReady, "the network %q of the host %s is not started: run `%s` there",
+				to.Name, s.result.Host, hints.Words("virsh", "net-start", to.Name))
 		case isVirtual:
 			to.Kind = definition.Virtual
 		case (mapped || from.Kind == definition.Bridge) && (!listed || slices.Contains(devices, to.Name)):

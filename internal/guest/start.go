@@ -236,7 +236,7 @@ func earlierDefinition(domains []defined, dir events.DirectoryName, name, id str
 		return domains[i], nil
 	}
 	if slices.ContainsFunc(domains, func(d defined) bool { return d.Name == name }) {
-		return defined{}, fault.New(fault.Exists, "this host has another domain named %s: rename that, or choose a name with `guest start --name`", name)
+		return defined{}, fault.New(fault.Exists, "this host has another domain named %s: undefine it if it is outdated, rename it, or choose a name with `guest start --name`", name)
 	}
 	return defined{}, nil
 }

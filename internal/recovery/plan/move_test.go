@@ -93,6 +93,15 @@ func TestGuestsRunOnIfThePreparationFails(t *testing.T) {
 	}
 }
 
+func TestRefusedMoveAsksToStartOnlyGuestsThatAMoveHasStopped(t *testing.T) {
+	w := newWorld(t, "")
+	w.errors["catch up"] = errInjected
+	w.dirs["app"].domains["east"], w.dirs["web"].domains["east"] = false, false
+	w.dirs["web"].record.Permit.Token = ""
+	r := w.expectMove(Config{}, "db:stayed app:down web:down", "no guest was stopped")
+	expect(t, r.Left[0].Names, []string{"vms/web"})
+}
+
 func TestGuestThatDoesNotStopKeepsItsDirectory(t *testing.T) {
 	w := newWorld(t, "")
 	w.errors["stop app@east"] = guest.ErrStillRunning

@@ -115,13 +115,19 @@ func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report
 			} else {
 				result.Domain, result.Hypervisor = active[0].Domain, active[0].host.uri
 			}
-			if result.State == Down {
+			if result.State == Down && !m.wasLeftOff(g) {
 				m.leave(g, "DOWN: repeat this command, or run it at the other site to start them there", "")
 			}
 			results = append(results, result)
 		}
 	}
 	return results
+}
+
+// wasLeftOff reports whether a guest is off at its host with its permit, so that neither this move nor an earlier one has stopped it.
+func (m *Move) wasLeftOff(g *member) bool {
+	_, told := m.stops[g]
+	return !told && !m.Force && g.seenAway() && g.record.Permit.Token != ""
 }
 
 func (m *Move) restart(ctx context.Context, g *member, h *host) error {
