@@ -49,7 +49,11 @@ func startFile(domain string) string { return path.Join(runFolder, domain+startS
 // commandFile exists while [Start] starts a domain. An operator has then decided, so no peer is awaited.
 func commandFile(uuid string) string { return path.Join(runFolder, uuid+".command") }
 
-func (h *hook) commanded() bool { return h.files.exists(commandFile(h.domain.UUID)) }
+// commanded ignores an old file, which a killed command has left.
+func (h *hook) commanded() bool {
+	info, err := os.Stat(h.files.path(commandFile(h.domain.UUID)))
+	return err == nil && time.Since(info.ModTime()) < 2*launchTimeout
+}
 
 // rememberedStarts returns the starts in the order of their first refusal.
 func (root localFiles) rememberedStarts() (all []rememberedStart) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -86,6 +87,9 @@ func TestOnlyTheFirstOfManyAutostartsWaits(t *testing.T) {
 func TestHookAwaitsPeersUnlessCommanded(t *testing.T) {
 	a, _ := hostWithRememberedStart(t)
 	a.image.awaited.Sites = []string{"west"}
+	a.must(a.files.write(commandFile(webUUID), nil))
+	a.must(os.Chtimes(a.files.path(commandFile(webUUID)), time.Time{}, time.Now().Add(-time.Hour)))
+	a.refuses(fault.NotReady, "prepare") // that command was killed
 	a.must(a.files.write(commandFile(webUUID), nil))
 	a.must(a.call("prepare started release"))
 	a.refuses(fault.NotReady, "restore")

@@ -382,13 +382,14 @@ func (s *starter) boot(ctx context.Context) error {
 // a gateway that has yet to find a new primary is here.
 func (s *starter) launch(ctx context.Context) error {
 	d, files := s.result.Domain, s.host.Conn.Files()
+	_ = files.Remove(ctx, commandFile(d.UUID())) // Touch would keep the time of one that a killed command has left
 	if err := files.Touch(ctx, commandFile(d.UUID())); err != nil {
 		return err
 	}
 	defer func() { // also after Ctrl-C, or a remembered start would skip the wait for peers
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefTimeout)
 		defer cancel()
-		_ = files.Remove(ctx, commandFile(d.UUID())) // or else it ends with the next start or boot
+		_ = files.Remove(ctx, commandFile(d.UUID())) // or else it expires
 	}()
 	for began := time.Now(); ; {
 		err := d.StartPaused(ctx)
