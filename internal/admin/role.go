@@ -329,14 +329,14 @@ func (c *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, following string, open bool, copies []api.PeerCopy) error {
 	owns := func(peer api.PeerCopy) bool { return peer.Role == events.Master && !peer.Other }
 	i := slices.IndexFunc(copies, func(peer api.PeerCopy) bool { return peer.Site == keep })
+	primary := slices.IndexFunc(copies, func(peer api.PeerCopy) bool { return owns(peer) && !peer.Replaced })
 	switch {
 	case i >= 0 && copies[i].Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
 			keep, name, hints.FollowNamesake(name, keep))
-	case i >= 0 && copies[i].Replaced && len(copies) > 1: // with several peers, a resync takes no replaced site for the primary
-		there := hints.Place{Site: keep, URL: copies[i].URL, Pool: copies[i].RemotePool}
-		return fault.New(fault.Busy, "site %s was replaced as the primary of %s, so this site would not follow it; to give up all that was written since, first run `%s`",
-			keep, name, there.Command("mirror", "promote", "--force", there.NameOf(name)))
+	case i >= 0 && copies[i].Replaced && primary >= 0: // the resync would take that site's history
+		return fault.New(fault.Busy, "site %s was replaced as the primary of %s, and site %s is primary: follow that one with --keep %[3]s",
+			keep, name, copies[primary].Site)
 	case following == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
