@@ -153,8 +153,15 @@ func TestLibvirtOverlayStaysUntilTheGuestRunsElsewhere(t *testing.T) {
 	home.check(unless(home.webPart(overlay) == "", "the stale overlay is still attached"))
 
 	home.virsh("snapshot-create-as", "web", "s", "--disk-only", "--no-metadata", "--diskspec", "vda,file="+overlay+"2")
+	home.qemuIO("web", 0, "write -f -P 8 1M 4k")
 	home.virsh("destroy", "web")
 	home.guestSays(east, 1, "without vda", "sync")
+	home.guestSays(east, 5, "is an overlay", "retire", "vms/web")
+	home.guestSays(east, 5, "is an overlay", "release", "web", "--to", libvirtImages)
+	home.must(east, "guest", "protect", "web", "vms/web")
+	home.must(east, "guest", "release", "web", "--to", libvirtImages)
+	home.virsh("start", "web")
+	home.qemuIO("web", 0, "read -P 8 1M 4k")
 }
 
 func (h *libvirtHost) wantNoTrace() {

@@ -147,6 +147,11 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 		return fault.New(fault.Busy, "%s still uses %s: shut it down and run `%s`, or move it to files with `guest release`",
 			d.Name, name, hints.Words("virsh", "undefine", "--nvram", d.Name))
 	}
+	if d.belongsTo(name) {
+		if err := CheckOverlays(ctx, d.handle); err != nil {
+			return err
+		}
+	}
 	if _, err = dir.checkPrimary(ctx); err == nil {
 		err = dir.locked(ctx, func(image record.Device) error { return dir.retire(ctx, image, host, force) })
 	} else if r.Phase == record.Released {

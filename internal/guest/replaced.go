@@ -36,22 +36,6 @@ func (d domain) replacements(r record.Record, live domain) (targets []string) {
 	return targets
 }
 
-// withoutOverlays puts the record's images in place of the overlays on them, as from an external snapshot. At the
-// permitted host such an overlay has the latest writes, so it is no replacement, unless the guest runs without it.
-func (d domain) withoutOverlays(r record.Record, live domain) domain {
-	d.Disks = slices.Clone(d.Disks)
-	for i, k := range d.Disks {
-		for b := k.Backing; b != nil; b = b.Next {
-			image := b.Source.imageIn(d.label())
-			same := func(other record.Disk) bool { return other.Image == image }
-			if image != "" && slices.ContainsFunc(r.Disks, same) && !slices.ContainsFunc(live.disks(live.label()), same) {
-				d.Disks[i].Source = b.Source
-			}
-		}
-	}
-	return d
-}
-
 func hasImage(k record.Disk) bool { return k.Image != "" }
 
 // running describes the domain as it runs, and is zero if it does not.

@@ -63,6 +63,9 @@ func (r *releaser) release(ctx context.Context) error {
 	if err := (guest.Choice{}).CheckReplacements(ctx, r.domain, stored); err != nil {
 		return err
 	}
+	if err := guest.CheckOverlays(ctx, r.domain); err != nil {
+		return err
+	}
 	if len(targets) > 0 {
 		if err := r.check(ctx, v, targets, stored.Phase); err != nil {
 			return err
