@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -164,6 +163,9 @@ func unansweredError(request api.Declaration, err error) error {
 	return fault.New(fault.Timeout, "no answer to %s in time", request)
 }
 
+// errOpening marks a request to a directory that has not failed, but is not open yet.
+var errOpening = errors.New("try again in a moment")
+
 // hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
 func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
@@ -174,8 +176,11 @@ func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Dec
 	if request.String() != api.DirectoryStatus.Name {
 		status, otherErr := api.DirectoryStatus.Call(ctx, api.ToHost(b.Conn(), d.ID), api.Nothing{})
 		if otherErr == nil {
-			return rpc.NoResponder(fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
-				d.Name, status.State, cmp.Or(status.Error, "try again in a moment")))
+			why := errOpening
+			if status.Error != "" {
+				why = errors.New(status.Error)
+			}
+			return rpc.NoResponder(fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %w", d.Name, status.State, why))
 		}
 	}
 	if full := c.logInfo(ctx).FullDisk; full != "" && d.Error == "" {

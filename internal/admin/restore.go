@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/schedule"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -257,15 +258,23 @@ func (r *Restore) In(state RestoreState) []*DirectoryRestore {
 	return slices.DeleteFunc(slices.Clone(r.Directories), func(d *DirectoryRestore) bool { return d.State != state })
 }
 
+// stepAttempts is how many timeouts a step gets while the site works on it. With a broken link in a cluster, a new directory
+// opens only after several elections.
+const stepAttempts = 6
+
 // each takes a step for the directories in a state. One that fails stops no other.
 func (r *Restore) each(ctx context.Context, state RestoreState, step func(context.Context, *DirectoryRestore) error) {
 	var group errgroup.Group
 	group.SetLimit(restoreCallsMax)
 	for _, d := range r.In(state) {
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
-			defer cancel()
-			if err := step(ctx, d); err != nil {
+			err := errOpening
+			for n := 0; n < stepAttempts && (errors.Is(err, errOpening) || errors.Is(err, rpc.ErrTaken)); n++ {
+				ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
+				err = step(ctx, d)
+				cancel()
+			}
+			if err != nil {
 				d.State, d.Error, d.Code = RestoreFailed, err.Error(), fault.CodeOf(err)
 			}
 			return nil
