@@ -22,7 +22,7 @@ const (
 	helperMemoryMiB = 32
 )
 
-var barePrefixes = []string{guest.MoveHelperPrefix, probePrefix}
+func barePrefixes() []string { return []string{guest.MoveHelperPrefix, probePrefix} }
 
 // bareUUID is the same in each command, so that one finds the files that another has left.
 func (m *mover) bareUUID(prefix string) string {
@@ -81,7 +81,7 @@ func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain,
 
 // stopHelper ends the guest's helper and probe. A libvirtd that was restarted has forgotten to do so.
 func (m *mover) stopHelper(ctx context.Context) error {
-	for _, prefix := range barePrefixes {
+	for _, prefix := range barePrefixes() {
 		d, err := m.Host.Conn.Domain(ctx, prefix+m.domain.UUID())
 		if err == nil {
 			err = d.Destroy(ctx)
@@ -95,7 +95,7 @@ func (m *mover) stopHelper(ctx context.Context) error {
 
 // removeHelperFiles removes the logs and AppArmor profiles of the guest's helper and probe.
 func (m *mover) removeHelperFiles(ctx context.Context) {
-	for _, prefix := range barePrefixes {
+	for _, prefix := range barePrefixes() {
 		name := prefix + m.domain.UUID()
 		if err := m.Host.RemoveTraces(ctx, name, m.bareUUID(prefix)); err != nil {
 			m.warnf("the log of the temporary domain %s may remain: %v", name, err)
