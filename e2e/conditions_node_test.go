@@ -5,6 +5,7 @@ package e2e_test
 import (
 	"bytes"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -140,6 +141,29 @@ func TestConditionOfARefusingWebhook(t *testing.T) {
 	s.must("mirror", "demote", "vms/a")
 	o.expect(condition.DeadLetters, subject)
 	o.remedy(condition.DeadLetters, subject, pastingAfter("webhook dead retry", "fix the receiver", func() { fixed.Store(true) }))
+}
+
+func TestConditionsOfReceivers(t *testing.T) {
+	t.Parallel()
+	monitorQuickly(t)
+	var fixed atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if !fixed.Load() {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	}))
+	t.Cleanup(server.Close)
+	s := startSite(t, "east", "--notify", "ntfy+"+server.URL+"/topic", "--heartbeat", server.URL)
+	o, host := observe(t, s), server.Listener.Addr().String()
+	s.createWritten("vms/a/disk")
+	repair := pastingAfter("notify test", "repair it", func() { fixed.Store(true) })
+	o.expect(condition.HeartbeatFailing, "heartbeat "+host)
+	o.remedy(condition.HeartbeatFailing, "heartbeat "+host, repair)
+
+	fixed.Store(false)
+	s.refused(1, "internal", "notify", "test")
+	o.expect(condition.NotifyFailing, "ntfy "+host)
+	o.remedy(condition.NotifyFailing, "ntfy "+host, repair)
 }
 
 // Another program fills the disk to below the reserve. Events still fit.

@@ -60,8 +60,8 @@
 // from LIFECYCLE. Because that stream drops its oldest events, the last cause of each source stream is also saved in
 // DELIVERIES. An event is appended on condition that LIFECYCLE ends where the publisher read it, so two notifiers
 // publish it once. Hosts themselves publish the events that cannot be derived, such as an alarm, a close or a fence
-// (package eventlog). Package monitor publishes the beginning and the end of each thing that needs attention, and
-// package webhook delivers events over HTTP.
+// (package eventlog). Package monitor publishes the beginning and the end of each thing that needs attention,
+// package webhook delivers events over HTTP, and package notify sends messages for people.
 //
 // # Delivery
 //

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/notifier/monitor"
+	"tidemark/services/notifier/notify"
 	"tidemark/services/notifier/webhook"
 )
 
@@ -33,6 +34,8 @@ type Deps struct {
 	Timeouts Timeouts
 	// Webhooks are the HTTP endpoints that receive lifecycle events.
 	Webhooks webhook.Config
+	// Notify has the receivers of messages for people, and of the heartbeat.
+	Notify notify.Config
 	// Assessed, if not nil, gets each survey that the monitor has made. It must not block or modify it.
 	Assessed func(overview.Survey)
 }
@@ -54,6 +57,7 @@ type Service struct {
 	timeouts Timeouts
 	ready    chan struct{}
 	webhooks *webhook.Service
+	messages *notify.Service
 	monitor  *monitor.Monitor
 	// livenessChanged wakes watchLiveness when an instance has appeared or left.
 	livenessChanged chan struct{}
@@ -97,8 +101,11 @@ func New(d Deps) *Service {
 	s.webhooks = webhook.New(webhook.Deps{
 		Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks, Timeouts: s.timeouts.Webhook,
 	})
+	s.messages = notify.New(notify.Deps{
+		Conn: d.Bus.Conn(), Site: d.Node.Site.Name, Node: d.Node.Name, Data: d.Node.Data, Log: s.log, Config: d.Notify, Timeout: s.timeouts.Message,
+	})
 	s.monitor = monitor.New(monitor.Deps{
-		Bus: d.Bus, Node: d.Node, Log: s.log, Metrics: d.Metrics, Timeouts: s.timeouts.Monitor,
+		Bus: d.Bus, Node: d.Node, Log: s.log, Metrics: d.Metrics, Timeouts: s.timeouts.Monitor, Assessed: s.messages.Observe,
 		Survey: func(ctx context.Context) (overview.Survey, error) {
 			survey, err := overview.FetchSurvey(ctx, d.Bus.Conn(), false)
 			if err == nil && ctx.Err() == nil && d.Assessed != nil {
@@ -140,6 +147,7 @@ func (s *Service) Run(ctx context.Context) error {
 	g.Go(func() error { publishEvents(gctx, s.bus, s.log); return nil })
 	g.Go(func() error { s.monitor.Run(gctx); return nil })
 	g.Go(func() error { return s.webhooks.Run(gctx) })
+	g.Go(func() error { return s.messages.Run(gctx) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("notifier: %w", err)
 	}
@@ -222,6 +230,9 @@ type Timeouts struct {
 	// LogRequest bounds a request to a replicated log, whose leader may die without replying.
 	LogRequest time.Duration `expires:"normally"`
 
+	// Message bounds one attempt to send a message for people, or a heartbeat.
+	Message time.Duration
+
 	Webhook webhook.Timeouts
 	Monitor monitor.Timeouts
 }
@@ -232,6 +243,7 @@ func DefaultTimeouts() Timeouts {
 		Silence:    10 * time.Second,
 		Delivery:   10 * time.Second,
 		LogRequest: time.Second,
+		Message:    20 * time.Second,
 		Webhook:    webhook.DefaultTimeouts(),
 		Monitor:    monitor.DefaultTimeouts(),
 	}

@@ -13,7 +13,7 @@ func TestDefaultTimeouts(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).timeouts
-	const want = "{Silence:10s Delivery:10s LogRequest:1s Webhook:{Attempt:15s Connect:10s Redelivery:5s} Monitor:{Interval:5s Survey:20s Settle:10s}}"
+	const want = "{Silence:10s Delivery:10s LogRequest:1s Message:20s Webhook:{Attempt:15s Connect:10s Redelivery:5s} Monitor:{Interval:5s Survey:20s Settle:10s}}"
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)
 	}

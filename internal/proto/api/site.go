@@ -139,7 +139,7 @@ var (
 
 // NotifierSubjects returns the subjects of all requests that the notifier service serves.
 func NotifierSubjects() []string {
-	return []string{WebhookList.Name, WebhookDead.Name, WebhookRetry.Name, WebhookDiscard.Name}
+	return []string{WebhookList.Name, WebhookDead.Name, WebhookRetry.Name, WebhookDiscard.Name, NotifyList.Name, NotifyTest.Name}
 }
 
 // Webhook is a URL to which the site delivers lifecycle events.

@@ -44,12 +44,13 @@ type Source int
 
 // The sources.
 const (
-	Map      Source = iota // policy's map
-	Hosts                  // the hosts of directories
-	Nodes                  // each process, about itself and its NATS server
-	Peers                  // policy's contacts with other sites
-	Webhooks               // the notifier
-	Scrapes                // not the site: Prometheus finds it in what it scrapes from a gateway, or fails to scrape
+	Map       Source = iota // policy's map
+	Hosts                   // the hosts of directories
+	Nodes                   // each process, about itself and its NATS server
+	Peers                   // policy's contacts with other sites
+	Webhooks                // the notifier
+	Receivers               // each notifier, about its messages and heartbeat
+	Scrapes                 // not the site: Prometheus finds it in what it scrapes from a gateway, or fails to scrape
 )
 
 // Rank orders conditions. The lowest value is the worst, and is shown first.

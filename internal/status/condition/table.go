@@ -26,6 +26,8 @@ const (
 	TimeoutsDiffer     Name = "timeouts_differ"
 	CertificateExpires Name = "certificate_expires"
 	DeadLetters        Name = "dead_letters"
+	NotifyFailing      Name = "notify_failing"
+	HeartbeatFailing   Name = "heartbeat_failing"
 	OldStore           Name = "old_store"
 )
 
@@ -116,7 +118,7 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(), hypervisorRows(), processRows())
+	return slices.Concat(siteRows(), receiverRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(), hypervisorRows(), processRows())
 }
 
 func siteRows() []Condition {
@@ -188,6 +190,18 @@ func siteRows() []Condition {
 		Name: OldStore, Rank: Noted, From: Nodes, Alert: "OldStore", For: time.Hour,
 		Summary: "a node started from an outdated data folder, and has moved the outdated NATS store to another folder",
 		Do:      "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up.",
+	}}
+}
+
+func receiverRows() []Condition {
+	return []Condition{{
+		Name: NotifyFailing, Rank: Undelivered, From: Receivers, Alert: "NotifyFailing", For: 5 * time.Minute,
+		Summary: "messages cannot be delivered to a receiver of --notify",
+		Do:      "Repair the receiver, the network to it, or its URL. Then run `tidemark notify test`.",
+	}, {
+		Name: HeartbeatFailing, Rank: Undelivered, From: Receivers, Alert: "HeartbeatFailing", For: 5 * time.Minute,
+		Summary: "the last call of the --heartbeat URL has failed",
+		Do:      "Repair that service, the network to it, or the URL. Then run `tidemark notify test`.",
 	}}
 }
 

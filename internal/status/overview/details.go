@@ -33,6 +33,7 @@ type Details struct {
 	Log          api.LogInfoReply // zero for an external NATS server
 	Damaged      []api.DamagedBlocks
 	Troubles     []api.ServerTrouble
+	Receivers    []api.NodeReceivers
 	// Failed are the sources that did not answer in time.
 	Failed []condition.Source
 }
@@ -55,6 +56,10 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 	}
 	ask(condition.Peers, func() (err error) {
 		d.Contacts, err = api.PeerContacts.Call(ctx, api.ToSite(nc), api.Nothing{})
+		return err
+	})
+	ask(condition.Receivers, func() (err error) {
+		d.Receivers, err = FetchReceivers(ctx, nc, api.NotifyListRequest{})
 		return err
 	})
 	ask(condition.Nodes, func() error {
@@ -89,7 +94,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 
 func (d Details) warnings() []Warning {
 	return slices.Concat(certificateWarnings(d.Certificates), restoreWarnings(d.Access), damagedBlockWarnings(d.Damaged),
-		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings())
+		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings(), receiverWarnings(d.Receivers))
 }
 
 // serverWarnings reports the resources of each embedded NATS server, or of the one that answered for an earlier release.

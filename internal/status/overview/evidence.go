@@ -29,7 +29,7 @@ func (s Survey) Covers(w Warning) bool {
 		})
 	case s.lacksNode(w), s.Reports.hidesSettings(w):
 		return false
-	case from == condition.Nodes:
+	case from == condition.Nodes, from == condition.Receivers:
 		return true
 	case w.What == natsSubject:
 		return !slices.Contains(s.Details.Failed, condition.Nodes)

@@ -70,6 +70,24 @@ func (s Survey) Warnings() []Warning {
 	return Merge(found)
 }
 
+// Assessment is the outcome of an attempt to survey a site.
+type Assessment struct {
+	At       time.Time
+	Survey   Survey // zero if the attempt failed
+	Warnings []Warning
+	// Covers is [Survey.Covers]. An attempt that failed covers nothing.
+	Covers func(Warning) bool
+}
+
+// Assess returns the assessment for the results of [FetchSurvey].
+func Assess(at time.Time, s Survey, err error) Assessment {
+	if err != nil {
+		warning := Unassessed("the site cannot be assessed: " + err.Error())
+		return Assessment{At: at, Warnings: []Warning{warning}, Covers: func(Warning) bool { return false }}
+	}
+	return Assessment{At: at, Survey: s, Warnings: s.Warnings(), Covers: s.Covers}
+}
+
 // Unassessed returns the warning for a site whose policy service gives no map.
 func Unassessed(message string) Warning {
 	return Warn(condition.MonitoringBlind, "policy", message, "start the policy service of a node")

@@ -50,6 +50,8 @@ type Deps struct {
 	Timeouts Timeouts
 	// Survey surveys the site.
 	Survey func(context.Context) (overview.Survey, error)
+	// Assessed, if not nil, gets each assessment. It must not block or modify it.
+	Assessed func(overview.Assessment)
 }
 
 // Monitor assesses the site, and reports its conditions.
@@ -110,19 +112,17 @@ func (m *Monitor) assess(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	warnings, covers := survey.Warnings(), survey.Covers
-	if err != nil {
-		warnings = []overview.Warning{overview.Unassessed("the site cannot be assessed: " + err.Error())}
-		covers = func(overview.Warning) bool { return false }
+	a := overview.Assess(time.Now(), survey, err)
+	if m.deps.Assessed != nil {
+		m.deps.Assessed(a)
 	}
-	now := time.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err == nil {
-		m.succeeded, m.tracker.alive = float64(now.UnixMilli())/1000, survey.Map.Site.Instances
+		m.succeeded, m.tracker.alive = float64(a.At.UnixMilli())/1000, survey.Map.Site.Instances
 		m.drills = survey.Map.Site.Drills
 	}
-	m.tracker.observe(now, warnings, covers)
+	m.tracker.observe(a.At, a.Warnings, a.Covers)
 	wait.Wake(m.assessed)
 }
 

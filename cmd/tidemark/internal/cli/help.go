@@ -48,7 +48,7 @@ func tasks() []task {
 		{"Snapshot and history commands", "snap schedule clone flatten commit job history mark restore backup"},
 		{"Mirroring and cluster commands", "mirror failover failback cluster"},
 		{"Guest commands", "guest plan drill"},
-		{"Monitoring commands", "status df health events webhook"},
+		{"Monitoring commands", "status df health notify events webhook"},
 		{"Diagnosis and repair commands", "scrub journal decode mend bench"},
 		{"Other commands", "version completion help"},
 	}

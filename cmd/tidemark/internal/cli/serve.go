@@ -284,7 +284,7 @@ func newConfigShow(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show [FILE]", Short: "Show each setting of serve or gateway, and where its value comes from", Args: takes(0, 1),
 		Long: `Shows the values that serve or gateway gets from the same flags, environment and file. It
-does not ask a running site. Passwords and the paths of webhook URLs are hidden. For a
+does not ask a running site. Passwords and the secret parts of URLs are hidden. For a
 setting without a value, the flag's description says what applies.`,
 	}
 	load := newConfigLoader(c, cmd)
@@ -333,6 +333,11 @@ func withoutSecret(key, value string) string {
 	const hidden = "xxxxx"
 	switch {
 	case strings.HasPrefix(value, "@"): // the name of a file
+	case key == "notify", key == "heartbeat": // a password with a slash would look like the host
+		if scheme, _, isURL := strings.Cut(value, "://"); isURL {
+			return scheme + "://" + hidden
+		}
+		return hidden
 	case key == "webhook": // many receivers put their token in the path or the query
 		if u, err := url.Parse(value); err == nil && u.Host != "" {
 			return u.Scheme + "://" + u.Host + "/" + hidden

@@ -46,6 +46,8 @@ type siteStatus struct {
 	SingleMasters []string `json:"single_masters,omitempty"`
 	// Excluded is as in [api.Site].
 	Excluded []string `json:"excluded,omitempty"`
+	// NoReceivers is set if the site has peers, and no receiver of messages, heartbeat or webhook.
+	NoReceivers bool `json:"no_receivers,omitempty"`
 	// Causes groups the items of Attention.
 	Causes     []overview.Cause          `json:"causes"`
 	Protection []overview.PoolProtection `json:"protection"`
@@ -131,6 +133,9 @@ func statusOf(survey admin.Survey) siteStatus {
 	if status.Excluded = survey.Map.Site.Excluded; len(status.Excluded) > 0 {
 		status.notes = append(status.notes, exclusionNote(status.Excluded))
 	}
+	if status.NoReceivers = survey.LacksReceivers(); status.NoReceivers {
+		status.notes = append(status.notes, receiversNote())
+	}
 	return status
 }
 
@@ -165,6 +170,10 @@ func (s siteStatus) table(t *term.Table) {
 	}
 	s.singleMasterRow(t)
 	s.exclusionRow(t)
+	if note := receiversNote(); s.NoReceivers {
+		t.Message("NOTE  " + note.What + "  " + note.Message)
+		t.Gap()
+	}
 	t.Row("site:", s.Site.Name)
 	for _, n := range s.Nodes {
 		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))

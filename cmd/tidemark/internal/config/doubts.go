@@ -41,7 +41,7 @@ func (o Origins) Doubts(flags *pflag.FlagSet) (all []error) {
 func unexpanded(f *pflag.Flag, value string) string {
 	pattern := `\$\{\w+[^}]{0,40}\}|\$\(\w[^)]{0,40}\)|\{\{[^}]{0,40}\}\}|\$[A-Za-z_]\w{0,40}|%[A-Z_]{4,40}%`
 	switch isURL := strings.Contains(value, "://"); {
-	case isURL && f.Name == "webhook": // its path and query may have any character
+	case isURL && (f.Name == "webhook" || f.Name == "notify" || f.Name == "heartbeat"): // its path and query may have any character
 		pattern = `\$\{[A-Z_]{1,40}\}`
 	case isURL:
 		value = redact.URL(value)

@@ -79,6 +79,7 @@ type Config struct {
 	auth             authFlags
 	cluster          clusterFlags
 	webhooks         webhookFlags
+	notify           notifyFlags
 	backups          backupFlags
 	freezer          freezerSocket
 	insecure         bool
@@ -107,6 +108,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	cfg.auth.register(f)
 	cfg.cluster.register(f)
 	cfg.webhooks.register(f)
+	cfg.notify.register(f)
 	cfg.backups.register(f)
 	cfg.freezer.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
@@ -156,7 +158,7 @@ func (cfg *Config) check() error {
 	if err := cfg.auth.check(); err != nil {
 		return err
 	}
-	if err := cfg.webhooks.check(); err != nil {
+	if err := cmp.Or(cfg.webhooks.check(), cfg.notify.check()); err != nil {
 		return err
 	}
 	if err := cfg.checkServices(); err != nil {
@@ -302,6 +304,7 @@ func flagNeeds() []flagNeed {
 			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
 			"webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
 		},
+		{[]string{"notify", "heartbeat"}, func(cfg *Config) bool { return cfg.serves(serviceNotifier) }, "this process does not run the notifier: give it to the one that does"},
 		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
 		{
 			[]string{"journal-", "freezer"},

@@ -3,7 +3,6 @@ package server
 import (
 	"fmt"
 	"math"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -115,7 +114,7 @@ func (w *webhookFlags) check() error {
 		return nil
 	}
 	names := map[string]bool{}
-	urls, err := w.expandURLs()
+	urls, err := expandURLs("webhook", w.urls)
 	if err != nil {
 		return err
 	}
@@ -148,23 +147,4 @@ func (w *webhookFlags) readSecrets() error {
 		return fault.New(fault.Usage, "--webhook-secret-file %s: %w", w.secretFile, err)
 	}
 	return nil
-}
-
-// expandURLs returns the URLs of --webhook, with each @FILE replaced by its content. Files keep secret URLs out of the
-// process list.
-func (w *webhookFlags) expandURLs() ([]string, error) {
-	var urls []string
-	for _, given := range w.urls {
-		file, isFile := strings.CutPrefix(given, "@")
-		if !isFile {
-			urls = append(urls, given)
-			continue
-		}
-		text, err := fileio.ReadSecret(file)
-		if err != nil {
-			return nil, fault.New(fault.Usage, "--webhook @%s: %w", file, err)
-		}
-		urls = append(urls, strings.Fields(text)...)
-	}
-	return urls, nil
 }

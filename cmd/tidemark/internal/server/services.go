@@ -105,7 +105,7 @@ func (p *process) createServices(context.Context) error {
 		case serviceNotifier:
 			s = notifier.New(notifier.Deps{
 				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.Timeouts.Notifier,
-				Assessed: p.recordAssessment,
+				Notify: p.cfg.notify.config, Assessed: p.recordAssessment,
 			})
 		}
 		p.services = append(p.services, namedService{name, s})

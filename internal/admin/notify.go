@@ -1,0 +1,59 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// TestReceivers has one notifier test each receiver of the site. timeout bounds only the search for them: the notifier
+// bounds each test.
+func (c *Client) TestReceivers(ctx context.Context, timeout time.Duration) ([]api.ReceiverTest, error) {
+	within, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	receivers, err := c.receivers(within)
+	if err != nil {
+		return nil, err
+	}
+	results, failures := make([]api.ReceiverTest, len(receivers)), make([]error, len(receivers))
+	var running sync.WaitGroup
+	for i, r := range receivers {
+		running.Go(func() {
+			results[i], failures[i] = api.NotifyTest.At(r.ID).Call(ctx, c.Notifier(), api.Nothing{})
+			results[i].Receiver = r.Name
+		})
+	}
+	running.Wait()
+	return results, cmp.Or(failures...)
+}
+
+// receivers returns each receiver once, and fails if there is none.
+func (c *Client) receivers(ctx context.Context) (all []api.Receiver, _ error) {
+	b, err := c.Connect()
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := api.NotifyList.Call(ctx, b.Conn(), api.NotifyListRequest{})
+	if err != nil {
+		return nil, err
+	}
+	seen := map[string]bool{}
+	for _, n := range nodes {
+		for _, r := range n.Receivers {
+			if !seen[r.ID] {
+				seen[r.ID], all = true, append(all, r)
+			}
+		}
+	}
+	switch {
+	case len(nodes) == 0:
+		return nil, fault.New(fault.Timeout, "no notifier answers: start that service, or upgrade its node if it runs 0.4.0 or earlier")
+	case len(all) == 0:
+		return nil, fault.New(fault.NotFound, "the site has no receiver: start serve with --notify URL; see `tidemark help notify`")
+	}
+	return all, nil
+}

@@ -1,0 +1,47 @@
+package overview
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// FetchReceivers asks all notifiers for their receivers. It does not ask again once the server has refused the subject, as
+// one with the users of 0.4.0 does, because each request would wait for its timeout.
+func FetchReceivers(ctx context.Context, nc *nats.Conn, request api.NotifyListRequest) ([]api.NodeReceivers, error) {
+	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), api.NotifyList.Name) {
+		return nil, nil
+	}
+	return api.NotifyList.Call(ctx, nc, request)
+}
+
+func receiverWarnings(nodes []api.NodeReceivers) (found []Warning) {
+	do := "repair it, the network to it, or its URL; then try it: " + hints.Command("notify", "test")
+	for _, n := range nodes {
+		for _, r := range n.Receivers {
+			switch {
+			case r.Error == "" || slices.ContainsFunc(found, func(w Warning) bool { return w.What == r.Name }):
+			case r.Heartbeat:
+				found = append(found, Warn(condition.HeartbeatFailing, r.Name, "the last call from node "+n.Node+" failed: "+r.Error, do))
+			default:
+				found = append(found, Warn(condition.NotifyFailing, r.Name, "messages cannot be delivered: "+r.Error, do))
+			}
+		}
+	}
+	return found
+}
+
+// LacksReceivers reports whether a site has peers, and is known to have no receiver, heartbeat or webhook.
+func (s Survey) LacksReceivers() bool {
+	nodes := s.Details.Receivers
+	return len(s.Map.Peers) > 0 && len(nodes) > 0 && s.Map.Webhooks != nil &&
+		!slices.ContainsFunc(nodes, func(n api.NodeReceivers) bool { return len(n.Receivers) > 0 }) &&
+		!slices.ContainsFunc(s.Map.Webhooks, func(h api.Webhook) bool { return h.Configured })
+}

@@ -1,0 +1,64 @@
+package notify
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/overview"
+	"tidemark/services/notifier/notify/receiver"
+)
+
+const (
+	heartbeatInterval = time.Minute
+	// heartbeatLead is how early an assessment may precede the call that it allows. It exceeds their usual interval, so
+	// that calls are on time.
+	heartbeatLead = 10 * time.Second
+	// heartbeatDelay precedes the first call. A site that has just started does not know yet that a replica is silent.
+	heartbeatDelay = 25 * time.Second
+)
+
+// heartbeat calls a URL while the site is well. Only an assessment leads to a call, so a monitor that hangs is silent too.
+type heartbeat struct {
+	receiver.Receiver
+	log     *slog.Logger
+	next    time.Time
+	failure atomic.Value // the error of the last call, as a string
+}
+
+// heldBack returns why the heartbeat must stay silent, or "".
+func heldBack(warnings []overview.Warning) string {
+	for _, w := range warnings {
+		if w.Rank.Critical() || w.Condition == condition.NotifyFailing {
+			return nameOf(keyOf(w), w.What)
+		}
+	}
+	return ""
+}
+
+func (h *heartbeat) describe(bool) api.Receiver {
+	failure, _ := h.failure.Load().(string)
+	return api.Receiver{ID: h.ID, Name: h.Name, Heartbeat: true, Error: failure}
+}
+
+func (h *heartbeat) step(ctx context.Context, a overview.Assessment) {
+	if early := time.Until(h.next); early <= heartbeatLead && heldBack(a.Warnings) == "" && wait.Sleep(ctx, early) {
+		h.next = time.Now().Add(heartbeatInterval)
+		h.test(ctx, a)
+	}
+}
+
+func (h *heartbeat) test(ctx context.Context, a overview.Assessment) api.ReceiverTest {
+	if why := heldBack(a.Warnings); why != "" {
+		return api.ReceiverTest{HeldBack: why}
+	}
+	result := resultOf(h.Send(ctx, receiver.Message{}))
+	if before, _ := h.failure.Swap(result.Error).(string); before == "" && !result.Sent && ctx.Err() == nil {
+		h.log.Warn("the heartbeat fails; trying again each minute", "error", result.Error)
+	}
+	return result
+}

@@ -1,0 +1,79 @@
+package receiver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"mime"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"tidemark/internal/base/redact"
+)
+
+const responseBytesMax = 64 << 10
+
+// endpoint is an http or https URL.
+type endpoint struct{ url *url.URL }
+
+func (e endpoint) ntfy(ctx context.Context, m Message) error {
+	// ntfy decodes RFC 2047 in any header, so the title is encoded once, and must not look encoded before.
+	title := mime.BEncoding.Encode("utf-8", withoutEncodedWords(m.Title))
+	header := http.Header{"Content-Type": {"text/plain; charset=utf-8"}, "Title": {title}}
+	if m.Urgent {
+		header.Set("X-Priority", "high")
+	}
+	_, err := e.call(ctx, http.MethodPost, header, m.Body)
+	return err
+}
+
+func withoutEncodedWords(title string) string { return strings.ReplaceAll(title, "=?", "= ?") }
+
+// slack sends a code block, in which Slack and Mattermost format nothing and mention no user. The && of a command is not
+// escaped: it means nothing to Slack, and other receivers would show the escapes.
+func (e endpoint) slack(ctx context.Context, m Message) error {
+	escape := strings.NewReplacer(" && ", " && ", "&", "&amp;", "<", "&lt;", ">", "&gt;", "``", "`\u200b`\u200b")
+	body, err := json.Marshal(map[string]string{"text": "```\n" + escape.Replace(m.Title+"\n\n"+m.Body) + "\n```"})
+	if err == nil {
+		_, err = e.call(ctx, http.MethodPost, http.Header{"Content-Type": {"application/json"}}, string(body))
+	}
+	return err
+}
+
+func (e endpoint) ping(ctx context.Context, _ Message) error {
+	answer, err := e.call(ctx, http.MethodGet, http.Header{}, "")
+	if answer == "OK (not found)" { // Healthchecks says so with status 200
+		return errors.New("the server knows no check with this URL")
+	}
+	return err
+}
+
+// call follows no redirect, because a login page would then count as success.
+func (e endpoint) call(ctx context.Context, method string, header http.Header, body string) (answer string, err error) {
+	request, err := http.NewRequestWithContext(ctx, method, e.url.String(), strings.NewReader(body))
+	if err != nil {
+		return "", redact.Error(err)
+	}
+	request.Header = header
+	header.Set("User-Agent", "tidemark")
+	if password, has := e.url.User.Password(); has {
+		request.SetBasicAuth(e.url.User.Username(), password)
+	} else if e.url.User != nil {
+		header.Set("Authorization", "Bearer "+e.url.User.Username())
+	}
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: responseBytesMax}
+	defer transport.CloseIdleConnections() // also ends a handshake that hangs
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = response.Body.Close() }()
+	if code := response.StatusCode; code < http.StatusOK || code >= http.StatusMultipleChoices {
+		return "", fmt.Errorf("the server answers %d %s", code, http.StatusText(code))
+	}
+	text, _ := io.ReadAll(io.LimitReader(response.Body, responseBytesMax)) // the status has acknowledged the request
+	return string(text), nil
+}

@@ -1,0 +1,177 @@
+package notify
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/internal/status/overview"
+)
+
+const (
+	reminderInterval = 24 * time.Hour
+	// spreadInterval is the least time between a message and one that only says that a cause has spread.
+	spreadInterval = time.Hour
+	// aftermathTimeout is how long an end waits for other causes to end or to settle, such as the lag after an outage.
+	aftermathTimeout = 10 * time.Minute
+	// endedRetention is how long the return of a cause counts as flapping.
+	endedRetention = 12 * time.Hour
+
+	// These keep a record far below the size of a NATS message.
+	endedMax       = 50
+	directoriesMax = 20
+	textRunesMax   = 300
+)
+
+// endDelay returns how long a cause must be absent before its end is told, by how often it has returned.
+func endDelay(returns int) time.Duration {
+	delays := []time.Duration{time.Minute, 15 * time.Minute, 2 * time.Hour, 6 * time.Hour}
+	return delays[min(max(returns, 0), len(delays)-1)]
+}
+
+// record is what a receiver has been told, and is still to be told. Notifiers store and exchange it, so only add to it.
+type record struct {
+	Version uint64    `json:"version"`
+	Writer  string    `json:"writer"` // the node that made this version
+	Entries []entry   `json:"entries,omitempty"`
+	Sent    time.Time `json:"sent,omitzero"` // the last message
+
+	// Failures counts the attempts since FailingSince, and Error is that of the last.
+	Failures     uint      `json:"failures,omitempty"`
+	FailingSince time.Time `json:"failing_since,omitzero"`
+	Error        string    `json:"error,omitempty"`
+}
+
+// entry is a cause in a record.
+type entry struct {
+	key
+	What    string `json:"what"`
+	Message string `json:"message"`
+	// Directories are the first of [finding.directories], and Critical counts them all if the cause is critical.
+	Directories []string `json:"directories"`
+	Critical    int      `json:"critical,omitempty"`
+
+	Began   time.Time `json:"began"`
+	Ended   time.Time `json:"ended,omitzero"`
+	Returns int       `json:"returns,omitempty"`
+	Unsent  bool      `json:"unsent,omitempty"`
+}
+
+func (e entry) isOpen() bool { return e.Ended.IsZero() }
+
+// mayHold reports whether an assessment shows the cause, perhaps as the consequence of another, or cannot tell.
+func (e entry) mayHold(a overview.Assessment) bool {
+	return slices.ContainsFunc(a.Warnings, func(w overview.Warning) bool { return keyOf(w) == e.key }) ||
+		slices.ContainsFunc(e.Directories, func(name string) bool {
+			return !a.Covers(overview.Warn(e.Condition, cmp.Or(name, e.Subject), "", "").In(name, ""))
+		})
+}
+
+func (r record) isNewerThan(other record) bool {
+	return cmp.Or(cmp.Compare(r.Version, other.Version), cmp.Compare(r.Writer, other.Writer)) > 0
+}
+
+func (r record) index(k key) int {
+	return slices.IndexFunc(r.Entries, func(e entry) bool { return e.key == k })
+}
+
+func (r record) isOpen(k key) bool {
+	i := r.index(k)
+	return i >= 0 && r.Entries[i].isOpen()
+}
+
+func (r record) hasNews() bool {
+	return slices.ContainsFunc(r.Entries, func(e entry) bool { return e.Unsent })
+}
+
+// hasPassed also holds for a time in the future, so that a clock that was wrong delays nothing for long.
+func hasPassed(d time.Duration, since, now time.Time) bool { return now.Sub(since).Abs() >= d }
+
+// isDue reports whether there is a message to send: news, a summary or a reminder.
+func (r record) isDue(now time.Time) bool {
+	return r.hasNews() || r.Failures > 0 || slices.ContainsFunc(r.Entries, entry.isOpen) && hasPassed(reminderInterval, r.Sent, now)
+}
+
+// advance returns the record with the beginnings and ends that are due.
+func (r record) advance(v *view) (_ record, changed bool) {
+	r.Entries = slices.Clone(r.Entries)
+	begins := slices.ContainsFunc(v.findings, func(f finding) bool { return v.isSettled(f) && r.isNews(f, v.at) })
+	if begins {
+		r = r.withFindings(v)
+	}
+	var grace time.Duration
+	if slices.ContainsFunc(v.findings, func(f finding) bool { return !r.isOpen(f.key) }) {
+		grace = aftermathTimeout
+	}
+	ends := slices.ContainsFunc(r.Entries, func(e entry) bool { return e.isOpen() && v.absent[e.key] >= endDelay(e.Returns)+grace })
+	// An end that is nearly due shares the message.
+	for i, e := range r.Entries {
+		if absent := v.absent[e.key]; (begins || ends) && e.isOpen() && absent >= endDelay(e.Returns)-beginMargin {
+			r.Entries[i].Ended, r.Entries[i].Unsent = v.at.Add(-absent), true
+		}
+	}
+	r.Entries = r.retained(v.at)
+	return r, begins || ends
+}
+
+// withFindings returns the record with all findings, settled or not. A message names them all, so each needs an end.
+func (r record) withFindings(v *view) record {
+	r.Entries = slices.Clone(r.Entries)
+	for _, f := range v.findings {
+		if r.isNews(f, v.at) {
+			r.Entries = r.opened(f, v)
+		}
+	}
+	return r
+}
+
+// isNews reports whether a finding has not been told, or has become worse since.
+func (r record) isNews(f finding, now time.Time) bool {
+	if !r.isOpen(f.key) {
+		return true
+	}
+	told := r.Entries[r.index(f.key)].Critical
+	return f.critical() && len(f.directories()) > told && (told == 0 || hasPassed(spreadInterval, r.Sent, now))
+}
+
+// opened returns the entries with an unsent one for a finding at their end.
+func (r record) opened(f finding, v *view) []entry {
+	names := f.directories()
+	e := entry{
+		key: f.key, What: f.causes[0].What, Message: fmt.Sprintf("%.*s", textRunesMax, f.causes[0].Message),
+		Directories: names[:min(len(names), directoriesMax)], Began: v.at.Add(-v.held[f.key]), Unsent: true,
+	}
+	if f.critical() {
+		e.Critical = len(names)
+	}
+	i := r.index(f.key)
+	if i < 0 {
+		return append(r.Entries, e)
+	}
+	if old := r.Entries[i]; old.isOpen() {
+		e.Began, e.Returns = old.Began, old.Returns
+	} else if !hasPassed(endedRetention, old.Ended, v.at) {
+		e.Returns = old.Returns + 1
+	}
+	return append(slices.Delete(r.Entries, i, i+1), e)
+}
+
+// retained returns the entries that are still needed.
+func (r record) retained(now time.Time) (kept []entry) {
+	for i, e := range r.Entries {
+		if e.isOpen() || len(r.Entries)-i <= endedMax && (e.Unsent || !hasPassed(endedRetention, e.Ended, now)) {
+			kept = append(kept, e)
+		}
+	}
+	return kept
+}
+
+// delivered returns the record after the receiver has accepted its message.
+func (r record) delivered(now time.Time) record {
+	sent := record{Version: r.Version, Writer: r.Writer, Entries: slices.Clone(r.Entries), Sent: now}
+	for i := range sent.Entries {
+		sent.Entries[i].Unsent = false
+	}
+	return sent
+}

@@ -1,0 +1,204 @@
+package notify
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"tidemark/internal/base/privatefile"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/services/notifier/notify/receiver"
+)
+
+const (
+	// peerTimeout is how long a silent notifier keeps its turn.
+	peerTimeout = 45 * time.Second
+	// The pause after a failed attempt doubles between these.
+	retryFirst = 15 * time.Second
+	retryMax   = 2 * time.Minute
+)
+
+// site is what a sender asks of its site.
+type site interface {
+	// records returns the answers of the notifiers that can be reached.
+	records(context.Context) []api.NodeReceivers
+	// directories returns nil if it fails.
+	directories(context.Context) []api.Directory
+}
+
+// peer is a notifier that has the same receiver.
+type peer struct {
+	node    string
+	started int64
+	heard   time.Duration // in the time of [view.watched]
+}
+
+// sender serves one receiver of messages. Only describe may be called beside its other methods.
+type sender struct {
+	receiver.Receiver
+	origin
+	of      site
+	log     *slog.Logger
+	file    string
+	started int64
+
+	record  atomic.Pointer[record]
+	saved   *record // what the file has
+	unsaved *record // what could not be saved, and has been logged
+	view    view
+	peers   map[string]peer
+	retryAt time.Duration // in the time of [view.watched]
+}
+
+func (s *sender) describe(withRecord bool) api.Receiver {
+	r := s.record.Load()
+	described := api.Receiver{ID: s.ID, Name: s.Name, Error: r.Error}
+	if withRecord {
+		described.Record, _ = json.Marshal(r) // without it, the others keep their own
+	}
+	return described
+}
+
+// step takes an assessment, and sends the message that is due if it is this notifier's turn.
+func (s *sender) step(ctx context.Context, a overview.Assessment) {
+	defer s.save()
+	s.view.observe(a, s.record.Load().Entries)
+	s.merge(s.of.records(ctx))
+	if s.view.watched < beginMargin || !s.hasTurn() { // at first, both the view and the peers may be incomplete
+		return
+	}
+	r, changed := s.record.Load().advance(&s.view)
+	if changed {
+		s.write(r)
+	}
+	if r.isDue(a.At) && s.view.watched >= s.retryAt {
+		_ = s.deliver(ctx, a) // the record has the error
+	}
+}
+
+// test sends a test message, and then the summary if one is due. A failure counts like that of any message.
+func (s *sender) test(ctx context.Context, a overview.Assessment) api.ReceiverTest {
+	defer s.save()
+	err := s.Send(ctx, s.testMessage())
+	s.merge(s.of.records(ctx))
+	switch r := s.record.Load(); {
+	case err != nil:
+		s.recordFailure(ctx, err, a.At)
+	case r.Failures > 0 && r.hasNews():
+		s.view.observe(a, r.Entries)
+		err = s.deliver(ctx, a)
+	case r.Failures > 0:
+		s.write(r.delivered(r.Sent)) // a test replaces no reminder
+	}
+	return resultOf(err)
+}
+
+func (s *sender) deliver(ctx context.Context, a overview.Assessment) error {
+	if len(a.Survey.Rows) > 0 && a.Survey.Map.Directories == nil { // with them, commands have the scopes that `status` gives
+		a.Survey.Map.Directories = s.of.directories(ctx)
+		s.view.find(a)
+	}
+	s.hasGuests = len(a.Survey.Map.Site.Drills) > 0 || slices.ContainsFunc(a.Survey.Rows, overview.Row.HasGuest)
+	r := s.record.Load().withFindings(&s.view)
+	message := s.compose(r, &s.view)
+	if err := s.Send(ctx, message); err != nil {
+		s.recordFailure(ctx, err, a.At)
+		return err
+	}
+	s.log.Info("sent a message", "title", message.Title)
+	s.write(r.delivered(a.At))
+	return nil
+}
+
+func (s *sender) recordFailure(ctx context.Context, err error, at time.Time) {
+	if ctx.Err() != nil {
+		return // the process stops
+	}
+	r := *s.record.Load()
+	r.Failures, r.FailingSince, r.Error = r.Failures+1, cmp.Or(r.FailingSince, at), err.Error()
+	if r.Failures == 1 {
+		s.log.Warn("messages cannot be delivered; trying again until they can", "error", err)
+	}
+	s.write(r)
+}
+
+// write makes a new version of the record.
+func (s *sender) write(r record) {
+	r.Version, r.Writer = r.Version+1, s.node
+	s.adopt(r)
+}
+
+func (s *sender) adopt(r record) {
+	if old := s.record.Swap(&r); r.Failures == 0 {
+		s.retryAt = 0
+	} else if r.Failures != old.Failures {
+		s.retryAt = s.view.watched + wait.Delay(retryFirst, retryMax, int(r.Failures-1))
+	}
+}
+
+// merge notes which notifiers have the receiver, and adopts the newest of their records.
+func (s *sender) merge(nodes []api.NodeReceivers) {
+	for _, n := range nodes {
+		for _, other := range n.Receivers {
+			var r record
+			if other.ID != s.ID || json.Unmarshal(other.Record, &r) != nil {
+				continue
+			}
+			s.peers[n.Node] = peer{n.Node, n.Started, s.view.watched}
+			if r.isNewerThan(*s.record.Load()) {
+				s.adopt(r)
+			}
+		}
+	}
+	s.peers[s.node] = peer{s.node, s.started, s.view.watched}
+	maps.DeleteFunc(s.peers, func(_ string, p peer) bool { return s.view.watched-p.heard > peerTimeout })
+}
+
+func (s *sender) hasTurn() bool {
+	order := slices.SortedFunc(maps.Values(s.peers), func(a, b peer) int {
+		return cmp.Or(cmp.Compare(a.started, b.started), cmp.Compare(a.node, b.node))
+	})
+	return order[s.record.Load().Failures%uint(len(order))].node == s.node
+}
+
+func (s *sender) load() {
+	var r record
+	text, err := os.ReadFile(s.file)
+	if err == nil {
+		err = json.Unmarshal(text, &r)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.log.Warn("the record of sent messages cannot be read, so one may be repeated", "error", err)
+		r = record{}
+	}
+	s.saved, s.view.receiver, s.peers = &r, s.Name, map[string]peer{}
+	s.record.Store(&r)
+}
+
+func (s *sender) save() {
+	r := s.record.Load()
+	if r == s.saved {
+		return
+	}
+	text, err := json.Marshal(r)
+	if err = errors.Join(err, os.MkdirAll(filepath.Dir(s.file), 0o700)); err == nil {
+		err = privatefile.Replace(s.file, string(text))
+	}
+	if err == nil {
+		s.saved = r
+	} else if r != s.unsaved {
+		s.unsaved = r
+		s.log.Warn("the record of sent messages cannot be saved, so a restart may repeat one", "error", err)
+	}
+}

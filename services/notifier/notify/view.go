@@ -1,0 +1,122 @@
+package notify
+
+import (
+	"slices"
+	"time"
+
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// beginMargin is added to the delay of a condition's alert, so that an outage of a minute sends nothing.
+	beginMargin = 30 * time.Second
+	// gapMax exceeds the time between two assessments. After a longer gap the process was paused, and saw nothing.
+	gapMax = time.Minute
+)
+
+// key identifies a cause over time. A cause of directories has no subject, because their set changes while it lasts.
+type key struct {
+	Condition condition.Name `json:"condition"`
+	Subject   string         `json:"subject,omitempty"`
+}
+
+func keyOf(w overview.Warning) key {
+	if w.Directory != "" {
+		return key{Condition: w.Condition}
+	}
+	return key{w.Condition, w.What}
+}
+
+// finding has the causes with one key, the worst first.
+type finding struct {
+	key
+	causes []overview.Cause
+}
+
+// findingsOf groups the causes that need attention, the worst first.
+func findingsOf(a overview.Assessment) (all []finding) {
+	at := map[key]int{}
+	for _, c := range a.Survey.Causes(a.Warnings) {
+		if c.Rank == condition.Noted {
+			continue
+		}
+		k := keyOf(c.Warnings[0])
+		if _, known := at[k]; !known {
+			at[k], all = len(all), append(all, finding{key: k})
+		}
+		all[at[k]].causes = append(all[at[k]].causes, c)
+	}
+	return all
+}
+
+func (f finding) critical() bool { return f.causes[0].Rank.Critical() }
+
+// delay returns how long the finding must hold before it is told. The warning that gives it its severity decides.
+func (f finding) delay() time.Duration {
+	c := f.causes[0]
+	all := slices.Concat(c.Warnings, c.Consequences)
+	worst := all[slices.IndexFunc(all, func(w overview.Warning) bool { return w.Severity == c.Severity })]
+	return worst.Condition.Row().For + beginMargin
+}
+
+// directories returns the directory of each warning once, and "" for a warning about another subject.
+func (f finding) directories() (names []string) {
+	for _, c := range f.causes {
+		for _, w := range c.Warnings {
+			names = append(names, w.Directory)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// view is what one notifier has seen for one receiver. Its durations do not depend on the wall clock.
+type view struct {
+	receiver string // its name
+
+	at       time.Time     // of the last assessment
+	watched  time.Duration // since the first, without gaps
+	findings []finding
+	// held grows while a cause is found, and shrinks half as fast while it is not. So a cause that holds most of the time
+	// is told, even if it never lasts long.
+	held map[key]time.Duration
+	// absent has the time for which each open entry has provably not held.
+	absent map[key]time.Duration
+}
+
+// observe records an assessment.
+func (v *view) observe(a overview.Assessment, entries []entry) {
+	step := a.At.Sub(v.at)
+	if step > gapMax {
+		step = 0
+	}
+	v.at, v.watched = a.At, v.watched+step
+	v.find(a)
+	held := map[key]time.Duration{}
+	for k, before := range v.held {
+		if before > step/2 {
+			held[k] = before - step/2
+		}
+	}
+	for _, f := range v.findings {
+		held[f.key] = min(v.held[f.key]+step, f.delay())
+	}
+	absent := map[key]time.Duration{}
+	for _, e := range entries {
+		if e.isOpen() && !e.mayHold(a) {
+			absent[e.key] = v.absent[e.key] + step
+		}
+	}
+	v.held, v.absent = held, absent
+}
+
+// find sets the findings. The receiver learns of its own failure from the summary. The error of a heartbeat that is held
+// back may be long outdated.
+func (v *view) find(a overview.Assessment) {
+	v.findings = slices.DeleteFunc(findingsOf(a), func(f finding) bool {
+		return f.key == key{condition.NotifyFailing, v.receiver} || f.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != ""
+	})
+}
+
+func (v *view) isSettled(f finding) bool { return v.held[f.key] >= f.delay() }
