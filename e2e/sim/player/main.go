@@ -35,6 +35,7 @@ func fail(line int, finding string) {
 
 // player is the state of a scenario between two steps.
 type player struct {
+	inbox      *world.Inbox // nil before its step
 	world      *world.World
 	checker    *check.Checker
 	variables  map[string]string

@@ -26,6 +26,8 @@ func (p *player) kinds() []kind {
 		{"cluster NAME [FLAG...]", func(a []string) error { return w.AddSite(a[0], 3, a[1:]) }},
 		{"gateway NAME [FLAG...]", func(a []string) error { return w.AddGateway(a[0], a[1:]) }},
 		{"pair POOL SITE SITE", p.pair},
+		{"inbox", p.addInbox},
+		{"received KIND [COUNT]", p.received},
 
 		{"guest IMAGE HOSTS [PACE]", p.guest},
 		{"writes IMAGE", func(a []string) error { return unmet(c.AwaitWrites(a[0], check.StepTimeout)) }},
