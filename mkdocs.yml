@@ -60,6 +60,7 @@ nav:
       - emergencies/disk.md
       - emergencies/messages.md
   - Operate:
+      - operate/notifications.md
       - operate/monitoring.md
       - operate/capacity.md
       - operate/sites.md

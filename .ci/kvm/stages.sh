@@ -1,7 +1,7 @@
 # The stages, in their order. The first two make new hosts. Unless its comment says otherwise, each of the others finds the
 # guests running at east and leaves them so, and can be repeated. A guest pauses at errors only from its first start after
 # `guest protect`, so the reboot comes before all faults.
-STAGES=(upgrade guide reboot_without_dns killed_gateway removal redefined full_disk outage rollback
+STAGES=(upgrade guide messages reboot_without_dns killed_gateway removal redefined full_disk outage rollback
 	east_lost east_returns way_back planned_move paused_fail_over)
 
 RELEASE=50c68b26b8ff332b3eb8714e13dd1b000eec13ad # 0.4.0
@@ -57,6 +57,23 @@ stage_guide() {
 	without_reboot protect_guests
 	without_reboot follow 'Run a drill'
 	on west 'systemctl start tidemark-drill@vms; ls /var/lib/tidemark-drill/*.html' # as its timer does at night
+	await_ok
+}
+
+# Each host gets an HTTP server on loopback, which writes all requests of this and later stages to /var/log/inbox.
+stage_messages() {
+	local host
+	for host in east west; do
+		cp .ci/kvm/inbox{.socket,@.service} "$work/$host/etc/systemd/system"
+		on $host 'systemctl enable --now inbox.socket'
+	done
+	refuses west 'tidemark-kvm-setup notify http://127.0.0.1:8025/TOPIC http://127.0.0.1:8025/WEST' 'must begin with'
+	sed -E 's/https:/http:/g; s/(ntfy|checks)\.example\.org/127.0.0.1:8025/g' "$GUIDE" >"$work/guide.md"
+	GUIDE=$work/guide.md without_reboot follow 'Get told when something fails'
+	for host in east west; do
+		eventually prints $host 'cat /var/log/inbox' "^Title: Tidemark $host: test"
+		eventually prints $host 'cat /var/log/inbox' "^GET /${host^^} "
+	done
 	await_ok
 }
 
