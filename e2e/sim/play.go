@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
+	"sync/atomic"
 	"time"
 
 	"tidemark/e2e/sim/kernel"
@@ -20,12 +20,7 @@ import (
 	"tidemark/e2e/sim/script"
 )
 
-const (
-	// silenceTimeout is for how long, in real time, a player may add nothing to its timeline. A goroutine that never
-	// blocks stops simulated time.
-	silenceTimeout   = time.Minute
-	timelineBytesMax = 256 << 20
-)
+const timelineBytesMax = 256 << 20
 
 var (
 	failureLine   = regexp.MustCompile(`(?m)^` + script.FailurePrefix + `(\d+) (.*)`)
@@ -85,12 +80,14 @@ func (r result) played() string {
 func (p player) play(ctx context.Context, scenario string) (result, error) {
 	cmd := exec.CommandContext(ctx, string(p))
 	kernel.Isolate(cmd)
-	out := &output{silence: time.AfterFunc(silenceTimeout, func() { _ = cmd.Process.Signal(syscall.SIGQUIT) })}
-	defer out.silence.Stop()
+	out := &output{}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(scenario), out, out
 	if err := cmd.Start(); err != nil {
 		return result{}, fmt.Errorf("the simulator needs user namespaces; allow them, or run it as root: %w", err)
 	}
+	watched, stop := context.WithCancel(ctx)
+	defer stop()
+	go quitIfHung(watched, cmd.Process, &out.printed)
 	err := cmd.Wait()
 	r := result{scenario: scenario, timeline: out.text, cpu: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()}
 	if broken := invariantLine.Find(out.text); broken != nil {
@@ -119,14 +116,14 @@ func (p player) play(ctx context.Context, scenario string) (result, error) {
 // output collects a timeline.
 type output struct {
 	text    []byte
-	silence *time.Timer
+	printed atomic.Bool
 }
 
 func (o *output) Write(p []byte) (int, error) {
 	if len(o.text) > timelineBytesMax {
 		return 0, bytes.ErrTooLarge
 	}
-	o.silence.Reset(silenceTimeout)
+	o.printed.Store(true)
 	o.text = append(o.text, p...)
 	return len(p), nil
 }
