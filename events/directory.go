@@ -33,6 +33,8 @@ type DirectoryCreated struct {
 	// DefaultMasters is the pool's default at the time, or zero for one master. It takes effect by a [ClusterConfigured],
 	// which earlier releases understand too.
 	DefaultMasters int `json:"default_masters,omitempty"`
+	// MirrorDefaults are those of its trees at the time, or nil. Likewise, they take effect by a [DirectoryConfigured].
+	MirrorDefaults *MirrorDefaults `json:"mirror_defaults,omitempty"`
 }
 
 // Source is the origin of a cloned directory: a point in time of another directory of the same site.
@@ -73,8 +75,9 @@ type DirectoryTracked struct {
 	// name are unrelated. If it is empty, the first one found is followed.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
-	// DefaultMasters is as in [DirectoryCreated].
-	DefaultMasters int `json:"default_masters,omitempty"`
+	// DefaultMasters and MirrorDefaults are as in [DirectoryCreated].
+	DefaultMasters int             `json:"default_masters,omitempty"`
+	MirrorDefaults *MirrorDefaults `json:"mirror_defaults,omitempty"`
 }
 
 // DirectoryRemoved records that a directory is to be removed at this site: its node releases it, and then deletes its

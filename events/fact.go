@@ -22,7 +22,7 @@ const factFields = 3
 // AllFacts returns an empty fact of each kind.
 func AllFacts() []Fact {
 	return []Fact{
-		&PoolCreated{}, &PoolConfigured{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{},
+		&PoolCreated{}, &PoolConfigured{}, &PoolRemoved{}, &MirrorEnabled{}, &MirrorDisabled{}, &MirrorDefaultsSet{},
 		&TokenCreated{}, &PeerAdded{}, &PeerRemoved{}, &SiteNumbered{}, &KeyInvited{}, &KeyRevoked{},
 		&DirectoryCreated{}, &DirectoryTracked{}, &DirectoryRemoved{}, &DirectoryMapped{},
 		&PromotionRequested{}, &DemotionRequested{}, &RoleChangeRefused{}, &DirectoryForgotten{}, &DirectoryRenamed{},

@@ -66,6 +66,8 @@ type Traits struct {
 	Drills bool `json:"drills,omitempty"`
 	// Ends is set by a release that supports [DirectoryEnd] and [DirectoryRenamed].
 	Ends bool `json:"ends,omitempty"`
+	// MirrorDefaults is set by a release that supports [MirrorDefaultsSet].
+	MirrorDefaults bool `json:"mirror_defaults,omitempty"`
 }
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.

@@ -22,6 +22,10 @@ func sampleFacts() []Fact {
 	return []Fact{
 		&PoolCreated{Pool: "vms", At: sampleInstant},
 		&PoolConfigured{Pool: "vms", Masters: 3, ScrubEvery: ScrubNever, At: sampleInstant},
+		&MirrorDefaultsSet{Pool: "vms", At: sampleInstant, Trees: []TreeDefaults{
+			{"/", MirrorDefaults{new(time.Second), new(time.Minute), new(uint64(4096)), new(true), new(time.Hour), new(2 * time.Hour)}},
+			{"/test", MirrorDefaults{Delay: new(time.Duration(0)), SyncRate: new(uint64(0)), AutoResync: new(false)}},
+		}},
 		&PoolRemoved{Pool: "vms", At: sampleInstant},
 		&KeyInvited{Name: "gateway-1", Role: "gateway", Key: "UABC", At: sampleInstant},
 		&KeyRevoked{Name: "gateway-1", Key: "UABC", At: sampleInstant},

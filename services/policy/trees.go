@@ -241,7 +241,7 @@ func trackingFacts(st *state.State, offers []state.Offer) (facts []events.Fact, 
 		}
 		facts = append(facts, &events.DirectoryTracked{
 			Directory: events.DirectoryID(id), Pool: o.Name.Pool, Path: o.Name.Path, History: v.History, At: statelog.Now(),
-			DefaultMasters: st.DefaultMasters(o.Name.Pool),
+			DefaultMasters: st.DefaultMasters(o.Name.Pool), MirrorDefaults: st.MirrorDefaultsFor(o.Name, nil),
 		})
 	}
 	return facts, nil

@@ -362,6 +362,8 @@ func poolOf(fact events.Fact) string {
 	switch f := fact.(type) {
 	case *events.PoolConfigured:
 		return f.Pool
+	case *events.MirrorDefaultsSet:
+		return f.Pool
 	case *events.MirrorEnabled:
 		return f.Pool
 	case *events.MirrorDisabled:

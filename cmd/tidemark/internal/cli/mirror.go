@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/flagvalue"
 	"tidemark/cmd/tidemark/internal/term"
@@ -37,7 +38,7 @@ func newMirror(c *cli) *cobra.Command {
 			}),
 		},
 		newMirrorAdd(c),
-		newMirrorRemove(c), newMirrorRemoved(c), newMirrorKeep(c),
+		newMirrorRemove(c), newMirrorRemoved(c), newMirrorKeep(c), newMirrorDefaults(c),
 		newMirrorStatus(c),
 		newMirrorPromote(c),
 		newMirrorDemote(c),
@@ -285,40 +286,23 @@ func yesNo(b bool) string {
 }
 
 func newMirrorSet(c *cli) *cobra.Command {
-	var delay, target, removed time.Duration
-	var resync bool
-	var limit flagvalue.Rate
 	var retain flagvalue.Retention
 	cmd := &cobra.Command{
-		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1), Long: retainHelp,
+		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1), Long: retainHelp + "\n\n" + alsoNewHelp,
 	}
-	flagvalue.DurationVar(cmd.Flags(), &delay, "delay", 0, "make the replica lag its primary by this much; 0s: no delay")
-	flagvalue.DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica lags by more than this; 0s: never")
-	cmd.Flags().Var(&limit, "limit", "bytes per second that the replica may fetch, in a sync and from the journal, like 10MiB; 0: no bound")
-	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
-	flagvalue.DurationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
+	flagvalue.DurationVar(cmd.Flags(), new(time.Duration), "delay", 0, "make the replica lag its primary by this much; 0s: no delay")
+	flagvalue.DurationVar(cmd.Flags(), new(time.Duration), "target-rpo", 0, "raise an alarm when the replica lags by more than this; 0s: never")
+	cmd.Flags().Var(new(flagvalue.Rate), "limit", "bytes per second that the replica may fetch, in a sync and from the journal, like 10MiB; 0: no bound")
+	cmd.Flags().Bool("auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
+	flagvalue.DurationVar(cmd.Flags(), new(time.Duration), "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
 	cmd.Flags().Var(&retain, "retain", "how long the replica keeps its own past, whatever the primary does, like 7d; 0 or off: discard it")
+	alsoNew := cmd.Flags().Bool("also-new", false, "with a tree: also give these settings to each directory that this site gets there later")
 	synchronous := newSynchronousFlags(cmd)
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-		request := api.MirrorSettings{DirectoryName: name}
-		if cmd.Flags().Changed("delay") {
-			request.Delay = &delay
+		if *alsoNew && c.member == nil {
+			return fault.New(fault.Usage, "--also-new is for a pool or a tree: write %s", hints.Words(api.TreeName(name)))
 		}
-		if cmd.Flags().Changed("target-rpo") {
-			request.TargetRPO = &target
-		}
-		if cmd.Flags().Changed("limit") {
-			request.Limit = (*uint64)(&limit)
-		}
-		if cmd.Flags().Changed("auto-resync") {
-			request.AutoResync = &resync
-		}
-		if cmd.Flags().Changed("keep-removed") {
-			request.KeepRemoved = &removed
-		}
-		if cmd.Flags().Changed("retain") {
-			request.Retain = (*time.Duration)(&retain.Duration)
-		}
+		request := requestedSettings(cmd.Flags(), name)
 		d, err := c.mirrorSet(ctx, s, request, synchronous)
 		if request.Retain != nil && rpc.IsUnknownField(err) {
 			return fault.New(fault.VersionMismatch, "a node of this site runs an earlier release, which retains nothing: upgrade every node first")
@@ -331,6 +315,28 @@ func newMirrorSet(c *cli) *cobra.Command {
 		return c.showDirmap(ctx, s, d)
 	})
 	return cmd
+}
+
+// requestedSettings returns the settings of a replica that the flags of `mirror set` give.
+func requestedSettings(flags *pflag.FlagSet, name events.DirectoryName) api.MirrorSettings {
+	r := api.MirrorSettings{DirectoryName: name}
+	durations := map[string]**time.Duration{"delay": &r.Delay, "target-rpo": &r.TargetRPO, "keep-removed": &r.KeepRemoved}
+	flags.Visit(func(f *pflag.Flag) {
+		switch value := f.Value.(type) {
+		case *flagvalue.Rate:
+			r.Limit = (*uint64)(value)
+		case *flagvalue.Retention:
+			r.Retain = (*time.Duration)(&value.Duration)
+		case *flagvalue.Duration:
+			if setting := durations[f.Name]; setting != nil {
+				*setting = (*time.Duration)(value)
+			}
+		}
+		if f.Name == "auto-resync" {
+			r.AutoResync = new(f.Value.String() == "true")
+		}
+	})
+	return r
 }
 
 // mirrorSet applies the requested settings. Steps that may be refused come first, so that a refusal changes nothing.

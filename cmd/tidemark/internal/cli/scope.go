@@ -161,6 +161,12 @@ func (c *cli) runTree(ctx context.Context, r *treeRun, rule treeRule, arg string
 	if err := rule.checkFlags(r.flags); err != nil {
 		return err
 	}
+	if rule.coversNew(r) { // before the listing, so that a directory which is added meanwhile is not missed
+		if err := rule.alsoNew(ctx, r); err != nil {
+			return err
+		}
+		c.Infof("new directories of %s get these settings at this site", r.scope)
+	}
 	if err := c.chooseMembers(ctx, r, rule); err != nil {
 		return err
 	}
@@ -200,7 +206,7 @@ func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) erro
 	listCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	all, err := r.site.Directories(listCtx, []string{r.scope.String()})
-	if err != nil {
+	if err != nil && (fault.CodeOf(err) != fault.NotFound || !rule.coversNew(r)) {
 		return err
 	}
 	r.members = lists.Map(all, func(d api.Directory) *treeMember {

@@ -48,6 +48,9 @@ func (m *treeMember) item() treeItem {
 
 // reportTree prints one table or array and each message once, and returns the error of the whole command.
 func (c *cli) reportTree(r *treeRun, rule treeRule) error {
+	if len(r.members) == 0 {
+		return c.Show([]treeItem{}, func(*term.Table) {})
+	}
 	chosen := r.chosen()
 	allHave := func(code fault.Code) bool {
 		return len(chosen) > 0 && !slices.ContainsFunc(chosen, func(m *treeMember) bool { return fault.CodeOf(m.err) != code })
@@ -76,7 +79,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	}
 	c.Warn(warnings.lines("")...)
 	switch {
-	case len(chosen) > 0:
+	case len(chosen) > 0, rule.coversNew(r):
 		return c.treeError(r.scope.String(), items)
 	case slices.ContainsFunc(r.members, func(m *treeMember) bool { return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep }):
 		c.Warn("nothing was done: every directory of " + r.scope.String() + " is skipped")

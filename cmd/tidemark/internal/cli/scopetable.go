@@ -19,6 +19,8 @@ import (
 type treeRule struct {
 	// role is the one that a directory needs at this site, or empty.
 	role events.Role
+	// alsoNew makes the command apply to later directories too. It is nil unless the command has --also-new.
+	alsoNew func(context.Context, *treeRun) error
 	// plan chooses among the directories by looking at all of them. It may be nil.
 	plan func(context.Context, *treeRun) error
 	// skip says why the command has no meaning for a directory. If it cannot tell, it returns "", and the command reports
@@ -77,7 +79,7 @@ func treeRules() map[string]treeRule {
 		"mirror resume":      {settings: true, role: replica},
 		"mirror resync":      resyncRule(),
 		"mirror retained":    {},
-		"mirror set":         {settings: true, skip: skipUnmirrored, help: "Drills are skipped, and with --synchronous so are primaries without a replica."},
+		"mirror set":         {settings: true, alsoNew: storeDefaults, skip: skipUnmirrored, help: "Drills are skipped, and with --synchronous so are primaries without a replica."},
 		"mirror verify":      {role: replica, long: true},
 		"restore":            {role: primary, long: true, loss: restoreLoss, question: "Put all images of %s back to that moment?", help: "Give a time or a mark: a position belongs to one directory."},
 		"scrub":              {single: []string{"trust", "range"}},
@@ -96,7 +98,7 @@ func treeListings() []string {
 func treeAware() []string {
 	return []string{
 		"backup list", "backup restore", "failback", "failover", "mirror add", "mirror demote", "mirror keep", "mirror promote", "mirror remove",
-		"mark create", "mark remove", "schedule create", "schedule list", "schedule remove", "schedule run",
+		"mark create", "mark remove", "mirror defaults remove", "schedule create", "schedule list", "schedule remove", "schedule run",
 	}
 }
 
@@ -139,6 +141,11 @@ func (rule treeRule) helpText(use string) string {
 	}
 	return strings.TrimSpace("POOL/TREE/..." + snapshot + " runs the command for each " + which + " at and below a path, and\n" +
 		"POOL/..." + snapshot + " for the whole pool. --timeout then applies to each.\n" + rule.help)
+}
+
+// coversNew reports whether a run also applies to later directories, so that it needs none now.
+func (rule treeRule) coversNew(r *treeRun) bool {
+	return rule.alsoNew != nil && r.flag("also-new") == "true"
 }
 
 // wrongRole says why a directory's role excludes it, or returns "".

@@ -80,6 +80,9 @@ func (c *Commands) Handlers() []rpc.Handler {
 		api.MirrorKeep.Handle(c.mirrorKeep),
 		api.MirrorResync.Handle(c.mirrorResync),
 		api.MirrorSet.Handle(c.mirrorSet),
+		api.MirrorDefaultsSet.Handle(c.mirrorDefaultsSet),
+		api.MirrorDefaultsList.Handle(c.mirrorDefaultsList),
+		api.MirrorDefaultsRemove.Handle(c.mirrorDefaultsRemove),
 		api.MirrorPlacement.Handle(c.mirrorPlacement),
 		api.MirrorDiscard.Handle(c.mirrorDiscard),
 

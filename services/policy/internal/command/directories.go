@@ -37,6 +37,7 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, fr
 		}
 		return &events.DirectoryCreated{
 			Directory: id, Pool: n.Pool, Path: n.Path, At: statelog.Now(), ClonedFrom: source, DefaultMasters: st.DefaultMasters(n.Pool),
+			MirrorDefaults: st.MirrorDefaultsFor(n, source),
 		}, nil
 	})
 	if err != nil {
@@ -86,6 +87,7 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 		}
 		return &events.DirectoryTracked{
 			Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: statelog.Now(), DefaultMasters: st.DefaultMasters(n.Pool),
+			MirrorDefaults: st.MirrorDefaultsFor(n, nil),
 		}, nil
 	})
 }

@@ -79,7 +79,7 @@ func (c *Compaction) place(fact events.Fact) (at slot, keep bool) {
 		*events.PathExcluded, *events.TreeTracked, *events.TreeDropped:
 		return slot{}, false // see records
 
-	case *events.SiteNumbered, *events.PlacementConfigured, *events.FirstSyncsBounded, *events.PoolConfigured:
+	case *events.SiteNumbered, *events.PlacementConfigured, *events.FirstSyncsBounded, *events.PoolConfigured, *events.MirrorDefaultsSet:
 		return slot{name: f.Subject()}, true
 	case *events.MirrorEnabled:
 		return slot{kind: "mirroring", name: f.Pool}, true
@@ -155,8 +155,6 @@ func concerns(fact events.Fact) (id events.DirectoryID, node string, ok bool) {
 		return f.Directory, f.Node, true
 	case *events.DirectoryForgotten:
 		return f.Directory, "", true
-	case *events.DirectoryConfigured:
-		return f.Directory, "", true
 	case *events.JournalConfigured:
 		return f.Directory, "", true
 	case *events.DirectoryRescued:
@@ -167,7 +165,7 @@ func concerns(fact events.Fact) (id events.DirectoryID, node string, ok bool) {
 		return f.Directory, "", true
 	case *events.DirectoryCreated, *events.DirectoryTracked, *events.DirectoryRemoved, *events.RemovalRefused,
 		*events.DirectoryFenced, *events.PromotionRequested, *events.DemotionRequested, *events.RoleChangeRefused,
-		*events.ResyncRequested, *events.ClusterConfigured, *events.QuorumChanged, *events.DirectoryRenamed:
+		*events.ResyncRequested, *events.ClusterConfigured, *events.QuorumChanged, *events.DirectoryRenamed, *events.DirectoryConfigured:
 		id, ok = DirectoryOf(fact)
 	}
 	return id, "", ok

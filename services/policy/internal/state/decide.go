@@ -41,8 +41,8 @@ type Decision struct {
 	Wake    events.Instant
 }
 
-// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a change of
-// the masters that its default gives it, a step of the owner's seat, a step of a standby's seat, or a change of the set
+// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, the settings
+// or masters that its defaults give it, a step of the owner's seat, a step of a standby's seat, or a change of the set
 // of seats. operation is the ID for any request.
 //
 // Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
@@ -346,6 +346,8 @@ func DirectoryOf(fact events.Fact) (id events.DirectoryID, ok bool) {
 	case *events.DirectoryCreated:
 		return f.Directory, true
 	case *events.DirectoryTracked:
+		return f.Directory, true
+	case *events.DirectoryConfigured:
 		return f.Directory, true
 	case *events.DirectoryRemoved:
 		return f.Directory, true

@@ -127,9 +127,12 @@ func (s *State) withSeatsOf(d *Directory, nodes []string) []string {
 	return nodes
 }
 
-// defaultChange returns the fact that gives a directory as many masters as its default and the site's nodes allow, or
-// nil if it has that many.
+// defaultChange returns the fact that gives a directory its default settings, or as many masters as its default and the
+// site's nodes allow. It returns nil if the directory has both.
 func (v *view) defaultChange() events.Fact {
+	if v.d.SettingsUnpublished && !v.d.Removing {
+		return v.d.Settings.Fact(v.d, v.now)
+	}
 	if next := v.s.Intended(v.d); next != v.d.Cluster.OrSingle() && !v.d.Removing {
 		return next.Fact(v.d, v.now)
 	}

@@ -172,6 +172,9 @@
 // the third consecutive fault only after 15 to 30 s. The same DirectoryMapped gives the old owner's node a standby's
 // seat, as a master.
 //
+// The fact that adds a directory has the mirror defaults of its trees, so no crash can part the two, and no later default
+// reaches it. The decision "apply the default" publishes them as a DirectoryConfigured, which hosts of every release read.
+//
 // A directory gets its pool's default number of masters with the fact that adds it, and keeps that default until an
 // operator chooses a number. Meanwhile the decision "apply the default" publishes a ClusterConfigured whenever the
 // nodes of the site, less those that slaves and soft copies need, allow another number. Nodes that are down count, so a

@@ -96,6 +96,8 @@ type Pool struct {
 	// CopyOf is the pool of this site that this one follows or has followed. Its replicas can never be promoted; see
 	// [State.CheckLocalCopy].
 	CopyOf string
+	// MirrorDefaults are as in [events.MirrorDefaultsSet].
+	MirrorDefaults []events.TreeDefaults
 }
 
 // Token is a bootstrap token that this site has issued.
@@ -134,6 +136,8 @@ type Directory struct {
 	Proposal Proposal
 	Settings Settings
 	Journal  JournalSettings
+	// SettingsUnpublished is set while its settings are defaults that no [events.DirectoryConfigured] has told the hosts.
+	SettingsUnpublished bool
 	// Cluster is the configured set of copies, and Quorum the last published result for its masters.
 	Cluster Cluster
 	Quorum  QuorumResult
@@ -306,6 +310,8 @@ func (s *State) evolvePool(fact events.Fact) {
 		}
 	case *events.PoolConfigured:
 		s.changePool(f.Pool, func(p *Pool) { p.Settings = PoolSettings(*f) })
+	case *events.MirrorDefaultsSet:
+		s.changePool(f.Pool, func(p *Pool) { p.MirrorDefaults = f.Trees })
 	case *events.PoolRemoved:
 		s.removePool(f)
 	case *events.MirrorEnabled:
@@ -338,12 +344,12 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DirectoryCreated:
 		s.addDirectory(&Directory{
 			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Master, Sequence: seq},
-			ClonedFrom: f.ClonedFrom, Created: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters},
+			ClonedFrom: f.ClonedFrom, Created: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters}, Settings: initialSettings(f.MirrorDefaults),
 		})
 	case *events.DirectoryTracked:
 		s.addDirectory(&Directory{
 			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History,
-			Tracked: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters},
+			Tracked: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters}, Settings: initialSettings(f.MirrorDefaults),
 		})
 	case *events.DirectoryRemoved:
 		s.changeDirectory(f.Directory, func(d *Directory) { s.applyRemoval(d, f) })
@@ -387,7 +393,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 			d.History = cmp.Or(f.History, d.History)
 		})
 	case *events.DirectoryConfigured:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Settings = settingsOf(f) })
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Settings, d.SettingsUnpublished = settingsOf(f), false })
 	case *events.JournalConfigured:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Journal = JournalSettings(*f) })
 	}
@@ -406,6 +412,7 @@ func (s *State) addDirectory(d *Directory) {
 	if former := s.Forgotten[id]; former != nil {
 		d.Mapping = former.Mapping.onlyFences()
 	}
+	d.SettingsUnpublished = d.Settings != Settings{}
 	delete(s.Forgotten, id)
 	s.Directories[id] = d
 	s.Names[name] = id

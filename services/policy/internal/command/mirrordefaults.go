@@ -1,0 +1,38 @@
+package command
+
+import (
+	"cmp"
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+func (c *Commands) mirrorDefaultsSet(ctx context.Context, r api.MirrorSettings) (_ api.Nothing, err error) {
+	r.DirectoryName, err = state.CheckName(r.DirectoryName)
+	if err := cmp.Or(err, checkSettings(r)); err != nil {
+		return api.Nothing{}, err
+	}
+	if err := c.catchUpInstances(ctx); err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.stateLog.ChangePool(ctx, "set defaults in pool", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
+		return st.SetMirrorDefaults(p, r, statelog.Now())
+	})
+}
+
+func (c *Commands) mirrorDefaultsList(ctx context.Context, r api.PoolFilter) ([]api.MirrorSettings, error) {
+	return statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.MirrorSettings, error) { return st.MirrorDefaultsList(r.Pool) })
+}
+
+func (c *Commands) mirrorDefaultsRemove(ctx context.Context, r events.DirectoryName) (api.Nothing, error) {
+	root, err := state.CheckName(r)
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove defaults in pool", root.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+		return p.RemoveMirrorDefaults(root, statelog.Now())
+	})
+}
