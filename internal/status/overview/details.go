@@ -94,7 +94,7 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 
 func (d Details) warnings() []Warning {
 	return slices.Concat(certificateWarnings(d.Certificates), restoreWarnings(d.Access), damagedBlockWarnings(d.Damaged),
-		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings(), receiverWarnings(d.Receivers))
+		linkWarnings(linksOf(d.Damaged)), troubleWarnings(d.Troubles), d.serverWarnings(), ReceiverWarnings(d.Receivers...))
 }
 
 // serverWarnings reports the resources of each embedded NATS server, or of the one that answered for an earlier release.

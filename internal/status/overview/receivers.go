@@ -13,16 +13,18 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// FetchReceivers asks all notifiers for their receivers. It does not ask again once the server has refused the subject, as
-// one with the users of 0.4.0 does, because each request would wait for its timeout.
+// FetchReceivers asks all notifiers for their receivers. It does not ask again once the server has shown that it has the
+// users of an earlier release. Each request would wait for its timeout, and its refusal would hide that of a compaction.
 func FetchReceivers(ctx context.Context, nc *nats.Conn, request api.NotifyListRequest) ([]api.NodeReceivers, error) {
-	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), api.NotifyList.Name) {
+	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) &&
+		(strings.Contains(err.Error(), api.NotifyList.Name) || strings.Contains(err.Error(), "$JS.API.STREAM.")) {
 		return nil, nil
 	}
 	return api.NotifyList.Call(ctx, nc, request)
 }
 
-func receiverWarnings(nodes []api.NodeReceivers) (found []Warning) {
+// ReceiverWarnings reports each receiver whose last attempt has failed.
+func ReceiverWarnings(nodes ...api.NodeReceivers) (found []Warning) {
 	do := "repair it, the network to it, or its URL; then try it: " + hints.Command("notify", "test")
 	for _, n := range nodes {
 		for _, r := range n.Receivers {

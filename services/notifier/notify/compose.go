@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/quantity"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 	"tidemark/services/notifier/notify/receiver"
@@ -49,14 +50,13 @@ func (o origin) compose(r record, v *view) receiver.Message {
 	for _, e := range r.Entries {
 		switch {
 		case !e.isOpen() && e.Unsent:
-			ended.add(e.key, e.What, lines(fmt.Sprintf("ENDED at %s, after %s: %s", stamp(e.Ended), age(e.Ended.Sub(e.Began)), nameOf(e.key, e.What)),
-				"It began as: "+e.Message))
+			ended.add(e.key, e.What, describeEnd(e))
 		case e.isOpen() && !slices.ContainsFunc(v.findings, func(f finding) bool { return f.key == e.key }):
 			state = strings.Replace(state, "OK", "WARNING", 1)
 			lasting.add(e.key, e.What, lines("NOT KNOWN TO HAVE ENDED, since "+stamp(e.Began)+": "+nameOf(e.key, e.What), "It began as: "+e.Message))
 		}
 	}
-	paragraphs, topic := slices.Concat(begun.paragraphs, ended.paragraphs, lasting.paragraphs), ""
+	paragraphs, topic := slices.Concat(begun.paragraphs, lasting.paragraphs, ended.paragraphs), ""
 	switch {
 	case r.Failures > 0:
 		topic = "summary: " + cmp.Or(overview.Some(slices.Concat(begun.names, lasting.names), 1), "messages arrive again")
@@ -91,6 +91,15 @@ func (o origin) describe(f finding, when string, returns int) (paragraphs []stri
 		paragraphs = append(paragraphs, lines(all...))
 	}
 	return paragraphs
+}
+
+func describeEnd(e entry) string {
+	lasted := e.Ended.Sub(e.Began)
+	all := []string{fmt.Sprintf("ENDED at %s, after %s: %s", stamp(e.Ended), age(lasted), nameOf(e.key, e.What)), "It began as: " + e.Message}
+	if e.Condition == condition.NodeSilent && lasted > overview.SilenceRetention-reminderInterval {
+		all = append(all, "The node may still be silent: after a week, the site takes it as gone for good.")
+	}
+	return lines(all...)
 }
 
 // atSite makes the commands in a text refuse to run at another site, which the reader may have selected.

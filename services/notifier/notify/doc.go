@@ -20,7 +20,7 @@
 //
 // # Several notifiers
 //
-// Notifiers fetch each other's records, and keep the one with the highest version. The record also chooses its only
+// Notifiers fetch each other's records, and keep the one that has come furthest. The record also chooses its only
 // writer: of the notifiers that have the receiver, in the order of their start, it is the one at the number of failed
 // attempts. So a notifier that restarts does not take over, and one that cannot reach the receiver hands over.
 //

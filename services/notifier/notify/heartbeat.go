@@ -3,6 +3,7 @@ package notify
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -25,7 +26,9 @@ const (
 // heartbeat calls a URL while the site is well. Only an assessment leads to a call, so a monitor that hangs is silent too.
 type heartbeat struct {
 	receiver.Receiver
-	log     *slog.Logger
+	log *slog.Logger
+	// local returns the warnings about this process's receivers, which an assessment lacks if NATS refuses the request.
+	local   func() []overview.Warning
 	next    time.Time
 	failure atomic.Value // the error of the last call, as a string
 }
@@ -53,7 +56,7 @@ func (h *heartbeat) step(ctx context.Context, a overview.Assessment) {
 }
 
 func (h *heartbeat) test(ctx context.Context, a overview.Assessment) api.ReceiverTest {
-	if why := heldBack(a.Warnings); why != "" {
+	if why := heldBack(slices.Concat(a.Warnings, h.local())); why != "" {
 		return api.ReceiverTest{HeldBack: why}
 	}
 	result := resultOf(h.Send(ctx, receiver.Message{}))

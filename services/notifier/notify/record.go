@@ -20,7 +20,7 @@ const (
 
 	// These keep a record far below the size of a NATS message.
 	endedMax       = 50
-	directoriesMax = 20
+	directoriesMax = 100
 	textRunesMax   = 300
 )
 
@@ -32,10 +32,12 @@ func endDelay(returns int) time.Duration {
 
 // record is what a receiver has been told, and is still to be told. Notifiers store and exchange it, so only add to it.
 type record struct {
-	Version uint64    `json:"version"`
-	Writer  string    `json:"writer"` // the node that made this version
-	Entries []entry   `json:"entries,omitempty"`
-	Sent    time.Time `json:"sent,omitzero"` // the last message
+	// Deliveries counts the messages. It outranks Version, which a node that is cut off raises with each failed attempt.
+	Deliveries uint64    `json:"deliveries"`
+	Version    uint64    `json:"version"`
+	Writer     string    `json:"writer"` // the node that made this version
+	Entries    []entry   `json:"entries,omitempty"`
+	Sent       time.Time `json:"sent,omitzero"` // the last message
 
 	// Failures counts the attempts since FailingSince, and Error is that of the last.
 	Failures     uint      `json:"failures,omitempty"`
@@ -60,16 +62,17 @@ type entry struct {
 
 func (e entry) isOpen() bool { return e.Ended.IsZero() }
 
-// mayHold reports whether an assessment shows the cause, perhaps as the consequence of another, or cannot tell.
-func (e entry) mayHold(a overview.Assessment) bool {
+// mayHold reports whether an assessment shows the cause, perhaps as the consequence of another, or cannot tell for
+// its directories, to which it may have spread since it was told.
+func (e entry) mayHold(a overview.Assessment, spread []string) bool {
 	return slices.ContainsFunc(a.Warnings, func(w overview.Warning) bool { return keyOf(w) == e.key }) ||
-		slices.ContainsFunc(e.Directories, func(name string) bool {
+		slices.ContainsFunc(slices.Concat(e.Directories, spread), func(name string) bool {
 			return !a.Covers(overview.Warn(e.Condition, cmp.Or(name, e.Subject), "", "").In(name, ""))
 		})
 }
 
 func (r record) isNewerThan(other record) bool {
-	return cmp.Or(cmp.Compare(r.Version, other.Version), cmp.Compare(r.Writer, other.Writer)) > 0
+	return cmp.Or(cmp.Compare(r.Deliveries, other.Deliveries), cmp.Compare(r.Version, other.Version), cmp.Compare(r.Writer, other.Writer)) > 0
 }
 
 func (r record) index(k key) int {
@@ -131,8 +134,10 @@ func (r record) isNews(f finding, now time.Time) bool {
 	if !r.isOpen(f.key) {
 		return true
 	}
-	told := r.Entries[r.index(f.key)].Critical
-	return f.critical() && len(f.directories()) > told && (told == 0 || hasPassed(spreadInterval, r.Sent, now))
+	told, names := r.Entries[r.index(f.key)], f.directories()
+	spread := len(names) > told.Critical ||
+		told.Critical <= directoriesMax && slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(told.Directories, name) })
+	return f.critical() && (told.Critical == 0 || spread && hasPassed(spreadInterval, r.Sent, now))
 }
 
 // opened returns the entries with an unsent one for a finding at their end.
@@ -169,7 +174,7 @@ func (r record) retained(now time.Time) (kept []entry) {
 
 // delivered returns the record after the receiver has accepted its message.
 func (r record) delivered(now time.Time) record {
-	sent := record{Version: r.Version, Writer: r.Writer, Entries: slices.Clone(r.Entries), Sent: now}
+	sent := record{Deliveries: r.Deliveries + 1, Entries: slices.Clone(r.Entries), Sent: now}
 	for i := range sent.Entries {
 		sent.Entries[i].Unsent = false
 	}

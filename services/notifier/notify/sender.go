@@ -54,6 +54,7 @@ type sender struct {
 	started int64
 
 	record  atomic.Pointer[record]
+	saving  atomic.Bool
 	saved   *record // what the file has
 	unsaved *record // what could not be saved, and has been logged
 	view    view
@@ -64,7 +65,7 @@ type sender struct {
 func (s *sender) describe(withRecord bool) api.Receiver {
 	r := s.record.Load()
 	described := api.Receiver{ID: s.ID, Name: s.Name, Error: r.Error}
-	if withRecord {
+	if withRecord && !s.saving.Load() { // a notifier whose disk hangs must lose its turn
 		described.Record, _ = json.Marshal(r) // without it, the others keep their own
 	}
 	return described
@@ -191,6 +192,8 @@ func (s *sender) save() {
 	if r == s.saved {
 		return
 	}
+	s.saving.Store(true)
+	defer s.saving.Store(false)
 	text, err := json.Marshal(r)
 	if err = errors.Join(err, os.MkdirAll(filepath.Dir(s.file), 0o700)); err == nil {
 		err = privatefile.Replace(s.file, string(text))

@@ -203,6 +203,26 @@ func TestAClusterSendsEachMessageOnce(t *testing.T) {
 	f.expect("replica unheard.*From node n1")
 }
 
+func TestANodeThatWasCutOffAdoptsTheRecordOfTheOthers(t *testing.T) {
+	f := newSite(t, "n1", "n2")
+	both := f.nodes
+	f.nodes, f.cutOff = both[:1], []string{"n1"}
+	f.pass(5*time.Minute, overview.Warn(condition.QuorumLost, "site", "has no quorum", ""))
+	f.nodes = both[1:]
+	f.pass(5*time.Minute, overview.FellSilent("n1", "journal"))
+	f.nodes, f.cutOff = both, nil
+	f.pass(5 * time.Minute)
+	f.expect("CRITICAL: node silent", "OK: ended: node silent")
+}
+
+func TestACriticalCauseThatMovesToAnotherDirectoryIsTold(t *testing.T) {
+	f := newSite(t, "n1")
+	for _, w := range inDirectories(condition.GuestIOErrors, 2) {
+		f.pass(2*time.Hour, w)
+		f.expect(w.Directory)
+	}
+}
+
 func TestMessagesNeedNoDisk(t *testing.T) {
 	f := newSite(t)
 	if err := os.Mkdir(filepath.Join(f.folder, "n1"), 0o700); err != nil { // can be neither read nor replaced
@@ -226,7 +246,7 @@ func TestAMessageIsBoundedAndNamesBeginNoLine(t *testing.T) {
 func TestWhatHoldsTheHeartbeatBack(t *testing.T) {
 	for c, want := range map[condition.Name]int{condition.DrillFailed: 10, condition.HeartbeatFailing: 10, condition.NotifyFailing: 0, condition.DiskFull: 0} {
 		synctest.Test(t, func(t *testing.T) {
-			h, calls, began := &heartbeat{log: slog.New(slog.DiscardHandler)}, 0, time.Now()
+			h, calls, began := &heartbeat{log: slog.New(slog.DiscardHandler), local: new(Service).warnings}, 0, time.Now()
 			h.Send = func(context.Context, receiver.Message) error {
 				if at := time.Since(began); at != time.Duration(calls)*time.Minute {
 					t.Errorf("call %d came after %s", calls, at)

@@ -67,7 +67,9 @@ func New(d Deps) *Service {
 		s.workers = append(s.workers, w)
 	}
 	for _, r := range d.Config.Heartbeats {
-		s.workers = append(s.workers, &heartbeat{Receiver: withTimeout(r, d.Timeout), log: d.Log.With("receiver", r.Name), next: time.Now().Add(heartbeatDelay)})
+		s.workers = append(s.workers, &heartbeat{
+			Receiver: withTimeout(r, d.Timeout), log: d.Log.With("receiver", r.Name), local: s.warnings, next: time.Now().Add(heartbeatDelay),
+		})
 	}
 	return s
 }
@@ -141,6 +143,10 @@ func (s *Service) drive(ctx context.Context, w worker, tests <-chan chan<- api.R
 func (s *Service) list(_ context.Context, request api.NotifyListRequest) (api.NodeReceivers, error) {
 	receivers := lists.Map(s.workers, func(w worker) api.Receiver { return w.describe(request.Records) })
 	return api.NodeReceivers{Node: s.deps.Node, Started: s.started, Receivers: receivers}, nil
+}
+
+func (s *Service) warnings() []overview.Warning {
+	return overview.ReceiverWarnings(api.NodeReceivers{Receivers: lists.Map(s.workers, func(w worker) api.Receiver { return w.describe(false) })})
 }
 
 func resultOf(err error) api.ReceiverTest {

@@ -83,6 +83,8 @@ type view struct {
 	held map[key]time.Duration
 	// absent has the time for which each open entry has provably not held.
 	absent map[key]time.Duration
+	// spread has the directories in which each open entry was last found.
+	spread map[key][]string
 }
 
 // observe records an assessment.
@@ -99,16 +101,20 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 			held[k] = before - step/2
 		}
 	}
+	absent, spread := map[key]time.Duration{}, map[key][]string{}
 	for _, f := range v.findings {
+		spread[f.key] = f.directories()
 		held[f.key] = min(v.held[f.key]+step, f.delay())
 	}
-	absent := map[key]time.Duration{}
 	for _, e := range entries {
-		if e.isOpen() && !e.mayHold(a) {
+		if !e.isOpen() || spread[e.key] != nil {
+			continue
+		}
+		if spread[e.key] = v.spread[e.key]; !e.mayHold(a, spread[e.key]) {
 			absent[e.key] = v.absent[e.key] + step
 		}
 	}
-	v.held, v.absent = held, absent
+	v.held, v.absent, v.spread = held, absent, spread
 }
 
 // find sets the findings. The receiver learns of its own failure from the summary. The error of a heartbeat that is held

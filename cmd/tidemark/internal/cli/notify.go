@@ -28,6 +28,9 @@ not be delivered. It then exits with 1. A heartbeat that a condition holds back 
 			if err := c.Show(results, func(t *term.Table) { receiverRows(t, results) }); err != nil {
 				return err
 			}
+			if slices.ContainsFunc(results, func(r api.ReceiverTest) bool { return r.HeldBack != "" }) {
+				c.Infof("warning: the heartbeat was not tested, and a new check may raise no alarm before its first call: test again once that condition has ended")
+			}
 			if i := slices.IndexFunc(results, func(r api.ReceiverTest) bool { return r.Error != "" }); i >= 0 {
 				return fault.New(fault.Internal, "%s: %s", results[i].Receiver, results[i].Error)
 			}

@@ -13,8 +13,8 @@ import (
 	"tidemark/services/notifier/notify/receiver"
 )
 
-// receiversMax bounds the URLs of one flag, because one reply carries the records of all.
-const receiversMax = 8
+// receiversMax bounds the receivers of one flag, because one reply carries the records of all.
+const receiversMax = 16
 
 // notifyFlags are the flags of serve that configure messages for people.
 type notifyFlags struct {
@@ -34,27 +34,29 @@ func (n *notifyFlags) check() (err error) {
 	return err
 }
 
-func parseReceivers(flag string, given []string, parse func(string) (receiver.Receiver, error)) (all []receiver.Receiver, _ error) {
+func parseReceivers(flag string, given []string, parse func(string) ([]receiver.Receiver, error)) (all []receiver.Receiver, _ error) {
 	urls, err := expandURLs(flag, given)
 	if err != nil {
 		return nil, err
 	}
-	if len(given) > 0 && len(urls) == 0 || len(urls) > receiversMax {
-		return nil, fault.New(fault.Usage, "--%s: it takes 1 to %d URLs, and has %d", flag, receiversMax, len(urls))
-	}
-	named := map[string]int{}
 	for _, raw := range urls {
-		r, err := parse(raw)
+		some, err := parse(raw)
 		if err != nil {
 			return nil, fault.New(fault.Usage, "--%s: %w", flag, err)
 		}
-		if slices.ContainsFunc(all, func(other receiver.Receiver) bool { return other.ID == r.ID }) {
-			return nil, fault.New(fault.Usage, "--%s: the URL of %s is given twice", flag, r.Name)
+		all = append(all, some...)
+	}
+	if len(given) > 0 && len(all) == 0 || len(all) > receiversMax {
+		return nil, fault.New(fault.Usage, "--%s: it takes 1 to %d receivers, and has %d", flag, receiversMax, len(all))
+	}
+	named := map[string]int{}
+	for i, r := range all {
+		if slices.ContainsFunc(all[:i], func(other receiver.Receiver) bool { return other.ID == r.ID }) {
+			return nil, fault.New(fault.Usage, "--%s: a receiver at %s is given twice", flag, r.Name)
 		}
 		if named[r.Name]++; named[r.Name] > 1 {
-			r.Name = fmt.Sprintf("%s #%d", r.Name, named[r.Name])
+			all[i].Name = fmt.Sprintf("%s #%d", r.Name, named[r.Name])
 		}
-		all = append(all, r)
 	}
 	return all, nil
 }

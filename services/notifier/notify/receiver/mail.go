@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/mail"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -16,32 +17,40 @@ import (
 	"github.com/wneessen/go-mail/smtp"
 )
 
-// mailbox is an smtp or smtps URL.
+// mailbox is one recipient of an smtp or smtps URL.
 type mailbox struct {
-	url  *url.URL
-	from *mail.Address
-	to   []*mail.Address
+	url      *url.URL
+	from, to *mail.Address
 }
 
-func parseMail(u *url.URL) (mailbox, error) {
+func parseMail(u *url.URL) (all []Receiver, _ error) {
 	query, err := url.ParseQuery(strings.ReplaceAll(u.RawQuery, "+", "%2B")) // as in ops+east@example.org
 	to, from := strings.Join(query["to"], ","), query.Get("from")
 	delete(query, "to")
 	delete(query, "from")
 	if err != nil || to == "" || len(query) > 0 || len(u.Path) > 1 {
-		return mailbox{}, errors.New("write the URL like smtp://USER:PASSWORD@HOST:PORT?to=ADDRESS&from=ADDRESS; only the host and to= are required")
+		return nil, errors.New("write the URL like smtp://USER:PASSWORD@HOST:PORT?to=ADDRESS&from=ADDRESS; only the host and to= are required")
 	}
-	m := mailbox{url: u}
-	if m.to, err = mail.ParseAddressList(to); err != nil || len(m.to) == 0 {
-		return mailbox{}, errors.New("to= takes addresses such as ops@example.org, with commas between them")
+	if u.Scheme == "smtp" && u.Port() == "465" {
+		return nil, errors.New("port 465 begins with TLS: write smtps://")
+	}
+	recipients, err := mail.ParseAddressList(to)
+	if err != nil || len(recipients) == 0 {
+		return nil, errors.New("to= takes addresses such as ops@example.org, with commas between them")
 	}
 	if from == "" && strings.Contains(u.User.Username(), "@") {
 		from = u.User.Username()
 	}
-	if m.from, err = mail.ParseAddress(cmp.Or(from, m.to[0].Address)); err != nil {
-		return mailbox{}, errors.New("from= takes an address such as tidemark@example.org")
+	sender, err := mail.ParseAddress(cmp.Or(from, recipients[0].Address))
+	if err != nil {
+		return nil, errors.New("from= takes an address such as tidemark@example.org")
 	}
-	return m, nil
+	for _, recipient := range recipients {
+		own := *u
+		own.RawQuery = "to=" + recipient.Address // for its ID
+		all = append(all, newReceiver(u.Scheme, &own, mailbox{u, sender, recipient}.send))
+	}
+	return all, nil
 }
 
 func (m mailbox) send(ctx context.Context, text Message) error {
@@ -49,7 +58,7 @@ func (m mailbox) send(ctx context.Context, text Message) error {
 	defer cancel()
 	message := gomail.NewMsg(gomail.WithNoDefaultUserAgent())
 	message.FromMailAddress(m.from)
-	message.ToMailAddress(m.to...)
+	message.ToMailAddress(m.to)
 	message.Subject(withoutEncodedWords(text.Title))
 	message.SetGenHeader("Auto-Submitted", "auto-generated")
 	message.SetBodyString(gomail.TypeTextPlain, text.Body)
@@ -72,7 +81,9 @@ func (m mailbox) options(ctx context.Context) []gomail.Option {
 	switch {
 	case implicit:
 		port, policy, dial = "465", gomail.NoTLS, (&tls.Dialer{Config: config}).DialContext
-	case hasLogin && !isLoopback(m.url):
+	case hasLogin && isLoopback(m.url):
+		port = "587"
+	case hasLogin:
 		port, policy = "587", gomail.TLSMandatory
 	}
 	options := []gomail.Option{
@@ -84,6 +95,9 @@ func (m mailbox) options(ctx context.Context) []gomail.Option {
 			}
 			return conn, err
 		}),
+	}
+	if name, err := os.Hostname(); err == nil && !strings.Contains(name, ".") { // many relays refuse a name without a domain
+		options = append(options, gomail.WithHELO(name+"."+m.from.Address[strings.LastIndex(m.from.Address, "@")+1:]))
 	}
 	if hasLogin {
 		options = append(options, gomail.WithSMTPAuthCustom(&login{url: m.url}))

@@ -43,48 +43,47 @@ type Receiver struct {
 	Send func(context.Context, Message) error
 }
 
-// Parse parses a URL of --notify.
-func Parse(raw string) (Receiver, error) {
+// Parse parses a URL of --notify. Each mail address is a receiver, so that one that is refused does not silence the others.
+func Parse(raw string) ([]Receiver, error) {
 	u, err := parseURL(raw)
 	if err != nil {
-		return Receiver{}, err
+		return nil, err
 	}
 	kind, transport, _ := strings.Cut(u.Scheme, "+")
 	switch {
 	case u.Scheme == "smtp", u.Scheme == "smtps":
-		m, err := parseMail(u)
-		return newReceiver(kind, u, m.send), err
+		return parseMail(u)
 	case kind != "ntfy" && kind != "slack", transport != "https" && transport != "http":
-		return Receiver{}, errors.New("the URL must begin with smtp://, smtps://, ntfy+https:// or slack+https://")
+		return nil, errors.New("the URL must begin with smtp://, smtps://, ntfy+https:// or slack+https://")
 	case transport == "http" && !isLoopback(u):
-		return Receiver{}, fmt.Errorf("%s:// is not encrypted, and only for this host: use %[1]ss://", u.Scheme)
+		return nil, fmt.Errorf("%s:// is not encrypted, and only for this host: use %[1]ss://", u.Scheme)
 	}
 	u.Scheme = transport
 	if kind == "slack" {
-		return newReceiver(kind, u, endpoint{u}.slack), nil
+		return []Receiver{newReceiver(kind, u, endpoint{u}.slack)}, nil
 	}
 	if u.Path = strings.TrimRight(u.Path, "/"); u.Path == "" {
-		return Receiver{}, errors.New("the URL names no topic: write it like ntfy+https://ntfy.example.org/TOPIC")
+		return nil, errors.New("the URL names no topic: write it like ntfy+https://ntfy.example.org/TOPIC")
 	}
-	return newReceiver(kind, u, endpoint{u}.ntfy), nil
+	return []Receiver{newReceiver(kind, u, endpoint{u}.ntfy)}, nil
 }
 
 // ParseHeartbeat parses a URL of --heartbeat. It may be plain HTTP, because a call tells nothing about the site's data.
-func ParseHeartbeat(raw string) (Receiver, error) {
+func ParseHeartbeat(raw string) ([]Receiver, error) {
 	u, err := parseURL(raw)
 	if err != nil {
-		return Receiver{}, err
+		return nil, err
 	}
 	if u.Scheme != "https" && u.Scheme != "http" {
-		return Receiver{}, errors.New("the URL must begin with https:// or http://")
+		return nil, errors.New("the URL must begin with https:// or http://")
 	}
-	return newReceiver("heartbeat", u, endpoint{u}.ping), nil
+	return []Receiver{newReceiver("heartbeat", u, endpoint{u}.ping)}, nil
 }
 
 func parseURL(raw string) (*url.URL, error) {
 	u, err := url.Parse(strings.TrimSpace(raw))
-	// An unescaped character ends the host early, and the password's beginning would then be shown as a port.
-	if err != nil || u.Fragment != "" || u.Port() != "" && strings.Contains(u.Path, "@") {
+	// An unescaped character ends the host early, and part of the password would then be shown as a host or a port.
+	if err != nil || u.Fragment != "" || (u.Port() != "" || u.User != nil) && strings.Contains(u.Path, "@") {
 		return nil, errors.New("it is not a valid URL: in a password, write %25 for %, %2F for /, %3F for ?, %23 for #, and likewise for other symbols")
 	}
 	if u.Hostname() == "" {

@@ -44,6 +44,7 @@ func demandError(t *testing.T, err error, want string) {
 func TestWrongURLsNameTheCauseAndNoSecret(t *testing.T) {
 	for raw, want := range map[string]string{
 		"https://127.0.0.1/s3cr3t":               "must begin with",
+		"ntfy+https://me:p@s3cr3t/x@127.0.0.1/t": "%2F",
 		"s3cr3t":                                 "SCHEME://HOST",
 		"ntfy+http://192.0.2.1/s3cr3t":           "use ntfy+https://",
 		"ntfy+https://:s3cr3t@127.0.0.1/":        "no topic",
@@ -113,7 +114,7 @@ func startMailServer(t *testing.T, selfSigned bool) (s *mailServer, address stri
 
 func TestMailKeepsNamesAsText(t *testing.T) {
 	s, address := startMailServer(t, false)
-	r := must(Parse("smtp://me@example.org:p@ss%2Fword@" + address + "?to=ops+east@example.org,b@example.org"))
+	r := must(Parse("smtp://me@example.org:p@ss%2Fword@" + address + "?to=b@example.org,ops+east@example.org"))[1]
 	if err := r.Send(t.Context(), awkward()); err != nil {
 		t.Fatal(err)
 	}
@@ -122,16 +123,16 @@ func TestMailKeepsNamesAsText(t *testing.T) {
 	if title != awkwardTitle || m.Header.Get("Bcc") != "" || strings.ReplaceAll(string(body), "\r", "") != awkward().Body+"\n" {
 		t.Errorf("got %q with %v and %q", title, m.Header, body)
 	}
-	if !slices.Equal(s.envelope, []string{"me@example.org", "ops+east@example.org", "b@example.org"}) {
+	if !slices.Equal(s.envelope, []string{"me@example.org", "ops+east@example.org"}) {
 		t.Errorf("envelope: %q", s.envelope)
 	}
-	demandError(t, must(Parse("smtp://me:s3cr3t@"+address+"?to=a@example.org")).Send(t.Context(), awkward()), "wrong password")
+	demandError(t, must(Parse("smtp://me:s3cr3t@" + address + "?to=a@example.org"))[0].Send(t.Context(), awkward()), "wrong password")
 }
 
 func TestOnlyAPasswordNeedsAValidCertificate(t *testing.T) {
 	_, address := startMailServer(t, true)
-	demandError(t, must(Parse("smtp://me:s3cr3t@"+address+"?to=a@example.org")).Send(t.Context(), awkward()), "certificate")
-	if err := must(Parse("smtp://"+address+"?to=a@example.org")).Send(t.Context(), awkward()); err != nil {
+	demandError(t, must(Parse("smtp://me:s3cr3t@" + address + "?to=a@example.org"))[0].Send(t.Context(), awkward()), "certificate")
+	if err := must(Parse("smtp://" + address + "?to=a@example.org"))[0].Send(t.Context(), awkward()); err != nil {
 		t.Error(err)
 	}
 }
@@ -144,7 +145,7 @@ func TestASilentServerEndsWithTheContext(t *testing.T) {
 			accepted <- must(l.Accept())
 			cancel()
 		}()
-		demandError(t, must(Parse(strings.Replace(form, "HOST", l.Addr().String(), 1))).Send(ctx, awkward()), "no answer in time")
+		demandError(t, must(Parse(strings.Replace(form, "HOST", l.Addr().String(), 1)))[0].Send(ctx, awkward()), "no answer in time")
 		conn := <-accepted
 		_, _ = io.Copy(io.Discard, conn) // until the client has closed it
 		_ = conn.Close()
@@ -155,7 +156,7 @@ func TestASilentServerEndsWithTheContext(t *testing.T) {
 func post(t *testing.T, form string) (header http.Header, body []byte) {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { header, body = r.Header, must(io.ReadAll(r.Body)) }))
-	err := must(Parse(strings.Replace(form, "HOST", server.Listener.Addr().String(), 1))).Send(t.Context(), awkward())
+	err := must(Parse(strings.Replace(form, "HOST", server.Listener.Addr().String(), 1)))[0].Send(t.Context(), awkward())
 	if server.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +187,7 @@ func TestAHeartbeatThatReachesNoCheckFails(t *testing.T) {
 		"knows no check": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "OK (not found)") }),
 	} {
 		server := httptest.NewServer(handler)
-		demandError(t, must(ParseHeartbeat(server.URL+"/"+secret)).Send(t.Context(), Message{}), want)
+		demandError(t, must(ParseHeartbeat(server.URL + "/" + secret))[0].Send(t.Context(), Message{}), want)
 		server.Close()
 	}
 }
