@@ -51,7 +51,7 @@ func downgrade(t *testing.T, r *Store, format byte) {
 // storedRecords returns the format of a closed store, and all of its metadata or all but the identity.
 func storedRecords(t *testing.T, dir string, withIdentity bool) (format byte, all []byte) {
 	t.Helper()
-	meta, err := openMetadata(filepath.Join(dir, metaName))
+	meta, err := openMetadata(filepath.Join(dir, metaName), readWrite)
 	if err != nil {
 		t.Fatal(err)
 	}

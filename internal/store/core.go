@@ -18,6 +18,14 @@ const (
 	checksumSuffix = ".sum"
 )
 
+// access says whether a store may change its files.
+type access bool
+
+const (
+	readWrite access = false
+	readOnly  access = true
+)
+
 // core is the state that all parts of a store share: the locks, the failure, and the dirty flag for the next
 // checkpoint. The parts have no locks of their own for state that entries change, because a message changes all of them
 // in one step.

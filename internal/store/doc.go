@@ -367,7 +367,7 @@
 // that they need (see newStore). All share the locks in core.go.
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go usage.go names.go
-//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go parcel.go
+//	                recovery.go watch.go forkimage.go vault.go heldfiles.go cut.go parcel.go readonly.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go digest.go objectstates.go waiter.go integrity.go walk.go tree.go
 //	                examine.go scrub.go offer.go repair.go origin.go bychecksum.go parentproofs.go

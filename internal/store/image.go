@@ -114,6 +114,9 @@ func (img *Image) readTarget() *Image {
 	return img
 }
 
+// Shown returns the image whose content this one's reads show: its clone while an active commit is ready, or else itself.
+func (img *Image) Shown() *Image { return img.readTarget() }
+
 func (img *Image) stripe(index uint64) *stripe { return &img.stripes[index%stripeCount] }
 
 func (img *Image) lockAll() {

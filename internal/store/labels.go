@@ -19,7 +19,7 @@ func (f *layerFiles) labelOf(path string) string {
 
 // label records in a layer's data file which one it is. It ignores other files, whose checksums tie them to that one.
 func (f *layerFiles) label(path string) {
-	if strings.HasSuffix(path, layerSuffix) && f.directory != parcelDirectory {
+	if strings.HasSuffix(path, layerSuffix) && f.directory != parcelDirectory && f.access == readWrite {
 		vfs.SetLabel(path, f.labelOf(path))
 	}
 }

@@ -306,6 +306,9 @@ func (ls *layerStore) openFiles() error {
 func (ls *layerStore) open(l *layer) error {
 	file, err := ls.files.openLarge(layerPath(ls.files.dir, l.number), l.layouts.data)
 	if errors.Is(err, fs.ErrNotExist) {
+		if ls.files.access == readOnly {
+			return nil
+		}
 		return corrupt("a file of layer %d is missing: %w; put it back, or create it empty to go on with its blocks as damaged", l.id, err)
 	} else if err != nil {
 		return fmt.Errorf("open layer %d: %w", l.id, err)
@@ -351,18 +354,8 @@ func (ls *layerStore) adoptSpareFiles() error {
 // createMissingChecksums creates the checksum files that an opened store lacks: all in that of an earlier release. If a
 // file was lost, its layer's blocks first become unproven, durably, because an empty file would make them bad.
 func (ls *layerStore) createMissingChecksums(meta *metadata, lost *lostChecksums) error {
-	var lacking []*layer
 	var c commit
-	for _, l := range ls.byID {
-		if !l.needsFiles() || l.sums.file.Exists() {
-			continue
-		}
-		if lacking = append(lacking, l); l.unproven < l.used {
-			l.distrust()
-			c.addObjects(l)
-			lost.add(filepath.Base(checksumPath(ls.files.dir, l.number)))
-		}
-	}
+	lacking := ls.distrustUnchecked(lost, &c)
 	if len(lacking) == 0 {
 		return nil
 	}
@@ -382,6 +375,21 @@ func (ls *layerStore) createMissingChecksums(meta *metadata, lost *lostChecksums
 		l.sums = newChecksumFile(sums)
 	}
 	return ls.files.syncFolder()
+}
+
+// distrustUnchecked returns the layers that lack their checksum files. It makes their blocks unproven, in memory and in c.
+func (ls *layerStore) distrustUnchecked(lost *lostChecksums, c *commit) (lacking []*layer) {
+	for _, l := range ls.byID {
+		if !l.needsFiles() || l.sums.file.Exists() {
+			continue
+		}
+		if lacking = append(lacking, l); l.unproven < l.used {
+			l.distrust()
+			c.addObjects(l)
+			lost.add(filepath.Base(checksumPath(ls.files.dir, l.number)))
+		}
+	}
+	return lacking
 }
 
 // creating is a filesystem that creates the files which it is asked to open.
@@ -453,6 +461,7 @@ const (
 // that is older than the file.
 type layerFiles struct {
 	vfs.FS
+	access    access
 	dir       string             // of the store
 	directory events.DirectoryID // for the labels of files
 	next      uint32             // number of the next file; guarded by core.applying
@@ -650,7 +659,7 @@ func (f *layerFiles) renameToStray(path string) error {
 // openLarge opens a file of a layer. It restores parts that were renamed to strays while older metadata were in use.
 func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, error) {
 	file, err := vfs.OpenLarge(f, path, layout)
-	for missing := (*fs.PathError)(nil); errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
+	for missing := (*fs.PathError)(nil); f.access == readWrite && errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
 		if failed := f.Rename(missing.Path+straySuffix, missing.Path); errors.Is(failed, fs.ErrNotExist) {
 			break
 		} else if failed != nil {

@@ -91,14 +91,14 @@ func catchCorruption(what string, f func() error) (err error) {
 }
 
 // openBolt opens or creates a bbolt file. A damaged file is [fault.Corrupt].
-func openBolt(path string) (*metadata, error) {
+func openBolt(path string, a access) (*metadata, error) {
 	var db *bbolt.DB
 	var file *os.File
 	err := catchCorruption("open metadata "+path, func() (err error) {
 		// The freelist stays in the file. To rebuild it, bbolt would walk all pages in a goroutine of its own, where a
 		// damaged page would crash the process.
 		db, err = bbolt.Open(path, metadataMode, &bbolt.Options{
-			Timeout: lockTimeout, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
+			Timeout: lockTimeout, FreelistType: bbolt.FreelistMapType, NoStatistics: true, ReadOnly: a == readOnly,
 			OpenFile: func(name string, flag int, mode os.FileMode) (f *os.File, err error) {
 				file, err = os.OpenFile(name, flag, mode)
 				return file, vfs.ExplainFileLimit(err)
@@ -132,7 +132,7 @@ func abandonBolt(file *os.File) {
 // createMetadata durably creates the metadata of an empty store. newJournal is the value for [Store.NewJournal], and
 // nextFile the number of the first layer file.
 func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) error {
-	m, err := openBolt(path)
+	m, err := openBolt(path, readWrite)
 	if err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) 
 }
 
 // openMetadata opens existing metadata.
-func openMetadata(path string) (*metadata, error) {
+func openMetadata(path string, a access) (*metadata, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
@@ -172,7 +172,7 @@ func openMetadata(path string) (*metadata, error) {
 	if err := checkPages(path); err != nil {
 		return nil, err
 	}
-	return openBolt(path)
+	return openBolt(path, a)
 }
 
 func (m *metadata) close() error {

@@ -63,7 +63,7 @@ func (m *metadata) restore(fsys vfs.FS, vacate func() error) error {
 	if err := vfs.RewriteIdle(fsys, path, m.file, vacate); err != nil {
 		return err
 	}
-	fresh, err := openMetadata(path)
+	fresh, err := openMetadata(path, readWrite)
 	if err != nil {
 		return err
 	}

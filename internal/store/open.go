@@ -137,7 +137,7 @@ func open(fsys vfs.FS, dir string) (*Store, error) {
 // openLocked loads a store, which takes over lock. It closes lock on failure.
 func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 	path := filepath.Join(dir, metaName)
-	meta, err := openMetadata(path)
+	meta, err := openMetadata(path, readWrite)
 	if err != nil {
 		return nil, errors.Join(confirmDamage(path, err), lock.Close())
 	}
@@ -219,6 +219,9 @@ func (st *Store) load() error {
 // Close closes the store and releases its lock. It takes no checkpoint, so messages applied since the last one must be
 // applied again, as after a crash. It first restores the files that only its descriptors still hold: see [HeldFiles].
 func (st *Store) Close() error {
+	if st.files.access == readOnly {
+		return st.closeFiles()
+	}
 	err := st.held.restoreLast()
 	return errors.Join(err, st.close())
 }
@@ -445,7 +448,7 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	path := filepath.Join(dir, metaName)
 	defer func() { err = confirmDamage(path, err) }()
-	meta, err := openMetadata(path)
+	meta, err := openMetadata(path, readWrite)
 	if err != nil {
 		return s, err
 	}

@@ -243,3 +243,9 @@ func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
 
 // ReadErrors returns how many reads of this copy's files have met damage since it was opened.
 func (r *Reader) ReadErrors() uint64 { return r.integrity.damage.met.Load() }
+
+// Inspect fills p with the blocks that a view shows of an object, from its first on, and checks with the state of each.
+// A bad block is no error: it has the bytes of its file, or zeroes if that cannot be read.
+func (r *Reader) Inspect(v View, index uint64, p []byte, checks []BlockCheck) error {
+	return r.withView(v, index, func(l *layer) error { return l.inspectShown(index, 0, p, checks) })
+}

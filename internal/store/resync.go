@@ -7,6 +7,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"tidemark/events"
@@ -26,6 +27,10 @@ func StagingDir(dir string) string { return dir + stagingSuffix }
 
 // LocalDir returns the folder of the store that holds the content of the local images of the store in dir.
 func LocalDir(dir string) string { return dir + ".local" }
+
+// ContentName returns the name of the image that has a local image's content. It is the image's ID, which unlike a name
+// never changes and is never reused.
+func ContentName(id events.ImageID) string { return strconv.FormatUint(uint64(id), 10) }
 
 // RefusedDir returns the folder in which the store in dir is retained after it is replaced. name distinguishes it from
 // other retained copies.

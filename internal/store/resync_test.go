@@ -192,7 +192,7 @@ func TestDamagedNoteOfResyncs(t *testing.T) {
 	}
 	change := func(f func(b *bbolt.Bucket) error) {
 		t.Helper()
-		m, err := openBolt(filepath.Join(dir, metaName))
+		m, err := openBolt(filepath.Join(dir, metaName), readWrite)
 		if err != nil {
 			t.Fatal(err)
 		}

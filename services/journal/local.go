@@ -72,7 +72,7 @@ func (s *localImages) setJournal(j *localJournal) {
 // content returns the image in the local journal that stores the content of a local image.
 func (s *localImages) content(id events.ImageID) (*store.Image, bool) {
 	if j, _ := s.current(); j != nil {
-		return j.Store.Lookup(contentName(id))
+		return j.Store.Lookup(store.ContentName(id))
 	}
 	return nil, false
 }
@@ -84,7 +84,7 @@ func (s *localImages) session(id events.ImageID, name string, onRelease func()) 
 		return nil, s.errUnserved(err)
 	}
 	if j != nil {
-		if content, ok := j.Store.Lookup(contentName(id)); ok {
+		if content, ok := j.Store.Lookup(store.ContentName(id)); ok {
 			return export.NewSession(export.Config{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
 		}
 	}
@@ -222,7 +222,7 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 	}
 	readOnly := func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureReadOnly) }
 	for _, image := range wanted {
-		name := contentName(image.ID)
+		name := store.ContentName(image.ID)
 		content, exists := spare[name]
 		delete(spare, name)
 		switch {
@@ -293,10 +293,10 @@ func (s *localImages) problem() error {
 	return j.Journal.Frozen()
 }
 
-// nameOf maps a [contentName] back to the image's name. It returns content if there is no such image.
+// nameOf maps a [store.ContentName] back to the image's name. It returns content if there is no such image.
 func (s *localImages) nameOf(content string) string {
 	for _, image := range s.Store.Images() {
-		if contentName(image.ID) == content {
+		if store.ContentName(image.ID) == content {
 			return image.Name
 		}
 	}

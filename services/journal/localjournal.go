@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strconv"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -29,7 +28,7 @@ type localJournal struct {
 	res        *dirResources
 	writer     *writer.Writer
 	operations *ops.Runner
-	nameOf     func(content string) string // maps a [contentName] back
+	nameOf     func(content string) string // maps a [store.ContentName] back
 	full       atomic.Pointer[error]       // why there is no space for changes, or nil
 
 	stop context.CancelFunc
@@ -153,10 +152,6 @@ func (j *localJournal) setFull(why error) {
 	j.full.Store(&why)
 	j.Applier.RequestTrim()
 }
-
-// contentName returns the name of the image that has a local image's content. It is the image's ID, which unlike a name
-// never changes and is never reused.
-func contentName(id events.ImageID) string { return strconv.FormatUint(uint64(id), 10) }
 
 func (j *localJournal) ended() bool { return wait.Fired(j.Ended()) }
 

@@ -81,11 +81,15 @@ func (osFS) SyncDir(dir string) error {
 }
 
 func (osFS) Lock(name string) (io.Closer, error) {
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, fileMode)
+	return lockFile(name, os.O_RDWR|os.O_CREATE, unix.LOCK_EX)
+}
+
+func lockFile(name string, flags, kind int) (io.Closer, error) {
+	f, err := os.OpenFile(name, flags, fileMode)
 	if err != nil {
 		return nil, ExplainFileLimit(err)
 	}
-	err = control(f, func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) })
+	err = control(f, func(fd int) error { return unix.Flock(fd, kind|unix.LOCK_NB) })
 	if err == nil {
 		return osLock{f}, nil
 	}

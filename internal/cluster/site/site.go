@@ -59,6 +59,9 @@ func (n Node) ReplicaDir(id events.DirectoryID) string {
 // the copy, which can be rebuilt.
 func (n Node) SoftDir(id events.DirectoryID) string { return filepath.Join(n.Data, "soft", string(id)) }
 
+// LocksDir returns the folder with a lock file for each part of the node that has run.
+func (n Node) LocksDir() string { return filepath.Join(n.Data, "locks") }
+
 // NATSDir returns the folder of the NATS server that the node embeds, or has embedded.
 func (n Node) NATSDir() string { return filepath.Join(n.Data, "nats") }
 

@@ -239,6 +239,24 @@ func (t *Target) zeroUpTo(ctx context.Context, end uint64) error {
 	return err
 }
 
+// Amend gives a temporary file its full size, and lets change write anywhere in it. Only Commit may follow.
+func (t *Target) Amend(ctx context.Context, change func(vfs.File) error) error {
+	if t.path == "" {
+		return t.explain(fault.Usage, errors.New("it is no regular file"))
+	}
+	file, err := vfs.OS().Open(t.file.Name())
+	if err == nil {
+		if err = t.zeroUpTo(ctx, t.cfg.Size); err == nil {
+			err = change(file)
+		}
+		err = errors.Join(err, file.Close())
+	}
+	if err != nil {
+		return t.explain(fault.Internal, err)
+	}
+	return nil
+}
+
 // Commit writes the zeroes at the end of a disk of a size, and syncs the target. A file then gets its name.
 func (t *Target) Commit(ctx context.Context, size uint64) error {
 	// The image may have grown before its snapshot was taken, and Linux ends a hole at a device's end without an error.

@@ -22,7 +22,7 @@ type locks struct{ files []io.Closer }
 
 // lockParts takes the lock of each part (a service, or "nats"): DIR/locks/PART.
 func lockParts(data string, parts []string) (*locks, error) {
-	dir := filepath.Join(data, "locks")
+	dir := site.Node{Data: data}.LocksDir()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("prepare the data folder: %w", err)
 	}

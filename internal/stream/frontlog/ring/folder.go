@@ -146,6 +146,15 @@ func (f *Folder) read(stream string, bytes int) ([]byte, error) {
 	return content[:n], errors.Join(err, file.Close())
 }
 
+// Read returns the result of [Decode] for a stream's file, and changes nothing.
+func (f *Folder) Read(stream string) (Header, []Frame, error) {
+	file, err := f.read(stream, Bytes+1)
+	if err != nil {
+		return Header{}, nil, err
+	}
+	return Decode(file)
+}
+
 func (f *Folder) header(stream string) (Header, error) {
 	page, err := f.read(stream, pageBytes)
 	if err != nil {

@@ -40,11 +40,7 @@ type State struct {
 // Recover replays the ring of a stream into its journal and leaves a receipt, or refuses the ring. It may be repeated
 // after a crash at any point.
 func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
-	file, err := f.read(stream, Bytes+1)
-	if err != nil {
-		return err
-	}
-	h, frames, err := Decode(file)
+	h, frames, err := f.Read(stream)
 	if errors.Is(err, ErrDamaged) {
 		return f.refuse(stream, h, Damaged)
 	} else if err != nil {

@@ -1,8 +1,10 @@
 package jsfile
 
 import (
+	"cmp"
 	"encoding/binary"
 	"os"
+	"path/filepath"
 	"sort"
 )
 
@@ -109,4 +111,36 @@ func recordData(record []byte) []byte {
 		start += 4 + uint64(binary.LittleEndian.Uint32(record[start:]))
 	}
 	return record[min(start, uint64(end)):end]
+}
+
+// ReadTail calls f with the messages in a stopped server's folder of a stream. It begins with the newest block whose
+// first message is known, or else with the oldest. It skips what follows an invalid record in its block. damaged is set if
+// no interrupted write explains such a record, and no message comes after it.
+func ReadTail(folder string, known func(data []byte) bool, f func(data []byte) error) (damaged bool, _ error) {
+	r := NewReader(folder)
+	defer r.Close()
+	numbers, err := r.blocks.list()
+	if len(numbers) == 0 {
+		return false, cmp.Or(err, os.ErrNotExist)
+	}
+	start := len(numbers) - 1
+	for ; start > 0; start-- {
+		if first, ok := r.open(numbers[start]); ok {
+			if data, ok := r.Read(first); ok && known(data) {
+				break
+			}
+		}
+	}
+	for _, n := range numbers[start:] {
+		block, err := os.ReadFile(r.blocks.path(n))
+		if err != nil {
+			return false, err
+		}
+		valid := validBytes(filepath.Base(folder), n, block)
+		if err := readRecords(block[:valid], 0, func(_ uint64, data []byte) error { damaged = false; return f(data) }); err != nil {
+			return false, err
+		}
+		damaged = damaged || valid < len(block) && !looksTorn(block, valid)
+	}
+	return damaged, nil
 }
