@@ -58,6 +58,7 @@ nav:
       - emergencies/split-brain.md
       - emergencies/node-lost.md
       - emergencies/disk.md
+      - emergencies/does-not-start.md
       - emergencies/messages.md
   - Operate:
       - operate/notifications.md
@@ -79,6 +80,7 @@ nav:
       - reference/images.md
       - reference/jobs.md
       - reference/integrity.md
+      - reference/salvage.md
       - reference/mirroring.md
       - reference/failover.md
       - reference/plans.md

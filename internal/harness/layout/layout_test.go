@@ -97,6 +97,7 @@ func folderIn(parent, path string) string {
 // areas lists for each folder of internal the others that it imports, besides base.
 var areas = map[string][]string{
 	// The work of commands.
+	"salvage":  {"guest", "transfer", "cluster", "store", "stream"},
 	"recovery": {"guest", "admin", "device", "status", "proto"},
 	"guest":    {"transfer", "admin", "device", "gateway", "status", "proto", "nbd"},
 	"transfer": {"admin", "feature", "gateway", "store", "stream", "status", "proto", "nbd"},

@@ -18,7 +18,7 @@ const (
 func Local() []string {
 	return []string{
 		"serve", "gateway", "demo", "config", "context", "health", "mend", "decode", "bench", "version", "completion", "help",
-		"access key", "access users", "backup serve", "cluster rescue", "map", "unmap", "freezer",
+		"access key", "access users", "backup serve", "cluster rescue", "map", "unmap", "freezer", "salvage",
 	}
 }
 

@@ -161,7 +161,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 		newServe(c), newGateway(c), newClient(c), newConfig(c), newDemo(c), newStatus(c), newDF(c),
 		newGuest(c), newPool(c), newDir(c), newImage(c), newSnap(c), newClone(c), newFlatten(c), newJournal(c), newMirror(c), newCluster(c),
 		newCommit(c), newJob(c), newScrub(c), newHistory(c), newMark(c), newSchedule(c), newRestore(c), newBackup(c),
-		newNotify(c),
+		newNotify(c), newSalvage(c),
 		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c), newDrill(c),
 		newFailover(c), newFailback(c), newPlan(c), newContext(c), newMap(c), newUnmap(c), newFreezer(c), newDockerPlugin(c),
 	)

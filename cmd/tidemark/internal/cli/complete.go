@@ -83,7 +83,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	switch {
 	case strings.Contains(kind, "FILE"), kind == "LIST", kind == "file":
 		return nil, cobra.ShellCompDirectiveDefault
-	case kind == "DIR", kind == "folder":
+	case kind == "DIR", kind == "folder", kind == "FOLDER":
 		return nil, cobra.ShellCompDirectiveFilterDirs
 	case strings.Trim(kind, "[]") == "CONTEXT":
 		names, _ := contexts.UserStore().Names()

@@ -49,7 +49,7 @@ func tasks() []task {
 		{"Mirroring and cluster commands", "mirror failover failback cluster"},
 		{"Guest commands", "guest plan drill"},
 		{"Monitoring commands", "status df health notify events webhook"},
-		{"Diagnosis and repair commands", "scrub journal decode mend bench"},
+		{"Diagnosis and repair commands", "scrub journal decode mend salvage bench"},
 		{"Other commands", "version completion help"},
 	}
 }

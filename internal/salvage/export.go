@@ -1,0 +1,232 @@
+package salvage
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/record"
+	"tidemark/internal/store"
+	"tidemark/internal/transfer/diskfile"
+)
+
+// Request says what to export.
+type Request struct {
+	Options
+	Image    events.ImageName
+	Copy     string // the copy's folder; empty: the one that the node serves
+	Guest    string // one of [GuestParts], if Image is a guest's record; empty: the image itself
+	File     string
+	Replace  bool
+	Progress func(done, total uint64)
+}
+
+// GuestParts returns the parts of a guest's record that can be exported.
+func GuestParts() []string { return []string{"definition", "nvram", "tpm"} }
+
+// Result describes a written file. That is exact unless there are problems.
+type Result struct {
+	Image
+	File      string   `json:"file"`
+	Replayed  uint64   `json:"replayed"`        // entries
+	Unchecked uint64   `json:"unchecked_bytes"` // they have no checksums
+	Bad       []Range  `json:"bad"`             // they fail their checksums, or cannot be read
+	Omitted   []Range  `json:"omitted"`         // known writes to them were not replayed
+	Notes     []string `json:"notes"`           // on what the folder cannot show
+}
+
+// Export writes a file. After an error there is none.
+func (f *Folder) Export(ctx context.Context, r Request) (Result, error) {
+	if err := f.checkOutput(r.File); err != nil {
+		return Result{}, err
+	}
+	s, err := f.find(r.Image.DirectoryName, r.Copy)
+	if err != nil {
+		return Result{}, err
+	}
+	defer s.close()
+	if err := s.survey(ctx); err != nil {
+		return Result{}, err
+	}
+	p, err := s.plan(ctx, r.Image, r.Options)
+	if err != nil {
+		return Result{}, err
+	}
+	target, err := diskfile.Create(ctx, r.File, diskfile.TargetConfig{Size: p.Size, Replace: r.Replace, Advanced: func(done uint64) { r.Progress(done, p.Size) }})
+	if err != nil {
+		return Result{}, err
+	}
+	defer target.Close()
+	x := &export{plan: p}
+	if r.Guest != "" {
+		err = x.guest(ctx, r.Guest, target)
+	} else if err = x.copy(ctx, target.Write); err == nil {
+		err = target.Amend(ctx, func(file vfs.File) error { return x.replay(ctx, file) })
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	return x.result(s, r.File), target.Commit(ctx, p.Size)
+}
+
+// export is a plan that is being carried out.
+type export struct {
+	*plan
+	replayed, unchecked     uint64
+	bad, rewritten, omitted ranges
+}
+
+// result sums the export up. s has the image's name, even if its content is local.
+func (x *export) result(s *source, file string) Result {
+	// A kill separates blocks from their checksums, but only those that the replay writes again.
+	r := Result{File: file, Replayed: x.replayed, Unchecked: x.unchecked, Bad: x.bad.without(x.rewritten), Omitted: x.omitted.merged(), Notes: []string{}}
+	if len(r.Bad) > 0 {
+		x.problemf("the bad ranges fail their checksums, and have the bytes that were found, or zeroes if none could be read")
+	}
+	if lost := x.from.store.LostChecksums(); len(lost) > 0 && x.unchecked > 0 {
+		x.problemf("files of checksums are lost: %s", strings.Join(lost, ", "))
+	}
+	note := func(applies bool, text string) {
+		if applies {
+			r.Notes = append(r.Notes, text)
+		}
+	}
+	live := x.view.Snapshot == 0
+	note(x.unchecked > 0, quantity.Size(x.unchecked)+" have no checksums, and were not checked")
+	note(live && s.role() != Primary, "this copy is not known to be the primary, which may have later writes")
+	note(live && s.absent, "the folder has no journal of this copy; if the site has other nodes, they may have later writes")
+	note(live && s.clients, "a gateway with --cache writeback may hold writes that never reached this node")
+	r.Image = x.Image
+	return r
+}
+
+// copy writes the blocks of the checkpoint, in order.
+func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []byte, off uint64) error) error {
+	reader := x.from.store.Reader()
+	data, checks := make([]byte, x.objectSize), make([]store.BlockCheck, x.objectSize/store.BlockSize)
+	for from := uint64(0); from*x.objectSize < x.Size; {
+		index, ok, err := reader.NextObject(x.view, from)
+		if err = cmp.Or(err, ctx.Err()); err != nil || !ok {
+			return err
+		}
+		base := index * x.objectSize
+		length := min(x.objectSize, x.Size-base)
+		blocks := checks[:(length+store.BlockSize-1)/store.BlockSize]
+		if err := reader.Inspect(x.view, index, data, blocks); err != nil {
+			return err
+		}
+		for i, check := range blocks {
+			at := base + uint64(i)*store.BlockSize
+			if n := min(store.BlockSize, x.Size-at); check.State == store.BlockBad {
+				x.bad.add(at, n)
+			} else if check.State == store.BlockUnproven && !check.Provisional {
+				x.unchecked += n
+			}
+		}
+		if err := write(ctx, data[:length], base); err != nil {
+			return err
+		}
+		from = index + 1
+	}
+	return nil
+}
+
+// disk is what a replay writes to.
+type disk interface {
+	io.WriterAt
+	PunchHole(off, length int64) error
+}
+
+// replay repeats the image's changes up to the plan's position, and notes the ranges of later ones.
+func (x *export) replay(ctx context.Context, d disk) error {
+	if x.view.Snapshot != 0 || x.from.written[x.view.Image] == 0 {
+		return nil
+	}
+	again, err := x.from.read(ctx, func(e entry) error {
+		switch image, offset, length, ok := events.Range(e.Event); {
+		case !ok || image != x.view.Image:
+		case e.position > x.Position:
+			x.omitted.add(offset, length)
+		case offset > x.Size || length > x.Size-offset:
+			x.stop(e.position-1, e.time, "an entry lies beyond the end of the image")
+		default:
+			if x.replayed++; len(x.bad) > 0 {
+				x.rewritten.add(offset, length)
+			}
+			return repeat(d, e.Event, int64(offset), int64(length))
+		}
+		return nil
+	})
+	if again.end.Position < x.Position {
+		x.stop(again.end.Position, again.end.Time, "the journal could not be read a second time")
+	}
+	return err
+}
+
+// repeat makes one change of a range.
+func repeat(d disk, event events.Event, offset, length int64) (err error) {
+	var data []byte
+	switch e := event.(type) {
+	case events.Discarded, events.Zeroed:
+		return d.PunchHole(offset, length)
+	case events.Written:
+		data = e.Data
+	case events.CompareWritten: // it has an entry only if the comparison succeeded
+		data = e.Data
+	case events.PatternWritten:
+		data = bytes.Repeat(e.Pattern, int(min(length, events.PayloadMax))/len(e.Pattern)+1)
+	default:
+		return fmt.Errorf("replay %T: %w", e, errors.ErrUnsupported)
+	}
+	for done := int64(0); done < length && err == nil; done += int64(len(data)) {
+		_, err = d.WriteAt(data[:min(int64(len(data)), length-done)], offset+done)
+	}
+	return err
+}
+
+// guest writes a part of the record that the image holds. The plan's size becomes that of the part.
+func (x *export) guest(ctx context.Context, part string, target *diskfile.Target) error {
+	if x.Size != record.ImageBytes {
+		return fault.New(fault.Corrupt, "%s does not have the size of a guest's record", x.Image.Image)
+	}
+	image := make(memoryDisk, x.Size)
+	if err := x.copy(ctx, func(_ context.Context, p []byte, off uint64) error { copy(image[off:], p); return nil }); err != nil {
+		return err
+	}
+	if err := x.replay(ctx, image); err != nil {
+		return err
+	}
+	r, err := record.Read(ctx, image)
+	if err != nil && len(x.Problems) > 0 {
+		return fault.New(fault.Corrupt, "%w; %s", err, strings.Join(x.Problems, "; "))
+	} else if err != nil {
+		return err
+	}
+	if r.Phase != record.Protected {
+		x.problemf("the guest's phase is %q, so its current disks may be outside Tidemark", r.Phase)
+	}
+	content := map[string][]byte{"definition": []byte(r.Definition), "nvram": r.Firmware.NVRAM, "tpm": r.Firmware.TPM}[part]
+	if x.Size = uint64(len(content)); x.Size == 0 {
+		return fault.New(fault.NotFound, "the record of guest %s has no %s", r.Name, part)
+	}
+	return target.Write(ctx, content, 0)
+}
+
+// memoryDisk is a [disk] and a [record.Reader].
+type memoryDisk []byte
+
+func (m memoryDisk) WriteAt(p []byte, off int64) (int, error) { return copy(m[off:], p), nil }
+func (m memoryDisk) PunchHole(off, length int64) error        { clear(m[off:][:length]); return nil }
+
+func (m memoryDisk) ReadAt(_ context.Context, p []byte, off uint64) error {
+	copy(p, m[off:])
+	return nil
+}

@@ -1,0 +1,143 @@
+package salvage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/internal/stream/natsd/jsfile"
+)
+
+// entry is an entry of a journal, with its place.
+type entry struct {
+	events.Entry
+	position events.Position
+	time     events.Instant
+}
+
+// tail follows a history from a checkpoint on. It takes only the message that continues its chain of hashes, so the
+// sources may overlap, and may hold messages that were refused or damaged.
+type tail struct {
+	visit  func(entry) error // gets each entry, but those of a run only when that is complete
+	end    events.Mark
+	claims []events.TagClaimed
+	seen   events.Position         // the highest in any intact message
+	frames []events.JournalMessage // of the front log, in order
+	run    []entry
+	newer  bool  // a message has the format of a later release
+	err    error // of visit
+}
+
+// decode returns nil for a message that fails its hash.
+func (t *tail) decode(data []byte) events.JournalMessage {
+	m, err := events.DecodeJournal(data)
+	if t.newer = t.newer || errors.Is(err, events.ErrFormat); err == nil {
+		t.seen = max(t.seen, m.Ends().Position)
+	}
+	return m
+}
+
+// offer takes a message of the journal, after the frames that fill a hole before it.
+func (t *tail) offer(data []byte) {
+	if m := t.decode(data); m != nil {
+		before, _ := m.Continues()
+		t.takeFrames(before)
+		t.take(m)
+	}
+}
+
+func (t *tail) takeFrames(upTo events.Position) {
+	for ; len(t.frames) > 0 && t.frames[0].Ends().Position <= upTo; t.frames = t.frames[1:] {
+		t.take(t.frames[0])
+	}
+}
+
+func (t *tail) take(m events.JournalMessage) {
+	if !m.Follows(t.end) {
+		return
+	}
+	t.end = m.Ends()
+	switch m := m.(type) {
+	case *events.TagClaimed:
+		t.claims, t.run = append(t.claims, *m), nil
+	case *events.Batch:
+		for i, e := range m.Entries {
+			if n := len(t.run); n > 0 && !e.Part.Continues(t.run[n-1].Part) {
+				t.run = nil // a run that is cut off has no effect
+			}
+			t.run = append(t.run, entry{e, m.Position(i), m.End.Time})
+			whole := e.Part.Last() && t.run[0].Part.Index == 0
+			for j := 0; whole && j < len(t.run) && t.err == nil; j++ {
+				t.err = t.visit(t.run[j])
+			}
+		}
+	}
+}
+
+// reading is the result of reading a journal after the checkpoint.
+type reading struct {
+	end    events.Mark
+	claims []events.TagClaimed // all of the history
+	absent bool                // the folder has no journal for this copy
+	broken string              // why there may be entries after end; empty if there are none
+}
+
+// read calls visit with the entries after the checkpoint, from the stream, its Raft log and its front log. It fails
+// only if visit does, or ctx ends.
+func (s *source) read(ctx context.Context, visit func(entry) error) (reading, error) {
+	checkpoint, dir := s.store.Applied(), s.folder.node.NATSDir()
+	t := &tail{visit: visit, end: checkpoint, claims: s.store.Tags()}
+	var header ring.Header
+	var damaged bool
+	streamErr, ringErr, raftErr := fs.ErrNotExist, error(nil), error(nil)
+	if s.stream != "" {
+		var frames []ring.Frame
+		header, frames, ringErr = ring.In(vfs.ReadOnly(), dir, slog.New(slog.DiscardHandler)).Read(s.stream)
+		for _, frame := range frames {
+			if m := t.decode(frame.Message); m != nil {
+				t.frames = append(t.frames, m)
+			}
+		}
+		offer := func(data []byte) error { t.offer(data); return cmp.Or(t.err, ctx.Err()) }
+		damaged, streamErr = jsfile.ReadTail(jsfile.StreamFolder(dir, s.stream), func(data []byte) bool {
+			m := t.decode(data)
+			return m != nil && m.Ends().Position <= checkpoint.Position
+		}, offer)
+		var logs map[string]string
+		if logs, raftErr = jsfile.RaftLogs(dir); logs[s.stream] != "" { // after a kill the newest messages are only there
+			raftErr = jsfile.ReadRaftLog(logs[s.stream], func(p jsfile.Proposal) error { return offer(p.Data) })
+		}
+		t.takeFrames(t.seen)
+	}
+
+	r := reading{end: t.end, claims: t.claims, absent: errors.Is(streamErr, fs.ErrNotExist)}
+	number, numberErr := s.store.FrontLog()
+	reached := t.seen
+	if safe, sequence := s.store.Markers().RecordedSafe(); sequence != 0 { // otherwise it is of a journal that was replaced
+		reached = max(reached, safe.Position)
+	}
+	unclean := s.store.Recovering() || reached > checkpoint.Position || number != 0
+	switch unread := cmp.Or(vfs.IgnoreMissing(streamErr), raftErr, numberErr); {
+	case r.absent && unclean:
+		r.broken = "the journal is missing, and nothing shows that the copy was closed in order"
+	case unread != nil:
+		r.broken = "the journal cannot be read (" + unread.Error() + ")"
+	case t.newer:
+		r.broken = "the journal needs a later release of Tidemark"
+	case reached > t.end.Position:
+		r.broken = fmt.Sprintf("the journal has a gap, and went on at least to %v", reached)
+	case damaged:
+		r.broken = "the end of the journal is damaged"
+	case unclean && t.seen != 0 && t.seen < checkpoint.Position:
+		r.broken = "the journal is older than the images"
+	case number != 0 && (ringErr != nil || header.Number != number):
+		r.broken = "the front log is missing or damaged"
+	}
+	return r, cmp.Or(t.err, ctx.Err())
+}

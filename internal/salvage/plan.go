@@ -1,0 +1,147 @@
+package salvage
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/store"
+)
+
+// Options are the operator's choices.
+type Options struct {
+	Replay     bool // also at a replica
+	AllowOlder bool // it is no problem that later writes exist, if the image is whole without them
+}
+
+// plan is what an export reads. It replays the changes up to its Position.
+type plan struct {
+	Image
+	from       *source
+	view       store.View
+	objectSize uint64
+}
+
+func (p *plan) problemf(format string, args ...any) {
+	p.Problems = append(p.Problems, fmt.Sprintf(format, args...))
+}
+
+// stop ends the replay at a position, unless it ends earlier.
+func (p *plan) stop(at events.Position, time events.Instant, why string) {
+	p.problemf("%s: writes after %v may be missing or partly there", why, at)
+	if at < p.Position {
+		p.Position, p.Time = at, time
+	}
+}
+
+func (s *source) plan(ctx context.Context, name events.ImageName, o Options) (p *plan, err error) {
+	img, ok := s.store.Lookup(name.Image)
+	switch {
+	case !ok:
+		return nil, s.errNotFound(name)
+	case name.Snapshot != "":
+		p, err = s.planSnapshot(img, name)
+	case img.Local():
+		p, err = s.planLocal(ctx, img, o)
+	default:
+		o.Replay = o.Replay || s.role() == Primary
+		p, err = s.planImage(img, o)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if why := s.newerElsewhere(); why != "" && name.Snapshot == "" && !o.AllowOlder {
+		p.problemf("%s; --allow-older accepts that", why)
+	}
+	p.Image.Image, p.Problems = name.String(), append([]string{}, p.Problems...)
+	return p, nil
+}
+
+func (s *source) errNotFound(name events.ImageName) error {
+	if problems := s.unlisted(); len(problems) > 0 {
+		return fault.New(fault.Corrupt, "the last checkpoint has no %s; %s", name, strings.Join(problems, "; "))
+	}
+	return fault.New(fault.NotFound, "there is no %s: 'salvage list' shows what is there", name)
+}
+
+// planSnapshot needs no replay: a snapshot's files stay as they are until a checkpoint has its removal.
+func (s *source) planSnapshot(img *store.Image, name events.ImageName) (*plan, error) {
+	snapshot, ok := img.Snapshot(name.Snapshot)
+	if !ok {
+		return nil, s.errNotFound(name)
+	}
+	info := snapshot.Info()
+	p := &plan{Image{Size: info.Size, Position: info.Position, Time: info.Created}, s, store.View{Image: img.ID(), Snapshot: info.ID}, img.ObjectSize()}
+	for _, o := range s.operations {
+		if e := effectOf(o.Event); e.all || e.snapshot == info.ID || e.name == name.Image {
+			p.problemf("the snapshot is whole, but after %s at %v its name may mean another, or none", e.what, o.position)
+			break
+		}
+	}
+	return p, snapshot.CheckContent()
+}
+
+// firstOperation returns the first operation after the checkpoint on one of some images.
+func (s *source) firstOperation(images ...events.ImageID) (entry, bool) {
+	return lists.Find(s.operations, func(o entry) bool {
+		e := effectOf(o.Event)
+		return e.all || slices.ContainsFunc(images, func(id events.ImageID) bool { return slices.Contains(e.images, id) })
+	})
+}
+
+func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
+	img, checkpoint := named.Shown(), s.store.Applied()
+	p := &plan{Image{Size: img.Size(), Position: s.end.Position, Time: s.end.Time}, s, store.View{Image: img.ID()}, img.ObjectSize()}
+	if _, restores := s.store.Jobs().Find(store.Job.Restores); restores {
+		p.problemf("a restore of the directory was unfinished, so the image may be between two moments")
+	}
+	if q := img.Quarantine(); q != nil {
+		p.stop(q.From-1, q.Since, "the image was quarantined ("+q.Cause+")")
+	}
+	operation, stops := s.firstOperation(named.ID(), img.ID())
+	if !o.Replay && o.AllowOlder && !s.store.Recovering() { // the files are exactly as of the checkpoint
+		if checkpoint.Position < p.Position {
+			p.Position, p.Time = checkpoint.Position, checkpoint.Time
+		}
+		return p, named.CheckContent()
+	}
+	if !o.Replay && s.written[img.ID()] != 0 {
+		p.stop(checkpoint.Position, checkpoint.Time, "the journal has later writes, which only --replay takes at a replica")
+	}
+	if stops {
+		p.stop(operation.position-1, operation.time, "the replay stops at an operation, "+effectOf(operation.Event).what)
+	}
+	if s.broken != "" {
+		p.stop(s.end.Position, s.end.Time, s.broken)
+	}
+	return p, named.CheckContent()
+}
+
+// planLocal plans a local image, whose content has a store and a journal of its own.
+func (s *source) planLocal(ctx context.Context, img *store.Image, o Options) (_ *plan, err error) {
+	if role := s.role(); role == Replica || role == Side {
+		return nil, fault.New(fault.NotFound, "image %s is local: only its primary has the content", img.Name())
+	}
+	if s.local == nil {
+		if s.local, err = s.folder.open(store.LocalDir(s.name)); err == nil {
+			err = s.local.survey(ctx)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("image %s is local, and this node cannot give its content: %w", img.Name(), err)
+		}
+	}
+	content, ok := s.local.store.Lookup(store.ContentName(img.ID()))
+	if !ok {
+		return nil, fault.New(fault.Corrupt, "image %s is local, and no checkpoint here has its content", img.Name())
+	}
+	o.Replay = true
+	p, err := s.local.planImage(content, o)
+	if _, changed := s.firstOperation(img.ID()); changed || s.broken != "" || content.Size() != img.Size() {
+		p.problemf("an operation after %v may have changed this local image", s.store.Applied().Position)
+	}
+	return p, err
+}

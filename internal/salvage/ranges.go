@@ -1,0 +1,60 @@
+package salvage
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Range is a part of an image, in bytes.
+type Range struct {
+	Offset uint64 `json:"offset"`
+	Length uint64 `json:"length"`
+}
+
+func (r Range) end() uint64 { return r.Offset + r.Length }
+
+// ranges is a set of bytes, in any order.
+type ranges []Range
+
+// add merges the ranges whenever they fill their memory, so that repeated and adjacent ones take none.
+func (rs *ranges) add(offset, length uint64) {
+	if len(*rs) == cap(*rs) {
+		merged := rs.merged()
+		*rs = slices.Grow(merged, len(merged))
+	}
+	*rs = append(*rs, Range{offset, length})
+}
+
+// merged returns the fewest ranges, in order.
+func (rs *ranges) merged() []Range {
+	slices.SortFunc(*rs, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
+	out := []Range{}
+	for _, r := range *rs {
+		if last := len(out) - 1; last >= 0 && r.Offset <= out[last].end() {
+			out[last].Length = max(out[last].Length, r.end()-out[last].Offset)
+		} else {
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+// without returns the bytes that are not in other, in order.
+func (rs *ranges) without(other ranges) []Range {
+	out, cuts := []Range{}, other.merged()
+	for _, r := range rs.merged() {
+		for at := r.Offset; at < r.end(); {
+			switch {
+			case len(cuts) == 0 || cuts[0].Offset >= r.end():
+				out, at = append(out, Range{at, r.end() - at}), r.end()
+			case cuts[0].end() <= at:
+				cuts = cuts[1:]
+			case cuts[0].Offset > at:
+				out, at = append(out, Range{at, cuts[0].Offset - at}), cuts[0].end()
+			default:
+				at = cuts[0].end()
+			}
+		}
+	}
+	return out
+}

@@ -1,0 +1,197 @@
+package salvage
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
+)
+
+// Role is what a copy was to its site.
+type Role string
+
+// The roles.
+const (
+	Primary Role = "primary" // this site wrote last, at this node or another
+	Replica Role = "replica"
+	Side    Role = "side" // a vault, or a replaced or a staging copy
+	Unknown Role = "unknown"
+)
+
+// source is an open copy, with a summary of its journal after the checkpoint.
+type source struct {
+	folder *Folder
+	name   string
+	store  *store.Store
+	stream string  // empty if no journal continues the copy
+	local  *source // the content of its local images, once it was needed
+
+	// Set by survey.
+	reading
+	operations []entry                            // the intents that took effect, each at the place where it did
+	written    map[events.ImageID]events.Position // the last change of each image's data
+	clients    bool                               // gateways or programs have used the directory
+}
+
+func (f *Folder) open(name string) (*source, error) {
+	st, err := store.OpenReadOnly(f.path(name))
+	if err != nil {
+		return nil, err
+	}
+	s := &source{folder: f, name: name, store: st, written: map[events.ImageID]events.Position{}}
+	switch id := st.Identity(); {
+	case strings.HasSuffix(name, store.LocalDir("")):
+		s.stream = events.LocalStream(id.Name, id.Directory)
+	case !isSide(name) && !st.NewJournal():
+		s.stream = events.JournalStream(id.Name, id.Directory)
+	}
+	return s, nil
+}
+
+func (s *source) close() {
+	if s.local != nil {
+		s.local.close()
+	}
+	_ = s.store.Close() // it was only read
+}
+
+// survey reads the journal once. It refuses a copy whose sync is unfinished.
+func (s *source) survey(ctx context.Context) (err error) {
+	if !s.store.Consistent() {
+		return fault.New(fault.NotReady, "the sync of this copy of %s is unfinished, so its images are no disks that ever existed: use another copy, or a backup", s.store.Identity().Name)
+	}
+	started := map[events.Position]events.Event{}
+	for _, o := range s.store.Unfinished() {
+		started[o.Started] = o.Intent
+	}
+	s.clients = len(s.store.Clients().All().Clients) > 0
+	s.reading, err = s.read(ctx, func(e entry) error {
+		s.clients = s.clients || e.Notice != nil
+		switch event := e.Event.(type) {
+		case events.Flushed:
+		case events.OperationStarted:
+			started[e.position] = event.Intent
+		case events.OperationFinished:
+			if e.Event = started[event.Started]; e.Event != nil && event.Failure == "" {
+				s.operations = append(s.operations, e)
+			}
+			delete(started, event.Started)
+		default:
+			if image, _, _, ok := events.Range(event); ok {
+				s.written[image] = e.position
+			} else {
+				s.operations = append(s.operations, e)
+			}
+		}
+		return nil
+	})
+	return err
+}
+
+func (s *source) role() Role {
+	switch own := s.folder.node.Site.UUID; {
+	case isSide(s.name):
+		return Side
+	case own == "" || len(s.claims) == 0:
+		return Unknown
+	case s.claims[len(s.claims)-1].Site == own:
+		return Primary
+	}
+	return Replica
+}
+
+// newerElsewhere says why the site may have later writes than this copy and its journal. It is empty if it has none.
+func (s *source) newerElsewhere() string {
+	node := s.folder.node
+	nodes := map[string]bool{}
+	for _, claim := range s.claims {
+		if claim.Site == node.Site.UUID {
+			nodes[claim.Node] = true
+		}
+	}
+	soft, _ := os.ReadDir(node.SoftDir(s.store.Identity().Directory)) // most nodes have none
+	switch {
+	case isSide(s.name): // it was asked for by name
+	case len(soft) > 0:
+		return "this node was a soft master, and the writes that it had not delivered are left out"
+	case s.folder.clustered, s.absent && len(nodes) > 1:
+		return "another node of the site may have later writes: compare their positions"
+	case slices.Contains(s.folder.copies, store.StagingDir(s.name)):
+		return "a resync was about to replace this copy"
+	}
+	return ""
+}
+
+// unlisted says which images and snapshots the checkpoint may lack.
+func (s *source) unlisted() (problems []string) {
+	var names []string
+	for _, o := range s.operations {
+		if name := effectOf(o.Event).name; name != "" {
+			names = append(names, name)
+		}
+	}
+	if len(names) > 0 {
+		problems = append(problems, fmt.Sprintf("operations after the last checkpoint gave names that only a running node can serve: %s", strings.Join(names, ", ")))
+	}
+	if s.end.Position == 0 {
+		problems = append(problems, "the copy is empty: its creation or its sync is unfinished")
+	} else if s.broken != "" {
+		problems = append(problems, fmt.Sprintf("%s: what was created after %v is unknown", s.broken, s.end.Position))
+	}
+	return problems
+}
+
+// effect is what an operation changes, as far as that matters to an export.
+type effect struct {
+	what     string
+	all      bool // it may change any image, and what any name means
+	images   []events.ImageID
+	snapshot events.SnapshotID // it loses its name
+	name     string            // that it gives: IMAGE or @SNAPSHOT
+}
+
+// effectOf returns the zero effect for an operation that only changes settings or restore points. One that it does not know may
+// change everything.
+func effectOf(intent events.Event) effect {
+	on := func(what, name string, images ...events.ImageID) effect {
+		return effect{what: what, name: name, images: images}
+	}
+	switch e := events.EffectOf(intent).(type) {
+	case events.MetadataSet, events.MetadataRemoved, events.SnapshotProtected, events.SnapshotUnprotected,
+		events.SnapshotLimitChanged, events.SnapshotsFrozen, events.ScheduleSet, events.ScheduleRemoved, events.JobChanged,
+		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped:
+		return effect{}
+	case events.ImageCreated:
+		return on("a creation", e.Name)
+	case events.ImageCloned:
+		return on("a clone", e.Name)
+	case events.ImageLinked:
+		return on("a link", e.Name)
+	case events.ImageRenamed:
+		return on("a rename", e.To, e.Image)
+	case events.ImageUnlinked:
+		return on("an unlink", "", e.Image)
+	case events.ImageRemoved:
+		return on("a removal", "", e.Image)
+	case events.ImageResized:
+		return on("a resize", "", e.Image)
+	case events.ImageFilled:
+		return on("an import", "", e.Image)
+	case events.FeatureChanged:
+		return on("a change of a feature", "", e.Image)
+	case events.SnapshotRolledBack:
+		return on("a rollback", "", e.Image)
+	case events.SnapshotsCreated:
+		return on("a snapshot", "@"+e.Name, e.Images...)
+	case events.SnapshotRemoved:
+		return effect{what: "a removal", snapshot: e.Snapshot}
+	case events.SnapshotRenamed:
+		return effect{what: "a rename", snapshot: e.Snapshot, name: "@" + e.Name}
+	}
+	return effect{what: "a step of a commit, a flatten or a restore", all: true}
+}
