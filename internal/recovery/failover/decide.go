@@ -56,6 +56,8 @@ type decision struct {
 	passing bool
 	// overrules is set if the command promotes a replaced primary by force.
 	overrules bool
+	// stalled is set for a wait with no sign that it will end. A dry run passes only once it has seen such a sign.
+	stalled bool
 }
 
 func because(step Step, format string, args ...any) decision {
@@ -65,6 +67,13 @@ func because(step Step, format string, args ...any) decision {
 func (d decision) try(command string) decision { d.command = command; return d }
 
 func (d decision) as(code fault.Code) decision { d.code = code; return d }
+
+// stall returns a wait for something that takes either a moment or an operator.
+func stall(format string, args ...any) decision {
+	d := because(Wait, format, args...).try(hints.Command("status"))
+	d.stalled = true
+	return d
+}
 
 // Goal is what the operator has asked for.
 type Goal struct {
@@ -86,6 +95,8 @@ type Goal struct {
 	comesBack bool
 	site      string // this site's name
 	guests    guests
+	// mirroringOff is set if mirroring of the pool was off here when the move began.
+	mirroringOff bool
 	// abandoned has the IDs of the resyncs that Discard cancels to get their space. The plan fixes them.
 	abandoned map[events.DirectoryName]string
 	// announced has the directories whose history the plan gives up. It is nil until there is a plan.
@@ -97,7 +108,7 @@ func (g Goal) decide(p *pair) decision {
 	if g.abandoned[p.name] != "" { // the request for that resync has chosen the history
 		g.Keep = cmp.Or(g.Keep, p.peer.Site)
 	}
-	return g.foreseeGateways(p, g.checkLogSpace(p, checkNodes(p, g.decideByRoles(p))))
+	return g.foreseeGateways(p, g.checkLogSpace(p, checkNodes(p, g.checkMirroring(p, g.decideByRoles(p)))))
 }
 
 // foreseeGateways returns d, unless the plan is being made, and a gateway would prevent the switch to which d leads.
@@ -189,7 +200,9 @@ func (g Goal) decideMissing(p *pair) decision {
 		return because(Blocked, "it exists only at site %s, and --force copies nothing", p.peer.Site).try(hints.Command("failover", p.target()))
 	case p.silent != "":
 		return g.unreachable(p)
-	case there.primary() || there.status.Demoted || there.status.Primary != "" || p.peer.client == nil:
+	case replaced(there):
+		return g.decideReplacedSource(p)
+	case there.primary() && there.open() || !there.primary() && (there.status.Demoted || there.status.Primary != "") || p.peer.client == nil:
 		return decision{step: Add}
 	case !there.open():
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
@@ -218,7 +231,7 @@ func (g Goal) decideForced(p *pair) decision {
 	case here.primary() && here.open():
 		return decision{step: Done}
 	case here.primary():
-		return because(Wait, "its copy here is not ready: %s", here.problem())
+		return stall("its copy here is not ready: %s", here.problem())
 	}
 	return decision{step: Force} // even if the copy is not whole: another node may have one that is
 }
@@ -349,8 +362,9 @@ func promotedAt(s api.SplitSide) (at events.Instant) {
 // decideReplica is for a directory that is a replica here.
 func (g Goal) decideReplica(p *pair) decision {
 	here, there, s := &p.here, &p.there, &p.here.status
+	copying := s.State == stateResync || s.State == stateSyncing || s.Unpromotable && s.Place > 0
 	switch {
-	case here.Paused && !s.Demoted:
+	case here.Paused && (!s.Demoted || there.takesWrites()):
 		return because(Blocked, "its replica is paused").try(hints.Command("mirror", "resume", p.name.String()))
 	case g.cancels(p):
 		return g.checkSource(p, Resync)
@@ -366,8 +380,12 @@ func (g Goal) decideReplica(p *pair) decision {
 		return because(Skip, "an empty replica of a directory that no other site has")
 	case !there.exists() && !s.Demoted:
 		return because(Blocked, "no other site has it any more; remove this replica, or promote it by force").try(hints.Command("failover", p.target(), "--force"))
-	case s.State == stateResync, s.State == stateSyncing, s.Unpromotable:
+	case p.replacerOfSource() != "" && (s.State == stateResync || s.Split == nil && !s.Demoted):
+		return g.decideReplacedSource(p)
+	case copying && (s.Error == "" || s.Place > 0):
 		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"))
+	case copying, s.Unpromotable:
+		return stall("%s", cmp.Or(s.Error, "it is being copied"))
 	case s.Split != nil:
 		return g.decideConflict(p, Resync)
 	case s.State == stateDisconnected && g.Back && there.primary() && (g.Keep == p.peer.Site || g.Keep == "" && s.Demoted):
@@ -382,6 +400,31 @@ func (g Goal) decideReplica(p *pair) decision {
 	return decision{step: Promote}
 }
 
+// replacerOfSource returns the site that has replaced the other one, or "". Without a client only the replica knows.
+func (p *pair) replacerOfSource() string {
+	switch s := &p.here.status; {
+	case p.peer.client != nil && replaced(&p.there):
+		return p.there.status.Replaced.By
+	case p.peer.client == nil && p.there.primary() && s.Successor != nil && s.Successor.Replaced && cmp.Or(s.Primary, s.LastPrimary) == p.peer.Site:
+		return s.Successor.Site
+	}
+	return ""
+}
+
+// decideReplacedSource refuses to take a directory from a replaced primary, which has nothing to hand over. It advises
+// force only if no site is left with the successor's writes.
+func (g Goal) decideReplacedSource(p *pair) decision {
+	at, by, r := p.peer.place(), p.replacerOfSource(), cmp.Or(p.there.status.Replaced, &api.Replacement{})
+	d := because(Blocked, "site %s still counts as replaced by %s, and must take writes again before it can hand over", at.Site, cmp.Or(by, "another site"))
+	switch {
+	case r.Followed, by == g.site && len(p.copies) == 1:
+		return d.try(at.Command("mirror", "promote", "--force", p.targetThere()))
+	case r.Silent, by == g.site: // a person has to choose
+		return d.try(at.Command("status"))
+	}
+	return d.try(at.Command("failback", p.targetThere()))
+}
+
 // decideSwitch checks what must hold before the other site is demoted.
 func (g Goal) decideSwitch(p *pair) decision {
 	there, s := &p.there, &p.here.status
@@ -391,9 +434,9 @@ func (g Goal) decideSwitch(p *pair) decision {
 	case p.here.noJournalService:
 		return because(Blocked, "its replica is at node %s, which runs no journal service; start one there", p.here.Node).as(fault.NotReady)
 	case s.State != stateReplaying:
-		return because(Wait, "its replica does not follow: %s", p.here.problem())
+		return stall("its replica does not follow: %s", p.here.problem())
 	case s.Primary == "" || s.Ahead == nil || !s.Ahead.Known:
-		return because(Wait, "its replica has not heard the primary yet")
+		return stall("its replica has not heard the primary yet")
 	case there.status.Recovery != nil:
 		return because(Wait, "site %s waits for the writes of its gateways", p.peer.Site)
 	}

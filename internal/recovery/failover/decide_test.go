@@ -88,6 +88,11 @@ func TestDecide(t *testing.T) {
 		{"lags", planned, replica(lagging), primary(), nil, Wait},
 		{"delayed", planned, replica(lagging), primary(), func(p *pair) { p.here.Delay = 60 }, Switch},
 		{"paused", planned, replica(), primary(), func(p *pair) { p.here.Paused = true }, Blocked},
+		{"paused since its demotion", planned, replica(demoted), primary(), func(p *pair) { p.here.Paused = true }, Blocked},
+		{"only there, not open", planned, none, primary(), func(p *pair) { p.there.status = api.Status{} }, Unknown},
+		{"follows a replaced site, no context", planned, replica(), primary(), func(p *pair) {
+			p.peer.client, p.here.status.Successor = nil, &events.Successor{Site: "north", Replaced: true}
+		}, Blocked},
 		{"first sync", planned, replica(state(stateSyncing)), primary(), nil, Wait},
 		{"disconnected", planned, replica(state(stateDisconnected)), primary(), nil, Blocked},
 		{"full disk", planned, replica(), primary(), func(p *pair) { p.here.status.FullDisk = "full" }, Blocked},
@@ -163,6 +168,27 @@ func TestDecide(t *testing.T) {
 		c.goal.Scope, c.goal.site = pool, "east"
 		if got := c.goal.decide(p); got.step != c.want {
 			t.Errorf("%s: %s (%s), want %s", c.name, got.step, got.why, c.want)
+		}
+	}
+}
+
+func TestWhichWaitsAreStalled(t *testing.T) {
+	for name, c := range map[string]struct {
+		change  func(*pair, *api.Status)
+		stalled bool
+	}{
+		"syncs":           {func(_ *pair, s *api.Status) { s.State = stateSyncing }, false},
+		"queued":          {func(_ *pair, s *api.Status) { s.State, s.Error, s.Place = stateResync, "queued", 1 }, false},
+		"resync fails":    {func(_ *pair, s *api.Status) { s.State, s.Error = stateResync, "no primary" }, true},
+		"does not follow": {func(_ *pair, s *api.Status) { s.State = overview.Errored }, true},
+		"has not heard":   {func(_ *pair, s *api.Status) { s.Ahead = nil }, true},
+		"standby fills":   {func(p *pair, _ *api.Status) { p.standbys = standbys{lacking: 1, copied: 1} }, false},
+		"standby stands":  {func(p *pair, _ *api.Status) { p.standbys = standbys{lacking: 1} }, true},
+	} {
+		p := &pair{here: replica(), there: primary(), peer: peerNamed("west")}
+		c.change(p, &p.here.status)
+		if d := (Goal{}).decide(p); d.step != Wait || d.stalled != c.stalled {
+			t.Errorf("%s: %+v", name, d)
 		}
 	}
 }

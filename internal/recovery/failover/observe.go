@@ -27,6 +27,8 @@ type peer struct {
 	client *admin.Client // nil without an operator's access
 	// others are the addresses of its other peers.
 	others string
+	// mirroringOff is as in [Goal].
+	mirroringOff bool
 }
 
 func (p *peer) place() hints.Place { return hints.Place{Site: p.Site, URL: p.URL, Pool: p.RemotePool} }
@@ -195,6 +197,23 @@ func (m *Move) observe(ctx context.Context) error {
 	m.observeReplaced(ctx)
 	m.observeStandbys(ctx)
 	return m.observeNamesakes(ctx)
+}
+
+// observeMirroring finds the sites at which mirroring of the pool is off. A forced move needs none.
+func (m *Move) observeMirroring(ctx context.Context) {
+	if m.Force {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
+	defer cancel()
+	isOff := func(c *admin.Client, pool string) bool {
+		pools, _ := api.PoolList.Call(ctx, c, api.Nothing{}) // observe reports a site that does not answer
+		return slices.ContainsFunc(pools, func(p api.Pool) bool { return p.Pool == pool && !p.Mirroring })
+	}
+	m.mirroringOff = isOff(m.Here, m.Scope.Pool)
+	for _, p := range m.peers {
+		p.mirroringOff = p.client != nil && isOff(p.client, p.scopeOf(m.Scope).Pool)
+	}
 }
 
 // fetchAvailable returns what this site sees of its peers. A forced move can do without that.

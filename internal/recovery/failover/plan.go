@@ -34,6 +34,7 @@ func (p Plan) Refused() bool { return p.Err != nil && !p.Urgent }
 
 // Check looks at the sites until it knows each directory's step. It changes nothing.
 func (m *Move) Check(ctx context.Context) (Plan, error) {
+	m.observeMirroring(ctx)
 	if err := m.lookUntilKnown(ctx); err != nil {
 		return Plan{}, err
 	}
@@ -94,15 +95,16 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 }
 
 // lookUntilKnown turns what stays unknown into obstacles. It does not keep the guests of a demoted directory waiting:
-// the rounds check the rest before they demote anything.
+// the rounds check the rest before they demote anything. A dry run has no rounds, so it also waits for what is stalled.
 func (m *Move) lookUntilKnown(ctx context.Context) error {
-	unsure := func(t *task) bool { return t.step == Unknown || t.step == Blocked && !t.blocked() }
+	unknown := func(t *task) bool { return t.step == Unknown || t.step == Blocked && !t.blocked() }
+	unsure := func(t *task) bool { return unknown(t) || m.DryRun && t.stalled && !t.wasReady }
 	for since := time.Now(); time.Since(since) < m.Timeout; {
 		progress, err := m.look(ctx)
-		if err != nil || m.count(unsure) == 0 || len(m.at(Promote)) > 0 && !m.Back && len(m.at(Blocked)) == 0 {
+		if err != nil || m.count(unsure) == 0 || len(m.at(Promote)) > 0 && !m.Back && !m.DryRun && len(m.at(Blocked)) == 0 {
 			return err
 		}
-		if progress {
+		if progress && m.count(unknown) > 0 { // the long sync of one directory does not help a stalled one
 			since = time.Now()
 		}
 		m.Progress("checking", len(m.tasks)-m.count(unsure), len(m.tasks))

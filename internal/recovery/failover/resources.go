@@ -19,6 +19,19 @@ func (s *side) nodes() []string {
 	return lists.Map(s.Cluster.Nodes, func(m api.Member) string { return m.Node })
 }
 
+// checkMirroring returns d, unless this site has to follow the other for that step, and cannot.
+func (g Goal) checkMirroring(p *pair, d decision) decision {
+	switch {
+	case !slices.Contains([]Step{Add, Yield, Resync, Wait, Switch}, d.step) && (d.step != Unknown || !p.there.primary()):
+	case g.mirroringOff:
+		return because(Blocked, "mirroring of its pool is off here").try(hints.Command("mirror", "enable", p.name.Pool))
+	case p.peer.mirroringOff:
+		return because(Blocked, "mirroring of its pool is off at site %s", p.peer.Site).
+			try(p.peer.place().Command("mirror", "enable", p.peer.nameOf(p.name).Pool))
+	}
+	return d
+}
+
 // checkNodes returns d, unless this site lacks the nodes for that step.
 func checkNodes(p *pair, d decision) decision {
 	c := p.here.Cluster
@@ -30,7 +43,8 @@ func checkNodes(p *pair, d decision) decision {
 		return because(Blocked, "too few of its masters run here, so it would take no writes").
 			as(fault.NotReady).try(hints.Command("cluster", "status", p.target()))
 	case d.step == Switch && p.standbys.lacking > 0:
-		return because(Wait, "too few of its masters here have a whole copy").try(hints.Command("cluster", "status", p.target()))
+		d = because(Wait, "too few of its masters here have a whole copy").try(hints.Command("cluster", "status", p.target()))
+		d.stalled = p.standbys.copied == 0
 	}
 	return d
 }

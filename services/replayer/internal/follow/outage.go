@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/redact"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
 
@@ -27,7 +28,12 @@ type SiteError struct {
 
 // Error names the site and its address, which the cause does not.
 func (e SiteError) Error() string {
-	return fmt.Sprintf("site %s at %s: %v", e.Peer.Site, redact.URL(e.Peer.URL), e.Err)
+	at := hints.Place{Site: e.Peer.Site, URL: redact.URL(e.Peer.URL)}
+	text := fmt.Sprintf("site %s at %s: %v", at.Site, at.URL, e.Err)
+	if strings.HasSuffix(text, " is disabled there") { // the refusal of [peers.Peers.Check] has no code of its own
+		text += "; `" + at.Command("mirror", "enable", cmp.Or(e.Peer.RemotePool, e.Peer.Pool)) + "` turns it on"
+	}
+	return text
 }
 
 // Unwrap returns the cause.
