@@ -49,11 +49,12 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 	return s.watchPrimary(ctx, own, src)
 }
 
-// watchPrimary ends a session when its source takes no more writes, and there are other peers. Until then it only
-// records a successor: an operator decides between two primaries.
+// watchPrimary ends a session when its source takes no more writes, and is demoted or not the only peer. Until then
+// it only records a successor: an operator decides between two primaries.
 func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remote) error {
 	for wait.Sleep(ctx, wait.Until(successorIntervalMin)) {
-		if len(s.Dir.Peers()) > 1 {
+		// A session that begins just after a demotion may have been told that its source is still primary.
+		if tag := own.Store.Tag(); len(s.Dir.Peers()) > 1 || tag != nil && tag.Reason == events.TagDemoted {
 			if current, err := src.currentState(ctx, s.Dir.Name); err == nil && !current.primary {
 				return follow.ErrReconnect
 			}
