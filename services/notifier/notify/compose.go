@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
@@ -18,6 +19,7 @@ import (
 type origin struct {
 	site, node string
 	hasGuests  bool
+	sites      []overview.PoolPeer
 }
 
 // section is a part of a message, with a name for each of its causes.
@@ -50,7 +52,7 @@ func (o origin) compose(r record, v *view) receiver.Message {
 	for _, e := range r.Entries {
 		switch {
 		case !e.isOpen() && e.Unsent:
-			ended.add(e.key, e.What, describeEnd(e))
+			ended.add(e.key, e.What, describeEnd(e, v.findings))
 		case e.isOpen() && !slices.ContainsFunc(v.findings, func(f finding) bool { return f.key == e.key }):
 			state = strings.Replace(state, "OK", "WARNING", 1)
 			lasting.add(e.key, e.What, lines("NOT KNOWN TO HAVE ENDED, since "+stamp(e.Began)+": "+nameOf(e.key, e.What), "It began as: "+e.Message))
@@ -85,6 +87,9 @@ func (o origin) describe(f finding, when string, returns int) (paragraphs []stri
 		if o.hasGuests && len(hints.MovedScopes(c.Command)) > 0 {
 			all = append(all, "That moves only the disks. To move the guests too, add --plan FILE.")
 		}
+		if c.Condition == condition.ReplicaDisconnected && f.Subject != "" { // a primary does not know that setting
+			all = append(all, "Replicas with --auto-resync need no command: they resync once they reach this site.")
+		}
 		if returns > 0 {
 			all = append(all, "This keeps returning, so it counts as ended only after "+age(endDelay(returns))+" without it.")
 		}
@@ -93,7 +98,10 @@ func (o origin) describe(f finding, when string, returns int) (paragraphs []stri
 	return paragraphs
 }
 
-func describeEnd(e entry) string {
+func describeEnd(e entry, findings []finding) string {
+	if slices.ContainsFunc(findings, func(f finding) bool { return f.critical() && e.Subject != "" && f.Subject == e.Subject }) {
+		return lines("No longer reported: " + nameOf(e.key, e.What) + ". The problem above may have replaced it.")
+	}
 	lasted := e.Ended.Sub(e.Began)
 	all := []string{fmt.Sprintf("ENDED at %s, after %s: %s", stamp(e.Ended), age(lasted), nameOf(e.key, e.What)), "It began as: " + e.Message}
 	if e.Condition == condition.NodeSilent && lasted > overview.SilenceRetention-reminderInterval {
@@ -102,9 +110,12 @@ func describeEnd(e entry) string {
 	return lines(all...)
 }
 
-// atSite makes the commands in a text refuse to run at another site, which the reader may have selected.
+// atSite makes each command in a text name its site, and refuse to run at another that the reader may have selected.
 func (o origin) atSite(text string) string {
 	return hints.Redirect(text, func(_ string, at hints.Place) string {
+		if peer, found := lists.Find(o.sites, func(p overview.PoolPeer) bool { return at.URL != "" && p.URL == at.URL }); found {
+			return hints.Place{Site: peer.Site}.Flags() // its address is of no use without a key
+		}
 		if at != (hints.Place{}) {
 			return ""
 		}

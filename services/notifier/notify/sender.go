@@ -110,6 +110,7 @@ func (s *sender) deliver(ctx context.Context, a overview.Assessment) error {
 		a.Survey.Map.Directories = s.of.directories(ctx)
 		s.view.find(a)
 	}
+	s.sites = a.Survey.Map.Peers
 	s.hasGuests = len(a.Survey.Map.Site.Drills) > 0 || slices.ContainsFunc(a.Survey.Rows, overview.Row.HasGuest)
 	r := s.record.Load().withFindings(&s.view)
 	message := s.compose(r, &s.view)

@@ -158,7 +158,7 @@ func TestNoEndIsToldWithoutProofOrBeforeItsSuccessor(t *testing.T) {
 	f.expect("CRITICAL", "WARNING: reminder.*NOT KNOWN TO HAVE ENDED")
 	f.blind = false
 	f.pass(5*time.Minute, overview.Warn(condition.PeerUnreachable, "site west", "is away", ""))
-	f.expect("CRITICAL: peer unreachable.*ENDED.*replica unheard")
+	f.expect("CRITICAL: peer unreachable.*No longer reported: replica unheard")
 }
 
 func TestTheAftermathOfAnOutageIsToldOnlyIfItLasts(t *testing.T) {
