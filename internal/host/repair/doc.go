@@ -24,6 +24,15 @@
 // faulty: the directory must stay writable so that it can be overwritten, and the copy may have the only good version
 // of other blocks. Only a disk that keeps failing does; see [Tally.Failing].
 //
+// # Limits
+//
+//   - If a block's checksum is damaged while guests keep writing to its object, a copy that lags by more than
+//     [Timeouts].Wait, such as a delayed replica, cannot repair the block.
+//   - If a provisional checksum is damaged, or its block is partly written while it is bad, only a good block of another
+//     copy repairs the block.
+//   - After a journal reset, a block whose data and checksum are both damaged cannot be repaired, unless its object has
+//     been written since the reset.
+//
 // # Files
 //
 //	repairs    repairer.go image.go

@@ -40,4 +40,17 @@
 //
 // Waiting costs no protection, even if it never ends. An unproven block gets a provisional checksum when it is first
 // read here, before any vote. From then on damage to it is found, but its vote counts no more than before.
+//
+// # Limits
+//
+//   - Good blocks always count as independent. If a block is reverted together with its checksum, and another copy is
+//     filled from it, the two copies outvote a third.
+//   - A site sees one copy of each peer. So the site can prove a wrong block that a peer has copied from it, although a
+//     standby or a replica of that peer has the right bytes.
+//   - If a block goes bad unnoticed, and the replay after a crash rewrites a part of it, the block is served as unproven
+//     until it is compared.
+//   - If an open layer's file is cut short and a write then extends it, the lost blocks that have no checksums read as
+//     zeroes until they are compared.
+//   - A replica or clone follows its source's repair only while its own block is unproven and the repaired block is good.
+//     If a standby was repaired, the replica or clone must also reach the source before the source's next scrub.
 package compare
