@@ -26,6 +26,9 @@
 // reports that write nothing. [Sync] stores the same in the record's metadata, unless it must defer. A domain that
 // keeps its label but has other disks in place of its images has left too (replaced.go): its record keeps the images.
 //
+// The hook recognizes a domain that has lost its label by marker files: one for its UUID (marker.go), and one for its
+// name together with each old disk (namesake.go). It does not check running guests when libvirt's daemon restarts.
+//
 // # Starts that wait
 //
 // libvirt waits for the hook, so the hook soon refuses a start that lacks its gateway, its site, or the answer of other
@@ -34,12 +37,14 @@
 // # Pauses
 //
 // A disk's error pauses its guest (policy.go). The watcher resumes it (resume.go) only while the gateway has the claims
-// that were made when the guest had its disks (claims.go).
+// that were made when the guest had its disks (claims.go). Tidemark's error policy is noted in the domain's
+// <metadata>, and is left out of the record.
 //
 // # Definitions
 //
 // Checks, drills and starts get the definition for a host from next.go. It is the host's own, one that is built from the
 // record (build.go), or the operator's (ownxml.go). generation.go decides whether it needs a new generation ID.
+// The operator's XML gets the label, the error policies and any missing name or UUID. Permits and the fence apply to it too.
 //
 // # Firmware
 //
