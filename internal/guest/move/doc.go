@@ -3,6 +3,9 @@
 // qemu does the copying, so every format and backing chain works, also at a remote host. A stopped domain's disk is
 // copied by a helper: a transient domain that never runs. While it exists, the hook refuses to start the guest.
 //
+// Protecting a disk notes its cache, io, discard, copy_on_read, discard_no_unref and <metadata_cache>. A release brings
+// them back at any host.
+//
 // # The switch
 //
 // At a pivot libvirt (1) tells qemu to complete the job, (2) notes that it has done so, (3) changes the live XML, and
