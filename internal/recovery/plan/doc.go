@@ -7,6 +7,9 @@
 //
 // Drills share the first step, and the last, the [Starter].
 //
+// The assessment uses the definition that a start would use, with all that the hypervisor has kept from an earlier run.
+// libvirt validates it as for `virsh domxml-to-native`, and defines nothing.
+//
 // # Failures
 //
 // A move stores nothing. Each step is skipped or harmless if it has been taken, so a second move continues a killed one.
