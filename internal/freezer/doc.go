@@ -28,7 +28,7 @@
 //   - A hook fails: no later one is started. It and the earlier ones are thawed.
 //   - The caller ends the freeze early, or it lasts too long: a hook that still runs is killed, and the thaw begins.
 //   - A process of a hook survives that, as it does inside the kernel's freeze: it has the lock. The thaw is repeated
-//     until one has begun after the lock was free.
+//     until one has begun after the lock was free. The attempts are at most 4 s apart.
 //   - A thaw fails: it is repeated until it succeeds. The images get no other freeze meanwhile, which it might undo.
 //   - A thaw hangs: the other hooks do not wait for it.
 //   - The server dies: the next one thaws what the state folder lists.
