@@ -12,6 +12,9 @@
 // Docker repeats a request whose connection has failed, but without its body (callWithRetry in pkg/plugins/client.go).
 // That names no volume, so it gets no reply either. Errors of the other requests make Docker forget nothing.
 //
+// A Docker that starts during an outage no longer counts stopped containers as users. The plugin finds them in Docker's
+// data folder, and still refuses to remove their volumes.
+//
 // # When a volume is released
 //
 // Docker announces each user with Mount and Unmount, but those do not always pair up: `docker cp` repeats a container's
