@@ -51,4 +51,20 @@
 // Next to a permit, a host notes the digest of the stored NVRAM and TPM state from which its own files descend: their
 // base. While the record has that state, the host's files are the newer ones. Otherwise the hook replaces them before
 // the guest starts, and until then they are not stored. No clock takes part.
+//
+// # What a host stores
+//
+// These files are in /var/lib/libvirt/tidemark. Those without JSON are empty.
+//
+//	UUID.EPOCH.TOKEN         a permit
+//	UUID.EPOCH.TOKEN.DIGEST  the base of the host's firmware files
+//	UUID-loss                a loss that `guest start` has yet to report
+//	UUID-disks               JSON: the version of each disk when the guest stopped
+//	UUID-home                JSON: the guest's directory and domain
+//	protected-UUID           the marker of a protected guest
+//	old-UUID-DIGEST@DOMAIN   the marker of an old disk or of a MAC address
+//
+// A domain's metadata has an element "guest" in the namespace urn:tidemark:guest:1. Its attributes "skipped" and
+// "settings" have a word TARGET=TEXT for each disk, escaped as a URL's path. The text is a skipped disk's source, or
+// the settings that a disk had before it moved in.
 package guest

@@ -11,6 +11,9 @@
 //	HASH/N.data, N.map  the overlay of that backup's image N
 //	fetched/HASH        a list or a chunk, with a checksum; only a copy
 //
+// HASH is the first 16 bytes of a name's SHA-256. N.data has the writes at their own offsets. N.map has two bits for each
+// 512 bytes, the lowest first: 0 is unchanged, 1 written, 2 zeroed. A fetched file ends with its checksum of 4 bytes.
+//
 // The first request for data of a directory creates its overlays, and then the pin, which commits them.
 //
 // # When a step fails
