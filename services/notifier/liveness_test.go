@@ -245,6 +245,7 @@ func TestTraitsAreAddedToAnEarlierRecord(t *testing.T) {
 	timeout := events.FailureTimeout(10 * time.Second)
 	for lease, traits := range map[uint64]events.Traits{
 		0: {Zone: "z", FailureTimeout: timeout}, 7: {Zone: "z", FailureTimeout: timeout}, 8: {Zone: "z", PairingKeys: true},
+		9: {Zone: "z", Ends: true},
 	} {
 		e := newEar()
 		want := events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1", Traits: events.Traits{Zone: "z"}, Lease: lease, At: 5}

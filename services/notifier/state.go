@@ -15,10 +15,10 @@ type Instance struct {
 	Alive       bool
 	Since       events.Instant
 	Lease       uint64 // see [events.InstanceAdded]
-	// FailureTimeout, PairingKeys and Drills are those of [events.Traits].
+	// FailureTimeout, PairingKeys, Drills and Ends are those of [events.Traits].
 	FailureTimeout events.FailureTimeout
 	PairingKeys    bool
-	Drills         bool
+	Drills, Ends   bool
 	// Silent is when the instance was presumed dead for lack of heartbeats. It is zero if the instance is alive or has
 	// left.
 	Silent events.Instant
@@ -90,7 +90,7 @@ func (s *State) applyAdded(f *events.InstanceAdded) {
 		i.addFormer(i.Incarnation)
 	}
 	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
-	i.Lease, i.FailureTimeout, i.PairingKeys, i.Drills = f.Lease, f.FailureTimeout, f.PairingKeys, f.Drills
+	i.Lease, i.FailureTimeout, i.PairingKeys, i.Drills, i.Ends = f.Lease, f.FailureTimeout, f.PairingKeys, f.Drills, f.Ends
 	s.Instances[k] = i
 }
 
