@@ -31,12 +31,13 @@ func TestParseSize(t *testing.T) {
 func TestParseRate(t *testing.T) {
 	for text, want := range map[string]uint64{
 		"10MiB": 10 << 20, "10Mi/s": 10 << 20, "10 MiB/s": 10 << 20, "1.5m/s": 3 << 19, "100Mbit/s": 12500000, "2 Mbit": 250000, "256 kbit/s": 32000,
+		"10MB/s": 10e6, "50Mbps": 6250000,
 	} {
 		if got, err := ParseRate(text); err != nil || got != want {
 			t.Errorf("ParseRate(%q) = %d, %v; want %d", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"", "fast", "10MB/s", "1 bit/s", "/s", "10MiB/h"} {
+	for _, text := range []string{"", "fast", "10mb/s", "1 bit/s", "/s", "10MiB/h"} {
 		if got, err := ParseRate(text); err == nil {
 			t.Errorf("ParseRate(%q) = %d, it should be refused", text, got)
 		}

@@ -87,12 +87,18 @@ func unitShift(unit string) (int, bool) {
 	return 10 * (i + 1), i >= 0 && strings.HasPrefix("IB", unit[1:])
 }
 
-// ParseRate parses bytes or bits per second: 10MiB/s, 100 Mbit/s.
+// ParseRate parses bytes or bits per second: 10MiB/s, 10MB/s, 100 Mbit/s, 100Mbps.
 func ParseRate(text string) (uint64, error) {
 	size := strings.TrimSuffix(strings.TrimSpace(text), "/s")
 	number, unit := splitQuantity(size)
-	perUnit, bits := map[string]int64{"bit": 1, "kbit": 1e3, "mbit": 1e6, "gbit": 1e9}[strings.ToLower(unit)]
-	if !bits {
+	perUnit, decimal := map[string]int64{"bit": 1, "kbit": 1e3, "mbit": 1e6, "gbit": 1e9}[strings.ToLower(strings.Replace(unit, "bps", "bit", 1))]
+	if !decimal { // only a capital B certainly means bytes
+		perUnit, decimal = map[string]int64{"kB": 8e3, "KB": 8e3, "MB": 8e6, "GB": 8e9}[unit]
+	}
+	if !decimal {
+		if _, binary := unitShift(strings.ToUpper(unit)); !binary {
+			return 0, fmt.Errorf("rate %q: write bytes per second like 10MiB or 10MB, and bits like 50Mbit", text)
+		}
 		return ParseSize(size)
 	}
 	n, err := parseDecimal(number)
