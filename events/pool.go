@@ -109,6 +109,9 @@ type PeerAdded struct {
 	// is. Like URL it may change. Releases 0.1.0 and 0.2.0 ignore it.
 	Authority string `json:"authority,omitempty"`
 	PairingKeys
+	// Bandwidth caps the bytes per second of the feeds and syncs from the peer, over all pools; zero: no cap. Releases up
+	// to 0.4.0 ignore it.
+	Bandwidth uint64 `json:"bandwidth,omitempty"`
 }
 
 // PairingKeys says how two sites log in at each other. A site's pairing key is one that it uses at a single peer, so

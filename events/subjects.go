@@ -208,6 +208,9 @@ func ControlSubjects(service string) string { return "tidemark.control.*." + ser
 // instances.
 const RollCallSubject = "tidemark.rollcall"
 
+// BandwidthSubject is the subject on which a site's replayers tell each other what they receive from a peer with a cap.
+const BandwidthSubject = "tidemark.bandwidth"
+
 // ControlSubject returns the subject on which the notifier delivers acquire and release requests to an instance.
 func ControlSubject(node, service string) string {
 	return "tidemark.control." + Token(node) + "." + Token(service)

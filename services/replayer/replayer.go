@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/feature/usage"
 	"tidemark/internal/host"
 	"tidemark/internal/job"
+	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/nbd"
@@ -108,6 +109,7 @@ func New(deps Deps) *Service {
 		queue:   syncqueue.New(),
 	}
 	s.links.Budget = shared.Memory.Budget()
+	s.links.Caps = bandwidth.New(deps.Node.Name, shared.Followers.Peers.Bandwidths)
 	s.directories = config.NewDirectories(s.queue.Forget)
 	usage.AddTo(shared)
 	deps.Repositories.AddTo(shared)
@@ -161,6 +163,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.standbys.Begin(inner)()
 	group.Go(func() error { return s.directories.Watch(inner, s.deps.Bus) })
 	group.Go(func() error { return s.dismissLoop(inner) })
+	group.Go(func() error { return s.links.Caps.Run(inner, s.deps.Bus.Conn(), &s.shared.Followers.Admissions) })
 	group.Go(func() error { return s.queue.Watch(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
 		if !wait.Receive(inner, s.directories.Loaded()) {

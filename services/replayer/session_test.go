@@ -105,7 +105,7 @@ func fedSourceAt(t *testing.T, at *sitetest.Site) *follow.Source {
 	t.Helper()
 	src := sourceAt(at)
 	var err error
-	if src.Link.Feeds, err = feed.NewClient(at.Bus.Conn(), src.Link.Window, at.Log); err != nil {
+	if src.Link.Feeds, err = feed.NewClient(at.Bus.Conn(), src.Link.Window, nil, at.Log); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(src.Link.Feeds.Close)

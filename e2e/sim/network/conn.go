@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -133,7 +134,7 @@ func (c *conn) send(data []byte) {
 	arrives := time.Now()
 	if c.owner.host != c.peer.owner.host {
 		arrives = arrives.Add(c.link.delay())
-		c.owner.network.traffic += uint64(len(data))
+		c.owner.network.traffic[[2]netip.Addr{c.owner.host, c.peer.owner.host}] += uint64(len(data))
 	}
 	c.peer.inbox = append(c.peer.inbox, segment{arrives, data})
 	c.peer.inboxBytes += len(data)

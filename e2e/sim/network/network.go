@@ -43,7 +43,7 @@ type Network struct {
 	listeners []*listener
 	conns     []*conn
 	ports     int
-	traffic   uint64
+	traffic   map[[2]netip.Addr]uint64 // by sender and receiver
 }
 
 // SetLink changes the link between two hosts.
@@ -60,15 +60,25 @@ func (n *Network) SetLink(a, b netip.Addr, to Link) {
 }
 
 // Traffic counts the bytes that hosts have sent to other hosts.
-func (n *Network) Traffic() uint64 {
+func (n *Network) Traffic() (bytes uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.traffic
+	for _, sent := range n.traffic {
+		bytes += sent
+	}
+	return bytes
+}
+
+// Sent counts the bytes that one host has sent to another.
+func (n *Network) Sent(from, to netip.Addr) uint64 {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.traffic[[2]netip.Addr{from, to}]
 }
 
 func (n *Network) link(a, b netip.Addr) *Link {
 	if n.links == nil {
-		n.links = map[[2]netip.Addr]*Link{}
+		n.links, n.traffic = map[[2]netip.Addr]*Link{}, map[[2]netip.Addr]uint64{}
 	}
 	if n.links[[2]netip.Addr{a, b}] == nil {
 		l := new(Link)

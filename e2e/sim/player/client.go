@@ -86,6 +86,8 @@ func parseRequest(text string, out io.Writer) (request, error) {
 		return func(ctx context.Context, disk *nbdclient.Conn) error {
 			return disk.WriteAt(ctx, []byte(words[2]+"\x00"), offset, true)
 		}, err
+	case words[0] == "noise" && len(words) == 3:
+		return noise(words[1], words[2])
 	case words[0] == "read" && len(words) == 2:
 		offset, err := quantity.ParseSize(words[1])
 		return func(ctx context.Context, disk *nbdclient.Conn) error {
@@ -98,5 +100,5 @@ func parseRequest(text string, out io.Writer) (request, error) {
 			return nil
 		}, err
 	}
-	return nil, fmt.Errorf("%q is none of 'read OFFSET', 'write OFFSET TEXT' and 'wait TIME'", text)
+	return nil, fmt.Errorf("%q is none of 'read OFFSET', 'write OFFSET TEXT', 'noise OFFSET SIZE' and 'wait TIME'", text)
 }

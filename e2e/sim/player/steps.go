@@ -28,6 +28,7 @@ func (p *player) kinds() []kind {
 		{"pair POOL SITE SITE", p.pair},
 		{"inbox", p.addInbox},
 		{"received KIND [COUNT]", p.received},
+		{"move SITE", func(a []string) error { return w.Move(a[0]) }},
 
 		{"guest IMAGE HOSTS [PACE]", p.guest},
 		{"writes IMAGE", func(a []string) error { return unmet(c.AwaitWrites(a[0], check.StepTimeout)) }},
@@ -62,6 +63,7 @@ func (p *player) kinds() []kind {
 
 		{"wait TIME", timed(func(_ []string, d time.Duration) error { p.wait(d); return nil })},
 		{"skip TIME", timed(func(_ []string, d time.Duration) error { return w.Skip(d) })},
+		{"rate HOSTS HOSTS LEAST MOST TIME", timed(p.rate)},
 		{"now VARIABLE", func(a []string) error { p.variables[a[0]] = w.Now().Format(time.RFC3339Nano); return nil }},
 
 		{"audit", func([]string) error { c.Audit(); return nil }},

@@ -6,6 +6,7 @@ package world
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/netip"
@@ -134,7 +135,7 @@ func (w *World) AddSite(name string, nodes int, flags []string) error {
 			return err
 		}
 	}
-	return w.invite(s, "operator", name)
+	return w.invite(s, "operator", name, name)
 }
 
 // AddGateway starts a gateway that knows the present sites, on a host of its own.
@@ -146,7 +147,7 @@ func (w *World) AddGateway(name string, flags []string) error {
 	h.serviceArgs = append([]string{"gateway", "--data", h.data(), "--name", name, "--nbd", NBD}, flags...)
 	for _, s := range w.Sites {
 		key := name + "-" + s.Name
-		if err := w.invite(s, "gateway", key); err != nil {
+		if err := w.invite(s, "gateway", key, key); err != nil {
 			return err
 		}
 		h.serviceArgs = append(h.serviceArgs, "--context", key)
@@ -156,9 +157,9 @@ func (w *World) AddGateway(name string, flags []string) error {
 }
 
 // invite stores a context with a new key of a site.
-func (w *World) invite(s *Site, role, name string) error {
+func (w *World) invite(s *Site, role, key, name string) error {
 	token := name + ".token"
-	invite := s.Nodes[0].Run("--nats-url", "nats://127.0.0.1:4222", "access", "invite", role, "--name", name, "--out", token)
+	invite := s.Nodes[0].Run("--nats-url", "nats://127.0.0.1:4222", "access", "invite", role, "--name", key, "--out", token)
 	if err := invite.Err(); err != nil {
 		return err
 	}
@@ -184,3 +185,32 @@ func (w *World) Find(name string) ([]*Host, error) {
 
 // Traffic counts the bytes that hosts have sent to each other.
 func (w *World) Traffic() uint64 { return w.network.Traffic() }
+
+// Sent counts the bytes that some hosts have sent to others.
+func (w *World) Sent(from, to []*Host) (bytes uint64) {
+	for _, a := range from {
+		for _, b := range to {
+			bytes += w.network.Sent(a.address, b.address)
+		}
+	}
+	return bytes
+}
+
+// Move carries a stopped site of one node to another network, and starts it there. The operator gets a new context.
+func (w *World) Move(name string) error {
+	s := w.Site(name)
+	if s == nil || len(s.Nodes) > 1 || s.Nodes[0].service != nil {
+		return fmt.Errorf("%s is no stopped site of one node", name)
+	}
+	h := s.Nodes[0]
+	address := h.address.As4()
+	h.address = netip.AddrFrom4([4]byte{198, 51, 100, address[3]})
+	h.serviceArgs[slices.Index(h.serviceArgs, "--listen")+1] = h.address.String()
+	if err := w.Start(h); err != nil {
+		return err
+	}
+	if err := errors.Join(h.service.AwaitReady(), w.Operator.Run("context", "remove", name).Err()); err != nil {
+		return err
+	}
+	return w.invite(s, "operator", name+"-moved", name)
+}

@@ -28,7 +28,7 @@ func Service(site, service string) Grant {
 	case Journal:
 		return Join(service, process(), hosting(site, service), cloning())
 	case Replayer:
-		return Join(service, process(), hosting(site, service), copying())
+		return Join(service, process(), hosting(site, service), copying(), capping())
 	case Policy:
 		return Join(service, process(), policy())
 	case Notifier:
@@ -107,6 +107,11 @@ func copying() Grant {
 		g.Publish = append(g.Publish, api.HostSubject("*", request))
 	}
 	return g
+}
+
+// capping returns the grant that replayers need to share a peer's cap.
+func capping() Grant {
+	return Grant{Publish: []string{events.BandwidthSubject}, Subscribe: []string{events.BandwidthSubject}}
 }
 
 // readBeyondInfo is [readSubjects] without the stream's info, which every process needs to check that the stream exists.

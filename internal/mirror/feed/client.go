@@ -16,6 +16,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -31,6 +32,7 @@ type Client struct {
 	nc     *nats.Conn
 	log    *slog.Logger
 	window *Window
+	lane   *bandwidth.Lane
 	sub    *nats.Subscription
 	// subscribed is closed when the other side has the subscription: earlier frames would be lost.
 	subscribed chan struct{}
@@ -56,20 +58,21 @@ type sourceState struct {
 	lastSeen                time.Time // when the last frame arrived; zero: none has
 	since                   time.Time // when it was first sent a request
 	ackedAt                 time.Time
+	throttle
 }
 
 // overdue reports whether this process has sent no pace message for so long that it must have been stopped. The frames
 // that have waited in its socket are old then, and the source may have given up sending.
 func (s *sourceState) overdue() bool { return time.Since(s.ackedAt) > paceTimeout/2 }
 
-// NewClient returns a client that shares a window with the other requests over the link.
-func NewClient(nc *nats.Conn, window *Window, log *slog.Logger) (*Client, error) {
+// NewClient returns a client that shares a window with the other requests over the link. lane may be nil.
+func NewClient(nc *nats.Conn, window *Window, lane *bandwidth.Lane, log *slog.Logger) (*Client, error) {
 	unpack, err := newUnpacker()
 	if err != nil {
 		return nil, err
 	}
 	c := &Client{
-		nc: nc, log: log, window: window, unpack: unpack, subscribed: make(chan struct{}), done: make(chan struct{}),
+		nc: nc, log: log, window: window, lane: lane, unpack: unpack, subscribed: make(chan struct{}), done: make(chan struct{}),
 		feeds: map[uint32]*Feed{}, sources: map[string]*sourceState{},
 	}
 	if c.sub, err = nc.Subscribe(nc.NewInbox(), c.receive); err != nil {
@@ -119,7 +122,7 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	f.id = c.lastID
 	c.feeds[f.id] = f
 	c.mu.Unlock()
-	r.To, r.Feed, r.Window = c.sub.Subject, f.id, c.window.Left()
+	r.To, r.Feed, r.Window = c.sub.Subject, f.id, min(c.window.Left(), c.cappedWindow())
 	r.Sequence, r.Offset = part.Sequence, uint32(len(part.Data))
 	reply, err := send(ctx, r)
 	if err == nil && reply.Relation == api.FeedContinues {
@@ -158,11 +161,13 @@ func (c *Client) receive(msg *nats.Msg) {
 	c.mu.Lock()
 	src := c.ensureSource(msg.Reply)
 	lost := !src.lastSeen.IsZero() && int64(frame.At) != src.received || src.overdue()
+	before := src.lastSeen
 	if !lost {
+		c.charge(src, len(msg.Data))
 		src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
 	}
 	c.mu.Unlock()
-	if frame.Waited {
+	if frame.Waited && c.window.Left()/2 < c.cappedWindow() { // otherwise it has waited for the cap, not for the link
 		c.window.markFull()
 	}
 	if lost {
@@ -171,8 +176,10 @@ func (c *Client) receive(msg *nats.Msg) {
 	}
 	var strays []uint32
 	items, err := c.unpack.unpack(frame)
+	roomLeft := len(items) < frameMin
 	if err == nil {
 		err = events.FeedItems(items, func(i events.FeedItem) error {
+			roomLeft = roomLeft || i.Kind == events.FeedPiece
 			known, err := c.deliver(i)
 			if !known && i.Kind != events.FeedEnd {
 				strays = append(strays, i.Feed)
@@ -184,6 +191,9 @@ func (c *Client) receive(msg *nats.Msg) {
 		c.dropSource(msg.Reply, err)
 		return
 	}
+	c.mu.Lock()
+	src.dateHeads(frame, before, roomLeft, c.lane.Rate() > 0)
+	c.mu.Unlock()
 	if len(strays) == 0 {
 		c.sendPace(src, nil)
 		return
@@ -220,7 +230,7 @@ func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 			return fmt.Errorf("head of the source: %w", err)
 		}
 		if head, ok := fact.(*events.HeadAdvanced); ok {
-			f.setHead(Head{head, i.Sequence, time.Now()})
+			f.setHead(Head{head, i.Sequence, time.Now(), f.heldSince()})
 		}
 	case events.FeedEnd:
 		var why rpc.Refusal
@@ -264,12 +274,18 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	defer c.pacing.Unlock()
 	left := c.window.Left()
 	c.mu.Lock()
-	if addFeeds == nil && src.received-src.acked < min(left, src.window)/4 && time.Since(src.ackedAt) < paceInterval {
+	capped := c.cappedWindow()
+	window := min(left/int64(max(c.busy(), 1)), capped)
+	taken, urgent := src.taken(window)
+	if addFeeds == nil && !urgent && taken-src.acked < min(left, capped, src.window)/4 && time.Since(src.ackedAt) < paceInterval {
 		c.mu.Unlock()
 		return
 	}
-	pace := api.FeedPace{Taken: src.received, Window: left / int64(max(c.busy(), 1)), Rate: int64(c.window.Rate())}
-	src.acked, src.window, src.ackedAt = src.received, pace.Window, time.Now()
+	pace := api.FeedPace{Taken: taken, Window: window, Rate: int64(c.window.Rate())}
+	if rate := c.lane.Rate(); rate > 0 { // the source compresses only for a link that is slow
+		pace.Rate = int64(min(rate, float64(pace.Rate)))
+	}
+	src.acked, src.window, src.ackedAt = taken, pace.Window, time.Now()
 	c.mu.Unlock()
 	if addFeeds != nil {
 		addFeeds(&pace)

@@ -14,7 +14,7 @@
 // bytes and pause, resume or end feeds. They set how many bytes may be in flight, over all directories together, and
 // that adapts to the link ([Window]). So no frame queues for long in front of a slow link, no message is sent twice
 // because it was slow, and the received part of a message is not resent after the link was lost. If one directory's
-// follower is slow, only its feed is paused.
+// follower is slow, only its feed is paused. A peer's cap delays the acknowledgements (throttle.go).
 //
 // Frames are compressed where that raises the throughput (compress.go). A follower stores each message byte for byte as
 // the source has it.

@@ -52,6 +52,8 @@ type Head struct {
 	*events.HeadAdvanced
 	Last uint64    // the sequence of the journal's last message then
 	At   time.Time // when the head arrived
+	// HeldSince is since when a cap may have held the head back; zero if it has not.
+	HeldSince time.Time
 }
 
 // addPiece adds a part of a message. A message that is resent starts again at offset zero.
@@ -209,13 +211,13 @@ func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 func (f *Feed) LastSeen() time.Time { return f.client.lastSeen(f) }
 
 // Delay returns for how long the last frame may have been on its way. The last round trip alone would miss that a link has
-// become slower since.
+// become slower since. It includes the time for which a cap may have held back a head.
 func (f *Feed) Delay() time.Duration {
 	delivered := f.client.window.DeliveredUntil()
 	if delivered.IsZero() {
 		return 0
 	}
-	return max(f.client.window.Trip(), f.LastSeen().Sub(delivered))
+	return max(f.client.window.Trip(), f.LastSeen().Sub(delivered)) + f.headDelay()
 }
 
 // NotifyWhenQuiet arranges for s to be notified every second while the source misses its heartbeats, so that the caller

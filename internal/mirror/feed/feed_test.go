@@ -82,7 +82,7 @@ func client(t *testing.T, url string, window *Window) *Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := NewClient(nc, window, sitetest.Start(t, "west").Log)
+	c, err := NewClient(nc, window, nil, sitetest.Start(t, "west").Log)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/bandwidth"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/peers"
 )
@@ -21,6 +22,8 @@ import (
 type Links struct {
 	// Budget bounds what each link receives. Set it before the first Join.
 	Budget memory.Budget
+	// Caps slows the feeds and syncs from peers, unless it is nil. Set it before the first Join.
+	Caps *bandwidth.Caps
 
 	name   string // of the connections, as the server's monitoring shows it
 	dialer peers.Dialer
@@ -56,7 +59,9 @@ type Link struct {
 	Talk, Bulk *Wire
 	Window     *feed.Window
 	Feeds      *feed.Client
-	requests   chan struct{} // a slot for each request in flight
+	// FeedLane and SyncLane keep the peer's cap. Feeds takes from the first by itself.
+	FeedLane, SyncLane *bandwidth.Lane
+	requests           chan struct{} // a slot for each request in flight
 	// Ended ends with the link.
 	Ended context.Context //nolint:containedctx // see above
 
@@ -183,6 +188,7 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	if link.Window = feed.NewWindowWithin(l.Budget); peer.SameSite {
 		link.Window = feed.NewWindowUpTo(sameSiteBytes)
 	}
+	link.FeedLane, link.SyncLane = l.Caps.Lanes(peer.Peer)
 	var group errgroup.Group
 	for what, wire := range map[string]**Wire{"": &link.Talk, ", data": &link.Bulk} {
 		group.Go(func() (err error) {
@@ -192,7 +198,7 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	}
 	err = group.Wait()
 	if err == nil {
-		link.Feeds, err = feed.NewClient(link.Bulk.Conn(), link.Window, l.log)
+		link.Feeds, err = feed.NewClient(link.Bulk.Conn(), link.Window, link.FeedLane, l.log)
 	}
 	if err != nil {
 		link.close()

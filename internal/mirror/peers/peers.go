@@ -3,6 +3,7 @@
 package peers
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -98,6 +99,21 @@ func (p *Peers) Check(pool, site string) error {
 		return fault.New(fault.NotReady, "mirroring of pool %s is disabled there", pool)
 	}
 	return nil
+}
+
+// Bandwidths returns the caps of the peers that have one, by UUID. While a peer's pools differ, the lowest counts.
+func (p *Peers) Bandwidths() map[string]uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	caps := map[string]uint64{}
+	for _, peers := range p.byPool {
+		for site, peer := range peers {
+			if peer.Bandwidth != 0 {
+				caps[site] = min(peer.Bandwidth, cmp.Or(caps[site], peer.Bandwidth))
+			}
+		}
+	}
+	return caps
 }
 
 // Pools returns the pools that are mirrored.

@@ -97,6 +97,18 @@ type Peer struct {
 	OwnAuthority bool `json:"own_authority,omitempty"`
 	// PairingKeys is set if the two sites no longer log in at each other with their site keys.
 	PairingKeys bool `json:"pairing_keys,omitempty"`
+	// Bandwidth caps the bytes per second of the feeds and syncs from the peer; zero: no cap.
+	Bandwidth uint64 `json:"bandwidth,omitempty"`
+}
+
+// PeerSet changes the settings of a peer.
+var PeerSet = ofSite[PeerSettings, Peer]("peer.set", rpc.Taken, V05, Repeatable)
+
+// PeerSettings are the settings of a peer, which is named by UUID or site name.
+type PeerSettings struct {
+	Pool      string `json:"pool"`
+	Peer      string `json:"peer"`
+	Bandwidth uint64 `json:"bandwidth"` // as in [Peer]
 }
 
 // PeerRemoveRequest names a peer by UUID or site name.

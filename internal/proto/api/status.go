@@ -308,6 +308,8 @@ type Lag struct {
 	// seconds, and Left how many seconds the rest takes at that rate, while a copy catches up.
 	Rate float64 `json:"bytes_per_second,omitempty"`
 	Left float64 `json:"seconds_left,omitempty"`
+	// Capped is set while the missing entries wait for the bandwidth cap of the peer that sends them.
+	Capped bool `json:"capped,omitempty"`
 }
 
 // Follower is a copy that reads the directory's journal.

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/fileio"
 	"tidemark/internal/base/privatefile"
+	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -31,7 +32,7 @@ const (
 
 func newPeer(c *cli) *cobra.Command {
 	return group("peer", "Manage the sites that share a pool",
-		newTokenCreate(c), newTokenImport(c),
+		newTokenCreate(c), newTokenImport(c), newPeerSet(c),
 		&cobra.Command{
 			Use: "list POOL", Short: "List the peers of a pool", Args: takes(1, 1),
 			RunE: c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, _ []string) error {
@@ -63,6 +64,38 @@ func newPeer(c *cli) *cobra.Command {
 	)
 }
 
+func newPeerSet(c *cli) *cobra.Command {
+	var rate flagvalue.Rate
+	cmd := &cobra.Command{
+		Use: "set POOL PEER", Short: "Cap what this site receives from a peer", Args: takes(2, 2),
+		Long: `Sets one cap for the journals and syncs that this site receives from a peer, over all
+its directories, pools and nodes. Run it at the site of the replicas. Replicas that
+follow come first, but syncs get at least a quarter. It applies at once.`,
+	}
+	cmd.RunE = c.request(named(admin.ParsePool, func(ctx context.Context, s *admin.Client, pool api.Pool, args []string) error {
+		if !cmd.Flags().Changed("bandwidth") {
+			return fault.New(fault.Usage, "nothing to set: give --bandwidth, like 10MiB or 50Mbit, or 0 for no cap")
+		}
+		peer, err := api.PeerSet.Call(ctx, s, api.PeerSettings{Pool: pool.Pool, Peer: args[1], Bandwidth: uint64(rate)})
+		if err != nil {
+			return err
+		}
+		return c.Show(peer, func(t *term.Table) {
+			t.Line("bandwidth from site " + peer.Site + " to this site: " + cmp.Or(peerCap(peer), flagvalue.Unlimited))
+		})
+	}))
+	cmd.Flags().Var(&rate, "bandwidth", "bytes or bits per second, like 10MiB or 50Mbit; 0: no cap")
+	return cmd
+}
+
+// peerCap formats a peer's cap, or returns "" if it has none.
+func peerCap(p api.Peer) string {
+	if p.Bandwidth == 0 {
+		return ""
+	}
+	return quantity.Size(p.Bandwidth) + "/s"
+}
+
 // peerStatus is a peer with the state of this site's contact with it.
 type peerStatus struct {
 	api.Peer
@@ -86,13 +119,14 @@ func peerStatuses(peers []api.Peer, known api.Contacts) []peerStatus {
 }
 
 func contactRows(t *term.Table, lines []peerStatus, peers []api.Peer) {
-	t.Row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL")
+	t.Row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL", "BANDWIDTH")
 	for _, p := range lines {
 		since := "-"
 		if p.StateSince != 0 {
 			since = p.StateSince.Time().Format(time.RFC3339)
 		}
-		t.Row(admin.PeerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries, cmp.Or(p.RemotePool, "-"))
+		t.Row(admin.PeerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries,
+			cmp.Or(p.RemotePool, "-"), cmp.Or(peerCap(p.Peer), "-"))
 	}
 }
 

@@ -43,6 +43,7 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 				"the pool %q has a peer with the UUID of site %s, and nothing proves that they are the same: "+
 					"if that site has a new key or an earlier version, first remove the peer at both sites", known.Pool, peer.Site)
 		}
+		peer.Bandwidth = known.Bandwidth // the cap belongs to the link, which all pools share
 	}
 	if signed != nil && st.SupportsPairingKeys() {
 		peer.PairingKeys = events.PairingKeys{PairingKey: offer.PairingKey, PairingKeyOnly: true, DialsWithPairingKey: true}

@@ -70,13 +70,14 @@ func NewPairing(c Config, pools Pools, refused prometheus.Counter) *Pairing {
 	return &Pairing{c.StateLog, pools, c.Node, c.Dialer, c.Log, c.Timeouts, refused}
 }
 
-// Handlers returns the handlers for tokens, joins and removals.
+// Handlers returns the handlers for tokens, joins, settings and removals.
 func (c *Pairing) Handlers() []rpc.Handler {
 	return []rpc.Handler{
 		api.PeerToken.Handle(c.peerToken),
 		api.PeerImport.Handle(c.peerImport),
 		api.PeerJoin.Handle(c.peerJoin),
 		api.PeerRemove.Handle(c.peerRemove),
+		api.PeerSet.Handle(c.peerSet),
 	}
 }
 

@@ -129,15 +129,15 @@ func scheduleSlot(pool, path, name string, ofDirectory bool) slot {
 	return slot{kind: "schedule", name: pool + path, detail: name}
 }
 
-// onlyMovesPeer reports whether a fact gives a known peer another address or other pairing keys, and changes nothing
-// else.
+// onlyMovesPeer reports whether a fact gives a known peer another address, other pairing keys or another cap, and
+// changes nothing else.
 func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	p := c.state.Pools[f.Pool]
 	if p == nil {
 		return false
 	}
 	was := p.Peers[f.Peer]
-	was.URL, was.Authority, was.PairingKeys = f.URL, f.Authority, f.PairingKeys
+	was.URL, was.Authority, was.PairingKeys, was.Bandwidth = f.URL, f.Authority, f.PairingKeys, f.Bandwidth
 	return was == *f
 }
 

@@ -243,8 +243,8 @@ func apiState(d Decision) string {
 func APIPeer(f events.PeerAdded) api.Peer {
 	return api.Peer{
 		Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite,
-		OwnAuthority: f.Authority != "",
-		PairingKeys:  (f.PairingKeyOnly || f.Direction == events.ReceiveOnly) && (f.DialsWithPairingKey || f.Direction == events.SendOnly),
+		OwnAuthority: f.Authority != "", Bandwidth: f.Bandwidth,
+		PairingKeys: (f.PairingKeyOnly || f.Direction == events.ReceiveOnly) && (f.DialsWithPairingKey || f.Direction == events.SendOnly),
 	}
 }
 

@@ -185,6 +185,25 @@ func (s *State) RecordsOf(site string) (all []events.PeerAdded) {
 	return all
 }
 
+// bandwidthMin is the lowest cap of a peer, 256 kbit/s. The timeouts of mirroring are made for no slower link.
+const bandwidthMin = 32000
+
+// CheckBandwidth returns an error if this site cannot keep to a cap for a peer.
+func (s *State) CheckBandwidth(peer events.PeerAdded, rate uint64) error {
+	switch earlier := s.nodeLacking(func(t events.Traits) bool { return t.Ends }); {
+	case rate == 0:
+	case rate < bandwidthMin:
+		return fault.New(fault.Usage, "%d bytes per second are less than the lowest cap, 256kbit: write it like 10MiB or 50Mbit", rate)
+	case peer.SameSite:
+		return fault.New(fault.Usage, "that peer is a pool of this site, and has no link: `mirror set --bandwidth` slows its replicas")
+	case peer.Direction == events.SendOnly:
+		return fault.New(fault.Usage, "this site only sends to site %s: set the cap there, for the peer %s", peer.Site, s.Site.Name)
+	case earlier != "":
+		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that knows no cap for a peer: upgrade all of this site's nodes first", earlier)
+	}
+	return nil
+}
+
 // EndedPeers lists the peers that ended the peering themselves, latest first.
 func (s *State) EndedPeers() []api.EndedPeer {
 	all := []api.EndedPeer{}

@@ -83,6 +83,9 @@ func (s *Session) handleHeadV010(data []byte) error {
 func (s *Session) readJournal(ctx context.Context, from uint64) error {
 	rereading := from == s.Source.resumeAt.sequence
 	err := s.Source.Journal.Follow(ctx, from, func(m bus.Message) error {
+		if err := s.Source.Link.FeedLane.Take(ctx, int64(len(m.Data))); err != nil {
+			return err
+		}
 		if !rereading {
 			return s.receive(ctx, m)
 		}

@@ -179,6 +179,7 @@ func (st *Status) idle() bool {
 // as silent. The caller holds mu.
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
+	l.Capped = l.Entries > 0 && st.journalFeed != nil && st.journalFeed.Throttled()
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	// Without a head, as after a take-over, only the copy's last entry bounds its age. That would be a false alarm for an
 	// idle directory whose first head is about to arrive.

@@ -77,7 +77,8 @@
 // are dialled again concurrently, every half second. The previous source gets three requests at once: for its state,
 // for a registration on condition that it continues this copy ([source.SyncBeginReply]), and for its journal. So replay
 // resumes within 2 s of a link's return, regardless of TCP's timers, and in the middle of the interrupted message.
-// Objects arrive in parts, each on request. The directory's [RateLimiter] covers objects and journal.
+// Objects arrive in parts, each on request. The directory's [RateLimiter] covers objects and journal. A peer's cap
+// covers those of all directories (package bandwidth).
 //
 // # Lag and alarms
 //

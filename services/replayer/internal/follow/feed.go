@@ -70,6 +70,9 @@ func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
 		if err := s.handleHead(head.HeadAdvanced, head.At); err != nil {
 			return err
 		}
+		if !head.HeldSince.IsZero() {
+			s.Status.Primary.limitCaughtUp(head.HeldSince)
+		}
 		if s.reading.Load() {
 			s.Copy.Inbox.markSafe(head.Safe.Position)
 		}

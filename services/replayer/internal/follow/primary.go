@@ -85,6 +85,15 @@ func (t *PrimaryTracker) recordHead(own *Copy, head *events.HeadAdvanced, at tim
 	t.dir.Wakeup.Notify()
 }
 
+// limitCaughtUp records that the entries of the last head may be as old as since.
+func (t *PrimaryTracker) limitCaughtUp(since time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.state.caughtUp.After(since) {
+		t.state.caughtUp = since
+	}
+}
+
 // isEcho reports whether a head only repeats what this site relayed about the primary. Without this check, sites that
 // follow each other would consider the primary alive forever.
 func (t *PrimaryTracker) isEcho(head *events.HeadAdvanced) bool {

@@ -45,6 +45,7 @@ type Source struct {
 	peer        events.PeerAdded
 	Timeouts    *config.Timeouts
 	rate        *RateLimiter    // nil means no limit
+	throttled   atomic.Int32    // how many parts wait for the peer's cap
 	bytesAtDial uint64          // the link's byte count when it was joined
 	Ended       context.Context //nolint:containedctx // ends when it is left, or the link ends
 	Leave       func()          // releases the link; idempotent
@@ -316,7 +317,25 @@ func (s *Source) partBytes() int {
 	if !s.Registration.Feeds {
 		return 0
 	}
-	return int(min(s.Link.Window.Limit()/8, events.ObjectPartBytesMax))
+	size := min(s.Link.Window.Limit()/8, events.ObjectPartBytesMax)
+	if rate := s.Link.SyncLane.Rate(); rate > 0 {
+		size = min(size, max(int64(rate/cappedPartsPerSecond), cappedPartBytesMin))
+	}
+	return int(size)
+}
+
+// Under a peer's cap parts are small, so that none occupies the link for long.
+const cappedPartsPerSecond, cappedPartBytesMin = 16, 16 << 10
+
+// reserve waits until the peer's cap and then the link's window allow a part.
+func (s *Source) reserve(ctx context.Context, size int64) error {
+	s.throttled.Add(1)
+	err := s.Link.SyncLane.Take(ctx, size)
+	s.throttled.Add(-1)
+	if err != nil {
+		return err
+	}
+	return s.Link.Window.Take(ctx, size)
 }
 
 // objectsPerPage returns how many list entries, of about 20 bytes each, fit into partBytes.
@@ -341,7 +360,7 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
 	window, size := s.Link.Window, int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
-	if err := window.Take(ctx, size); err != nil {
+	if err := s.reserve(ctx, size); err != nil {
 		return object, err
 	}
 	parts, err := kind.Open(api.ToHost(s.Link.Bulk.Conn(), s.Directory), request)
@@ -367,6 +386,7 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 			return object, fault.New(fault.Corrupt, "the source sent more than an object can hold")
 		}
 		onPart(len(part.Data))
+		s.Link.SyncLane.Refund(size - int64(len(part.Data)))
 		if err := parts.KeepAlive(func() error { return s.rate.take(ctx, len(part.Data)) }); err != nil {
 			return object, err
 		}
@@ -380,15 +400,15 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 }
 
 // requestParts requests more of the remaining parts: at least one if none is outstanding, and more while the link's
-// window has capacity. Under a rate limit it requests one at a time.
+// window has capacity. Under a rate limit or a cap it requests one at a time.
 func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, remaining int, size int64) error {
 	window, inFlightMax := s.Link.Window, partsInFlightMax
-	if s.rate.limited() {
+	if s.rate.limited() || s.Link.SyncLane.Rate() > 0 {
 		inFlightMax = 1
 	}
 	for parts.Pending() < min(remaining, inFlightMax) {
 		if parts.Pending() == 0 {
-			if err := parts.KeepAlive(func() error { return window.Take(ctx, size) }); err != nil {
+			if err := parts.KeepAlive(func() error { return s.reserve(ctx, size) }); err != nil {
 				return err
 			}
 		} else if !window.TryTake(size) {

@@ -240,6 +240,14 @@ func (st *Status) receivedBytes() uint64 {
 	return bytes
 }
 
+// feedThrottled reports whether the peer's cap holds back the journal.
+func (st *Status) feedThrottled() bool {
+	st.mu.Lock()
+	journal := st.journalFeed
+	st.mu.Unlock()
+	return journal != nil && journal.Throttled()
+}
+
 // setDuplicated records whether the source sees another running copy under this node's name, and publishes each change.
 // Both copies continue, and both report it.
 func (st *Status) setDuplicated(duplicated bool) {

@@ -1,0 +1,167 @@
+// Package bandwidth keeps what a site receives from a peer below that peer's cap
+// (docs/internals/adr/0062-one-cap-for-a-peer.md).
+//
+// Each node has two lanes for a peer, one for feeds and one for syncs. It tells the other nodes what they use, and gives
+// each its fair share of the cap, plus what the site's other lanes leave of theirs.
+package bandwidth
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+const (
+	// syncShare is the part of a cap that feeds cannot take from syncs.
+	syncShare = 0.25
+	// interval is how often a node measures its use, and reportLifetime how long the others believe its report.
+	interval       = 250 * time.Millisecond
+	reportLifetime = 2 * time.Second
+	// idleRate is the use, in bytes per second, below which a node reports nothing.
+	idleRate = 256
+)
+
+// rates are bytes per second.
+type rates struct {
+	Feeds float64 `json:"feeds"`
+	Syncs float64 `json:"syncs"`
+}
+
+// report is what a node receives from a peer.
+type report struct {
+	Node string `json:"node"`
+	Peer string `json:"peer"` // its UUID
+	Used rates  `json:"used"`
+	at   time.Time
+}
+
+// allot returns what a node may use of a cap, given what it and the other nodes use.
+func allot(limit float64, own rates, others []report) rates {
+	all := own
+	var feeds, syncs []float64
+	for _, r := range others {
+		feeds, syncs = append(feeds, r.Used.Feeds), append(syncs, r.Used.Syncs)
+		all = rates{all.Feeds + r.Used.Feeds, all.Syncs + r.Used.Syncs}
+	}
+	return rates{
+		Feeds: fairShare(limit-min(all.Syncs, limit*syncShare), feeds),
+		Syncs: fairShare(limit-min(all.Feeds, limit*(1-syncShare)), syncs),
+	}
+}
+
+// fairShare returns what is left of total if each of the others gets what it uses, but no more than the result.
+func fairShare(total float64, others []float64) float64 {
+	for i, used := range slices.Sorted(slices.Values(others)) {
+		total -= min(used, total/float64(len(others)-i+1))
+	}
+	return total
+}
+
+// Caps holds the lanes of one node.
+type Caps struct {
+	node   string
+	limits func() map[string]uint64
+
+	mu    sync.Mutex
+	peers map[string]*peerLanes // by UUID
+}
+
+type peerLanes struct {
+	feeds, syncs *Lane
+	used         rates
+	others       map[string]report // by node
+}
+
+// New returns the lanes of a node. limits returns the caps, by the UUIDs of the peers that have one.
+func New(node string, limits func() map[string]uint64) *Caps {
+	return &Caps{node: node, limits: limits, peers: map[string]*peerLanes{}}
+}
+
+// Lanes returns the lanes for a peer, which outlast its links. They are nil if c is.
+func (c *Caps) Lanes(peer string) (feeds, syncs *Lane) {
+	if c == nil {
+		return nil, nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.peers[peer] == nil {
+		limit := float64(c.limits()[peer])
+		c.peers[peer] = &peerLanes{feeds: NewLane(limit), syncs: NewLane(limit), others: map[string]report{}}
+	}
+	return c.peers[peer].feeds, c.peers[peer].syncs
+}
+
+// Run adjusts the lanes until ctx ends. changed must be notified when the limits change.
+func (c *Caps) Run(ctx context.Context, nc *nats.Conn, changed *wait.Signal) error {
+	for ctx.Err() == nil {
+		next := changed.Watch()
+		// Without a cap a node needs no timer, nor a permission that the users of an operator's own NATS may lack.
+		if _, capped := c.adjust(); !capped {
+			wait.Receive(ctx, next)
+		} else if err := c.share(ctx, nc); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// share exchanges reports with the other nodes while any peer has a cap.
+func (c *Caps) share(ctx context.Context, nc *nats.Conn) error {
+	sub, err := nc.Subscribe(events.BandwidthSubject, func(msg *nats.Msg) {
+		var r report
+		if json.Unmarshal(msg.Data, &r) == nil {
+			c.record(r)
+		}
+	})
+	if err != nil {
+		return fmt.Errorf("listen to the other nodes' use of bandwidth: %w", err)
+	}
+	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
+	for range wait.Every(ctx, interval) {
+		reports, capped := c.adjust()
+		if !capped {
+			break
+		}
+		for _, r := range reports {
+			data, _ := json.Marshal(r)                    // the rates are finite
+			_ = nc.Publish(events.BandwidthSubject, data) // the next report replaces a lost one
+		}
+	}
+	return nil
+}
+
+func (c *Caps) record(r report) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p := c.peers[r.Peer]; p != nil && r.Node != c.node {
+		r.at = time.Now()
+		p.others[r.Node] = r
+	}
+}
+
+// adjust sets the rates of all lanes. It returns this node's reports, and whether any peer has a cap.
+func (c *Caps) adjust() (reports []report, capped bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	limits := c.limits()
+	for peer, p := range c.peers {
+		p.used = rates{p.feeds.measure(p.used.Feeds), p.syncs.measure(p.used.Syncs)}
+		maps.DeleteFunc(p.others, func(_ string, r report) bool { return time.Since(r.at) > reportLifetime })
+		allowed := allot(float64(limits[peer]), p.used, slices.Collect(maps.Values(p.others)))
+		p.feeds.setRate(allowed.Feeds)
+		p.syncs.setRate(allowed.Syncs)
+		if p.used.Feeds+p.used.Syncs > idleRate {
+			reports = append(reports, report{Node: c.node, Peer: peer, Used: p.used})
+		}
+	}
+	return reports, len(limits) > 0
+}

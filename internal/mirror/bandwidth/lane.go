@@ -1,0 +1,98 @@
+package bandwidth
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"tidemark/internal/base/wait"
+)
+
+// step limits each sleep, so that a new rate applies soon and the measured use is even. A lane saves up for two steps.
+const step = 50 * time.Millisecond
+
+// Lane is a token bucket for one kind of traffic from one peer. A nil lane has no limit.
+type Lane struct {
+	turn chan struct{} // held by the caller that is served; the others wait in order
+
+	mu       sync.Mutex
+	rate     float64 // bytes per second; zero: no limit
+	tokens   float64
+	filledAt time.Time
+	credit   float64 // drawn from the tokens, and not yet taken by a caller
+	drawn    float64 // since the last call of measure
+}
+
+// NewLane returns a lane with a rate.
+func NewLane(rate float64) *Lane { return &Lane{turn: make(chan struct{}, 1), rate: rate} }
+
+// Rate returns the bytes per second that the lane allows now, or zero if it has no limit.
+func (l *Lane) Rate() float64 {
+	if l == nil {
+		return 0
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.rate
+}
+
+func (l *Lane) setRate(rate float64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rate = rate
+}
+
+// Take waits until n more bytes are allowed.
+func (l *Lane) Take(ctx context.Context, n int64) error {
+	if l.Rate() == 0 {
+		return ctx.Err()
+	}
+	select {
+	case l.turn <- struct{}{}:
+		defer func() { <-l.turn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for {
+		if pause := l.draw(float64(n)); pause == 0 || !wait.Sleep(ctx, pause) {
+			return ctx.Err()
+		}
+	}
+}
+
+// draw takes n bytes and returns zero, or else returns when to try again.
+func (l *Lane) draw(n float64) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rate == 0 {
+		return 0
+	}
+	now := time.Now()
+	l.tokens, l.filledAt = min(l.tokens+l.rate*now.Sub(l.filledAt).Seconds(), l.rate*2*step.Seconds()), now
+	got := min(l.tokens, max(n-l.credit, 0))
+	l.tokens, l.credit, l.drawn = l.tokens-got, l.credit+got, l.drawn+got
+	if missing := n - l.credit; missing >= 1 {
+		return min(time.Duration(missing/l.rate*float64(time.Second))+time.Millisecond, step)
+	}
+	l.credit -= n
+	return 0
+}
+
+// Refund gives back n bytes that were taken and have not come. n is negative if more have come.
+func (l *Lane) Refund(n int64) {
+	if l.Rate() == 0 {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.credit = min(l.credit+float64(n), l.rate) // they may have been taken at a far higher rate
+}
+
+// measure returns the moving average of the lane's use, given that of an interval ago.
+func (l *Lane) measure(before float64) float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	rate := l.drawn / interval.Seconds()
+	l.drawn = 0
+	return before + (rate-before)/3
+}

@@ -1,0 +1,113 @@
+package feed
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"tidemark/events"
+)
+
+// throttle is a source's state under a cap. Frames are delivered as they arrive, but acknowledged only when the lane has
+// allowed their bytes. So a source of any release slows down, and traffic below the cap is not delayed.
+type throttle struct {
+	pending int64 // bytes that were received, and that the lane has yet to allow
+	paying  bool  // [Client.pay] runs
+	// waited is set if the last frame had to wait at the source, and waitedAt is when such a frame last arrived.
+	waited   bool
+	waitedAt time.Time
+	// headsAt is the arrival of the last frame before which the source had queued no head that is still missing.
+	headsAt time.Time
+}
+
+// cappedWindow returns the bytes in flight that keep the lane busy.
+func (c *Client) cappedWindow() int64 {
+	rate := c.lane.Rate()
+	if rate == 0 {
+		return math.MaxInt64
+	}
+	return int64(min(max(rate*(0.25+1.5*c.window.Trip().Seconds()), windowMin), windowMax))
+}
+
+// charge counts a frame of n bytes against the cap. It is called under the lock.
+func (c *Client) charge(src *sourceState, n int) {
+	if c.lane.Rate() == 0 {
+		src.pending = 0
+		return
+	}
+	// More was granted before the cap was set or lowered. To pay for that would stop all feeds for long.
+	src.pending = min(src.pending+int64(n), 2*c.cappedWindow())
+	if !src.paying {
+		src.paying = true
+		go c.pay(src)
+	}
+}
+
+// pay acknowledges a source's bytes as the lane allows them, until none are pending. Each step lets several frames pass,
+// because a source sends all its heads only after a frame that has not waited.
+func (c *Client) pay(src *sourceState) {
+	for more := true; more; {
+		c.mu.Lock()
+		n := min(src.pending, c.cappedWindow()/3)
+		c.mu.Unlock()
+		_ = c.lane.Take(context.Background(), n) // fails only with its context
+		c.mu.Lock()
+		src.pending = max(src.pending-n, 0)
+		alive := c.sources[src.pace] == src
+		more = alive && src.pending > 0
+		src.paying = more
+		c.mu.Unlock()
+		if alive {
+			c.sendPace(src, nil)
+		}
+	}
+}
+
+// taken returns how many bytes to acknowledge along with a window. urgent means that the cap keeps the source quiet: it
+// then gets one frame in advance, so that it does not count as lost.
+func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
+	bytes = s.received - s.pending
+	if urgent = s.pending > 0 && time.Since(s.lastSeen) > heartbeatInterval/2; urgent {
+		bytes = max(bytes, s.received-window+1)
+	}
+	return bytes, urgent
+}
+
+// dateHeads takes a delivered frame, and the arrival of the one before. roomLeft means that heads have not filled it.
+// See [sender.appendControl] for the heads that a source holds back.
+func (s *sourceState) dateHeads(frame events.FeedFrame, before time.Time, roomLeft, capped bool) {
+	switch complete := roomLeft && !s.waited; {
+	case !capped, before.IsZero(), complete && !frame.Waited:
+		s.headsAt = s.lastSeen
+	case complete: // it was gathered before it waited
+		s.headsAt = before
+	}
+	if s.waited = frame.Waited; s.waited && capped {
+		s.waitedAt = s.lastSeen
+	}
+}
+
+// Throttled reports whether the feed's source has more to send than the cap allows.
+func (f *Feed) Throttled() bool {
+	f.client.mu.Lock()
+	defer f.client.mu.Unlock()
+	return f.source != nil && time.Since(f.source.waitedAt) < sourceTimeout
+}
+
+// heldSince returns [Head.HeldSince] for a head that is being delivered.
+func (f *Feed) heldSince() time.Time {
+	if !f.Throttled() {
+		return time.Time{}
+	}
+	return f.LastSeen().Add(-f.headDelay())
+}
+
+// headDelay returns for how long before the last frame the cap may have held back a head.
+func (f *Feed) headDelay() time.Duration {
+	f.client.mu.Lock()
+	defer f.client.mu.Unlock()
+	if f.source == nil || f.source.waitedAt.IsZero() {
+		return 0
+	}
+	return f.source.lastSeen.Sub(f.source.headsAt)
+}

@@ -1,0 +1,36 @@
+package feed
+
+import (
+	"testing"
+	"time"
+
+	"tidemark/events"
+)
+
+// Under a cap a frame does not prove that no head has changed, so a stated loss must reach further back.
+func TestHeadDelay(t *testing.T) {
+	src := &sourceState{}
+	f := &Feed{client: &Client{}, source: src}
+	for i, c := range []struct {
+		waited, roomLeft bool
+		seconds          float64
+	}{{false, true, 0}, {true, true, 1}, {true, true, 2}, {false, true, 3}, {false, false, 4}, {false, true, 0}} {
+		before := src.lastSeen
+		src.lastSeen = time.Unix(int64(i), 0)
+		src.dateHeads(events.FeedFrame{Waited: c.waited}, before, c.roomLeft, true)
+		if got := f.headDelay().Seconds(); got != c.seconds {
+			t.Errorf("frame %d: %v s, want %v", i, got, c.seconds)
+		}
+	}
+}
+
+func TestQuietSourceGetsOneFrame(t *testing.T) {
+	src := &sourceState{received: 1000, lastSeen: time.Now().Add(time.Hour), throttle: throttle{pending: 300}}
+	if taken, urgent := src.taken(100); taken != 700 || urgent {
+		t.Errorf("a source that sends: %d, %v", taken, urgent)
+	}
+	src.lastSeen = time.Now().Add(-heartbeatInterval)
+	if taken, urgent := src.taken(100); taken != 901 || !urgent {
+		t.Errorf("a quiet source: %d, %v", taken, urgent)
+	}
+}

@@ -1,0 +1,45 @@
+package peering
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// peerSet records a peer's cap in each pool that the peer shares, because they all use one link.
+func (c *Pairing) peerSet(ctx context.Context, r api.PeerSettings) (api.Peer, error) {
+	var peer events.PeerAdded
+	err := c.stateLog.ChangePool(ctx, "cap a peer of", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
+		found, err := findPeer(api.PeerRemoveRequest{Pool: r.Pool, Peer: r.Peer}, p.Peers)
+		if err != nil {
+			return nil, err
+		}
+		if found == "" {
+			return nil, fault.New(fault.NotFound, "the pool %q has no peer %q: name the site that this one receives from", r.Pool, r.Peer)
+		}
+		peer = p.Peers[found]
+		return nil, st.CheckBandwidth(peer, r.Bandwidth)
+	})
+	if err != nil {
+		return api.Peer{}, err
+	}
+	for _, was := range statelog.Get(c.stateLog, func(st *state.State) []events.PeerAdded { return st.RecordsOf(peer.Peer) }) {
+		err := c.stateLog.ChangePool(ctx, "cap a peer of", was.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+			f, ok := p.Peers[peer.Peer]
+			if !ok || f.Bandwidth == r.Bandwidth {
+				return nil, nil
+			}
+			f.Bandwidth = r.Bandwidth
+			return &f, nil
+		})
+		if err != nil {
+			return api.Peer{}, err
+		}
+	}
+	peer.Bandwidth = r.Bandwidth
+	return state.APIPeer(peer), nil
+}
