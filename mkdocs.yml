@@ -32,6 +32,7 @@ nav:
       - guides/separate-hosts.md
       - guides/drills.md
       - guides/connect-sites.md
+      - guides/slow-link.md
       - guides/planned-failover.md
       - guides/schedules.md
       - guides/freeze.md
