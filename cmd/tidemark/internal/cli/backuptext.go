@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-const versionedNote = "the bucket is versioned, so deleting frees no space: a lifecycle rule must expire its noncurrent versions"
+const versionedNote = "the bucket is versioned, so deleting frees no space: a lifecycle rule must expire its noncurrent versions and delete markers"
 
 // backupRows has SITE and NOTES last, because scripts count the columns before them.
 func backupRows(t *term.Table, states bool, backups ...api.Backup) {
