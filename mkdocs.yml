@@ -40,6 +40,7 @@ nav:
       - guides/open-a-backup.md
       - guides/go-back-in-time.md
       - guides/images.md
+      - guides/encrypt.md
       - guides/cluster.md
       - guides/kubernetes.md
       - guides/kubernetes-failover.md

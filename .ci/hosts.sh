@@ -1,8 +1,9 @@
-# What .ci/systemd, .ci/boot and .ci/kvm share: they start hosts with Debian and the package, and run the manual's commands there.
+# What .ci/systemd, .ci/boot, .ci/lvm and .ci/kvm share: they start hosts with Debian and the package, and run the manual's commands there.
 PATH=$PATH:/usr/sbin:/sbin
 
-BASE_PACKAGES=systemd,systemd-sysv,dbus,udev,kmod,e2fsprogs,xfsprogs,libnbd-bin
+BASE_PACKAGES=systemd,systemd-sysv,dbus,udev,kmod,e2fsprogs,xfsprogs,libnbd-bin,cryptsetup
 BASE=/var/cache/tidemark-systemd/$(cksum <<<$BASE_PACKAGES | cut -d' ' -f1)
+KERNEL=/var/cache/tidemark-kernel
 
 fail() { echo "$*" >&2 && exit 1; }
 
@@ -19,6 +20,17 @@ prepare_hosts() {
 	unshare --mount debootstrap --variant=minbase --include=$BASE_PACKAGES bookworm "$BASE.new" >/dev/null
 	mv "$BASE.new" "$BASE"
 }
+
+# Hosts need many more modules than the guests' kernel has.
+unpack_kernel() (
+	[[ ! -d $KERNEL ]] || exit 0
+	rm -rf "$KERNEL.new"
+	install -d -o _apt "$KERNEL.new"
+	cd "$KERNEL.new"
+	apt-get download -qq "$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends:/ {print $2; exit}')"
+	dpkg-deb --extract ./*.deb .
+	mv "$KERNEL.new" "$KERNEL"
+)
 
 # Prints the folders of this script's control group, in the hierarchies that systemd tracks processes with.
 own_cgroups() {

@@ -198,7 +198,7 @@ func TestOneFileComesBackFromABackup(t *testing.T) {
 
 	shell := startReaderShell(t, dir, east.url(), "XDG_CONFIG_HOME="+dir)
 	defer func() { _, _ = tryTool(t, dir, "fusermount3", "-uz", "old") }() // if a step has failed
-	for _, step := range pageSteps(pageBefore(t, "guides/open-a-backup.md", "## Start a guest")) {
+	for _, step := range pageSteps(pageBefore(t, "guides/open-a-backup.md", "## If the disk has LVM")) {
 		shell.follow(step)
 	}
 	sameFile(t, filepath.Join(dir, "app.conf"), filepath.Join(dir, "root/etc/app.conf"))

@@ -1,7 +1,5 @@
 # A host that qemu emulates, on the containers' network. It is slow, but has Debian's kernel, and so AppArmor.
 
-KERNEL=$CACHE/kernel
-
 is_emulated() { pgrep --pidfile "$work/$1.qemu" qemu-system &>/dev/null; }
 
 end_emulation() {
@@ -15,17 +13,6 @@ log_in() {
 		-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o ControlMaster=auto -o ControlPath="$work/$1.ssh" \
 		-o ControlPersist=60 -o ServerAliveInterval=30 "root@192.0.2.${NUMBER[$1]}" "$2"
 }
-
-# libvirt's networks and filters need many more modules than the guests' kernel has.
-unpack_kernel() (
-	[[ ! -d $KERNEL ]] || exit 0
-	rm -rf "$KERNEL.new"
-	install -d -o _apt "$KERNEL.new"
-	cd "$KERNEL.new"
-	apt-get download -qq "$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends:/ {print $2; exit}')"
-	dpkg-deb --extract ./*.deb .
-	mv "$KERNEL.new" "$KERNEL"
-)
 
 # new_emulated_host HOST PACKAGE
 new_emulated_host() {
