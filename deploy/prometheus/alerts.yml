@@ -360,6 +360,24 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: a node started from an outdated data folder, and has moved the outdated NATS store to another folder"
           description: "Delete the folder that status names, once `tidemark cluster nodes` shows that the node has caught up."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: NotifyFailing
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="notify_failing"})
+        for: 5m
+        labels: { severity: warning, condition: notify_failing }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: messages cannot be delivered to a receiver of --notify"
+          description: "Repair the receiver, the network to it, or its URL. Then run `tidemark notify test`."
+          runbook: docs/operate/monitoring.md#alerts
+      - alert: HeartbeatFailing
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="heartbeat_failing"})
+        for: 5m
+        labels: { severity: warning, condition: heartbeat_failing }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: the last call of the --heartbeat URL has failed"
+          description: "Repair that service, the network to it, or the URL. Then run `tidemark notify test`."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: ServerNotSyncing
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="server_not_syncing"})
