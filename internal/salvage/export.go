@@ -103,35 +103,32 @@ func (x *export) result(s *source, file string) Result {
 	note(x.unchecked > 0, quantity.Size(x.unchecked)+" have no checksums, and were not checked")
 	note(live && s.role() != Primary, "this copy is not known to be the primary, which may have later writes")
 	note(live && s.absent, "the folder has no journal of this copy; if the site has other nodes, they may have later writes")
-	note(live && s.clients, "a gateway with --cache writeback may hold writes that never reached this node")
 	r.Image = x.Image
 	return r
 }
 
 // copy writes the blocks of the checkpoint, in order.
 func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []byte, off uint64) error) error {
-	reader := x.from.store.Reader()
-	data, checks := make([]byte, x.objectSize), make([]store.BlockCheck, x.objectSize/store.BlockSize)
+	reader, buf := x.from.store.Reader(), make([]byte, x.objectSize)
+	take := func(off uint64, p []byte, checks []store.BlockCheck) error {
+		for i, check := range checks {
+			at := off + uint64(i)*store.BlockSize
+			unproven := check.State == store.BlockUnproven && !check.Provisional
+			// A node serves an unproven block that fails its checksum, but it is damaged, or has a part of a lost write.
+			if n := min(store.BlockSize, x.Size-at); check.State == store.BlockBad || unproven && check.Sum.Valid() {
+				x.bad.add(at, n)
+			} else if unproven {
+				x.unchecked += n
+			}
+		}
+		return write(ctx, p[:min(uint64(len(p)), x.Size-off)], off)
+	}
 	for from := uint64(0); from*x.objectSize < x.Size; {
 		index, ok, err := reader.NextObject(x.view, from)
 		if err = cmp.Or(err, ctx.Err()); err != nil || !ok {
 			return err
 		}
-		base := index * x.objectSize
-		length := min(x.objectSize, x.Size-base)
-		blocks := checks[:(length+store.BlockSize-1)/store.BlockSize]
-		if err := reader.Inspect(x.view, index, data, blocks); err != nil {
-			return err
-		}
-		for i, check := range blocks {
-			at := base + uint64(i)*store.BlockSize
-			if n := min(store.BlockSize, x.Size-at); check.State == store.BlockBad {
-				x.bad.add(at, n)
-			} else if check.State == store.BlockUnproven && !check.Provisional {
-				x.unchecked += n
-			}
-		}
-		if err := write(ctx, data[:length], base); err != nil {
+		if err := reader.Inspect(x.view, index, buf, take); err != nil {
 			return err
 		}
 		from = index + 1
@@ -147,7 +144,7 @@ type disk interface {
 
 // replay repeats the image's changes up to the plan's position, and notes the ranges of later ones.
 func (x *export) replay(ctx context.Context, d disk) error {
-	if x.view.Snapshot != 0 || x.from.written[x.view.Image] == 0 {
+	if x.view.Snapshot != 0 || !x.from.written[x.view.Image] {
 		return nil
 	}
 	again, err := x.from.read(ctx, func(e entry) error {

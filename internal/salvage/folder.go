@@ -173,6 +173,9 @@ func (f *Folder) find(directory events.DirectoryName, only string) (*source, err
 		case errors.Is(err, store.ErrNoStore):
 		case err != nil:
 			failed = append(failed, name+": "+err.Error())
+			if _, err := os.Stat(jsfile.StreamFolder(f.node.NATSDir(), events.JournalStream(directory, events.DirectoryID(name)))); err == nil {
+				found = append(found, name) // or an older namesake would pass for it
+			}
 		default:
 			if s.store.Identity().Name == directory {
 				found = append(found, name)

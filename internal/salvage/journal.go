@@ -91,7 +91,8 @@ type reading struct {
 // read calls visit with the entries after the checkpoint, from the stream, its Raft log and its front log. It fails
 // only if visit does, or ctx ends.
 func (s *source) read(ctx context.Context, visit func(entry) error) (reading, error) {
-	checkpoint, dir := s.store.Applied(), s.folder.node.NATSDir()
+	checkpoint, messages := s.store.Committed()
+	dir := s.folder.node.NATSDir()
 	t := &tail{visit: visit, end: checkpoint, claims: s.store.Tags()}
 	var header ring.Header
 	var damaged bool
@@ -134,10 +135,10 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 		r.broken = fmt.Sprintf("the journal has a gap, and went on at least to %v", reached)
 	case damaged:
 		r.broken = "the end of the journal is damaged"
-	case unclean && t.seen != 0 && t.seen < checkpoint.Position:
-		r.broken = "the journal is older than the images"
 	case number != 0 && (ringErr != nil || header.Number != number):
 		r.broken = "the front log is missing or damaged"
+	case unclean && messages != 0 && t.seen < checkpoint.Position: // no trim takes the last message
+		r.broken = "the journal is older than the images"
 	}
 	return r, cmp.Or(t.err, ctx.Err())
 }

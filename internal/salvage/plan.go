@@ -109,7 +109,7 @@ func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
 		}
 		return p, named.CheckContent()
 	}
-	if !o.Replay && s.written[img.ID()] != 0 {
+	if !o.Replay && s.written[img.ID()] {
 		p.stop(checkpoint.Position, checkpoint.Time, "the journal has later writes, which only --replay takes at a replica")
 	}
 	if stops {

@@ -2,6 +2,7 @@ package salvage
 
 import (
 	"bytes"
+	"context"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -13,7 +14,9 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/guest/record"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog/ring"
@@ -39,7 +42,8 @@ type rig struct {
 	pending  []events.JournalMessage
 	version  events.Position // of the image's only object
 	want     []byte
-	lose     bool // the next message does not reach the front log
+	lose     bool  // the next message does not reach the front log
+	failure  error // of writes to the files of images
 }
 
 func (r *rig) must(err error) {
@@ -55,7 +59,13 @@ func newRig(t *testing.T) *rig {
 	r.must(err)
 	r.Request = Request{Image: name, File: filepath.Join(sitetest.Folder(t), "out"), Progress: func(_, _ uint64) {}}
 	r.belongTo("east")
-	r.store, err = store.Create(vfs.OS(), r.node.ReplicaDir("id"), store.Identity{Directory: "id", Name: name.DirectoryName, History: "h"})
+	files := vfstest.NewFaulty(vfs.OS(), func(op vfstest.Op) error {
+		if op.Kind == vfstest.OpWrite && strings.HasSuffix(op.Name, ".img") {
+			return r.failure
+		}
+		return nil
+	})
+	r.store, err = store.Create(files, r.node.ReplicaDir("id"), store.Identity{Directory: "id", Name: name.DirectoryName, History: "h"})
 	r.must(err)
 	r.stream = events.JournalStream(name.DirectoryName, "id")
 	r.put(filepath.Join(jsfile.StreamFolder(r.node.NATSDir(), r.stream), "msgs/1.blk"), nil)
@@ -142,6 +152,11 @@ func (r *rig) checkpoint() {
 	r.must(err)
 }
 
+func (r *rig) claim(reason events.TagReason) {
+	r.append(events.TagClaimed{Tag: 2, Reason: reason, Site: "east", Predecessor: r.mark, PredecessorSite: "east"}.Encode(1))
+	r.checkpoint()
+}
+
 func (r *rig) snapshot() {
 	img, _ := r.store.Image(1)
 	r.log(events.Entry{Event: events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}}, Before: []events.Position{img.Version()}})
@@ -218,6 +233,34 @@ func TestExport(t *testing.T) {
 		"a soft master":             {problem: "soft master", before: func(r *rig) { r.put(filepath.Join(r.node.SoftDir("id"), "1"), nil) }},
 		"lost checksums":            {problem: "1.sum", before: func(r *rig) { r.remove("replicas/id/layers/1.sum") }},
 		"a lost layer":              {problem: "bad ranges", bad: []Range{{0, 4 * block}}, before: func(r *rig) { r.remove("replicas/id/layers/1.img"); clear(r.want) }},
+		"an emptied journal after a power cut": {problem: "older than the images", before: func(r *rig) {
+			late(r)
+			r.must(r.store.ApplyRun(r.pending, r.sequence)) // the safe marker is never synced
+			r.remove("nats/front")
+		}},
+		"a block of a write that a reset gave up": {problem: "bad ranges", bad: []Range{{block, block}}, before: func(r *rig) {
+			r.want[block] = 66
+			r.put(filepath.Join(r.node.ReplicaDir("id"), "layers/1.img"), r.want)
+			r.claim(events.TagLost)
+		}},
+		"a demoted primary": {problem: "was demoted", before: func(r *rig) { r.claim(events.TagDemoted) }},
+		"a pending resync":  {problem: "a resync", before: func(r *rig) { r.must(os.Mkdir(store.StagingDir(r.node.ReplicaDir("id")), 0o700)) }},
+		"a quarantined image": {problem: "writes after 1.2 may", omitted: lateRange, before: func(r *rig) {
+			r.failure = vfs.ErrTooLarge
+			late(r)
+			r.checkpoint()
+			late(r)
+		}},
+		"an unfinished restore": {problem: "between two moments", before: func(r *rig) {
+			r.operate(events.JobCreated{Type: events.JobRestore}, "")
+			r.checkpoint()
+		}},
+		"a conflict copy takes nothing from the journal": {before: func(r *rig) {
+			late(r)
+			r.must(r.store.Close())
+			r.must(store.Retire(vfs.OS(), r.node.ReplicaDir("id"), "1.2"))
+			r.Copy, r.Replay = store.RefusedDir("id", "1.2"), true
+		}},
 		"bad blocks": {problem: "bad ranges", bad: []Range{{block, 10}, {block + 15, block - 15}}, before: func(r *rig) {
 			r.want[block], r.want[3*block] = 66, 66
 			r.put(filepath.Join(r.node.ReplicaDir("id"), "layers/1.img"), r.want)
@@ -273,6 +316,8 @@ func TestExportRefuses(t *testing.T) {
 	r.must(second.BeginSync(start))
 	r.must(second.Close())
 	refuses(out, fault.Usage, "--copy id or --copy other")
+	r.put(filepath.Join(r.node.ReplicaDir("id"), "meta.db"), []byte("damaged"))
+	refuses(out, fault.Usage, "--copy id or --copy other")
 	r.Copy = "other"
 	refuses(out, fault.NotReady, "unfinished")
 	if left, _ := filepath.Glob(out + "*"); len(left) != 2 {
@@ -292,5 +337,54 @@ func TestFramesFillAHoleInTheJournal(t *testing.T) {
 	}
 	if history.end != mark || history.claims[1].Mark.Time != 1 {
 		t.Errorf("the history is %+v", history.claims)
+	}
+}
+
+// A guest that trims its disk changes every object, so time must not depend on their number and size.
+func TestHolesAreNotRead(t *testing.T) {
+	r := newRig(t)
+	r.change(events.Discarded{Image: 1, Offset: block, Length: 2 * block})
+	r.checkpoint()
+	defer r.store.Close()
+	s := &source{store: r.store}
+	img, _ := r.store.Image(1)
+	p, err := s.planImage(img, Options{})
+	r.must(err)
+	var read []Range
+	r.must((&export{plan: p}).copy(t.Context(), func(_ context.Context, p []byte, off uint64) error {
+		read = append(read, Range{off, uint64(len(p))})
+		return nil
+	}))
+	if !slices.Equal(read, []Range{{0, block}, {3 * block, block}}) {
+		t.Errorf("it has read %v", read)
+	}
+}
+
+// loggedRecord is an empty image 2, whose writes only reach the front log.
+type loggedRecord struct{ *rig }
+
+func (loggedRecord) ReadAt(_ context.Context, p []byte, _ uint64) error { clear(p); return nil }
+
+func (l loggedRecord) WriteAt(_ context.Context, p []byte, off uint64, _ bool) error {
+	l.change(events.Written{Image: 2, Offset: off, Data: p})
+	return nil
+}
+
+func TestGuestParts(t *testing.T) {
+	r := newRig(t)
+	r.log(events.Entry{Event: events.ImageCreated{Image: 2, Name: record.ImageName, Size: record.ImageBytes, ObjectSize: 1 << 20}, Before: []events.Position{0}})
+	r.checkpoint()
+	want := map[string]string{"definition": "<domain/>", "nvram": "variables" + string(make([]byte, 3*block)), "tpm": "keys"}
+	r.must(record.Write(t.Context(), loggedRecord{r}, record.Record{
+		Phase: record.Protected, Name: "db", UUID: "11111111-2222-3333-4444-555555555555", Definition: want["definition"],
+		Firmware: record.Firmware{NVRAM: []byte(want["nvram"]), TPM: []byte(want["tpm"])},
+	}))
+	r.must(r.store.Close())
+	r.Image.Image, r.Replace = record.ImageName, true
+	for _, r.Guest = range GuestParts() {
+		got, err := r.export()
+		if content, _ := os.ReadFile(r.File); err != nil || len(got.Problems) > 0 || string(content) != want[r.Guest] {
+			t.Errorf("%s: got %d bytes, %+v, %v", r.Guest, len(content), got, err)
+		}
 	}
 }

@@ -33,9 +33,8 @@ type source struct {
 
 	// Set by survey.
 	reading
-	operations []entry                            // the intents that took effect, each at the place where it did
-	written    map[events.ImageID]events.Position // the last change of each image's data
-	clients    bool                               // gateways or programs have used the directory
+	operations []entry                 // the intents that took effect, each at the place where it did
+	written    map[events.ImageID]bool // the images whose data have changed
 }
 
 func (f *Folder) open(name string) (*source, error) {
@@ -43,7 +42,7 @@ func (f *Folder) open(name string) (*source, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &source{folder: f, name: name, store: st, written: map[events.ImageID]events.Position{}}
+	s := &source{folder: f, name: name, store: st, written: map[events.ImageID]bool{}}
 	switch id := st.Identity(); {
 	case strings.HasSuffix(name, store.LocalDir("")):
 		s.stream = events.LocalStream(id.Name, id.Directory)
@@ -69,9 +68,7 @@ func (s *source) survey(ctx context.Context) (err error) {
 	for _, o := range s.store.Unfinished() {
 		started[o.Started] = o.Intent
 	}
-	s.clients = len(s.store.Clients().All().Clients) > 0
 	s.reading, err = s.read(ctx, func(e entry) error {
-		s.clients = s.clients || e.Notice != nil
 		switch event := e.Event.(type) {
 		case events.Flushed:
 		case events.OperationStarted:
@@ -83,7 +80,7 @@ func (s *source) survey(ctx context.Context) (err error) {
 			delete(started, event.Started)
 		default:
 			if image, _, _, ok := events.Range(event); ok {
-				s.written[image] = e.position
+				s.written[image] = true
 			} else {
 				s.operations = append(s.operations, e)
 			}
@@ -121,6 +118,8 @@ func (s *source) newerElsewhere() string {
 		return "this node was a soft master, and the writes that it had not delivered are left out"
 	case s.folder.clustered, s.absent && len(nodes) > 1:
 		return "another node of the site may have later writes: compare their positions"
+	case s.role() == Primary && s.claims[len(s.claims)-1].Reason == events.TagDemoted:
+		return "this site was demoted, so another may have later writes"
 	case slices.Contains(s.folder.copies, store.StagingDir(s.name)):
 		return "a resync was about to replace this copy"
 	}

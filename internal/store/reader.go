@@ -244,8 +244,20 @@ func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
 // ReadErrors returns how many reads of this copy's files have met damage since it was opened.
 func (r *Reader) ReadErrors() uint64 { return r.integrity.damage.met.Load() }
 
-// Inspect fills p with the blocks that a view shows of an object, from its first on, and checks with the state of each.
-// A bad block is no error: it has the bytes of its file, or zeroes if that cannot be read.
-func (r *Reader) Inspect(v View, index uint64, p []byte, checks []BlockCheck) error {
-	return r.withView(v, index, func(l *layer) error { return l.inspectShown(index, 0, p, checks) })
+// Inspect calls f with each run of blocks that a view shows of an object, in order: its offset in the image, its data in
+// buf, which must hold an object, and the state of each block. It skips holes. A bad block is no error: it has the bytes
+// of its file, or zeroes if that cannot be read.
+func (r *Reader) Inspect(v View, index uint64, buf []byte, f func(off uint64, p []byte, checks []BlockCheck) error) error {
+	return r.withView(v, index, func(l *layer) error {
+		for from, to := range l.visible(index, make([]uint64, len(l.objects.full.words))).ranges {
+			p, checks := buf[:(to-from)*BlockSize], make([]BlockCheck, to-from)
+			if err := l.inspectShown(index, from, p, checks); err != nil {
+				return err
+			}
+			if err := f(l.blockNumber(index, from)*BlockSize, p, checks); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
