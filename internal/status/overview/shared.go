@@ -88,7 +88,7 @@ func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []W
 	}
 	var found []Warning
 	for _, t := range causes {
-		w := t.warning(affected[t], rows, m, now)
+		w := t.warning(affected[t], rows, m, contacts, now)
 		if t.state == api.ReplicaSilent && needsItsPairingKey(contacts, t.of) {
 			w.Do += Or + "if it has gone back to release 0.3.0 or earlier, remove the peer there, and import a new token"
 		}
@@ -109,11 +109,11 @@ func needsItsPairingKey(contacts api.Contacts, site string) bool {
 }
 
 // warning describes the cause of some rows. all has the others too, as far as they are known.
-func (c sharedCause) warning(rows, all []Row, m Map, now time.Time) Warning {
+func (c sharedCause) warning(rows, all []Row, m Map, contacts api.Contacts, now time.Time) Warning {
 	site, first := siteName(c.of), rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
-		return silenceWarning(c.of, rows, m, now)
+		return silenceWarning(c.of, rows, m, contacts, now)
 	case api.ReplicaDisconnected:
 		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs",
 			m.commandsAt(c.of, rows, "mirror", "resync", "--keep-refused")+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
@@ -138,7 +138,7 @@ func (c sharedCause) warning(rows, all []Row, m Map, now time.Time) Warning {
 }
 
 // silenceWarning describes a silent site: since when, which directories depend on it, and how to take them over.
-func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
+func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now time.Time) Warning {
 	var stalled, unreplicated []Row
 	var outage api.Outage
 	for _, d := range rows {
@@ -160,6 +160,11 @@ func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
 		c = condition.ReplicaStalled
 	}
 	a := Warn(c, siteName(site), silenceText(outage, now), "check the site and the link to it")
+	if len(stalled) == 0 && hasAnswered(contacts, site, since, now) {
+		a.Message = "answers, but its replica does not follow " + directoryNames(unreplicated)
+		a.Do = "see why at that site: " + m.placeOf(site, rows[0].Pool()).Command("status")
+		return a
+	}
 	if !exact {
 		a.Message += " or longer"
 	}
@@ -178,6 +183,16 @@ func silenceWarning(site string, rows []Row, m Map, now time.Time) Warning {
 		a.Do += Or + "fail over if it is gone for good: " + commands
 	}
 	return a
+}
+
+// reachAgeMax bounds for how long a lost site counts as reachable: it gets a hello about once a minute.
+const reachAgeMax = 2 * time.Minute
+
+// hasAnswered reports whether a site has answered its last hello, and that hello was later than since.
+func hasAnswered(contacts api.Contacts, site string, since events.Instant, now time.Time) bool {
+	return now.Sub(since.Time()) > reachAgeMax && slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
+		return p.Site == site && p.State == api.Reachable && p.Error == ""
+	})
 }
 
 // lastContact returns the time of the latest contact with a site. seen is one known contact, or zero. If there has been

@@ -120,3 +120,22 @@ func TestSilentReplicaIsLookedUpAtItsSite(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestSiteThatAnswersIsNotCalledUnheard(t *testing.T) {
+	for _, c := range []struct {
+		silentFor float64
+		reach     api.Reach
+		want      string
+	}{
+		{600, api.Reach{State: api.Reachable}, "answers, but its replica does not follow vms/a"},
+		{20, api.Reach{State: api.Reachable}, "has not been heard"}, // it may have died since its last hello
+		{600, api.Reach{State: api.Reachable, Error: "timeout"}, "has not been heard"},
+		{600, api.Reach{State: api.ReceivesOnly}, "has not been heard"},
+	} {
+		rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent, Lag: api.Lag{SilentFor: c.silentFor}})}
+		got := SharedWarnings(rows, Map{}, api.Contacts{Peers: []api.Contact{{Site: "west", Reach: c.reach}}}, time.Now())
+		if len(got) != 1 || !strings.HasPrefix(got[0].Message, c.want) || !got[0].Rank.Critical() {
+			t.Errorf("%+v: %+v", c, got)
+		}
+	}
+}
