@@ -28,6 +28,7 @@ type Resync struct {
 	selector *Selector
 	old      *follow.Donor
 	surplus  *surplus.Surplus // of the old copy over the present source; nil if that is not known
+	loggedAt time.Time        // by logWait
 }
 
 // run fills the staging copy from the directory's primary, and retries after failures. It returns errReplaced when the
@@ -54,7 +55,7 @@ func (r *Resync) run(ctx context.Context) error {
 		case errors.Is(err, follow.ErrSlotGranted):
 			continue
 		case errors.Is(err, follow.ErrIncomplete) && r.old.LacksRestorePoint && r.old.Automatic: // the old copy would only fail again
-			r.Dir.Log.Warn("the resync waits", "error", err)
+			r.logWait(err)
 			delay = r.Dir.Timeouts.StuckBackoff
 		case errors.Is(err, follow.ErrIncomplete):
 			r.Status.Jobs.EndCopying(ctx, events.JobFailed, err)
@@ -65,13 +66,25 @@ func (r *Resync) run(ctx context.Context) error {
 				err = errors.Join(err, dropErr)
 			}
 		default:
-			r.Dir.Log.Warn("the resync waits", "error", err)
+			r.logWait(err)
 		}
 		r.Status.Enter(follow.Resyncing, err)
 		wait.Sleep(ctx, max(delay, r.Status.AbsenceDelay(err)))
 		delay = wait.Delay(delay, config.RetryBackoffMax, 1)
 	}
 	return nil
+}
+
+// waitLogInterval spaces the warnings of a resync that waits, which it may do for weeks, and on a full disk.
+const waitLogInterval = 10 * time.Minute
+
+// logWait logs why an attempt has failed. The status always has the latest cause.
+func (r *Resync) logWait(err error) {
+	log := r.Dir.Log.Debug
+	if time.Since(r.loggedAt) >= waitLogInterval && !errors.Is(err, follow.ErrReconnect) {
+		log, r.loggedAt = r.Dir.Log.Warn, time.Now()
+	}
+	log("the resync waits", "error", err)
 }
 
 // attempt continues the staging copy from one source, up to the swap or the first failure.
