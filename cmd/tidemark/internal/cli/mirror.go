@@ -309,6 +309,9 @@ func newMirrorSet(c *cli) *cobra.Command {
 		} else if err != nil {
 			return err
 		}
+		if d.Delay > 0 && d.AutoResync && (request.Delay != nil || request.AutoResync != nil) {
+			c.Warn("an automatic resync ignores the delay, and copies any mistake at the primary: to decide yourself, set --auto-resync=false")
+		}
 		if retain.Duration > 0 {
 			c.awaitRetention(ctx, s, d)
 		}
