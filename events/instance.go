@@ -64,10 +64,9 @@ type Traits struct {
 	PairingKeys bool `json:"pairing_keys,omitempty"`
 	// Drills is set by a release that supports [Source].Plan and [DrillRecorded].
 	Drills bool `json:"drills,omitempty"`
-	// Ends is set by a release that supports [DirectoryEnd], [DirectoryRenamed] and [PeerAdded].Bandwidth.
+	// Ends is set by a release that supports [DirectoryEnd], [DirectoryRenamed], [MirrorDefaultsSet] and
+	// [PeerAdded].Bandwidth.
 	Ends bool `json:"ends,omitempty"`
-	// MirrorDefaults is set by a release that supports [MirrorDefaultsSet].
-	MirrorDefaults bool `json:"mirror_defaults,omitempty"`
 }
 
 // FormerIncarnations is how many ended incarnations of each instance a site remembers, and so refuses to add again.

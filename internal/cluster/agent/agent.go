@@ -286,7 +286,7 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 // traits describes this node. Nodes that share one server report no address: the one by which a second machine reaches
 // that server may be useless elsewhere.
 func (a *agent) traits() events.Traits {
-	t := events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true, MirrorDefaults: true, FailureTimeout: a.node.FailureTimeout}
+	t := events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true, FailureTimeout: a.node.FailureTimeout}
 	if a.bus.Replicas() > 1 {
 		t.URL, t.Authority = redact.URL(a.node.URL), a.node.Authority
 	}

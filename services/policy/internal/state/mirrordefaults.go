@@ -41,8 +41,8 @@ func replaceIfSet[T any](setting **T, requested, by *T) {
 // SetMirrorDefaults returns the fact that adds settings to the defaults of a tree of p. The trees within it lose their
 // own values for those settings, as their existing directories do by the same command.
 func (s *State) SetMirrorDefaults(p *Pool, r api.MirrorSettings, now events.Instant) (events.Fact, error) {
-	if node := s.nodeLacking(func(t events.Traits) bool { return t.MirrorDefaults }); node != "" {
-		return nil, fault.New(fault.VersionMismatch, "node %s runs a release that would add directories without these settings: upgrade every node first", node)
+	if node := s.nodeLacking(func(t events.Traits) bool { return t.Ends }); node != "" {
+		return nil, fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that would add directories without these settings: upgrade every node first", node)
 	}
 	if r.Paused != nil {
 		return nil, fault.New(fault.Usage, "a new directory cannot start paused")

@@ -115,4 +115,10 @@ func TestRefusedDefaults(t *testing.T) {
 	if err := s.setDefaults("/0", r); fault.CodeOf(err) != fault.VersionMismatch || !strings.Contains(err.Error(), "node old") {
 		t.Errorf("beside an earlier release: %v", err)
 	}
+	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
+		s.fold(&events.InstanceAdded{Node: "old", Service: service, Incarnation: "2", Traits: events.Traits{Ends: true}})
+	}
+	if err := s.setDefaults("/0", r); err != nil {
+		t.Errorf("after its upgrade: %v", err)
+	}
 }
