@@ -97,7 +97,7 @@ func ParseRate(text string) (uint64, error) {
 	}
 	if !decimal {
 		if _, binary := unitShift(strings.ToUpper(unit)); !binary {
-			return 0, fmt.Errorf("rate %q: write bytes per second like 10MiB or 10MB, and bits like 50Mbit", text)
+			return 0, fmt.Errorf("rate %q: write it like 10MiB or 10MB for bytes per second, or 50Mbit for bits", text)
 		}
 		return ParseSize(size)
 	}
