@@ -156,14 +156,14 @@ func TestConditionsOfReceivers(t *testing.T) {
 	s := startSite(t, "east", "--notify", "ntfy+"+server.URL+"/topic", "--heartbeat", server.URL)
 	o, host := observe(t, s), server.Listener.Addr().String()
 	s.createWritten("vms/a/disk")
-	repair := pastingAfter("notify test", "repair it", func() { fixed.Store(true) })
+	repair := func() { fixed.Store(true) }
 	o.expect(condition.HeartbeatFailing, "heartbeat "+host)
-	o.remedy(condition.HeartbeatFailing, "heartbeat "+host, repair)
+	o.remedy(condition.HeartbeatFailing, "heartbeat "+host, pastingAfter("notify test", "repair it", repair))
 
 	fixed.Store(false)
 	s.refused(1, "internal", "notify", "test")
 	o.expect(condition.NotifyFailing, "ntfy "+host)
-	o.remedy(condition.NotifyFailing, "ntfy "+host, repair)
+	o.remedy(condition.NotifyFailing, "ntfy "+host, pastingAfter("notify test", "repair it", repair))
 }
 
 // Another program fills the disk to below the reserve. Events still fit.
