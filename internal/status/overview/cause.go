@@ -156,6 +156,9 @@ func (g *grouping) variant(w Warning) string {
 	if w.Condition == condition.PrimaryReplaced { // it names only sites, whose names may have digits
 		return w.Message
 	}
+	if w.Condition == condition.ReplicaLagging { // only some have a rate at any moment
+		w.Message, _, _ = strings.Cut(w.Message, " (")
+	}
 	return particulars.ReplaceAllString(strings.ReplaceAll(w.Message, w.Directory, "/"), "#")
 }
 
@@ -193,6 +196,8 @@ func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 // absorb moves to a cause the warnings that it explains in every directory that they concern.
 func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause) {
 	first, reach := root.Warnings[0], g.reach(root)
+	// The sync of one directory does not explain another's lag. The silence of a site explains all that concerns the site.
+	wholeSite := isSite(first) && root.Condition != condition.CopySyncing && root.Condition != condition.ReplicaDisconnected
 	for _, c := range groups {
 		if c == root || !slices.Contains(follows, c.Condition) {
 			continue
@@ -201,7 +206,7 @@ func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause
 			names := g.directoriesOf(w)
 			explained := len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return !reach[name] })
 			if len(names) == 0 || isSite(w) && isSite(first) {
-				explained = w.What == first.What
+				explained = w.What == first.What && (explained || wholeSite || len(names) == 0)
 			}
 			if explained {
 				root.Consequences = append(root.Consequences, w)

@@ -89,6 +89,14 @@ func TestConsequencesJoinTheirCause(t *testing.T) {
 	wantCommands(t, alone, "mirror peer list vms")
 }
 
+func TestASyncDoesNotExplainTheLagOfOtherDirectories(t *testing.T) {
+	wantCommands(t, twenty(func(i int, s *api.Status) {
+		if s.Replicas = []api.Replica{{Site: "west", State: api.ReplicaLagging}}; i < 10 {
+			s.Replicas[0].State = api.ReplicaSyncing
+		}
+	}), "mirror status vms/prod/...", "mirror status vms/test/...")
+}
+
 func TestBothSitesNameTheFailback(t *testing.T) {
 	wantCommands(t, twenty(func(_ int, s *api.Status) {
 		s.State, s.Replaced = Replaced, &api.Replacement{Site: "east", By: "west"}

@@ -68,7 +68,7 @@ func (g *grouping) purpose(c Cause) string {
 	}
 	choice, _, _ := strings.Cut(first.Do, Or)
 	if _, comment, found := strings.Cut(choice, " # "); found && first.Directory != "" {
-		return "this " + comment + ":"
+		return "this " + strings.ReplaceAll(comment, " # ", ", and ") + ":"
 	}
 	return ""
 }
