@@ -102,7 +102,7 @@ func New(d Deps) *Service {
 		Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks, Timeouts: s.timeouts.Webhook,
 	})
 	s.messages = notify.New(notify.Deps{
-		Conn: d.Bus.Conn(), Site: d.Node.Site.Name, Node: d.Node.Name, Data: d.Node.Data, Log: s.log, Config: d.Notify, Timeout: s.timeouts.Message,
+		Conn: d.Bus.Conn(), Node: d.Node, Log: s.log, Config: d.Notify, Timeout: s.timeouts.Message,
 	})
 	s.monitor = monitor.New(monitor.Deps{
 		Bus: d.Bus, Node: d.Node, Log: s.log, Metrics: d.Metrics, Timeouts: s.timeouts.Monitor, Assessed: s.messages.Observe,

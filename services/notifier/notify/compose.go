@@ -18,6 +18,7 @@ import (
 // origin is where messages come from.
 type origin struct {
 	site, node string
+	url        string // at which other sites reach it
 	hasGuests  bool
 	sites      []overview.PoolPeer
 }
@@ -53,6 +54,8 @@ func (o origin) compose(r record, v *view) receiver.Message {
 		switch {
 		case !e.isOpen() && e.Unsent:
 			ended.add(e.key, e.What, describeEnd(e, v.findings))
+		case e.isOpen() && v.absent[e.key] > 0:
+			lasting.add(e.key, e.What, lines("ABSENT for "+age(v.absent[e.key])+", too short to count as ended: "+nameOf(e.key, e.What)))
 		case e.isOpen() && !slices.ContainsFunc(v.findings, func(f finding) bool { return f.key == e.key }):
 			state = strings.Replace(state, "OK", "WARNING", 1)
 			lasting.add(e.key, e.What, lines("NOT KNOWN TO HAVE ENDED, since "+stamp(e.Began)+": "+nameOf(e.key, e.What), "It began as: "+e.Message))
@@ -91,7 +94,7 @@ func (o origin) describe(f finding, when string, returns int) (paragraphs []stri
 			all = append(all, "Replicas with --auto-resync need no command: they resync once they reach this site.")
 		}
 		if returns > 0 {
-			all = append(all, "This keeps returning, so it counts as ended only after "+age(endDelay(returns))+" without it.")
+			all = append(all, "This kind of problem keeps returning, so it counts as ended only after "+age(endDelay(returns))+" without it.")
 		}
 		paragraphs = append(paragraphs, lines(all...))
 	}
@@ -116,7 +119,7 @@ func (o origin) atSite(text string) string {
 		if peer, found := lists.Find(o.sites, func(p overview.PoolPeer) bool { return at.URL != "" && p.URL == at.URL }); found {
 			return hints.Place{Site: peer.Site}.Flags() // its address is of no use without a key
 		}
-		if at != (hints.Place{}) {
+		if at != (hints.Place{}) && at != (hints.Place{URL: o.url}) {
 			return ""
 		}
 		return hints.Place{Site: o.site}.Flags()

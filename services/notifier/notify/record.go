@@ -145,7 +145,7 @@ func (r record) opened(f finding, v *view) []entry {
 	names := f.directories()
 	e := entry{
 		key: f.key, What: f.causes[0].What, Message: fmt.Sprintf("%.*s", textRunesMax, f.causes[0].Message),
-		Directories: names[:min(len(names), directoriesMax)], Began: v.at.Add(-v.held[f.key]), Unsent: true,
+		Directories: names[:min(len(names), directoriesMax)], Began: v.at.Add(-v.unbroken[f.key]), Unsent: true,
 	}
 	if f.critical() {
 		e.Critical = len(names)
@@ -155,7 +155,9 @@ func (r record) opened(f finding, v *view) []entry {
 		return append(r.Entries, e)
 	}
 	if old := r.Entries[i]; old.isOpen() {
-		e.Began, e.Returns = old.Began, old.Returns
+		if e.Returns = old.Returns; slices.ContainsFunc(old.Directories, func(name string) bool { return slices.Contains(names, name) }) {
+			e.Began = old.Began
+		}
 	} else if !hasPassed(endedRetention, old.Ended, v.at) {
 		e.Returns = old.Returns + 1
 	}

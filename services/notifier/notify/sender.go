@@ -29,8 +29,8 @@ const (
 	retryMax   = 2 * time.Minute
 )
 
-// site is what a sender asks of its site.
-type site interface {
+// queries are what a sender asks of its site.
+type queries interface {
 	// records returns the answers of the notifiers that can be reached.
 	records(context.Context) []api.NodeReceivers
 	// directories returns nil if it fails.
@@ -48,7 +48,7 @@ type peer struct {
 type sender struct {
 	receiver.Receiver
 	origin
-	of      site
+	of      queries
 	log     *slog.Logger
 	file    string
 	started int64

@@ -47,7 +47,7 @@ func (f *fakeSite) kill(node string) {
 }
 
 func (f *fakeSite) restart(node string) {
-	s := &sender{origin: origin{site: "east", node: node}, of: f, log: slog.New(slog.DiscardHandler), file: filepath.Join(f.folder, node), started: f.now.UnixNano()}
+	s := &sender{origin: origin{site: "east", node: node, url: "tls://127.0.0.1:1"}, of: f, log: slog.New(slog.DiscardHandler), file: filepath.Join(f.folder, node), started: f.now.UnixNano()}
 	s.Send = func(_ context.Context, m receiver.Message) error {
 		if slices.Contains(f.cutOff, node) {
 			return errors.New("refused")
@@ -70,7 +70,7 @@ func (f *fakeSite) records(context.Context) []api.NodeReceivers {
 
 // snapshot is a site whose records were fetched before any node acted, as when all assess it at the same moment.
 type snapshot struct {
-	site
+	queries
 	nodes []api.NodeReceivers
 }
 
@@ -100,7 +100,7 @@ func (f *fakeSite) expect(patterns ...string) {
 }
 
 func unheard() overview.Warning {
-	return overview.Warn(condition.ReplicaUnheard, "site west", "is silent", "tidemark mirror peer list vms")
+	return overview.Warn(condition.ReplicaUnheard, "site west", "is silent", "tidemark --nats-url tls://127.0.0.1:1 mirror peer list vms")
 }
 
 func inDirectories(c condition.Name, n int) (all []overview.Warning) {
@@ -221,6 +221,14 @@ func TestACriticalCauseThatMovesToAnotherDirectoryIsTold(t *testing.T) {
 		f.pass(2*time.Hour, w)
 		f.expect(w.Directory)
 	}
+}
+
+func TestACauseIsNotDatedByAnEarlierOne(t *testing.T) {
+	f, syncs := newSite(t, "n1"), inDirectories(condition.CopySyncing, 2)
+	f.pass(time.Hour, syncs[0])
+	f.pass(4 * time.Minute)
+	f.pass(2*time.Minute, syncs[1], unheard())
+	f.expect("WARNING since 2027-01-04 01:05 UTC\nvms/g1")
 }
 
 func TestMessagesNeedNoDisk(t *testing.T) {

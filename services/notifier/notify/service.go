@@ -13,6 +13,7 @@ import (
 
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
@@ -31,10 +32,10 @@ type Config struct{ Receivers, Heartbeats []receiver.Receiver }
 
 // Deps are the dependencies of the service.
 type Deps struct {
-	Conn             *nats.Conn
-	Site, Node, Data string
-	Log              *slog.Logger
-	Config           Config
+	Conn   *nats.Conn
+	Node   site.Node
+	Log    *slog.Logger
+	Config Config
 	// Timeout bounds one attempt to send.
 	Timeout time.Duration
 }
@@ -60,8 +61,8 @@ func New(d Deps) *Service {
 	s := &Service{deps: d, started: time.Now().UnixNano()}
 	for _, r := range d.Config.Receivers {
 		w := &sender{
-			Receiver: withTimeout(r, d.Timeout), origin: origin{site: d.Site, node: d.Node}, of: connection{d.Conn},
-			log: d.Log.With("receiver", r.Name), file: filepath.Join(d.Data, recordsFolder, r.ID), started: s.started,
+			Receiver: withTimeout(r, d.Timeout), origin: origin{site: d.Node.Site.Name, node: d.Node.Name, url: d.Node.URL}, of: connection{d.Conn},
+			log: d.Log.With("receiver", r.Name), file: filepath.Join(d.Node.Data, recordsFolder, r.ID), started: s.started,
 		}
 		w.load()
 		s.workers = append(s.workers, w)
@@ -132,7 +133,7 @@ func (s *Service) drive(ctx context.Context, w worker, tests <-chan chan<- api.R
 			w.step(ctx, *s.last.Load())
 		case reply := <-tests:
 			result := w.test(ctx, *s.last.Load())
-			result.Node = s.deps.Node
+			result.Node = s.deps.Node.Name
 			reply <- result
 		case <-ctx.Done():
 			return
@@ -142,7 +143,7 @@ func (s *Service) drive(ctx context.Context, w worker, tests <-chan chan<- api.R
 
 func (s *Service) list(_ context.Context, request api.NotifyListRequest) (api.NodeReceivers, error) {
 	receivers := lists.Map(s.workers, func(w worker) api.Receiver { return w.describe(request.Records) })
-	return api.NodeReceivers{Node: s.deps.Node, Started: s.started, Receivers: receivers}, nil
+	return api.NodeReceivers{Node: s.deps.Node.Name, Started: s.started, Receivers: receivers}, nil
 }
 
 func (s *Service) warnings() []overview.Warning {
@@ -156,7 +157,7 @@ func resultOf(err error) api.ReceiverTest {
 	return api.ReceiverTest{Sent: true}
 }
 
-// connection implements site.
+// connection implements queries.
 type connection struct{ nc *nats.Conn }
 
 func (c connection) records(ctx context.Context) []api.NodeReceivers {

@@ -81,6 +81,8 @@ type view struct {
 	// held grows while a cause is found, and shrinks half as fast while it is not. So a cause that holds most of the time
 	// is told, even if it never lasts long.
 	held map[key]time.Duration
+	// unbroken has the time for which each finding has held without a break.
+	unbroken map[key]time.Duration
 	// absent has the time for which each open entry has provably not held.
 	absent map[key]time.Duration
 	// spread has the directories in which each open entry was last found.
@@ -95,7 +97,7 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	}
 	v.at, v.watched = a.At, v.watched+step
 	v.find(a)
-	held := map[key]time.Duration{}
+	held, unbroken := map[key]time.Duration{}, map[key]time.Duration{}
 	for k, before := range v.held {
 		if before > step/2 {
 			held[k] = before - step/2
@@ -103,7 +105,7 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	}
 	absent, spread := map[key]time.Duration{}, map[key][]string{}
 	for _, f := range v.findings {
-		spread[f.key] = f.directories()
+		spread[f.key], unbroken[f.key] = f.directories(), v.unbroken[f.key]+step
 		held[f.key] = min(v.held[f.key]+step, f.delay())
 	}
 	for _, e := range entries {
@@ -114,7 +116,7 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 			absent[e.key] = v.absent[e.key] + step
 		}
 	}
-	v.held, v.absent, v.spread = held, absent, spread
+	v.held, v.unbroken, v.absent, v.spread = held, unbroken, absent, spread
 }
 
 // find sets the findings. The receiver learns of its own failure from the summary. The error of a heartbeat that is held
