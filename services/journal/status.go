@@ -305,6 +305,7 @@ type replicaStats struct {
 	current       bool            // it lacked nothing at the last check
 	datedFor      events.Position // the commit position for which oldestMissing was read from the journal
 	alarmed       bool            // its lag has reached half of the limit
+	lacked        headSamples
 }
 
 // classify returns the status of a follower of a journal that ends at head.
@@ -344,7 +345,7 @@ func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
 
 // lag returns an upper bound for the age of the oldest entry that a follower lacks.
 func (v replicaStats) lag(f events.PositionCommitted, now time.Time) time.Duration {
-	return max(0, min(now.Sub(v.oldestMissing), now.Sub(f.Mark.Time.Time())))
+	return max(v.lacked.age(f.Mark.Position, now), min(now.Sub(v.oldestMissing), now.Sub(f.Mark.Time.Time())))
 }
 
 // roster has the stats of a journal's followers, by name. [lagMonitor] updates it. It is not persisted: no decision
@@ -416,7 +417,7 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 				v.oldestMissing = next.Ends().Time.Time()
 			}
 		}
-		v.alarmed = c.alarmed[f.Client]
+		v.alarmed, v.lacked = c.alarmed[f.Client], v.lacked.with(head.Position, now).after(f.Mark.Position)
 		all[f.Client] = v.seenAt(c.Heads.Journal().LastSeen(f.Client))
 	}
 	c.roster.replace(all)
