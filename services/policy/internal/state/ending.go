@@ -84,10 +84,10 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 	switch {
 	case d == nil || !d.mayEnd() || d.Name != o.Offer.Name || s.identityOf(d) != o.History || o.End == nil:
 		return nil, nil
+	case d.HasEnded() && d.Settings.Ended.Kept && len(o.Primaries()) > 0:
+		// It stays as it is, and raises no warning. So it must make way as for a new directory, or that would go unprotected.
 	case d.HasEnded() && o.isRevived():
-		if !d.Settings.Ended.Kept { // a kept copy stays as it is, and makes way as for a new directory
-			return d.WithEnd(events.DirectoryEnd{}, now), nil
-		}
+		return d.WithEnd(events.DirectoryEnd{}, now), nil
 	case o.Offer.hasPrimary(o.History), !d.HasEnded() && (s.primaryMayLive(o, listings) || o.isApplying(d.Settings)):
 		return nil, nil
 	case o.Host.Empty && s.mayFree(d, now):

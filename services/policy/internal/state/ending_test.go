@@ -41,7 +41,7 @@ func TestDecideEnd(t *testing.T) {
 		{"revived", []events.Fact{ended}, claims(2, events.TagForced), "directory_configured"},
 		{"revived, and kept", []events.Fact{kept}, claims(2, events.TagForced), "directory_renamed"},
 		{"a replaced primary returns", []events.Fact{ended}, claims(1, events.TagOpened), ""},
-		{"a replaced primary returns, and kept", []events.Fact{kept}, claims(1, events.TagOpened), ""},
+		{"a replaced primary returns, and kept", []events.Fact{kept}, claims(1, events.TagOpened), "directory_renamed"},
 		{"an older copy is promoted", []events.Fact{ended}, claims(1, events.TagForced), ""},
 		{"its primary is restored from a backup", []events.Fact{ended}, claims(2, events.TagOpened), ""},
 		{"empty, and an older node", []events.Fact{old}, empty, "directory_configured"},
