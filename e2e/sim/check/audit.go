@@ -112,7 +112,15 @@ func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image) {
 		c.demandKnown(im, content, "the copy at "+at.Name)
 		// While there is a fault, a site may have no way to learn of another primary.
 		mayNotKnow := im.directory.contested && !c.calmSince(st.asked)
-		if age := st.ageOf(im, content); age > seconds(lag)+silenceTolerance && !mayNotKnow {
+		age := st.ageOf(im, content)
+		for _, node := range at.RunningNodes() { // during a fault, the first node may not know yet that another has taken over
+			if age > seconds(lag)+silenceTolerance && len(at.Nodes) > 1 && !c.calmSince(st.asked) {
+				if other, err := read(node, world.NBD, im.name); err == nil {
+					age = min(age, st.ageOf(im, other))
+				}
+			}
+		}
+		if age > seconds(lag)+silenceTolerance && !mayNotKnow {
 			c.fail(staleReplica, "%s says OK and a lag of %.0fs, but %s at %s lacks the writes of %s",
 				st.site.Name, lag, im.name, at.Name, age)
 		}
