@@ -199,6 +199,20 @@ func (m *Move) observe(ctx context.Context) error {
 	return m.observeNamesakes(ctx)
 }
 
+// checkQuorum fails a dry run at a site without a quorum, whose nodes answer with what they knew last. A real run waits for
+// the quorum.
+func (m *Move) checkQuorum(ctx context.Context) error {
+	if !m.DryRun {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
+	defer cancel()
+	if site, _ := api.SiteInfo.Call(ctx, m.Here, api.Nothing{}); site.NoQuorum { // observe reports a site that does not answer
+		return fault.New(fault.NoQuorum, "this site has no quorum, so it can promote nothing: see `%s`", hints.Command("status"))
+	}
+	return nil
+}
+
 // observeMirroring finds the sites at which mirroring of the pool is off. A forced move needs none.
 func (m *Move) observeMirroring(ctx context.Context) {
 	if m.Force {

@@ -34,6 +34,9 @@ func (p Plan) Refused() bool { return p.Err != nil && !p.Urgent }
 
 // Check looks at the sites until it knows each directory's step. It changes nothing.
 func (m *Move) Check(ctx context.Context) (Plan, error) {
+	if err := m.checkQuorum(ctx); err != nil {
+		return Plan{}, err
+	}
 	m.observeMirroring(ctx)
 	if err := m.lookUntilKnown(ctx); err != nil {
 		return Plan{}, err
