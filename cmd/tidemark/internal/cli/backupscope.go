@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +19,7 @@ import (
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
 )
 
@@ -117,7 +120,30 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 	if err != nil {
 		return err
 	}
-	return checkRoom(planned, overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks)
+	disks := overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks
+	if err := checkRoom(planned, disks); err != nil || len(planned) == 0 || b.Conn().ConnectedClusterName() == "" {
+		return err
+	}
+	if site.NoQuorum {
+		return fault.New(fault.NoQuorum, "this site has no quorum, so it can restore nothing: see `%s`", hints.Command("status"))
+	}
+	if !slices.ContainsFunc(planned, func(d *admin.DirectoryRestore) bool { return d.State == admin.RestorePlanned }) {
+		return nil
+	}
+	if lacks, _ := b.LacksServer(ctx, len(disks)); lacks { // an unknown answer refuses nothing
+		return fault.New(fault.NotReady, "this cluster cannot create a journal: start the node that is away, or replace it")
+	}
+	return checkNodesHaveRoom(disks)
+}
+
+// checkNodesHaveRoom fails if full disks leave a cluster too few nodes for a new journal.
+func checkNodesHaveRoom(disks map[string]api.Disk) error {
+	const copies = 3 // the fewest of a replicated journal
+	full := slices.DeleteFunc(slices.Sorted(maps.Keys(disks)), func(node string) bool { return disks[node].FreeBytes > disks[node].ReserveBytes })
+	if len(full) > 0 && len(disks)-len(full) < copies {
+		return fault.New(fault.NoSpace, "a new journal needs %d nodes with room, and the disk of %s is full: see `%s`", copies, full[0], hints.Command("df"))
+	}
+	return nil
 }
 
 func checkRoom(planned []*admin.DirectoryRestore, disks map[string]api.Disk) error {
