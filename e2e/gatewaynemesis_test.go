@@ -27,7 +27,7 @@ func TestGatewayNemesis(t *testing.T) {
 	sitetest.ProductionTimeouts(t)
 	for name, stage := range map[string]func(*ordeal) faults{
 		"one node": (*ordeal).oneNode, "links": (*ordeal).badLinks, "cluster": (*ordeal).threeNodes,
-		"two sites": (*ordeal).twoSites, "power": (*ordeal).powerCuts,
+		"two sites": (*ordeal).twoSites, "power": (*ordeal).powerCuts, "in site": (*ordeal).inSite,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

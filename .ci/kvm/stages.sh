@@ -1,7 +1,7 @@
 # The stages, in their order. The first two make new hosts. Unless its comment says otherwise, each of the others finds the
 # guests running at east and leaves them so, and can be repeated. A guest pauses at errors only from its first start after
 # `guest protect`, so the reboot comes before all faults.
-STAGES=(upgrade guide messages reboot_without_dns killed_gateway removal redefined full_disk outage rollback
+STAGES=(upgrade guide messages reboot_without_dns killed_gateway killed_site removal redefined full_disk outage rollback
 	east_lost east_returns way_back planned_move paused_fail_over)
 
 RELEASE=50c68b26b8ff332b3eb8714e13dd1b000eec13ad # 0.4.0
@@ -50,6 +50,7 @@ stage_upgrade() {
 	for guest in "${GUESTS[@]}"; do prints east "virsh dumpxml --inactive $guest" "error_policy='stop'"; done
 	stage_reboot_without_dns
 	stage_killed_gateway
+	on east 'test ! -e /var/lib/tidemark-gateway/site.sock' # the gateway has stayed in its own process
 }
 
 stage_guide() {
@@ -80,6 +81,17 @@ stage_messages() {
 stage_killed_gateway() {
 	without_reboot on east 'systemctl kill --signal KILL tidemark-gateway'
 	without_reboot on east 'systemctl restart tidemark-gateway'
+	await_ok
+}
+
+gateway_runs() { prints east 'systemctl show --value --property StatusText tidemark-gateway' "^in $1"; }
+
+stage_killed_site() {
+	gateway_runs "the site"
+	without_reboot on east 'systemctl kill --signal KILL tidemark-site@east'
+	eventually gateway_runs "the site"
+	without_reboot on east 'systemctl restart tidemark-site@east'
+	eventually gateway_runs "the site"
 	await_ok
 }
 

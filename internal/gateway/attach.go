@@ -188,7 +188,7 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 			reply, err = api.ClientAttach.Call(answered, owner, req)
 			return err
 		}
-		conn, err = transport.Dial(answered, c.nc, func(inbox string) (_ transport.Offer, err error) {
+		conn, err = l.dialer.Dial(answered, c.nc, func(inbox string) (_ transport.Offer, err error) {
 			req.Inbox = inbox
 			reply, err = api.ClientAttach.Call(answered, owner, req)
 			return reply.Offer, err

@@ -31,6 +31,7 @@ import (
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/deviceproto"
+	"tidemark/internal/proto/transport"
 )
 
 // TimeoutDefault is the default for how long a request waits for an owner.
@@ -68,15 +69,21 @@ type Config struct {
 	FS      vfs.FS        // nil: the operating system's
 	Budget  memory.Budget // zero if memory is not limited
 	Freezer freezer.Func  // freezes the users of images on this host; nil if nothing does
+	// InSite is set if the client runs in the process of a site, whose owners it then reaches through memory.
+	InSite bool
+	// Separate keeps a gateway out of its site's process, and reports whether it is outside already. It is nil for one that
+	// never runs there.
+	Separate func(why string) bool
 }
 
 // Client reads and writes images through their owners, under an identity that survives restarts.
 type Client struct {
 	clientEnv
-	ctx     context.Context //nolint:containedctx // of its links, which outlast the calls that start them
-	stop    context.CancelCauseFunc
-	lock    io.Closer
-	running sync.WaitGroup
+	ctx      context.Context //nolint:containedctx // of its links, which outlast the calls that start them
+	stop     context.CancelCauseFunc
+	lock     io.Closer
+	separate func(why string) bool // see [Config]
+	running  sync.WaitGroup
 	// beginning has a *context.CancelFunc for each mapping that is being begun, by id.
 	beginning sync.Map
 
@@ -86,7 +93,7 @@ type Client struct {
 
 // Open starts a client, which at once begins to deliver its pending writes. No site has to be reachable.
 func Open(cfg Config) (_ *Client, err error) {
-	c := &Client{links: map[events.DirectoryName]*link{}}
+	c := &Client{separate: cfg.Separate, links: map[events.DirectoryName]*link{}}
 	if c.clientEnv, err = cfg.env(); err != nil {
 		return nil, err
 	}
@@ -138,7 +145,7 @@ func (cfg Config) env() (c clientEnv, err error) {
 		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
 		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback, budget: cfg.Budget, runningLinks: new(atomic.Int32),
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), refusalsChanged: new(wait.Signal),
-		boot: cmp.Or(cfg.Boot, thisBoot()), freezer: cfg.Freezer,
+		boot: cmp.Or(cfg.Boot, thisBoot()), freezer: cfg.Freezer, dialer: transport.Dialer{Memory: cfg.InSite},
 	}
 	if err := cfg.Check(); err != nil {
 		return c, err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"time"
 
 	"tidemark/events"
@@ -48,7 +49,11 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 // serveHelper returns a session, which has its own reply, or else may fill reply.
 func (c *Client) serveHelper(ctx context.Context, request []byte, reply *deviceproto.Reply) (*deviceSession, error) {
 	var req deviceproto.Request
-	if err := json.Unmarshal(request, &req); err != nil || req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers || len(req.ID) > deviceproto.IDMax {
+	err := json.Unmarshal(request, &req)
+	if leaving := c.separateFor(req); leaving != nil || req.Verb == deviceproto.Separate {
+		return nil, leaving
+	}
+	if err != nil || req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
 	name, err := events.ParseImage(req.Image)
@@ -86,6 +91,23 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		return nil, c.unmap(ctx, name.DirectoryName, req.ID)
 	}
 	return nil, fault.New(fault.Usage, "this gateway has no request %.20q for devices: upgrade it", req.Verb)
+}
+
+// separateFor keeps the gateway out of its site's process if a request needs that. It fails while the gateway is there.
+func (c *Client) separateFor(req deviceproto.Request) error {
+	var why string
+	switch {
+	case req.Verb == deviceproto.Separate && c.separate == nil:
+		return fault.New(fault.Usage, "this gateway never runs in a site's process")
+	case req.Verb == deviceproto.Separate:
+		why = fmt.Sprintf("a restart of the site would give the guest %.64q I/O errors", req.Guest)
+	case (req.Verb == deviceproto.Map || req.Verb == deviceproto.Resume) && !req.ReadOnly:
+		why = "it serves a writable block device" // which needs package ioflusher, and the site lacks the capability
+	}
+	if why == "" || c.separate == nil || c.separate(why) {
+		return nil
+	}
+	return fault.New(fault.NotReady, "the gateway is leaving the site's process")
 }
 
 // inspect is [deviceproto.Inspect].

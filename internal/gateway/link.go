@@ -40,6 +40,7 @@ type clientEnv struct {
 	sites     []*site
 	timeout   time.Duration
 	writeback bool
+	dialer    transport.Dialer
 	fs        vfs.FS
 	data      string
 	boot      string

@@ -137,6 +137,9 @@ type source struct {
 	Host     struct {
 		Socket string `xml:"socket,attr"`
 	} `xml:"host"`
+	Reconnect struct {
+		Delay int `xml:"delay,attr"`
+	} `xml:"reconnect"`
 }
 
 // location names a source in the same way whether its domain runs or not.

@@ -49,6 +49,11 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
+	if h.domain.failsAtRestart() {
+		if _, err := separateGateway(ctx, h.ask, h.domain.label().Gateway, h.domain.Name); err != nil {
+			return err
+		}
+	}
 	for _, image := range h.domain.devices() {
 		if h.stage() == arriving {
 			return fault.New(fault.Busy, "%s uses mapped devices, and cannot migrate while it runs: see --attach of `guest protect`", h.domain.Name)

@@ -84,6 +84,9 @@ func (p *protector) protect(ctx context.Context) error {
 	if err := p.checkSpace(ctx, v, targets); err != nil {
 		return err
 	}
+	if len(targets) > 0 && v.state.Active() && p.Attach == NBD && !p.version.ReconnectsNBD() {
+		p.separateGateway(ctx)
+	}
 	if err := p.moveAll(ctx, v, targets, p); err != nil {
 		return err
 	}
@@ -107,6 +110,21 @@ func (p *protector) protect(ctx context.Context) error {
 		p.result.Warnings = append(p.result.Warnings, v.unpaused(p.holds, p.Attach == Device || p.version.ReconnectsNBD())...)
 	}
 	return err
+}
+
+// separateGateway protects a running guest, which keeps its error policy, from restarts of the site.
+func (p *protector) separateGateway(ctx context.Context) {
+	const risk = "if the gateway runs in its site's process, a restart of the site is also one of the gateway"
+	if !p.Host.Conn.Local() {
+		p.warnf(risk)
+		return
+	}
+	switch separated, err := guest.SeparateGateway(ctx, p.Host.Gateway, p.Domain); {
+	case err != nil:
+		p.warnf(risk+" (%v)", err)
+	case separated:
+		p.warnf("for this guest, the gateway stays in its own process, which is slower: restart the gateway once all protected guests were shut down and started")
+	}
 }
 
 func (p *protector) String() string { return p.Directory.String() }

@@ -41,6 +41,9 @@ const (
 	// Arrive announces a live migration of the guest with that ID. If its source has a claim on the image at this gateway,
 	// the processes that have the image open now may write to it, which ends that claim.
 	Arrive Verb = "arrive"
+	// Separate keeps a gateway out of its site's process until its next start. While the gateway is leaving, the request
+	// fails with NotReady, or its connection ends. A gateway that never runs there refuses it.
+	Separate Verb = "separate"
 )
 
 // Ended is the code of the error that says that a mapping has ended for good.
@@ -64,6 +67,8 @@ type Request struct {
 	Process int `json:"process,omitempty"`
 	// Found is set in a Claim that a gateway of release 0.4.0 had refused. It is the [Reply.Version] of that moment.
 	Found string `json:"found,omitempty"`
+	// Guest names the guest that needs a Separate.
+	Guest string `json:"guest,omitempty"`
 }
 
 // Identity identifies an image. Its name can pass to another.

@@ -3,9 +3,10 @@
 //
 // The owner makes an [Offer] in its reply to a NATS request, so NATS permissions decide which clients can connect. A
 // connection runs over NATS (nats.go). A client that is connected directly to the owner's NATS server on the same
-// machine gets a unix socket instead (offer.go), which spares each request two trips through that server.
+// machine gets a unix socket instead (offer.go), which spares each request two trips through that server. A
+// gateway in the owner's process exchanges buffers with it (memory.go).
 //
-// On both, a frame is its length in 4 bytes and then its bytes. An empty frame is a heartbeat.
+// On each, a frame is its length in 4 bytes and then its bytes. An empty frame is a heartbeat.
 package transport
 
 import (
@@ -50,6 +51,8 @@ var (
 // Conn is one end of a connection. One goroutine reads. Any goroutine may send, and sending never waits for the other
 // end.
 type Conn struct {
+	peer *Conn // the other end if it is in this process; there is no stream then
+
 	stream io.ReadWriteCloser
 	reader io.Reader
 	writer *sockio.Writer // belongs to writeLoop while writing is set, and is else guarded by mu
@@ -99,7 +102,7 @@ func (c *Conn) Put(build func([]byte) []byte) {
 func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if alone && !c.writing && len(c.out) > 0 {
+	if alone && c.peer == nil && !c.writing && len(c.out) > 0 {
 		c.out, c.sent = c.out[:copy(c.out, c.writer.Send(c.out))], true
 	}
 	if len(c.out) > 0 {
@@ -233,6 +236,9 @@ func (c *Conn) peekFrame() (need int, whole bool) {
 
 // fill reads once from the stream. It first grows the buffer if a frame of need bytes or the load requires it.
 func (c *Conn) fill(need int) error {
+	if c.peer != nil {
+		return c.takeFromPeer()
+	}
 	rest := c.in[c.from:c.to]
 	if full := c.to == len(c.in); need > len(c.in) || full && len(c.in) < readMax {
 		c.in = make([]byte, max(need, min(2*len(c.in), readMax)))
@@ -266,9 +272,14 @@ func (c *Conn) Break(why error) error {
 }
 
 func (c *Conn) breakLocked(why error) {
-	if c.err == nil {
-		c.err, c.out = why, nil
-		close(c.done)
+	if c.err != nil {
+		return
+	}
+	c.err, c.out = why, nil
+	close(c.done)
+	if c.peer != nil {
+		go c.peer.Break(io.EOF) //nolint:errcheck // the peer's lock must not be taken under this one
+	} else {
 		go c.stream.Close() // it may block on a dead link, and nothing depends on it
 	}
 }

@@ -25,22 +25,24 @@ type Offer struct {
 type Offered struct {
 	Offer
 	stream   *natsStream
+	inMemory chan *Conn
 	listener net.Listener // nil: there is no socket
 }
 
 // Make offers a connection, at a subject below prefix, to a client that listens at inbox. via is the URL of the owner's
 // NATS server, or several separated by commas. The caller must then call [Offered.Accept].
 func Make(ctx context.Context, nc *nats.Conn, prefix, inbox, via string) (*Offered, error) {
-	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}}
+	o := &Offered{Offer: Offer{Subject: prefix + rand.Text()}, inMemory: make(chan *Conn, 1)}
 	var err error
 	if o.stream, err = subscribe(nc, o.Subject, inbox); err != nil {
 		return nil, err
 	}
+	offers.Store(o.Subject, o.inMemory)
 	o.Socket, o.listener = listen(ctx, via)
 	return o, nil
 }
 
-// Accept waits for the client to connect over NATS or the socket, until ctx ends.
+// Accept waits for the client to connect, until ctx ends.
 func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -48,8 +50,13 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 	if o.listener != nil {
 		go o.Socket.accept(ctx, o.listener, sockets)
 	}
+	defer o.withdraw()
 	var err error
 	select {
+	case conn := <-o.inMemory:
+		o.inMemory = nil
+		o.stream.abandon()
+		return conn, nil
 	case socket := <-sockets:
 		o.stream.abandon()
 		return newConn(socket), nil
@@ -66,6 +73,18 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 
 // Dial opens a connection. request sends the inbox to the owner, and returns the owner's offer.
 func Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer, error)) (*Conn, error) {
+	return Dialer{}.Dial(ctx, nc, request)
+}
+
+// Dialer has the options of [Dial].
+type Dialer struct {
+	// Memory allows a connection through memory. It is not the default, because tests put faulty links between the clients
+	// and owners of one process.
+	Memory bool
+}
+
+// Dial is [Dial] with options.
+func (d Dialer) Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer, error)) (*Conn, error) {
 	stream, err := subscribe(nc, nc.NewInbox(), "")
 	if err != nil {
 		return nil, err
@@ -74,6 +93,12 @@ func Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer,
 	if err != nil {
 		stream.abandon()
 		return nil, err
+	}
+	if d.Memory {
+		if conn := dialMemory(offer.Subject); conn != nil {
+			stream.abandon()
+			return conn, nil
+		}
 	}
 	if socket := offer.Socket.dial(ctx, nc.ConnectedAddr()); socket != nil {
 		stream.abandon()

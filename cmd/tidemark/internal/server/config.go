@@ -82,6 +82,7 @@ type Config struct {
 	notify           notifyFlags
 	backups          backupFlags
 	freezer          freezerSocket
+	hostGateway      string
 	insecure         bool
 	newSite          bool
 }
@@ -111,6 +112,7 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	cfg.notify.register(f)
 	cfg.backups.register(f)
 	cfg.freezer.register(f)
+	f.StringVar(&cfg.hostGateway, "host-gateway", "", "data `folder` of this host's 'gateway --in-site', which then runs in this process")
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
@@ -124,7 +126,7 @@ func (cfg *Config) Validate(flags *pflag.FlagSet) error {
 	if err := cfg.checkUsed(flags); err != nil {
 		return err
 	}
-	return cfg.checkFiles()
+	return cmp.Or(checkSiteSocket("host-gateway", cfg.hostGateway), cfg.checkFiles())
 }
 
 // check validates the flags' values, and fills in defaults such as the node's name.
@@ -307,7 +309,7 @@ func flagNeeds() []flagNeed {
 		{[]string{"notify", "heartbeat"}, func(cfg *Config) bool { return cfg.serves(serviceNotifier) }, "this process does not run the notifier: give it to the one that does"},
 		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
 		{
-			[]string{"journal-", "freezer"},
+			[]string{"journal-", "freezer", "host-gateway"},
 			func(cfg *Config) bool { return cfg.serves(serviceJournal) },
 			"this process does not run the journal service: give it to the one that does",
 		},

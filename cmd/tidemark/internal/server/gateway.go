@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/base/ioflusher"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/base/sockio"
+	"tidemark/internal/daemon/insite"
 	"tidemark/internal/daemon/memorylimit"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
@@ -49,11 +50,12 @@ type Gateway struct {
 	nbdTLS                   tlsFlags
 	http                     gatewayHTTP
 	freezer                  freezerSocket
-	insecure                 bool
+	insecure, inSite         bool
 
 	// Validate sets these.
 	client         gateway.Config
 	logLevel       slog.Level
+	settings       insite.Settings
 	nbdCertificate *certificate.Certificate // nil: none
 }
 
@@ -69,6 +71,7 @@ func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	cfg.nbdTLS.register(f, listenerNBD)
 	cfg.http.register(f)
 	cfg.freezer.register(f)
+	f.BoolVar(&cfg.inSite, "in-site", false, "run in the process of this host's 'serve --host-gateway', which is faster; its restart then disconnects the clients")
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without a token or TLS")
 }
 
@@ -91,6 +94,9 @@ func (cfg *Gateway) Validate(flags *pflag.FlagSet) (err error) {
 		return err
 	}
 	err = cmp.Or(cfg.client.Check(), cfg.nbdTLS.check())
+	if cfg.inSite {
+		cfg.settings, err = cfg.settingsForSite(flags), cmp.Or(err, checkSiteSocket("in-site", cfg.data))
+	}
 	for _, address := range cfg.nbd {
 		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
 	}
@@ -148,7 +154,23 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	if err != nil {
 		return err
 	}
-	cfg.client.Log, cfg.client.Budget = log, guard.Budget()
+	stay := insite.Stay{Ready: func(line string) error {
+		if _, err := fmt.Fprintln(out, line); err != nil {
+			return fmt.Errorf("print the ready line: %w", err)
+		}
+		notifyReady(log)
+		return nil
+	}}
+	serve := func(ctx context.Context, stay insite.Stay) error { return cfg.serve(ctx, timeouts, log, guard, stay) }
+	if cfg.inSite {
+		return cfg.offerToSite(ctx, timeouts, log, stay, serve)
+	}
+	return serve(ctx, stay)
+}
+
+// serve runs the gateway in this process until ctx ends. It opens the NBD sockets unless stay has them.
+func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, guard *memory.Guard, stay insite.Stay) error {
+	cfg.client.Log, cfg.client.Budget, cfg.client.Separate = log, guard.Budget(), stay.Separate
 	cfg.client.Freezer = freezer.At(string(cfg.freezer), cfg.data)
 	client, err := gateway.Open(cfg.client)
 	if err != nil {
@@ -162,15 +184,17 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	if web != nil {
 		defer func() { _ = web.Close() }() // its server has closed it, unless the start fails
 	}
-	listeners, err := cfg.listen(ctx)
-	if err != nil {
-		return err
+	listeners := stay.Listeners
+	if listeners == nil {
+		if listeners, err = cfg.listen(ctx); err != nil {
+			return err
+		}
 	}
 	metrics := telemetry.NewRegistry(Version().Version)
 	metrics.MustRegister(client.Collector())
 	server := nbd.New(nbd.Config{
 		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics, TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
-		Private: serveHelpers(client, log),
+		Private: cfg.serveHelpers(client, log),
 		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor
@@ -192,15 +216,14 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 		line += " http=" + web.Addr().String()
 		actors = append(actors, actor{"HTTP", func(ctx context.Context) error { return cfg.http.serve(ctx, web, client, metrics, log) }, timeouts.OtherStop})
 	}
-	if _, err := fmt.Fprintln(out, line); err != nil {
-		return fmt.Errorf("print the ready line: %w", err)
+	if err := stay.Ready(line); err != nil {
+		return err
 	}
-	notifyReady(log)
 	return runActors(ctx, log, actors)
 }
 
 // serveHelpers answers the helpers of block devices. The first one makes the gateway a part of a device's path.
-func serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context, []byte) ([]byte, nbd.Device) {
+func (cfg *Gateway) serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context, []byte) ([]byte, nbd.Device) {
 	mark := sync.OnceFunc(func() {
 		if err := ioflusher.Set(); err != nil {
 			log.Warn(ioflusher.Warning, "error", err) //nolint:sloglint // a constant of another package
@@ -208,7 +231,7 @@ func serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context
 	})
 	return func(ctx context.Context, request []byte) ([]byte, nbd.Device) {
 		reply, device := client.ServeHelper(ctx, request)
-		if device != nil {
+		if device != nil && !cfg.client.InSite { // which serves only read-only devices
 			mark()
 		}
 		return reply, device

@@ -110,6 +110,7 @@ type process struct {
 
 	primariesReady  chan struct{} // closed when the wait for the node's primaries has ended
 	replicasReady   chan struct{} // closed when the wait for its replicas has ended
+	gatewaySettled  chan struct{} // closed when the gateway of --host-gateway runs here, or is found not to
 	stopLogRequests func()        // stops serving requests about the embedded server
 
 	localURL  string   // with --listen, where this host's commands connect; empty if they cannot
@@ -352,6 +353,10 @@ func (p *process) natsURL() string {
 // actors lists the parts in the order in which they are stopped.
 func (p *process) actors(out io.Writer) []actor {
 	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.Timeouts.OtherStop}}
+	if p.cfg.hostGateway != "" {
+		p.gatewaySettled = make(chan struct{})
+		actors = append(actors, actor{"gateway", p.hostGateway, p.cfg.Timeouts.ServiceStop})
+	}
 	actors = append(actors, p.nbdActors...)
 	for _, s := range p.services {
 		actors = append(actors, actor{s.name, s.Run, p.cfg.Timeouts.ServiceStop})
@@ -405,6 +410,11 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 	}
 	p.awaitDirectories(ctx)
 	close(p.replicasReady)
+	if p.gatewaySettled != nil {
+		moving, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.NBDStop)
+		wait.Receive(moving, p.gatewaySettled)
+		cancel()
+	}
 	if _, err := fmt.Fprintln(out, p.readyLine()); err != nil {
 		return fmt.Errorf("print the ready line: %w", err)
 	}

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+
+	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/spf13/pflag"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/insite"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/daemon/telemetry"
+)
+
+// checkSiteSocket validates the gateway's folder that a flag uses for [insite.Socket].
+func checkSiteSocket(flag, data string) error {
+	if socket := insite.Socket(data); len(socket) > UnixPathMax {
+		return fault.New(fault.Usage, "--%s: the path of the socket %s has more than %d bytes: choose a shorter folder", flag, socket, UnixPathMax)
+	}
+	return nil
+}
+
+// settingsForSite returns the given flags, with the sites spelled out: the site's process has other variables and contexts.
+func (cfg *Gateway) settingsForSite(flags *pflag.FlagSet) insite.Settings {
+	all := insite.Settings{}
+	flags.VisitAll(func(f *pflag.Flag) {
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			all[f.Name] = list.GetSlice()
+		} else if f.Changed {
+			all[f.Name] = []string{f.Value.String()}
+		}
+	})
+	var urls, creds, cas []string
+	for _, s := range cfg.client.Sites {
+		urls, creds, cas = append(urls, s.URL), append(creds, s.Creds), append(cas, s.CA)
+	}
+	all["context"], all["nats-url"], all["creds"], all["nats-ca"] = nil, urls, creds, cas
+	return all
+}
+
+// gatewayOf is the inverse of [Gateway.settingsForSite].
+func gatewayOf(settings insite.Settings) (_ *Gateway, err error) {
+	cfg, flags := &Gateway{}, pflag.NewFlagSet("gateway", pflag.ContinueOnError)
+	cfg.Register(flags)
+	flags.VisitAll(func(f *pflag.Flag) {
+		for _, value := range settings[f.Name] {
+			err = cmp.Or(err, flags.Set(f.Name, value))
+		}
+	})
+	return cfg, cmp.Or(err, cfg.Validate(flags))
+}
+
+// offerToSite is [Gateway.Run] with --in-site.
+func (cfg *Gateway) offerToSite(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, stay insite.Stay, serve func(context.Context, insite.Stay) error) (err error) {
+	var first sync.Once
+	g := &insite.Gateway{
+		Settings: cfg.settings, Log: log, LogFile: os.Stderr, Serve: serve,
+		StartDelay: insite.StartDelay, ReturnDelay: insite.ReturnDelay, StopTimeout: timeouts.ServiceStop,
+		Status: func(where string) { _, _ = daemon.SdNotify(false, "STATUS="+where) }, // the log has it too
+		Ready: func(line string) (err error) {
+			first.Do(func() { err = stay.Ready(line) })
+			return err
+		},
+	}
+	if err := os.MkdirAll(cfg.data, 0o700); err != nil {
+		return fmt.Errorf("prepare the data folder: %w", err)
+	}
+	listeners, err := cfg.listen(ctx)
+	if err != nil {
+		return err
+	}
+	for _, l := range listeners {
+		defer l.Close()
+		socket, err := fileOf(l)
+		if err != nil {
+			return err
+		}
+		defer socket.Close()
+		g.Sockets = append(g.Sockets, socket)
+	}
+	if g.Offer, err = listen(ctx, UnixPrefix+insite.Socket(cfg.data)); err != nil {
+		return err
+	}
+	return g.Run(ctx)
+}
+
+func fileOf(l net.Listener) (*os.File, error) {
+	socket, ok := l.(interface{ File() (*os.File, error) })
+	if !ok {
+		return nil, fmt.Errorf("the listener at %s cannot be passed to a site", l.Addr())
+	}
+	return socket.File()
+}
+
+// hostGateway runs the gateway of --host-gateway whenever that offers it, until ctx ends.
+func (p *process) hostGateway(ctx context.Context) error {
+	return insite.Site{
+		Socket: insite.Socket(p.cfg.hostGateway), Log: p.log.With("part", "gateway"),
+		Settled: sync.OnceFunc(func() { close(p.gatewaySettled) }),
+		Serve: func(ctx context.Context, settings insite.Settings, log io.Writer, stay insite.Stay) error {
+			cfg, err := gatewayOf(settings)
+			if err != nil {
+				return err
+			}
+			cfg.client.InSite = true
+			return cfg.serve(ctx, p.cfg.Timeouts.Timeouts, telemetry.NewLogger(log, telemetry.LogJSON, cfg.logLevel), p.cfg.memory, stay)
+		},
+	}.Run(ctx)
+}

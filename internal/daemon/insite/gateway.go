@@ -1,0 +1,179 @@
+package insite
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// A move disconnects the gateway's clients. So it waits for a site that is about to connect: StartDelay for one that
+	// runs, and ReturnDelay for one that restarts, which systemd does 2 s after a crash.
+	StartDelay, ReturnDelay = 3 * dialInterval, 5 * time.Second
+	// After shortStaysMax stays in a row that end within shortStay, the site is taken to be in a crash loop.
+	shortStay, shortStaysMax = time.Minute, 3
+	helloTimeout             = 5 * time.Second
+)
+
+// Gateway is the side of a gateway's own process.
+type Gateway struct {
+	Offer    net.Listener // at [Socket]; Run closes it
+	Sockets  []*os.File   // that listen for NBD clients
+	Settings Settings
+	Log      *slog.Logger
+	LogFile  *os.File // where Log writes
+	// Serve runs the gateway in this process until ctx ends.
+	Serve func(context.Context, Stay) error
+	// Ready is called with the ready line of each stay, and Status with a sentence that says where the gateway runs.
+	Ready  func(line string) error
+	Status func(string)
+
+	StartDelay, ReturnDelay time.Duration
+	StopTimeout             time.Duration // for the site to stop serving
+
+	apart atomic.Pointer[string] // why it stays out of the site's process
+}
+
+// Run serves in the site's process while that is possible, and otherwise in this one, until ctx ends.
+func (g *Gateway) Run(ctx context.Context) error {
+	defer g.Offer.Close()
+	program, err := thisProgram()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	sites := make(chan *net.UnixConn)
+	go g.accept(ctx, program, sites)
+	for delay, short := g.StartDelay, 0; ; {
+		site, err := g.serveUntilSite(ctx, delay, sites)
+		if site == nil {
+			return err
+		}
+		began := time.Now()
+		if err := g.serveAt(ctx, site); err != nil || ctx.Err() != nil {
+			return err
+		}
+		// The delay also lets a killed site's lock on the folder end, which may outlast its connection.
+		if delay = g.ReturnDelay; g.apart.Load() != nil {
+			delay = 0
+		}
+		if short++; time.Since(began) >= shortStay {
+			short = 0
+		} else if short >= shortStaysMax {
+			g.separate("the site's process keeps ending")
+		}
+	}
+}
+
+// accept delivers the connections of sites that are this program.
+func (g *Gateway) accept(ctx context.Context, program string, sites chan<- *net.UnixConn) {
+	for {
+		conn, err := g.Offer.Accept()
+		site, ok := conn.(*net.UnixConn)
+		if !ok {
+			if !errors.Is(err, net.ErrClosed) {
+				g.separate(fmt.Sprint("it cannot accept the site's connection: ", err))
+			}
+			return
+		}
+		var hello message
+		err = errors.Join(site.SetReadDeadline(time.Now().Add(helloTimeout)), json.NewDecoder(site).Decode(&hello), site.SetReadDeadline(time.Time{}))
+		switch {
+		case err != nil: // such as a second gateway, which tests whether the socket is in use
+		case hello.Program != program:
+			g.separate("the site runs another version, or in another working directory")
+		default:
+			select {
+			case sites <- site:
+				continue
+			case <-ctx.Done():
+			}
+		}
+		_ = site.Close() // unused
+	}
+}
+
+// separate implements [Stay].Separate.
+func (g *Gateway) separate(why string) bool {
+	if g.apart.CompareAndSwap(nil, &why) {
+		_ = g.Offer.Close() // a site that has connected already is turned away by serveAt
+		g.Log.Warn("the gateway stays out of the site's process until it is restarted, and is slower", "why", why)
+		g.Status("in its own process until it is restarted, because " + why)
+	}
+	return true
+}
+
+// serveUntilSite returns the next site, and serves meanwhile unless that comes within delay. It returns nil when the
+// gateway has stopped or failed.
+func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites <-chan *net.UnixConn) (*net.UnixConn, error) {
+	select {
+	case site := <-sites:
+		return site, nil
+	case <-ctx.Done():
+		return nil, nil //nolint:nilnil // it has stopped
+	case <-time.After(delay):
+	}
+	if g.apart.Load() == nil {
+		g.Log.Info("the gateway runs in its own process, until a site with --host-gateway connects")
+		g.Status("in its own process, until the site connects")
+	}
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	ended := make(chan error)
+	go func() {
+		ended <- withListeners(g.Sockets, func(listeners []net.Listener) error {
+			return g.Serve(serving, Stay{Listeners: listeners, Ready: g.Ready, Separate: g.separate})
+		})
+	}()
+	for {
+		select {
+		case err := <-ended:
+			return nil, err
+		case site := <-sites:
+			if g.apart.Load() != nil {
+				_ = site.Close() // unused
+				continue
+			}
+			stop()
+			if err := <-ended; err != nil {
+				return nil, errors.Join(err, site.Close())
+			}
+			return site, nil
+		}
+	}
+}
+
+// serveAt lets a site serve, and returns when that has stopped doing so.
+func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
+	defer site.Close()
+	if g.apart.Load() != nil || sendFiles(site, append([]*os.File{g.LogFile}, g.Sockets...)) != nil ||
+		json.NewEncoder(site).Encode(message{Settings: g.Settings}) != nil {
+		return nil //nolint:nilerr // the site's process has ended
+	}
+	defer context.AfterFunc(ctx, func() { _ = site.CloseWrite() })() // the read reports a broken connection
+	defer interruptReads(ctx, site, g.StopTimeout)()
+	for messages := json.NewDecoder(site); ; {
+		var m message
+		switch err := messages.Decode(&m); {
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return fmt.Errorf("the site's process has not stopped the gateway within %s: if it is frozen, kill it", g.StopTimeout)
+		case err != nil:
+			return nil //nolint:nilerr // likewise
+		case m.Apart != "":
+			g.separate(m.Apart)
+		default:
+			g.Log.Info("the gateway runs in the site's process")
+			g.Status("in the site's process")
+			if err := g.Ready(m.Ready); err != nil {
+				return err
+			}
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package insite
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net"
+	"syscall"
+
+	"tidemark/internal/base/wait"
+)
+
+// Site is the side of a site's process.
+type Site struct {
+	Socket string
+	Log    *slog.Logger
+	// Serve runs a gateway until ctx ends. log is the standard error of the gateway's process.
+	Serve func(ctx context.Context, settings Settings, log io.Writer, stay Stay) error
+	// Settled is called whenever the gateway serves here, or is found not to. A site that is ready only then disconnects
+	// no guest that starts after it.
+	Settled func()
+}
+
+// Run serves for the gateway whenever that offers it, until ctx ends. No failure of the gateway ends the site.
+func (s Site) Run(ctx context.Context) error {
+	for reported := ""; ; {
+		err := s.stay(ctx)
+		absent := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
+		if err != nil && !absent && ctx.Err() == nil && err.Error() != reported {
+			reported = err.Error()
+			s.Log.Warn("the gateway does not run in this process: see also its own log", "error", err)
+		}
+		if s.Settled(); !wait.Sleep(ctx, dialInterval) {
+			return nil
+		}
+	}
+}
+
+func (s Site) stay(ctx context.Context) error {
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.Socket})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer interruptReads(ctx, conn, 0)()
+	send := func(m message) error { return json.NewEncoder(conn).Encode(m) }
+	var m message
+	if m.Program, err = thisProgram(); err != nil {
+		return err
+	}
+	if err := send(m); err != nil {
+		return err
+	}
+	files, err := receiveFiles(conn)
+	defer closeFiles(files)
+	if err != nil {
+		return err
+	}
+	if err := json.NewDecoder(conn).Decode(&m); err != nil {
+		return err
+	}
+
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		_, _ = io.Copy(io.Discard, conn) // any end means that the gateway has stopped
+		stop()
+	}()
+	stay := Stay{
+		Ready: func(line string) error {
+			defer s.Settled()
+			s.Log.Info("the gateway runs in this process")
+			return send(message{Ready: line})
+		},
+		Separate: func(why string) bool {
+			_ = send(message{Apart: why}) // a gateway that is gone has nothing to remember
+			stop()
+			return false
+		},
+	}
+	err = withListeners(files[1:], func(listeners []net.Listener) error {
+		stay.Listeners = listeners
+		return s.Serve(serving, m.Settings, files[0], stay)
+	})
+	if err != nil && serving.Err() == nil {
+		stay.Separate("it has failed there: " + err.Error())
+	}
+	return err
+}
