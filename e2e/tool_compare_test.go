@@ -41,13 +41,14 @@ func TestBenchCompareInEveryState(t *testing.T) {
 		{"directories", "", "tidemark/qemu-nbd/nbdkit qemu-nbd nbdkit"},
 		{"journal-limit", "--build=" + tidemark, "tidemark/tidemark-baseline tidemark-2/tidemark/tidemark-2-baseline tidemark-baseline tidemark-2-baseline"},
 		{"snapshots-write", "--rounds=2", "tidemark/tidemark-baseline tidemark-baseline"},
+		{"guest-write-1-flush", "", "tidemark/qcow2/qemu-nbd tidemark-gateway/qcow2/qemu-nbd/tidemark tidemark-in-site/qcow2/qemu-nbd/tidemark qcow2 qemu-nbd"},
 		{"replica", "", "tidemark+lag"},
 		{"masters-gateway", "--with=--durability=relaxed", "tidemark/tidemark-baseline tidemark-baseline -tidemark-2"},
 		{"gateway-write-32", "--rounds=2", "tidemark tidemark-gateway/tidemark"}, // the owner writes after the gateway too
 		{"gateway-read-32", "--build=" + tidemark, "tidemark tidemark-gateway/tidemark tidemark-2/tidemark tidemark-2-gateway/tidemark-gateway/tidemark-2"},
 	} {
 		t.Run(c.row, func(t *testing.T) {
-			if got := compareColumns(t, t.TempDir(), "--rows="+c.row, cmp.Or(c.flag, "--rounds=1")); got != c.want {
+			if got := compareColumns(t, shortDir(t), "--rows="+c.row, cmp.Or(c.flag, "--rounds=1")); got != c.want {
 				t.Errorf("the columns are %s, want %s", got, c.want)
 			}
 		})

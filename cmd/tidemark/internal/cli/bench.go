@@ -169,6 +169,10 @@ masters are compared with a baseline: the same Tidemark with one flat image at o
 node. In "replica" a probe writes to the directory every 10 ms, and notes when the
 replica shows each write: that is the lag. Its runs last 2.5 times --duration.
 
+The rows "guest-*" show what a protected guest gets. 'qemu-img bench' drives a local
+qcow2 file, qemu-nbd, and one node with a history: at its own socket, through a
+gateway, and through a gateway in the site's process, as the KVM guide sets it up.
+
 The rows "gateway-*" and "ceph-*" drive an image at its owner, and another through a
 gateway with the default cache. "ceph-*" compare three masters with Ceph, if
 ceph-mon, ceph-osd, ceph, rbd and fio's rbd engine are installed. The command starts

@@ -14,6 +14,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -42,12 +43,17 @@ func (e Export) Dial(ctx context.Context) (*nbdclient.Conn, error) {
 	return nbdclient.Dial(ctx, "unix", e.Socket, e.Name)
 }
 
+// uri names the export for a program that works in the socket's folder.
+func (e Export) uri() string { return "nbd+unix:///" + e.Name + "?socket=" + filepath.Base(e.Socket) }
+
 // Server is one or more running processes that serve the images of a [State].
 type Server struct {
 	Name   string
 	Images []Export // their sockets are in one folder
 	// CephFolder is set in place of Images for Ceph. It has the cluster's configuration.
 	CephFolder string
+	// File is set in place of Images for [FileName].
+	File string
 	// PIDs are all its processes, and GatewayPIDs the gateways among them.
 	PIDs, GatewayPIDs []int
 	// Against names the servers with which this one is compared.
@@ -72,6 +78,7 @@ type Server struct {
 // Plan describes what to measure.
 type Plan struct {
 	Fio      Fio
+	QemuImg  QemuImg // only a state with [State.Guest] needs it
 	Loads    []Load
 	Rounds   int
 	Duration time.Duration // of one run
@@ -121,6 +128,9 @@ func (p Plan) fill(ctx context.Context, servers []Server, load Load) error {
 	}
 	for i, s := range servers {
 		err := p.step(ctx, s, func(ctx context.Context) error {
+			if load.State.Guest {
+				return p.QemuImg.fill(ctx, s, load, p.Size)
+			}
 			if _, err := p.Fio.run(ctx, s, load.fillSwitches(p.Size)); err != nil || s.Complete == nil {
 				return err
 			}
@@ -162,6 +172,7 @@ func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server,
 	rows := make([]Row, len(loads))
 	for i, load := range loads {
 		rows[i] = Row{Name: load.Name, What: load.What, Unit: load.unit(), Fio: load.switches(p.Size, p.Duration), Images: load.State.Images()}
+		rows[i].QemuImg = load.qemuSwitches()
 		rows[i].Servers, rows[i].Baselines = summarize(load, servers, samples[i])
 	}
 	return rows, nil
@@ -191,6 +202,9 @@ func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err
 func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err error) {
 	if load.State.Import {
 		return p.timeImport(ctx, s, load)
+	}
+	if load.State.Guest {
+		return p.QemuImg.run(ctx, s, load, p.Duration)
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	ended := make(chan struct{})

@@ -14,6 +14,8 @@ type Row struct {
 	Fio     []string  `json:"fio"`    // all switches but --uri and --output-format; none for an import
 	Images  int       `json:"images"` // if there are several, each has a --name and a --uri
 	Servers []Figures `json:"servers"`
+	// QemuImg has the switches of `qemu-img bench`, if that runs in place of fio.
+	QemuImg []string `json:"qemu_img,omitempty"`
 	// Baselines has one element for each of Servers, if the row's state has a baseline.
 	Baselines []Figures `json:"baselines,omitempty"`
 }

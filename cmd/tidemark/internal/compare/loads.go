@@ -29,6 +29,7 @@ type State struct {
 	BothPaths    bool   // fio drives the owner and a gateway with the default cache, in turn
 	Ceph         bool   // Ceph is measured too
 	Import       bool   // a command imports a file, and fio does not run
+	Guest        bool   // the set-up of the KVM guide, with a history; qemu-img runs in place of fio
 }
 
 // Images returns the number of images that fio drives.
@@ -36,6 +37,9 @@ func (s State) Images() int { return max(s.Directories, 1) }
 
 // ImageBytes returns the size of each image, if they share size.
 func (s State) ImageBytes(size uint64) uint64 {
+	if s.Guest { // qemu-img sends whole requests
+		return size / hugeBlock * hugeBlock
+	}
 	return size / uint64(s.Images()) / LargeBlock * LargeBlock
 }
 
@@ -62,6 +66,7 @@ func Loads() []Load {
 		return Load{Name: name, What: what, State: state, pattern: "randwrite", block: smallBlock, depth: depth}
 	}
 	gateway, ceph := State{BothPaths: true}, State{Masters: CephOSDs, BothPaths: true, Ceph: true}
+	guest := State{Guest: true, BothPaths: true}
 	return []Load{
 		small("randwrite-1", "4 KiB random write, depth 1", State{}, 1),
 		{Name: "randwrite-1-flush", What: "4 KiB random write, depth 1, a flush after each", pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
@@ -80,6 +85,11 @@ func Loads() []Load {
 		small("gateway-write-1", "randwrite-1 at one node, directly and through a gateway", gateway, 1),
 		small("gateway-write-32", "randwrite-32 at one node, directly and through a gateway", gateway, 32),
 		{Name: "gateway-read-32", What: "randread-32 at one node, directly and through a gateway", State: gateway, pattern: "randread", block: smallBlock, depth: 32},
+		small("guest-write-1", "a guest's 4 KiB write, depth 1", guest, 1),
+		{Name: "guest-write-1-flush", What: "the same, a flush after each", State: guest, pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
+		small("guest-write-32", "a guest's 4 KiB write, depth 32", guest, 32),
+		{Name: "guest-read-1", What: "a guest's 4 KiB read, depth 1", State: guest, pattern: "randread", block: smallBlock, depth: 1},
+		{Name: "guest-seqwrite-4", What: "a guest's 1 MiB sequential write, depth 4", State: guest, pattern: "write", block: hugeBlock, depth: 4},
 		small("ceph-write-1", "randwrite-1 with three copies", ceph, 1),
 		small("ceph-write-32", "randwrite-32 with three copies", ceph, 32),
 		{Name: "ceph-read-32", What: "randread-32 with three copies", State: ceph, pattern: "randread", block: smallBlock, depth: 32},
@@ -131,7 +141,7 @@ func runtimeOf(duration time.Duration, replica bool) time.Duration {
 
 // switches returns fio's command line, without the server's address and the report's format.
 func (l Load) switches(size uint64, duration time.Duration) []string {
-	if l.State.Import {
+	if l.State.Import || l.State.Guest {
 		return []string{}
 	}
 	duration = runtimeOf(duration, l.State.Replica)

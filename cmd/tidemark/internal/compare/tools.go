@@ -54,7 +54,7 @@ func aim(s Server, switches []string) (args []string, folder string) {
 		if len(s.Images) > 1 {
 			args = append(args, fmt.Sprint("--name=", i))
 		}
-		args = append(args, fmt.Sprintf("--uri=nbd+unix:///%s?socket=%s", image.Name, filepath.Base(image.Socket)))
+		args = append(args, "--uri="+image.uri())
 	}
 	return args, filepath.Dir(s.Images[0].Socket)
 }

@@ -52,6 +52,12 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 		ceph, lacking = compare.FindCeph(findCtx)
 		missing = append(missing, lacking...)
 	}
+	if hasGuest(plan.Loads) {
+		if plan.QemuImg, err = compare.FindQemuImg(findCtx); err != nil {
+			return result, err
+		}
+		plan.QemuImg.Attributes = childAttributes()
+	}
 	bed, err := newTestbed(dir, plan, products, peers, ceph)
 	if err != nil {
 		return result, err
@@ -91,6 +97,14 @@ func (b *testbed) columns(loads []compare.Load) []Column {
 			columns = append(columns, p)
 		}
 	}
+	if hasGuest(loads) {
+		for _, p := range b.products {
+			if p.Name = inSiteName(p.Name); p.Build == "" {
+				columns = append(columns, p)
+			}
+		}
+		columns = append(columns, Column{Name: compare.FileName, Version: b.qemuImg.Version, Flags: []string{}})
+	}
 	for _, p := range b.peers {
 		columns = append(columns, Column{Name: p.Name, Version: p.Version, Flags: []string{}})
 	}
@@ -98,6 +112,10 @@ func (b *testbed) columns(loads []compare.Load) []Column {
 		columns = append(columns, Column{Name: compare.CephName, Version: b.ceph.Version, Flags: []string{}})
 	}
 	return columns
+}
+
+func hasGuest(loads []compare.Load) bool {
+	return slices.ContainsFunc(loads, func(l compare.Load) bool { return l.State.Guest })
 }
 
 func leftOutText(m compare.Missing) string {
@@ -137,8 +155,12 @@ func (r Comparison) describe(t *term.Table) {
 	if slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.Baselines) > 0 }) {
 		t.Line("A baseline is the same Tidemark as a single node with one flat image.")
 	}
+	driver := r.Fio
+	if !slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) == 0 }) {
+		driver = "qemu-img"
+	}
 	t.Line(fmt.Sprintf("Rounds: %d, each run %gs. Images: %s, in %s. Machine: %s, %d CPUs. Driven by %s.",
-		r.Rounds, r.Seconds, quantity.Size(r.Size), r.Dir, r.Platform, r.CPUs, r.Fio))
+		r.Rounds, r.Seconds, quantity.Size(r.Size), r.Dir, r.Platform, r.CPUs, driver))
 	for _, s := range r.Servers {
 		if s.Build != "" {
 			s.Version += ", from " + s.Build
@@ -161,6 +183,9 @@ func (r Comparison) describe(t *term.Table) {
 			images = fmt.Sprintf(", and %d times --name=N --uri=URI", row.Images)
 		}
 		t.Line(row.Name + ": " + row.What)
+		if len(row.QemuImg) > 0 {
+			t.Line("  qemu-img bench " + strings.Join(row.QemuImg, " ") + " -c COUNT IMAGE")
+		}
 		if len(row.Fio) > 0 {
 			t.Line("  fio " + strings.Join(row.Fio, " ") + images)
 		}

@@ -8,9 +8,11 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -21,6 +23,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/insite"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/proto/api"
 )
@@ -43,6 +46,7 @@ type product struct {
 	nodes    []node        // of the site that fio writes to
 	site     *admin.Client // of that site
 	images   []events.ImageName
+	inSite   string            // the folder of the gateway that runs in the node's process; empty if there is none
 	imports  int               // how many have begun
 	imported *events.ImageName // the image of the last one, until it is removed
 }
@@ -54,14 +58,21 @@ type node struct {
 }
 
 // startProduct starts a column's Tidemark in a state, with empty images. With both paths, a second server is the
-// same site through a gateway.
+// same site through a gateway. For a guest, a third has the gateway in the site's process.
 func (b *testbed) startProduct(ctx context.Context, column Column, state compare.State) (_ []compare.Server, err error) {
+	var inSite string
+	if column.Build == "" && state.Guest { // another build may lack the flags
+		inSite = filepath.Join(b.data(), inSiteName(column.Name))
+		if len(insite.Socket(inSite)) > server.UnixPathMax {
+			return nil, fault.New(fault.Usage, "the rows guest-* need a --dir with a shorter path, for a gateway's socket")
+		}
+	}
 	if column.Build == "" {
 		if column.Build, err = os.Executable(); err != nil {
 			return nil, fmt.Errorf("find this program: %w", err)
 		}
 	}
-	p, first := &product{bed: b, column: column, state: state, server: compare.Server{Name: column.Name}}, len(b.children)
+	p, first := &product{bed: b, column: column, state: state, inSite: inSite, server: compare.Server{Name: column.Name}}, len(b.children)
 	ctx, cancel := context.WithTimeout(ctx, 2*b.timeout)
 	defer cancel()
 	if err := p.start(ctx); err != nil {
@@ -75,21 +86,25 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 	if !state.BothPaths {
 		return []compare.Server{p.server}, nil
 	}
-	second, err := p.startSecondPath(ctx)
-	second.Explain = b.explainSince(first)
-	return []compare.Server{p.server, second}, err
+	second, err := p.startPath(ctx, gatewayName(column.Name), demoImage(1))
+	if second.Explain = b.explainSince(first); err != nil || inSite == "" {
+		return []compare.Server{p.server, second}, err
+	}
+	third, err := p.startPath(ctx, inSiteName(column.Name), demoImage(2), "--in-site", "--data", inSite)
+	third.Explain = b.explainSince(first)
+	return []compare.Server{p.server, second, third}, err
 }
 
-// startSecondPath starts a gateway with the default cache. Its image is in the same directory, and so has the same owner
+// startPath starts a gateway with the default cache. Its image is in the same directory, and so has the same owner
 // and journal. It cannot be the same image: fio hangs up without closing it, and the gateway then remains its writer.
-func (p *product) startSecondPath(ctx context.Context) (compare.Server, error) {
+func (p *product) startPath(ctx context.Context, name, image string, flags ...string) (compare.Server, error) {
 	second := *p
 	second.images = nil
-	second.server = compare.Server{Name: gatewayName(p.column.Name), PIDs: slices.Clone(p.server.PIDs), Settle: second.settle}
-	if err := second.createImages(ctx, demoImage(1)); err != nil {
+	second.server = compare.Server{Name: name, PIDs: slices.Clone(p.server.PIDs), Settle: second.settle}
+	if err := second.createImages(ctx, image); err != nil {
 		return compare.Server{}, err
 	}
-	socket, err := second.startGateway(ctx)
+	socket, err := second.startGateway(ctx, flags...)
 	second.export(socket)
 	return second.server, err
 }
@@ -107,6 +122,9 @@ func (p *product) start(ctx context.Context) (err error) {
 	}
 	if err == nil && p.state.Gateway {
 		socket, err = p.startGateway(ctx, "--cache", "writeback")
+	}
+	if err == nil && p.state.Guest {
+		err = api.PastSet.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), api.PastSetRequest{Keep: new(time.Hour)})
 	}
 	if err == nil && p.state.Replica {
 		err = p.startReplica(ctx)
@@ -169,10 +187,17 @@ func (p *product) startSite(ctx context.Context, name string, size int) ([]node,
 
 // serveFlags returns the flags of the column, and then those of the state, which prevail.
 func (p *product) serveFlags() []string {
-	if p.state.JournalBytes == 0 {
-		return p.column.Flags
+	flags, limit := slices.Clip(p.column.Flags), p.state.JournalBytes
+	if p.state.Guest {
+		limit = guestJournalBytes
 	}
-	return append(slices.Clip(p.column.Flags), "--journal-max-bytes", strconv.FormatUint(p.state.JournalBytes, 10))
+	if limit != 0 {
+		flags = append(flags, "--journal-max-bytes", strconv.FormatUint(limit, 10))
+	}
+	if p.inSite != "" {
+		flags = append(flags, "--host-gateway", p.inSite)
+	}
+	return flags
 }
 
 func (n *node) awaitReady(ctx context.Context) error {

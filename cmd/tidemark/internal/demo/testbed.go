@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"tidemark/cmd/tidemark/internal/compare"
@@ -25,6 +26,8 @@ const (
 	comparePrefix = "tidemark-bench-"
 	// compareJournalBytes is the space for one node's journals: the data of one checkpoint, and the data written during it.
 	compareJournalBytes = 2 * applier.CheckpointBytes
+	// guestJournalBytes limits a journal with a history.
+	guestJournalBytes = 4 * compareJournalBytes
 	// longestSocket is a number above that of any process of a testbed.
 	longestSocket = 999
 )
@@ -37,6 +40,7 @@ type testbed struct {
 	timeout  time.Duration // for the start of one process
 	products []Column
 	peers    []compare.Peer
+	qemuImg  compare.QemuImg
 	ceph     *compare.Ceph // nil if it is missing, or no load needs it
 
 	children []*child
@@ -50,7 +54,7 @@ func newTestbed(dir string, plan compare.Plan, products []Column, peers []compar
 	if err != nil {
 		return nil, fmt.Errorf("--dir: %w", err)
 	}
-	b := &testbed{size: plan.Size, timeout: plan.Timeout, products: products, peers: peers, ceph: ceph}
+	b := &testbed{size: plan.Size, timeout: plan.Timeout, products: products, peers: peers, ceph: ceph, qemuImg: plan.QemuImg}
 	if b.folder, err = os.MkdirTemp(dir, comparePrefix); err != nil {
 		return nil, fmt.Errorf("make a folder to measure in: %w", err)
 	}
@@ -78,6 +82,9 @@ func (b *testbed) filesOf(state compare.State) (images, journals int) {
 	images, journals = products*nodes, products*nodes
 	if state.BothPaths {
 		images *= 2
+	}
+	if state.Guest { // a third path, the layers of restore points, and two files; a history lets the journal fill
+		images, journals = 2*(images+products)+2, journals*guestJournalBytes/compareJournalBytes
 	}
 	if state.Snapshots > 0 { // their layers, and the one above them
 		images += 2 * products
@@ -141,8 +148,15 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 	}
 	var peers []compare.Server
 	var against []string
-	if state.HasPeers() {
-		for _, p := range b.peers {
+	if state.Guest {
+		s, err := b.qemuImg.CreateFile(ctx, b.data(), state.ImageBytes(b.size))
+		if err != nil {
+			return nil, err
+		}
+		peers, against = append(peers, s), append(against, s.Name)
+	}
+	for _, p := range b.peers {
+		if state.HasPeers() || state.Guest && p.Name == "qemu-nbd" {
 			s, err := b.startPeer(ctx, p, state)
 			if err != nil {
 				return nil, fmt.Errorf("start %s: %w", p.Name, err)
@@ -179,10 +193,10 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 		return nil, err
 	}
 	servers[0].Against = against
-	if state.BothPaths { // a gateway is compared with its own site, and with the first product's gateway
-		servers[1].Against = append(slices.Clone(against), p.Name)
+	for g := 1; g < len(servers); g++ { // a gateway is compared with its own site, and with the first product's gateway
+		servers[g].Against = append(slices.Clone(against), p.Name)
 		if i := slices.Index(against, b.products[0].Name); i >= 0 {
-			servers[1].Against[i] = gatewayName(against[i])
+			servers[g].Against[i] += strings.TrimPrefix(servers[g].Name, p.Name)
 		}
 	}
 	if !state.HasBaseline() {
@@ -200,6 +214,8 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 func baselineName(product string) string { return product + "-baseline" }
 
 func gatewayName(product string) string { return product + "-gateway" }
+
+func inSiteName(product string) string { return product + "-in-site" }
 
 func (b *testbed) leaveOut(p Column, reason string) {
 	if !slices.ContainsFunc(b.leftOut, func(m compare.Missing) bool { return m.Name == p.Name }) {

@@ -1,0 +1,109 @@
+package compare
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"tidemark/internal/base/fault"
+)
+
+// FileName names the local file that a guest had before it was protected, as a server.
+const FileName = "qcow2"
+
+// QemuImg is the installed qemu-img. Its command bench sends requests through the block layer that a guest has.
+type QemuImg struct {
+	Path, Version string
+	Attributes    *syscall.SysProcAttr // of its processes
+}
+
+// FindQemuImg returns qemu-img, if it is installed.
+func FindQemuImg(ctx context.Context) (QemuImg, error) {
+	path, version, err := findTool(ctx, "qemu-img", "--version")
+	if err != nil {
+		return QemuImg{}, fault.New(fault.NotFound, "qemu-img, which drives the rows guest-*, %w: install the package qemu-utils (Debian, Ubuntu) or qemu-img (Fedora)", err)
+	}
+	return QemuImg{Path: path, Version: version}, nil
+}
+
+// qemuSwitches returns the load for `qemu-img bench`, without the count and the image. It is nil for a load of fio.
+func (l Load) qemuSwitches() []string {
+	if !l.State.Guest {
+		return nil
+	}
+	all := []string{"-t", "none", "-s", strconv.Itoa(l.block), "-d", strconv.Itoa(l.depth)}
+	if l.pattern != "write" { // it has no random offsets, so it skips blocks
+		all = append(all, "-S", strconv.Itoa(15*l.block))
+	}
+	if l.writes() {
+		all = append(all, "-w", "--pattern", "165")
+	}
+	if l.flushEvery > 0 {
+		all = append(all, "--flush-interval", strconv.Itoa(l.flushEvery))
+	}
+	return all
+}
+
+// fill writes a server's image once.
+func (q QemuImg) fill(ctx context.Context, s Server, l Load, size uint64) error {
+	_, err := q.bench(ctx, s, Load{State: l.State, pattern: "write", block: l.block, depth: 32}, int(size)/l.block)
+	return err
+}
+
+// run runs a load for about a duration. qemu-img takes only a count, so a short run finds the rate first.
+func (q QemuImg) run(ctx context.Context, s Server, l Load, duration time.Duration) (sample, error) {
+	trial := 16*l.depth + hugeBlock/l.block
+	took, err := q.bench(ctx, s, l, trial)
+	if err != nil {
+		return sample{}, err
+	}
+	count := max(trial, int(float64(trial)*duration.Seconds()/took.Seconds()))
+	if took, err = q.bench(ctx, s, l, count); err != nil {
+		return sample{}, err
+	}
+	got := sample{requests: float64(trial + count), perSecond: float64(count) / took.Seconds()}
+	if l.flushEvery > 0 {
+		got.flushes = got.requests / float64(l.flushEvery)
+	}
+	return got, nil
+}
+
+var completed = regexp.MustCompile(`Run completed in ([0-9.]+) seconds`)
+
+// bench returns how long count requests take. Like fio, it works in the folder of its target.
+func (q QemuImg) bench(ctx context.Context, s Server, l Load, count int) (time.Duration, error) {
+	path, target := s.File, []string{"-f", "qcow2", "-i", "native", filepath.Base(s.File)}
+	if path == "" {
+		path, target = s.Images[0].Socket, []string{"-f", "raw", s.Images[0].uri()}
+	}
+	cmd := exec.CommandContext(ctx, q.Path, slices.Concat([]string{"bench", "-c", strconv.Itoa(count)}, l.qemuSwitches(), target)...)
+	cmd.Dir, cmd.SysProcAttr = filepath.Dir(path), q.Attributes
+	out, err := Output(cmd)
+	if err != nil {
+		return 0, err
+	}
+	found := completed.FindSubmatch(out)
+	if found == nil {
+		return 0, fmt.Errorf("qemu-img printed no time, but %q", firstLine(string(out)))
+	}
+	took, err := time.ParseDuration(string(found[1]) + "s")
+	return max(took, time.Millisecond), err // it prints no less
+}
+
+// CreateFile returns the server [FileName], with an empty image in a folder.
+func (q QemuImg) CreateFile(ctx context.Context, folder string, size uint64) (Server, error) {
+	const name = "guest.qcow2"
+	cmd := exec.CommandContext(ctx, q.Path, "create", "-f", "qcow2", name, strconv.FormatUint(size, 10))
+	cmd.Dir = folder
+	_, err := Output(cmd)
+	return Server{
+		Name: FileName, File: filepath.Join(folder, name),
+		Settle: func(context.Context) error { return nil }, Explain: func(err error) error { return err },
+	}, err
+}
