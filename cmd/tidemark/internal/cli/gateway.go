@@ -37,6 +37,10 @@ It keeps them until they are safe at the owner, the node that serves the directo
 and delivers them even after its own restart. With --cache writeback it answers a
 write before the owner has it. A flush is always answered by the owner.
 
+With --in-site, the process of this host's site does the gateway's work, which is
+faster. A restart of that site then disconnects the NBD clients. While the site is
+down, the gateway serves by itself.
+
 With --http it serves /metrics, /healthz and /readyz. It is ready while a site is
 connected and no key or certificate is refused. It logs each refusal, and keeps
 trying.

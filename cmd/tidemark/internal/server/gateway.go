@@ -163,7 +163,7 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 	}}
 	serve := func(ctx context.Context, stay insite.Stay) error { return cfg.serve(ctx, timeouts, log, guard, stay) }
 	if cfg.inSite {
-		return cfg.offerToSite(ctx, timeouts, log, stay, serve)
+		return explainBusy(cfg.offerToSite(ctx, timeouts, log, stay, serve))
 	}
 	return serve(ctx, stay)
 }

@@ -91,6 +91,14 @@ func (cfg *Gateway) offerToSite(ctx context.Context, timeouts program.Timeouts, 
 	return g.Run(ctx)
 }
 
+// explainBusy names the site's process as a possible holder of the gateway's folder or sockets.
+func explainBusy(err error) error {
+	if fault.CodeOf(err) != fault.Busy {
+		return err
+	}
+	return fmt.Errorf("if the site's process hangs, it still holds this gateway's folder and sockets: then kill it, and keep the folder; otherwise: %w", err)
+}
+
 func fileOf(l net.Listener) (*os.File, error) {
 	socket, ok := l.(interface{ File() (*os.File, error) })
 	if !ok {
