@@ -53,17 +53,19 @@ func TestFullRunResumes(t *testing.T) {
 	}
 	const commit = "git add . && git -c user.name=test -c user.email=test@localhost commit -qm test"
 	gate, all := run("git init -q && bash .ci/run"), run("bash .ci/run full && "+commit)
-	fuzz, always := slices.Index(all, "fuzz"), slices.Clone(gate)
-	always[slices.Index(gate, "package")] = "dist"
+	always := all[:slices.Index(all, "deb")+1]
 	for _, c := range []struct {
 		command string
 		want    []string
 	}{
-		{"FAIL=fuzz bash .ci/run full", all[:fuzz+1]},
-		{"bash .ci/run full", slices.Concat(always, all[fuzz:])},
+		{"FAIL=fuzz bash .ci/run full", all},
+		{"bash .ci/run full", slices.Concat(always, []string{"fuzz", "promises"})},
+		{"FAIL=vet bash .ci/run", gate[:slices.Index(gate, "vet")+1]},
+		{"FAIL=ceph bash .ci/run release", strings.Fields("tools package ceph versions apparmor kubernetes")},
+		{"bash .ci/run release", strings.Fields("tools package ceph")},
 		{"bash .ci/run", gate},
 		{"FAIL=s3 bash .ci/run s3", []string{"s3"}},
-		{"bash .ci/run full", slices.Concat(always, []string{"s3"})},
+		{"bash .ci/run full", slices.Concat(always, []string{"s3", "promises"})},
 		{"TIDEMARK_SWEEP=all bash .ci/run full", all},
 		{"touch new && bash .ci/run full", all},
 		{commit + " && bash .ci/run full", all},
