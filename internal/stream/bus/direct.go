@@ -62,7 +62,7 @@ type direct struct {
 }
 
 // chooseForAppend reports whether an append of n bytes should use the dedicated connection. It records the time, by
-// which the next call detects a busy log.
+// which the next call detects a busy log. An open connection takes every append, because only appends read its PINGs.
 func (d *direct) chooseForAppend(n int) bool {
 	if d.dial == nil {
 		return false
@@ -72,7 +72,7 @@ func (d *direct) chooseForAppend(n int) bool {
 	now := time.Now()
 	busy := now.Sub(d.last) < directGap && now.Sub(d.dialFailed) >= directRetryDelay
 	d.last = now
-	return busy && n <= events.MessageBytesMax
+	return (busy || d.conn != nil) && n <= events.MessageBytesMax
 }
 
 // append stores a message after sequence last. After any error but a [jetstream.APIError] from the server, the message

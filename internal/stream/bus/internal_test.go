@@ -163,3 +163,16 @@ func TestIdleConnectionKeepsNoBuffers(t *testing.T) {
 	}
 	runtime.KeepAlive(d)
 }
+
+// Nothing reads an open connection between its appends, so the server would drop it over an unread PING.
+func TestOpenConnectionTakesRareAppends(t *testing.T) {
+	t.Parallel()
+	conn, _ := net.Pipe()
+	d := &direct{dial: func() (net.Conn, error) { return conn, nil }}
+	if d.chooseForAppend(1) {
+		t.Error("a rare append opens a connection")
+	}
+	if d.conn, d.last = conn, time.Now().Add(-2*directGap); !d.chooseForAppend(1) {
+		t.Error("a rare append keeps the connection open, and does not use it")
+	}
+}
