@@ -88,6 +88,12 @@ func (j *Journal) reopen() bool {
 	return !j.closed
 }
 
+func (j *Journal) isOpen() bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.users > 0 && !j.closed
+}
+
 // feed is the sending end of one directory's feed to one follower.
 type feed struct {
 	sender          *sender
@@ -96,6 +102,7 @@ type feed struct {
 	follower        string // SITE.NODE
 	site            string // its UUID
 	carriesMessages bool   // it carries the journal's messages; otherwise heads
+	large           bool   // the last message had more than fetchBytes; only its reader uses this
 
 	mu         sync.Mutex
 	next       uint64 // the sequence that is read next

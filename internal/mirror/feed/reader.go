@@ -23,18 +23,27 @@ const (
 	readQuantum     = 1 << 20
 	// readYieldInterval is how often an idle reader checks whether another has begun to wait for its slot.
 	readYieldInterval = 100 * time.Millisecond
+	// While all slots are taken, a feed that lacks at most fetchMessages fetches them one by one, until it meets one of more
+	// than fetchBytes. At most fetchersMax feeds do so at a time.
+	fetchMessages, fetchBytes, fetchersMax = 16, 64 << 10, 16
 )
 
 // readers limits the journal readers of one sender.
 type readers struct {
 	slots   chan struct{}
 	waiting *atomic.Int32
+	// fetchers has the slots of [feed.fetch]. It is nil under a memory limit, which allows for no further reads.
+	fetchers chan struct{}
 	// pieces passes the readers' messages to the sender one by one, the longest-waiting reader first.
 	pieces chan piece
 }
 
 func newReaders(budget int) readers {
-	return readers{slots: make(chan struct{}, memory.Cap(readersMax, budget)), waiting: new(atomic.Int32), pieces: make(chan piece)}
+	r := readers{slots: make(chan struct{}, memory.Cap(readersMax, budget)), waiting: new(atomic.Int32), pieces: make(chan piece)}
+	if budget == 0 {
+		r.fetchers = make(chan struct{}, fetchersMax)
+	}
+	return r
 }
 
 // piece is the unsent rest of a message.
@@ -97,20 +106,10 @@ func (t *idleTimer) restart() {
 func (f *feed) read(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	all := f.sender.readers
-	err := all.withSlot(ctx, func() error {
-		idle := all.newIdleTimer(cancel)
-		defer idle.Stop()
-		handed := 0
-		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
-			idle.Stop()
-			defer idle.restart()
-			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
-				return errYield
-			}
-			return f.handOver(f.sender.ctx, m)
-		})
-	})
+	var err error
+	if !f.fetch(ctx) {
+		err = f.follow(ctx, cancel)
+	}
 	f.mu.Lock()
 	f.reading = false
 	f.mu.Unlock()
@@ -123,6 +122,52 @@ func (f *feed) read(ctx context.Context) {
 		return
 	}
 	f.onHead(f.journal.lastSequence()) // the journal may have advanced while the reader ended
+}
+
+// follow reads with a consumer, once it has a slot. It calls end when the journal is idle.
+func (f *feed) follow(ctx context.Context, end func()) error {
+	all := f.sender.readers
+	return all.withSlot(ctx, func() error {
+		idle := all.newIdleTimer(end)
+		defer idle.Stop()
+		handed := 0
+		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
+			idle.Stop()
+			defer idle.restart()
+			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
+				return errYield
+			}
+			return f.handOver(f.sender.ctx, m)
+		})
+	})
+}
+
+// fetch passes on a few small messages without a consumer, if no slot is free, and reports whether it got any. Otherwise
+// more lightly written journals than slots would create and delete a consumer for each write. JetStream serves those
+// requests before the queries that every command and change of role needs.
+func (f *feed) fetch(ctx context.Context) (got bool) {
+	all, next, last := f.sender.readers, f.nextSequence(), f.journal.lastSequence()
+	if all.fetchers == nil || len(all.slots) < cap(all.slots) || f.large || last >= next+fetchMessages {
+		return false
+	}
+	select {
+	case all.fetchers <- struct{}{}:
+		defer func() { <-all.fetchers }()
+	case <-ctx.Done():
+		return false
+	}
+	for ; next <= last && !f.large; next++ {
+		request, cancel := context.WithTimeout(ctx, readIdleTimeout)
+		m, err := f.journal.log.Get(request, next)
+		// A consumer tells why a message is missing, and notices if a closed journal's stream has been replaced.
+		if cancel(); err != nil || !f.journal.isOpen() {
+			break
+		}
+		if got = true; f.handOver(ctx, m) != nil {
+			break
+		}
+	}
+	return got
 }
 
 func (f *feed) nextSequence() uint64 {
@@ -140,6 +185,7 @@ func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	if enough {
 		return errYield
 	}
+	f.large = len(m.Data) > fetchBytes
 	if offset >= len(m.Data) { // the follower's part belongs to another message
 		offset = 0
 	}

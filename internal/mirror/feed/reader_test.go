@@ -1,9 +1,13 @@
 package feed
 
 import (
+	"maps"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"tidemark/internal/harness/sitetest"
 )
 
 func TestWhenAnIdleReaderEnds(t *testing.T) {
@@ -32,4 +36,30 @@ func TestWhenAnIdleReaderEnds(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLightJournalNeedsNoSlot(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	c := client(t, s.site.Server.URL(), NewWindow())
+	j := s.journal("light")
+	f := j.mustFollow(c, j.mark, Part{})
+	s.server.mu.Lock()
+	all := slices.Collect(maps.Values(s.server.senders))[0].readers
+	s.server.mu.Unlock()
+	for range readersMax {
+		all.slots <- struct{}{}
+	}
+	for range 3 {
+		j.write(noise(4 << 10))
+		j.write(text(4 << 10))
+		j.demand(f, len(j.written)-2)
+	}
+	// A journal that turns out to be busy goes on with a reader.
+	j.write(noise(128 << 10))
+	j.demand(f, len(j.written)-1)
+	j.write(noise(128 << 10))
+	sitetest.Eventually(t, "a wait for a slot", func() bool { return all.waiting.Load() == 1 })
+	<-all.slots
+	j.demand(f, len(j.written)-1)
 }
