@@ -166,11 +166,8 @@ func (b SplitBrain) commonTime(ctx context.Context) events.Instant {
 			return t.Mark.Time
 		}
 	}
-	m, err := applier.MessageEndingAt(ctx, b.Journal, common)
-	if err != nil || m == nil {
-		return 0
-	}
-	return m.Ends().Time
+	at, _ := applier.TimeOf(ctx, b.Journal, common.Position) // zero after an error
+	return at
 }
 
 // SplitSummary describes a split brain in one line.

@@ -1,6 +1,7 @@
 package applier
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -238,5 +239,30 @@ func TestLocate(t *testing.T) {
 	}
 	if _, err := LocateTime(r.ctx(), r.log, 0, Everything, marks[first].Time-1); !errors.Is(err, ErrTrimmed) {
 		t.Errorf("before the first message: %v", err)
+	}
+}
+
+// Sites describe each diverged directory every few seconds: with a few fixed positions, and the ever new last write.
+func TestTimeOfSearchesOnce(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	last := r.append(r.claim(1), 0)
+	check := func(ctx context.Context, m events.Mark) {
+		t.Helper()
+		if at, err := TimeOf(ctx, r.log, m.Position); at != m.Time || err != nil {
+			t.Fatalf("%v has the time %v, want %v: %v", m.Position, at, m.Time, err)
+		}
+	}
+	fixed := r.mark
+	check(r.ctx(), fixed)
+	noRequests, cancel := context.WithCancel(r.ctx())
+	cancel()
+	for range 20 {
+		if _, err := TimeOf(r.ctx(), r.log, r.mark.Position+1); !errors.Is(err, ErrAhead) {
+			t.Fatalf("an entry that is still to come: %v", err)
+		}
+		last = r.append(r.batch(0, written(0, 1)), last)
+		check(r.ctx(), r.mark)
+		check(noRequests, fixed)
 	}
 }

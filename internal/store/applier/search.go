@@ -99,13 +99,18 @@ func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequen
 }
 
 // TimeOf returns when the entry at a position was published. Errors are those of [Locate].
+//
+// It remembers its last results: a search takes about ten requests, and both sites repeat several for each diverged
+// directory every few seconds.
 func TimeOf(ctx context.Context, log *bus.Log, position events.Position) (events.Instant, error) {
-	seq, err := Locate(ctx, log, position)
-	if err != nil {
-		return 0, err
-	}
-	mark, err := (&trimmer{log: log}).markAt(ctx, seq)
-	return mark.Time, err
+	return log.Times.Get(position, func() (events.Instant, error) {
+		seq, err := Locate(ctx, log, position)
+		if err != nil {
+			return 0, err
+		}
+		mark, err := (&trimmer{log: log}).markAt(ctx, seq)
+		return mark.Time, err
+	})
 }
 
 // LocateTime returns the sequence of the last message that was published at or before a time, by its writer's clock, or

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 )
 
@@ -58,6 +59,8 @@ type Log struct {
 	trims uint64
 
 	tail tail
+	// Times has the times of the entries that were last searched for.
+	Times lists.Recent[events.Position, events.Instant]
 }
 
 // storedBytes is roughly the overhead of a message in the server's file store: its record, and the headers of an

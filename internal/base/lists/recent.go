@@ -1,0 +1,37 @@
+package lists
+
+import (
+	"slices"
+	"sync"
+)
+
+const recentMax = 8
+
+// Recent keeps the values of the few keys that were last used. The zero value is empty, and safe for concurrent use.
+type Recent[K comparable, V any] struct {
+	mu    sync.Mutex
+	items []item[K, V] // oldest first
+}
+
+type item[K, V any] struct {
+	key   K
+	value V
+}
+
+// Get returns the value of a key. If that is not kept, it calls find, and keeps the result unless it is an error.
+func (r *Recent[K, V]) Get(key K, find func() (V, error)) (_ V, err error) {
+	hasKey := func(i item[K, V]) bool { return i.key == key }
+	r.mu.Lock()
+	it, kept := Find(r.items, hasKey)
+	r.mu.Unlock()
+	if !kept {
+		if it.value, err = find(); err != nil {
+			return it.value, err
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.items = append(slices.DeleteFunc(r.items, hasKey), item[K, V]{key, it.value})
+	r.items = r.items[max(0, len(r.items)-recentMax):]
+	return it.value, nil
+}
