@@ -64,5 +64,8 @@ func (f *moveFigures) measure(d *badDay, to *site, args ...string) {
 		pause := g.takeLongestPause()
 		pauses, ends = append(pauses, pause.took.Seconds()), append(ends, pause.ended.Sub(began).Seconds())
 	}
+	worst := slices.Index(pauses, slices.Max(pauses))
+	d.t.Logf("it began at %s; the median guest paused for %.2f s, and %s for %.2f s, until %.1f s after that",
+		began.Format(time.StampMilli), middle(pauses), d.guests[worst].image, pauses[worst], ends[worst])
 	f.longest, f.usual, f.resumed = append(f.longest, slices.Max(pauses)), append(f.usual, middle(pauses)), append(f.resumed, slices.Max(ends))
 }
