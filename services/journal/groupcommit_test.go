@@ -137,7 +137,7 @@ func TestOneMessageInFlight(t *testing.T) {
 	}
 }
 
-// A flush leaves one mark, which rides with what follows or is sent by itself; flushes without a
+// A flush leaves one mark, which rides with what follows; flushes without a
 // change between them are one, and one before any change is none.
 func TestFlushedMarker(t *testing.T) {
 	t.Parallel()
@@ -155,8 +155,6 @@ func TestFlushedMarker(t *testing.T) {
 		}
 		return n
 	}
-	sitetest.Eventually(t, "the mark is sent by itself", func() bool { return flushes() == 1 })
-	flush(t, dev) // nothing has changed
 	write(t, dev, pattern(1, 4096), 0, false)
 	flush(t, dev)
 	write(t, dev, pattern(2, 4096), 0, true)

@@ -73,17 +73,13 @@ func (w *Writer) placeAt(e events.Entry, logged *LoggedEntry, c completion) {
 	b.published = &logged.At
 }
 
-// flushMarkerDelay is how long a flush marker waits for another entry to share a message with.
-const flushMarkerDelay = 50 * time.Millisecond
-
 // flushMarker tracks the entry that records a client's flush in the journal. The entry is only informational: the flush
-// does not wait for it; see [Writer.WhenFlushed].
+// does not wait for it; see [Writer.WhenFlushed]. It is logged with the next entry, because a message of its own would
+// cost every copy another sync.
 type flushMarker struct {
-	changed bool      // a change was placed since the last marker
-	wanted  bool      // a marker is due before the next entry
-	since   time.Time // when it became due, or the log last refused the deferred entries
-	timed   bool      // Run has a timer set
-	flushed bool      // a client has flushed since the writer was created
+	changed bool // a change was placed since the last marker
+	wanted  bool // a marker is due before the next entry
+	flushed bool // a client has flushed since the writer was created
 }
 
 // RecordFlush records that a client has flushed. Flushes without a change between them share one marker. It returns an
@@ -96,15 +92,10 @@ func (w *Writer) RecordFlush() error {
 	w.gather.cancel() // what follows a flush is no sign of the client's depth
 	if n := len(w.queue); n > 0 {
 		w.queue[n-1].forced = true
+		w.wake()
 	}
 	if m.changed && w.failure == nil {
-		m.changed = false
-		if !m.wanted {
-			m.wanted, m.since = true, w.now()
-		}
-	}
-	if len(w.queue) > 0 || m.wanted && !m.timed {
-		w.wake()
+		m.changed, m.wanted = false, true
 	}
 	return w.failure
 }
@@ -145,18 +136,19 @@ func (w *Writer) prepareTag(entries uint32) error {
 	return nil
 }
 
-// placeOverdue places the flush marker and the deferred entries once they have waited for flushMarkerDelay. It returns
-// the time until then, or a negative duration if there is nothing to wait for. The caller holds w.mu.
+// deferredRetryDelay is how long the deferred entries wait after the log has refused a message.
+const deferredRetryDelay = 50 * time.Millisecond
+
+// placeOverdue places the deferred entries if they are due. It returns the time until then, or a negative duration if
+// there is nothing to wait for. The caller holds w.mu.
 func (w *Writer) placeOverdue() time.Duration {
-	if !w.marker.wanted && len(w.deferred) == 0 || w.paused > 0 || w.failure != nil {
+	if len(w.deferred) == 0 || w.paused > 0 || w.failure != nil {
 		return -1
 	}
-	if left := flushMarkerDelay - w.now().Sub(w.marker.since); left > 0 {
+	if left := w.deferredUntil.Sub(w.now()); left > 0 {
 		return left
 	}
-	if w.prepareTag(0) != nil {
-		w.marker.wanted = false // the next change gets the same error
-	}
+	_ = w.prepareTag(0) // the next change gets the same error
 	return -1
 }
 

@@ -81,7 +81,7 @@ func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 			return b, 0
 		}
 	}
-	w.publisher, w.marker.timed = publisherNone, delay >= 0
+	w.publisher = publisherNone
 	w.changed.Broadcast()
 	return nil, delay
 }
@@ -364,7 +364,7 @@ func (w *Writer) mayPublishDirect(size int) bool {
 func (w *Writer) endDirect() {
 	w.publisher = publisherNone
 	w.changed.Broadcast()
-	if len(w.queue) > 0 || w.marker.wanted || len(w.deferred) > 0 {
+	if len(w.queue) > 0 || len(w.deferred) > 0 {
 		w.wake()
 	}
 }
@@ -407,10 +407,11 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	defer w.mu.Unlock()
 	clear(w.pending)
 	w.tag, w.next, w.cut = w.end.mark.Position.Tag(), w.end.mark.Position.Entry()+1, true
-	if w.end.inRun { // the run's parts reserve memory until an entry follows, which may be waiting for that memory
-		w.marker.wanted = true
+	// A run's parts reserve memory until an entry follows, which may be waiting for that memory.
+	if w.end.inRun && len(w.deferred) == 0 {
+		w.deferred = append(w.deferred, events.Entry{Event: events.Flushed{}})
 	}
-	w.marker.since = w.now()
+	w.deferredUntil = w.now().Add(deferredRetryDelay)
 	w.paused--
 	w.rewinding = false
 	w.changed.Broadcast()

@@ -61,14 +61,15 @@ type Writer struct {
 	marker  flushMarker
 	gather  gatherer
 	// deferred has the entries of LogLater, to be placed before the next entry.
-	deferred  []events.Entry
-	paused    int  // how many callers block new changes
-	rewinding bool // rewind is freeing positions
-	exclusive bool // a caller of Pause has the writer to itself
-	publisher publisher
-	failure   error
-	changed   *sync.Cond // on mu; signals paused, exclusive, rewinding, publisher, queue and failure
-	kick      chan struct{}
+	deferred      []events.Entry
+	deferredUntil time.Time // before then they are placed only with another entry
+	paused        int       // how many callers block new changes
+	rewinding     bool      // rewind is freeing positions
+	exclusive     bool      // a caller of Pause has the writer to itself
+	publisher     publisher
+	failure       error
+	changed       *sync.Cond // on mu; signals paused, exclusive, rewinding, publisher, queue and failure
+	kick          chan struct{}
 
 	// logged contains this writer's logged batches until they are applied, oldest first.
 	logged  []sealedBatch
