@@ -49,7 +49,7 @@ type Log struct {
 	state  state
 	ring   *ring.Ring // in the state open
 	demand demand
-	// countingSince is when the current demandWindow began, while there is no ring.
+	// countingSince is when the current window of demand began, while there is no ring.
 	countingSince time.Time
 	cover         coverage
 	counts        Counts
@@ -140,7 +140,7 @@ func (l *Log) frameAndQueue(m message) bool {
 func (l *Log) chooseRoute(bytes, entries int) route {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.state == idle && time.Since(l.countingSince) > demandWindow {
+	if l.state == idle && time.Since(l.countingSince) > l.demand.window() {
 		l.demand.framed, l.countingSince = 0, time.Now()
 	}
 	route := l.demand.advance(l.cfg.Site.Mode(), bytes, entries)

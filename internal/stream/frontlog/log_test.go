@@ -242,7 +242,29 @@ func TestNoRingUnlessItPays(t *testing.T) {
 		r.demand(r.warm(), "no ring although there is room again")
 		time.Sleep(2 * idleTimeout)
 		r.demandClosed()
+		for range busyMin {
+			r.write()
+			r.flushByRing()
+		}
 		r.demand(r.warm(), "no ring after a rest")
+	})
+}
+
+func TestLightClientsNeitherGetNorKeepARing(t *testing.T) {
+	inRig(t, Answers, func(r *rig) {
+		flushEvery := func(pause, during time.Duration) (hasRing bool) {
+			for range during / pause {
+				r.write()
+				r.flushByRing()
+				time.Sleep(pause)
+			}
+			return r.hasFile()
+		}
+		r.demand(!flushEvery(time.Second/2, time.Minute), "a ring for two writes a second")
+		r.demand(r.warm(), "no ring for the first burst")
+		r.demand(!flushEvery(time.Second/2, idleTimeout+time.Second), "two writes a second keep a ring")
+		r.demand(!r.warm(), "each burst writes a new ring")
+		r.demand(flushEvery(time.Second/30, 20*time.Second), "a busy client gets no second ring")
 	})
 }
 

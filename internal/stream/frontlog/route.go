@@ -26,10 +26,13 @@ const (
 	// queue of a few writes, because each early answer takes one write. The reach is short, so that a client that waits
 	// for most of its writes keeps its early answers.
 	queuedReach = 8
-	// A ring is created once demandMin messages would have been framed within demandWindow: a directory that is rarely
-	// written does without the 16 MiB.
+	// The first ring is created once demandMin messages would have been framed within demandWindow: a directory that is
+	// lightly written does without the 16 MiB. A later one takes busyMin within busyWindow, or a guest with a short burst
+	// every few minutes would have them written each time.
 	demandMin    = 16
-	demandWindow = 10 * time.Second
+	demandWindow = 2 * time.Second
+	busyMin      = 256
+	busyWindow   = 10 * time.Second
 )
 
 // demand predicts the next messages from the recent messages and flushes.
@@ -38,6 +41,7 @@ type demand struct {
 	each    bool // no more than one message lay between the last two flushes
 	deep    int  // for how many more messages a deep queue is assumed
 	framed  int  // messages that qualified for a frame since the last reset
+	hadRing bool // a ring is open, or has been
 }
 
 func (d *demand) countFlush() { d.flushed, d.each = flushReach, d.flushed >= flushReach-1 }
@@ -47,7 +51,15 @@ func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1
 
 func (d *demand) countQueued() { d.deep = max(d.deep, queuedReach) }
 
-func (d *demand) needsRing() bool { return d.framed >= demandMin }
+func (d *demand) needsRing() bool { return d.framed >= busyMin || !d.hadRing && d.framed >= demandMin }
+
+// window returns for how long messages count towards a new ring.
+func (d *demand) window() time.Duration {
+	if d.hadRing {
+		return busyWindow
+	}
+	return demandWindow
+}
 
 // advance counts a message, and returns the route that it would take if there were a ring.
 func (d *demand) advance(mode Mode, bytes, entries int) route {

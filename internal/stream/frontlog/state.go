@@ -126,7 +126,7 @@ func (l *Log) makeRing() *ring.Ring {
 // prevents that.
 func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.mu.Lock()
-	l.ring, l.demand.framed = r, 0
+	l.ring, l.demand.framed, l.demand.hadRing = r, 0, true
 	l.cover = coverage{safe: l.cover.safe, flushed: l.cover.flushed}
 	serving := l.enter(open)
 	l.mu.Unlock()
