@@ -42,6 +42,13 @@ func (w *Watch) Stop() {
 	w.store.watches = slices.DeleteFunc(w.store.watches, func(o *Watch) bool { return o == w })
 }
 
+// Operated reports whether an entry has changed something other than data since the watch began.
+func (w *Watch) Operated() bool {
+	w.store.core.applying.Lock()
+	defer w.store.core.applying.Unlock()
+	return w.operated
+}
+
 // record records an entry that is about to be applied. applying is held.
 func (w *Watch) record(e events.Event) {
 	c, ok := changeOf(e)

@@ -139,6 +139,19 @@ func (r *retainRig) clone(vault uint32, at events.Position) *store.Store {
 	return st
 }
 
+func TestVaultCatchesUpWhenItIsListed(t *testing.T) {
+	sitetest.Long(t)
+	r := newRetainRig(t)
+	r.retain(24 * time.Hour)
+	r.awaitRetention("it has a vault", healthy)
+	r.change(1)
+	applied := r.change(2)
+	sitetest.Eventually(t, "the vault has the writes", func() bool {
+		_, err := api.VaultList.At(r.at.Node.Name).Call(t.Context(), api.ToSite(r.at.Bus.Conn()), api.VaultRequest{Directory: r.id})
+		return err == nil && r.follower.vaults.Needed(r.id) >= applied
+	})
+}
+
 func TestVaultOnAFullDisk(t *testing.T) {
 	sitetest.Long(t)
 	r := newRetainRig(t)

@@ -29,8 +29,10 @@ const (
 	tightStepBytes = 1 << 20
 	// failuresMax is how often in a row a vault's store may fail before a new vault takes its place.
 	failuresMax = 5
-	// roundInterval is the pause after a round that had little to do. It bounds the rate of checkpoints.
+	// roundInterval is the pause after a round that had little to do.
 	roundInterval = time.Second
+	// gatherBytes is how much of the journal is worth a round at once. Less waits: see [feeder.gather].
+	gatherBytes = 1 << 20
 	// retryDelayMax bounds the backoff after a failure.
 	retryDelayMax = time.Minute
 	// repairTimeout is how long a new vault waits for the repair of its replica.
@@ -72,7 +74,28 @@ type feeder struct {
 	redo events.Position // up to here the vault replays what it may have applied before a crash
 	// since is when the vault last had all that the replica had applied. Later messages have arrived after that.
 	since    time.Time
-	failures int // of the vault's store, since its last good round
+	arrivals []arrival // what the replica has applied since then, oldest first
+	failures int       // of the vault's store, since its last good round
+}
+
+// arrival is a position that the replica had applied at some time.
+type arrival struct {
+	position events.Position
+	at       time.Time
+}
+
+// firstArrived returns how many leading messages of a step have arrived together, and between which times.
+func firstArrived(step []events.JournalMessage, arrivals []arrival, since, now time.Time) (n int, from, to time.Time) {
+	for _, a := range arrivals {
+		for n < len(step) && step[n].Ends().Position <= a.position {
+			n++
+		}
+		if n > 0 {
+			return n, since, a.at
+		}
+		since = a.at
+	}
+	return len(step), since, now
 }
 
 func (f *feeder) update(change func(*directory)) { f.manager.update(f.dir.ID, change) }
@@ -142,34 +165,42 @@ func (f *feeder) follow(ctx context.Context) error {
 		}
 	}
 	for {
-		changed, repaired := f.replica.Applier.Changed(), f.replica.Repairs.Changed()
-		scrubs, scrubChanged := f.dir.Scrubs.Jobs()
-		bytes, err := f.round(ctx, f.vault)
-		if err != nil {
+		if err := f.roundAndRest(ctx); err != nil {
 			return err
 		}
-		f.failures = 0
-		damage, err := f.damage()
-		if err == nil && !slices.ContainsFunc(scrubs, func(j api.Job) bool { return j.Ending == "" }) { // a scrub may correct more
-			err = f.checkCorrections()
-		}
-		if err != nil {
-			return err
-		}
-		f.update(func(d *directory) { d.active, d.stalled = true, damage })
-		if bytes >= stepBytes {
-			continue
-		}
-		pause := roundInterval
-		if bytes == 0 { // the applier also changes when it merely logs
-			pause = settleInterval
-		}
-		if !wait.Sleep(ctx, pause) {
-			return ctx.Err()
-		}
-		if wait.Fired(changed) {
-			continue
-		}
+	}
+}
+
+// roundAndRest makes a round, checks the vault, and waits until the next round is due.
+func (f *feeder) roundAndRest(ctx context.Context) error {
+	watch := f.replica.Store.Watch(nil)
+	defer watch.Stop()
+	changed, repaired := f.replica.Applier.Changed(), f.replica.Repairs.Changed()
+	scrubs, scrubChanged := f.dir.Scrubs.Jobs()
+	bytes, err := f.round(ctx, f.vault)
+	if err != nil {
+		return err
+	}
+	f.failures = 0
+	damage, err := f.damage()
+	if err == nil && !slices.ContainsFunc(scrubs, func(j api.Job) bool { return j.Ending == "" }) { // a scrub may correct more
+		err = f.checkCorrections()
+	}
+	if err != nil {
+		return err
+	}
+	f.update(func(d *directory) { d.active, d.stalled = true, damage })
+	if bytes >= stepBytes {
+		return nil
+	}
+	pause := roundInterval
+	if bytes == 0 { // the applier also changes when it merely logs
+		pause = settleInterval
+	}
+	if !wait.Sleep(ctx, pause) {
+		return ctx.Err()
+	}
+	if !wait.Fired(changed) {
 		select {
 		case <-changed:
 		case <-repaired:
@@ -178,6 +209,28 @@ func (f *feeder) follow(ctx context.Context) error {
 			return ctx.Err()
 		}
 		f.since = time.Now()
+	}
+	return f.gather(ctx, func() bool { return watch.Operated() || wait.Fired(repaired) || wait.Fired(scrubChanged) })
+}
+
+// gather delays a round with little to do, until half a tick after the last one, because its checkpoint would write many
+// times as much as its entries. It notes when those arrive, so that the times of points are no less exact.
+func (f *feeder) gather(ctx context.Context, urgent func() bool) error {
+	for {
+		applied, now := f.replica.Store.Applied(), time.Now()
+		_, tick := intervals(f.dir.Settings().Retain)
+		little := applied.Position > f.at.Position && applied.Bytes < f.at.Bytes+gatherBytes
+		if !little || now.Sub(f.since)+roundInterval > tick/2 || f.tight() || urgent() {
+			return nil
+		}
+		f.arrivals = append(f.arrivals, arrival{applied.Position, now})
+		select {
+		case <-time.After(roundInterval):
+		case <-f.manager.state(f.dir.ID).awaited:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 }
 
@@ -228,7 +281,7 @@ func (f *feeder) fill(ctx context.Context) (err error) {
 		return err
 	}
 	f.update(func(d *directory) { d.needed, d.stalled = 0, nil })
-	f.next, f.since, f.failures = 0, time.Now(), 0
+	f.next, f.since, f.arrivals, f.failures = 0, time.Now(), nil, 0
 	err = v.store.FillFrom(ctx, f.replica.Store, f.charge)
 	for err == nil && !v.store.Consistent() {
 		_, err = f.round(ctx, v)
@@ -346,7 +399,7 @@ func (f *feeder) round(ctx context.Context, v *vault) (bytes int, err error) {
 			f.replica.Applier.RequestTrim()
 		}
 	}
-	f.since = began
+	f.since, f.arrivals = began, nil
 	return bytes, nil
 }
 
@@ -453,7 +506,15 @@ func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessa
 		if st.Vault() == nil { // it is being filled
 			return st.ApplyRun(step, sequence)
 		}
-		return st.Vault().Apply(step, sequence, events.InstantOf(f.since), events.InstantOf(time.Now()))
+		for len(step) > 0 {
+			n, from, to := firstArrived(step, f.arrivals, f.since, time.Now())
+			last := sequence - uint64(len(step)-n)
+			if err := st.Vault().Apply(step[:n], last, events.InstantOf(from), events.InstantOf(to)); err != nil {
+				return err
+			}
+			step = step[n:]
+		}
+		return nil
 	})
 	if store.Rejects(err) { // the replica has applied them, so it has another history
 		return fmt.Errorf("%w: %w", errEnded, err)

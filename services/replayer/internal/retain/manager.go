@@ -65,7 +65,8 @@ type directory struct {
 	failed    error         // of that tick
 	compacted bool          // compaction has found nothing more to do since then
 
-	replica *host.Copy // while it is followed
+	replica *host.Copy    // while it is followed
+	awaited chan struct{} // wakes its feeder when a listing waits for the vault
 	// needed is the position after which the newest vault needs the journal. It is zero until that is known.
 	needed  events.Position
 	active  bool  // the newest vault follows the replica
@@ -94,7 +95,7 @@ func (m *Manager) update(id events.DirectoryID, f func(*directory)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.dirs[id] == nil {
-		m.dirs[id] = &directory{ticked: time.Now()}
+		m.dirs[id] = &directory{ticked: time.Now(), awaited: make(chan struct{}, 1)}
 	}
 	f(m.dirs[id])
 }
@@ -325,6 +326,7 @@ func (m *Manager) settle(ctx context.Context, id events.DirectoryID) {
 		return
 	}
 	for shown := d.replica.Store.Applied().Position; d.needed < shown && d.starved == nil && wait.Sleep(ctx, settleInterval); {
+		wait.Wake(d.awaited)
 		d = m.state(id)
 	}
 }

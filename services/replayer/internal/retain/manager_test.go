@@ -42,3 +42,18 @@ func TestPagesListEveryPointOnceAndFitIntoAMessage(t *testing.T) {
 		t.Errorf("%d points, want %d", len(got), len(all))
 	}
 }
+
+func TestGatheredMessagesKeepTheirTimesOfArrival(t *testing.T) {
+	var step []events.JournalMessage
+	for position := range events.Position(5) {
+		step = append(step, &events.Batch{End: events.Mark{Position: 11 + position}})
+	}
+	arrivals := []arrival{{12, time.Unix(1, 0)}, {12, time.Unix(2, 0)}, {13, time.Unix(3, 0)}, {13, time.Unix(4, 0)}}
+	for _, want := range [][3]int64{{2, 0, 1}, {1, 2, 3}, {2, 4, 5}} {
+		n, from, to := firstArrived(step, arrivals, time.Unix(0, 0), time.Unix(5, 0))
+		if got := [3]int64{int64(n), from.Unix(), to.Unix()}; got != want {
+			t.Fatalf("messages, from and to are %v, want %v", got, want)
+		}
+		step = step[n:]
+	}
+}
