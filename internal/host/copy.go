@@ -144,7 +144,7 @@ func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 }
 
 func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
-	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = st, journal, d.Log, d.Wakeup
+	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal, cfg.Group = st, journal, d.Log, d.Wakeup, d.Service.checkpoints
 	applied, load := cfg.OnApplied, d.Service.Load
 	counter := ages.Open(d.Service.FS, st.Folder(), st.Applied(), d.Log)
 	cfg.OnApplied = func(m events.JournalMessage) {

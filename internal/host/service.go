@@ -25,6 +25,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -67,6 +68,7 @@ type Service struct {
 	permissions *repair.Permissions
 	open        *openCopies
 	files       *fileWatch
+	checkpoints applier.Group
 }
 
 // NewService returns the common part of a service that hosts nothing yet.
@@ -76,6 +78,7 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
 		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Parcels: new(atomic.Int32), open: &openCopies{byFolder: map[string]CopyInfo{}},
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
+		checkpoints: make(applier.Group),
 	}
 	s.Feeds.Admissions, s.Feeds.Memory = &s.Followers.Admissions, s.Memory
 	return s

@@ -74,6 +74,8 @@ type Config struct {
 	// constant of the same name. A small limit of the log lowers the bytes: see [CheckpointBytesWithin].
 	CheckpointInterval time.Duration
 	CheckpointBytes    uint64
+	// Group is shared by the appliers on one disk. It may be nil.
+	Group Group
 	// Mirrored reports whether the copy follows another site or is followed by one. Its checkpoints then take care not to
 	// delay the log's syncs. It may be nil. See spread.go.
 	Mirrored func() bool

@@ -190,9 +190,9 @@ func (a *Applier) finishApplied(items []item) {
 }
 
 // checkpointLoop takes a checkpoint CheckpointInterval after the first message applied since the last one. It takes it
-// later during a replay, and sooner if there is much to save or the log has gone idle. It trims the log after each
-// checkpoint, and also whenever the followers have advanced: a full log accepts no message, so a trim must not wait for
-// one.
+// later during a replay, and sooner if there is much to save, the log has gone idle or its [Group] calls. It trims the
+// log after each checkpoint, and also whenever the followers have advanced: a full log accepts no message, so a trim must
+// not wait for one.
 func (a *Applier) checkpointLoop(ctx context.Context) error {
 	idlePolls := 0
 	followers := time.NewTimer(followersPollInterval)
@@ -241,10 +241,16 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 	defer interval.Stop()
 	defer idle.Stop()
 	before, since := a.Marks().Applied, time.Now()
+	var group Group
 	for {
 		select {
+		case <-group:
+			if !a.isReplaying() {
+				return nil
+			}
 		case <-idle.C:
 			marks := a.Marks()
+			group = a.cfg.Group.joinedBy(marks, time.Since(since), a.cfg.CheckpointInterval)
 			if a.trimCannotWait() {
 				a.trim(ctx, marks.Committed)
 			}
@@ -260,6 +266,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 			if a.isReplaying() {
 				continue
 			}
+			group.call()
 			return nil
 		case <-a.taskDue: // the signal may be stale
 			switch a.takeTask() {

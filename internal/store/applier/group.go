@@ -1,0 +1,36 @@
+package applier
+
+import "time"
+
+// Group lets the appliers of lightly written copies take their checkpoints at the same moment. Such a checkpoint costs
+// mostly commits of the file system and a sync of POSITIONS, which concurrent ones share. So an applier whose interval
+// ends takes others along. No checkpoint is later for that. A Group has no buffer, and may be nil.
+type Group chan struct{}
+
+const (
+	// groupMax bounds the checkpoints that begin together, so that a node with many directories has no bursts.
+	groupMax = 16
+	// groupBytesMax is the most that a copy may have uncommitted to be taken along. A busier one would delay the others.
+	groupBytesMax = 1 << 20
+	// A copy is taken along only after 1/groupAgePart of its interval, which bounds the additional checkpoints.
+	groupAgePart = 2
+)
+
+// call starts the checkpoints of appliers that wait for the group.
+func (g Group) call() {
+	for range groupMax - 1 {
+		select {
+		case g <- struct{}{}:
+		default:
+			return
+		}
+	}
+}
+
+// joinedBy returns g if a copy belongs to it when its oldest uncommitted message has some age, and otherwise nil.
+func (g Group) joinedBy(marks Marks, age, interval time.Duration) Group {
+	if age < interval/groupAgePart || marks.Applied.Bytes > marks.Committed.Bytes+groupBytesMax {
+		return nil
+	}
+	return g
+}
