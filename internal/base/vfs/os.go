@@ -279,3 +279,16 @@ func ExplainFileLimit(err error) error {
 func isTooManyFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
+
+// AllocateAhead gives a file on ext4 the space for later appends, without changing its size or content. The sync of such
+// an append then need not write a bitmap and a group descriptor. It is only a hint, so it reports no error.
+func AllocateAhead(name string, off, length int64) {
+	var stat unix.Statfs_t
+	if unix.Statfs(name, &stat) != nil || stat.Type != unix.EXT4_SUPER_MAGIC {
+		return
+	}
+	if f, err := os.OpenFile(name, os.O_WRONLY, 0); err == nil {
+		_ = control(f, func(fd int) error { return unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, off, length) })
+		_ = f.Close()
+	}
+}

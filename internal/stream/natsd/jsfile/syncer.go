@@ -143,6 +143,7 @@ type blockFiles struct {
 	// newest is the block that the last sync ended with. All older ones are synced and
 	// so are the names of all up to it. Zero: none yet.
 	newest uint64
+	size   int64 // of that block, when allocateAhead last saw it
 	// begun counts the syncs, and succeeded is the number of the last one that did.
 	begun     atomic.Uint64
 	succeeded uint64
@@ -198,6 +199,7 @@ func (b *blockFiles) syncNew() error {
 		}
 		newest++
 	}
+	b.allocateAhead(newest)
 	for n := b.newest; n <= newest; n++ {
 		replaced, err := b.syncBlock(n)
 		if replaced || errors.Is(err, fs.ErrNotExist) { // trimmed away, or all blocks were replaced
@@ -217,6 +219,32 @@ func (b *blockFiles) syncNew() error {
 		return err
 	}
 	return b.recordNewest(newest)
+}
+
+// allocationStep is how much space a block that grows slowly gets at a time. Larger steps save no more.
+const allocationStep = 64 << 10
+
+// spaceAhead returns how many bytes to allocate after a block that has grown to size since its last sync: the rest of a
+// step that it has just entered, if that is likely to last for several syncs.
+func spaceAhead(before, size int64) int64 {
+	if size/allocationStep <= before/allocationStep || size-before > allocationStep/2 {
+		return 0
+	}
+	return allocationStep - size%allocationStep
+}
+
+// allocateAhead makes the next small syncs of a block cheaper: see [vfs.AllocateAhead].
+func (b *blockFiles) allocateAhead(n uint64) {
+	file := b.handles.files[b.path(n)]
+	if file == nil {
+		return
+	}
+	if info, err := file.Stat(); err == nil {
+		if ahead := spaceAhead(b.size, info.Size()); ahead > 0 {
+			vfs.AllocateAhead(file.Name(), info.Size(), ahead)
+		}
+		b.size = info.Size()
+	}
 }
 
 // syncBlock syncs a block, and reports whether another file has replaced it since it was opened.

@@ -217,3 +217,34 @@ func TestCallersThatWaitShareTheNextSync(t *testing.T) {
 		t.Errorf("a later caller: %d fsyncs, %v", fsyncs, err)
 	}
 }
+
+func TestOnlyABlockThatGrowsSlowlyGetsSpaceAhead(t *testing.T) {
+	const step = allocationStep
+	for name, c := range map[string]struct{ before, size, want int64 }{
+		"nearly empty":  {0, 100, 0},
+		"enters a step": {step - 100, step + 100, step - 100},
+		"within a step": {step + 100, step + 200, 0},
+		"grows fast":    {step, 2*step + 100, 0},
+		"a new block":   {100 * step, step + 100, 0},
+	} {
+		if got := spaceAhead(c.before, c.size); got != c.want {
+			t.Errorf("%s: %d bytes, want %d", name, got, c.want)
+		}
+	}
+}
+
+// The server takes a block's size for the end of its messages.
+func TestSpaceAheadLeavesABlockAsItIs(t *testing.T) {
+	t.Parallel()
+	b := NewSyncer(storeIn(t.TempDir())).stream("A")
+	writeBlocks(t, b, 1)
+	for _, size := range []int{1, allocationStep - 1, allocationStep + 1} {
+		want := strings.Repeat("m", size)
+		if err := errors.Join(os.WriteFile(b.path(1), []byte(want), 0o600), b.sync()); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := os.ReadFile(b.path(1)); err != nil || string(got) != want {
+			t.Errorf("%d bytes, want %d: %v", len(got), size, err)
+		}
+	}
+}
