@@ -5,6 +5,7 @@ Each node gets an ext4 of its own on a loop device, whose counters are read. It 
 
 Set-ups:  file     a sparse raw file for each guest, without Tidemark
           node     one node
+          gateway  one node, and a gateway between it and the guests
           mirror   a primary, a replica, and a replica that retains
           cluster  three nodes
 Loads:    idle     the guests are connected, and write nothing
@@ -50,14 +51,21 @@ class Node:
         run("mount", self.device, name)
         cleanup.callback(run, "umount", self.folder)
 
-    def serve(self, site, *flags):
-        self.nats = free_address()
+    def start(self, *command):
+        flags = "--data", self.folder + "/data", "--http", free_address(), "--nbd", f"unix:{self.folder}.sock"
         self.process = cleanup.enter_context(subprocess.Popen(
-            [args.tidemark, "serve", "--data", self.folder + "/data", "--site", site, "--node", self.name,
-             "--listen", free_address(), "--nats-listen", self.nats, "--http", free_address(),
-             "--nbd", f"unix:{self.folder}.sock", *flags], stdout=subprocess.PIPE, stderr=open(self.name + ".log", "w")))
+            [args.tidemark, *command, *flags], stdout=subprocess.PIPE, stderr=open(self.name + ".log", "w")))
         cleanup.callback(self.process.kill)
         return self
+
+    def serve(self, site, *flags):
+        self.nats = free_address()
+        return self.start("serve", "--site", site, "--node", self.name, "--listen", free_address(),
+                          "--nats-listen", self.nats, *flags)
+
+    def await_ready(self):
+        if not self.process.stdout.readline():
+            sys.exit(run("cat", self.name + ".log"))
 
     def ask(self, *command):
         return run(args.tidemark, "--nats-url", "nats://" + self.nats, "--timeout", "2m", *command)
@@ -121,8 +129,7 @@ def set_up():
         names = ["primary", "replica", "retains"] if args.setup == "mirror" else ["node"]
         nodes = [Node(name).serve(name) for name in names]
     for node in nodes:
-        if not node.process.stdout.readline():
-            sys.exit(run("cat", node.name + ".log"))
+        node.await_ready()
     first, guests = nodes[0], [f"vms/g{i}" for i in range(GUESTS)]
     first.ask("pool", "create", "vms")
     for guest in guests:
@@ -137,6 +144,12 @@ def set_up():
     if args.snapshots:
         first.ask("history", "set", "vms/...", "--keep", "1d")
         first.ask("schedule", "create", "vms/...", "often", "--every", args.snapshots, "--keep-last", "2")
+    if args.setup == "gateway":
+        first.ask("access", "invite", "gateway", "--name", "hv", "--out", "hv.token")
+        run(args.tidemark, "context", "add", "hv", "--token-file", "hv.token")
+        first = Node("gateway").start("gateway", "--name", "hv", "--context", "hv")
+        first.await_ready()
+        nodes.append(first)
     return nodes, [Export(first, guest) for guest in guests]
 
 
@@ -146,9 +159,10 @@ def idle(number, disk, seconds):
 
 def light(number, disk, seconds):
     dice, rate = random.Random(f"{number} {seconds}"), 0.2 + 1.8 * number / (GUESTS - 1)
-    began, count = time.monotonic(), round(rate * seconds)
-    for at in sorted(dice.uniform(0, seconds) for _ in range(count)):
-        time.sleep(max(0, began + at - time.monotonic()))
+    count = round(rate * seconds)
+    times = sorted(dice.uniform(0, seconds) for _ in range(count))
+    for last, at in zip([0] + times, times):
+        time.sleep(at - last)  # never catches up, or a stall of the machine would end in a burst
         disk.write(dice.randrange(0, DISK, BLOCK), os.urandom(BLOCK))
         disk.flush()
     return count * BLOCK
@@ -183,7 +197,7 @@ def measure(nodes, disks, load, seconds):
 loads = {load.__name__: load for load in (idle, light, stream)}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("tidemark", type=os.path.abspath, help="the binary")
-parser.add_argument("setup", choices=["file", "node", "mirror", "cluster"])
+parser.add_argument("setup", choices=["file", "node", "gateway", "mirror", "cluster"])
 parser.add_argument("loads", nargs="+", choices=loads)
 parser.add_argument("--seconds", type=int, default=240, help="how long each load is counted (default: 240)")
 parser.add_argument("--warm-up", type=int, default=70, help="how long it runs before that (default: 70)")
