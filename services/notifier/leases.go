@@ -15,6 +15,9 @@ import (
 const (
 	// overdueTimeout is the time after which two consecutive renewals are missing.
 	overdueTimeout = 1250 * time.Millisecond
+	// suspectTimeout is when the record of such a lease is first read, which starts the wait for its term. The other holders
+	// renew together, and that wait must end just before one of their rounds, or it would last until the next.
+	suspectTimeout = 1100 * time.Millisecond
 	// outageTimeout is the length of a log outage that no election explains, so that the quorum must have been lost.
 	outageTimeout = 6 * time.Second
 )
@@ -112,7 +115,7 @@ func (l *Leases) Suspects(s *State, now time.Time) []Key {
 	l.last = now
 	var suspects []Key
 	for k := range s.Instances {
-		if t := l.track(s, k, now); t != nil && !t.ended && now.Sub(t.renewed) > overdueTimeout {
+		if t := l.track(s, k, now); t != nil && !t.ended && now.Sub(t.renewed) > suspectTimeout {
 			suspects = append(suspects, k)
 		}
 	}

@@ -194,6 +194,21 @@ func TestWhoseLeaseIsRevoked(t *testing.T) {
 	}
 }
 
+// Holders renew together, so only every 500 ms is there evidence that the log works.
+func TestRenewingTogetherDelaysNoRevocation(t *testing.T) {
+	m := newModel(t)
+	for _, n := range m.members {
+		n.next = m.now
+	}
+	m.run(step)
+	m.members[2].deaf = true
+	m.members[2].said.Stored = 1 // its renewals are refused
+	m.run(4 * time.Second)
+	if !m.removed(m.members[2]) {
+		t.Error("a holder that is heard was not removed 4 s after its last renewal")
+	}
+}
+
 func TestTheLastServerKeepsItsLease(t *testing.T) {
 	m := newModel(t)
 	last := m.members[0]

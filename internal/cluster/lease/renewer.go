@@ -119,7 +119,10 @@ func (r *Renewer) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop 
 func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 	others := watchOthers(r.cfg)
 	defer others.stop()
-	for pause, lapsed := renewInterval, false; wait.Sleep(ctx, pause); {
+	pace := newPacer(r.cfg.Bus.Conn())
+	defer pace.stop()
+	pace.await(ctx, time.Now())
+	for lapsed := false; ctx.Err() == nil; {
 		start := time.Now()
 		err := r.renew(ctx, r.state.Stored, func() { heartbeat() })
 		if errors.Is(err, bus.ErrOvertaken) && !r.catchUp(ctx) {
@@ -127,14 +130,11 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 			r.lease.End()
 			return
 		}
-		interval := renewInterval
 		if err == nil {
 			heartbeat() // it shows notifiers that the log accepts writes
 		} else {
-			interval = retryInterval
 			r.extendAlone(ctx, others, heartbeat)
 		}
-		pause = interval - time.Since(start)
 		switch good := r.lease.Good(); {
 		case good && lapsed:
 			r.cfg.Log.Info("the lease is good again")
@@ -142,6 +142,11 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 		case !good && !lapsed && ctx.Err() == nil:
 			r.cfg.Log.Warn("the lease has lapsed: reads of images that this service owns wait", "error", err)
 			lapsed = true
+		}
+		if err == nil {
+			pace.await(ctx, start)
+		} else {
+			wait.Sleep(ctx, retryInterval-time.Since(start))
 		}
 	}
 }

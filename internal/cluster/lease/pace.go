@@ -1,0 +1,50 @@
+package lease
+
+import (
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+// skewMax is how far the clocks of nodes may differ if they are to renew together. No promise depends on it.
+const skewMax = 100 * time.Millisecond
+
+// pacer makes all holders of a site renew at the same moment. Every server syncs each entry of the log, which is most of
+// what an idle node writes, and renewals that arrive during one sync share the next entry.
+//
+// Clocks do not agree that closely. So they only open a window, and the first heartbeat in it starts all renewals.
+type pacer struct {
+	heard chan struct{}
+	stop  func()
+}
+
+func newPacer(nc *nats.Conn) pacer {
+	heard := make(chan struct{}) // unbuffered: a heartbeat outside the window is dropped
+	sub, err := nc.Subscribe(events.HeartbeatSubjects("*"), func(*nats.Msg) { wait.Wake(heard) })
+	if err != nil {
+		return pacer{stop: func() {}} // each renewal then comes at the end of its window
+	}
+	return pacer{heard, func() { _ = sub.Unsubscribe() }} // fails only with the connection
+}
+
+// window returns the earliest and the latest time for the renewal that follows one at last. A window opens skewMax
+// before each multiple of renewInterval. Whatever the wall clock does, it closes at most renewInterval after last.
+func window(last time.Time) (opens, closes time.Time) {
+	pause := renewInterval - time.Duration(last.Add(skewMax).UnixNano())%renewInterval
+	return last.Add(pause), last.Add(min(pause+skewMax, renewInterval))
+}
+
+// await returns when the renewal that follows one at last is due, or ctx ends.
+func (p pacer) await(ctx context.Context, last time.Time) {
+	opens, closes := window(last)
+	wait.Sleep(ctx, time.Until(opens))
+	select {
+	case <-p.heard:
+	case <-time.After(time.Until(closes)):
+	case <-ctx.Done():
+	}
+}
