@@ -7,7 +7,7 @@ Set-ups:  file     a sparse raw file for each guest, without Tidemark
           node     one node
           gateway  one node, and a gateway between it and the guests
           mirror   a primary, a replica, and a replica that retains
-          cluster  three nodes
+          cluster  three nodes and a gateway
 Loads:    idle     the guests are connected, and write nothing
           light    each writes 4 KiB to a random place of its disk and flushes, 0.2 to 2 times a second
           stream   one fills its disk in order, at 16 MiB/s, and flushes after each 16 MiB
@@ -144,7 +144,7 @@ def set_up():
     if args.snapshots:
         first.ask("history", "set", "vms/...", "--keep", "1d")
         first.ask("schedule", "create", "vms/...", "often", "--every", args.snapshots, "--keep-last", "2")
-    if args.setup == "gateway":
+    if args.setup in ("gateway", "cluster"):  # only a directory's owner takes writes
         first.ask("access", "invite", "gateway", "--name", "hv", "--out", "hv.token")
         run(args.tidemark, "context", "add", "hv", "--token-file", "hv.token")
         first = Node("gateway").start("gateway", "--name", "hv", "--context", "hv")
