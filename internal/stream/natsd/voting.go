@@ -71,8 +71,6 @@ func readStamp(cfg Config) (record stampRecord, err error) {
 	return record, err
 }
 
-func (rec stampRecord) write(cfg Config) error { return writeRecord(cfg, stampFile, rec) }
-
 // externalStamp is the content of [Cluster].ExternalStamp.
 type externalStamp struct {
 	Site  string `json:"site"`
@@ -94,14 +92,18 @@ func readExternalStamp(cfg Config) externalStamp {
 // grownSince reports whether a node has been a member of a cluster since the rescue that began an era.
 func grownSince(cfg Config, e era) bool { return readExternalStamp(cfg).Era == e }
 
-// writeExternalStamp does not sync: a file that is older or torn after a power cut only detects less.
+// writeExternalStamp writes in place if it can: a file that is older or torn after a power cut only detects less.
 func writeExternalStamp(cfg Config, s stamp) error {
 	text, err := json.Marshal(externalStamp{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s, Era: cfg.Cluster.era})
 	if err != nil || cfg.Cluster.ExternalStamp == "" {
 		return err
 	}
+	text = append(text, '\n')
+	if overwrite(vfs.OS(), cfg.Cluster.ExternalStamp, text) {
+		return nil
+	}
 	draft := cfg.Cluster.ExternalStamp + ".new"
-	if err := os.WriteFile(draft, append(text, '\n'), 0o600); err != nil {
+	if err := os.WriteFile(draft, text, 0o600); err != nil {
 		return err
 	}
 	return os.Rename(draft, cfg.Cluster.ExternalStamp)
@@ -325,6 +327,7 @@ type voter struct {
 	// switching is held while JetStream is started or stopped.
 	switching sync.Mutex
 	warned    bool // about a stamp that could not be written
+	stamps    rewriter
 
 	mu          sync.Mutex
 	status      storeStatus    // its maps and slices are replaced, never changed
@@ -429,7 +432,10 @@ func (v *voter) beginEmpty() {
 // write stores a record, and then the external stamp. A full disk must not keep a node from starting, so errors are
 // only logged.
 func (v *voter) write(record stampRecord) (durable bool) {
-	err := record.write(v.cfg)
+	text, err := json.Marshal(record)
+	if err = errors.Join(err, os.MkdirAll(v.cfg.Dir, 0o700)); err == nil {
+		err = v.stamps.write(v.cfg.fs(), filepath.Join(v.cfg.Dir, stampFile), append(text, '\n'))
+	}
 	if durable = err == nil; durable {
 		err = writeExternalStamp(v.cfg, record.Stamp)
 	}
