@@ -226,6 +226,9 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 // Close implements [nbd.Device]. Afterwards every change acknowledged to the session is safe.
 func (s *Session) Close(ctx context.Context) error {
 	s.release(nbd.Disconnected(ctx)) // first: the client has gone, and its script's next command may need the image closed
+	if s.wrote.Load() {
+		s.writer.LogMarker()
+	}
 	if err := s.copy.Applier.Sync(ctx); err != nil || !s.wrote.Load() {
 		return err
 	}

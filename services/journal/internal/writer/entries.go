@@ -100,6 +100,16 @@ func (w *Writer) RecordFlush() error {
 	return w.failure
 }
 
+// LogMarker queues a flush marker that waits for the next entry, because none may come.
+func (w *Writer) LogMarker() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.marker.wanted {
+		w.marker.wanted, w.deferred = false, append(w.deferred, events.Entry{Event: events.Flushed{}})
+		w.wake()
+	}
+}
+
 // LogLater queues an entry, without waiting, ahead of all entries that are placed from now on. If the log is full, the
 // entry is retried, still before any other.
 func (w *Writer) LogLater(e events.Entry) {
