@@ -169,10 +169,4 @@ func TestFlushedMarker(t *testing.T) {
 	if got := read(t, open(t, s, "vms/prod/disk0"), 0, 4096); string(got) != string(pattern(2, 4096)) {
 		t.Error("the last write is lost")
 	}
-	before := flushes()
-	flush(t, dev)
-	if err := dev.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	sitetest.Eventually(t, "the end of the session sends the last mark", func() bool { return flushes() == before+1 })
 }

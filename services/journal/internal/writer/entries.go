@@ -77,9 +77,10 @@ func (w *Writer) placeAt(e events.Entry, logged *LoggedEntry, c completion) {
 // does not wait for it; see [Writer.WhenFlushed]. It is logged with the next entry, because a message of its own would
 // cost every copy another sync.
 type flushMarker struct {
-	changed bool // a change was placed since the last marker
-	wanted  bool // a marker is due before the next entry
-	flushed bool // a client has flushed since the writer was created
+	changed bool      // a change was placed since the last marker
+	wanted  bool      // a marker is due before the next entry
+	since   time.Time // when it became due
+	flushed bool      // a client has flushed since the writer was created
 }
 
 // RecordFlush records that a client has flushed. Flushes without a change between them share one marker. It returns an
@@ -95,16 +96,20 @@ func (w *Writer) RecordFlush() error {
 		w.wake()
 	}
 	if m.changed && w.failure == nil {
-		m.changed, m.wanted = false, true
+		m.changed, m.wanted, m.since = false, true, w.now()
 	}
 	return w.failure
 }
 
-// LogMarker queues a flush marker that waits for the next entry, because none may come.
+// recentFlush bounds the age of a marker that is logged by itself. Another site may have been promoted since an older
+// flush, and the marker alone would then make the histories diverge.
+const recentFlush = time.Second
+
+// LogMarker queues the marker of a recent flush, because no further entry may come.
 func (w *Writer) LogMarker() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.marker.wanted {
+	if w.marker.wanted && w.now().Sub(w.marker.since) < recentFlush {
 		w.marker.wanted, w.deferred = false, append(w.deferred, events.Entry{Event: events.Flushed{}})
 		w.wake()
 	}
