@@ -41,7 +41,7 @@ func TestBenchCompareInEveryState(t *testing.T) {
 		{"directories", "", "tidemark/qemu-nbd/nbdkit qemu-nbd nbdkit"},
 		{"journal-limit", "--build=" + tidemark, "tidemark/tidemark-baseline tidemark-2/tidemark/tidemark-2-baseline tidemark-baseline tidemark-2-baseline"},
 		{"snapshots-write", "--rounds=2", "tidemark/tidemark-baseline tidemark-baseline"},
-		{"guest-write-1-flush", "", "tidemark/qcow2/qemu-nbd tidemark-gateway/qcow2/qemu-nbd/tidemark tidemark-in-site/qcow2/qemu-nbd/tidemark qcow2 qemu-nbd"},
+		{"guest-flushed-1", "", "tidemark/qcow2/qemu-nbd tidemark-gateway/qcow2/qemu-nbd/tidemark tidemark-in-site/qcow2/qemu-nbd/tidemark qcow2 qemu-nbd"},
 		{"replica", "", "tidemark+lag"},
 		{"masters-gateway", "--with=--durability=relaxed", "tidemark/tidemark-baseline tidemark-baseline -tidemark-2"},
 		{"gateway-write-32", "--rounds=2", "tidemark tidemark-gateway/tidemark"}, // the owner writes after the gateway too

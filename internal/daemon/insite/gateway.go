@@ -18,7 +18,9 @@ const (
 	StartDelay, ReturnDelay = 3 * dialInterval, 5 * time.Second
 	// After shortStaysMax stays in a row that end within shortStay, the site is taken to be in a crash loop.
 	shortStay, shortStaysMax = time.Minute, 3
-	helloTimeout             = 5 * time.Second
+	// SilenceTimeout is when a site without heartbeats is reported to hang.
+	SilenceTimeout = 5 * heartbeatInterval
+	helloTimeout   = 5 * time.Second
 )
 
 // Gateway is the side of a gateway's own process.
@@ -34,8 +36,8 @@ type Gateway struct {
 	Ready  func(line string) error
 	Status func(string)
 
-	StartDelay, ReturnDelay time.Duration
-	StopTimeout             time.Duration // for the site to stop serving
+	StartDelay, ReturnDelay, SilenceTimeout time.Duration
+	StopTimeout                             time.Duration // for the site to stop serving
 
 	apart atomic.Pointer[string] // why it stays out of the site's process
 }
@@ -88,7 +90,7 @@ func (g *Gateway) accept(ctx context.Context, program string, sites chan<- *net.
 		switch {
 		case err != nil: // such as a second gateway, which tests whether the socket is in use
 		case hello.Program != program:
-			g.separate("the site runs another version, or in another working directory")
+			g.separate("the site runs another version or copy of the program, or in another working directory")
 		default:
 			select {
 			case sites <- site:
@@ -121,7 +123,7 @@ func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites
 	case <-time.After(delay):
 	}
 	if g.apart.Load() == nil {
-		g.Log.Info("the gateway runs in its own process, until a site with --host-gateway connects")
+		g.Log.Info("the gateway runs in its own process, until a site whose --host-gateway names its folder connects")
 		g.Status("in its own process, until the site connects")
 	}
 	serving, stop := context.WithCancel(ctx)
@@ -159,17 +161,29 @@ func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
 	}
 	defer context.AfterFunc(ctx, func() { _ = site.CloseWrite() })() // the read reports a broken connection
 	defer interruptReads(ctx, site, g.StopTimeout)()
+	// The gateway cannot take its folder from a process that may wake up, so it only tells the operator.
+	silence := time.AfterFunc(g.SilenceTimeout, func() {
+		g.Log.Error("the site's process hangs, and all clients with it: kill that process, and the gateway serves by itself")
+		g.Status("in the site's process, which hangs: kill it")
+	})
+	defer silence.Stop()
 	for messages := json.NewDecoder(site); ; {
 		var m message
 		switch err := messages.Decode(&m); {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return fmt.Errorf("the site's process has not stopped the gateway within %s: if it is frozen, kill it", g.StopTimeout)
 		case err != nil:
+			g.Log.Info("the gateway has left the site's process")
 			return nil //nolint:nilerr // likewise
 		case m.Apart != "":
 			g.separate(m.Apart)
+		case m.Ready == "":
+			if !silence.Reset(g.SilenceTimeout) {
+				g.Log.Info("the site's process answers again")
+				g.Status("in the site's process")
+			}
 		default:
-			g.Log.Info("the gateway runs in the site's process")
+			g.Log.Info("the gateway runs in the site's process", "pid", m.Process)
 			g.Status("in the site's process")
 			if err := g.Ready(m.Ready); err != nil {
 				return err

@@ -6,6 +6,7 @@
 //	its program's identity  ──►   stops serving
 //	starts serving          ◄──   its settings, its log and its listening sockets
 //	its ready line          ──►
+//	heartbeats              ──►
 //	why it must stay apart  ──►   (only if it must)
 //
 // The site stops serving when the gateway closes its half, and closes the connection when it has stopped.
@@ -25,6 +26,8 @@ import (
 const (
 	// dialInterval is how often a site looks for its gateway.
 	dialInterval = 500 * time.Millisecond
+	// heartbeatInterval is how often a site shows its gateway that it does not hang.
+	heartbeatInterval = 2 * time.Second
 	// filesMax bounds the descriptors of one message. It is Linux's limit.
 	filesMax = 253
 )
@@ -50,6 +53,7 @@ type message struct {
 	Program  string   `json:"program,omitempty"`
 	Settings Settings `json:"settings,omitempty"`
 	Ready    string   `json:"ready,omitempty"`
+	Process  int      `json:"process,omitempty"` // the site's, with Ready
 	Apart    string   `json:"apart,omitempty"`
 }
 

@@ -2,6 +2,7 @@ package insite
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -42,7 +43,7 @@ func background(t *testing.T, f func(context.Context) error) (stop func()) {
 	return func() { cancel(); running.Wait() }
 }
 
-func newRig(t *testing.T, delay time.Duration) *rig {
+func newRig(t *testing.T, delay time.Duration, changes ...func(*Gateway)) *rig {
 	t.Chdir(t.TempDir()) // for short paths
 	clients := must(net.ListenUnix("unix", &net.UnixAddr{Name: "nbd"}))
 	socket := must(clients.File())
@@ -53,7 +54,10 @@ func newRig(t *testing.T, delay time.Duration) *rig {
 		Settings: Settings{"place": {"site"}}, Log: slog.New(slog.DiscardHandler), LogFile: os.Stderr,
 		Serve: func(ctx context.Context, stay Stay) error { return r.serve(ctx, "own", stay) },
 		Ready: func(string) error { return nil }, Status: func(string) {},
-		StartDelay: delay, ReturnDelay: delay, StopTimeout: time.Hour,
+		StartDelay: delay, ReturnDelay: delay, SilenceTimeout: time.Hour, StopTimeout: time.Hour,
+	}
+	for _, change := range changes {
+		change(r.gateway)
 	}
 	r.stop = background(t, r.gateway.Run)
 	return r
@@ -138,6 +142,17 @@ func TestRestartOfTheSiteIsOneMove(t *testing.T) {
 	r.movesTo("site")
 	if r.stop(); !r.folder.TryLock() {
 		t.Error("the site serves for a gateway that has stopped")
+	}
+}
+
+func TestSilentSiteIsReported(t *testing.T) {
+	status := make(chan string, 1)
+	newRig(t, time.Hour, func(g *Gateway) { g.SilenceTimeout, g.Status = 0, func(s string) { status <- s } })
+	site := must(net.DialUnix("unix", nil, &net.UnixAddr{Name: Socket(".")}))
+	defer site.Close()
+	must(site.Write(must(json.Marshal(message{Program: must(thisProgram())}))))
+	if got := <-status; !strings.Contains(got, "hangs") {
+		t.Errorf("the status is %q", got)
 	}
 }
 

@@ -8,7 +8,10 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
+	"os"
+	"path/filepath"
 	"syscall"
+	"time"
 
 	"tidemark/internal/base/wait"
 )
@@ -26,6 +29,9 @@ type Site struct {
 
 // Run serves for the gateway whenever that offers it, until ctx ends. No failure of the gateway ends the site.
 func (s Site) Run(ctx context.Context) error {
+	if _, err := os.Stat(filepath.Dir(s.Socket)); err != nil {
+		s.Log.Warn("the folder of --host-gateway cannot be used yet", "error", err)
+	}
 	for reported := ""; ; {
 		err := s.stay(ctx)
 		absent := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
@@ -46,7 +52,9 @@ func (s Site) stay(ctx context.Context) error {
 	}
 	defer conn.Close()
 	defer interruptReads(ctx, conn, 0)()
-	send := func(m message) error { return json.NewEncoder(conn).Encode(m) }
+	send := func(m message) error { // a frozen gateway reads nothing
+		return errors.Join(conn.SetWriteDeadline(time.Now().Add(helloTimeout)), json.NewEncoder(conn).Encode(m))
+	}
 	var m message
 	if m.Program, err = thisProgram(); err != nil {
 		return err
@@ -69,11 +77,16 @@ func (s Site) stay(ctx context.Context) error {
 		_, _ = io.Copy(io.Discard, conn) // any end means that the gateway has stopped
 		stop()
 	}()
+	go func() {
+		for wait.Sleep(serving, heartbeatInterval) {
+			_ = send(message{}) // the read notices a broken connection
+		}
+	}()
 	stay := Stay{
 		Ready: func(line string) error {
 			defer s.Settled()
 			s.Log.Info("the gateway runs in this process")
-			return send(message{Ready: line})
+			return send(message{Ready: line, Process: os.Getpid()})
 		},
 		Separate: func(why string) bool {
 			_ = send(message{Apart: why}) // a gateway that is gone has nothing to remember

@@ -317,7 +317,7 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 		if g.LostWrites {
 			left.Add(o.Directory, "guests of gateway "+g.Name+" have lost writes and get I/O errors; stop them, clear their images, and start them again", clients)
 		} else if !g.Followed {
-			left.Add(o.Directory, "gateway "+g.Name+" has not come to this site; if its machine is lost, start its guests elsewhere", clients)
+			left.Add(o.Directory, "gateway "+g.Name+" has not come to this site: see its log; if its machine is lost, start its guests elsewhere", clients)
 		}
 	}
 	if len(o.ConflictImages) > 0 {

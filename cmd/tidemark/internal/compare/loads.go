@@ -86,7 +86,7 @@ func Loads() []Load {
 		small("gateway-write-32", "randwrite-32 at one node, directly and through a gateway", gateway, 32),
 		{Name: "gateway-read-32", What: "randread-32 at one node, directly and through a gateway", State: gateway, pattern: "randread", block: smallBlock, depth: 32},
 		small("guest-write-1", "a guest's 4 KiB write, depth 1", guest, 1),
-		{Name: "guest-write-1-flush", What: "the same, a flush after each", State: guest, pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
+		{Name: "guest-flushed-1", What: "the same, a flush after each", State: guest, pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
 		small("guest-write-32", "a guest's 4 KiB write, depth 32", guest, 32),
 		{Name: "guest-read-1", What: "a guest's 4 KiB read, depth 1", State: guest, pattern: "randread", block: smallBlock, depth: 1},
 		{Name: "guest-seqwrite-4", What: "a guest's 1 MiB sequential write, depth 4", State: guest, pattern: "write", block: hugeBlock, depth: 4},

@@ -155,6 +155,9 @@ func (r Comparison) describe(t *term.Table) {
 	if slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.Baselines) > 0 }) {
 		t.Line("A baseline is the same Tidemark as a single node with one flat image.")
 	}
+	if slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) > 0 }) {
+		t.Line("tidemark is the node's own socket, -gateway a gateway in its own process, and -in-site one in the site's process.")
+	}
 	driver := r.Fio
 	if !slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) == 0 }) {
 		driver = "qemu-img"

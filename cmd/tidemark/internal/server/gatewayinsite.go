@@ -62,7 +62,7 @@ func (cfg *Gateway) offerToSite(ctx context.Context, timeouts program.Timeouts, 
 	var first sync.Once
 	g := &insite.Gateway{
 		Settings: cfg.settings, Log: log, LogFile: os.Stderr, Serve: serve,
-		StartDelay: insite.StartDelay, ReturnDelay: insite.ReturnDelay, StopTimeout: timeouts.ServiceStop,
+		StartDelay: insite.StartDelay, ReturnDelay: insite.ReturnDelay, SilenceTimeout: insite.SilenceTimeout, StopTimeout: timeouts.ServiceStop,
 		Status: func(where string) { _, _ = daemon.SdNotify(false, "STATUS="+where) }, // the log has it too
 		Ready: func(line string) (err error) {
 			first.Do(func() { err = stay.Ready(line) })
@@ -96,7 +96,7 @@ func explainBusy(err error) error {
 	if fault.CodeOf(err) != fault.Busy {
 		return err
 	}
-	return fmt.Errorf("if the site's process hangs, it still holds this gateway's folder and sockets: then kill it, and keep the folder; otherwise: %w", err)
+	return fmt.Errorf("%w (a site's process that hangs also holds its gateway's folder and sockets: in that case kill it, and keep the folder)", err)
 }
 
 func fileOf(l net.Listener) (*os.File, error) {
