@@ -61,6 +61,7 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
 	switch req.Verb {
+	case deviceproto.Separate: // answered above, because it names no image
 	case deviceproto.Map:
 		return c.mapImage(ctx, name, req)
 	case deviceproto.Resume:

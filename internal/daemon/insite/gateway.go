@@ -15,7 +15,8 @@ import (
 const (
 	// A move disconnects the gateway's clients. So it waits for a site that is about to connect: StartDelay for one that
 	// runs, and ReturnDelay for one that restarts, which systemd does 2 s after a crash.
-	StartDelay, ReturnDelay = 3 * dialInterval, 5 * time.Second
+	StartDelay  = 3 * dialInterval
+	ReturnDelay = 5 * time.Second
 	// After shortStaysMax stays in a row that end within shortStay, the site is taken to be in a crash loop.
 	shortStay, shortStaysMax = time.Minute, 3
 	// SilenceTimeout is when a site without heartbeats is reported to hang.
@@ -157,7 +158,7 @@ func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
 	defer site.Close()
 	if g.apart.Load() != nil || sendFiles(site, append([]*os.File{g.LogFile}, g.Sockets...)) != nil ||
 		json.NewEncoder(site).Encode(message{Settings: g.Settings}) != nil {
-		return nil //nolint:nilerr // the site's process has ended
+		return nil // the site's process has ended
 	}
 	defer context.AfterFunc(ctx, func() { _ = site.CloseWrite() })() // the read reports a broken connection
 	defer interruptReads(ctx, site, g.StopTimeout)()
@@ -174,7 +175,7 @@ func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
 			return fmt.Errorf("the site's process has not stopped the gateway within %s: if it is frozen, kill it", g.StopTimeout)
 		case err != nil:
 			g.Log.Info("the gateway has left the site's process")
-			return nil //nolint:nilerr // likewise
+			return nil
 		case m.Apart != "":
 			g.separate(m.Apart)
 		case m.Ready == "":
