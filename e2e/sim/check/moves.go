@@ -78,7 +78,7 @@ func (c *Checker) expectMove(cmd *command) func() {
 
 func (c *Checker) demandMoved(cmd *command, o outcome) {
 	if cmd.Code == 0 && o.Result != "skipped" {
-		if is, err := isPrimary(cmd.site, o.Directory); err == nil && !is && len(c.running) == 1 {
+		if is, err := isPrimary(cmd.site, o.Directory); err == nil && !is && len(c.running) == 1 && !c.isWritableDuringFault(cmd.site, o.Directory) {
 			c.fail(notDone, "after %s, %s is not primary there", cmd, o.Directory)
 		}
 	}

@@ -70,6 +70,24 @@ func isPrimary(s *world.Site, directory string) (bool, error) {
 	return slices.ContainsFunc(all, func(d api.Directory) bool { return d.Name == directory && d.Role == events.Master }), err
 }
 
+// isWritableDuringFault asks the nodes' exports, because a node that is cut off from a cluster's leader lists old roles.
+func (c *Checker) isWritableDuringFault(s *world.Site, directory string) (writable bool) {
+	if len(s.Nodes) == 1 || c.calmSince(c.world.Now()) {
+		return false
+	}
+	for _, im := range c.imagesIn(directory) {
+		for _, node := range s.RunningNodes() {
+			ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+			if disk, err := node.Dial(ctx, world.NBD, im.name); err == nil {
+				writable = writable || !disk.ReadOnly()
+				disconnect(disk)
+			}
+			cancel()
+		}
+	}
+	return writable
+}
+
 // homeFirst returns all sites, beginning with the one that most likely is a directory's primary.
 func (c *Checker) homeFirst(d *directory) []*world.Site {
 	i := max(0, slices.Index(c.world.Sites, d.home))
