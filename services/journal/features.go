@@ -40,7 +40,7 @@ func (od *openDirectory) features() host.Features {
 		od.res.scrubs.Lead(od.Copy, true),
 		od.parcels.Feature(),
 		{Stage: host.Recovered, Start: od.exports.start, Handlers: []rpc.Handler{api.SnapKeep.Handle(od.Dir.ID, od.exports.keep)}},
-		od.res.backups.Feature(od.Copy, od.backupPrimary(), od.backupOnlySchedules),
+		od.res.backups.Feature(od.Copy, od.backupPrimary(), nil, od.backupOnlySchedules),
 		{Stage: host.Ready, Start: od.schedules.Start, Handlers: od.scheduleHandlers(), Describe: od.describeSchedules},
 		{Stage: host.Ready, Run: host.Task(od.clones.RemoveLeftovers), Handlers: []rpc.Handler{api.ImageCopy.Handle(od.Dir.ID, od.copyImage)}},
 		od.history.Feature(host.Ready, od.catalog(), od.historyOps.recordMaintenance, od.historyHandlers()...),

@@ -146,7 +146,7 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 			return nil, err
 		}
 		defer to.scheduled.Release(1)
-		b := &branch{tracker: s.opened.Store.Track(), to: to, current: time.Now()}
+		b := &branch{tracker: s.opened.Store.Track(), to: to, current: time.Now(), lag: s.opened.lag()}
 		base, err := s.storeBase(ctx, b, previous)
 		if err != nil {
 			b.tracker.Stop()

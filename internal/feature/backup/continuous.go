@@ -86,6 +86,7 @@ type progress struct {
 	base    string
 	covered events.Position
 	current time.Time
+	lag     float64 // of a replica at that time, in seconds
 
 	makesBase, awaitsRestore         bool
 	loss, shipping, basing, removing error

@@ -74,9 +74,9 @@ func (all *Repositories) NewRunner(d *host.Directory) *Runner {
 	})
 }
 
-// Feature lets backups and restores run on the owner's copy. primary is nil at a replica. For site, see
-// [Copy.SiteSchedules].
-func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]events.TreeScheduleSet) host.Feature {
+// Feature lets backups and restores run on the owner's copy. primary is nil at a replica. For lag and site, see
+// [Copy].
+func (r *Runner) Feature(c *host.Copy, primary *Primary, lag func() float64, site func() map[string]events.TreeScheduleSet) host.Feature {
 	handlers := []rpc.Handler{
 		api.BackupCreate.Handle(c.Dir.ID, r.Create),
 		api.BackupRestore.Handle(c.Dir.ID, r.Restore),
@@ -86,7 +86,7 @@ func (r *Runner) Feature(c *host.Copy, primary *Primary, site func() map[string]
 		handlers = append(handlers, r.replicaHandlers(c.Dir)...)
 	}
 	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: func(ctx context.Context) func() {
-		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, SiteSchedules: site})
+		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, Lag: lag, SiteSchedules: site})
 	}}
 }
 

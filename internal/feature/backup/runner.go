@@ -61,8 +61,17 @@ type Copy struct {
 	Journal Journal
 	Ages    *ages.Counter
 	Primary *Primary // nil at a replica
+	// Lag returns a replica's lag, in seconds. It is nil at a primary.
+	Lag func() float64
 	// SiteSchedules returns the schedules of the site that only back up the directory, by name.
 	SiteSchedules func() map[string]events.TreeScheduleSet
+}
+
+func (c *Copy) lag() float64 {
+	if c.Lag == nil {
+		return 0
+	}
+	return c.Lag()
 }
 
 // Journal is what a shipper needs of the copy's journal; see [host.JournalHolds].

@@ -57,6 +57,7 @@ type destination struct {
 
 // branch is the newest moment in the repository, and the changes since.
 type branch struct {
+	lag      float64 // see [progress]
 	tip      repo.Tip
 	tracker  *store.Tracker
 	to       destination
@@ -257,6 +258,7 @@ func (s *shipper) connect(ctx context.Context) error {
 func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed bool, err error) {
 	spool := s.newSpool()
 	defer spool.close()
+	lag := s.opened.lag()
 	cut, err := s.cut(b, spool)
 	if err != nil {
 		return false, err
@@ -277,7 +279,7 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 		}
 		b.to.present.noteShipped(now)
 	}
-	b.current = now
+	b.current, b.lag = now, lag
 	s.reached(b, cut.Mark.Position)
 	return changed, nil
 }
@@ -290,7 +292,7 @@ func (s *shipper) reached(b *branch, covered events.Position) {
 			series.relisted.Notify() // it has something to verify
 		}
 		p.moment, p.base = repo.Moment{ID: b.tip.ID, Position: b.tip.Position}, b.tip.Base.ID
-		p.current, p.covered, p.loss = b.current, covered, nil
+		p.current, p.lag, p.covered, p.loss = b.current, b.lag, covered, nil
 	})
 }
 

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/feature/backup"
@@ -35,7 +36,7 @@ func (f *Follower) features(own *follow.Copy) host.Features {
 		own.History.Feature(host.Opened, images, nil),
 		{Stage: host.Opened, Run: host.Task(func(ctx context.Context) { f.vaults.Follow(ctx, f.Dir, own) })},
 		f.Dir.Scrubs.Lead(own.Copy, false),
-		f.Backups.Feature(own.Copy, nil, schedules),
+		f.Backups.Feature(own.Copy, nil, func() float64 { return f.Status.Lag(time.Now()).Seconds }, schedules),
 	}
 }
 
