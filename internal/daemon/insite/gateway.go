@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// A move disconnects the gateway's clients. So it waits for a site that is about to connect: StartDelay for one that
-	// runs, and ReturnDelay for one that restarts, which systemd does 2 s after a crash.
-	StartDelay  = 3 * dialInterval
+	// StartDelay is how long a new gateway waits for a running site, because a later move would disconnect its clients.
+	StartDelay = 3 * dialInterval
+	// ReturnDelay is the same for a site that restarts, which systemd does 2 s after a crash.
 	ReturnDelay = 5 * time.Second
 	// After shortStaysMax stays in a row that end within shortStay, the site is taken to be in a crash loop.
 	shortStay, shortStaysMax = time.Minute, 3
