@@ -58,7 +58,7 @@ linters:
             - pkg: tidemark/cmd
               desc: imports point down
         jetstream:
-          files: ["$all", "!$test", "!**/internal/stream/bus/**", "!**/internal/stream/natsd/**", "!**/internal/harness/sitetest/**"]
+          files: ["$all", "!$test", "!**/internal/stream/bus/**", "!**/internal/stream/natsd/**", "!**/internal/harness/sitetest/**", "!**/e2e/harness/**"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: JetStream is reached through internal/stream/bus
@@ -125,13 +125,17 @@ linters:
     presets: [std-error-handling]
     rules:
       # A scenario reads top to bottom, and a table of cases is a variable.
-      - path: _test\.go
+      - path: _test\.go|^e2e/harness/
         linters: [funlen, gochecknoglobals, errcheck, exhaustive]
       - path: _test\.go
         text: file-length-limit|receiver-naming
         linters: [revive]
+      # The harness exports its helpers only so that tests in other folders can call them.
+      - path: ^e2e/harness/
+        text: should have comment|receiver-naming
+        linters: [revive]
       # Only tests must be seeded. Those of events are by their TestMain.
-      - path-except: _test\.go
+      - path-except: _test\.go|^e2e/harness/
         linters: [forbidigo]
       - path: ^events/|bench_test\.go
         linters: [forbidigo]

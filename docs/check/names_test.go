@@ -45,18 +45,18 @@ func TestStatesAreListed(t *testing.T) {
 }
 
 func TestHarnessFilesAreListed(t *testing.T) {
-	list, err := os.ReadFile(filepath.Join(root, "e2e/doc.go"))
+	list, err := os.ReadFile(filepath.Join(root, "e2e/harness/doc.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, err := filepath.Glob(filepath.Join(root, "e2e/harness_*_test.go"))
+	files, err := filepath.Glob(filepath.Join(root, "e2e/harness/*.go"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no harness files were found: %v", err)
 	}
 	for _, file := range files {
-		name := strings.TrimSuffix(strings.TrimSuffix(filepath.Base(file), "_test.go"), "_linux")
-		if !strings.Contains(string(list), name) {
-			t.Errorf("e2e/doc.go does not say what %s is", name)
+		name := strings.TrimSuffix(strings.TrimSuffix(filepath.Base(file), ".go"), "_linux")
+		if name != "doc" && !strings.Contains(string(list), "\t"+name+" ") {
+			t.Errorf("e2e/harness/doc.go does not say what %s is", name)
 		}
 	}
 }

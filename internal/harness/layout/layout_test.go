@@ -158,6 +158,7 @@ func wrong(from, to string) string {
 		return "that area does the work of commands, which reach a service through requests"
 	case from == module+"services/policy/internal/state" && !slices.Contains(stateImports, to):
 		return "policy's state and decisions do no I/O: add a package to stateImports only for its pure parts"
+	case to == jetStream && from == module+"e2e/harness": // it reads and damages streams as an outside program would
 	// The test harness reads the server's own timestamps, which nothing else needs.
 	case to == jetStream && !slices.Contains([]string{module + "internal/stream/bus", module + "internal/stream/natsd", module + "internal/harness/sitetest"}, from):
 		return "JetStream is reached through internal/stream/bus"

@@ -3,7 +3,7 @@
 //
 // Package overview decides which conditions hold, the notifier's monitor exports and publishes them, and a test in
 // deploy generates an alert rule for each. To add one, give it a name and a row in table.go, raise it in package
-// overview, run `go test ./deploy -run TestAlertRules -update`, and raise it for real in e2e/conditions_test.go.
+// overview, run `go test ./deploy -run TestAlertRules -update`, and raise it for real in e2e/conditions.
 package condition
 
 import "time"

@@ -1,0 +1,172 @@
+package backup_test
+
+import (
+	"bytes"
+	"slices"
+	"testing"
+	"time"
+
+	"tidemark/e2e/harness"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/proto/api"
+)
+
+// The restored site uses a tag again, in which the last backup has a higher position than its new snapshots.
+func TestBackupsGoOnAtASiteRestoredFromItsArchive(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	s, random := harness.StartSite(t, "east", harness.NewVault(t).Flag()), seeded.Rand(t)
+	s.Must(harness.InVault("init", "--chunk-size=32KiB")...)
+	s.CreateImage("vms/a/disk", "1MiB")
+	s.WriteNoise(random, "vms/a/disk", 0, 1<<20)
+	s.Must("schedule", "create", "vms/a", "s", harness.LeapDay, "--backup=vault", "--backup-keep-last=2")
+	s.RunAndAwaitBackup("vms/a")
+	s.Terminate()
+	restore := s.BackUp(t)
+	s.Start()
+	for i := range 20 {
+		s.WriteNoise(random, "vms/a/disk", i<<15, 4096)
+	}
+	abandoned := s.RunAndAwaitBackup("vms/a")
+	s.Terminate()
+	restore()
+	s.Start()
+	s.WriteNoise(random, "vms/a/disk", 0, 4096)
+	next := s.RunAndAwaitBackup("vms/a")
+	s.Must(harness.InVault("restore", next.ID, "vms/b", "--wait")...)
+	if !bytes.Equal(s.ReadAll("vms/b/disk"), s.ReadAll("vms/a/disk")) {
+		t.Errorf("the restore of %+v differs", next)
+	}
+	dry := harness.Query[api.ScheduleResult](s, "schedule", "create", "vms/a", "s", harness.LeapDay, "--backup=vault", "--backup-keep-last=1", "--dry-run")
+	if len(dry.RemovedBackups) != 1 || slices.Contains(dry.RemovedBackups, abandoned.ID) {
+		t.Errorf("%s has the only copy of some writes: %+v", abandoned.ID, dry)
+	}
+}
+
+func TestReplicaWithTheSameTimesBacksUpTheSnapshotOfEach(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := harness.StartSite(t, "east"), harness.StartSite(t, "west", harness.NewVault(t).Flag())
+	harness.Peers(t, "vms", east, west)
+	west.Must(harness.InVault("init")...)
+	east.CreateImage("vms/a/disk", "1MiB")
+	west.Must("mirror", "add", "vms/a")
+	east.Must("schedule", "create", "vms/...", "s", "--every=15s")
+	east.Must("schedule", "run", "vms/a", "s")
+	harness.AwaitLevel(t, east, west, "vms/a")
+	created := time.Now()
+	west.Must("schedule", "create", "vms/...", "s", "--every=15s", "--backup=vault")
+	var all []api.Backup
+	harness.Await(t, harness.WaitTimeout, "west makes a backup", func() error {
+		all = harness.Query[[]api.Backup](west, harness.InVault("list")...)
+		return harness.Unless(len(all) > 0, "none yet")
+	})
+	if all[0].Time.Time().Before(created) {
+		t.Errorf("it has the snapshot of an earlier time: %+v", all[0])
+	}
+}
+
+func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	s := harness.StartSite(t, "east", harness.NewVault(t).Flag())
+	s.Must(harness.InVault("init")...)
+	s.CreateImage("vms/a/disk", "1MiB")
+	s.CreateImage("vms/a/old", "1MiB")
+	says := func(want string, args ...string) {
+		t.Helper()
+		if got := s.Run(append([]string{"schedule"}, args...)...); !harness.Contains(got.String(), want) {
+			t.Errorf("want %q: %v", want, got)
+		}
+	}
+	s.Refused(2, "usage", "schedule", "create", "vms/a", "s", harness.LeapDay, "--verify-every=7d")
+	s.Refused(2, "usage", "schedule", "create", "vms/a", "s", harness.LeapDay, "--backup=vault", "--verify-every=1s")
+	says("verified every 7d", "create", "vms/a", "s", harness.LeapDay, "--backup=vault", "--backup-keep-last=1", "--verify-every=7d")
+	s.Must("snap", "remove", "vms/a/old@"+s.RunAndAwaitBackup("vms/a").Snapshot)
+	s.Must("image", "remove", "vms/a/old")
+	says("last backup of vms/a/old", "run", "vms/a", "s", "--dry-run")
+	s.RunAndAwaitBackup("vms/a")
+	harness.Await(t, harness.WaitTimeout, "an event names the image", func() error {
+		got := s.Lifecycle("backup_expired")
+		return harness.Unless(len(got) == 1 && harness.Contains(got[0], "last backup of vms/a/old"), "%q", got)
+	})
+	says("would no longer verify", "create", "vms/a", "s", harness.LeapDay, "--backup=vault", "--dry-run")
+	says("will no longer make backups to vault", "create", "vms/a", "s", harness.LeapDay, "--replace")
+	s.Must("schedule", "create", "vms/...", "t", harness.LeapDay, "--backup=vault")
+	says("will no longer make backups to vault", "create", "vms/a/...", "t", harness.LeapDay)
+	says("will no longer make backups to vault", "create", "vms/...", "t", harness.LeapDay, "--replace")
+}
+
+func TestPromotionEndsNoBackupsAndExpiresNothing(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	v := harness.NewVault(t)
+	east, west := harness.StartSite(t, "east", v.Flag()), harness.StartSite(t, "west", v.Flag())
+	harness.Peers(t, "vms", east, west)
+	east.Must(harness.InVault("init")...)
+	east.CreateImage("vms/a/disk", "1MiB")
+	west.Must("mirror", "add", "vms/a")
+	east.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--keep-last=9", "--backup=vault")
+	west.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--keep-last=1")
+	east.RunAndAwaitBackup("vms/a")
+	east.RunAndAwaitBackup("vms/a")
+	harness.AwaitLevel(t, east, west, "vms/a")
+	east.Terminate()
+	west.Must("mirror", "promote", "vms/a", "--force")
+	west.RunAndAwaitBackup("vms/a")
+	west.Terminate()
+	west.Start()
+	west.RunAndAwaitBackup("vms/a")
+	if s := harness.Query[[]api.Schedule](west, "schedule", "list", "vms/a")[0]; s.Snapshots != 4 || s.Last != 9 {
+		t.Errorf("after the promotion: %+v", s)
+	}
+	west.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--keep-last=1", "--replace")
+	if s := harness.Query[[]api.Schedule](west, "schedule", "list", "vms/a")[0]; s.Backup.Repo != "" || s.Last != 1 {
+		t.Errorf("after the command: %+v", s)
+	}
+}
+
+// The commands have no context for the other site, so they learn its schedules from the journals.
+func TestSchedulesAndBackupsOfAnOutageComeAlong(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	v := harness.NewVault(t)
+	east, west := harness.StartSite(t, "east", v.Flag()), harness.StartSite(t, "west")
+	harness.Peers(t, "vms", east, west)
+	east.Must(harness.InVault("init")...)
+	east.CreateImage("vms/a/disk", "1MiB")
+	west.Must("mirror", "add", "vms/a")
+	east.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--backup=vault")
+	east.RunAndAwaitBackup("vms/a")
+	harness.AwaitLevel(t, east, west, "vms/a")
+	east.Kill()
+	v.AddTo(west)
+	west.Must("failover", "vms", "--force")
+	west.Must("schedule", "create", "vms/...", "t", harness.LeapDay)
+	west.CreateImage("vms/new/disk", "1MiB")
+	written := west.WriteNoise(seeded.Rand(t), "vms/new/disk", 0, 1<<20)
+	harness.Await(t, harness.WaitTimeout, "the new directory has both schedules", func() error {
+		all, err := harness.Try[[]api.Schedule](west, "schedule", "list", "vms/new")
+		return harness.Unless(len(all) == 2, "%+v, %v", all, err)
+	})
+	made := west.RunAndAwaitBackup("vms/new")
+
+	east.Start()
+	east.Must("mirror", "demote", "vms/a")
+	east.Must("mirror", "add", "vms/new")
+	for _, dir := range []string{"vms/a", "vms/new"} {
+		harness.AwaitLevel(t, west, east, dir)
+		west.MustUnused("mirror", "demote", dir)
+	}
+	if added := harness.Query[struct{ Schedules []api.Schedule }](east, "failback", "vms").Schedules; len(added) != 1 || added[0].Name != "t" {
+		t.Errorf("the fail-back has added %+v", added)
+	}
+	if next := east.RunAndAwaitBackup("vms/new"); next.ReadBytes > 0 {
+		t.Errorf("the series does not go on: %+v", next)
+	}
+	east.Must(harness.InVault("restore", made.ID, "lab/new", "--wait")...)
+	if !slices.Equal(east.ReadAll("lab/new/disk"), written) {
+		t.Error("the backup of the outage has other data")
+	}
+}

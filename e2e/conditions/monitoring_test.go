@@ -1,0 +1,94 @@
+package conditions_test
+
+import (
+	"testing"
+	"time"
+
+	"tidemark/e2e/harness"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/services/journal"
+)
+
+// awaitCheck returns when a monitoring plugin would see an exit code and a text.
+func awaitCheck(s *harness.Site, code int, text string) {
+	s.T.Helper()
+	harness.AwaitEvery(s.T, 200*time.Millisecond, harness.WaitTimeout, s.Name+" says "+text, func() error {
+		r := s.Run("status", "--check=nagios")
+		return harness.Unless(r.Code == code && harness.Contains(r.Stdout, text) && r.Stderr == "", "%v", r)
+	})
+}
+
+// followedPair returns two sites of which west follows vms/a and vms/b.
+func followedPair(t *testing.T) (east, west *harness.Site) {
+	t.Helper()
+	east, west = harness.Pair(t)
+	east.CreateImage("vms/a/disk", "1MiB")
+	east.CreateImage("vms/b/disk", "1MiB")
+	awaitCheck(east, 1, "no replica follows vms/a, vms/b")
+	west.Must("mirror", "add", "vms", "--all")
+	harness.AwaitLevel(t, east, west, "vms/a")
+	harness.AwaitLevel(t, east, west, "vms/b")
+	awaitCheck(east, 0, "TIDEMARK OK")
+	return east, west
+}
+
+// A replica that cannot keep up counts as lagging at its primary; one that is delayed on purpose does not.
+func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west, wire := harness.LinkedPair(t)
+	for _, dir := range []string{"vms/delayed", "vms/slow"} {
+		east.CreateImage(dir+"/disk", "16MiB")
+		west.Must("mirror", "add", dir)
+		west.Must("mirror", "set", dir, "--target-rpo", "1s")
+		harness.AwaitLevel(t, east, west, dir)
+	}
+	west.Must("mirror", "set", "vms/delayed", "--delay", "1h")
+	east.Put("vms/delayed/disk", 0, []byte("held back"))
+	wire.SetRate(64 << 10)
+	east.Put("vms/slow/disk", 0, harness.Incompressible(4<<20))
+	awaitCheck(east, 1, "lagging too far on vms/slow:")
+}
+
+// The end of a chain keeps the primary's name, and does not advise to take over from one that may live.
+func TestPausedRelayIsNotThePrimary(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	east, west := followedPair(t)
+	north := harness.StartSite(t, "north")
+	north.Must(north.Importing("vms", west)...)
+	north.Must("mirror", "add", "vms/a")
+	harness.AwaitLevel(t, east, north, "vms/a")
+	west.Must("mirror", "pause", "vms/a")
+	awaitCheck(north, 2, "(through site west)")
+	if status := north.Must("status"); north.Mirror("vms/a").Primary != "east" || harness.Contains(status, "--force") {
+		t.Error(status)
+	}
+}
+
+func TestDirectoryWithoutAPrimaryNeedsAttention(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	sitetest.ProductionTimeouts(t)
+	east, west := followedPair(t)
+	east.Must("mirror", "demote", "vms/a")
+	for _, s := range []*harness.Site{east, west} {
+		awaitCheck(s, 1, "no site is primary of vms/a")
+	}
+	west.Promote("vms/a")
+	for _, s := range []*harness.Site{east, west} {
+		awaitCheck(s, 0, "TIDEMARK OK")
+	}
+}
+
+// A replica that was removed while its primary was down is missing, and its site is not called silent.
+func TestReplicaRemovedUnheardIsMissing(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = 4 * time.Second })
+	east, west := followedPair(t)
+	east.Terminate()
+	west.Must("mirror", "remove", "vms/a")
+	east.Start()
+	awaitCheck(east, 1, "east: pool vms: mirrored, but no replica follows vms/a")
+}

@@ -1,0 +1,9 @@
+package jobs_test
+
+import (
+	"testing"
+
+	"tidemark/e2e/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }

@@ -1,0 +1,239 @@
+package libvirt_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"tidemark/e2e/harness"
+	"tidemark/internal/proto/api"
+)
+
+// drillLab is a hypervisor with guests that are protected at east, and drilled at west.
+type drillLab struct {
+	*libvirtHost
+	east, west *harness.Site
+}
+
+// checkOfCopy is a line of a plan with which a guest without a system passes a drill.
+const checkOfCopy = "check.command = ['sh', '-c', 'printenv TIDEMARK_DOMAIN | grep ^drill-']\n"
+
+func newDrillLab(t *testing.T) drillLab {
+	needLibvirt(t)
+	east, west := harness.Pair(t)
+	return drillLab{startLibvirtHost(t, "hv", east, west), east, west}
+}
+
+func (l drillLab) protectAndMirror(domain string) {
+	l.t.Helper()
+	l.must(l.east, "guest", "protect", domain, "vms/"+domain)
+	l.west.Must("mirror", "add", "vms/"+domain)
+	harness.AwaitLevel(l.t, l.east, l.west, "vms/"+domain)
+}
+
+// inventory lists all that a drill could leave.
+func (l drillLab) inventory() string {
+	clones := 0
+	for _, p := range harness.Query[[]api.PlanDrills](l.west, "drill", "list") {
+		clones += len(p.Clones)
+	}
+	return fmt.Sprintln(clones, l.shell(`virsh -q 'list --all --name; net-list --all --name; nwfilter-list; pool-list --all --name' | sort
+		ls /sys/class/net; find /var/lib/libvirt/{tidemark,qemu/nvram,swtpm,dnsmasq} /var/log/{,swtpm/}libvirt -type f 2>/dev/null | sort`))
+}
+
+func (l drillLab) demandInventory(want string) {
+	l.t.Helper()
+	got := l.inventory()
+	l.check(harness.Unless(got == want, "got\n%s\nwant\n%s", got, want))
+}
+
+// drill runs the command, and checks its exit code and a part of its output.
+func (l drillLab) drill(code int, part, plan string, flags ...string) harness.Result {
+	l.t.Helper()
+	r := l.run(l.west, append([]string{"drill", "--plan", plan}, flags...)...)
+	l.check(harness.Unless(r.Code == code && harness.Contains(r.Stdout+r.Stderr, part), "want exit code %d and %q: %s", code, part, r))
+	return r
+}
+
+// demandRecorded checks the failure that the site has for its first plan, or with "" a pass.
+func (l drillLab) demandRecorded(failure string) {
+	l.t.Helper()
+	last := harness.Query[[]api.PlanDrills](l.west, "drill", "list")[0].Last
+	l.check(harness.Unless(last != nil && last.Passed == (failure == "") && harness.Contains(last.Detail, failure), "the site has %+v, want %q", last, failure))
+}
+
+// succeedsIn runs a script in a Linux guest, through its agent.
+func (l drillLab) succeedsIn(domain, script string) bool {
+	l.t.Helper()
+	var answer struct {
+		Return struct {
+			PID, ExitCode, Signal int
+			Exited                bool
+		}
+	}
+	ask := func(format string, arg any) {
+		l.check(json.Unmarshal([]byte(l.virsh("qemu-agent-command", domain, fmt.Sprintf(format, arg))), &answer))
+	}
+	ask(`{"execute":"guest-exec","arguments":{"path":"/bin/sh","arg":["-c",%q]}}`, script)
+	harness.Await(l.t, harness.WaitTimeout, script, func() error {
+		ask(`{"execute":"guest-exec-status","arguments":{"pid":%d}}`, answer.Return.PID)
+		return harness.Unless(answer.Return.Exited, "it still runs")
+	})
+	return answer.Return.ExitCode == 0 && answer.Return.Signal == 0
+}
+
+func TestLibvirtDrillIsIsolated(t *testing.T) {
+	l := newDrillLab(t)
+	db, web := libvirtDomain{name: "db", linux: true, uefi: true}, libvirtDomain{name: "web", linux: true}
+	for _, d := range []libvirtDomain{db, web} {
+		l.define(d)
+		l.virsh("start", "--paused", d.name)
+		l.protectAndMirror(d.name)
+	}
+	before := l.inventory()
+	plan := l.write("vms.toml", `scope = "vms"
+		groups = [{name = "front", guests = ["web"], before = ["touch", "failed-over"]}]
+		hooks.after-start = ["touch", "failed-over"]
+		targets = {data-age = "10m", recovery-time = "15m"}
+		drill.guests.web = {port = 80, agent = true}
+		drill.hooks.after-start = ["echo", "<b>hook</b>"]`)
+	// A port check runs in the host's network, from which only this relay leads to the site.
+	relay := l.write("relay", fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/proc/%d/ns/net busybox nc %s\n", os.Getpid(), strings.Replace(l.west.NATS, ":", " ", 1)))
+	harness.StartProcess(t, "relay", l.path("relay.log"), "nsenter", "--target", fmt.Sprint(l.first), "--net", "busybox", "nc", "-ll", "-p", "4222", "-e", relay)
+	harness.Await(t, harness.WaitTimeout, "the relay listens", func() error { return harness.Unless(harness.Contains(l.shell("ss -ltn"), ":4222"), "not yet") })
+	t.Log(l.shell("tidemark --nats-url nats://127.0.0.1:4222 drill --keep --report /root/drill.html --plan " + plan))
+	l.demandRecorded("")
+	page := harness.TextOf(l.path("/root/drill.html"))
+	if strings.Count(page, "data:image/png") != 2 || !harness.Contains(page, "&lt;b&gt;hook") || !harness.Contains(page, "port 80 is open") || harness.Contains(page, "Left out") {
+		t.Errorf("the report is %s", page)
+	}
+	if _, err := os.Stat(l.path("failed-over")); err == nil {
+		t.Error("a hook of the fail-over has run")
+	}
+
+	copies := slices.DeleteFunc(l.running(), func(name string) bool { return !strings.HasPrefix(name, "drill-") })
+	card := strings.Fields(l.virsh("domiflist", copies[1])) // its device, type and network
+	bridge := regexp.MustCompile(`ip address='(.*?)'`).FindStringSubmatch(l.virsh("net-dumpxml", card[2]))[1]
+	toHost := "echo " + bridge + " >/router; nc -w 2 " + bridge + " 7000 </last"
+	if !l.succeedsIn(copies[0], "ip addr add 192.168.122.8/24 dev eth0") ||
+		!l.succeedsIn(copies[1], "ip addr add 192.168.122.9/24 dev eth0 && ping -c 1 -W 60 192.168.122.8") {
+		t.Error("the copies do not reach each other at static addresses")
+	}
+	if l.succeedsIn(copies[1], toHost) || harness.TextOf(l.path("heard")) != "" {
+		t.Errorf("a copy has reached its host: %s", harness.TextOf(l.path("heard")))
+	}
+	l.virsh("nwfilter-binding-delete", card[0])
+	l.awaitRecord(web) // so the filter was what kept it away
+
+	l.drill(0, "removed", plan, "--clean")
+	l.demandInventory(before)
+	if written := web.recordsOn(t, l.east.URI("vms/web/vda")); len(written) > 0 {
+		t.Errorf("the real disk has a copy's writes: %v", written)
+	}
+}
+
+func TestLibvirtDrillRemovesOnlyItsOwn(t *testing.T) {
+	l := newDrillLab(t)
+	l.define(libvirtDomain{name: "web"})
+	l.define(libvirtDomain{name: "drill-web-abcdef"})
+	l.protectAndMirror("web")
+	const passing = "scope = 'vms'\n" + checkOfCopy
+	l.drill(0, "runs as drill-web-", l.write("other.toml", passing), "--keep")
+	before := l.inventory()
+
+	plan := l.write("a.toml", "scope = 'vms'\ncheck.command = ['sh', '-c', 'touch checking; false']")
+	begin := func() *harness.Process {
+		p := l.launch(l.west, "drill", "--plan", plan)
+		harness.Await(t, harness.WaitTimeout, "the drill checks its guest", func() error { return os.Remove(l.path("checking")) })
+		return p
+	}
+	first := begin()
+	l.drill(5, "another drill", plan)
+	l.drill(5, "another drill", plan, "--clean")
+	first.Signal(t, syscall.SIGTERM)
+	l.check(harness.Unless(first.ExitCode(t) == 1, "after SIGTERM: %s", first.LastWords()))
+	l.demandRecorded("interrupted")
+	l.demandInventory(before)
+
+	os.Remove(l.path("checking"))
+	begin().Kill()
+	l.check(harness.Unless(len(l.running()) == 2, "the killed drill has left no guest"))
+	l.drill(0, `"up"`, l.write("a.toml", passing), "-o", "json")
+	l.demandRecorded("")
+	l.demandInventory(before)
+}
+
+func TestLibvirtDrillFails(t *testing.T) {
+	l := newDrillLab(t)
+	l.define(libvirtDomain{name: "web"})
+	l.protectAndMirror("web")
+	l.east.Must("mark", "create", "vms/web", "whole")
+	before := l.inventory()
+	const up = checkOfCopy
+	fails := func(code int, why, settings string, flags ...string) (page string) {
+		t.Helper()
+		os.Remove(l.path("page"))
+		l.drill(code, why, l.write("a.toml", "scope = 'vms'\n"+settings), append([]string{"--report", l.path("page")}, flags...)...)
+		l.demandRecorded(why)
+		l.demandInventory(before)
+		return harness.TextOf(l.path("page"))
+	}
+	page := fails(1, "not up after", "check.timeout = '1s'")
+	l.check(harness.Unless(harness.Contains(page, "FAILED") && harness.Contains(page, "data:image/png"), "the report is %s", page))
+	page = fails(2, "colour", "colour = 1")
+	l.check(harness.Unless(harness.Contains(page, "FAILED"), "the report is %s", page))
+	fails(1, "without the drill's copy", "check.command = 'true'")
+	fails(1, "interrupted", "check.command = ['sh', '-c', 'kill -HUP $PPID; false']")
+	fails(1, "no such guest", up+"groups = [{guests = ['mail']}]")
+	fails(1, "cannot reach libvirt", "sites.west.hypervisors = ['qemu+unix:///system?socket="+l.path("absent")+"']")
+	fails(1, "hook before-start", up+"drill.hooks.before-start = 'false'")
+	fails(1, "hook after-start", up+"drill.hooks.after-start = 'false'")
+	fails(1, "no network", up+"drill.networks.default = 'lab'")
+	fails(1, "cannot be written", up, "--report", l.path("absent/page"))
+	fails(1, "did not end within", "", "--limit", "1s")
+	l.drill(0, "restoring that moment", l.write("a.toml", "scope = 'vms'\n"+up), "--at", "whole")
+
+	l.shell("truncate -s 1M /var/tmp/late; virsh attach-disk --config web /var/tmp/late vdb")
+	l.run(l.east, "guest", "sync")
+	harness.AwaitLevel(t, l.east, l.west, "vms/web")
+	fails(1, "stay at its host: vdb", up)
+	fails(1, "stay at its host: vdb", up, "--at", "whole")
+	l.must(l.east, "guest", "protect", "web", "vms/web", "--skip", "vdb")
+	harness.AwaitLevel(t, l.east, l.west, "vms/web")
+	before = l.inventory()
+	l.drill(0, "vdb (/var/tmp/late) is skipped on purpose", l.path("a.toml"))
+
+	l.west.Must("mirror", "pause", "vms/web")
+	fails(1, "its replica is paused", up, "--at", "whole")
+	l.east.CreateImage("vms/mail/vda", "1M")
+	fails(1, "vms/mail: this site has no replica", up)
+}
+
+// What libvirt adds to a definition, and the secure boot that it chooses, must pass the allow-list.
+func TestLibvirtDrillKeepsTheHardware(t *testing.T) {
+	l := newDrillLab(t)
+	d := libvirtDomain{name: "desk", devices: `<graphics type='vnc' autoport='yes'/><sound model='ich9'/><input type='tablet' bus='usb'/>
+		<disk device='cdrom'><target dev='sdb' bus='sata'/></disk><rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>
+		<watchdog model='i6300esb'/><tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>`}
+	l.shell("qemu-img create -f qcow2 " + d.file(0) + " 64M")
+	l.virsh("define", l.write("desk.xml", strings.NewReplacer("<os>", "<genid/><clock offset='localtime'/><os firmware='efi'>", "'pc'", "'q35'",
+		"<controller type='usb' model='none'/><memballoon model='none'/>", "").Replace(d.xml())))
+	l.protectAndMirror(d.name)
+	plan := l.write("a.toml", "scope = 'vms'\n"+checkOfCopy)
+	l.drill(0, "passed", plan) // it has no UEFI variables yet
+	l.virsh("start", "--paused", d.name)
+	l.must(l.east, "guest", "sync")
+	harness.AwaitLevel(t, l.east, l.west, "vms/desk")
+	r := l.drill(0, "passed", plan, "--keep")
+	l.check(harness.Unless(!harness.Contains(r.Stdout, "left out"), "%s", r))
+	hardware := func(domain string) []string {
+		return regexp.MustCompile(`<(address|mac|model|controller|loader|smm) .*`).FindAllString(l.virsh("dumpxml", domain), -1)
+	}
+	want, got := hardware(d.name), hardware(l.running()[1])
+	l.check(harness.Unless(slices.Equal(got, want), "got %q, want %q", got, want))
+}
