@@ -67,4 +67,9 @@
 // A domain's metadata has an element "guest" in the namespace urn:tidemark:guest:1. Its attributes "skipped" and
 // "settings" have a word TARGET=TEXT for each disk, escaped as a URL's path. The text is a skipped disk's source, or
 // the settings that a disk had before it moved in.
+//
+// # Limits
+//
+//   - Two hosts with the same name and the same /etc/machine-id count as one in reports.
+//   - A stalled gateway, or the mapping of devices, can delay the hook by 10 s beyond its usual wait.
 package guest

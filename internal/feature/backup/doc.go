@@ -42,6 +42,13 @@
 //   - The process dies in a resumable restore: each image that was whole has a receipt in its metadata, and so in the
 //     journal. The next job, at any node, writes only the others, and then names all.
 //
+// # Limits
+//
+//   - If a node finds damage in a read-only repository, other nodes learn of the damage only after this node's next backup
+//     or verification with write access.
+//   - If all of a node's continuous backups to a repository are idle, the node can take six hours to learn what other nodes
+//     have removed or found damaged.
+//
 // # Files
 //
 //	hosts          feature.go

@@ -32,6 +32,7 @@
 //     copy repairs the block.
 //   - After a journal reset, a block whose data and checksum are both damaged cannot be repaired, unless its object has
 //     been written since the reset.
+//   - If a disk accepts a repair but still returns the bad block, the read gets EIO.
 //
 // # Files
 //

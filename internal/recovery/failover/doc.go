@@ -23,4 +23,17 @@
 //
 // If a promotion fails, the other site gets an orderly promotion. That site asks this one for its consent, so the
 // roll-back can neither make a second primary nor undo the promotion of another move.
+//
+// While a demoted directory cannot be promoted, the move demotes no further directories.
+//
+// # Limits
+//
+//   - If each site has replaced the other for some directories, a fail-back moves the directories in which this site was
+//     replaced, and only reports the others.
+//   - A move checks replicas at third sites only at its start, and only for directories that this site already has.
+//   - If a node has taken over a replica and has never heard from the primary, the loss is unknown. If a replica has
+//     restarted since its last contact with the primary, the move cannot state that no flushed write is lost.
+//   - To deduct the writes that a gateway has resent, a fail-back needs the other site, both journals back to the split,
+//     and at most 64 MiB written here since. After an operation such as a snapshot, every changed image becomes a
+//     conflict image, even if all writes were resent.
 package failover

@@ -23,4 +23,10 @@
 // of the journal's end, except for changes of data. Before a client gets a new connection, its last one has ended, and
 // all its requests that have a position are safe and applied. So the table shows exactly which of its requests the
 // journal has.
+//
+// # Limits
+//
+//   - When the owner restarts, it counts each client's time away from zero again.
+//   - The table remembers what the last 256 cleared or forgotten clients had delivered. If a client that was cleared
+//     earlier returns, all its recent writes go into a conflict image, even the delivered ones.
 package attach

@@ -9,6 +9,7 @@
 // Only a directory's newest vault is fed, and only while the replica is open here (feed.go). The journal retains what
 // that vault has not committed. If the journal no longer continues the vault, as after a resync, a new one is filled.
 // A few writes reach the vault up to 30 s late. An operation, a listing and the closing of the replica end that wait.
+// If the node crashes during that wait, those writes get the time of its restart.
 //
 // A vault is current while it is the newest and this node has the replica's seat. The newest point of a current vault
 // never expires. Any other vault is deleted when it has not been current for the retention. All times are running time
