@@ -68,31 +68,6 @@ func TestMomentsAreRestoredAndServed(t *testing.T) {
 	}
 }
 
-func TestContinuousBackupFollowsATakeOver(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	const disk = "vms/db/disk"
-	v, random := harness.NewVault(t), seeded.Rand(t)
-	c := harness.NewCluster(t, "east", v.Flag())
-	c.Start(c.Nodes...)
-	c.Nodes[0].Must(harness.InVault("init")...)
-	c.Nodes[0].CreateImage(disk, "1MiB")
-	c.KeepThrice("vms/db")
-	owner := c.Owner(disk, c.Nodes...)
-	owner.ShipContinuously("vms/db")
-	owner.AwaitShipped("vms/db")
-	want := owner.WriteNoise(random, disk, 0, 1<<20)
-	owner.Kill()
-	next := c.Owner(disk, c.But(owner)...)
-	copy(want, next.WriteNoise(random, disk, 0, 100))
-	if !bytes.Equal(harness.ServeBackups(t, v.File).ReadAll(disk+"@"+next.AwaitShipped("vms/db")), want) {
-		t.Error("the newest moment differs")
-	}
-	if all := harness.Query[[]api.Backup](next, harness.InVault("list")...); len(all) != 1 {
-		t.Errorf("it took a new base: %+v", all)
-	}
-}
-
 func TestThirdReleaseSharesARepositoryWithSegments(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

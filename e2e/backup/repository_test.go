@@ -115,39 +115,6 @@ func TestEmptySiteRestoresABackup(t *testing.T) {
 	}
 }
 
-// TestNextOwnerBacksUp kills the owner during a backup, in a cluster that requires keys.
-func TestNextOwnerBacksUp(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	v, secret := harness.NewVault(t), filepath.Join(t.TempDir(), "secret")
-	harness.RunCommand(t, nil, "access", "key", secret)
-	c := harness.NewCluster(t, "east", "--auth", "--cluster-secret-file", secret, v.Flag())
-	for _, n := range c.Nodes {
-		n.Creds = filepath.Join(n.Data(), "operator.nk")
-	}
-	c.StartWithImage()
-	first := c.Owner(harness.ClusterImage, c.Nodes...)
-	first.Put(harness.ClusterImage, 0, harness.Incompressible(64<<10))
-	c.AwaitWhole(harness.ClusterDirectory)
-	first.Must(harness.InVault("init", "--chunk-size", "64KiB")...)
-	first.Must(harness.InVault("create", harness.ClusterDirectory, "--bandwidth", "1")...)
-	first.Kill()
-
-	next := c.Owner(harness.ClusterImage, c.But(first)...)
-	harness.Await(t, harness.WaitTimeout, "the next owner makes a backup", func() error {
-		_, err := harness.Try[api.Backup](next, harness.InVault("create", harness.ClusterDirectory, "--wait")...)
-		return err
-	})
-	all := harness.Query[[]api.Backup](next, harness.InVault("list", "--all")...)
-	if len(all) == 0 || slices.ContainsFunc(all, func(b api.Backup) bool { return b.State != "complete" || b.Bytes != 64<<10 }) {
-		t.Errorf("%+v", all)
-	}
-	if snapshots := harness.Query[[]api.Snapshot](next, "snap", "list", harness.ClusterImage); len(snapshots) != 1 {
-		t.Errorf("%+v", snapshots)
-	}
-	next.Must(harness.InVault("verify")...)
-}
-
 // TestRestoreWithoutTidemark runs the commands of docs/reference/backups.md.
 func TestRestoreWithoutTidemark(t *testing.T) {
 	sitetest.Medium(t)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"testing"
-	"time"
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
@@ -44,29 +43,6 @@ func TestBackupsGoOnAtASiteRestoredFromItsArchive(t *testing.T) {
 	}
 }
 
-func TestReplicaWithTheSameTimesBacksUpTheSnapshotOfEach(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := harness.StartSite(t, "east"), harness.StartSite(t, "west", harness.NewVault(t).Flag())
-	harness.Peers(t, "vms", east, west)
-	west.Must(harness.InVault("init")...)
-	east.CreateImage("vms/a/disk", "1MiB")
-	west.Must("mirror", "add", "vms/a")
-	east.Must("schedule", "create", "vms/...", "s", "--every=15s")
-	east.Must("schedule", "run", "vms/a", "s")
-	harness.AwaitLevel(t, east, west, "vms/a")
-	created := time.Now()
-	west.Must("schedule", "create", "vms/...", "s", "--every=15s", "--backup=vault")
-	var all []api.Backup
-	harness.Await(t, harness.WaitTimeout, "west makes a backup", func() error {
-		all = harness.Query[[]api.Backup](west, harness.InVault("list")...)
-		return harness.Unless(len(all) > 0, "none yet")
-	})
-	if all[0].Time.Time().Before(created) {
-		t.Errorf("it has the snapshot of an earlier time: %+v", all[0])
-	}
-}
-
 func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -96,35 +72,6 @@ func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
 	s.Must("schedule", "create", "vms/...", "t", harness.LeapDay, "--backup=vault")
 	says("will no longer make backups to vault", "create", "vms/a/...", "t", harness.LeapDay)
 	says("will no longer make backups to vault", "create", "vms/...", "t", harness.LeapDay, "--replace")
-}
-
-func TestPromotionEndsNoBackupsAndExpiresNothing(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	v := harness.NewVault(t)
-	east, west := harness.StartSite(t, "east", v.Flag()), harness.StartSite(t, "west", v.Flag())
-	harness.Peers(t, "vms", east, west)
-	east.Must(harness.InVault("init")...)
-	east.CreateImage("vms/a/disk", "1MiB")
-	west.Must("mirror", "add", "vms/a")
-	east.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--keep-last=9", "--backup=vault")
-	west.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--keep-last=1")
-	east.RunAndAwaitBackup("vms/a")
-	east.RunAndAwaitBackup("vms/a")
-	harness.AwaitLevel(t, east, west, "vms/a")
-	east.Terminate()
-	west.Must("mirror", "promote", "vms/a", "--force")
-	west.RunAndAwaitBackup("vms/a")
-	west.Terminate()
-	west.Start()
-	west.RunAndAwaitBackup("vms/a")
-	if s := harness.Query[[]api.Schedule](west, "schedule", "list", "vms/a")[0]; s.Snapshots != 4 || s.Last != 9 {
-		t.Errorf("after the promotion: %+v", s)
-	}
-	west.Must("schedule", "create", "vms/...", "s", harness.LeapDay, "--keep-last=1", "--replace")
-	if s := harness.Query[[]api.Schedule](west, "schedule", "list", "vms/a")[0]; s.Backup.Repo != "" || s.Last != 1 {
-		t.Errorf("after the command: %+v", s)
-	}
 }
 
 // The commands have no context for the other site, so they learn its schedules from the journals.

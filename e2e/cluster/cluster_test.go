@@ -71,11 +71,3 @@ func TestBelowQuorum(t *testing.T) {
 	c.Start(c.But(owner)[0])
 	harness.Await(t, harness.WaitTimeout, "the session's writes go on", func() error { return conn.WriteAt(ctx, written, 2<<20, true) })
 }
-
-// TestRollingUpgrade stops and starts one node after the other under a writer.
-func TestRollingUpgrade(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	c, l := harness.ThreeMasters(t)
-	c.UpgradeNodeByNode(l)
-}

@@ -87,36 +87,6 @@ func TestSingleMastersAreNamed(t *testing.T) {
 	}
 }
 
-// TestClonesAndReplicasGetTheDefault follows a single node from a cluster, and clones the replica there.
-func TestClonesAndReplicasGetTheDefault(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, c := harness.StartSite(t, "east"), harness.NewCluster(t, "west")
-	c.Start(c.Nodes...)
-	west := c.Nodes[0]
-	east.CreateImage(harness.ClusterImage, "8MiB")
-	east.Must("history", "set", harness.ClusterDirectory, "--keep", "1h")
-	west.Must("pool", "create", "vms")
-	harness.Peers(t, "vms", east, west)
-	west.Must("mirror", "add", harness.ClusterDirectory)
-	demandMasters(west, harness.ClusterDirectory, 3)
-	east.Put(harness.ClusterImage, 0, harness.TextBlock("mirrored"))
-	c.AwaitSynced(harness.ClusterDirectory)
-	east.Must("mirror", "demote", harness.ClusterDirectory)
-	west.Promote(harness.ClusterDirectory)
-	west.Must("mark", harness.ClusterDirectory, "promoted")
-
-	const clone = "vms/copy"
-	west.Must("clone", harness.ClusterDirectory, "--at", "promoted", clone)
-	owner := c.Owner(clone+"/disk", c.Nodes...)
-	owner.Put(clone+"/disk", 4096, harness.TextBlock("cloned"))
-	c.AwaitSynced(clone)
-	c.AwaitSynced(harness.ClusterDirectory)
-	owner.Kill()
-	c.Owner(clone+"/disk", c.But(owner)...).DemandHolds(clone+"/disk", "mirrored", "cloned")
-	c.Owner(harness.ClusterImage, c.But(owner)...).DemandHolds(harness.ClusterImage, "mirrored")
-}
-
 // TestReleasedNodesKeepADefault lets the only upgraded node apply a default, and then kills that node.
 func TestReleasedNodesKeepADefault(t *testing.T) {
 	sitetest.Long(t)

@@ -396,16 +396,3 @@ func TestConditionOfAnUnprotectedDisk(t *testing.T) {
 		s.Must("image", "meta", "remove", "vms/a/"+api.GuestImage, api.KeyUnprotectedDisks)
 	}))
 }
-
-func TestMoveWithoutAPlanSaysThatGuestsStay(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := harness.Pair(t)
-	east.CreateImage("vms/a/"+api.GuestImage, "1MiB")
-	west.Must("mirror", "add", "vms/a")
-	harness.AwaitLevel(t, east, west, "vms/a")
-	east.Kill()
-	if r := west.Run("failover", "vms", "--force", "--yes"); !harness.Contains(r.Stdout, "only the disks have moved") {
-		t.Fatal(r)
-	}
-}

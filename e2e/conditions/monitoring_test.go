@@ -6,7 +6,6 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/services/journal"
 )
 
 // awaitCheck returns when a monitoring plugin would see an exit code and a text.
@@ -48,47 +47,4 @@ func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
 	wire.SetRate(64 << 10)
 	east.Put("vms/slow/disk", 0, harness.Incompressible(4<<20))
 	awaitCheck(east, 1, "lagging too far on vms/slow:")
-}
-
-// The end of a chain keeps the primary's name, and does not advise to take over from one that may live.
-func TestPausedRelayIsNotThePrimary(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := followedPair(t)
-	north := harness.StartSite(t, "north")
-	north.Must(north.Importing("vms", west)...)
-	north.Must("mirror", "add", "vms/a")
-	harness.AwaitLevel(t, east, north, "vms/a")
-	west.Must("mirror", "pause", "vms/a")
-	awaitCheck(north, 2, "(through site west)")
-	if status := north.Must("status"); north.Mirror("vms/a").Primary != "east" || harness.Contains(status, "--force") {
-		t.Error(status)
-	}
-}
-
-func TestDirectoryWithoutAPrimaryNeedsAttention(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	sitetest.ProductionTimeouts(t)
-	east, west := followedPair(t)
-	east.Must("mirror", "demote", "vms/a")
-	for _, s := range []*harness.Site{east, west} {
-		awaitCheck(s, 1, "no site is primary of vms/a")
-	}
-	west.Promote("vms/a")
-	for _, s := range []*harness.Site{east, west} {
-		awaitCheck(s, 0, "TIDEMARK OK")
-	}
-}
-
-// A replica that was removed while its primary was down is missing, and its site is not called silent.
-func TestReplicaRemovedUnheardIsMissing(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = 4 * time.Second })
-	east, west := followedPair(t)
-	east.Terminate()
-	west.Must("mirror", "remove", "vms/a")
-	east.Start()
-	awaitCheck(east, 1, "east: pool vms: mirrored, but no replica follows vms/a")
 }

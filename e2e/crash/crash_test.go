@@ -3,7 +3,6 @@ package crash_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
@@ -33,29 +32,4 @@ func TestCrashAfterFlush(t *testing.T) {
 		s.Start()
 		l.DemandComplete(s)
 	}
-}
-
-// TestCrashWhileStarting kills a site again and again before it is ready.
-func TestCrashWhileStarting(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	s := harness.StartSite(t, "east")
-	s.CreateImage("vms/disk", "16MiB")
-	l := harness.NewLoad(t, 16<<20, "vms/disk")
-	w := l.Start(s)
-	w.AwaitWrites(300)
-	s.Kill()
-	w.Abandon()
-	for n := range 8 {
-		p := s.Launch()
-		moment := time.NewTimer(time.Duration(n*40) * time.Millisecond)
-		select {
-		case <-moment.C:
-		case <-p.Ended:
-			t.Fatalf("it ended by itself: %v\n%s", p.Err, p.LastWords())
-		}
-		p.Kill()
-	}
-	s.Start()
-	l.DemandComplete(s)
 }

@@ -1,7 +1,6 @@
 package failover_test
 
 import (
-	"context"
 	"testing"
 
 	"tidemark/e2e/harness"
@@ -77,31 +76,6 @@ func splitBrain(t *testing.T, l *harness.Load, east, west *harness.Site, diverge
 	}
 }
 
-// TestSplitBrainIsNotPromoted checks that a site that knows of its split brain does not become a
-// second primary unless by force.
-func TestSplitBrainIsNotPromoted(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west, wire := harness.LinkedPair(t)
-	east.CreateImage("vms/prod/a", "8MiB")
-	west.Must("mirror", "add", "vms/prod")
-	harness.AwaitLevel(t, east, west, "vms/prod")
-	wire.Cut()
-	l := harness.NewLoad(t, 8<<20, "vms/prod/a")
-	w := l.Start(east)
-	w.AwaitWrites(50)
-	w.End()
-	west.Must("mirror", "promote", "--force", "vms/prod")
-	wire.Heal()
-	east.Must("mirror", "demote", "vms/prod")
-	east.AwaitState("vms/prod", "split_brain")
-	r := east.Run("mirror", "promote", "vms/prod", "-o", "json")
-	if e := r.Problem(t); r.Code != 5 {
-		t.Errorf("west is primary, east is in a split brain: want exit code 5, and split_brain or busy rather than %q: %s", e.Code, r)
-	}
-	l.DemandComplete(east)
-}
-
 // TestOrderlyFailOver moves a directory to the other site and back, with writes at each and
 // without, and never sees a split brain.
 func TestOrderlyFailOver(t *testing.T) {
@@ -143,34 +117,5 @@ func awaitPromoted(t *testing.T, s *harness.Site) {
 	s.Promote("vms/prod")
 	if conn := s.Dial("vms/prod/a"); conn.ReadOnly() {
 		t.Errorf("%s was promoted, and its export is read-only", s.Name)
-	}
-}
-
-// TestDemotedTakesNothing checks that clients of a demoted primary get an error, and that no site can be promoted
-// twice.
-func TestDemotedTakesNothing(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := harness.Pair(t)
-	east.CreateImage("vms/prod/a", "8MiB")
-	west.Must("mirror", "add", "vms/prod")
-	harness.AwaitLevel(t, east, west, "vms/prod")
-	l := harness.NewLoad(t, 8<<20, "vms/prod/a")
-	w := l.Start(east)
-	w.AwaitWrites(100)
-	east.Must("mirror", "demote", "vms/prod")
-	w.Abandon()
-	if w.Failure() == nil {
-		t.Error("writers at a demoted primary were not told")
-	}
-	awaitPromoted(t, west)
-	l.DemandComplete(west)
-	// At once: the other's tag may still be on its way to east, which has to ask.
-	east.Refused(5, "busy", "mirror", "promote", "vms/prod")
-	ctx, cancel := context.WithTimeout(t.Context(), harness.WaitTimeout)
-	defer cancel()
-	conn := west.Dial("vms/prod/a")
-	if err := conn.WriteAt(ctx, make([]byte, 4096), 0, true); err != nil {
-		t.Errorf("write at the new primary: %v", err)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -16,7 +15,6 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/harness/sitetest/seeded"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -170,30 +168,6 @@ func (d *badDay) demandMoved(to *harness.Site, p *harness.Process) harness.Resul
 	}
 	d.awaitGuests(2) // the first may have been answered before
 	return r
-}
-
-// steps counts how often a directory has begun to serve or to follow at either site.
-func (d *badDay) steps() (n int) {
-	for _, s := range d.sites() {
-		log, err := os.ReadFile(s.Log)
-		if err != nil {
-			d.t.Fatal(err)
-		}
-		n += bytes.Count(log, []byte(`"directory is ready"`)) + bytes.Count(log, []byte(`"following"`))
-	}
-	return n
-}
-
-// launchFor starts a command, and returns after a random number of steps, or when the command has ended.
-func (d *badDay) launchFor(stepsMax int, at *harness.Site, args ...string) *harness.Process {
-	d.t.Helper()
-	steps := 1 + seeded.Rand(d.t).IntN(stepsMax)
-	target, p := d.steps()+steps, d.launch(at, args...)
-	harness.AwaitEvery(d.t, harness.FastPoll, harness.WaitTimeout, fmt.Sprintf("%d steps of %s", steps, p.Name), func() error {
-		return harness.Unless(wait.Fired(p.Ended) || d.steps() >= target, "it runs")
-	})
-	d.t.Logf("%s at %s, step %d: ended: %v", p.Name, at.Name, steps, wait.Fired(p.Ended))
-	return p
 }
 
 // AwaitMirrored waits until a replica follows in every directory, and has all that its primary has now.

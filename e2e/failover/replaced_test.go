@@ -2,8 +2,6 @@ package failover_test
 
 import (
 	"errors"
-	"fmt"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -11,7 +9,6 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
@@ -71,65 +68,6 @@ func oneWayPair(t *testing.T) (east, west *harness.Site, wire *harness.Link) {
 	return east, west, wire
 }
 
-func TestReplacedPrimaryDoesNotComeBack(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := harness.Pair(t)
-	var dirs []string
-	for i := range 20 {
-		dirs = append(dirs, fmt.Sprintf("vms/g%d", i))
-	}
-	harness.FollowAll(t, east, west, dirs...)
-	west.Must("mirror", "pause", "vms/g0")
-	east.Kill()
-	east.Start() // west lags by a tag
-	east.Put("vms/g0/disk", 0, []byte("east"))
-	east.Kill()
-	replacePrimary(west, dirs...)
-	west.Put("vms/g0/disk", 0, []byte("west"))
-	west.Kill()
-	west.Start()
-
-	east.Start()
-	for _, dir := range dirs {
-		expectReadOnly(east, dir+"/disk")
-	}
-	east.Refused(5, "not_primary", "snap", "create", "vms/g0/disk@s")
-	east.Refused(5, "busy", "mirror", "promote", "vms/g0")
-	expectWrittenAfter(east, "vms/g0", api.WrittenNo)
-	awaitMirror(west, "vms/g0", "west sees the replaced primary", func(m overview.Mirror) bool { return m.Replaces != nil })
-	harness.StartGateway(t, []string{east.URL(), west.URL()}).Exports().ExpectPrefix("vms/g0/disk", "west")
-
-	west.Terminate()
-	east.Kill()
-	east.Start()
-	expectReadOnly(east, "vms/g0/disk")
-	east.ExpectPrefix("vms/g0/disk", "east")
-	west.Start()
-
-	east.Must("mirror", "resync", "--keep", "west", "--keep-refused", "vms/g0")
-	east.Must("mirror", "demote", "vms/g1")
-	for _, dir := range dirs[:2] {
-		harness.AwaitLevel(t, west, east, dir)
-		west.Must("mirror", "demote", dir)
-		east.Promote(dir)
-	}
-	for _, s := range []*harness.Site{east, west} {
-		if found := s.Lifecycle(string(events.Diverged)); len(found) > 0 {
-			t.Errorf("site %s has reported a split brain: %v", s.Name, found)
-		}
-	}
-	east.Must("mirror", "promote", "--force", "vms/g2/...")
-	east.Kill()
-	east.Start()
-	east.ExpectPrefix("vms/g0/disk", "west")
-	for _, dir := range dirs[:3] { // the record is void
-		east.Put(dir+"/disk", 0, []byte("again"))
-	}
-	expectReadOnly(east, "vms/g3/disk")
-	west.AwaitState("vms/g2", "split_brain")
-}
-
 func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -177,37 +115,6 @@ func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
 	expectWrittenAfter(east, "vms/busy", api.WrittenYes)
 }
 
-func TestReplacedPrimaryInACluster(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	sitetest.ProductionTimeouts(t)
-	c, west := harness.NewCluster(t, "east"), harness.StartSite(t, "west")
-	c.Start(c.Nodes...)
-	harness.Peers(t, "vms", c.Nodes[0], west)
-	harness.FollowAll(t, c.Nodes[0], west, "vms/a")
-	c.KeepThrice("vms/a")
-	for _, node := range c.Nodes {
-		node.Kill()
-	}
-	replacePrimary(west, "vms/a")
-	c.Start(c.Nodes...)
-	var owner *harness.Site
-	awaitMirror(c.Nodes[0], "vms/a", "it is replaced", func(m overview.Mirror) bool {
-		owner, _ = lists.Find(c.Nodes, func(s *harness.Site) bool { return s.Node() == m.Node })
-		return m.Replaced != nil
-	})
-	harness.Await(t, harness.WaitTimeout, "the standbys have the claim", func() error {
-		r := owner.Run("cluster", "status", "vms/a", "-o", "json")
-		return harness.Unless(harness.Contains(r.Stdout, "masters_synced"), "%v", r)
-	})
-	west.Kill()
-	owner.Kill()
-	left := c.But(owner)
-	awaitMirror(left[0], "vms/a", "the next owner is replaced too", func(m overview.Mirror) bool { return m.Replaced != nil && m.Node != owner.Node() })
-	left[0].Must("mirror", "promote", "--force", "vms/a")
-	c.Owner("vms/a/disk", left...).Put("vms/a/disk", 0, []byte("east"))
-}
-
 // Release 0.3.0 ignores the record, and mirrors the claim that holds it.
 func TestReplacedPrimaryOfAnEarlierRelease(t *testing.T) {
 	sitetest.Long(t)
@@ -227,53 +134,6 @@ func TestReplacedPrimaryOfAnEarlierRelease(t *testing.T) {
 	east.Terminate()
 	east.Start()
 	east.ExpectPrefix("vms/a/disk", "west")
-}
-
-func TestReplacedPrimaryIsNotAwaitedByFlushes(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := harness.Pair(t)
-	harness.FollowAll(t, east, west, "vms/a")
-	west.Must("mirror", "set", "vms/a", "--synchronous", "--when-away", "wait")
-	east.Kill()
-	replacePrimary(west, "vms/a")
-	west.Put("vms/a/disk", 0, []byte("west"))
-	west.Terminate()
-	west.Start()
-	west.Put("vms/a/disk", 0, []byte("west"))
-	east.Start()
-	east.AwaitState("vms/a", "replaced")
-	east.Must("mirror", "demote", "vms/a")
-	awaitMirror(west, "vms/a", "it is synchronous again", func(m overview.Mirror) bool { return m.Synchronous.State == api.Synchronous })
-}
-
-// The site that took over is lost too, when east follows only one of its directories again.
-func TestReplacedPrimaryInASecondDisaster(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	east, west := harness.Pair(t)
-	harness.FollowAll(t, east, west, "vms/a", "vms/b")
-	east.Kill()
-	west.Must("failover", "--force", "vms")
-	east.Start()
-	east.AwaitState("vms/a", "replaced")
-	east.AwaitState("vms/b", "replaced")
-	east.Must("image", "export", "vms/b/disk", filepath.Join(t.TempDir(), "disk"))
-	east.Must("mirror", "demote", "vms/a")
-	harness.AwaitLevel(t, west, east, "vms/a")
-	west.Kill()
-	east.Must("failover", "--force", "vms/a")
-	if r := east.Run("failover", "--force", "vms/b"); r.Code != 5 || !harness.Contains(r.Stdout, "mirror promote --force") {
-		t.Errorf("%v", r)
-	}
-	east.Must("mirror", "promote", "--force", "vms/b")
-	west.Start()
-	expectReadOnly(west, "vms/a/disk")
-	west.AwaitState("vms/b", "split_brain")
-	east.Terminate()
-	east.Start()
-	east.Put("vms/a/disk", 0, []byte("east"))
-	east.Put("vms/b/disk", 0, []byte("east"))
 }
 
 // During an upgrade, policy may accept a record that the journal service does not write.

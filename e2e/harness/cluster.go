@@ -188,33 +188,6 @@ func (c *Cluster) StartWithImage() *Load {
 	return NewLoad(c.T, 8<<20, ClusterImage)
 }
 
-// UpgradeNodeByNode restarts each node with the program under test, and checks that no acknowledged write is lost.
-func (c *Cluster) UpgradeNodeByNode(l *Load) { c.ReplaceNodeByNode(l, Program) }
-
-// ReplaceNodeByNode is UpgradeNodeByNode for any binary.
-func (c *Cluster) ReplaceNodeByNode(l *Load, binary string) {
-	for _, node := range c.Nodes {
-		owner := c.Owner(ClusterImage, c.Nodes...)
-		w := l.Start(owner)
-		w.AwaitWrites(100)
-		node.Terminate()
-		if node == owner {
-			w.Abandon()
-			owner = c.Owner(ClusterImage, c.But(node)...)
-			l.GoOn(owner)
-			w = l.Start(owner)
-		}
-		node.Binary = binary
-		c.Start(node)
-		w.AwaitWrites(100)
-		w.End() // no write has failed at an owner that stayed
-		c.AwaitWhole(ClusterDirectory)
-	}
-	for _, node := range c.Nodes {
-		l.DemandComplete(node)
-	}
-}
-
 // Route is the address at which the other nodes reach a node.
 func (s *Site) Route() string { return s.Flags[slices.Index(s.Flags, "--cluster-listen")+1] }
 

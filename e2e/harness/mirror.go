@@ -315,17 +315,6 @@ func AwaitLevelWithin(t *testing.T, source, follower *Site, limit time.Duration)
 	})
 }
 
-// Importing creates a pool, and returns the command by which it follows the pool vms of a site.
-func (s *Site) Importing(pool string, from *Site, flags ...string) []string {
-	s.T.Helper()
-	s.Run("pool", "create", pool) // it may be there
-	token := filepath.Join(s.Dir, "token")
-	if err := os.WriteFile(token, []byte(from.Must("mirror", "peer", "create-token", "vms")), 0o600); err != nil {
-		s.T.Fatal(err)
-	}
-	return append([]string{"mirror", "peer", "import-token", pool, "--token-file", token, "--remote-pool", "vms"}, flags...)
-}
-
 func (s *Site) ExpectPrefix(image, want string) {
 	s.T.Helper()
 	s.Contents(image, func(offset uint64, p []byte) {

@@ -73,17 +73,6 @@ func InShell(line string) (string, error) {
 	return string(out), err
 }
 
-// Choice returns the line that is printed for keeping a site's history.
-func Choice(t *testing.T, at *Site, dir, keep string) string {
-	t.Helper()
-	m := at.AwaitState(dir, "split_brain")
-	i := slices.IndexFunc(m.Split.Resolve, func(line string) bool { return strings.HasSuffix(line, "# keeps the history of "+keep) })
-	if i < 0 {
-		t.Fatalf("%s at %s: nothing keeps %s: %q", dir, at.Name, keep, m.Split.Resolve)
-	}
-	return m.Split.Resolve[i]
-}
-
 // Named returns the commands that a text names in backquotes.
 func Named(text string) (commands []string) {
 	for i, part := range strings.Split(text, "`") {

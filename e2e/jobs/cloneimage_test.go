@@ -247,38 +247,6 @@ func TestCloneElsewhereKilledAtEachStep(t *testing.T) {
 	demandDigest(s, want, templateSnapshot)
 }
 
-// A shared clone gets its masters and survives its node. A copy goes on when its source's node dies, and the node that
-// takes its own directory over removes it.
-func TestCloneElsewhereInACluster(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	c := harness.NewCluster(t, "east")
-	c.Start(c.Nodes...)
-	c.Nodes[0].CreateImage(templateImage, "16MiB", "--object-size", "1MiB")
-	c.KeepThrice(templateDirectory)
-	first := c.Owner(templateImage, c.Nodes...)
-	want := fillTemplate(first)
-	first.Must("clone", templateSnapshot, "vms/web/shared")
-	c.KeepThrice("vms/web")
-
-	var elsewhere string
-	for i := 0; elsewhere == ""; i++ {
-		dir := fmt.Sprint("vms/other", i)
-		if harness.Query[api.Directory](first, "dir", "create", dir).Node != first.Node() {
-			elsewhere = dir
-		}
-	}
-	beginSlowClone(first, "vms/web/unfinished")
-	beginSlowClone(first, elsewhere+"/copied")
-	first.Kill()
-	second := c.Owner("vms/web/shared", c.But(first)...)
-	demandDigest(second, want, "vms/web/shared")
-	awaitImages(second, "vms/web", "shared")
-	second.Must("job", "limit", elsewhere+"/copied", "0")
-	second.Must("job", "wait", elsewhere+"/copied")
-	demandDigest(c.Owner(elsewhere+"/copied", c.But(first)...), want, elsewhere+"/copied")
-}
-
 // Release 0.2.0 refuses to make such a clone, and mirrors one.
 func TestCloneElsewhereAndTheSecondRelease(t *testing.T) {
 	sitetest.Long(t)

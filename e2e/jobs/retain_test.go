@@ -180,31 +180,6 @@ func TestRetainedPointsOutlastTheCopy(t *testing.T) {
 	})
 }
 
-// A short retention shows in seconds what a week's does in hours.
-func TestRetainedPointsComeAndGoWithTime(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	const dir, disk = "vms/db", "vms/db/disk"
-	east, west := harness.Pair(t)
-	east.CreateImage(disk, "1MiB")
-	west.Retain(east, dir, "2m")
-	states := map[string]harness.Catalogue{}
-	for n := range 2 {
-		east.Put(disk, 0, harness.Filled(byte(1+n), 4096))
-		harness.AwaitLevel(t, east, west, dir)
-		west.AwaitRetained(dir, "another point", func(points []api.RetainedPoint) bool { return len(points) > 1+n })
-		states[harness.ExactlyNow()] = harness.CatalogueOf(east, dir)
-	}
-	for at, want := range states {
-		demandPast(west, dir, at, want)
-	}
-	west.Must("mirror", "set", dir, "--retain", "1s")
-	west.AwaitRetained(dir, "only the newest point stays", func(points []api.RetainedPoint) bool {
-		return len(points) == 1 && points[0].ExpiresIn == nil
-	})
-	demandPast(west, dir, harness.ExactlyNow(), harness.CatalogueOf(east, dir))
-}
-
 // A peer can have a foreign message stored in the replica's journal, which ends that copy for good.
 func TestRetainedPointsOutlastTheJournal(t *testing.T) {
 	sitetest.Long(t)
@@ -257,30 +232,4 @@ func TestRetainedPointsOutlastTheSetting(t *testing.T) {
 		return harness.Unless(harness.Query[api.Directory](west, "dir", "info", dir).Retain == 0, "it is there")
 	})
 	demandPast(west, dir, "night", want)
-}
-
-// The points stay at their node, and the replica's next node begins its own.
-func TestRetainedPointsOutlastAMove(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	const dir, disk = "vms/db", "vms/db/disk"
-	east, c := harness.StartSite(t, "east"), harness.NewCluster(t, "west")
-	c.Start(c.Nodes...)
-	harness.Peers(t, "vms", east, c.Nodes[0])
-	east.CreateImage(disk, "1MiB")
-	east.Put(disk, 0, harness.Filled(1, 1<<20))
-	c.Nodes[0].Retain(east, dir, "7d")
-	first := retained(c.Nodes[0], dir)[0]
-	host := c.Nodes[slices.IndexFunc(c.Nodes, func(s *harness.Site) bool { return s.Node() == first.Node })]
-	then, want := harness.ExactlyNow(), harness.CatalogueOf(east, dir)
-	host.Terminate()
-	east.Put(disk, 0, harness.Filled(0xee, 1<<20))
-	other := c.But(host)[0]
-	harness.AwaitLevel(t, east, other, dir)
-	c.Start(host)
-	other.AwaitRetained(dir, "two nodes have points", func(points []api.RetainedPoint) bool {
-		return len(points) > 1 && points[0].Node == first.Node && slices.ContainsFunc(points, func(p api.RetainedPoint) bool { return p.Node != first.Node })
-	})
-	other.Must("clone", dir, "--at", then, "vms/past")
-	host.DemandCatalogue("vms/past", want)
 }

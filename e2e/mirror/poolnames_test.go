@@ -5,11 +5,24 @@ import (
 	"crypto/rand"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 )
+
+// importing creates a pool, and returns the command by which it follows the pool vms of a site.
+func importing(s *harness.Site, pool string, from *harness.Site, flags ...string) []string {
+	s.T.Helper()
+	s.Run("pool", "create", pool) // it may be there
+	token := filepath.Join(s.Dir, "token")
+	if err := os.WriteFile(token, []byte(from.Must("mirror", "peer", "create-token", "vms")), 0o600); err != nil {
+		s.T.Fatal(err)
+	}
+	return append([]string{"mirror", "peer", "import-token", pool, "--token-file", token, "--remote-pool", "vms"}, flags...)
+}
 
 // demandFollowing writes to the image a of a directory, and returns when that has arrived in one of another name.
 func demandFollowing(t *testing.T, source *harness.Site, from string, follower *harness.Site, to string) {
@@ -51,8 +64,8 @@ func TestPoolOfAnotherName(t *testing.T) {
 		s.Must("pool", "create", "vms")
 		s.CreateImage("vms/prod/a", "1MiB")
 	}
-	west.Must(west.Importing("backup", east)...)
-	west.Refused(4, "exists", west.Importing("second", east)...)
+	west.Must(importing(west, "backup", east)...)
+	west.Refused(4, "exists", importing(west, "second", east)...)
 	west.Must("mirror", "add", "backup", "--all")
 	demandFollowing(t, east, "vms/prod", west, "backup/prod")
 	west.Must("mirror", "verify", "backup/prod")
@@ -65,7 +78,7 @@ func TestPoolOfAnotherName(t *testing.T) {
 	east.Must("mirror", "promote", "--force", "vms/prod")
 	east.Put("vms/prod/a", 0, []byte("east"))
 	west.Put("backup/prod/a", 0, []byte("west"))
-	harness.Obey(t, "export TIDEMARK_CREDS="+west.Creds+"; "+harness.Choice(t, east, "vms/prod", "east"))
+	harness.Obey(t, "export TIDEMARK_CREDS="+west.Creds+"; "+choice(t, east, "vms/prod", "east"))
 	demandFollowing(t, east, "vms/prod", west, "backup/prod")
 	if own := west.Mirror("vms/prod"); own.Role != "master" || west.Allocated("vms/prod/a") != 0 {
 		t.Errorf("west's own pool of that name was touched: %+v", own)
@@ -82,7 +95,7 @@ func TestCopyInTheSameSite(t *testing.T) {
 	east := startWithUsers(t, "east")
 	east.Must("pool", "create", "vms")
 	east.CreateImage("vms/prod/a", "1MiB")
-	east.Must(east.Importing("copy", east)...)
+	east.Must(importing(east, "copy", east)...)
 	east.Must("mirror", "add", "copy", "--all")
 	follows := func() { t.Helper(); demandFollowing(t, east, "vms/prod", east, "copy/prod") }
 	follows()
@@ -131,8 +144,8 @@ func TestAnotherNameWithReleasedVersion(t *testing.T) {
 	east.Start()
 	east.Must("pool", "create", "vms")
 	east.CreateImage("vms/prod/a", "1MiB")
-	west.Refused(5, "not_ready", west.Importing("trial", east)...)
-	west.Must(west.Importing("trial", east, "--direction", "rx-only")...)
+	west.Refused(5, "not_ready", importing(west, "trial", east)...)
+	west.Must(importing(west, "trial", east, "--direction", "rx-only")...)
 	west.Must("mirror", "add", "trial/prod")
 	demandFollowing(t, east, "vms/prod", west, "trial/prod")
 
@@ -167,7 +180,7 @@ func TestPoolTakesThePlaceOfAnother(t *testing.T) {
 	}
 	west.Must("mirror", "peer", "remove", "vms", "east")
 	awaitWithout(east, "west", "mirror", "peer", "list", "vms")
-	west.Must(west.Importing("new", east)...)
+	west.Must(importing(west, "new", east)...)
 	west.Must("mirror", "add", "new", "--all")
 	for _, path := range []string{"/promoted", "/followed"} {
 		demandFollowing(t, east, "vms"+path, west, "new"+path)
@@ -186,4 +199,15 @@ func TestPoolTakesThePlaceOfAnother(t *testing.T) {
 	if tag, _ := west.LastTag("new/promoted"); tag <= given {
 		t.Errorf("tag %d is given out after %d", tag, given)
 	}
+}
+
+// choice returns the line that is printed for keeping a site's history.
+func choice(t *testing.T, at *harness.Site, dir, keep string) string {
+	t.Helper()
+	m := at.AwaitState(dir, "split_brain")
+	i := slices.IndexFunc(m.Split.Resolve, func(line string) bool { return strings.HasSuffix(line, "# keeps the history of "+keep) })
+	if i < 0 {
+		t.Fatalf("%s at %s: nothing keeps %s: %q", dir, at.Name, keep, m.Split.Resolve)
+	}
+	return m.Split.Resolve[i]
 }

@@ -82,7 +82,7 @@ func TestAdviceForAHistoryGoesToThePrimary(t *testing.T) {
 	east.CreateImage("vms/a/a", "4MiB")
 	east.Must("mirror", "enable", "vms")
 	west.EnsurePool("dr")
-	west.Must(west.Importing("dr", east)...)
+	west.Must(importing(west, "dr", east)...)
 	west.Must("mirror", "add", "dr/a")
 	demandFollowing(t, east, "vms/a", west, "dr/a")
 	for _, r := range []harness.Result{west.Run("clone", "dr/a", "--at", "2020-01-01T00:00:00Z", "dr/drill"), west.Run("history", "dr/a")} {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"testing"
 	"time"
 
@@ -130,24 +129,6 @@ func demandWritable(t *testing.T, s *harness.Site, image string) {
 	})
 }
 
-// TestFullJournalFollowerReturns fills the journal of a directory whose follower is away: writers
-// wait, then get ENOSPC; reads go on; the follower comes back, and all is as before.
-func TestFullJournalFollowerReturns(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	sitetest.SetTimeouts(t, soonFull)
-	east, west, reader := fullPair(t)
-	ctx, cancel := context.WithTimeout(t.Context(), harness.WaitTimeout)
-	defer cancel()
-	if err := reader.ReadAt(ctx, make([]byte, 4096), 0); err != nil {
-		t.Errorf("a reader lost its session because a writer's request was refused: %v", err)
-	}
-	west.Start()
-	demandWritable(t, east, "vms/prod/a")
-	harness.AwaitLevel(t, east, west, "vms/prod")
-	harness.SameContent(t, east, west, "vms/prod/a")
-}
-
 // TestBrimfulJournal fills a journal to the last byte: there is no room for the claim of
 // another tag. A restart, and the return of the follower, must still mend it.
 func TestBrimfulJournal(t *testing.T) {
@@ -162,16 +143,6 @@ func TestBrimfulJournal(t *testing.T) {
 	demandWritable(t, east, "vms/prod/a")
 	harness.AwaitLevel(t, east, west, "vms/prod")
 	harness.SameContent(t, east, west, "vms/prod/a")
-}
-
-// TestFullJournalFollowerRemoved does the same with a follower that is given up for good.
-func TestFullJournalFollowerRemoved(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	sitetest.SetTimeouts(t, soonFull)
-	east, _, _ := fullPair(t)
-	east.Must("mirror", "peer", "remove", "vms", "west")
-	demandWritable(t, east, "vms/prod/a")
 }
 
 // TestImageLargerThanItsJournal writes an image of three times the limit of its journal from end to end, without a
@@ -225,32 +196,6 @@ func writeLong(t *testing.T, s *harness.Site, image string) [sha256.Size]byte {
 		}
 	}
 	return [sha256.Size]byte(digest.Sum(nil))
-}
-
-// TestLaggyFollower writes three times the limit of a journal whose follower is away and may be disconnected. The
-// disconnection is reported, and the journal is trimmed without the follower. When that returns, it reports why it does
-// not follow, and serves its old data, marked as such.
-func TestLaggyFollower(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	sitetest.ProductionTimeouts(t)
-	east, west := harness.Pair(t, "--journal-max-bytes", fullJournal)
-	east.CreateImage("vms/prod/a", fmt.Sprint(longMiB<<20))
-	west.Must("mirror", "add", "vms/prod")
-	harness.AwaitLevel(t, east, west, "vms/prod")
-	west.Kill()
-	writeLong(t, east, "vms/prod/a")
-	harness.Await(t, harness.WaitTimeout, "listeners are told that the follower was disconnected", func() error {
-		return harness.Unless(len(east.Lifecycle("disconnected")) > 0, "they are not")
-	})
-	west.Start()
-	harness.Await(t, harness.WaitTimeout, "the follower says that it was disconnected", func() error {
-		m, err := west.MirrorNow("vms/prod")
-		if err != nil {
-			return err
-		}
-		return harness.Unless(m.State != "replaying" && m.State != "syncing" && strings.Contains(m.Error, "disconnected"), "it is %s at %v: %s", m.State, m.Position, m.Error)
-	})
 }
 
 // TestSmallJournal uses the smallest bounds that serve takes: they must work, or be

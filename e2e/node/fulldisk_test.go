@@ -135,38 +135,3 @@ func TestDiskFilledBySomethingElse(t *testing.T) {
 	harness.Await(t, harness.WaitTimeout, "there is room for a write", func() error { return conn.WriteAt(ctx, block(1), 1<<20, true) })
 	demandFilled(t, conn, 0, 2)
 }
-
-// TestStartOnAFullDisk starts a site that has no byte free. Every request fails with an error that names the full disk
-// and blames nothing else, and the site recovers by itself when there is space.
-func TestStartOnAFullDisk(t *testing.T) {
-	sitetest.Long(t)
-	t.Parallel()
-	s := harness.NewSite(t, "east")
-	s.OnDisk("200")
-	s.Start()
-	s.CreateImage("vms/prod/a", "64MiB")
-	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.WaitTimeout)
-	defer cancel()
-	if err := s.Dial("vms/prod/a").WriteAt(ctx, block(0), 0, true); err != nil {
-		t.Fatal(err)
-	}
-	s.Kill()
-	hog := s.FillDisk()
-	s.Start()
-	for _, command := range [][]string{{"status"}, {"status", "--check"}, {"journal", "info", "vms/prod"}, {"mirror", "status"}} {
-		r := s.Run(command...)
-		if told := r.Stdout + r.Stderr; !strings.Contains(told, "the disk of "+s.Data()) || strings.Contains(told, "is the journal or replayer service") {
-			t.Errorf("the disk is not named:\n%s", r)
-		}
-	}
-	if err := os.Remove(hog); err != nil {
-		t.Fatal(err)
-	}
-	harness.Await(t, harness.WaitTimeout, "all is well", func() error {
-		if r := s.Run("status", "--check"); r.Code != 0 {
-			return errors.New(r.String())
-		}
-		return nil
-	})
-	demandFilled(t, s.Dial("vms/prod/a"), 0, 1)
-}

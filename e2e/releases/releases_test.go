@@ -155,7 +155,7 @@ func TestRollingUpgradeFromRelease(t *testing.T) {
 			node.Binary = old
 		}
 		l := c.StartWithImage()
-		c.UpgradeNodeByNode(l)
+		upgradeNodeByNode(c, l)
 		c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
 		for _, node := range c.Nodes {
 			l.DemandComplete(node)
@@ -170,7 +170,7 @@ func TestRollingBackToRelease(t *testing.T) {
 	harness.WithReleases(t, func(t *testing.T, old string) {
 		c, l := harness.ThreeMasters(t)
 		for _, binary := range []string{old, harness.Program} {
-			c.ReplaceNodeByNode(l, binary)
+			replaceNodeByNode(c, l, binary)
 			c.Nodes[0].ScrubFinds(harness.ClusterDirectory, 0)
 		}
 	}, harness.ThirdRelease, harness.FourthRelease)
