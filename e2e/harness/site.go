@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"tidemark/internal/daemon/program"
@@ -99,6 +100,25 @@ func (s *Site) ServeAt(data, part string, flags ...string) *Process {
 	return StartCommand(s.T, s.Node()+"/"+part, log, cmd)
 }
 
+// contextFolders has the folders of [OwnContexts], by the name of their test.
+var contextFolders sync.Map
+
+// OwnContexts gives the commands of a top-level test a folder of their own for contexts. Unlike t.Setenv, it lets the test
+// run in parallel.
+func OwnContexts(t *testing.T) {
+	contextFolders.Store(t.Name(), t.TempDir())
+	t.Cleanup(func() { contextFolders.Delete(t.Name()) })
+}
+
+// Environment returns the environment of a test's commands.
+func Environment(t testing.TB) []string {
+	test, _, _ := strings.Cut(t.Name(), "/")
+	if folder, ok := contextFolders.Load(test); ok {
+		return append(os.Environ(), fmt.Sprint("XDG_CONFIG_HOME=", folder))
+	}
+	return os.Environ()
+}
+
 // WithTimeouts returns an environment with the test's timeouts, which the program reads under the tag testtimeouts.
 func WithTimeouts(t testing.TB, clustered bool) []string {
 	all := map[string]any{
@@ -115,7 +135,7 @@ func WithTimeouts(t testing.TB, clustered bool) []string {
 		all["Notifier"] = notifying
 	}
 	text, _ := json.Marshal(all) // only numbers
-	return append(os.Environ(), "TEST_TIMEOUTS="+string(text))
+	return append(Environment(t), "TEST_TIMEOUTS="+string(text))
 }
 
 // Launch starts the site as one process, and does not wait for it.

@@ -54,6 +54,7 @@ func (l checkLab) files() string {
 }
 
 func TestLibvirtDrillFindsWhatAFailoverNeeds(t *testing.T) {
+	t.Parallel()
 	l := checkLab{plannedSites: startPlannedSites(t, 1)}
 	west := l.standby
 	l.drill(0, "promoting the replicas")
@@ -99,6 +100,7 @@ func TestLibvirtDrillFindsWhatAFailoverNeeds(t *testing.T) {
 }
 
 func TestLibvirtCheckAndDrillLeaveTheHostAsItWas(t *testing.T) {
+	t.Parallel()
 	l := checkLab{plannedSites: startPlannedSites(t, 0)}
 	west := l.standby
 	l.home.define(libvirtDomain{name: "g00", uefi: true})

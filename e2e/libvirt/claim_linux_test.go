@@ -12,6 +12,7 @@ import (
 
 // The test holds the source's claim, because the source's qemu outlives the migration only for a moment.
 func TestLibvirtGuestMigratesWithinOneGateway(t *testing.T) {
+	t.Parallel()
 	const disk = "vms/web/vda"
 	_, first, second := guestAtTwoHosts(t, false)
 	second.shell("hostname other") // libvirt demands it

@@ -30,6 +30,7 @@ var installations = []struct{ options, named string }{
 }
 
 func TestLibvirtAcceptsFilteredGuests(t *testing.T) {
+	t.Parallel()
 	h := startLibvirtHost(t, "hv")
 	harness.Need(t, "virt-install", "qemu-system-aarch64", "qemu-system-ppc64")
 	conn, err := hypervisor.Connect(t.Context(), h.uri())
@@ -85,6 +86,7 @@ func (h *libvirtHost) redefineWeb(script string) {
 }
 
 func TestLibvirtFirmwareFitsTheVariables(t *testing.T) {
+	t.Parallel()
 	east, first, second := guestAtTwoHosts(t, true)
 	first.virsh("destroy", "web")
 	second.guestSays(east, 0, "started", "start", "vms/web")
@@ -102,6 +104,7 @@ func TestLibvirtFirmwareFitsTheVariables(t *testing.T) {
 }
 
 func TestLibvirtTPMThatCannotBeStored(t *testing.T) {
+	t.Parallel()
 	const device = `<tpm><backend type='passthrough'><device path='/root/tpm'/></backend></tpm>`
 	east, first, second := guestAtTwoHosts(t, false)
 	first.define(libvirtDomain{name: "db", devices: device})

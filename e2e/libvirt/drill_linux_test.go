@@ -88,6 +88,7 @@ func (l drillLab) succeedsIn(domain, script string) bool {
 }
 
 func TestLibvirtDrillIsIsolated(t *testing.T) {
+	t.Parallel()
 	l := newDrillLab(t)
 	db, web := libvirtDomain{name: "db", linux: true, uefi: true}, libvirtDomain{name: "web", linux: true}
 	for _, d := range []libvirtDomain{db, web} {
@@ -138,6 +139,7 @@ func TestLibvirtDrillIsIsolated(t *testing.T) {
 }
 
 func TestLibvirtDrillRemovesOnlyItsOwn(t *testing.T) {
+	t.Parallel()
 	l := newDrillLab(t)
 	l.define(libvirtDomain{name: "web"})
 	l.define(libvirtDomain{name: "drill-web-abcdef"})
@@ -169,6 +171,7 @@ func TestLibvirtDrillRemovesOnlyItsOwn(t *testing.T) {
 }
 
 func TestLibvirtDrillFails(t *testing.T) {
+	t.Parallel()
 	l := newDrillLab(t)
 	l.define(libvirtDomain{name: "web"})
 	l.protectAndMirror("web")
@@ -216,6 +219,7 @@ func TestLibvirtDrillFails(t *testing.T) {
 
 // What libvirt adds to a definition, and the secure boot that it chooses, must pass the allow-list.
 func TestLibvirtDrillKeepsTheHardware(t *testing.T) {
+	t.Parallel()
 	l := newDrillLab(t)
 	d := libvirtDomain{name: "desk", devices: `<graphics type='vnc' autoport='yes'/><sound model='ich9'/><input type='tablet' bus='usb'/>
 		<disk device='cdrom'><target dev='sdb' bus='sata'/></disk><rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>

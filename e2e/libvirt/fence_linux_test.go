@@ -11,6 +11,7 @@ import (
 
 // A guest that was started again has not written yet, so nothing but its start keeps the earlier run from its disks.
 func TestLibvirtStartFencesEarlierClients(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	t.Run("rebooted", func(t *testing.T) { testFence(t, (*libvirtHost).kill, (*libvirtHost).boot) })
 	t.Run("left running", func(t *testing.T) {

@@ -52,6 +52,7 @@ func (h *libvirtHost) runsOnly(domains ...string) {
 }
 
 func TestLibvirtGuestRunsAtOneHost(t *testing.T) {
+	t.Parallel()
 	east, first, second := guestAtTwoHosts(t, false)
 	second.guestSays(east, 5, "may still run", "start", "vms/web")
 	xml := first.virsh("dumpxml", "--inactive", "web")
@@ -81,6 +82,7 @@ func TestLibvirtGuestRunsAtOneHost(t *testing.T) {
 }
 
 func TestLibvirtGuestWhoseDirectoryChanges(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east, west := harness.Pair(t)
 	h := startLibvirtHost(t, "hv", east)
@@ -114,6 +116,7 @@ func TestLibvirtGuestWhoseDirectoryChanges(t *testing.T) {
 }
 
 func TestLibvirtGuestMigrates(t *testing.T) {
+	t.Parallel()
 	east, first, second := guestAtTwoHosts(t, false)
 	second.shell("hostname other") // libvirt demands it
 	first.virsh("resume", "web")
@@ -149,6 +152,7 @@ func TestLibvirtGuestMigrates(t *testing.T) {
 }
 
 func TestLibvirtGuestFailsOverAndBack(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east, west := harness.Pair(t)
 	home, away := startLibvirtHost(t, "home", east), startLibvirtHost(t, "away", west)
@@ -199,6 +203,7 @@ func TestLibvirtGuestFailsOverAndBack(t *testing.T) {
 }
 
 func TestLibvirtGuestSync(t *testing.T) {
+	t.Parallel()
 	east, first, _ := guestAtTwoHosts(t, false)
 	first.guestSays(east, 0, "unchanged", "sync")
 	first.shell("truncate -s 1M /var/lib/libvirt/images/later")
@@ -257,6 +262,7 @@ func TestLibvirtGuestSync(t *testing.T) {
 }
 
 func TestLibvirtGuestCopies(t *testing.T) {
+	t.Parallel()
 	east, first, second := guestAtTwoHosts(t, true)
 	const variables, mark = "/var/lib/libvirt/qemu/nvram/", "kept in the NVRAM"
 	first.shell("printf '" + mark + "' | dd of=" + variables + "web_VARS.fd bs=1 seek=200000 conv=notrunc")
@@ -293,6 +299,7 @@ func TestLibvirtGuestCopies(t *testing.T) {
 }
 
 func TestLibvirtGuestFromAHostileBackup(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	repo := harness.NewVault(t).Flag()
 	east, empty := harness.StartSite(t, "east", repo), harness.StartSite(t, "empty", repo)

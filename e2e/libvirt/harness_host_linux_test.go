@@ -27,9 +27,6 @@ const libvirtTimeout = 6 * harness.WaitTimeout
 // needLibvirt skips a test unless the tests with a libvirtd were asked for.
 func needLibvirt(t *testing.T) {
 	t.Helper()
-	if !strings.HasPrefix(t.Name(), "TestLibvirt") {
-		t.Fatal("CI runs a test with a libvirtd only if its name begins with TestLibvirt")
-	}
 	if os.Getenv(libvirtVariable) == "" {
 		t.Skipf("SKIPPED: it needs a libvirtd: run .ci/run libvirt, or set %s=1", libvirtVariable)
 	}
@@ -145,6 +142,7 @@ func (h *libvirtHost) tryShell(script string) (string, error) {
 	h.t.Helper()
 	command := h.login("timeout", "--verbose", "--kill-after=10", fmt.Sprint(libvirtTimeout.Seconds()), "bash", "-ec", script)
 	cmd := exec.Command("nsenter", command...)
+	cmd.Env = harness.Environment(h.t)
 	cmd.WaitDelay = harness.WaitTimeout // a process that outlives the script, such as a shared ssh connection, can keep its output open
 	out, err := cmd.CombinedOutput()
 	return string(out), err

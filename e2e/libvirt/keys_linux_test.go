@@ -10,6 +10,7 @@ import (
 
 // A hypervisor needs no operator's key.
 func TestLibvirtCommandsWorkWithInvitedKeys(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	s := harness.StartSite(t, "east", "--auth")
 	s.Creds = filepath.Join(s.Data(), "operator.nk")

@@ -94,6 +94,7 @@ func (g *movingGuest) launchSlowly(args []string) *harness.Process {
 }
 
 func TestLibvirtMovesDisksInAndOut(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east, west := harness.Pair(t)
 	h := startLibvirtHost(t, "hv1", east)
@@ -141,6 +142,7 @@ func TestLibvirtMovesDisksInAndOut(t *testing.T) {
 }
 
 func TestLibvirtMoveChecksFirst(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east, other := harness.StartSite(t, "east"), harness.StartSite(t, "other")
 	h := newLibvirtHost(t, "hv1", east)
@@ -185,6 +187,7 @@ func TestLibvirtMoveChecksFirst(t *testing.T) {
 }
 
 func TestLibvirtMoveIsInterruptedInMidCopy(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	g := newMovingGuest(startLibvirtHost(t, "hv1", east), east, libvirtDomain{name: "web", disks: 1})
@@ -217,6 +220,7 @@ func TestLibvirtMoveIsInterruptedInMidCopy(t *testing.T) {
 }
 
 func TestLibvirtGuestOnDevices(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	harness.NewDeviceHost(t) // skips the test where there are no devices
 	east := harness.StartSite(t, "east")
@@ -267,10 +271,12 @@ func TestLibvirtGuestOnDevices(t *testing.T) {
 }
 
 func TestLibvirtMoveWithAnUnprivilegedQemu(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
-	t.Setenv("QEMU_USER", "libvirt-qemu")
 	east := harness.StartSite(t, "east")
-	h := startLibvirtHost(t, "hv1", east)
+	h := newLibvirtHost(t, "hv1", east)
+	h.network = append(h.network, "env", "QEMU_USER=libvirt-qemu")
+	h.boot()
 	h.virsh("pool-create-as", "default", "dir", "--target", libvirtImages)
 	h.virsh("vol-create-as", "default", "thin", "100G", "--format", "qcow2")
 	h.virsh("vol-create-as", "default", "fixed", "1M")

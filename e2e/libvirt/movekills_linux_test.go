@@ -114,6 +114,7 @@ func bothMoves(h *libvirtHost, s *harness.Site, name string, f func(g *movingGue
 }
 
 func TestLibvirtMoveIsKilledAtRandomSteps(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east, random := harness.StartSite(t, "east"), seeded.Rand(t)
 	h := startLibvirtHost(t, "hv1", east)
@@ -148,6 +149,7 @@ func TestLibvirtMoveIsKilledAtRandomSteps(t *testing.T) {
 
 // libvirt does not sync the folder of its definitions, so a power cut can undo their last change.
 func TestLibvirtMoveLosesPowerAroundThePivot(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	h := startLibvirtHost(t, "hv1", east)
@@ -176,6 +178,7 @@ func TestLibvirtMoveLosesPowerAroundThePivot(t *testing.T) {
 
 // libvirtd dies after qemu has pivoted, and before it has written any of its files.
 func TestLibvirtMissesAPivot(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	bothMoves(startLibvirtHost(t, "hv1", east), east, "web", func(g *movingGuest, args []string, place string) {

@@ -23,7 +23,7 @@ type plannedSites struct {
 func startPlannedSites(t *testing.T, guests int) *plannedSites {
 	t.Helper()
 	needLibvirt(t)
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	harness.OwnContexts(t)
 	p := &plannedSites{t: t}
 	p.east, p.west = harness.Pair(t)
 	p.east.Must("context", "add", "east")
@@ -88,6 +88,7 @@ func (p *plannedSites) runAt(h *libvirtHost, pattern int, guests ...string) {
 }
 
 func TestLibvirtPlanCheck(t *testing.T) {
+	t.Parallel()
 	p := startPlannedSites(t, 2)
 	check := func(lines ...string) harness.Result { return p.west.Run("plan", "check", p.plan(lines...)) }
 	p.says(check(), 5, "vms/iso: no stored definition")
@@ -123,6 +124,7 @@ func TestLibvirtPlanCheck(t *testing.T) {
 }
 
 func TestLibvirtPlanMovesSingleGuests(t *testing.T) {
+	t.Parallel()
 	p := startPlannedSites(t, 2)
 	p.home.virsh("destroy", "g01")
 	p.says(p.west.Run("failover", "--plan", p.plan()), 5, "vms/g00: it is paused", "nothing was changed")
@@ -155,6 +157,7 @@ func TestLibvirtPlanMovesSingleGuests(t *testing.T) {
 }
 
 func TestLibvirtPlanFromAnEarlierMoment(t *testing.T) {
+	t.Parallel()
 	p := startPlannedSites(t, 2)
 	write := func(h *libvirtHost, pattern int) {
 		for _, name := range p.guests {
@@ -195,6 +198,7 @@ func TestLibvirtPlanFromAnEarlierMoment(t *testing.T) {
 }
 
 func TestLibvirtPlanWithTwentyGuests(t *testing.T) {
+	t.Parallel()
 	p := startPlannedSites(t, 20)
 	second := startLibvirtHost(t, "west2", p.west)
 	p.westHosts = append(p.westHosts, second)

@@ -21,6 +21,7 @@ func (h *libvirtHost) webPart(pattern string) string {
 }
 
 func TestLibvirtSkippedDisk(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	home, away := startLibvirtHost(t, "home", east), startLibvirtHost(t, "away", east)
@@ -61,6 +62,7 @@ func TestLibvirtSkippedDisk(t *testing.T) {
 }
 
 func TestLibvirtDrillNamesASkippedDisk(t *testing.T) {
+	t.Parallel()
 	l := newDrillLab(t)
 	d := libvirtDomain{name: "web", disks: 2}
 	l.define(d)
@@ -72,6 +74,7 @@ func TestLibvirtDrillNamesASkippedDisk(t *testing.T) {
 }
 
 func TestLibvirtOldFilesAreRefused(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	g := newMovingGuest(startLibvirtHost(t, "hv", east), east, libvirtDomain{name: "web", disks: 1})
@@ -120,6 +123,7 @@ func TestLibvirtOldFilesAreRefused(t *testing.T) {
 }
 
 func TestLibvirtGuestReturnsToADefinitionWithItsOldFile(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	home, away := startLibvirtHost(t, "home", east), startLibvirtHost(t, "away", east)
@@ -138,6 +142,7 @@ func TestLibvirtGuestReturnsToADefinitionWithItsOldFile(t *testing.T) {
 }
 
 func TestLibvirtOverlayStaysUntilTheGuestRunsElsewhere(t *testing.T) {
+	t.Parallel()
 	east, home, away := guestAtTwoHosts(t, false)
 	const overlay = libvirtImages + "/web.overlay"
 	home.virsh("snapshot-create-as", "web", "s", "--disk-only", "--no-metadata", "--diskspec", "vda,file="+overlay)
@@ -173,6 +178,7 @@ func (h *libvirtHost) wantNoTrace() {
 }
 
 func TestLibvirtSyncFollowsTheHostsPolicy(t *testing.T) {
+	t.Parallel()
 	east, first, second := guestAtTwoHosts(t, false)
 	const policy = "error_policy='[a-z]*'"
 	first.shell("touch /var/lib/libvirt/tidemark/watcher")
@@ -193,6 +199,7 @@ func TestLibvirtSyncFollowsTheHostsPolicy(t *testing.T) {
 
 // libvirt ignores discard_no_unref before version 9.5.
 func TestLibvirtDiskKeepsItsOwnSettings(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
 	east := harness.StartSite(t, "east")
 	home, away := startLibvirtHost(t, "home", east), startLibvirtHost(t, "away", east)

@@ -9,6 +9,7 @@ import (
 // West knows east by a name in its ssh configuration. East loses only its site, so its gateway follows to west, and waits
 // there for the guest that the fail-over has killed.
 func TestLibvirtPlanOverSSH(t *testing.T) {
+	t.Parallel()
 	p := bootLibvirtPair(t)
 	p.follow(harness.PageBefore(t, kvmGuide, "## Protect the guests"))
 	p.east.define(libvirtDomain{name: "web"})

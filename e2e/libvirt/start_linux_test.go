@@ -18,6 +18,7 @@ func (h *libvirtHost) definitionHas(domain string, parts ...string) {
 }
 
 func TestLibvirtOwnXMLGetsPastARefusal(t *testing.T) {
+	t.Parallel()
 	east, home, borrowed := guestAtTwoHosts(t, true)
 	home.qemuIO("web", 0, "write -f -P 7 1M 4k")
 	editGuestRecord(east, "vms/web", strings.NewReplacer("pc-q35-", "pc-q35-9", "network='default'", "network='lan'", "/usr/bin/qemu", "/root/forbidden"))
@@ -63,6 +64,7 @@ func TestLibvirtOwnXMLGetsPastARefusal(t *testing.T) {
 }
 
 func TestLibvirtPlanReplacesMachineAndCPU(t *testing.T) {
+	t.Parallel()
 	p := startPlannedSites(t, 2)
 	p.home.shell(`virsh dumpxml --inactive g01 | sed "s/qemu64/Icelake-Server/; s/check='none'/check='partial'/" | virsh define /dev/stdin`)
 	p.home.must(p.east, "guest", "sync")
@@ -85,8 +87,9 @@ func TestLibvirtPlanReplacesMachineAndCPU(t *testing.T) {
 }
 
 func TestLibvirtGuestThatGoesBackGetsAnotherGenerationID(t *testing.T) {
+	t.Parallel()
 	needLibvirt(t)
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	harness.OwnContexts(t)
 	east, west := harness.Pair(t)
 	east.Must("context", "add", "east")
 	west.Must("context", "add", "west")

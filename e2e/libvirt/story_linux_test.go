@@ -32,6 +32,7 @@ type guestStory struct {
 // TestLibvirtStory protects guests under load, drills, loses east, fails over and back, and releases them. No synced record
 // may be missing but those reported as lost, and no guest may ever run twice.
 func TestLibvirtStory(t *testing.T) {
+	t.Parallel()
 	s := guestStory{
 		libvirtPair: bootLibvirtPair(t),
 		guests:      []libvirtDomain{{name: "db", linux: true, disks: 2}, {name: "web", linux: true, uefi: true}},
