@@ -89,7 +89,7 @@ func buildCommit(commit string) (binary string, err error) {
 		return "", err
 	}
 	binary = filepath.Join(dir, "tidemark")
-	build := exec.Command("go", "build", "-buildvcs=false", "-trimpath", "-ldflags=-w", "-o", binary, "./cmd/tidemark")
+	build := exec.Command("go", "run", "-exec=cp", "-trimpath", "./cmd/tidemark", binary) // see sitetest.Build
 	build.Dir = dir
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w: %s", commit, err, out)

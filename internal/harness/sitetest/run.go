@@ -112,14 +112,14 @@ func Within(t testing.TB, what string, took, limit time.Duration) {
 	}
 }
 
-// Build compiles the program to target, with the race detector if the tests have it. It
-// shares the tests' compiled packages, and leaves out debug information to link faster.
+// Build compiles the program to target, with the race detector if the tests have it. Unlike `go build`, `go run` keeps
+// the linked program in Go's cache, so only the first package that needs it waits for the linker.
 func Build(target string, tags ...string) error {
-	args := []string{"build", "-ldflags=-w", "-tags=" + strings.Join(tags, ","), "-o", target}
+	args := []string{"run", "-exec=cp", "-tags=" + strings.Join(tags, ",")}
 	if RaceDetector {
 		args = append(args, "-race")
 	}
-	if out, err := exec.Command("go", append(args, "tidemark/cmd/tidemark")...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", append(args, "tidemark/cmd/tidemark", target)...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
 	return nil
