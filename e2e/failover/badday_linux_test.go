@@ -82,7 +82,7 @@ func TestBadDayWithThirdRelease(t *testing.T) {
 			d := newBadDay(t)
 			old := d.sites()[i]
 			old.Binary = harness.ThirdRelease.Program(t)
-			d.start(badDayGuests).thereAndBack()
+			d.start(3).thereAndBack()
 			restartEast := d.loseEast()
 			if r := d.move(d.west, "failover", "vms", "--force"); !harness.Contains(r.Stdout, "0.3.0") {
 				t.Errorf("no word that east will return as a primary: %s", r)

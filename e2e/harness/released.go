@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"sync"
 	"testing"
 
@@ -27,6 +29,10 @@ var (
 // releasesVariable names a folder with the binaries tidemark-VERSION, which are then not built.
 const releasesVariable = "TIDEMARK_RELEASES"
 
+// skipEarlyVariable is a pattern of the tests that leave out 0.1.0 and 0.2.0. CI's step for those releases runs the same
+// pattern, so no test can be missing from both.
+const skipEarlyVariable = "TIDEMARK_SKIP_EARLY"
+
 func newRelease(version, commit string) Release {
 	return Release{version, commit, sync.OnceValues(func() (string, error) {
 		if dir := os.Getenv(releasesVariable); dir != "" {
@@ -39,6 +45,10 @@ func newRelease(version, commit string) Release {
 // Program returns the path of the release's binary.
 func (r Release) Program(t *testing.T) string {
 	t.Helper()
+	early, pattern := r.Version == FirstRelease.Version || r.Version == SecondRelease.Version, os.Getenv(skipEarlyVariable)
+	if test, _, _ := strings.Cut(t.Name(), "/"); early && pattern != "" && regexp.MustCompile(pattern).MatchString(test) {
+		t.Skip(".ci/run release runs it with " + r.Version)
+	}
 	binary, err := r.build()
 	if err != nil {
 		sitetest.Missing(t, err.Error())
