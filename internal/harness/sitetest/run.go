@@ -115,7 +115,8 @@ func Within(t testing.TB, what string, took, limit time.Duration) {
 // Build compiles the program to target, with the race detector if the tests have it. Unlike `go build`, `go run` keeps
 // the linked program in Go's cache, so only the first package that needs it waits for the linker.
 func Build(target string, tags ...string) error {
-	args := []string{"run", "-exec=cp", "-tags=" + strings.Join(tags, ",")}
+	const keepSymbols = "-ldflags=-s=false" // a test that steps a node's clock looks them up
+	args := []string{"run", "-exec=cp", keepSymbols, "-tags=" + strings.Join(tags, ",")}
 	if RaceDetector {
 		args = append(args, "-race")
 	}
