@@ -87,6 +87,7 @@ func removeDamagedStores(s *harness.Site, t *testing.T) {
 }
 
 func TestLostRecordElectsNoLeader(t *testing.T) {
+	t.Parallel()
 	for name, change := range map[string]func([]byte, int) []byte{
 		"flipped": flipBitAt,
 		"cut off": func(content []byte, at int) []byte { return content[:at] },

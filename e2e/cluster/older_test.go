@@ -23,6 +23,7 @@ func demandBlock(c *harness.Cluster, then *harness.Site) {
 }
 
 func TestOlderFolderElectsNoLeader(t *testing.T) {
+	t.Parallel()
 	for name, seen := range map[string]bool{"known to its host": false, "known to another node": true} {
 		t.Run(name, func(t *testing.T) {
 			c, restore := harness.LoseMajority(t, seen)
@@ -84,6 +85,7 @@ func TestUnnoticedOlderFolderIsReported(t *testing.T) {
 }
 
 func TestNodesAreRestoredTogether(t *testing.T) {
+	t.Parallel()
 	for name, count := range map[string]int{"all": 3, "two": 2} {
 		t.Run(name, func(t *testing.T) {
 			sitetest.Long(t)

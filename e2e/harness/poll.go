@@ -12,12 +12,13 @@ const (
 	WaitTimeout  = 90 * time.Second
 	PollInterval = 100 * time.Millisecond
 	FastPoll     = 5 * time.Millisecond
-	// longestPause is how many times the usual pause a wait may make after a slow look.
-	longestPause = 5
+	// longestPause is how many times the usual pause a wait may make.
+	longestPause = 10
 )
 
 // Await polls until ok returns nil; its last error fails the test at the deadline. It pauses for as long as a
-// look took: most start a process, and on a busy machine they would take the processor from what they wait for.
+// look took, and for a quarter of the time that it has waited. Most looks start a process, and on a busy machine they would
+// take the processor from what they wait for.
 func Await(t testing.TB, limit time.Duration, what string, ok func() error) {
 	t.Helper()
 	AwaitEvery(t, PollInterval, limit, what, ok)
@@ -25,17 +26,17 @@ func Await(t testing.TB, limit time.Duration, what string, ok func() error) {
 
 func AwaitEvery(t testing.TB, every, limit time.Duration, what string, ok func() error) {
 	t.Helper()
-	deadline := time.Now().Add(limit)
+	first := time.Now()
 	for {
 		began := time.Now()
 		err := ok()
 		if err == nil {
 			return
 		}
-		if time.Now().After(deadline) {
+		if time.Since(first) > limit {
 			t.Fatalf("%s: not within %s: %v", what, limit, err)
 		}
-		<-time.After(min(max(every, time.Since(began)), longestPause*every))
+		<-time.After(min(max(every, time.Since(began), time.Since(first)/4), longestPause*every))
 	}
 }
 
