@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -202,10 +203,20 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 	return retryingStream{s, r.bus, name}, nil
 }
 
+// rejoinTimeout is how long the creation of a stream waits for a server that counts as offline. A server that has just
+// returned takes requests a moment before the cluster's leader has its report.
+const rejoinTimeout = 3 * time.Second
+
 // CreateStream implements [jetstream.JetStream].
 func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
-	// The stream's first election comes just before the reply, and is no reason to retry.
-	return retried(ctx, r.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) })
+	for began := time.Now(); ; {
+		// The stream's first election comes just before the reply, and is no reason to retry.
+		s, err := retried(ctx, r.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) })
+		offline := codeOf(err) == codeNoPlacement && strings.Contains(err.Error(), "peer offline")
+		if !offline || time.Since(began) > rejoinTimeout || !wait.Sleep(ctx, rejoinTimeout/10) {
+			return s, err
+		}
+	}
 }
 
 // UpdateStream implements [jetstream.JetStream].
