@@ -16,12 +16,13 @@ import (
 const fakeSteps = `
 for f in $(compgen -A function step_); do eval "$f"'() { echo "ran $step"; [[ $step != "${FAIL-}" ]]; true; }'; done
 go() { :; }
+lower_priority() { :; }
 `
 
 func TestFullRunResumes(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	for _, tool := range []string{"bash", "git", "sha256sum"} {
+	for _, tool := range []string{"bash", "git", "sha256sum", "setsid"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			sitetest.Missing(t, tool+" is not installed")
 		}
@@ -61,11 +62,13 @@ func TestFullRunResumes(t *testing.T) {
 		{"FAIL=fuzz bash .ci/run full", all},
 		{"bash .ci/run full", slices.Concat(always, []string{"fuzz", "promises"})},
 		{"FAIL=vet bash .ci/run", gate[:slices.Index(gate, "vet")+1]},
-		{"FAIL=ceph bash .ci/run release", strings.Fields("tools package ceph versions apparmor kubernetes")},
+		{"FAIL=ceph bash .ci/run release", strings.Fields("tools package early ceph versions apparmor kubernetes")},
 		{"bash .ci/run release", strings.Fields("tools package ceph")},
 		{"bash .ci/run", gate},
 		{"FAIL=s3 bash .ci/run s3", []string{"s3"}},
 		{"bash .ci/run full", slices.Concat(always, []string{"s3", "promises"})},
+		{"FAIL=sim_long bash .ci/run sim_long", []string{"sim_long"}},
+		{"FAIL=sim_long bash .ci/run full", slices.Concat(always, []string{"promises", "sim_long"})}, // in the background
 		{"TIDEMARK_SWEEP=all bash .ci/run full", all},
 		{"touch new && bash .ci/run full", all},
 		{commit + " && bash .ci/run full", all},
