@@ -26,7 +26,7 @@ import (
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -214,7 +214,7 @@ func TestTokenHasAllThatASiteAsksFor(t *testing.T) {
 // The test runs the package comment's `go mod edit`. The checkout's go.sum and -mod=mod stand in for `go mod tidy`,
 // which needs the network.
 func TestProgramOutsideTheCheckout(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	checkout, err := filepath.Abs("..")
 	source, sourceErr := os.ReadFile("client.go")
@@ -249,7 +249,7 @@ func TestProgramOutsideTheCheckout(t *testing.T) {
 }
 
 func TestOwnerLearnsOfASiteThatRefusesAClient(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	key, err := keys.LoadOrCreate(filepath.Join(s.Node.Data, "west.nk"))

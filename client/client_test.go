@@ -9,6 +9,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestLargeWriteIsReplayedWhole(t *testing.T) {
@@ -29,7 +30,7 @@ func TestLargeWriteIsReplayedWhole(t *testing.T) {
 }
 
 func TestMistakesAreRefusedAndChangeNothing(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a create m; a open n; a view m; b view n")

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/deviceproto"
 )
@@ -105,7 +106,7 @@ func TestMappingEndsWithItsMachinesBoot(t *testing.T) {
 }
 
 func TestMappingGivesWayIfItsHelperIsGone(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	h := withImage(t).host("h", gateway.Config{})
 	gone, next := h.helper("gone", false), h.helper("next", false)
@@ -117,7 +118,7 @@ func TestMappingGivesWayIfItsHelperIsGone(t *testing.T) {
 }
 
 func TestMappingIsRefusedBesideAnotherWriter(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	sitetest.SetTimeouts(t, soonAway)
 	t.Parallel()
 	s := withImage(t)
@@ -161,7 +162,7 @@ func TestMappingFollowsAForcedPromotionByReplay(t *testing.T) {
 }
 
 func TestMappingNeverContinuesOverALoss(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	var p *helper
 	_, h := loseClosedWrite(t, func(h *host) {

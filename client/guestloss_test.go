@@ -6,6 +6,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -68,7 +69,7 @@ func loseClosedWrite(t *testing.T, meanwhile func(*host)) (*site, *host) {
 }
 
 func TestLossReachesAnIdleSession(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	var idle session
 	s, h := loseClosedWrite(t, func(h *host) { idle = h.connect() })
@@ -80,7 +81,7 @@ func TestLossReachesAnIdleSession(t *testing.T) {
 }
 
 func TestLossIsRememberedUntilItWasTold(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	_, h := loseClosedWrite(t, func(*host) {})
 	h.connect().disconnect() // it has got no error
@@ -95,7 +96,7 @@ func TestLossIsRememberedUntilItWasTold(t *testing.T) {
 }
 
 func TestClearReachesAGatewayThatIsAway(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s, h := loseClosedWrite(t, (*host).kill)
 	s.clearImage()
@@ -152,7 +153,7 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 
 // After a fail-back the primary cannot say where its history has diverged from the one that the gateway served.
 func TestClearDoesNotCoverALossFoundAfterAFailBack(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{})

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // traveller is a guest that knows what its disk must hold.
@@ -122,7 +123,7 @@ func (g *traveller) steps(failOvers bool) map[string]func() {
 // Unless it gets an error, which takes a fail-over, it must read exactly what it has written.
 func TestGuestHasItsOwnWritesOrAnError(t *testing.T) {
 	sitetest.SetTimeouts(t, soonAway)
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for round := range 6 {
 		t.Run(strconv.Itoa(round), func(t *testing.T) {

@@ -5,10 +5,11 @@ import (
 
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestRightOutlastsABrokenConnection(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	sitetest.SetTimeouts(t, soonAway)
 	t.Parallel()
 	s := withImage(t)
@@ -58,7 +59,7 @@ func firstWriters(t *testing.T, test func(t *testing.T, s *site, first session))
 
 func TestSecondWriterWaitsWhileTheFirstIsIdleAndFlushed(t *testing.T) {
 	sitetest.SetTimeouts(t, soonAway)
-	sitetest.Medium(t)
+	tier.Medium(t)
 	firstWriters(t, func(t *testing.T, s *site, first session) {
 		t.Helper()
 		must(t, <-first.begin(0, 'x', false))

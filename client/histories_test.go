@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // signOff has a user close the directory and stop, so that it has no front log.
@@ -24,7 +25,7 @@ func (s *site) forget(name string) error {
 }
 
 func TestReplacedPrimaryIsRefusedUntilItIsForgotten(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, brief)
 	s.play("a create n; a write n 0 a; a close n")

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // wander has three users take random steps, of which many fail, and be killed now and then. An image that is not
@@ -45,7 +46,7 @@ func TestRandomWorkOfThreeClientsIsRecoveredWhole(t *testing.T) {
 	t.Parallel()
 	sitetest.OnDisk(t)
 	sitetest.ProductionTimeouts(t)
-	for seed := range sitetest.Rounds(uint64(12)) {
+	for seed := range tier.Rounds(uint64(12)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			r, s := rand.New(rand.NewPCG(seed, 0)), withLease(t, "b share x; c create m; c create n")

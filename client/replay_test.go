@@ -6,6 +6,7 @@ import (
 
 	"tidemark/client"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -283,7 +284,7 @@ func TestOrphansStayWhileTheyAreOpen(t *testing.T) {
 
 // A schedule or a backup always has a snapshot of the directory, and would keep the orphan for ever.
 func TestSnapshotOfTheDirectoryLeavesOrphansOut(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create m; a create n; a open n; a remove n")
@@ -294,7 +295,7 @@ func TestSnapshotOfTheDirectoryLeavesOrphansOut(t *testing.T) {
 }
 
 func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, brief)
@@ -310,7 +311,7 @@ func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testin
 }
 
 func TestReplayEndsARightThatItHadFoundEnded(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -326,7 +327,7 @@ func TestReplayEndsARightThatItHadFoundEnded(t *testing.T) {
 }
 
 func TestLateReplayDoesNotTakeAnImageFromItsWriter(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, brief)
@@ -341,7 +342,7 @@ func TestLateReplayDoesNotTakeAnImageFromItsWriter(t *testing.T) {
 }
 
 func TestRefusalEvictsFromAnImageThatWasOpenedAgain(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, brief)

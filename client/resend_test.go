@@ -9,6 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -61,7 +62,7 @@ func TestWritesWhoseAnswersAreLostAreCarriedOutOnce(t *testing.T) {
 }
 
 func TestResentWriteDoesNotUndoALaterOneAndCanBeReplayed(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -295,7 +296,7 @@ func TestClientThatWasKilledReplaysFromItsFolder(t *testing.T) {
 }
 
 func TestImagesThatAKilledClientHadOpenAreGivenUpInTheReplayToo(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)

@@ -8,11 +8,12 @@ import (
 	"tidemark/client"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 func TestImageThatAnAbsentClientHasOpenIsSparedUntilItIsEvicted(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a snapshot n s; a write n 0 a; a create m; a view m; b join")
@@ -93,7 +94,7 @@ func TestEvictionIsToldThoughTheLineHasLeftMeanwhile(t *testing.T) {
 }
 
 func TestEvictionHoldsAgainstAReconnection(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")

@@ -13,6 +13,7 @@ import (
 	"tidemark/client"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -72,7 +73,7 @@ func TestRecoveryReportsAwaitedClientsAndWhatEachLacks(t *testing.T) {
 }
 
 func TestNoClientOvertakesAnAwaitedOne(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -114,7 +115,7 @@ func TestClientThatIsKilledWhileItWaitsForItsTurnComesBack(t *testing.T) {
 }
 
 func TestCopyOfAFolderDoesNotDisplaceAClientThatReplays(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -139,7 +140,7 @@ func TestCopyOfAFolderDoesNotDisplaceAClientThatReplays(t *testing.T) {
 }
 
 func TestClientThatIsNotAwaitedJoinsTheReplay(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b join")
@@ -153,7 +154,7 @@ func TestClientThatIsNotAwaitedJoinsTheReplay(t *testing.T) {
 }
 
 func TestClientWhosePositionWasPassedReplaysAfterTheOthers(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a create m; a open n")
@@ -191,7 +192,7 @@ func TestClientThatWaitsForItsResultOutlastsABreak(t *testing.T) {
 }
 
 func TestEvictionEndsAReplayThatWaitsForItsTurn(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -360,7 +361,7 @@ func TestWriteWhoseSyncHasFailedIsNotFlushedAndIsReplayed(t *testing.T) {
 }
 
 func TestRequestFailsOnTimeoutAndIsNotSentLater(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")

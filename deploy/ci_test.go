@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // fakeSteps replaces each step of .ci/run by one that prints its name, and fails if $FAIL names it.
@@ -20,11 +20,11 @@ lower_priority() { :; }
 `
 
 func TestFullRunResumes(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for _, tool := range []string{"bash", "git", "sha256sum", "setsid"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			sitetest.Missing(t, tool+" is not installed")
+			tier.Missing(t, tool+" is not installed")
 		}
 	}
 	script, err := os.ReadFile("../.ci/run")

@@ -12,13 +12,14 @@ import (
 	"time"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
 // TestNodeUnitsFormASite runs three times what the unit of a node runs, with its folders and ports moved.
 // With the manual's variables, another host reaches each of them.
 func TestNodeUnitsFormASite(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	m := newMachine(t)
 	m.follow("Install")
 	m.follow("A site of three hosts")
@@ -62,7 +63,7 @@ func TestNodeUnitsFormASite(t *testing.T) {
 
 // TestComposedClusterTakesOver starts the compose file as the manual says, and kills the container that is written to.
 func TestComposedClusterTakesOver(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	if exec.Command("docker", "info").Run() != nil || os.Geteuid() != 0 {
 		t.Skip("SKIPPED: it takes root and a Docker engine; TestNemesis in e2e runs three nodes in network namespaces")
 	}

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"tidemark/internal/auth/grants"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // inContainer returns a command of the container: its root, its user, nothing else of the
@@ -32,7 +32,7 @@ func inContainer(t *testing.T, root string, user int, words ...string) *exec.Cmd
 // TestContainerServes runs the recipe's ENTRYPOINT, CMD and HEALTHCHECK in a root that holds
 // what the container does.
 func TestContainerServes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("SKIPPED: only root may change its root")
 	}
@@ -66,7 +66,7 @@ func TestContainerServes(t *testing.T) {
 // TestComposeServes runs the four services as the compose file says, in the container's root:
 // the NATS server lets each in with its secret, and each probe finds its process ready.
 func TestComposeServes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("SKIPPED: only root may change its root")
 	}

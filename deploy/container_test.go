@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const containerfile = "container/Containerfile"
@@ -183,7 +183,7 @@ func moduleVersion(t *testing.T, module string) string {
 
 // TestProgramIsStatic: nothing of the system that built it is needed where it runs.
 func TestProgramIsStatic(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	f, err := elf.Open(program(t))
 	if err != nil {
 		t.Skipf("no ELF file on this system: %v", err)

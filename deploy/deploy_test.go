@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const testTimeout = 60 * time.Second
@@ -26,7 +27,7 @@ var built string
 // program returns that path. Building takes long, so a test that needs the program is a medium one.
 func program(t *testing.T) string {
 	t.Helper()
-	sitetest.Medium(t)
+	tier.Medium(t)
 	return built
 }
 
@@ -35,7 +36,7 @@ func TestMain(m *testing.M) {
 }
 
 func buildAndRun(m *testing.M) int {
-	if !sitetest.MediumRun() {
+	if !tier.MediumRun() {
 		return m.Run()
 	}
 	dir, err := os.MkdirTemp("", "tidemark-deploy-")
@@ -55,7 +56,7 @@ func buildAndRun(m *testing.M) int {
 // buildProgram builds with the container's recipe only in the long run: its flags make go
 // compile every dependency a second time.
 func buildProgram(target string) error {
-	if sitetest.LongRun {
+	if tier.LongRun {
 		return buildAsContainer(target)
 	}
 	return sitetest.Build(target)

@@ -7,14 +7,14 @@ import (
 	"regexp"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestDriverImageHasItsTools runs the tools that volumes need in a root with only what the driver's image holds.
 func TestDriverImageHasItsTools(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	if _, err := exec.LookPath("dpkg-query"); err != nil || os.Geteuid() != 0 {
-		sitetest.Missing(t, "it takes root on Debian")
+		tier.Missing(t, "it takes root on Debian")
 	}
 	root := t.TempDir()
 	if out, err := output(t, exec.CommandContext(bounded(t), "container/collect-tools", root)); err != nil {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestPackageVersionsAscend checks that dpkg and rpm take each later build as an upgrade.
@@ -37,7 +37,7 @@ func TestPackageVersionsAscend(t *testing.T) {
 	} {
 		t.Run(tool, func(t *testing.T) {
 			if _, err := exec.LookPath(tool); err != nil {
-				sitetest.Missing(t, err.Error())
+				tier.Missing(t, err.Error())
 			}
 			for i, later := range history[1:] {
 				args := strings.Fields(fmt.Sprintf(older, history[i].packaged, later.packaged))

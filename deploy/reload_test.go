@@ -13,7 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -21,7 +21,7 @@ import (
 // takes JetStream away for a moment, so without package bus's retry every fourth request fails with "no responders". No
 // stream is created meanwhile.
 func TestUsersChangeUnderWork(t *testing.T) {
-	if sitetest.RaceDetector {
+	if tier.RaceDetector {
 		t.Skip("nats-server 2.15.2 races with itself when it reloads under any JetStream request: processServiceImport reads without a lock")
 	}
 	d := runConfiguration(t, roomy)

@@ -16,6 +16,7 @@ import (
 	"tidemark/deploy"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const (
@@ -211,7 +212,7 @@ func TestUnitsAreHardened(t *testing.T) {
 func systemRoot(t *testing.T) string {
 	t.Helper()
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		sitetest.Missing(t, "systemd-analyze is missing")
+		tier.Missing(t, "systemd-analyze is missing")
 	}
 	root := t.TempDir()
 	own := filepath.Join(root, "etc/systemd/system")
@@ -219,7 +220,7 @@ func systemRoot(t *testing.T) string {
 		t.Fatal(err)
 	}
 	if err := os.CopyFS(filepath.Join(root, "usr/lib/systemd/system"), os.DirFS("/usr/lib/systemd/system")); err != nil {
-		sitetest.Missing(t, "systemd's own units: "+err.Error())
+		tier.Missing(t, "systemd's own units: "+err.Error())
 	}
 	for _, name := range []string{"usr/local/bin/tidemark", "usr/local/bin/nats-server", "bin/kill"} {
 		name = filepath.Join(root, name)
@@ -293,7 +294,7 @@ func TestGatewayUnitsServe(t *testing.T) {
 		t.Errorf("the socket has mode %q and group %q, and the users are (%v):\n%s", mode, group, err, users)
 	}
 	if _, err := exec.LookPath("systemd-socket-activate"); err != nil {
-		sitetest.Missing(t, "systemd-socket-activate is missing")
+		tier.Missing(t, "systemd-socket-activate is missing")
 	}
 	u, dir := units(t)["tidemark-gateway.service"], t.TempDir()
 	path := filepath.Join(dir, "nbd")

@@ -24,6 +24,7 @@ import (
 	"tidemark/cmd/tidemark-csi/internal/kubemock"
 	"tidemark/internal/device"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/volume"
 )
 
@@ -45,7 +46,7 @@ type cluster struct {
 // install starts a site of one or three nodes, the job that sets it up, and the driver's controller.
 func install(t *testing.T, site string, nodes int) *cluster {
 	t.Helper()
-	sitetest.Medium(t)
+	tier.Medium(t)
 	root, err := os.MkdirTemp("", "csi")
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(root) })
@@ -345,9 +346,9 @@ func (n *node) release() {
 
 func needMounts(t *testing.T) {
 	t.Helper()
-	sitetest.Medium(t)
+	tier.Medium(t)
 	if os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root may mount")
+		tier.Missing(t, "only root may mount")
 	}
 	files := []string{"/sbin/mkfs.ext4", "/sbin/mkfs.xfs"}
 	if *deviceDriver == string(device.FUSE) {
@@ -355,7 +356,7 @@ func needMounts(t *testing.T) {
 	}
 	for _, file := range files {
 		if _, err := os.Stat(file); err != nil {
-			sitetest.Missing(t, err.Error())
+			tier.Missing(t, err.Error())
 		}
 	}
 }

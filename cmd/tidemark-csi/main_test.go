@@ -14,6 +14,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // roleVariable makes the test's program run as tidemark-csi, or as csi-sanity.
@@ -39,7 +40,7 @@ func TestMain(m *testing.M) {
 	os.Exit(sitetest.WithoutContexts(func() int {
 		folder, err := os.MkdirTemp("", "tidemark-csi-")
 		defer os.RemoveAll(folder)
-		if flag.Parse(); err == nil && sitetest.MediumRun() && *tidemark == "" {
+		if flag.Parse(); err == nil && tier.MediumRun() && *tidemark == "" {
 			*tidemark = filepath.Join(folder, "tidemark")
 			err = errors.Join(sitetest.SetParallelism(2), sitetest.Build(*tidemark))
 		}

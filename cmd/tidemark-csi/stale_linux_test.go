@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestNewPodNeverGetsARenamedImage(t *testing.T) {
@@ -67,7 +68,7 @@ func TestFrozenVolumeLeavesItsNode(t *testing.T) {
 }
 
 func TestNewPodNeverGetsAnAbortedFileSystem(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	c, n := installWithNode(t)
 	all := c.createOfEachFileSystem()
 	for _, v := range all {

@@ -19,6 +19,7 @@ import (
 
 	"tidemark/cmd/tidemark-csi/internal/kube"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/volume"
 )
 
@@ -35,7 +36,7 @@ func installWithNode(t *testing.T) (*cluster, *node) {
 func TestSanity(t *testing.T) {
 	c, n := installWithNode(t)
 	kinds := []string{"mount"}
-	if sitetest.LongRun {
+	if tier.LongRun {
 		kinds = append(kinds, "block")
 	}
 	for _, kind := range kinds {
@@ -164,7 +165,7 @@ func TestMountOptionsAndReadOnly(t *testing.T) {
 
 // TestUnstageBesideACopiedMount has a container that saw the node's mounts when it started, as monitoring agents do.
 func TestUnstageBesideACopiedMount(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	c, n := installWithNode(t)
 	v := c.create(claim{name: "db", size: 32 * mib, use: fileSystem("ext4")})
 	n.startPod(v)
@@ -329,7 +330,7 @@ exec tail -f /dev/null
 // TestKilledHelperFailsItsRequests: on the kernel's NBD client they wait until the driver ends them, and until then the
 // kubelet cannot kill the pod.
 func TestKilledHelperFailsItsRequests(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	c, n := installWithNode(t)
 	v := c.create(claim{name: "db", size: 32 * mib, use: fileSystem("ext4")})
 	file := n.startPod(v) + "/file"
@@ -356,7 +357,7 @@ func TestKilledHelperFailsItsRequests(t *testing.T) {
 
 // TestWorkloadSurvivesKills kills the driver, the gateway and the owner in turn, while a pod writes and checks its files.
 func TestWorkloadSurvivesKills(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for kind, size := range map[string]int64{"ext4": 32 * mib, "xfs": 320 * mib} {
 		t.Run(kind, func(t *testing.T) {
@@ -449,7 +450,7 @@ func TestClientOutsideTheClusterKeepsItsVolume(t *testing.T) {
 
 // TestFailOverBetweenClusters follows docs/guides/kubernetes-failover.md: as planned to west, and by force back to east.
 func TestFailOverBetweenClusters(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	east, a := installWithNode(t)
 	west := install(t, "west", 1)
 	b := west.addNode("a")

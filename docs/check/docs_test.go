@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const root = "../.."
@@ -324,7 +324,7 @@ func commandsIn(lines []string) [][]string {
 }
 
 func TestCommandsExist(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	line := build(t)
 	checked := 0
 	for name, text := range documents(t) {

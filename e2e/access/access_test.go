@@ -16,7 +16,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -24,7 +24,7 @@ import (
 // back, verify and resync. It checks what is refused to a stranger and to the other site's key, and that no secret
 // appears anywhere but in its file.
 func TestGuardedSites(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	cert, key := harness.Certify(t)
 	east, west := harness.GuardedSite(t, "east", cert, key), harness.GuardedSite(t, "west", cert, key)
@@ -239,7 +239,7 @@ func search(t *testing.T, where string, text []byte, secrets map[string]string) 
 // that service, at a server that one of them embeds. What a service needs and may not is an error
 // in its log, and fails the test.
 func TestGuardedProcesses(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.NewSite(t, "east")
 	s.Creds = filepath.Join(s.Data(), "operator.nk")

@@ -11,14 +11,14 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestDeployedSite runs a site as deploy/ installs it: the NATS server as a process of its own
 // with the rendered configuration, and each service as its unit runs it, with a user of its
 // own. Then each user tries what is another's.
 func TestDeployedSite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east := harness.Install(t, "east")
 	east.StartAll()

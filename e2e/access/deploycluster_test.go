@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/status/condition"
 )
 
 // TestDeployedNATSCluster runs every unit at three hosts, and loses the host that owns a directory.
 func TestDeployedNATSCluster(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	all := harness.InstallCluster(t, "east")
 	all.StartNATS()

@@ -14,14 +14,14 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestDeployedPeers runs two sites as deploy/ installs them. West connects to east with a key of its own, which east
 // admits for the shared pool. It follows, takes over and hands back. Then west, and the bearer of a token, try subjects
 // that they have no right to.
 func TestDeployedPeers(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.InstallWithTLS(t, "east"), harness.InstallWithTLS(t, "west")
 	harness.TrustEachOther(east, west)

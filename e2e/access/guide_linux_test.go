@@ -8,12 +8,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestSeparateHostsGuide pastes each block of docs/guides/separate-hosts.md at the host that it names, and compares what it prints with the
 // page. The guests must then survive a fail-over. TestLibvirtDisk checks the page's XML.
 func TestSeparateHostsGuide(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "qemu-io", "qemu-img")
 	h := harness.KvmHosts{T: t, Dir: harness.ShortDir(t), Shells: map[string]*harness.ReaderShell{}}

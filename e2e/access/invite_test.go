@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -28,7 +28,7 @@ func awaitAnswer(in harness.Invited, t *testing.T, node *harness.Site) (admitted
 }
 
 func TestInvitedRolesHaveTheirLimits(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	cert, key := harness.Certify(t)
 	east := harness.GuardedSite(t, "east", cert, key)
@@ -81,7 +81,7 @@ func TestInvitedRolesHaveTheirLimits(t *testing.T) {
 }
 
 func TestInvitedGatewaySurvivesRestartsUntilRevoked(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	cert, key := harness.Certify(t)
 	east := harness.GuardedSite(t, "east", cert, key)
@@ -130,7 +130,7 @@ func TestInvitedGatewaySurvivesRestartsUntilRevoked(t *testing.T) {
 }
 
 func TestInvitedKeysWorkAtEveryNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
 	harness.RunCommand(t, nil, "access", "key", secret)
@@ -188,7 +188,7 @@ func TestInvitedKeysWorkAtEveryNode(t *testing.T) {
 
 // The gate of an external NATS server admits and revokes invited keys.
 func TestDeployedSiteAdmitsInvitedKeys(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east := harness.InstallWithTLS(t, "east")
 	harness.TrustEachOther(east)

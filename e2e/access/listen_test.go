@@ -16,6 +16,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -67,7 +68,7 @@ func awaitPeerAt(s *harness.Site, url string) {
 }
 
 func TestSecureHostsMirrorAfterFiveCommands(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := harness.NewSite(t, "east").ListenAt(2), harness.NewSite(t, "west").ListenAt(3)
 	if ready := east.Start(); ready["listen"] != east.PublicURL() || ready["nats"] != east.URL() {
@@ -93,7 +94,7 @@ func TestSecureHostsMirrorAfterFiveCommands(t *testing.T) {
 }
 
 func TestListenAdmitsOnlyKeys(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east := harness.NewSite(t, "east", "--services", "journal,replayer,notifier").ListenAt(2)
 	east.Start()
@@ -131,7 +132,7 @@ func TestListenAdmitsOnlyKeys(t *testing.T) {
 }
 
 func TestAuthorityIsTrustedForItsSiteAlone(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west, north := harness.NewSite(t, "east").ListenAt(2), harness.NewSite(t, "west").ListenAt(3), harness.NewSite(t, "north").ListenAt(2)
 	for _, s := range []*harness.Site{east, west, north} {
@@ -168,7 +169,7 @@ func TestAuthorityIsTrustedForItsSiteAlone(t *testing.T) {
 
 // TestTokensWithoutAnAuthority pairs by the form that release 0.2.0 reads. The hellos then bring the authorities.
 func TestTokensWithoutAnAuthority(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, plain := harness.NewSite(t, "east").ListenAt(2), harness.StartSite(t, "plain")
 	east.Start()
@@ -196,7 +197,7 @@ func TestTokensWithoutAnAuthority(t *testing.T) {
 }
 
 func TestListenMirrorsWithTheSecondRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, oldIssues := range []bool{true, false} {
 		current, old := harness.NewSite(t, "current").ListenAt(2), harness.NewSite(t, "old")
@@ -216,7 +217,7 @@ func TestListenMirrorsWithTheSecondRelease(t *testing.T) {
 }
 
 func TestPeersGainListenOneAtATime(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage(harness.ClusterImage, "8MiB")
@@ -231,7 +232,7 @@ func TestPeersGainListenOneAtATime(t *testing.T) {
 }
 
 func TestListenWithOwnCertificate(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	cert, key := harness.Certify(t)
 	east := harness.NewSite(t, "east", "--nats-tls-cert", cert, "--nats-tls-key", key).ListenAt(1)
@@ -281,7 +282,7 @@ func demandOneIdentity(nodes ...*harness.Site) {
 
 // TestThreeNodesListen kills each node in turn under a gateway and a peer that have only the addresses of a token.
 func TestThreeNodesListen(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, secret := harness.NewClusterWithSecret(t)
 	for i, n := range c.Nodes {
@@ -323,7 +324,7 @@ func TestThreeNodesListen(t *testing.T) {
 }
 
 func TestClusterGainsListen(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, groups := range map[string][][]int{"node by node": {{1}, {2}, {0}}, "at once": {{0, 1, 2}}} {
 		t.Run(name, func(t *testing.T) {
@@ -351,7 +352,7 @@ func TestClusterGainsListen(t *testing.T) {
 // TestAuthorityOutlivesGrowthAndRescue imports a token of the first node only after that has grown into a cluster, and
 // goes on with a node that was rescued from it.
 func TestAuthorityOutlivesGrowthAndRescue(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, _ := harness.NewClusterWithSecret(t)
 	for i, n := range c.Nodes {
@@ -397,7 +398,7 @@ func TestAuthorityOutlivesGrowthAndRescue(t *testing.T) {
 
 // TestListenBesideANodeOfTheSecondRelease lets any node answer a request, also the one that knows no authorities.
 func TestListenBesideANodeOfTheSecondRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, _ := harness.NewClusterWithSecret(t)
 	c.Nodes[2].Binary = harness.SecondRelease.Program(t)
@@ -424,7 +425,7 @@ func TestListenBesideANodeOfTheSecondRelease(t *testing.T) {
 
 // TestOwnFileWithTheAuthoritysNameStays has an operator's certificate where the site's authority would be written.
 func TestOwnFileWithTheAuthoritysNameStays(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	cert, _ := harness.Certify(t)
 	own, readErr := os.ReadFile(cert)

@@ -14,6 +14,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 	"tidemark/services/policy"
@@ -96,7 +97,7 @@ func frequentHellos(t *testing.T) {
 
 // TestPairingSwitchesToItsOwnKeys upgrades two peers, one of which has a further peer that stays as it is.
 func TestPairingSwitchesToItsOwnKeys(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, r := range []harness.Release{harness.SecondRelease, harness.ThirdRelease} {
 		t.Run(r.Version, func(t *testing.T) {
@@ -126,7 +127,7 @@ func TestPairingSwitchesToItsOwnKeys(t *testing.T) {
 
 // TestPairingKeysAndGoingBack puts release 0.3.0 back at each site of a pairing, and then at both.
 func TestPairingKeysAndGoingBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	frequentHellos(t)
 	old := harness.ThirdRelease.Program(t)
@@ -149,7 +150,7 @@ func TestPairingKeysAndGoingBack(t *testing.T) {
 
 // TestPairingKeysAndRestores restores each site from an archive that is older than the switch.
 func TestPairingKeysAndRestores(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	frequentHellos(t)
 	for _, direction := range []string{"rx-tx", "rx-only"} {
@@ -180,7 +181,7 @@ func TestPairingKeysAndRestores(t *testing.T) {
 
 // TestOneWayPairingAndGoingBack has the one site that cannot be asked for its version: a follower without an address.
 func TestOneWayPairingAndGoingBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	frequentHellos(t)
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ReplicaSilence = 4 * time.Second })
@@ -204,7 +205,7 @@ func TestOneWayPairingAndGoingBack(t *testing.T) {
 
 // TestPairingKeysOutlastACompaction has each release compact POOLS, while no hello can repeat the switch.
 func TestPairingKeysOutlastACompaction(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, compacting := range []string{harness.ThirdRelease.Program(t), harness.Program} {
 		old := harness.ThirdRelease.Program(t)
@@ -229,7 +230,7 @@ func TestPairingKeysOutlastACompaction(t *testing.T) {
 
 // TestPairingKeysOfAMixedCluster upgrades a cluster that has a replica node by node, and takes it back in the same way.
 func TestPairingKeysOfAMixedCluster(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	frequentHellos(t)
 	old, source := harness.ThirdRelease.Program(t), withKeys(harness.NewSite(t, "west"), harness.Program)

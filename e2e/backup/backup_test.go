@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // backupScript returns the script of docs/reference/backups.md, which takes snapshots at one site and reads them at another.
@@ -81,7 +81,7 @@ func bytesRead(s *harness.Site, t *testing.T) uint64 {
 // TestNightlyBackup runs the script of docs/reference/backups.md while a guest writes: the later nights read what has
 // changed and not a byte more, and the file of each night restores that night's snapshot.
 func TestNightlyBackup(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-img", "qemu-io", "nbdinfo", "nbdcopy")
 	const busy, quiet = "vms/db/disk0", "vms/db/disk1"
@@ -142,7 +142,7 @@ func TestNightlyBackup(t *testing.T) {
 
 // TestDirtyBitmapAtBothSites asks an image and its snapshot, at the primary and at a replica.
 func TestDirtyBitmapAtBothSites(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-img", "qemu-io", "nbdinfo")
 	const image, since = "vms/db/disk", "día 1: a,b"

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 func TestMomentsAreRestoredAndServed(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const disk = "vms/db/disk"
 	v, random := harness.NewVault(t), seeded.Rand(t)
@@ -69,7 +69,7 @@ func TestMomentsAreRestoredAndServed(t *testing.T) {
 }
 
 func TestThirdReleaseSharesARepositoryWithSegments(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const disk = "vms/db/disk"
 	v, random := harness.NewVault(t), seeded.Rand(t)

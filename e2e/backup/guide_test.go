@@ -10,13 +10,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestBackupGuide follows docs/guides/backup.md with a folder as the repository, and its last section at an empty site.
 func TestBackupGuide(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const disk, disaster = "vms/db/disk0", "## If all sites are lost"
 	routine := harness.PageSteps(harness.PageBefore(t, "guides/backup.md", disaster))

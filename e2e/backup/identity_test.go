@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // backups runs the script of docs/reference/backups.md in one folder.
@@ -43,7 +43,7 @@ func (b backups) fails(why, tonight, last string) {
 }
 
 func TestBackupAtADelayedReplicaTakesNoOlderSnapshot(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	b := newBackups(t, east, west)
@@ -64,7 +64,7 @@ func TestBackupAtADelayedReplicaTakesNoOlderSnapshot(t *testing.T) {
 }
 
 func TestBackupIncrementIsTiedToItsBase(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	b := newBackups(t, s, s)
@@ -85,7 +85,7 @@ func TestBackupIncrementIsTiedToItsBase(t *testing.T) {
 
 // Users have installed the script that the manual of release 0.2.0 gave them, and keep its files.
 func TestBackupsOfTheEarlierScriptStayWhole(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	b := newBackups(t, s, s)
@@ -108,7 +108,7 @@ func TestBackupsOfTheEarlierScriptStayWhole(t *testing.T) {
 }
 
 func TestUUIDStandsForAName(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-img", "qemu-io", "nbdinfo")
 	type identified struct{ UUID, Name string }

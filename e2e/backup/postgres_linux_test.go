@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/versitygw"
 )
 
@@ -86,7 +86,7 @@ func (d *database) transactions() int {
 }
 
 func TestPostgreSQLSurvivesItsSite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/pg_amcheck") // the pattern is valid
 	if len(installed) == 0 || !versitygw.Available() {
 		t.Skip("SKIPPED: it needs PostgreSQL and versitygw: run .ci/run s3")

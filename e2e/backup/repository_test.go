@@ -15,8 +15,8 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -32,7 +32,7 @@ func killDuring(s *harness.Site, dir string, bytes uint64) {
 }
 
 func TestEmptySiteRestoresABackup(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v, random := harness.NewVault(t), seeded.Rand(t)
 	east := harness.StartSite(t, "east", v.Flag())
@@ -117,7 +117,7 @@ func TestEmptySiteRestoresABackup(t *testing.T) {
 
 // TestRestoreWithoutTidemark runs the commands of docs/reference/backups.md.
 func TestRestoreWithoutTidemark(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	harness.Need(t, "age", "zstd", "jq", "script")
 	t.Parallel()
 	v, random := harness.NewVault(t), seeded.Rand(t)
@@ -149,7 +149,7 @@ func TestRestoreWithoutTidemark(t *testing.T) {
 	}
 
 	t.Run("the saved key brings the repository back", func(t *testing.T) {
-		sitetest.Long(t)
+		tier.Long(t)
 		if err := os.RemoveAll(filepath.Join(v.Folder, "keys")); err != nil {
 			t.Fatal(err)
 		}
@@ -164,7 +164,7 @@ func TestRestoreWithoutTidemark(t *testing.T) {
 }
 
 func TestBucketThatHangsDelaysNothing(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	reached, arrived := context.WithCancel(t.Context())
 	defer arrived()

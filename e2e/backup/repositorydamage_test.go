@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -28,7 +28,7 @@ func wantDamagedBackups(s *harness.Site, want int) {
 }
 
 func TestDamagedBackupIsSalvagedAndHealed(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v := harness.NewVault(t)
 	s := harness.StartSite(t, "east", v.Flag())
@@ -78,7 +78,7 @@ func TestDamagedBackupIsSalvagedAndHealed(t *testing.T) {
 }
 
 func TestThirdReleaseUsesARepositoryWithFindings(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	v := harness.NewVault(t)
 	s, old := harness.StartSite(t, "east", v.Flag()), harness.NewSite(t, "west", v.Flag())

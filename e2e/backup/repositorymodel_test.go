@@ -16,8 +16,8 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/versitygw"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -309,7 +309,7 @@ func moveToBucket(v harness.Vault) {
 // what a status calls the last good backup is restored. At the end an empty site restores all of them.
 // The repository is in versitygw if that is available, and else in a folder.
 func TestBackupsEqualTheModel(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	m, v := newBackupModel(t)
 	east, west := m.primary, m.replica
@@ -366,7 +366,7 @@ func newBackupModel(t *testing.T) (*backupModel, harness.Vault) {
 // TestBackupsEqualTheModelWhenContinuous is the same for moments. The schedule of a tree ships at the primary and at the
 // replica. After each step, the moments that both call current are restored, and at the end all of those again.
 func TestBackupsEqualTheModelWhenContinuous(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	m, v := newBackupModel(t)
 	for _, s := range []*harness.Site{m.primary, m.replica} {

@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 // The restored site uses a tag again, in which the last backup has a higher position than its new snapshots.
 func TestBackupsGoOnAtASiteRestoredFromItsArchive(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s, random := harness.StartSite(t, "east", harness.NewVault(t).Flag()), seeded.Rand(t)
 	s.Must(harness.InVault("init", "--chunk-size=32KiB")...)
@@ -44,7 +44,7 @@ func TestBackupsGoOnAtASiteRestoredFromItsArchive(t *testing.T) {
 }
 
 func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east", harness.NewVault(t).Flag())
 	s.Must(harness.InVault("init")...)
@@ -76,7 +76,7 @@ func TestScheduleSaysWhatProtectionEnds(t *testing.T) {
 
 // The commands have no context for the other site, so they learn its schedules from the journals.
 func TestSchedulesAndBackupsOfAnOutageComeAlong(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	v := harness.NewVault(t)
 	east, west := harness.StartSite(t, "east", v.Flag()), harness.StartSite(t, "west")

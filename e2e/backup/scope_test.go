@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -34,7 +34,7 @@ func (r scopeRestored) count(state string) (n int) {
 }
 
 func TestOneCommandRestoresASite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const directories = 20
 	v, random, want := harness.NewVault(t), seeded.Rand(t), map[string][]byte{}
@@ -95,7 +95,7 @@ func TestOneCommandRestoresASite(t *testing.T) {
 }
 
 func TestLatestBackupFollowsTheLineage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir, disk = "vms/db", "vms/db/disk"
 	v, random := harness.NewVault(t), seeded.Rand(t)
@@ -149,7 +149,7 @@ func TestLatestBackupFollowsTheLineage(t *testing.T) {
 }
 
 func TestThirdReleaseSharesARepositoryWithScopeRestores(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.WithReleases(t, func(t *testing.T, program string) {
 		v, random := harness.NewVault(t), seeded.Rand(t)

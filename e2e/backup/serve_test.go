@@ -17,8 +17,8 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/versitygw"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
@@ -77,7 +77,7 @@ func awaitLogged(s *harness.Site, text string) {
 }
 
 func TestBucketIsServedThroughAnOutage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const disk, latest = "vms/db/disk", "vms/db/disk@latest"
 	v, bucket := newDistantBucket(t)
@@ -128,7 +128,7 @@ func TestBucketIsServedThroughAnOutage(t *testing.T) {
 }
 
 func TestServedBackupsEqualTheirImagesOrFail(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "qemu-img")
 	const disk = "vms/db/disk"
@@ -167,11 +167,11 @@ func TestServedBackupsEqualTheirImagesOrFail(t *testing.T) {
 
 // TestOneFileComesBackFromABackup follows docs/guides/open-a-backup.md.
 func TestOneFileComesBackFromABackup(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "nbdinfo", "nbdfuse", "fusermount3", "partx", "debugfs", "mkfs.ext4")
 	if _, err := os.Stat("/dev/fuse"); err != nil {
-		sitetest.Missing(t, "nbdfuse needs /dev/fuse")
+		tier.Missing(t, "nbdfuse needs /dev/fuse")
 	}
 	v, dir := harness.NewVault(t), harness.ShortDir(t)
 	table := make([]byte, 512)

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // cephVariable is set by the step that installs Ceph.
@@ -25,7 +25,7 @@ func awkwardFolder(t *testing.T) string {
 }
 
 func TestBenchCompare(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "fio", "qemu-nbd", "nbdkit")
 	got := compareColumns(t, awkwardFolder(t), "--rows", "randwrite-1-flush", "--with", "--durability relaxed")
@@ -35,7 +35,7 @@ func TestBenchCompare(t *testing.T) {
 }
 
 func TestBenchCompareInEveryState(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "fio", "qemu-nbd", "nbdkit")
 	for _, c := range []struct{ row, flag, want string }{
@@ -57,7 +57,7 @@ func TestBenchCompareInEveryState(t *testing.T) {
 }
 
 func TestBenchCompareBesideCeph(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	if os.Getenv(cephVariable) == "" {
 		t.Skipf("SKIPPED: it needs Ceph: run .ci/run ceph, or set %s=1", cephVariable)
 	}
@@ -78,7 +78,7 @@ func TestBenchCompareBesideCeph(t *testing.T) {
 }
 
 func TestBenchCompareWithFlagsThatOnlyAClusterTakes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "fio")
 	r := harness.RunCommand(t, nil, "bench", "compare", "--dir", t.TempDir(), "--size", "16MiB", "--rows", "masters-direct", "--with", "--durability quorum")

@@ -8,14 +8,14 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestFilesystem mirrors a filesystem with real files: made with mkfs.ext4, copied in
 // with nbdcopy at east, changed with qemu-io, and read back from west's read-only
 // export: not a byte differs, e2fsck finds nothing, and the files are the ones that went in.
 func TestFilesystem(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "mkfs.ext4", "e2fsck", "debugfs", "nbdcopy", "qemu-io")
 	const image = "vms/prod/root"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/wire"
 )
 
@@ -27,7 +27,7 @@ func fioArgs(uri, size string, seconds string) []string {
 
 // TestFio writes and verifies.
 func TestFio(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "fio")
 	s := harness.StartSite(t, "east")
@@ -41,7 +41,7 @@ func TestFio(t *testing.T) {
 // TestFioBesideBadClients lets clients send malformed bytes while another one runs fio with verification. Only the bad
 // clients are affected.
 func TestFioBesideBadClients(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "fio")
 	s := harness.StartSite(t, "east")

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // The images of the recipes in docs/reference/hypervisors.md.
@@ -15,7 +16,7 @@ const qemuImage, kernelImage = "vms/db/disk0", "vms/db/disk1"
 // TestGuest boots Linux with two disks on a gateway, one by qemu and one by nbd-client. Neither client reconnects, so
 // only the gateway stands between the guest and all that happens to the sites.
 func TestGuest(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	harness.NeedGuest(t)

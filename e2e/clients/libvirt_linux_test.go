@@ -11,13 +11,13 @@ import (
 
 	"tidemark/deploy"
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestLibvirtDisk has libvirt's qemu driver, embedded in virsh, check deploy/libvirt/disk.xml against its schema and
 // translate it. qemu is to get what the recipe gives it that TestGuest boots.
 func TestLibvirtDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "virsh", "virt-qemu-run", "qemu-system-x86_64") // the second comes with the driver
 	disk := string(harness.FileOf(t, filepath.Join(harness.DeployFolder, "libvirt/disk.xml")))

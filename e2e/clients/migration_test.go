@@ -9,6 +9,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/services/journal"
 )
 
@@ -23,7 +24,7 @@ func startMonitor(t *testing.T, socket string, flags ...string) *harness.QemuShe
 
 // TestLiveMigration keeps the source connected for longer than a second writer waits for one that works.
 func TestLiveMigration(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-system-x86_64")
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })

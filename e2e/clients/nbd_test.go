@@ -8,11 +8,12 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestLibnbd uses nbdinfo and nbdcopy, both ways, over several connections.
 func TestLibnbd(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "nbdinfo", "nbdcopy")
 	s := harness.StartSite(t, "east")
@@ -85,7 +86,7 @@ func TestNBDClient(t *testing.T) {
 
 // TestNBDKit puts nbdkit's proxy and its checking filters between client and server.
 func TestNBDKit(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "nbdkit", "nbdcopy")
 	s := harness.StartSite(t, "east")

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // someFile writes a raw disk with data, zeroes and holes.
@@ -33,7 +33,7 @@ func someFile(t *testing.T, path string, size int64) {
 
 // TestQemu uses qemu's tools with no special flags.
 func TestQemu(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "qemu-img", "qemu-io")
 	s := harness.StartSite(t, "east")

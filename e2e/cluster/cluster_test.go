@@ -8,12 +8,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestTakeOver kills the owner under its writers. Another node goes on with all that was acknowledged, and the
 // first comes back as a copy.
 func TestTakeOver(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	c, l := harness.ThreeMasters(t)
 	first := c.Owner(harness.ClusterImage, c.Nodes...)
@@ -41,7 +42,7 @@ func TestTakeOver(t *testing.T) {
 
 // TestBelowQuorum kills both other nodes. One session goes through it all.
 func TestBelowQuorum(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	c, _ := harness.ThreeMasters(t)

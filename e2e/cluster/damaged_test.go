@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // recordText is in the Raft log as it is: NATS compresses only longer messages.
@@ -16,7 +16,7 @@ const recordText = "the write that only two nodes have"
 // strandWrite flushes a write while one node is down, and kills the two that have it.
 func strandWrite(t *testing.T, flags ...string) (c *harness.Cluster, owner, other, away *harness.Site) {
 	t.Helper()
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c = harness.NewCluster(t, "east", flags...)
 	c.StartWithImage()
@@ -153,7 +153,7 @@ func TestTornLogsAtAllNodesHeal(t *testing.T) {
 }
 
 func TestDamagedSnapshotHealsFromTheOthers(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, _ := harness.ThreeMasters(t)
 	c.FlushBlock(c.Nodes...)
@@ -168,7 +168,7 @@ func TestDamagedSnapshotHealsFromTheOthers(t *testing.T) {
 
 // NATS keeps writing to the descriptors of the deleted files.
 func TestStoresDeletedUnderRunningNodesAreCopiedAgain(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, _ := harness.ThreeMasters(t)
 	c.AwaitWhole(harness.ClusterDirectory)
@@ -198,7 +198,7 @@ func TestStoresDeletedUnderRunningNodesAreCopiedAgain(t *testing.T) {
 
 // Both damaged nodes have to vote, so neither can replace its whole store.
 func TestTwoNodesWithDifferentDamagedJournalsHeal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, _ := harness.ThreeMasters(t)
 	const second = "vms/web"

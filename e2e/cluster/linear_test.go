@@ -13,6 +13,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestLinearizable lets several connections read, write, discard and zero the same few registers concurrently, kills
@@ -20,7 +21,7 @@ import (
 // one order that agrees with the times of all requests and answers. That also holds across kills, at each of which an
 // unanswered write either took effect or never will.
 func TestLinearizable(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	s := harness.StartSite(t, "east")

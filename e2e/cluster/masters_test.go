@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/proto/api"
 )
@@ -36,7 +36,7 @@ func demandMasters(s *harness.Site, directory string, want int) {
 
 // TestAClusterIsSafeByDefault sets nothing, and kills the owner for good.
 func TestAClusterIsSafeByDefault(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	c.Start(c.Nodes...)
@@ -59,7 +59,7 @@ func TestAClusterIsSafeByDefault(t *testing.T) {
 
 // TestSingleMastersAreNamed has a directory with one master, as in the pools of earlier releases.
 func TestSingleMastersAreNamed(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const remedy = "cluster set " + harness.ClusterDirectory + " --masters 3"
 	type status struct {
@@ -89,7 +89,7 @@ func TestSingleMastersAreNamed(t *testing.T) {
 
 // TestReleasedNodesKeepADefault lets the only upgraded node apply a default, and then kills that node.
 func TestReleasedNodesKeepADefault(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	upgraded, released := c.Nodes[0], c.Nodes[1:]

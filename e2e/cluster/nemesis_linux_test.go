@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -36,7 +37,7 @@ const (
 // after the other strikes. After each the history of the registers must be linearizable, which shows a stale read
 // or a second writer, and every copy must hold every acknowledged write.
 func TestNemesis(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	c, machines := harness.NewMachines(t)

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // demandBlock waits until the site is whole, and reads the block at each node, also after the loss of one.
@@ -88,7 +88,7 @@ func TestNodesAreRestoredTogether(t *testing.T) {
 	t.Parallel()
 	for name, count := range map[string]int{"all": 3, "two": 2} {
 		t.Run(name, func(t *testing.T) {
-			sitetest.Long(t)
+			tier.Long(t)
 			t.Parallel()
 			c, _ := harness.ThreeMasters(t)
 			stop := func() {

@@ -14,6 +14,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -27,7 +28,7 @@ type parcelSite struct {
 }
 
 func newParcelSite(t *testing.T, flags ...string) *parcelSite {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t) // a needless take-over would end a parcel
 	return withDisk(harness.NewCluster(t, "east", flags...), 32<<20+512)
@@ -274,7 +275,7 @@ func TestParcelsAndTheThirdRelease(t *testing.T) {
 
 // Each service has a key of its own there.
 func TestParcelsOnExternalNATS(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	all, p, v := harness.InstallCluster(t, "east"), withDisk(&harness.Cluster{T: t}, 32<<20), harness.NewVault(t)
 	all.StartNATS()

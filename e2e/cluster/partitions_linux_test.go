@@ -5,11 +5,12 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // The owner's node is cut off from the other two. The gateway was connected to it, and still reaches all three.
 func TestGuestLeavesAnIsolatedNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	runLinkCases(t, []linkCase{{nodeCuts: []string{"op", "or"}, start: 'o'}})
@@ -17,7 +18,7 @@ func TestGuestLeavesAnIsolatedNode(t *testing.T) {
 
 // A replica follows an owner that is then cut off from the other nodes. The replica's site still reaches all three.
 func TestReplicaLeavesAnIsolatedNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	n := harness.NewPartition(t, 1)
@@ -28,7 +29,7 @@ func TestReplicaLeavesAnIsolatedNode(t *testing.T) {
 
 // A replica follows through a node that then loses its link to the owner's.
 func TestReplicaAvoidsABrokenLink(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	n := harness.NewPartition(t, 1)
@@ -61,7 +62,7 @@ func awaitFollowed(n *harness.Partition, replica *harness.Site, among ...*harnes
 
 // The only policy service runs in a process of its own, and its NATS server is cut off.
 func TestServiceLeavesAnIsolatedServer(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	n := harness.NewPartition(t, 1)

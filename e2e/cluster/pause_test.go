@@ -6,6 +6,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -32,7 +33,7 @@ func pauseUntilFenced(c *harness.Cluster, node *harness.Site) {
 
 // TestSessionsSurviveAPause has the node of a directory with one master lose its lease, twice, under writers and readers.
 func TestSessionsSurviveAPause(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const local = harness.ClusterDirectory + "/swap"
 	c := harness.NewCluster(t, "east")

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // demandRefused starts a node that was left out of a rescue.
@@ -28,7 +29,7 @@ func awaitLog(s *harness.Site, text string) {
 
 // TestRescue kills all nodes after flushed writes, goes on with one that owned none of them, and grows it again.
 func TestRescue(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const single = "vms/single/disk"
 	c := harness.NewCluster(t, "east")
@@ -99,7 +100,7 @@ func TestRescue(t *testing.T) {
 
 // TestRescueOfALaggingNode rescues a node that missed a take-over and its writes. A replica and a gateway saw them.
 func TestRescueOfALaggingNode(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	c.Start(c.Nodes...)
@@ -140,7 +141,7 @@ func TestRescueOfALaggingNode(t *testing.T) {
 // TestRescueWithALaggingJournal rescues a node whose NATS server lagged its copy, which read from the other servers.
 // The node also follows a directory of another site.
 func TestRescueWithALaggingJournal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const followed = "vms/west"
 	c := harness.NewCluster(t, "east")

@@ -5,11 +5,12 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestGrownSiteOutlivesItsFirstNode grows a site with data to three nodes, kills the first, and replaces it.
 func TestGrownSiteOutlivesItsFirstNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	first := c.Nodes[0]

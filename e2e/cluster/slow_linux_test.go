@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // slowJournalBytes take four times as long over a slow link as a route may be silent.
@@ -63,7 +63,7 @@ func demandUnhurt(c *harness.Cluster, content []byte) {
 }
 
 func TestReplacementOverSlowLinks(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	harness.Need(t, "tc")
 	c, machines := harness.NewMachinesWithSpares(t, 1)
 	logRoutes(c)
@@ -80,7 +80,7 @@ func TestReplacementOverSlowLinks(t *testing.T) {
 }
 
 func TestGrowthOverSlowLinks(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	harness.Need(t, "tc")
 	c, machines := harness.NewMachines(t)
 	logRoutes(c)

@@ -10,6 +10,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -36,7 +37,7 @@ func logged(s *harness.Site, text string) int {
 
 // TestFailureTimeoutIsChangedNodeByNode has status warn for as long as one node differs.
 func TestFailureTimeoutIsChangedNodeByNode(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east", "--failure-timeout", "4s")
 	last := c.Nodes[2]

@@ -5,12 +5,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/status/condition"
 )
 
 // Each service has its own process, and is the only one of its kind.
 func TestStatusMissesEachService(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	i := harness.Install(t, "east")

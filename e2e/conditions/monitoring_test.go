@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // awaitCheck returns when a monitoring plugin would see an exit code and a text.
@@ -33,7 +33,7 @@ func followedPair(t *testing.T) (east, west *harness.Site) {
 
 // A replica that cannot keep up counts as lagging at its primary; one that is delayed on purpose does not.
 func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, wire := harness.LinkedPair(t)
 	for _, dir := range []string{"vms/delayed", "vms/slow"} {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/status/condition"
 )
 
@@ -18,7 +18,7 @@ func TestConditionOfAMissingAddress(t *testing.T) {
 	t.Parallel()
 	harness.Need(t, "ip")
 	if os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root makes network devices")
+		tier.Missing(t, "only root makes network devices")
 	}
 	monitorQuickly(t)
 	// The device has a route to the address, so nothing leaves this host while that is missing.

@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // hook is a program that is told of turns by HTTP, as its author would write it: with the
@@ -104,7 +104,7 @@ type deadLetter struct {
 // between the POST and its answer, with the same id; what another one refuses for good is
 // listed and can be sent again.
 func TestWebhooks(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	secret := []byte("0123456789abcdef0123456789abcdef")
 	var first atomic.Pointer[harness.Process] // of the site; nil once it was killed

@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestCrashAfterFlush kills a site right after a flush was answered, on a connection
 // other than the one that wrote: multi-conn is a promise.
 func TestCrashAfterFlush(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/disk", "16MiB")

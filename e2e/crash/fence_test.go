@@ -14,6 +14,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -78,7 +79,7 @@ func journalOf(s *harness.Site, dir string) string {
 // owner. The log refuses it, its clients get errors and its sessions are closed, and no entry of the old tag comes
 // after the claim. It fails if the writer appends without an expected last sequence (package bus).
 func TestPausedOwner(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s, owner := harness.FencedSite(t)
 	s.CreateImage("vms/prod/a", "16MiB")
@@ -110,7 +111,7 @@ func TestPausedOwner(t *testing.T) {
 // errors for writes and flushes, none of its entries comes after the new owner's claim, and no replica, here or at a
 // site that follows, holds any of them.
 func TestReplacedOwner(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, owner := harness.FencedSite(t)
 	west := harness.StartSite(t, "west")

@@ -9,17 +9,18 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestRealPowerCut shuts the ext4 under a site down without a word to it, while its front log answers. What was flushed
 // is there. TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestRealPowerCut(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	harness.Need(t, "mkfs.ext4")
 	if os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root mounts disks")
+		tier.Missing(t, "only root mounts disks")
 	}
 	m := &harness.Machine{Site: harness.NewSite(t, "east", "--node", "east-1"), T: t}
 	m.Format()

@@ -11,6 +11,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/stream/frontlog"
 )
@@ -72,7 +73,7 @@ func killInFront(s *harness.Site, l *harness.Load, dir string) {
 
 // TestKillWithFrontLog is TestKill with eight sessions whose writes the front log answers before the journal has them.
 func TestKillWithFrontLog(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	k := newKiller(t, commits(), "--front-log", "answers")
@@ -87,13 +88,13 @@ func TestKillWithFrontLog(t *testing.T) {
 
 // TestPowerCutWithFrontLog is TestPowerCut while the front log answers: ring and blocks are torn independently.
 func TestPowerCutWithFrontLog(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	for _, mode := range []frontlog.Mode{frontlog.Flushes, frontlog.Answers} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			cutPowerOften(t, cutCourse{cuts: sitetest.Rounds(cutCycles / 4), load: commits(), front: mode})
+			cutPowerOften(t, cutCourse{cuts: tier.Rounds(cutCycles / 4), load: commits(), front: mode})
 		})
 	}
 }
@@ -101,7 +102,7 @@ func TestPowerCutWithFrontLog(t *testing.T) {
 // TestFrontLogIsNotPassedOver takes from a killed site the ring that its copy names. The directory stays down until the
 // ring is back, or its loss is accepted.
 func TestFrontLogIsNotPassedOver(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east", "--front-log", "answers")
 	s.CreateImage("vms/prod/a", fmt.Sprint(killImageBytes))
@@ -156,7 +157,7 @@ func TestFrontLogIsNotPassedOver(t *testing.T) {
 
 // TestReleasedVersionStopsAtAFrontLog goes back to a version that would claim a tag in the place of answered writes.
 func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	old := harness.FirstRelease.Program(t)
 	s := harness.StartSite(t, "east", "--front-log", "answers")
@@ -178,7 +179,7 @@ func TestReleasedVersionStopsAtAFrontLog(t *testing.T) {
 // TestOldFramesStayOutOfNewJournals has a journal reset, demoted and replaced by a resync, each time with a ring in use
 // just before and a kill just after.
 func TestOldFramesStayOutOfNewJournals(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir, image = "vms/prod", "vms/prod/a"
 	east, west := harness.StartSite(t, "east", "--front-log", "answers"), harness.StartSite(t, "west", "--front-log", "answers")

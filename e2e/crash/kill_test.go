@@ -11,6 +11,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/workload"
 )
 
@@ -73,7 +74,7 @@ func kills() []kill {
 //
 // TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestKill(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	newKiller(t, sectors()).run(killCycles)
@@ -100,7 +101,7 @@ func (k *killer) run(most int) {
 	if long := harness.CourseTime(k.t); long > 0 {
 		limit = long
 	}
-	for time.Since(began) < limit && (cycles < sitetest.Rounds(most) || limit > killDuration) {
+	for time.Since(began) < limit && (cycles < tier.Rounds(most) || limit > killDuration) {
 		k.cycle()
 		if cycles++; cycles%500 == 0 {
 			k.report(cycles, time.Since(began))

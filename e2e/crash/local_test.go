@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const (
@@ -30,7 +31,7 @@ func awaitEmpty(s *harness.Site, image string) {
 // TestLocalImage takes an image that is not mirrored through a kill, a fail-over, a fail-back, and back into the
 // mirror.
 func TestLocalImage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage(localDisk, "8MiB")
@@ -90,7 +91,7 @@ func TestLocalImage(t *testing.T) {
 // TestLocalContentAtAnotherNode has a directory wait for the node that has its local images, whose journal was cut,
 // until an operator gives them up.
 func TestLocalContentAtAnotherNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east := harness.StartSite(t, "east", "--services", "replayer,policy,notifier")
 	node := func(name string) *harness.Site {
@@ -132,7 +133,7 @@ func TestLocalContentAtAnotherNode(t *testing.T) {
 
 // TestLocalPowerCut demands of local images what [TestPowerCut] does of others.
 func TestLocalPowerCut(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	random, east := rand.New(rand.NewPCG(seeded.Seed(t), 0)), harness.NewInside(t, "east")
@@ -159,7 +160,7 @@ func TestLocalPowerCut(t *testing.T) {
 // TestLocalWithReleasedVersion has a copy that does not understand the feature stand against it, from the end of a
 // chain too, and has one refused that comes later.
 func TestLocalWithReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	north := harness.NewSite(t, "north")

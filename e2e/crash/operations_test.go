@@ -8,6 +8,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestKillDuringOperations kills a site in the middle of operations on images, snapshots, clones
@@ -17,7 +18,7 @@ import (
 //
 // TIDEMARK_E2E_LONG=30m lets it run for so long.
 func TestKillDuringOperations(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	s := harness.StartSite(t, "east")
@@ -27,7 +28,7 @@ func TestKillDuringOperations(t *testing.T) {
 	if long := harness.CourseTime(t); long > 0 {
 		limit = long
 	}
-	for ; time.Since(began) < limit && (cycles < sitetest.Rounds(harness.OperationCycles) || limit > harness.OperationDuration); cycles++ {
+	for ; time.Since(began) < limit && (cycles < tier.Rounds(harness.OperationCycles) || limit > harness.OperationDuration); cycles++ {
 		cycle(o)
 	}
 	t.Logf("%d kills in %s; operations by what they said: %v", cycles, harness.Seconds(began), o.Count)

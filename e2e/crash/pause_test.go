@@ -7,6 +7,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // incarnations returns those of a node's replayer that INSTANCES has, oldest first.
@@ -27,7 +28,7 @@ func incarnations(n *harness.Nodes, node string) (added []string) {
 // it, and rejoins as a new incarnation. It is then the only node left, and follows the
 // directory again, to the last byte.
 func TestPausedNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east := harness.StartSite(t, "east")

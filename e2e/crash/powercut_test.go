@@ -12,6 +12,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/stream/frontlog"
 )
@@ -34,10 +35,10 @@ const (
 // The site runs in the test's process on disks that know what was synced
 // (harness/disk.go). TIDEMARK_E2E_LONG=30m with -tags long lets it run for so long.
 func TestPowerCut(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
-	cutPowerOften(t, cutCourse{cuts: sitetest.Rounds(cutCycles), load: sectors()})
+	cutPowerOften(t, cutCourse{cuts: tier.Rounds(cutCycles), load: sectors()})
 }
 
 // cutCourse says how often the power is cut, and under what.

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // killAt runs a command, kills a part of the site at a step of what comes of it, and starts
@@ -40,7 +41,7 @@ func killAt(q *harness.Quartet, nc *nats.Conn, s harness.Step, part string, comm
 // kills one of them at each step of an acquire, of a replica and of a primary: the directory
 // is acquired all the same, by one at a time.
 func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := harness.StartSite(t, "east"), harness.NewQuartet(t, "west")
@@ -52,7 +53,7 @@ func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
 	for _, part := range []string{"policy", "notifier", "replayer"} {
 		for _, s := range harness.StepsOf("replayer", "directory_tracked") {
 			n++
-			if !sitetest.AllRounds && n%3 != 1 { // still each part and each step once or twice
+			if !tier.AllRounds && n%3 != 1 { // still each part and each step once or twice
 				continue
 			}
 			dir := fmt.Sprintf("vms/d%d", n)

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/device"
 	"tidemark/internal/harness/fileload"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const mappedImage = "vms/db/disk0"
@@ -30,7 +31,7 @@ func withDevices(t *testing.T, size string, flags ...string) (*harness.Site, *ha
 // TestShutdownEndsAllDevices leaves out a device that stays in use: the sync of this machine would wait for the paused
 // devices of other tests. .ci/boot has one.
 func TestShutdownEndsAllDevices(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "mkfs.ext4", "unshare")
 	s, g, h := withDevices(t, "16MiB")
@@ -54,7 +55,7 @@ func TestShutdownEndsAllDevices(t *testing.T) {
 
 // A service may still need a file system that is mounted inside a device's.
 func TestShutdownLeavesOtherMounts(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "mkfs.ext4", "unshare")
 	s, g, h := withDevices(t, "16MiB")
@@ -77,7 +78,7 @@ func TestShutdownLeavesOtherMounts(t *testing.T) {
 }
 
 func TestMapAndUnmap(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "blkdiscard")
 	s, g, h := withDevices(t, "16MiB")
@@ -137,8 +138,8 @@ func TestMountedFileSystemSeesOnlyPauses(t *testing.T) {
 		length                    func(testing.TB)
 		check                     []string
 	}{
-		{"ext4", "writeback", "32MiB", "64MiB", sitetest.Medium, []string{"e2fsck", "-fn"}},
-		{"xfs", "none", "300MiB", "400MiB", sitetest.Long, []string{"xfs_repair", "-n"}},
+		{"ext4", "writeback", "32MiB", "64MiB", tier.Medium, []string{"e2fsck", "-fn"}},
+		{"xfs", "none", "300MiB", "400MiB", tier.Long, []string{"xfs_repair", "-n"}},
 	} {
 		t.Run(c.kind, func(t *testing.T) {
 			c.length(t)
@@ -180,7 +181,7 @@ func TestMountedFileSystemSeesOnlyPauses(t *testing.T) {
 }
 
 func TestMountedFileSystemFollowsItsDirectory(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	harness.Need(t, "mkfs.ext4")
@@ -200,7 +201,7 @@ func TestMountedFileSystemFollowsItsDirectory(t *testing.T) {
 }
 
 func TestDeviceHasOneWriter(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	s, g, h := withDevices(t, "1MiB")
@@ -240,7 +241,7 @@ func TestDeviceHasOneWriter(t *testing.T) {
 }
 
 func TestDeviceNeverContinuesOnOtherContent(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s, g, h := withDevices(t, "1MiB")
 	path := h.Attach(g, mappedImage)
@@ -275,7 +276,7 @@ func TestDeviceNeverContinuesOnOtherContent(t *testing.T) {
 }
 
 func TestUnmapCleansUpAfterAKilledHelper(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s, g, h := withDevices(t, "1MiB")
 	path := h.Attach(g, mappedImage)
@@ -295,7 +296,7 @@ func TestUnmapCleansUpAfterAKilledHelper(t *testing.T) {
 }
 
 func TestDeadDevicesLinkNeverLeadsToAnother(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s, g, h := withDevices(t, "1MiB")
 	s.CreateImage("vms/db/next", "1MiB")
@@ -321,7 +322,7 @@ func TestDeadDevicesLinkNeverLeadsToAnother(t *testing.T) {
 }
 
 func TestUnmapEndsOnlyALossThatWasTold(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const idle, told, unattended = harness.GuestDirectory + "/idle", harness.GuestDirectory + "/told", harness.GuestDirectory + "/unattended"
 	images, h := []string{idle, told, unattended}, harness.NewDeviceHost(t)
@@ -368,7 +369,7 @@ func TestUnmapEndsOnlyALossThatWasTold(t *testing.T) {
 }
 
 func TestDevicesOutliveMapServe(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	_, g, h := withDevices(t, "1MiB")
 	remote := device.Remote{Socket: filepath.Join(h.State, "control.sock")}

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // engine is a Docker engine with the plugin. It has namespaces for mounts and processes, and a /run, of its own: it meets
@@ -153,7 +153,7 @@ func (e *engine) hasRows(n int) {
 
 // TestDockerMovesADatabase is not parallel: its namespaces would copy the mounts of other tests.
 func TestDockerMovesADatabase(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	harness.Need(t, "docker", "dockerd", "sqlite3", "busybox")
 	v := startVolumes(t)
 	a, b := startEngine(v, "a"), startEngine(v, "b")
@@ -198,7 +198,7 @@ func TestDockerMovesADatabase(t *testing.T) {
 }
 
 func TestDockerRemembersAVolumeThroughAnOutage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	harness.Need(t, "docker", "dockerd", "sqlite3", "busybox")
 	v := startVolumes(t)
 	e := startEngine(v, "a")
@@ -246,7 +246,7 @@ func TestDockerRemembersAVolumeThroughAnOutage(t *testing.T) {
 }
 
 func TestDockerWithRemappedUsersWritesToAnEmptyVolume(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	harness.Need(t, "docker", "dockerd", "sqlite3", "busybox")
 	e := startEngineWith(startVolumes(t), "a", "daemon")
 	run := func(script string) string { return e.docker(withDatabase("--rm", "sqlite", "sh", "-ec", script)...) }

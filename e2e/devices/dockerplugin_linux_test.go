@@ -19,7 +19,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/device"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/volume"
 )
 
@@ -36,7 +36,7 @@ func startVolumeHost(v volumes, name string) *volumeHost {
 	t := v.t
 	t.Helper()
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root with FUSE mounts volumes")
+		tier.Missing(t, "only root with FUSE mounts volumes")
 	}
 	harness.Need(t, "mkfs.ext4", "mkfs.xfs")
 	h := &volumeHost{v: v, dir: harness.ShortDir(t), gateway: harness.StartGateway(t, []string{v.site.URL()}, "--creds", v.key.Commands.Creds, "--name", name)}
@@ -114,7 +114,7 @@ func (v volumes) isLargerThan(folder string, bytes uint64) {
 }
 
 func TestVolumesAreFormattedOnlyIfProvenEmpty(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	h := startVolumeHost(v, "a")
@@ -167,7 +167,7 @@ func TestVolumesAreFormattedOnlyIfProvenEmpty(t *testing.T) {
 }
 
 func TestFileSystemsGrowWithTheirVolumes(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	h := startVolumeHost(v, "a")
@@ -202,7 +202,7 @@ func TestFileSystemsGrowWithTheirVolumes(t *testing.T) {
 }
 
 func TestAHandOverTakesOneVolumeOfAGroup(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	v := startVolumes(t)
 	a, b := startVolumeHost(v, "a"), startVolumeHost(v, "b")
@@ -278,7 +278,7 @@ func (h *volumeHost) bind(folder string) (target string) {
 }
 
 func TestDockerPluginKeepsAVolumeForItsUsers(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	h := startVolumeHost(v, "a")
@@ -382,7 +382,7 @@ func TestDockerPluginStartsBeforeItsSite(t *testing.T) {
 }
 
 func TestASmallExt4GetsItsJournalWhenItGrows(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "dumpe2fs")
 	v := startVolumes(t)
@@ -410,7 +410,7 @@ func TestASmallExt4GetsItsJournalWhenItGrows(t *testing.T) {
 }
 
 func TestOnlyAPrimaryProvesThatAVolumeIsMissing(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.StartSite(t, "east"), harness.StartSite(t, "west")
 	east.EnsurePool("v")

@@ -14,7 +14,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/freezer"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -33,7 +33,7 @@ func startHookHost(t *testing.T) *hookHost {
 	t.Helper()
 	harness.Need(t, "nbdfuse", "nbdcopy", "losetup", "fsfreeze", "mkfs.ext4", "dumpe2fs", "debugfs")
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root mounts disks, and this one needs /dev/fuse")
+		tier.Missing(t, "only root mounts disks, and this one needs /dev/fuse")
 	}
 	h := &hookHost{t: t, dir: harness.ShortDir(t), timeouts: freezer.DefaultTimeouts()}
 	h.socket, h.mount = h.dir+"/socket", h.dir+"/a mount"
@@ -135,7 +135,7 @@ func frozenSnapshots(s *harness.Site) string {
 }
 
 func TestFrozenSnapshotNeedsNoRecovery(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	h := startHookHost(t)
 	east, west := harness.Pair(t)
@@ -181,7 +181,7 @@ func TestFrozenSnapshotNeedsNoRecovery(t *testing.T) {
 
 // A frozen file system would stay so without its mount, and keep its device, as when a container stops.
 func TestFrozenFileSystemStaysMountedUntilItsThaw(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	h := startHookHost(t)
 	s := harness.StartSite(t, "east")
@@ -202,7 +202,7 @@ func TestFrozenFileSystemStaysMountedUntilItsThaw(t *testing.T) {
 
 // A hook after the shipped one keeps the freeze from ending, while the test does something.
 func TestThawAlwaysFollows(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	h := startHookHost(t)
 	s := harness.StartSite(t, "east")
@@ -263,7 +263,7 @@ func TestThawAlwaysFollows(t *testing.T) {
 }
 
 func TestScheduleFreezesTheClientsOfANode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	h := startHookHost(t)
 	s := harness.StartSite(t, "east", "--freezer", h.socket)
@@ -280,7 +280,7 @@ func TestScheduleFreezesTheClientsOfANode(t *testing.T) {
 }
 
 func TestFrozenSnapshotOfAMappedImage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	h := startHookHost(t)
 	s := harness.StartSite(t, "east")

@@ -13,12 +13,13 @@ import (
 	"tidemark/internal/device"
 	"tidemark/internal/harness/portmux"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestDevicesOfTheKernelsNBDClient runs `tidemark map` in a guest, whose kernel has the NBD client that this machine's
 // may lack. The gateway and the sites run outside.
 func TestDevicesOfTheKernelsNBDClient(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	harness.NeedGuest(t)

@@ -7,12 +7,12 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/volume"
 )
 
 func TestNewContainerNeverGetsAStaleVolume(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	v := startVolumes(t)
 	h := startVolumeHost(v, "a")
@@ -47,7 +47,7 @@ func TestNewContainerNeverGetsAStaleVolume(t *testing.T) {
 }
 
 func TestHostGetsTheVolumeOfItsDriversSite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	var sites []volumes
 	for _, name := range []string{"east", "west"} {

@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/volume"
 )
 
 // TestAnImageBecomesAVolume follows docs/guides/docker.md.
 func TestAnImageBecomesAVolume(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const id = "v/volumes/db/disk"
 	v := startVolumes(t)

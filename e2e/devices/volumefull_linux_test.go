@@ -7,12 +7,13 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/volume"
 	"tidemark/services/journal"
 )
 
 func TestAFailedMountNamesTheFullDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = time.Second })
 	s := harness.NewSite(t, "east", "--auth")

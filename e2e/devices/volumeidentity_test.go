@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/volume"
 	"tidemark/services/journal"
@@ -30,7 +31,7 @@ func (v volumes) hasImages(dir, want string) {
 }
 
 func TestASnapshotOfTheLiveVolumeComesFirst(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v, ctx := startVolumes(t), t.Context()
 	id := v.create("db", "size=1M")
@@ -54,7 +55,7 @@ func TestASnapshotOfTheLiveVolumeComesFirst(t *testing.T) {
 }
 
 func TestNoDriverRemovesTheHistoryOfARemovedImage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v, ctx := startVolumes(t), t.Context()
 	for dir, options := range map[string][]string{"v/volumes/db": {"size=1M"}, "v/groups/shop": {"size=1M", "group=shop"}} {
@@ -103,7 +104,7 @@ func TestAnAbandonedDraftDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
 }
 
 func TestACreationTakesNoProtectionFromOthers(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	vault := harness.NewVault(t)
 	v := startVolumes(t, vault.Flag())
@@ -130,7 +131,7 @@ func TestACreationTakesNoProtectionFromOthers(t *testing.T) {
 }
 
 func TestADeletedVolumeGoesWithItsLastSnapshot(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const dir = "v/volumes/db"
 	v, ctx := startVolumes(t), t.Context()
@@ -183,7 +184,7 @@ func TestASourceMustHaveTheFileSystemOfItsClone(t *testing.T) {
 }
 
 func TestAVolumeIsDeletedOnAFullDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = 3 * time.Second })
 	s := harness.NewSite(t, "east")
@@ -216,7 +217,7 @@ func leaveFree(s *harness.Site, bytes uint64) {
 }
 
 func TestAClonedVolumeSurvivesItsNodeFromTheFirstWrite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	c.Start(c.Nodes...)

@@ -10,8 +10,8 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/volume"
 )
@@ -198,7 +198,7 @@ func (m *volumeModel) check() {
 // TestVolumesEqualTheModel uses the same names again and again, in a random order, at two sites that share a pool and a
 // repository.
 func TestVolumesEqualTheModel(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	vault, random := harness.NewVault(t), seeded.Rand(t)
 	east, west, north := harness.StartSite(t, "east", vault.Flag()), harness.StartSite(t, "west", vault.Flag()), harness.StartSite(t, "north", vault.Flag())

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/volumeimage"
 	"tidemark/internal/volume"
 )
@@ -16,7 +16,7 @@ func (v volumes) makeOld(id volume.ID) {
 }
 
 func TestAReplacementDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t, harness.NewVault(t).Flag())
 	v.site.Must(harness.InVault("init")...)
@@ -47,7 +47,7 @@ func TestAReplacementDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
 }
 
 func TestOldVolumesTakeTheirHistoryAlong(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	data, log := v.create("data", "group=shop", "size=1M", "history=1h", "schedule=52w"), v.create("log", "group=shop", "size=1M")

@@ -18,7 +18,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/volume"
@@ -147,7 +147,7 @@ func (v volumes) awaitDirectories(want ...string) {
 }
 
 func TestSnapshotsOutlastTheirVolume(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	vault := harness.NewVault(t)
 	v, ctx := startVolumes(t, vault.Flag()), t.Context()
@@ -218,7 +218,7 @@ func TestSnapshotsOutlastTheirVolume(t *testing.T) {
 }
 
 func TestDriversRemoveOnlyWhatTheyMade(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v, ctx := startVolumes(t), t.Context()
 	v.site.CreateImage("v/volumes/foreign/disk", "1M")
@@ -285,7 +285,7 @@ func TestAGroupKeepsItsScheduleUntilItsLastVolume(t *testing.T) {
 
 // A snapshot of the directory also includes the deleted volume of the same name.
 func TestASnapshotMeansTheVolumeOfItsTime(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v, ctx := startVolumes(t), t.Context()
 	id := v.create("db", "size=1M")
@@ -309,7 +309,7 @@ func TestASnapshotMeansTheVolumeOfItsTime(t *testing.T) {
 }
 
 func TestDeletingAVolumeSparesTheBackupOfItsGroup(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	v, ctx := startVolumes(t, harness.NewVault(t).Flag()), t.Context()
 	v.site.Must(harness.InVault("init")...)
@@ -351,7 +351,7 @@ func TestDeletingAVolumeEndsItsCopy(t *testing.T) {
 }
 
 func TestVolumeIDsAreValidAtAReplica(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := harness.StartSite(t, "east"), harness.StartSite(t, "west")
 	east.EnsurePool("v")
@@ -417,7 +417,7 @@ func (c dyingConn) Write(p []byte) (int, error) {
 // TestVolumeCallsSurviveAKillAtEachRequest kills each call before its first request, then its second, and so on, and
 // checks what one more call makes of that.
 func TestVolumeCallsSurviveAKillAtEachRequest(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.EnsurePool("v")

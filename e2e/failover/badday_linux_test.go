@@ -5,13 +5,14 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
 // badDayTest begins each test of this file. Lost machines and cut links can need any timeout.
 func badDayTest(t *testing.T) {
 	t.Helper()
-	sitetest.Long(t)
+	tier.Long(t)
 	sitetest.ProductionTimeouts(t)
 	t.Parallel()
 }

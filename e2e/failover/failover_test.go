@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestDisaster kills the primary's site under writers and promotes the other by force: both images
@@ -79,7 +79,7 @@ func splitBrain(t *testing.T, l *harness.Load, east, west *harness.Site, diverge
 // TestOrderlyFailOver moves a directory to the other site and back, with writes at each and
 // without, and never sees a split brain.
 func TestOrderlyFailOver(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	images := []string{"vms/prod/a", "vms/prod/b"}

@@ -11,6 +11,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/workload"
 )
 
@@ -95,7 +96,7 @@ func allMisfortunes() []misfortune {
 //	TIDEMARK_TEST_SEED=7 go test ./e2e/failover -run TestMisfortunes -v
 //	TIDEMARK_E2E_LONG=30m go test ./e2e/failover -run TestMisfortunes -timeout 2h -v
 func TestMisfortunes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	for _, c := range []struct {

@@ -10,7 +10,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/harness/faultlink"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -69,7 +69,7 @@ func oneWayPair(t *testing.T) (east, west *harness.Site, wire *harness.Link) {
 }
 
 func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, wire := oneWayPair(t)
 	harness.FollowAll(t, east, west, "vms/idle", "vms/busy", "vms/plain", "vms/held")
@@ -117,7 +117,7 @@ func TestReplacedPrimaryLearnsOfItLater(t *testing.T) {
 
 // Release 0.3.0 ignores the record, and mirrors the claim that holds it.
 func TestReplacedPrimaryOfAnEarlierRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.NewSite(t, "east"), harness.StartSite(t, "west")
 	east.Binary = harness.ThirdRelease.Program(t)
@@ -138,7 +138,7 @@ func TestReplacedPrimaryOfAnEarlierRelease(t *testing.T) {
 
 // During an upgrade, policy may accept a record that the journal service does not write.
 func TestForcedFailOverAtAnOlderJournalService(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.StartSite(t, "east"), harness.NewSite(t, "west")
 	west.Serve("log", "--services", "policy,notifier", "--nats-listen", west.NATS, "--http", west.HTTP).AwaitReady(t)
@@ -159,7 +159,7 @@ func TestForcedFailOverAtAnOlderJournalService(t *testing.T) {
 
 // The round of the watch ends during the comparison, as it does for some of many directories on any link.
 func TestReplacedPrimariesAreComparedOverASlowLink(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, wire := oneWayPair(t)
 	harness.FollowAll(t, east, west, "vms/a")

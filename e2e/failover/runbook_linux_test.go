@@ -9,6 +9,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // runbook follows sections of the pages in docs/emergencies. A block runs at the host that it names, or else at admin.
@@ -131,7 +132,7 @@ func (r *runbook) burn(hosts ...string) {
 }
 
 func TestRunbookWhenGuestsSurvive(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	r := newRunbook(t)
 	r.protect("db", "web")
@@ -143,7 +144,7 @@ func TestRunbookWhenGuestsSurvive(t *testing.T) {
 }
 
 func TestRunbookWhenOnlyWestIsLeft(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	r := newRunbook(t)
 	r.protect("db", "web")
@@ -157,7 +158,7 @@ func TestRunbookWhenOnlyWestIsLeft(t *testing.T) {
 }
 
 func TestRunbookWithOnlyBackups(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	r := newRunbook(t)
 	r.do("east", `mkdir repo; printf 'url = "file://%s/repo"\npassword = "kept somewhere else"\n' "$PWD" > offsite.toml
@@ -172,7 +173,7 @@ tidemark backup create vms/db --repo offsite --wait`)
 
 // TestRunbookOfFailBack lets east return with a write to vms/web that west never had, while the guest db runs.
 func TestRunbookOfFailBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, headings := range map[string][]string{
 		"back":       {"1.", "2.", "3.", "4."},

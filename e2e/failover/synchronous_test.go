@@ -7,13 +7,14 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/services/journal"
 )
 
 // TestSynchronousDisaster cuts the link under writers that flush, and then kills both sites. The replica is
 // delayed, so all that it has confirmed lies in its journal alone.
 func TestSynchronousDisaster(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.SiteAway = 2 * time.Second })
 	east, west, wire := harness.LinkedPair(t)
@@ -59,7 +60,7 @@ func TestSynchronousDisaster(t *testing.T) {
 
 // TestSynchronousWhenAway takes the replica away from a directory that waits, and from one that degrades.
 func TestSynchronousWhenAway(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west, wire := harness.LinkedPair(t)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // restartsVariable says how often TestGatewayFioThroughRestarts restarts the server.
@@ -22,7 +22,7 @@ const restartsVariable = "TIDEMARK_E2E_RESTARTS"
 
 // TestGatewayFioThroughRestarts stops and kills the server in turn, under fio at a gateway of each kind of cache.
 func TestGatewayFioThroughRestarts(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "fio")
 	restarts, err := strconv.Atoi(cmp.Or(os.Getenv(restartsVariable), "6"))

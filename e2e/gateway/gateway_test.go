@@ -13,6 +13,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
@@ -20,7 +21,7 @@ import (
 
 // TestGatewayComesBackToAnotherWriter cuts off a gateway that has answered writes, and has another write the same blocks.
 func TestGatewayComesBackToAnotherWriter(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })
 	r := harness.NewRemote(t, "--cache", "writeback")
@@ -124,7 +125,7 @@ func strandWrite(r *harness.Remote, text string) *net.UnixConn {
 
 // TestGatewayRequestTimesOut keeps the owner away for longer than `--patience`. The session survives that.
 func TestGatewayRequestTimesOut(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	r := harness.NewRemote(t, "--patience", "1s")
 	began := time.Now()
@@ -145,7 +146,7 @@ func TestGatewayRequestTimesOut(t *testing.T) {
 
 // TestGatewayWithReleasedReplica has the released version, which knows nothing of clients, follow what they write.
 func TestGatewayWithReleasedReplica(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	west := harness.NewSite(t, "west")
 	west.Binary = harness.FirstRelease.Program(t)

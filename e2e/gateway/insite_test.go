@@ -6,7 +6,7 @@ import (
 
 	"tidemark/e2e/harness"
 	protected "tidemark/internal/guest"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // movedIn is what a gateway logs when it serves in its site's process.
@@ -54,7 +54,7 @@ func (o *ordeal) inSite() faults {
 
 // TestGatewayOutlivesItsSitesProcess kills the process that has answered a write which no other site has.
 func TestGatewayOutlivesItsSitesProcess(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage(harness.GuestImage, "1MiB")

@@ -8,13 +8,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestFailOverLeavesNoHoleInAGuestsDisk loses the second and third of three writes, between which the gateway restarts.
 // The old primary is back before the guest is.
 func TestFailOverLeavesNoHoleInAGuestsDisk(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for name, closes := range map[string]bool{"the guest reconnects": false, "the guest closes the image": true} {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestFailOverLeavesNoHoleInAGuestsDisk(t *testing.T) {
 
 // TestQemuIsToldOfALoss has a write refused between two connections of a qemu that connects again by itself.
 func TestQemuIsToldOfALoss(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-io")
 	r := harness.NewRemote(t, "--cache", "writeback")

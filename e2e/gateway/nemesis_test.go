@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -23,7 +24,7 @@ import (
 // answered write once and in order. No guest sees an error, unless the owner loses entries amid writes to the shared
 // image; then the writes that are refused must be in a conflict image.
 func TestGatewayNemesis(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	for name, stage := range map[string]func(*ordeal) faults{

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -21,13 +21,13 @@ func demandRefusal(g *harness.Gateway, image, reason string) {
 }
 
 func TestGatewayNeverReturnsToAReplacedPrimary(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	neverReturnsToAReplacedPrimary(t, harness.Program)
 }
 
 func TestGatewayNeverReturnsToAReplacedPrimaryOfARelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachReleaseSinceSecond(t, neverReturnsToAReplacedPrimary)
 }

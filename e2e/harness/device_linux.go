@@ -16,7 +16,7 @@ import (
 
 	"tidemark/internal/device"
 	"tidemark/internal/harness/fileload"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // DeviceHost is a machine's devices, with folders of its own for their state and links.
@@ -31,7 +31,7 @@ func NewDeviceHost(t *testing.T) *DeviceHost {
 	t.Helper()
 	for _, name := range []string{"/dev/fuse", "/dev/loop-control"} {
 		if err := unix.Access(name, unix.W_OK); err != nil || os.Geteuid() != 0 {
-			sitetest.Missing(t, "only root makes block devices, with FUSE and loop devices")
+			tier.Missing(t, "only root makes block devices, with FUSE and loop devices")
 		}
 	}
 	dir := ShortDir(t)

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // RepairedBytes is how much of ClusterImage the tests of repairs write.
@@ -67,7 +67,7 @@ func (s *Site) AwaitSeen(others ...*Site) {
 // folder from before that, which n3 knows to be older only if seen is set.
 func LoseMajority(t *testing.T, seen bool) (c *Cluster, restore func()) {
 	t.Helper()
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c, _ = ThreeMasters(t)
 	n1, n2, n3 := c.Nodes[0], c.Nodes[1], c.Nodes[2]

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const (
@@ -78,7 +78,7 @@ func NeedGuest(t *testing.T) {
 	}
 	Need(t, "qemu-system-x86_64", "nbd-client")
 	if _, err := os.Stat(filepath.Join(guestKernel, "xfs.ko")); err != nil {
-		sitetest.Missing(t, "the guest's kernel is missing: run .ci/run tools")
+		tier.Missing(t, "the guest's kernel is missing: run .ci/run tools")
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Machine is a node with a network and a disk of its own: a namespace on a bridge, and an ext4 in a file.
@@ -44,7 +44,7 @@ func NewMachinesWithSpares(t *testing.T, spares int) (*Cluster, []*Machine) {
 	t.Helper()
 	Need(t, "ip", "mkfs.ext4")
 	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
-		sitetest.Missing(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
+		tier.Missing(t, "only root makes network namespaces and mounts disks, and clocks are stepped on amd64 only")
 	}
 	secret := filepath.Join(t.TempDir(), "cluster.secret")
 	if err := os.WriteFile(secret, []byte(rand.Text()+rand.Text()), 0o600); err != nil {

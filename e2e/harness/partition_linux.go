@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
@@ -32,7 +32,7 @@ type Partition struct {
 func NewPartition(t *testing.T, hosts int) *Partition {
 	Need(t, "ip", "ss")
 	if os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root makes network namespaces")
+		tier.Missing(t, "only root makes network namespaces")
 	}
 	secret := filepath.Join(t.TempDir(), "cluster.secret")
 	if err := os.WriteFile(secret, []byte(rand.Text()+rand.Text()), 0o600); err != nil {

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Release is a published version, which users run beside the program under test.
@@ -51,7 +51,7 @@ func (r Release) Program(t *testing.T) string {
 	}
 	binary, err := r.build()
 	if err != nil {
-		sitetest.Missing(t, err.Error())
+		tier.Missing(t, err.Error())
 	}
 	return binary
 }

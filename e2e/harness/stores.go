@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Stored is what 0.1.0 left of two sites, unpacked and being served.
@@ -124,7 +124,7 @@ func lockStores(t *testing.T, lock string) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.83.17.1:0")
 	if err != nil {
-		sitetest.Missing(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
+		tier.Missing(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
 	}
 	_ = probe.Close()
 	queue, _ := storeQueues.LoadOrStore(lock, new(sync.Mutex))

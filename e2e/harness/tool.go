@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // toolPackages names the Debian package of each program that is not ours.
@@ -39,7 +39,7 @@ func Need(t *testing.T, tools ...string) {
 		if _, err := ToolPath(tool); err == nil {
 			continue
 		}
-		sitetest.Missing(t, fmt.Sprintf("%s is missing: install the Debian package %s", tool, toolPackages()[tool]))
+		tier.Missing(t, fmt.Sprintf("%s is missing: install the Debian package %s", tool, toolPackages()[tool]))
 	}
 }
 

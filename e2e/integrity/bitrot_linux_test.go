@@ -7,16 +7,17 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestBitRotWithPowerCuts is [TestBitRot] with an ext4 for each node, which keeps only what was synced.
 func TestBitRotWithPowerCuts(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	harness.Need(t, "mkfs.ext4")
 	if os.Geteuid() != 0 {
-		sitetest.Missing(t, "only root mounts disks")
+		tier.Missing(t, "only root mounts disks")
 	}
 	east, west := harness.NewCluster(t, "east"), harness.NewSite(t, "west")
 	var machines []*harness.Machine

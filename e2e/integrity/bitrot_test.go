@@ -12,6 +12,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -39,7 +40,7 @@ const (
 //   - A block that is reverted together with its checksum is served until the copies are compared. So it is not read
 //     before.
 func TestBitRot(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	startRot(t, harness.NewCluster(t, "east"), harness.NewSite(t, "west")).run(func(sites ...*harness.Site) {
@@ -81,7 +82,7 @@ func startRot(t *testing.T, east *harness.Cluster, west *harness.Site) *rot {
 // run runs the course. crash ends processes abruptly.
 func (r *rot) run(crash func(...*harness.Site)) {
 	r.crash = crash
-	rounds, repaired := max(3, sitetest.Rounds(rotRounds)), uint64(0)
+	rounds, repaired := max(3, tier.Rounds(rotRounds)), uint64(0)
 	for began, round := time.Now(), 0; round < rounds || time.Since(began) < harness.CourseTime(r.t); round++ {
 		repaired += r.round(round, round >= (rounds+3)/4)
 	}
@@ -263,7 +264,7 @@ func (r *rot) loseABlock() {
 // upgrade, the first scrub finds it by the majority. Another has rotted at two masters. The third and a peer that
 // still runs the release are no majority of four, so that block is reported and left alone.
 func TestRotBeforeAnUpgrade(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.NewCluster(t, "east"), harness.NewSite(t, "west")
 	for _, s := range append(slices.Clone(east.Nodes), west) {

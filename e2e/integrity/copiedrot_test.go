@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -87,7 +87,7 @@ func demandRightContent(t *testing.T, image string, nodes ...*harness.Site) {
 }
 
 func TestRefilledCopyCastsNoSecondVote(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, refill := range map[string]func(*testing.T) string{
 		"0.2.0": harness.SecondRelease.Program, "0.3.0": harness.ThirdRelease.Program, "current": func(*testing.T) string { return harness.Program },
@@ -142,7 +142,7 @@ func TestRefilledCopyCastsNoSecondVote(t *testing.T) {
 
 // Two masters were filled from the third, and the block has rotted afterwards, at the third or at one of the two.
 func TestCopiesThatWereFilledTogetherOutvoteRot(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for i := range 2 {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
@@ -157,7 +157,7 @@ func TestCopiesThatWereFilledTogetherOutvoteRot(t *testing.T) {
 
 // A backup, a clone, a replica and its vault copy the wrong block. The clone and the replica are scrubbed before their source.
 func TestRepairReachesAllThatCopiedTheBlock(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const clone, cloned = "vms/clone", "vms/clone/disk"
 	c, rotten := upgradedCluster(t, true, harness.NewVault(t).Flag())
@@ -199,7 +199,7 @@ func TestRepairReachesAllThatCopiedTheBlock(t *testing.T) {
 }
 
 func TestCloneIsRepairedFromTheCopiesOfItsSource(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	startWithContent(c, harness.Program, true)
@@ -214,7 +214,7 @@ func TestCloneIsRepairedFromTheCopiesOfItsSource(t *testing.T) {
 
 // Such a clone shares the data of its source, but not the checksums.
 func TestCloneOfTheSecondReleaseFollowsARepair(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const clone, cloned = "vms/clone", "vms/clone/disk"
 	c := harness.NewCluster(t, "east")

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // stoppedAfterWrites returns a site that was stopped in order, and the load that its image has.
@@ -29,7 +29,7 @@ func stoppedAfterWrites(t *testing.T) (*harness.Site, *harness.Load) {
 // another directory works. With the right store everything is there again after a repair, which is needed because that
 // store lacks what was created meanwhile.
 func TestLostTail(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s, l := stoppedAfterWrites(t)
 	putBack := harness.StoreKept(t, s)
@@ -61,7 +61,7 @@ func TestLostTail(t *testing.T) {
 // checkpoint, under a site that was killed: it is noticed all the same. What is lost can be given
 // up, and the directory goes on.
 func TestLostTailWithinACheckpoint(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s, l := stoppedAfterWrites(t)
 	putBack := harness.StoreKept(t, s)
@@ -86,7 +86,7 @@ func TestLostTailWithinACheckpoint(t *testing.T) {
 
 // TestFollowerLostTail does the same to a follower.
 func TestFollowerLostTail(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage("vms/prod/a", "16MiB")
@@ -114,7 +114,7 @@ func TestFollowerLostTail(t *testing.T) {
 // TestDamagedLastMessage spoils the last message of a journal, of which the images have all: a reset opens
 // the directory again, and nothing is lost.
 func TestDamagedLastMessage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s, l := stoppedAfterWrites(t)
 	blocks, err := filepath.Glob(filepath.Join(s.Data(), "nats", "jetstream", "*", "streams", "JOURNAL_*", "msgs", "*.blk"))

@@ -6,13 +6,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestOldCopyIsDiscardedAsPrinted runs what dirmap says of the copy that a node kept. It says it only
 // while the other node has everything: not while that does not hear the primary.
 func TestOldCopyIsDiscardedAsPrinted(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir = "vms/a b"
 	east := harness.StartSite(t, "east")

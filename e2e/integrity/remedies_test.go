@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // awaitOnePrimary waits until a directory is primary at one site, which all others follow to its end.
@@ -63,7 +63,7 @@ func spoil(s *harness.Site, copyOf string) {
 
 // TestFailuresAreRepairedAsPrinted runs the commands that errors of directories name.
 func TestFailuresAreRepairedAsPrinted(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const before, after = 0x11, 0x22
 	east, west := harness.Pair(t)
@@ -126,7 +126,7 @@ func TestFailuresAreRepairedAsPrinted(t *testing.T) {
 // TestLostFilesAreRepairedAsPrinted takes the metadata of copies away, of a directory that has a primary
 // and of one that was demoted, and the end of a replica's journal, and damages a block of a replica.
 func TestLostFilesAreRepairedAsPrinted(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const before, after = 0x11, 0x22
 	const tail, block, alone = "vms/a tail", "vms/a block", "alone/demoted"
@@ -254,7 +254,7 @@ func damage(s *harness.Site, copyOf string) {
 // TestLostTailIsRepairedAsPrinted puts an older log under a site: whichever of the printed commands is
 // run, there is one primary afterwards, and it can be written to.
 func TestLostTailIsRepairedAsPrinted(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const before, after = 0x11, 0x22
 	east, west := harness.Pair(t)

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
 )
@@ -29,7 +29,7 @@ func awaitRepairEvent(s *harness.Site, source string) {
 // TestAlteredMasterServesTheRightBytes changes eight bytes in the file of each standby, in different blocks, and kills
 // the owner. The site has keys.
 func TestAlteredMasterServesTheRightBytes(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	c, _ := harness.NewClusterWithSecret(t)
 	for i, n := range c.Nodes {
@@ -93,7 +93,7 @@ func guardedPair(t *testing.T, eastBinary, westBinary string) (east, west *harne
 
 // TestSitesRepairEachOther reads through a gateway, at sites with keys.
 func TestSitesRepairEachOther(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west, want := guardedPair(t, "", "")
 	g := harness.StartGateway(t, []string{east.URL()}, "--creds", filepath.Join(east.Data(), "gateway.nk"))
@@ -130,7 +130,7 @@ func TestSitesRepairEachOther(t *testing.T) {
 
 // TestRepairFromReleasedVersion takes blocks from a site that has no checksums, as a replica and as a primary.
 func TestRepairFromReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	old := harness.SecondRelease.Program(t)
 	east, _, want := guardedPair(t, "", old)

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 func TestScheduleGoesOnOnceARepairIsVerified(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	v := harness.NewVault(t)
 	s := harness.StartSite(t, "east", v.Flag())

@@ -11,6 +11,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/quorum"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -100,7 +101,7 @@ func TestSoftMaster(t *testing.T) {
 
 // A soft master reads through its log, not through an export of its copy.
 func TestSoftMasterRepairsWhatItReads(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const text = "this is stored in one place"
 	c := harness.NewCluster(t, "east")

@@ -17,7 +17,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -82,7 +82,7 @@ func beginSlowClone(s *harness.Site, image string) (temporary string) {
 }
 
 func TestCloneElsewhereFailsCleanly(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	want := makeTemplate(s)
@@ -138,7 +138,7 @@ func TestCloneElsewhereFailsCleanly(t *testing.T) {
 
 // A driver repeats its request until the image is there, several at once, and also when the snapshot is gone.
 func TestCloneRequestCanBeRepeated(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	want := makeTemplate(s)
@@ -197,7 +197,7 @@ func TestCloneRequestCanBeRepeated(t *testing.T) {
 
 // More clones than a directory queues operations all complete.
 func TestManyClonesIntoOneDirectory(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage(templateImage, "1MiB")
@@ -230,7 +230,7 @@ func TestManyClonesIntoOneDirectory(t *testing.T) {
 
 // After a kill at any step, a clone into a new directory is whole, or was never begun.
 func TestCloneElsewhereKilledAtEachStep(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	want := makeTemplate(s)
@@ -249,7 +249,7 @@ func TestCloneElsewhereKilledAtEachStep(t *testing.T) {
 
 // Release 0.2.0 refuses to make such a clone, and mirrors one.
 func TestCloneElsewhereAndTheSecondRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.StartSite(t, "east"), harness.NewSite(t, "west")
 	west.Binary = harness.SecondRelease.Program(t)

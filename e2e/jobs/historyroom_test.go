@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -47,7 +47,7 @@ func diskBytes(s *harness.Site) (sum int64) {
 // alarm comes while all is still there, then the oldest moments go; a mark stays, and no write waits for room. Without
 // the history the disk is free again.
 func TestHistoryStaysWithinItsRoom(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir, image, piece, room, limit = "vms/prod", "vms/prod/a", 4 << 20, 192 << 20, 96 << 20
 	s := harness.StartSite(t, "east", "--journal-max-bytes", strconv.Itoa(limit))

@@ -16,11 +16,12 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestImportAndExportSurviveATakeOver kills the owner in the middle of each.
 func TestImportAndExportSurviveATakeOver(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east", "--durability", "quorum")
 	c.Start(c.Nodes...)
@@ -81,7 +82,7 @@ func TestImportAndExportSurviveATakeOver(t *testing.T) {
 
 // A cluster is upgraded node by node, so a new command can meet an owner of release 0.2.0.
 func TestImportAndExportAtTheSecondRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.NewSite(t, "east")
 	s.Binary = harness.SecondRelease.Program(t)
@@ -107,7 +108,7 @@ func TestImportAndExportAtTheSecondRelease(t *testing.T) {
 
 // TestEncryptedImage runs the recipe of docs/guides/images.md, with a small disk and a quick derivation of the key.
 func TestEncryptedImage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	harness.Need(t, "qemu-img")
 	t.Parallel()
 	s := harness.StartSite(t, "east")

@@ -6,13 +6,14 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 )
 
 // Of two exports that wait for their pipes, one is killed. The other is older, so it would be the first to lose its snapshot.
 func TestKilledExportLosesItsSnapshot(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ExportSilence = 3 * api.SnapKeepInterval })
 	s := harness.StartSite(t, "east")

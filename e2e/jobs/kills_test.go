@@ -9,7 +9,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -63,7 +63,7 @@ func jobStep(t *testing.T, m *nats.Msg, writing *bool) (step, last bool) {
 // TestKilledAtEachStepOfAJob kills a site as each message of a job is on its way into the journal. The job was never
 // begun, or goes on to its end; images, snapshots and layers are what it makes of them, and each event is told once.
 func TestKilledAtEachStepOfAJob(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, c := range scenes() {
 		t.Run(c.name, func(t *testing.T) {
@@ -97,7 +97,7 @@ func TestKilledAtEachStepOfAJob(t *testing.T) {
 // TestKilledAtEachStepOfAClone kills a site at each step of `clone --at`. The clone is there and whole, or was never
 // begun; what is written to it afterwards changes neither its source nor the next clone.
 func TestKilledAtEachStepOfAClone(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	g := pastScene().stage(s, "vms/prod", smallScene)

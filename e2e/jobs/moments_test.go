@@ -18,8 +18,8 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const (
@@ -34,9 +34,9 @@ const (
 // TestRandomMoments runs a random workload beside a model, and clones random moments of it, by position and by
 // time, at the primary and at a replica: names, metadata and the content of every image and snapshot are the model's.
 func TestRandomMoments(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
-	count, err := strconv.Atoi(cmp.Or(os.Getenv(momentsVariable), strconv.Itoa(sitetest.Rounds(momentsDefault))))
+	count, err := strconv.Atoi(cmp.Or(os.Getenv(momentsVariable), strconv.Itoa(tier.Rounds(momentsDefault))))
 	if err != nil {
 		t.Fatalf("%s: %v", momentsVariable, err)
 	}

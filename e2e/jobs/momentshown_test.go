@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 func TestRestoreAndCloneShowTheMomentChosen(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/db/disk", "1MiB")

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -16,7 +16,7 @@ func pastScene() scene {
 // TestFirstSyncBringsRestorePoints lets a replica come when a directory has a past. Marks can be cloned there, and it
 // follows a restore to a moment from before it came.
 func TestFirstSyncBringsRestorePoints(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	g := pastScene().stage(east, "vms/prod", smallScene)
@@ -43,7 +43,7 @@ func TestFirstSyncBringsRestorePoints(t *testing.T) {
 // TestClonedDirectoryIsLikeAnyOther mirrors a clone, moves it to the other site and back, in order and by force. Its
 // source stays as it is.
 func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir = "vms/copy"
 	east, west := harness.Pair(t)
@@ -91,7 +91,7 @@ func TestClonedDirectoryIsLikeAnyOther(t *testing.T) {
 // TestDrillAtAReplica starts a replica's copy, writes all over it while replication goes on, and throws it away with
 // one command. The replica stays bit-identical, also where both have merged layers meanwhile.
 func TestDrillAtAReplica(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const drill = "vms/drill"
 	east, west := harness.Pair(t)
@@ -139,7 +139,7 @@ func TestDrillAtAReplica(t *testing.T) {
 // TestJobsBesideReleasedVersion: what an older site would stop at is refused while that site follows, and an older
 // site that comes when it is too late is told so.
 func TestJobsBesideReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")
 	west.Binary = harness.FirstRelease.Program(t)

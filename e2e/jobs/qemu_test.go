@@ -9,7 +9,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -82,7 +82,7 @@ func chainTwins(t *testing.T, s *harness.Site, dir string) *storageDaemon {
 }
 
 func TestCommitBesideQemu(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "qemu-storage-daemon", "qemu-img", "qemu-io")
 	east := harness.StartSite(t, "east")

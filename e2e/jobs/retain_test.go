@@ -11,7 +11,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
@@ -36,7 +36,7 @@ func demandPast(s *harness.Site, dir, at string, want harness.Catalogue) {
 // The attacker has every key of east, and so also the one
 // with which east is west's peer.
 func TestAttackerAtThePrimary(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const dir, disk, logs = "vms/db", "vms/db/disk", "vms/db/logs"
 	cert, key := harness.Certify(t)
@@ -126,7 +126,7 @@ func demandPeerIsRefused(t *testing.T, east, west *harness.Site, dir string, p a
 
 // The vault follows a restore and a kill without a second copy. A resync and a promotion leave its points.
 func TestRetainedPointsOutlastTheCopy(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir, disk = "vms/db", "vms/db/disk"
 	east, west := harness.Pair(t)
@@ -182,7 +182,7 @@ func TestRetainedPointsOutlastTheCopy(t *testing.T) {
 
 // A peer can have a foreign message stored in the replica's journal, which ends that copy for good.
 func TestRetainedPointsOutlastTheJournal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir, disk = "vms/db", "vms/db/disk"
 	east, west := harness.Pair(t)
@@ -208,7 +208,7 @@ func TestRetainedPointsOutlastTheJournal(t *testing.T) {
 
 // An earlier release rewrites the settings without the retention.
 func TestRetainedPointsOutlastTheSetting(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const dir, disk = "vms/db", "vms/db/disk"
 	east, west := harness.Pair(t)

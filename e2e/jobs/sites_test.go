@@ -6,7 +6,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -38,7 +38,7 @@ func (g staged) demandEndedAlike(primary, replica *harness.Site, want harness.Ca
 // TestReplicaFollowsJobs has each job run to its end, and the primary killed in its middle: the replica's chain ends
 // like the primary's without a resync, and it lists the job.
 func TestReplicaFollowsJobs(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, all := heldJobs(t, largeScene)
 	east.Kill()
@@ -56,7 +56,7 @@ func TestReplicaFollowsJobs(t *testing.T) {
 // TestPromotedInTheMiddleOfJobs moves directories to the other site, in order, while their jobs run: it carries them
 // on, and the former primary follows.
 func TestPromotedInTheMiddleOfJobs(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, all := heldJobs(t, smallScene)
 	for _, g := range all {
@@ -73,7 +73,7 @@ func TestPromotedInTheMiddleOfJobs(t *testing.T) {
 // TestPromotedByForceInTheMiddleOfJobs loses the primary while jobs run. The other site carries them on; the lost one
 // comes back with the same jobs open, and ends like it.
 func TestPromotedByForceInTheMiddleOfJobs(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, all := heldJobs(t, largeScene)
 	east.Kill()
@@ -99,7 +99,7 @@ func TestPromotedByForceInTheMiddleOfJobs(t *testing.T) {
 // TestPromotedSiteCancelsJobs gives the jobs up that a promoted site has inherited: all is as before them, at both
 // sites, also what a restore had changed already.
 func TestPromotedSiteCancelsJobs(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west, all := heldJobs(t, smallScene)
 	for _, g := range all {

@@ -4,12 +4,12 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestLibvirtGuestGoesFromABackupIntoASite(t *testing.T) {
 	needLibvirt(t)
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	v, web := harness.NewVault(t), libvirtDomain{name: "web", disks: 2}
 	east := harness.StartSite(t, "east", v.Flag())

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // libvirtVariable is set by the step that installs what these tests need, and gives them the machine.
@@ -31,7 +31,7 @@ func needLibvirt(t *testing.T) {
 		t.Skipf("SKIPPED: it needs a libvirtd: run .ci/run libvirt, or set %s=1", libvirtVariable)
 	}
 	if os.Geteuid() != 0 || runtime.GOARCH != "amd64" {
-		sitetest.Missing(t, "only root makes a hypervisor's namespaces, and its guests are for amd64")
+		tier.Missing(t, "only root makes a hypervisor's namespaces, and its guests are for amd64")
 	}
 	harness.Need(t, "libvirtd", "virsh", "qemu-system-x86_64", "qemu-img", "swtpm_setup", "dnsmasq", "busybox", "ip")
 }

@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestLibvirtSalvagedGuestBoots kills a site under a Linux guest that syncs a record each second, and then follows the
 // page "Tidemark does not start".
 func TestLibvirtSalvagedGuestBoots(t *testing.T) {
 	needLibvirt(t)
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s, web := harness.StartSite(t, "east", "--journal-checkpoint-age", "10m"), libvirtDomain{name: "web", linux: true}
 	s.EnsurePool("vms")

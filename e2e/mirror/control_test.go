@@ -11,12 +11,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestRemovedReplicaLeavesNothing removes a replica: its journal and its files are gone at its site, and the primary no
 // longer waits for it.
 func TestRemovedReplicaLeavesNothing(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage("vms/prod/a", "8MiB", "--object-size", "1MiB")
@@ -79,7 +80,7 @@ func leftovers(s *harness.Site) (names []string) {
 // TestDeadLinkHoldsNothingUp asks for what ends a following, and a first sync, over a link that
 // has gone silent: each is done in bounded time.
 func TestDeadLinkHoldsNothingUp(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const bound, megabytes = 15 * time.Second, 32
 	east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")

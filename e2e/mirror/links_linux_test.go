@@ -6,6 +6,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // resumeMax is how soon after the return of a link replay goes on. The program that asks
@@ -36,7 +37,7 @@ func resumes(t *testing.T, west *harness.Site, dir string, heal func()) {
 // It does not run in parallel, because this process carries the link's packets. If other tests starve it, TCP lengthens
 // its retransmission timeout, and one lost packet can silence the link for as long as a dead one.
 func TestLinks(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	sitetest.ProductionTimeouts(t)
 	east, west, link := harness.CabledPair(t)
 	const dir, image = "vms/prod", "vms/prod/a"
@@ -97,7 +98,7 @@ func TestLinks(t *testing.T) {
 // TestFirstSyncOverASlowLink copies an image over a link that is slow and lossy, and cut in the
 // middle of it: it goes on where it was.
 func TestFirstSyncOverASlowLink(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west, link := harness.CabledPair(t)

@@ -10,13 +10,14 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestFirstSync mirrors a directory that has data: its holes stay holes, its content is equal at
 // one position, and the copy is read-only. It fails when the first sync leaves an object out, and
 // when the follower passes over a message.
 func TestFirstSync(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	images := []string{"vms/prod/a", "vms/prod/b"}
@@ -52,7 +53,7 @@ func TestFirstSync(t *testing.T) {
 
 // TestFollow changes everything that can be changed while a replica follows.
 func TestFollow(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage("vms/prod/a", "8MiB", "--object-size", "1MiB")
@@ -82,7 +83,7 @@ func TestFollow(t *testing.T) {
 // TestKillDuringFirstSync kills both ends of a first sync over a slow link. What was copied and
 // saved before is not copied again. It fails when the first sync leaves an object out.
 func TestKillDuringFirstSync(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const rate, slowRate, megabytes = 12 << 20, 2 << 20, 64
 	east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")
@@ -161,7 +162,7 @@ func fillImage(t *testing.T, s *harness.Site, image string) {
 // TestKillWhileFollowing kills either site at random moments while a replica follows. It fails
 // when the follower passes over a message.
 func TestKillWhileFollowing(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := harness.Pair(t)

@@ -6,18 +6,18 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestOperationsFollow carries operations out at the primary, many of which are refused, while a
 // replica follows that is killed now and then: every name, size, piece of metadata, clone,
 // snapshot and content is the same there.
 func TestOperationsFollow(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	operations := 80
-	if !sitetest.AllRounds { // each is a process, and each look at the sites is many
+	if !tier.AllRounds { // each is a process, and each look at the sites is many
 		operations = 32
 	}
 	east, west := harness.Pair(t)
@@ -49,7 +49,7 @@ func TestOperationsFollow(t *testing.T) {
 // off, and moves an image to another name and back, with the replica started again in between. A
 // clone at the replica is refused.
 func TestSnapshotsAndFeaturesFollow(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	const image = "vms/prod/a"

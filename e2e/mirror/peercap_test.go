@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // A peer of release 0.4.0 knows no cap, and keeps to it.
 func TestCapOfAReleasedPeer(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	const size, least = 4 << 20, 6 * time.Second
 	east, west, link := slowPairOf(t, harness.FourthRelease.Program(t))
 	east.CreateImage("vms/db/disk", "16MiB")

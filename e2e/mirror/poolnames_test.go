@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // importing creates a pool, and returns the command by which it follows the pool vms of a site.
@@ -57,7 +57,7 @@ func startWithUsers(t *testing.T, name string) *harness.Site {
 
 // TestPoolOfAnotherName takes two pools through all that peers do, beside a pool that only has the same name.
 func TestPoolOfAnotherName(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := startWithUsers(t, "east"), startWithUsers(t, "west")
 	for _, s := range []*harness.Site{east, west} {
@@ -90,7 +90,7 @@ func TestPoolOfAnotherName(t *testing.T) {
 
 // TestCopyInTheSameSite has a pool follow another of its site: first at the owner's node, then at another one.
 func TestCopyInTheSameSite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east := startWithUsers(t, "east")
 	east.Must("pool", "create", "vms")
@@ -137,7 +137,7 @@ func TestCopyInTheSameSite(t *testing.T) {
 // TestAnotherNameWithReleasedVersion follows a pool of the released version under another name, and that replica
 // once more within the site.
 func TestAnotherNameWithReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.NewSite(t, "east"), harness.StartSite(t, "west")
 	east.Binary = harness.FirstRelease.Program(t)
@@ -170,7 +170,7 @@ func TestAnotherNameWithReleasedVersion(t *testing.T) {
 
 // TestPoolTakesThePlaceOfAnother pairs a second pool with one that the first has followed, and been promoted from.
 func TestPoolTakesThePlaceOfAnother(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	for _, dir := range []string{"vms/promoted", "vms/followed"} {

@@ -7,12 +7,12 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 func TestReplicaOfADeadPrimaryIsKept(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	dirs := []string{"vms/promoted", "vms/deleted", "vms/old/a", "vms/tree/a", "vms/last"}
@@ -76,7 +76,7 @@ func TestReplicaOfADeadPrimaryIsKept(t *testing.T) {
 
 // Only a primary can begin a history, and its pool has another name.
 func TestAdviceForAHistoryGoesToThePrimary(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.StartSite(t, "east"), harness.StartSite(t, "west")
 	east.CreateImage("vms/a/a", "4MiB")
@@ -96,7 +96,7 @@ func TestAdviceForAHistoryGoesToThePrimary(t *testing.T) {
 
 // The primary's site answers, and cannot open its copy.
 func TestReplicaOfADamagedPrimaryIsKept(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage("vms/a/disk", "1MiB")

@@ -8,6 +8,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // slowPair starts two sites that are peers; west reaches east only over a line, which is fast
@@ -39,7 +40,7 @@ func slowPairOf(t *testing.T, binary string) (east, west *harness.Site, line *fa
 // TestManyDirectoriesShareASlowLink: many directories catch up over one slow link, with few connections and almost no
 // repeated bytes. Removing one of them in the middle interrupts no other.
 func TestManyDirectoriesShareASlowLink(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	const directories, backlog = 16, 512 << 10 // each in one message, which has a sixteenth of the link
@@ -86,7 +87,7 @@ func TestManyDirectoriesShareASlowLink(t *testing.T) {
 // TestFirstSyncOverTheSlowestLink: at 256 kbit/s with a second of round trip a first sync ends,
 // and sends hardly anything twice.
 func TestFirstSyncOverTheSlowestLink(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	const size = 1 << 20

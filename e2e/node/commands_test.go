@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -38,7 +38,7 @@ func TestFirstCommand(t *testing.T) {
 
 // TestNouns takes pools, directories and images from creation to removal.
 func TestNouns(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.Must("pool", "create", "vms")
@@ -162,7 +162,7 @@ type refusal struct {
 // TestRefusals checks the exit code and the JSON of every refusal, and that none of
 // them changed anything.
 func TestRefusals(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/disk", "8MiB")
@@ -187,7 +187,7 @@ func TestRefusals(t *testing.T) {
 
 // TestJSONKeys checks that what programs read keeps its keys.
 func TestJSONKeys(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/disk", "8MiB")
@@ -236,7 +236,7 @@ func checkKeys(t *testing.T, what, out string, list bool, keys []string) {
 
 // TestDecodeGarbage feeds decode what is no message.
 func TestDecodeGarbage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, input := range []string{
 		"", "garbage", "\x9b\x01\xa5batch", "\xdd\xff\xff\xff\xff", strings.Repeat("\x91", 4<<10),

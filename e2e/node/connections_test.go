@@ -9,12 +9,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestConnectionsUsedUp lets strangers take every connection that a site's NATS may have. Its clients write as before,
 // a restart would not help and is not requested, and a refused caller gets the reason.
 func TestConnectionsUsedUp(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.NewSite(t, "east")
 	s.Within = []string{"sh", "-c", `ulimit -n 240 && exec "$@"`, "sh"} // a quarter of them for connections

@@ -7,12 +7,12 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestTooFewFiles: a site that may not open enough files says so, once, and what helps.
 func TestTooFewFiles(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.NewSite(t, "east")
 	s.Within = []string{"bash", "-c", `ulimit -n 120; exec "$0" "$@"`}

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
 	"tidemark/services/journal"
@@ -132,7 +133,7 @@ func demandWritable(t *testing.T, s *harness.Site, image string) {
 // TestBrimfulJournal fills a journal to the last byte: there is no room for the claim of
 // another tag. A restart, and the return of the follower, must still mend it.
 func TestBrimfulJournal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, soonFull)
 	east, west, _ := fullPair(t)
@@ -148,7 +149,7 @@ func TestBrimfulJournal(t *testing.T) {
 // TestImageLargerThanItsJournal writes an image of three times the limit of its journal from end to end, without a
 // follower and with one that keeps up. The journal is trimmed meanwhile, and every byte is there.
 func TestImageLargerThanItsJournal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	for name, followed := range map[string]bool{"alone": false, "followed": true} {

@@ -11,6 +11,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/nbd/wire"
 	"tidemark/services/journal"
@@ -61,7 +62,7 @@ func demandFilled(t *testing.T, conn *nbdclient.Conn, from, to int) {
 // TestFullDisk fills a disk of 400 MiB. Nothing that was acknowledged is lost, be the process
 // killed or not; the disk is named; and all that makes room works, until writes do again.
 func TestFullDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	s := harness.NewSite(t, "east")
@@ -108,7 +109,7 @@ func TestFullDisk(t *testing.T) {
 // TestDiskFilledBySomethingElse leaves no byte free: nothing freezes, and all goes on when
 // there is room, without a restart.
 func TestDiskFilledBySomethingElse(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = time.Second })
 	s := harness.NewSite(t, "east")

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -32,7 +32,7 @@ func layerFiles(s *harness.Site) int {
 
 // A release before 0.3.0 lists no empty layers, and asks for the objects of each.
 func TestEmptyLayersAreMirroredWithAReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachRelease(t, func(t *testing.T, old string) {
 		current, older := harness.MixedPair(t, old)

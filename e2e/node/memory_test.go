@@ -6,14 +6,14 @@ import (
 	"time"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestIdleMemory measures a site with a hundred idle directories.
 func TestIdleMemory(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
-	if sitetest.RaceDetector {
+	if tier.RaceDetector {
 		t.Skip("the race detector takes memory of its own")
 	}
 	const directories, limitKiB, idle = 100, 300 << 10, 10 * time.Second

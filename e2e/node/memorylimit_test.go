@@ -18,6 +18,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/memory"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -84,7 +85,7 @@ func TestTooLittleMemoryIsRefused(t *testing.T) {
 		refuses(t, prefix, "GOMEMLIMIT is 64 MiB, but a gateway needs at least 100 MiB", gateway...)
 	})
 	t.Run("control group", func(t *testing.T) {
-		sitetest.Long(t)
+		tier.Long(t)
 		prefix := newControlGroup(t, 128<<20).prefix()
 		refuses(t, prefix, "MemoryMax) is 128 MiB, but serve needs at least 240 MiB", serve...)
 		refuses(t, prefix, "MemoryMax) is 128 MiB, but a gateway needs at least 160 MiB", gateway...)
@@ -95,7 +96,7 @@ func TestTooLittleMemoryIsRefused(t *testing.T) {
 // load than fits: the kernel must kill none of them, and no byte may differ. Then the primary recovers from a crash, and
 // serves first syncs, under the same limit.
 func TestMemoryLimit(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	runWithin(t, 256<<20, memory.GatewayMin, 4)
 }
 
@@ -105,7 +106,7 @@ func TestMemoryLimit(t *testing.T) {
 func TestMemoryLimitNumbers(t *testing.T) { runWithin(t, 256<<20, 256<<20, harness.NumbersRounds(t)) }
 
 func runWithin(t *testing.T, serveLimit, gatewayLimit, directories int) {
-	if sitetest.RaceDetector {
+	if tier.RaceDetector {
 		t.Skip("the race detector takes memory of its own")
 	}
 	const rounds = 2

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Memory that a site may hold under a writer, in KiB: what it takes idle, and twice
@@ -27,7 +28,7 @@ func TestMemoryUnderPressure(t *testing.T) {
 	if err != nil {
 		t.Skip("set TIDEMARK_PRESSURE to how long to write")
 	}
-	if sitetest.RaceDetector {
+	if tier.RaceDetector {
 		t.Skip("the race detector takes memory of its own")
 	}
 	harness.Need(t, "fio")

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestFourProcesses runs each service of both sites in a process of its own, kills each
@@ -13,7 +14,7 @@ import (
 // seen to fail when a follower that could not open its copy again gave up for good, and
 // when a request to sync had no deadline.
 func TestFourProcesses(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := harness.NewQuartet(t, "east"), harness.NewQuartet(t, "west")

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const questionEnd = "[y/N] "
@@ -73,7 +73,7 @@ func demandNoQuestion(s *harness.Site, line string, env ...string) {
 }
 
 func TestDestructiveCommandsAskOnATerminal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	for _, name := range []string{"a/disk", "b/1", "b/2", "b/3", "b/4", "b/5"} {
@@ -125,7 +125,7 @@ func TestDestructiveCommandsAskOnATerminal(t *testing.T) {
 }
 
 func TestMirrorCommandsAskOnATerminal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	for i := range 20 {

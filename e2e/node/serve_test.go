@@ -7,12 +7,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestStopUnderLoad stops a site in order while clients write: everything acknowledged
 // is there when it starts again, and it carries on.
 func TestStopUnderLoad(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t) // a stop that exceeds them ends with an error
 	s := harness.StartSite(t, "east")
@@ -107,7 +108,7 @@ func TestWrongFlags(t *testing.T) {
 // TestRestarts starts a site many times: the ready line comes each time, and a
 // site that has data says nothing alarming.
 func TestRestarts(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/disk", "8MiB")

@@ -14,6 +14,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/wire"
 	"tidemark/services/journal"
 )
@@ -38,7 +39,7 @@ func useUpInodes(s *harness.Site) (end func()) {
 
 // Whatever runs out, writes get ENOSPC, reads go on, status names the cause, and no restart is needed.
 func TestShortagesOtherThanBytes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = time.Second })
 	for name, c := range map[string]struct {
@@ -81,7 +82,7 @@ func TestShortagesOtherThanBytes(t *testing.T) {
 }
 
 func TestFlattenThatDoesNotFit(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.Full = 6 * time.Second })
 	const written = 170

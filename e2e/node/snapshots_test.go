@@ -8,12 +8,12 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // A script that looks for a fact in the output of `events` finds it also when only a snapshot has it.
 func TestEventsStartAtTheSnapshot(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.Must("pool", "create", "vms")

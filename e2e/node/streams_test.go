@@ -11,7 +11,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // probeStream is where the embedded server tries out, at its start, how a log is synced:
@@ -40,7 +40,7 @@ func streams(s *harness.Site) []string {
 // TestEveryPayloadDecodes checks that the log can be read by a person: `events` prints
 // every stream, and `decode` reads the raw bytes of every message.
 func TestEveryPayloadDecodes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.Pair(t)
 	east.CreateImage("vms/prod/disk0", "8MiB")

@@ -11,12 +11,13 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestTutorial pastes the blocks of docs/start/tutorial.md into a shell, with other ports, and compares what they print with
 // the page. The program has its default timeouts, as it has for a reader.
 func TestTutorial(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: only Linux has all of 127.0.0.0/8, and abstract sockets")

@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -37,7 +37,7 @@ func copyFiles(s *harness.Site) map[string][sha256.Size]byte {
 
 // An early release would write data without their checksums, so it must leave alone a copy that was only opened here.
 func TestReleasesRefuseCopiesWithChecksums(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/a"
@@ -104,7 +104,7 @@ func demandRefusal(t *testing.T, old, image string, nodes ...*harness.Site) {
 
 // Standbys of 0.2.0 replace their copies only from an owner, and none can open the directory.
 func TestReleaseRefusesAClusterWithChecksums(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	old := harness.SecondRelease.Program(t)
 	c, l := harness.ThreeMasters(t)
@@ -125,7 +125,7 @@ func TestReleaseRefusesAClusterWithChecksums(t *testing.T) {
 
 // No journal and no scrub ever visits a conflict image, so it stays as the release has left it.
 func TestConflictImageOfAReleaseStaysReadable(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/a"
@@ -153,7 +153,7 @@ func TestConflictImageOfAReleaseStaysReadable(t *testing.T) {
 
 // A standby of 0.2.0 replaces any copy that it cannot open. None of the checksums may outlast that.
 func TestReleasedStandbyLeavesNoChecksums(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	old := harness.SecondRelease.Program(t)
 	c, l := harness.ThreeMasters(t)
@@ -181,7 +181,7 @@ func TestReleasedStandbyLeavesNoChecksums(t *testing.T) {
 
 // An early release would serve a bad block as good, so its first sync waits until the block is cured.
 func TestBadBlockNeverGoesToARelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/disk"
@@ -206,7 +206,7 @@ func TestBadBlockNeverGoesToARelease(t *testing.T) {
 
 // A release repairs a block. If it has no checksums, its bytes must match the checksum here.
 func TestReleaseRepairsAndVerifiesItsPeer(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachRelease(t, func(t *testing.T, old string) {
 		current, older := harness.MixedPair(t, old)

@@ -14,6 +14,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // shrink lowers a stream's limit to what it holds and some more bytes.
@@ -53,7 +54,7 @@ const (
 // TestSiteThatAReleaseHasFilled upgrades a site that cannot assign its directories any more. It recovers, and works
 // with the commands, the gateway and a peer of that release, whose `serve` refuses it from then on.
 func TestSiteThatAReleaseHasFilled(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachEarlyRelease(t, func(t *testing.T, old string) {
 		east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")
@@ -130,7 +131,7 @@ func controlBlocks(s *harness.Site) map[string]string {
 // TestReleasedProcessesAtAnOutsideServer runs a gate and a policy service of a release beside the site's own. Compaction
 // waits for each, and neither starts again afterwards.
 func TestReleasedProcessesAtAnOutsideServer(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachEarlyRelease(t, func(t *testing.T, old string) {
 		i := harness.Install(t, "east")
@@ -193,7 +194,7 @@ func awaitHeldUp(s *harness.Site, by string) {
 // TestCompactionWaitsForTheLastNode fills a stream in the middle of an upgrade. The site works on, and compacts once the
 // old node is down. That node then starts only with the program under test.
 func TestCompactionWaitsForTheLastNode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	first, last := c.Nodes[0], c.Nodes[2]
@@ -222,7 +223,7 @@ func TestCompactionWaitsForTheLastNode(t *testing.T) {
 
 // TestCompactedSiteGrowsAndIsRescued takes snapshots and barrier through a growth into a cluster, and back to one node.
 func TestCompactedSiteGrowsAndIsRescued(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	first := c.Nodes[0]
@@ -254,7 +255,7 @@ func TestCompactedSiteGrowsAndIsRescued(t *testing.T) {
 
 // TestDamagedSnapshotIsRebuilt spoils the snapshots of POOLS and DIRECTORIES, which `mend` rebuilds with their barrier.
 func TestDamagedSnapshotIsRebuilt(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/prod/a", "8MiB")

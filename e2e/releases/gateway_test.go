@@ -4,12 +4,12 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // A gateway of 0.3.0 needs no upgrade to be cleared without a second conflict image.
 func TestClearedGatewayOfThirdReleaseFillsOneConflictImage(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	r := harness.NewRemote(t, "--cache", "writeback")
 	harness.Disconnect(t, r.Conn)

@@ -6,13 +6,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestMirrorWithReleasedVersion mirrors between a site of each release and one of the
 // program under test, whichever has the directory first: sites are never updated at one moment.
 func TestMirrorWithReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachRelease(t, mirrorWith)
 }
@@ -85,7 +85,7 @@ func liveTogether(t *testing.T, east, west *harness.Site) {
 // TestGatewayWithReleasedVersion runs a gateway of one version at a site of the other. Its guests keep their
 // sessions and their writes while the site is killed, and while it restarts with the program under test.
 func TestGatewayWithReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachReleaseSinceSecond(t, gatewayWith)
 }
@@ -128,7 +128,7 @@ func gatewayWith(t *testing.T, old string) {
 
 // Release 0.2.0 knows no hand-over, and must not show its guest what the next writer has written.
 func TestHandOverFailsTheGuestOfAReleasedGateway(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := harness.NewSite(t, "east")
 	s.Start()
@@ -147,7 +147,7 @@ func TestHandOverFailsTheGuestOfAReleasedGateway(t *testing.T) {
 
 // TestRollingUpgradeFromRelease replaces a release at one node after the other, under a writer.
 func TestRollingUpgradeFromRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachReleaseSinceSecond(t, func(t *testing.T, old string) {
 		c := harness.NewCluster(t, "east")
@@ -165,7 +165,7 @@ func TestRollingUpgradeFromRelease(t *testing.T) {
 
 // An upgrade can be taken back node by node, under a writer, and then be made again.
 func TestRollingBackToRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.WithReleases(t, func(t *testing.T, old string) {
 		c, l := harness.ThreeMasters(t)

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // createSchedule is a command whose entries release 0.2.0 cannot read.
@@ -22,7 +22,7 @@ func upgrade(c *harness.Cluster, node *harness.Site) {
 }
 
 func TestUpgradeOfAnIdleClusterIsKnown(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := harness.NewCluster(t, "east")
 	for _, node := range c.Nodes {
@@ -52,7 +52,7 @@ func TestUpgradeOfAnIdleClusterIsKnown(t *testing.T) {
 
 // The former primary is gone, and cannot say again what it understands.
 func TestPromotedReplicaKnowsWhatItsFormerPrimaryReads(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, older := range map[string]bool{"the same release": false, "release 0.2.0": true} {
 		t.Run(name, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestPromotedReplicaKnowsWhatItsFormerPrimaryReads(t *testing.T) {
 
 // The replica's site is a cluster. Its follower is killed, and leaves a record of release 0.2.0 at the primary.
 func TestUpgradeOfAnIdleReplicaClusterIsKnown(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, c := harness.StartSite(t, "east"), harness.NewCluster(t, "west")
 	for _, node := range c.Nodes {

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // freezeFolder returns a function that fails the test if anything in a folder has changed, attributes included.
@@ -27,7 +27,7 @@ func freezeFolder(t *testing.T, dir string) (check func()) {
 }
 
 func TestSalvageOfEveryRelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	archives, _ := filepath.Glob("../testdata/stores/*.tar.gz")
 	for _, archive := range archives {
@@ -108,7 +108,7 @@ func salvageable(t *testing.T, dir string) (all []harness.StoredContent) {
 }
 
 func TestSalvageOfAKilledSite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.Need(t, "qemu-io")
 	const disk, swap = "vms/db/disk", "vms/db/swap"
@@ -139,7 +139,7 @@ func TestSalvageOfAKilledSite(t *testing.T) {
 	}
 	t.Run("from a read-only mount to a full disk", func(t *testing.T) {
 		if out, err := harness.TryTool(t, "", "unshare", "-m", "true"); err != nil {
-			sitetest.Missing(t, "a mount namespace: "+out)
+			tier.Missing(t, "a mount namespace: "+out)
 		}
 		out := harness.RunTool(t, t.TempDir(), "unshare", "-m", "sh", "-ec", `mkdir ro small; mount -o bind,ro "$1" ro; mount -t tmpfs -o size=1m none small
 			"$0" salvage list ro; "$0" salvage export ro "$2" whole; sha256sum whole

@@ -10,13 +10,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestStoredByFirstRelease opens what 0.1.0 stored, in testdata/stores: every
 // content, role, name and setting is there, and both sites go on with it.
 func TestStoredByFirstRelease(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	archives, err := filepath.Glob("../testdata/stores/b62cf7b-*.tar.gz")
 	if err != nil || len(archives) < 2 {

@@ -5,14 +5,14 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 // TestStoredByFourthRelease opens what 0.4.0 left when it was killed in mid-work, and goes on with it.
 // testdata/stores/README.md says what the archives contain.
 func TestStoredByFourthRelease(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	t.Run("sites", func(t *testing.T) { openStoredSites(t, harness.FourthRelease, demandProven) })
 	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, harness.FourthRelease, demandProven) })

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -16,7 +16,7 @@ import (
 // TestStoredBySecondRelease opens what 0.2.0 left when it was killed in mid-work, and goes on with it.
 // testdata/stores/README.md says what the archives contain.
 func TestStoredBySecondRelease(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	t.Run("sites", func(t *testing.T) { openStoredSites(t, harness.SecondRelease, proveByScrub) })
 	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, harness.SecondRelease, proveByScrub) })

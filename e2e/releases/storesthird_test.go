@@ -8,14 +8,14 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 // TestStoredByThirdRelease opens what 0.3.0 left when it was killed in mid-work, and goes on with it.
 // testdata/stores/README.md says what the archives contain.
 func TestStoredByThirdRelease(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	t.Run("sites", func(t *testing.T) { openStoredSites(t, harness.ThirdRelease, demandProven) })
 	t.Run("cluster", func(t *testing.T) { openStoredCluster(t, harness.ThirdRelease, demandProven) })

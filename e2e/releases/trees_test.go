@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestTreeOfReleasedVersion follows all directories of a site of the released version, including those created later.
 // That version does not support trees, and admits only peers with a key.
 func TestTreeOfReleasedVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := harness.NewSite(t, "east", "--auth"), harness.NewSite(t, "west", "--auth")
 	east.Binary = harness.FirstRelease.Program(t)

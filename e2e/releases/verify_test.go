@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // followedWithSnapshots gives a primary an image with snapshots, and returns what its replica has received by journal.
@@ -25,7 +25,7 @@ func followedWithSnapshots(t *testing.T, primary, replica *harness.Site, dir str
 
 // An early release has no checksums. Its blocks repair those whose checksums they pass, and never replace a good one.
 func TestVerifyAgainstARelease(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/disk"
@@ -52,7 +52,7 @@ func TestVerifyAgainstARelease(t *testing.T) {
 
 // An early release repairs its copy from good blocks, and is given no bad one.
 func TestReleaseVerifiesAgainstChecksums(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	harness.EachEarlyRelease(t, func(t *testing.T, old string) {
 		const dir, image = "vms/prod", "vms/prod/disk"

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const (
@@ -248,7 +249,7 @@ func TestLateFreezeIsThawedAgain(t *testing.T) {
 		t.Run(map[bool]string{false: "same server", true: "next server"}[restart], func(t *testing.T) {
 			r := newRig(t)
 			if _, err := exec.LookPath("setsid"); err != nil {
-				sitetest.Missing(t, "setsid is missing")
+				tier.Missing(t, "setsid is missing")
 			}
 			r.hook("a", "setsid sh -c 'echo yes >$T/left; "+until("go")+"; echo frozen >$T/disk; echo yes >$T/returned' & wait", "echo thawed >$T/disk")
 			r.start()

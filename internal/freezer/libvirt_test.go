@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // fakeVirsh answers as virsh 9.0 does. A domain runs while $T/DOMAIN.disks exists, is frozen while $T/DOMAIN.frozen
@@ -39,7 +40,7 @@ func newLibvirtRig(t *testing.T) *rig {
 	t.Helper()
 	r := newRig(t)
 	if _, err := exec.LookPath("/bin/bash"); err != nil || runtime.GOOS != "linux" {
-		sitetest.Missing(t, "the hook needs Linux and /bin/bash")
+		tier.Missing(t, "the hook needs Linux and /bin/bash")
 	}
 	hook, err := os.ReadFile("../../deploy/freeze.d/50-libvirt")
 	r.must(err)

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd"
 )
 
@@ -53,7 +54,7 @@ func TestEachChangeOfASitesStateIsLoggedOnce(t *testing.T) {
 }
 
 func TestSiteRecoversFromEachRefusal(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	ok := func(errs ...error) {
 		t.Helper()

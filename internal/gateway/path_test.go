@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -74,7 +75,7 @@ func policyWith(quorum bool) rpc.Handler {
 }
 
 func TestSplitBrainInAClusterNeedsAQuorum(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	expect := func(where string, nc *nats.Conn, want fault.Code) {
 		t.Helper()

@@ -21,7 +21,7 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"
@@ -239,7 +239,7 @@ func TestClientNeedsItsCertificate(t *testing.T) {
 func TestNbdinfoOverTLS(t *testing.T) {
 	tool, err := exec.LookPath("nbdinfo")
 	if err != nil {
-		sitetest.Missing(t, "nbdinfo is missing: install the Debian package libnbd-bin")
+		tier.Missing(t, "nbdinfo is missing: install the Debian package libnbd-bin")
 	}
 	id := newIdentity(t)
 	_, port, err := net.SplitHostPort(serveTLS(t, "tcp", id.server()))

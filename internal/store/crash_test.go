@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // crasher applies a history on a filesystem that takes crash images at chosen
@@ -230,7 +231,7 @@ func (c *crasher) compact() error {
 }
 
 func TestCrashAnywhere(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	crashRounds(t, 30, 3, func(fsys vfs.FS, seed uint64) vfs.FS { return vfstest.NewLimited(fsys, largestFile(seed)) })
 }
 
@@ -244,7 +245,7 @@ func TestCrashWithFewFiles(t *testing.T) {
 // power is cut.
 func TestCrashWithBadBlocks(t *testing.T) {
 	met := uint64(0)
-	for seed := range sitetest.Rounds(uint64(8)) {
+	for seed := range tier.Rounds(uint64(8)) {
 		rng := rand.New(rand.NewPCG(seed, 5))
 		j := newJournal(rng.IntN)
 		for range 40 {
@@ -264,7 +265,7 @@ func TestCrashWithBadBlocks(t *testing.T) {
 // crashRounds cuts the power in random histories, depth deep, on the filesystem that on makes
 // of another.
 func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, seed uint64) vfs.FS) {
-	for seed := range sitetest.Rounds(rounds) {
+	for seed := range tier.Rounds(rounds) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 2))
@@ -412,7 +413,7 @@ var errInjected = errors.New("injected")
 // TestFailedIO fails every single operation of a run, one per run.
 func TestFailedIO(t *testing.T) {
 	kinds := []vfstest.OpKind{vfstest.OpWrite, vfstest.OpSync, vfstest.OpSyncDir, vfstest.OpCreate, vfstest.OpPunchHole, vfstest.OpZeroRange, vfstest.OpWriteback}
-	for seed := range sitetest.Rounds(uint64(2)) {
+	for seed := range tier.Rounds(uint64(2)) {
 		for _, kind := range kinds {
 			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
 				t.Parallel()

@@ -13,7 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // shipped is what the cuts of a tracker add up to.
@@ -39,7 +39,7 @@ func (s shipped) with(c *Cut) (shipped, error) {
 }
 
 func TestCutsEqualTheModel(t *testing.T) {
-	for seed := range sitetest.Rounds(uint64(20)) {
+	for seed := range tier.Rounds(uint64(20)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			cutRandom(t, rand.New(rand.NewPCG(seed, 2)))

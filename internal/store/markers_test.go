@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Other versions read the notes, and what a power loss leaves depends on the order of writes and syncs.
@@ -63,7 +64,7 @@ func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 // The note survives power loss as soon as it was made, and is gone as soon as it was taken
 // back. One that is damaged is none.
 func TestDueNoteSurvivesPowerLoss(t *testing.T) {
-	for seed := range seeded.Each(t, sitetest.Rounds(uint64(20))) {
+	for seed := range seeded.Each(t, tier.Rounds(uint64(20))) {
 		rng := rand.New(rand.NewPCG(seed, 21))
 		fsys, dir := vfstest.NewCrash(vfs.OS(), nil), filepath.Join(sitetest.MemoryFolder(t), "r")
 		r := create1(t, fsys, dir)
@@ -135,7 +136,7 @@ func TestSafeNoteDoesNotOutliveItsJournal(t *testing.T) {
 	}
 	for name, giveUp := range give {
 		t.Run(name, func(t *testing.T) {
-			for seed := range sitetest.Rounds(uint64(10)) {
+			for seed := range tier.Rounds(uint64(10)) {
 				noteGoesWithItsJournal(t, seed, name == "replaced", giveUp)
 			}
 		})

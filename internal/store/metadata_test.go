@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // sample returns a closed store with something of everything, in a new folder.
@@ -126,7 +127,7 @@ func damageRecords(t *testing.T, path, bucket string, damage func(name string, b
 // offset in an inline bucket can end the process when the collector meets the pointer that
 // bbolt makes of it.
 func TestCorruptPages(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	dir, j := sample(t)
 	path := filepath.Join(dir, metaName)
 	whole, err := os.ReadFile(path)

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // filesOf returns the names of all files in a folder and below.
@@ -80,7 +81,7 @@ func TestLostMetadata(t *testing.T) {
 // an image: it is there whole, or it is not, and can be made. It never seems to be lost.
 func TestPowerCutInCreationAndRemoval(t *testing.T) {
 	t.Parallel()
-	for seed := range seeded.Each(t, sitetest.Rounds(uint64(10))) {
+	for seed := range seeded.Each(t, tier.Rounds(uint64(10))) {
 		rng := rand.New(rand.NewPCG(seed, 7))
 		root := sitetest.MemoryFolder(t)
 		dir := filepath.Join(root, "replicas", "r")

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // smallFiles is a disk that rejects writes beyond some offset of a file.
@@ -75,7 +76,7 @@ func TestImagesAreQuarantined(t *testing.T) {
 			t.Error("no image was quarantined")
 		}
 	})
-	for seed := range sitetest.Rounds(uint64(60)) {
+	for seed := range tier.Rounds(uint64(60)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 77))

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestWhatWasCutOffBeforeTheMomentDoesNotComeBackAfterARestore(t *testing.T) {
@@ -155,7 +156,7 @@ func TestForksAreMadeWhileTheSourceGoesOn(t *testing.T) {
 
 // eachSeed runs a test for some seeds.
 func eachSeed(t *testing.T, rounds uint64, test func(t *testing.T, seed uint64, rng *rand.Rand)) {
-	for seed := range sitetest.Rounds(rounds) {
+	for seed := range tier.Rounds(rounds) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			test(t, seed, rand.New(rand.NewPCG(seed, 13)))

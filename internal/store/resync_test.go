@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // twoCopies makes two stores of different content beside each other: the one beside is
@@ -137,7 +138,7 @@ func TestNoteOfResyncsOnlyGrows(t *testing.T) {
 // What is the same in two copies is left out of one and put back from the other; what
 // contradicts itself is refused.
 func TestBlocksThatAreTheSameAreLeftOut(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	rng := rand.New(rand.NewPCG(5, 6))
 	for range 200 {
 		const words = 2
@@ -219,7 +220,7 @@ func TestDamagedNoteOfResyncs(t *testing.T) {
 // the same imprint in both has the same content. Versions alone would not tell.
 func TestImprintsTellMergedLayers(t *testing.T) {
 	misleading := 0
-	for seed := range seeded.Each(t, sitetest.Rounds(uint64(20))) {
+	for seed := range seeded.Each(t, tier.Rounds(uint64(20))) {
 		j := newJournal(rand.New(rand.NewPCG(seed, 8)).IntN)
 		merged, apart := create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "a")), create1(t, vfs.OS(), filepath.Join(sitetest.MemoryFolder(t), "b"))
 		for range 60 {

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // stepEnd returns where the step ends that begins with a message and has a number of them,
@@ -81,8 +82,8 @@ func history(rng *rand.Rand, messages int) *journal {
 // step after the other, as several steps at once, and those once more with everything
 // staged before: memory, metadata and content are the same in all, and the model's.
 func TestStepsAreSerial(t *testing.T) {
-	sitetest.Long(t)
-	for seed := range sitetest.Rounds(uint64(200)) {
+	tier.Long(t)
+	for seed := range tier.Rounds(uint64(200)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			j := history(rand.New(rand.NewPCG(seed, 11)), 60)

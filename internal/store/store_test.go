@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func testIdentity() Identity {
@@ -141,7 +142,7 @@ func TestCreateOpenDestroy(t *testing.T) {
 }
 
 func TestApplyMatchesModel(t *testing.T) {
-	for seed := range sitetest.Rounds(uint64(40)) {
+	for seed := range tier.Rounds(uint64(40)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			applyRandom(t, rand.New(rand.NewPCG(seed, 1)))

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestSyncRefusals(t *testing.T) {
@@ -401,7 +402,7 @@ type fuzzySync struct {
 }
 
 func TestFuzzySync(t *testing.T) {
-	for seed := range sitetest.Rounds(uint64(60)) {
+	for seed := range tier.Rounds(uint64(60)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 5))

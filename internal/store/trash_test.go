@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // checkTrash demands that just the images which were removed are kept, with what they held then.
@@ -56,7 +57,7 @@ func keeping(t *testing.T) *Store {
 // its content; and once all are given up nothing is left of them.
 func TestTrashKeepsContent(t *testing.T) {
 	removed := 0
-	for seed := range sitetest.Rounds(uint64(30)) {
+	for seed := range tier.Rounds(uint64(30)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 17))
 			j, r := newJournal(rng.IntN), keeping(t)

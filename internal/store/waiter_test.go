@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // sampled is an object of the source as it was at some moment.
@@ -52,7 +53,7 @@ func sampling(r *Store, seed uint64) (stop func() []sampled) {
 // content, whatever is written, cut off, rolled back and merged meanwhile. Its outline at the same position is the same
 // too.
 func TestWaitersSeeWhatTheSourceHad(t *testing.T) {
-	for seed := range sitetest.Rounds(uint64(20)) {
+	for seed := range tier.Rounds(uint64(20)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 8))

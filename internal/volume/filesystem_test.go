@@ -8,13 +8,13 @@ import (
 	"path/filepath"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // formatted returns a file with a new file system.
 func formatted(t *testing.T, fileSystem string, size int64) string {
 	if _, err := findTool("mkfs." + fileSystem); err != nil {
-		sitetest.Missing(t, err.Error())
+		tier.Missing(t, err.Error())
 	}
 	path := filepath.Join(t.TempDir(), "device")
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size), makeFileSystem(fileSystem, path)); err != nil {

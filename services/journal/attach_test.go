@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
@@ -127,7 +128,7 @@ func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
 
 // Each write that fails ends a pipe, and with it the calls that are under way.
 func TestGatewayReadsFlushesAndOpensBetweenWritesThatFindNoRoom(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	o, dev := startFullOwner(t, diskspace.Data, false)
 	o.full.Store(true)
@@ -331,7 +332,7 @@ func TestSoftWritesWhoseOutcomesWereLostAreLoggedOnce(t *testing.T) {
 }
 
 func TestSoftWritesAreCheckedAgainstVersionsAndOtherWriters(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		feature string

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
@@ -400,7 +401,7 @@ func TestTakeOverGoesOnWithoutLocalImages(t *testing.T) {
 }
 
 func TestReplicatedLog(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	t.Run("the life outlasts its silence", func(t *testing.T) { outlastSilence(t, *sites[0]) })

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -122,7 +123,7 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 // A message of the log that does not decode is never passed over. The directory is opened again
 // and again, and says why it cannot be.
 func TestCorruptMessage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
 	log, last, name := d.opened.Journal, d.opened.Applier.LastSequence(), at.Node.Site.Name

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -23,7 +24,7 @@ func (p plannedJob) copies(op vfstest.Op, kind vfstest.OpKind) bool {
 
 // Scenarios 16, 21, 56, 57. Ours is better: a job that failed has polluted no base.
 func TestErrorPolicies(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const always = -1
 	for name, c := range map[string]struct {
@@ -117,7 +118,7 @@ func (r *jobRig) drive(p plannedJob) (job api.Job, err error) {
 // Scenarios 30, 65, 66, 68, 69: whichever message of a job is the last of an opening, the next opening ends the job,
 // and each lifecycle event is published once.
 func TestJobOutlastsACloseAfterAnyMessage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	jobs := copyingJobs(4 * piece)
 	jobs[events.JobActiveCommit] = func(r *jobRig) plannedJob {
@@ -154,7 +155,7 @@ func TestJobOutlastsACloseAfterAnyMessage(t *testing.T) {
 
 // Scenario 30. Copied data is not copied again, except by a restore, which starts over.
 func TestJobGoesOnWhereItsWorkWasInterrupted(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	eachCopyingJob(t, 2*store.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
 		dir, openCtx := r.d.dir, r.d.opened.operations.Context()
 		r.failBy(func(op vfstest.Op) error {

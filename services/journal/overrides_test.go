@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -106,7 +107,7 @@ func fillJournal(t *testing.T, s *Service, d *directory) <-chan error {
 // A full journal whose limit is raised takes the writes that wait at once. One whose limit is lowered below
 // what it holds keeps all of that, opens again, and waits for room.
 func TestLimitIsSetWhileWritersWait(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	start := func() (*Service, func()) {
@@ -186,7 +187,7 @@ func TestGroupCommitIsSetLive(t *testing.T) {
 // The journal waits for the replicas of a site that is never disconnected, and for no other, up to its own
 // limit; an alarm and the status say so.
 func TestSiteIsNeverDisconnected(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Timeouts.LagGrace = 96<<20, 100*time.Millisecond })
@@ -230,7 +231,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 
 // A journal that was let hold more than its node's limit opens again once it is back to that.
 func TestLimitBackToDefault(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	start := func() (*Service, func()) {

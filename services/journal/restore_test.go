@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -76,7 +77,7 @@ func mistakes() map[string]func(*jobRig) {
 
 // A cancel in the middle undoes a restore. One that completes is undone by a restore to its own position.
 func TestRestoreGoesBackAndForth(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for name, mistake := range mistakes() {
 		t.Run(name, func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/journal/internal/writer"
@@ -222,7 +223,7 @@ func TestLargeWriteFillsItsMessages(t *testing.T) {
 // The largest request that a client may send fits, however it is divided: what its
 // messages take in memory is bounded too.
 func TestLargestWrite(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, c := range []struct{ flush, payload int }{
 		{events.BatchBytesMax, events.PayloadMax},
@@ -329,7 +330,7 @@ func TestLogEndsInsideARun(t *testing.T) {
 // row: what its messages hold in memory, and not only what they say, is within the bound
 // of a run.
 func TestLargestWrites(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.StartIn(t, "east", sitetest.Folder(t))
 	s, _ := start(t, at)

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -388,7 +389,7 @@ func TestResetThatCannotKeep(t *testing.T) {
 
 // A full journal can be reset while writers wait.
 func TestResetOfAFullJournal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Lag = 64<<20, LagLimits{Bytes: -1} })

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 )
@@ -33,7 +34,7 @@ func discard(t testing.TB, dev nbd.Device, offset, length uint64) error {
 // A full disk refuses writes, and takes what makes room: thousands of discards, removals and
 // a reset, also while a write waits. Nothing of that goes on where recovery needs the rest.
 func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	disk := &disk{}

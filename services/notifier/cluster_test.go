@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/notifier"
 )
@@ -46,7 +47,7 @@ func runMember(t *testing.T, at *sitetest.Site) (*notifier.Service, *leaseholder
 }
 
 func TestLeasesInACluster(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	sitetest.ProductionTimeouts(t)
 	sites := sitetest.StartCluster(t, "east", 3)
 	first, survivor := runMember(t, sites[0])

@@ -8,12 +8,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // The notifier reports nodes that join, fall silent, return and leave, and repeats nothing after a
 // restart.
 func TestLiveness(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -47,7 +48,7 @@ func created(i int) events.Fact {
 // the publisher died before saving its progress, not after LIFECYCLE has dropped its events, and not with two
 // publishers.
 func TestEventPublisher(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/policy"
@@ -115,7 +116,7 @@ func TestCopyLifecycle(t *testing.T) {
 
 // Three policies store each step of a take-over once.
 func TestManyAreTakenOver(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	const directories = 999
 	w, stops := clusters(t, directories)
 	before, began := len(w.facts(events.StreamDirectories)), time.Now()

@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -251,7 +252,7 @@ func TestServicesRaceOnBusyStreams(t *testing.T) {
 }
 
 func TestCompactionAcrossElections(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	c := newCompacted(t, sites[0])
@@ -295,7 +296,7 @@ func (c *compacted) fill(stream string, limit int64, subject string) {
 }
 
 func TestFullStreamRecovers(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const stream, limit = events.StreamNotifications, 20 << 20
 	c := newCompacted(t, sitetest.Start(t, "east"))
@@ -459,7 +460,7 @@ func (a *aging) load() (bytes uint64, facts int) {
 }
 
 func TestAgingSiteStaysSmall(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const directories, removed = 10, 800
 	a := newAging(t, 100)

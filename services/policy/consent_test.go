@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -64,7 +65,7 @@ func markAt(tag events.Tag, entry uint32, chain events.Chain) events.Mark {
 // An orderly promotion asks the pool's other sites: it is refused while one of them is
 // primary, is being promoted, or cannot be asked.
 func TestPromotionNeedsConsent(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	other := newElsewhere(t)
@@ -156,7 +157,7 @@ func TestPromotionQueriesTheNextHost(t *testing.T) {
 // A site that is out of reach costs a promotion with force nothing, and one without two
 // seconds.
 func TestPromotionWithABlackHole(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)                // the manual promises an answer after 2 s
 	hole, err := net.Listen("tcp", "127.0.0.1:0") // takes connections, says nothing

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/natsd"
 	"tidemark/services/policy"
@@ -78,7 +79,7 @@ func selfSigned(t *testing.T) *tls.Config {
 // TestImportSaysWhatFailed: each failure names the site, the address and the step, and what is
 // wrong there.
 func TestImportSaysWhatFailed(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.NewToken = 300 * time.Millisecond })
 	east, west, logs := twoSites(t)
@@ -127,7 +128,7 @@ func TestImportSaysWhatFailed(t *testing.T) {
 // TestImportWaitsForTheGate: a token that was made a moment ago may be unknown to the NATS of its
 // site for as long as that is left in peace between two changes of its users. It is tried again.
 func TestImportWaitsForTheGate(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west, _ := twoSites(t)
 	token := east.token(0).Token

@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy"
@@ -188,7 +189,7 @@ func TestWrongAddressIsNotTaken(t *testing.T) {
 // Both sites know that one cannot reach the other back, before a fail-over needs it. That it is silent there does
 // not make the one that asks believe that it is not answered itself.
 func TestPeerThatIsNotReachedBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Dial = 2 * time.Second })
 	for name, with := range map[string]func(net.Conn){

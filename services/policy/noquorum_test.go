@@ -8,12 +8,13 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy"
 )
 
 func TestRequestsWhileTheLogHasNoQuorum(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel() // it waits, and does little
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Quorum, to.Settle = time.Second, 100*time.Millisecond })
 	sites := sitetest.StartCluster(t, "east", 3)

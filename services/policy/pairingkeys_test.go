@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/policy"
 )
@@ -121,7 +122,7 @@ func (s *peerSite) runNode(incarnation string, current bool) {
 }
 
 func TestNewPairingNeverAdmitsTheSiteKey(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west, north := keyedSite(t, "east"), keyedSite(t, "west"), keyedSite(t, "north")
 	west.follows(east.world, events.ReceiveAndSend)
@@ -186,7 +187,7 @@ func TestSwitchContinuesFromEveryStep(t *testing.T) {
 
 // The gate of an external server may be down, or of an earlier release.
 func TestSwitchWaitsForTheServer(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
 	east, west := keyedSiteWithoutUsers(t, "east"), keyedSite(t, "west")
@@ -207,7 +208,7 @@ func TestSwitchWaitsForTheServer(t *testing.T) {
 
 // A node of an earlier release has only the site key, and admits only that.
 func TestEarlierNodeKeepsTheSiteKeys(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
 	east, west := keyedSite(t, "east"), keyedSite(t, "west")
@@ -336,7 +337,7 @@ func TestOpenSitesSwitchByReplies(t *testing.T) {
 
 // A site's policy service may have gone back to an earlier release, while its gate has not.
 func TestSiteKeepsTheKeyThatWorks(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Hello = 200 * time.Millisecond })
 	east, west := keyedSiteWithoutUsers(t, "east"), keyedSite(t, "west")

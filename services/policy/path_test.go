@@ -7,7 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -99,7 +99,7 @@ func TestRefusedDemotion(t *testing.T) {
 
 // A failing acquire is tried again, and its error is shown meanwhile.
 func TestFailingAcquire(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	w, h := startAll(t, "east")
 	failures := 2

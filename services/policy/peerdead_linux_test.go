@@ -6,12 +6,12 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // A site is found at its new address though nothing answers at the old one, not even with a refusal.
 func TestPeerMovesFromADeadMachine(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel() // it waits
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy"
@@ -208,7 +209,7 @@ func TestExpiredToken(t *testing.T) {
 
 // An address that accepts connections and stays silent blocks no other request.
 func TestSilentAddress(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *policy.Timeouts) { to.Dial = 500 * time.Millisecond })
 	east, west, _ := twoSites(t)

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
@@ -26,7 +27,7 @@ import (
 
 // Many directories at once. Every one is mapped once and acquired once.
 func TestManyDirectories(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	w := newWorld(t, "east")
 	metrics := prometheus.NewRegistry()
 	p := policy.New(policy.Deps{Bus: w.connect(), Node: w.node, Log: w.log, Timeouts: sitetest.Timeouts(t, policy.DefaultTimeouts()), Metrics: metrics})
@@ -248,7 +249,7 @@ func (s *scaled) allMapped() {
 // A site of many nodes and directories: what a death, a restart and a command take. With
 // TIDEMARK_NUMBERS it is 10,000 directories over 50 nodes, and the figures are demanded.
 func TestScaleNumbers(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	size := scaleOfTest()
 	s := newScaled(t, size)
 	s.track()

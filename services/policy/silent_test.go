@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/agent"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
@@ -62,7 +63,7 @@ func (w *world) shown() map[string]int {
 // and no request is made. Then they are reassigned with a higher epoch. When the link returns, the node releases all of
 // them and starts a new incarnation.
 func TestNodeIsCutOff(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	const each, nodes = 9, 4
@@ -128,7 +129,7 @@ func TestNodeIsCutOff(t *testing.T) {
 // A node that answers nothing delays neither that another is found dead, nor what becomes of its
 // directories.
 func TestHungNodeDelaysNoOther(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	w := newWorld(t, "east")

@@ -10,7 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -113,7 +113,7 @@ func TestTreeIsFollowed(t *testing.T) {
 
 // A directory that cannot be followed, or a peer that does not reply, is logged once and reported on every request.
 func TestWhatATreeCannotFollowIsSaid(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	w, peer, logs := shelved(t)
 	call(w, api.DirectoryCreate, dir("vms", "/ours"))
@@ -147,7 +147,7 @@ func TestWhatATreeCannotFollowIsSaid(t *testing.T) {
 
 // While the log is full nothing new is followed, which is said once, and goes on when there is room.
 func TestTreeWaitsForRoom(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	w, peer, logs := shelved(t)
 	call(w, api.MirrorFollow, api.Track{DirectoryName: dir("vms", "/")})

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 	"tidemark/services/replayer/internal/mirror"
@@ -72,7 +73,7 @@ func (p *party) waitsFor() events.Position {
 // A follower of a follower goes on following it as long as there is nothing better, over a
 // fail-over to it too, and knows how far the primary is.
 func TestChainOfSites(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.SourceSearch = searchInterval })
 	c := newChain(t)
@@ -118,7 +119,7 @@ func TestChainOfSites(t *testing.T) {
 // A site whose journal is recreated by a resync reports that to its follower, whose resync then copies from it because
 // no primary is reachable.
 func TestResyncAlongAChain(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	sitetest.Eventually(t, "west is disconnected", func() bool {
@@ -141,7 +142,7 @@ func TestResyncAlongAChain(t *testing.T) {
 
 // Several peers follow one primary; one is added later, one is removed and not waited for.
 func TestPeersComeAndGo(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	befriend(t, c.east, c.north, c.east.at.Server.URL(), c.north.at.Server.URL()) // later
@@ -193,7 +194,7 @@ func TestSourceThatReleasesTheDirectory(t *testing.T) {
 // Sites that follow each other while the primary is gone come to no harm, and follow it
 // again when it is back.
 func TestFollowersOfEachOther(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.SourceSearch = searchInterval })
 	c := newChain(t)
@@ -228,7 +229,7 @@ func TestFollowersOfEachOther(t *testing.T) {
 // Two sites follow each other while no site is primary. A third one was primary meanwhile, too briefly for them to
 // notice. They receive its demotion too, without which neither can be promoted.
 func TestShortPrimary(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	toNorth := sitetest.NewLink(t, c.north.at.Server.URL())
@@ -259,7 +260,7 @@ func TestShortPrimary(t *testing.T) {
 // A site with less history is queried while the primary is unreachable, but not followed. So it does not retain its
 // journal for a client that continues elsewhere a moment later.
 func TestLaggingSiteIsNotMadeToWait(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	fromWest := sitetest.NewLink(t, c.north.at.Server.URL())
@@ -291,7 +292,7 @@ func TestLaggingSiteIsNotMadeToWait(t *testing.T) {
 // Claims that a site delays are in its journal and will arrive. Its follower has not diverged from it, and drops
 // nothing.
 func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	south := newParty(t, "south", "aabbccddeeff0011")

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 )
@@ -158,22 +159,22 @@ func (c *chaos) begin() {
 // A replica equals its primary after random writes, resizes, snapshots and metadata changes,
 // whether they come before, during or after the first sync.
 func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
 	c := newChaos(east, 1)
 	c.begin()
-	c.run(sitetest.Rounds(150))
+	c.run(tier.Rounds(150))
 	goneOn := make(chan struct{})
-	go func() { defer close(goneOn); c.run(sitetest.Rounds(150)) }()
+	go func() { defer close(goneOn); c.run(tier.Rounds(150)) }()
 	west.follow() // while east goes on
 	<-goneOn
 	west.sameAs(east)
-	c.run(sitetest.Rounds(200))
+	c.run(tier.Rounds(200))
 	west.restartFollower()
 	west.follow()
-	c.run(sitetest.Rounds(200))
+	c.run(tier.Rounds(200))
 	west.sameAs(east)
 	for kind, n := range c.done {
 		t.Logf("%s: %d", kind, n)
@@ -191,7 +192,7 @@ func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
 		}
 		east.sameAs(west)
 		c.party = west
-		c.run(sitetest.Rounds(100))
+		c.run(tier.Rounds(100))
 		east.sameAs(west)
 		east, west = west, east
 	}

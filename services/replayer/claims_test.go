@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -30,7 +31,7 @@ func (p *party) awaitClaim(owner *party) {
 // A forced promotion is undone before any write. The followers of the promoted site have its unused claims. They drop
 // them as it does, whether the primary has meanwhile written, been reopened, or done nothing.
 func TestClaimsAreGivenUpAlongAChain(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, meanwhile := range map[string]func(*chain){
 		"written": func(c *chain) { c.east.write("disk0", []byte("east"), 1<<20) },
@@ -58,7 +59,7 @@ func TestClaimsAreGivenUpAlongAChain(t *testing.T) {
 // West gives up its claims after north has compared the histories, and before north asks for the journal. That
 // journal does not continue north's copy, which is no split brain: north has only to compare again.
 func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for name, meanwhile := range map[string]func(*chain){
 		"written": func(c *chain) { c.east.write("disk0", []byte("east"), 1<<20) },
@@ -99,7 +100,7 @@ func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
 
 // Of two followers of one site, one was promoted. The other one meets the primary that was there all the while.
 func TestClaimsAreGivenUpByAnotherFollower(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	c.west.release()
@@ -117,7 +118,7 @@ func TestClaimsAreGivenUpByAnotherFollower(t *testing.T) {
 // While there is no primary, among copies that differ only by claims those with less history follow, and all end with
 // one history.
 func TestClaimsAreGivenUpWithoutAPrimary(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	c.north.release()
@@ -150,7 +151,7 @@ func TestClaimsAreGivenUpWithoutAPrimary(t *testing.T) {
 // A copy with entries that the primary lacks has diverged, even if the primary itself has only claimed tags: those
 // entries would be lost.
 func TestEntriesAreNeverGivenUpForClaims(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
 	c := newChain(t)

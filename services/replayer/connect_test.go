@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -19,7 +20,7 @@ import (
 // The owner is demoted while a first sync copies from it. The sync goes on from the demoted copy,
 // brings the demotion, and the new copy can be promoted in order.
 func TestDemotedDuringFirstSync(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
@@ -66,7 +67,7 @@ func TestOwnJournalMissing(t *testing.T) {
 
 // The copy is gone and the source still has the client's registration. The copy is synced again.
 func TestCopyIsGone(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, journalToo := range []bool{true, false} {
 		east, west := levelPair(t)
@@ -92,7 +93,7 @@ func TestCopyIsGone(t *testing.T) {
 // A source that does not answer as it should, refuses, or is not mirrored any more: the reason is
 // shown, it is asked again, and all goes on when it answers.
 func TestSourceRefuses(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	o, _, at, stop := levelWest(t, 4<<20, 0)
 	for _, refusal := range []error{
@@ -113,7 +114,7 @@ func TestSourceRefuses(t *testing.T) {
 // A source whose holder is asked while it hands the directory over, and refuses for that, is
 // followed on; one that goes on refusing is not.
 func TestSourceRefusesOnce(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
 	o := newOrigin(t)

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // damageMetadata overwrites most of the metadata of a closed copy.
@@ -46,7 +47,7 @@ func (p *party) refuses(resync uint64, keep bool, why string) {
 // A copy with damaged metadata is not opened, and its error names the command that repairs it. That command works.
 // Nothing is rebuilt automatically, not even for an earlier request.
 func TestResyncRepairsDamagedMetadata(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	for asked := range uint64(2) {

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -167,7 +168,7 @@ func TestDelayedFirstSync(t *testing.T) {
 // What is held back fills this site's journal: then receiving waits, nothing is lost and nothing
 // of it is cut, and it goes on when there is room.
 func TestDelayedFollowerWithAFullJournal(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := newPair(t)
 	west.stop()
@@ -196,7 +197,7 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 // A delay applies to its own site, not to that site's followers. They get its journal's messages at once, even if they
 // connect during the delay, and it causes them no lag.
 func TestDelayedSiteInAChain(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	c.west.configure(time.Hour)

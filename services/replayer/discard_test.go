@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -250,7 +251,7 @@ func (m *moved) refusedOpen() {
 // Killed at any step, the old copy is whole or is none; asked again it is gone, with all that was
 // left of it. The copy in use and the site's journal are untouched.
 func TestOldCopyIsDiscardedAcrossKills(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	m := newMoved(t)
 	m.goOn()

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -27,7 +28,7 @@ func (s *Service) is(t *testing.T, state follow.State, why string) func() bool {
 // A disconnected replica stops, refuses every start and does not resync by itself. It follows
 // again after a new sync.
 func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	o, s, at, stop := levelWest(t, 4<<20, 20)
 	kept := o.mark()
@@ -102,7 +103,7 @@ func disconnectedWest(t *testing.T) (east, west *party) {
 // A copy that was disconnected and has nothing of its own comes back by itself, if it is told to: also where it was
 // disconnected before that, and not while it is paused. Listeners are told of all of it.
 func TestDisconnectedCopyResyncsByItself(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
 	east, west := disconnectedWest(t)
@@ -168,7 +169,7 @@ func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
 
 // A first sync whose source waits for it no more starts over by itself.
 func TestDisconnectedFirstSyncStartsOverByItself(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	o := large(t)
 	at := interrupt(t, o)

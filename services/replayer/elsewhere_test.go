@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -13,7 +14,7 @@ import (
 // fit the site's journal any more: it is served until a new one has taken its place. Where no
 // other node had the directory, that is a loss, which only an operator gives up.
 func TestReplicaComesBackToANode(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	o := newOrigin(t)
 	o.create("disk0", 8<<20)
 	o.random(100)
@@ -82,7 +83,7 @@ func noted(t *testing.T, at *sitetest.Site, what events.Lifecycle) (n int) {
 // complete one of the site: the journal that it goes on from is left alone until the new copy
 // is complete too. So a site whose primary is lost in between has all that it had received.
 func TestCopyIsKeptWhileTheReplicaMoves(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Run("followed", func(t *testing.T) { keepCopyWhileMoving(t, true) })
 	t.Run("only copied", func(t *testing.T) { keepCopyWhileMoving(t, false) }) // its journal is empty
 }

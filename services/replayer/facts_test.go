@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/store"
 )
 
@@ -152,7 +153,7 @@ func compare(t *testing.T, what string, size uint64, want, got func([]byte, int6
 //
 // A first sync copies images and more than 20 snapshots after random writes, resizes and discards.
 func TestFirstSyncCopiesLayers(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

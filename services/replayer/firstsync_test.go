@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -145,7 +146,7 @@ func synced(t *testing.T, at *sitetest.Site) (begun int, bytes uint64) {
 
 // A first sync that was interrupted goes on where it was.
 func TestInterruptedFirstSyncGoesOn(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	o := large(t)
 	at := interrupt(t, o)
@@ -164,7 +165,7 @@ func TestInterruptedFirstSyncGoesOn(t *testing.T) {
 // A resync that is asked for during a first sync is none: what is there is gone on with. Only if
 // the source waits for it no more, so that it cannot be, it starts over.
 func TestResyncDuringFirstSync(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, disconnected := range []bool{false, true} {
 		o := large(t)
@@ -188,7 +189,7 @@ func TestResyncDuringFirstSync(t *testing.T) {
 
 // A first sync whose source has merged a layer meanwhile starts over, because the target of the merge is unknown.
 func TestInterruptedFirstSyncStartsOverWhenALayerIsGone(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	o := large(t)
 	at := interrupt(t, o)
@@ -298,7 +299,7 @@ func goesOn(t *testing.T, o *origin, at *sitetest.Site) {
 // A first sync whose source has merged a part of two layers meanwhile cannot tell what of
 // them it lacks, whichever of them it has: it starts over.
 func TestInterruptedFirstSyncWhileLayersAreMerged(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, have := range []store.LayerID{1, 2} {
 		t.Run(fmt.Sprintf("has layer %d", have), func(t *testing.T) {
@@ -316,7 +317,7 @@ func TestInterruptedFirstSyncWhileLayersAreMerged(t *testing.T) {
 // A source that was killed may have forgotten a merge that it had told a follower of: then
 // it has a layer that the follower does not wait for.
 func TestInterruptedFirstSyncWhenItsSourceHasForgottenAMerge(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	o := overlaid(t)
 	at := sitetest.Start(t, "west")

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
@@ -36,7 +37,7 @@ func (d *fullDisk) fs() vfs.FS {
 // A replica whose disk is full, although the space accounting did not expect it, names that disk at its site and at the
 // primary. It continues by itself when there is space.
 func TestReplicaOnAFullDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := newPair(t)
 	var disk fullDisk
@@ -116,7 +117,7 @@ func newPairOn(t *testing.T, disk bus.Space) (east, west *party) {
 
 // A first sync whose disk is full gives its turn back: at other nodes there may be room. It goes on by itself.
 func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	disk := &noneToFollow{none: diskspace.Data}
 	east, west := newPairOn(t, disk)
@@ -141,7 +142,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 // A copy that is prepared beside another one waits for room when it follows its source's journal,
 // though it does not store that: else it would fill the disk that this site's streams are on.
 func TestResyncOnAFullDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	disk := &noneToFollow{none: diskspace.Background}
 	east, west := newPairOn(t, disk)
@@ -177,7 +178,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 // As a rule a sync stops with less room left than one object needs. It must wait then, and not fetch the same
 // objects again and again.
 func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	disk := &noneToFollow{none: diskspace.Background}
 	east, west := newPairOn(t, disk)
@@ -200,7 +201,7 @@ func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
 // A first sync that does not fit retains its copy while that does no harm. It drops the copy for writers, and does not
 // restart before there is space for it.
 func TestFirstSyncGivesWayToWriters(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Crowded = time.Millisecond })
 	disk := &noneToFollow{none: diskspace.Data}

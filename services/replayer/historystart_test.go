@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -28,7 +29,7 @@ func (p *party) awaitPresent() (now api.ResolvedPoint) {
 
 // Over a slow link, the restore point that follows the copying arrives before the new copy has a journal.
 func TestHistoryBeginsAgainAfterEachResync(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := written(t)
 	link := sitetest.NewLink(t, east.at.Server.URL())
@@ -49,7 +50,7 @@ func TestHistoryBeginsAgainAfterEachResync(t *testing.T) {
 
 // Each replica's history begins at another restore point, and the primary knows only the first replica.
 func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for name, replicas := range map[string]int{"direct": 1, "chain": 2} {
 		t.Run(name, func(t *testing.T) {

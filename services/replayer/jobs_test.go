@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -187,7 +188,7 @@ func TestCancelledResyncLeavesTheOldCopyForGood(t *testing.T) {
 }
 
 func TestCancelledResyncDoesNotComeBackByItself(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := disconnectedWest(t)
 	east.overwrite(2)

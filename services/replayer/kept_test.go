@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
@@ -17,7 +18,7 @@ import (
 
 // What a resync has kept stays at its node when the directory moves to another.
 func TestStandbyReportsWhatAResyncHasKept(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	n1, n2, _ := lostWrite(t, inOrder)
 	n2.seat(events.Master)
@@ -48,7 +49,7 @@ func TestStandbyReportsWhatAResyncHasKept(t *testing.T) {
 }
 
 func TestReplicaShowsItsSilentFollower(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 500 * time.Millisecond })
 	c := newChain(t)

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -90,7 +91,7 @@ func (l *linked) mustResume(t *testing.T, heal func()) {
 //
 // Replay resumes soon after the link returns and ends equal. What was applied is not sent again.
 func TestReplayGoesOnSoonAfterTheLinkIsBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name  string
@@ -173,14 +174,14 @@ func (o *origin) recreateJournal() {
 
 // A link that fails repeatedly leaks no waiting goroutine.
 func TestReplayGoesOnAfterALinkThatFlaps(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	l := newLinked(t)
 	l.west.follow()
 	l.west.sameAs(l.east)
 	l.keepWriting(t)
 	random := rand.New(rand.NewPCG(3, 9))
-	for i := range sitetest.Rounds(20) {
+	for i := range tier.Rounds(20) {
 		fail := l.link.Cut
 		if i%3 == 0 {
 			fail = l.link.BlackHole
@@ -200,7 +201,7 @@ func TestReplayGoesOnAfterALinkThatFlaps(t *testing.T) {
 // A slow link is none that is dead: a first sync and a backlog over it take their time, and
 // the heads come meanwhile.
 func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	l := newLinked(t)
@@ -261,7 +262,7 @@ func gatherTurns(t *testing.T, p *party) func(events.Lifecycle) int {
 // A link that is dead is an alarm although nothing is written; when it is back the alarm is taken
 // back. The copy keeps what it has meanwhile.
 func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 2 * time.Second })
 	l := newLinked(t)
@@ -304,7 +305,7 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 // A write that is long on its way over a slow link is no standstill, although none of its messages is applied before
 // the last has arrived. Status says how fast the copy catches up, and for how long.
 func TestSlowLinkIsNoStandstill(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := newPair(t)
@@ -346,7 +347,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 
 // What comes is no progress of a copy that applies nothing of what it has.
 func TestStandstillWhileMoreComes(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 2 * time.Second })
 	east, west := levelPair(t)

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -55,7 +56,7 @@ func (p *party) loseTail() {
 // replica that is level with what is left may not go on, and a resync takes nothing by its
 // version from a copy that is older than that, in either direction.
 func TestLostTailIsNotFollowedByVersion(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	west.release()

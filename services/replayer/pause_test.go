@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -107,7 +108,7 @@ func TestPausedCopyAppliesNothingThatBecomesDue(t *testing.T) {
 
 // A first sync that is under way stands still, too, and goes on where it was.
 func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 32 << 20
 	east, west := newPair(t)

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
 	"tidemark/services/replayer/internal/follow"
@@ -63,7 +64,7 @@ func (p *party) quarantined() []string {
 // A write that a replica's disk can never store quarantines one image. The image shows its previous content, the others
 // continue, the copy is not reported intact, and a resync restores the image once the disk can store it.
 func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := newPair(t)
 	bad := &badFile{file: "1.img"}

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/replayer/internal/follow"
@@ -60,7 +61,7 @@ func (l *linked) mustHold(t *testing.T, during time.Duration, perSecond, ahead f
 // A limit that is changed live holds within a second, for objects and for the journal, whose
 // backlog grows meanwhile.
 func TestRateFollowsItsSetting(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 48 << 20
 	l := newLinked(t)

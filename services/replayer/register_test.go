@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
@@ -127,7 +128,7 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 
 // When many directories leave, a departure waits in the link's request queue for longer than one request's timeout.
 func TestDepartureWaitsForItsTurn(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
 	link := s.followers.Get(westID).Selector.Last().Link

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/applier"
 )
@@ -20,7 +21,7 @@ const releaseMax = 2 * time.Second
 //
 // A release ends a first sync at once, while it starts and while it copies objects.
 func TestFirstSyncIsReleasedAtOnce(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	l := newLinked(t)
 	must(l.east, api.ImageCreate, api.ImageCreateRequest{Image: "large", Size: 16 << 20, ObjectSize: 1 << 20})

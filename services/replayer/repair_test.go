@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
@@ -338,7 +339,7 @@ func TestReadFailsAtOnceWithoutACopyToAsk(t *testing.T) {
 }
 
 func TestDiskThatRefusesRepairsIsFailing(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	var refusing atomic.Bool
 	n1 := newParty(t, "east", eastID)

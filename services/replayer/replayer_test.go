@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -316,7 +317,7 @@ func TestExportsOfAFollowerRefuseWrites(t *testing.T) {
 // A source that does not want this site as a follower any more is not followed, and
 // nothing that is already here is lost by that.
 func TestFollowerStopsWhenItsSourceSaysSo(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 0)
 	before := o.mark()

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -92,7 +93,7 @@ func TestCopyWithoutTheRestorePointIsPromotedByForce(t *testing.T) {
 }
 
 func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const differs = jobImageSize / 2
 	east, west, want, _ := restoredWithoutThePoint(t, events.DirectoryConfigured{Delay: time.Hour})

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
@@ -159,7 +160,7 @@ func splitBrain(t testing.TB, images int, size uint64) (east, west *party, rng *
 // After a split brain the side that is told to gives up what it has, and only what differs
 // travels.
 func TestResyncAfterSplitBrain(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const size = 64 << 20
 	east, west, rng := splitBrain(t, 1, size)

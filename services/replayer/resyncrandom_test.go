@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -74,9 +75,9 @@ func (p *party) random(rng *rand.Rand, image string) {
 // Whatever two sites do after they diverged, while both reclaim space, the one that resyncs ends with every image and
 // snapshot of the other. Then the other one resyncs.
 func TestResyncOfRandomHistories(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
-	for seed := range sitetest.Rounds(uint64(4)) {
+	for seed := range tier.Rounds(uint64(4)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 77))
@@ -165,7 +166,7 @@ func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
 // A source that goes away in the middle of a resync, and comes back, finds the resync where
 // it was.
 func TestSourceIsStartedAgainDuringAResync(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 16 << 20
 	east, west, rng := splitBrain(t, 1, size)

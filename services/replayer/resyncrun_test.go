@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -100,7 +101,7 @@ func TestResyncOfNothing(t *testing.T) {
 
 // A resync that runs while writes go on ends at the live head.
 func TestResyncWhileWritesGoOn(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 16 << 20
 	east, west, rng := splitBrain(t, 2, size)
@@ -135,7 +136,7 @@ func TestResyncWhileWritesGoOn(t *testing.T) {
 // Both sides have changed their images since they diverged. The side that resyncs shows exactly the other's images,
 // although their numbers and names meant other images there.
 func TestResyncAfterBothSidesChangedEverything(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 8 << 20
 	east, west, rng := splitBrain(t, 5, size)
@@ -172,7 +173,7 @@ func TestResyncAfterBothSidesChangedEverything(t *testing.T) {
 // The copy that is to be given up can be promoted by force as long as it is there; what was
 // prepared is void then.
 func TestOldCopyIsPromotedWhileAResyncRuns(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 16 << 20
 	east, west, rng := splitBrain(t, 1, size)
@@ -207,7 +208,7 @@ func TestOldCopyIsPromotedWhileAResyncRuns(t *testing.T) {
 // A second request while the first is carried out is carried out with it; a removal ends
 // both and leaves nothing.
 func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 16 << 20
 	east, west, rng := splitBrain(t, 1, size)
@@ -239,7 +240,7 @@ func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
 // A resync that is killed goes on: the disk takes nothing any more at some operation, and the next
 // process finds what was durable.
 func TestResyncIsKilledAnywhere(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 8 << 20
 	east, west, rng := splitBrain(t, 2, size)
@@ -249,7 +250,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 	west.release()
 	killed := errors.New("the process is dead")
 	stride := uint64(3)
-	if !sitetest.AllRounds {
+	if !tier.AllRounds {
 		stride = 20
 	}
 	for request := uint64(1); ; request++ {
@@ -314,7 +315,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 // A replica that the owner's journal waits for no more is brought back by a resync, which takes
 // what is the same from the copy here.
 func TestResyncOfADisconnectedReplica(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 8 << 20
 	east, west := newPair(t)
@@ -349,7 +350,7 @@ func TestResyncOfADisconnectedReplica(t *testing.T) {
 // A copy whose journal lost what it had acknowledged cannot be opened; a resync replaces it
 // all the same, but does not pretend to keep it.
 func TestResyncOfACopyThatFailed(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	const size = 4 << 20
 	east, west := newPair(t)

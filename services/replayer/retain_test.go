@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -140,7 +141,7 @@ func (r *retainRig) clone(vault uint32, at events.Position) *store.Store {
 }
 
 func TestVaultCatchesUpWhenItIsListed(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	r := newRetainRig(t)
 	r.retain(24 * time.Hour)
 	r.awaitRetention("it has a vault", healthy)
@@ -153,7 +154,7 @@ func TestVaultCatchesUpWhenItIsListed(t *testing.T) {
 }
 
 func TestVaultOnAFullDisk(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	r := newRetainRig(t)
 	r.retain(24 * time.Hour)
 	r.awaitRetention("it has a vault", healthy)
@@ -176,7 +177,7 @@ func TestVaultOnAFullDisk(t *testing.T) {
 }
 
 func TestNewVaultThatOutgrowsTheDiskStopsNoReplication(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	r := newRetainRig(t)
 	copying, proceed := make(chan struct{}), make(chan struct{})
 	pause := sync.OnceFunc(func() { close(copying); <-proceed })
@@ -196,7 +197,7 @@ func TestNewVaultThatOutgrowsTheDiskStopsNoReplication(t *testing.T) {
 }
 
 func TestNewVaultSparesAFolderThatHasAppeared(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	r := newRetainRig(t)
 	layer := filepath.Join(r.folder(1), "layers", "1.img")
 	if err := errors.Join(os.MkdirAll(filepath.Dir(layer), 0o700), os.WriteFile(layer, []byte("its metadata are not back yet"), 0o600)); err != nil {
@@ -214,7 +215,7 @@ func TestNewVaultSparesAFolderThatHasAppeared(t *testing.T) {
 }
 
 func TestVaultThatKeepsFailingIsReplaced(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	r := newRetainRig(t)
 	r.retain(time.Hour)
 	r.awaitRetention("it has a vault", healthy)
@@ -228,7 +229,7 @@ func TestVaultThatKeepsFailingIsReplaced(t *testing.T) {
 }
 
 func TestNewVaultGetsNoBadBlockThatCanBeRepaired(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	r := newRetainRig(t)
 	r.spoilSecondBlock(".img")
 	r.retain(time.Hour)

@@ -12,12 +12,13 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 // A removal asks for this report, and must not take a folder that cannot be read for an empty one.
 func TestSoftLogsThatCannotBeListedAreUnknownUntilTheyCan(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.ReopenBackoff = 50 * time.Millisecond })
 	at := sitetest.Start(t, "east")

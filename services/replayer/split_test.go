@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -68,7 +69,7 @@ func demandSplit(t *testing.T, s *api.Split, common events.Position, ours, their
 // Both sides wrote after a forced promotion. Both show the position where they diverged and what each has written
 // since, the demoted one follows nothing, and the event is published once.
 func TestBothSidesWritten(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	common, before := west.status().Applied.Position, west.status().Applied.Entries
@@ -124,7 +125,7 @@ func TestBothSidesWritten(t *testing.T) {
 // A primary returns after another site was promoted by force, and has no write that the other did not see. Both are
 // primary and show it. After a demotion the old one follows, and drops its own claims.
 func TestPromotedOverWithoutLoss(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	west.release()
@@ -224,7 +225,7 @@ func TestTwentyRounds(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	primary, replica := east, west
-	for round := range sitetest.Rounds(20) {
+	for round := range tier.Rounds(20) {
 		if round%2 == 0 {
 			primary.write("disk0", fmt.Appendf(nil, "round %d", round), uint64(round)<<12)
 		}

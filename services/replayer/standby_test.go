@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -292,7 +293,7 @@ func TestBusyCopyNeedsNoConsumer(t *testing.T) {
 }
 
 func TestCopiesTakeOverOnAReplicatedJournal(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	nodes := sitetest.StartCluster(t, "east", 3)
 	takeTurns(t, nodeAt(t, nodes[0], eastID), nodeAt(t, nodes[1], eastID), nodeAt(t, nodes[2], eastID))
@@ -336,7 +337,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 }
 
 func TestFaultyCopyIsRepaired(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	sitetest.OnDisk(t) // in memory the rebuild can meet the fault too, and the next one waits for a minute
 	t.Parallel()
 	var failure atomic.Pointer[syscall.Errno]
@@ -483,7 +484,7 @@ func TestLateExportOfALaggingCopyIsRefused(t *testing.T) {
 }
 
 func TestCopiesAtASiteThatMirrors(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	_, rng := ownerWithImage(t, east)
@@ -589,7 +590,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 }
 
 func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	const limit = 128 << 20

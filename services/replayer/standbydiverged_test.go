@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
@@ -114,7 +115,7 @@ func (p *party) awaitKept(owner *party) string {
 }
 
 func TestDivergedCopyIsKept(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	n1, n2, lost := lostWrite(t, inOrder)
 	n2.seat(events.Master)
@@ -159,7 +160,7 @@ func (h heldMessages) Read(_ string, from uint64, f func(uint64, []byte) error) 
 
 // A killed copy shows only its last checkpoint, and the site's journal has lost what followed.
 func TestKilledDivergedCopyIsKept(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, salvaged := range map[string]bool{"with its journal": true, "without": false} {
 		t.Run(name, func(t *testing.T) {
@@ -194,7 +195,7 @@ func TestKilledDivergedCopyIsKept(t *testing.T) {
 
 // A copy that was away for long is given up without having been opened.
 func TestDivergedCopyOutlivesItsSeat(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n1, n2, lost := lostWrite(t, inOrder)
 	n2.unseat(true)
@@ -208,7 +209,7 @@ func TestDivergedCopyOutlivesItsSeat(t *testing.T) {
 }
 
 func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n1, n2, _ := lostWrite(t, inOrder)
 	var writes atomic.Int32
@@ -228,7 +229,7 @@ func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
 
 // A replica comes back to a node whose old copy has writes that the primary has lost since.
 func TestOutdatedReplicaKeepsWhatOnlyItHas(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	east.handOver()

@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/services/replayer/internal/mirror"
 )
 
@@ -186,7 +187,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 
 // An owner that was taken for dead gets the seat of a copy while it still closes the same files.
 func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	var refusals atomic.Int64
 	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
@@ -213,7 +214,7 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 
 // The journal may be trimmed past such a copy, so it could not take over.
 func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	n1, n2, repair := hangingCopy(t, vfstest.OpSync)
 	sitetest.Eventually(t, "the copy has it all", func() bool { return n2.seatStatus().Safe.Same(n1.status().Position) })

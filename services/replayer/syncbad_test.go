@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/replayer/internal/follow"
@@ -50,7 +51,7 @@ func demandArrivedGood(t *testing.T, own *follow.Copy, content []byte) {
 }
 
 func TestFirstSyncCarriesABadBlockAlong(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	content := east.withThreeBlocks()
@@ -104,7 +105,7 @@ func TestResyncReusesNoBadBlock(t *testing.T) {
 
 // The standby is closed while it is rebuilt, so the owner cannot repair its block from there beforehand.
 func TestRebuildKeepsTheOnlyGoodBlock(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	for what, c := range map[string]struct {
 		spoiled string

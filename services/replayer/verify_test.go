@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/replayer/internal/follow"
@@ -79,7 +80,7 @@ func (p *party) replaying() {
 //
 // Verify during writes compares at one sequence and reports zero false mismatches.
 func TestVerifyUnderWritesFindsNothing(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")
@@ -90,7 +91,7 @@ func TestVerifyUnderWritesFindsNothing(t *testing.T) {
 	west.replaying()
 	stop := meanwhile(t, func(int) { c.run(1) })
 	before := events.Position(0)
-	for range sitetest.Rounds(25) {
+	for range tier.Rounds(25) {
 		v := west.sound(nil)
 		if v.Position < before {
 			t.Errorf("compared at %v after %v", v.Position, before)
@@ -118,7 +119,7 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 			east.write("disk0", bytes.Repeat([]byte{byte(i + 1)}, 64<<10), object<<20+uint64(i%8)<<16)
 		}
 	})
-	for range sitetest.Rounds(10) {
+	for range tier.Rounds(10) {
 		if v := west.sound(nil); v.Objects > 4 {
 			t.Errorf("%d objects of 4 were compared", v.Objects)
 		}
@@ -183,7 +184,7 @@ func damaged(t *testing.T) (east, west *party) {
 }
 
 func TestVerifyFindsAndRepairs(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := damaged(t)
 	stop := meanwhile(t, func(i int) { east.write("busy", bytes.Repeat([]byte{byte(i)}, 4096), uint64(i%2048)<<12) })
@@ -316,7 +317,7 @@ func once(f func()) func(rpc.Progress) {
 }
 
 func TestVerifyAcrossInterruptions(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	east, west := damaged(t)
 	stop := meanwhile(t, func(i int) {
 		if east.owns.Load() && i%8 == 0 {
@@ -393,7 +394,7 @@ func TestVerifyRefused(t *testing.T) {
 
 // The link to the source fails in the middle of it, and comes back.
 func TestVerifyOverALinkThatFails(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, fail := range map[string]func(*sitetest.Link){"cut": (*sitetest.Link).Cut, "black hole": (*sitetest.Link).BlackHole} {
 		t.Run(name, func(t *testing.T) {

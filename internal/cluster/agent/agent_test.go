@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestAnswers(t *testing.T) {
@@ -235,7 +236,7 @@ func (c closing) AwaitClosed() {
 // A service that is closing its directories has not left: it sends heartbeats until that is done, so it is not fenced
 // meanwhile.
 func TestLeavesWhenAllIsClosed(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	c := closing{&holder{}, make(chan struct{}), make(chan struct{})}
 	f := start(t, c)

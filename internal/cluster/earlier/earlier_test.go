@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/cluster/earlier"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -66,7 +67,7 @@ func TestTheGateOfAnEarlierReleaseIsFound(t *testing.T) {
 }
 
 func TestAllServersOfAClusterAreAsked(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	nodes := sitetest.StartCluster(t, "east", 3)
 	connect(t, nodes[1], "tidemark b", api.SiteInfo.Subject())
 	connect(t, nodes[2], "tidemark c", api.WebhookList.Subject())

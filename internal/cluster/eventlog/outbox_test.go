@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -130,7 +131,7 @@ func TestAFailureThatStaysIsNotedSeldom(t *testing.T) {
 // TestOutboxOutlastsTheLog: events that cannot be stored now are stored later, in order, and block no caller. An
 // exiting process does not wait forever.
 func TestOutboxOutlastsTheLog(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	s := sitetest.Start(t, "east")
 	if err := s.Bus.RemoveLog(t.Context(), events.StreamLifecycle); err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 )
@@ -189,7 +189,7 @@ func TestEachSeatIsRestored(t *testing.T) {
 
 // NATS answers "no such message" also when it cannot open the message's block.
 func TestBlockThatCannotBeOpenedIsNoDamage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	cfg := natsd.Config{Name: "test", Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
 	if err := withPrivateServer(cfg, func(b *bus.Bus) error {

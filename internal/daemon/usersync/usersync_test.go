@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/daemon/usersync"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // door records the admitted users.
@@ -56,7 +57,7 @@ func draw(t *testing.T) string {
 // TestKeep lets guests in as the log says, in a running site: what expires goes by itself, and
 // a peer that shows the key of an operator becomes none.
 func TestKeep(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	at := sitetest.Start(t, "east")
 	say := func(f events.Fact) {
 		t.Helper()

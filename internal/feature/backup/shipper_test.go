@@ -13,7 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/feature/backup/choice"
 	"tidemark/internal/feature/backup/repo"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/job"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -78,7 +78,7 @@ func (s *shippingSite) randomMishap() *shippingSite {
 }
 
 func TestEveryMomentEqualsTheModel(t *testing.T) {
-	for seed := range sitetest.Rounds(uint64(4)) {
+	for seed := range tier.Rounds(uint64(4)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newShipping(t, seed, repo.ChunkBytesMin<<(seed%4), 2*time.Minute).newSite()

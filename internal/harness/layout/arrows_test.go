@@ -10,11 +10,11 @@ import (
 
 	"golang.org/x/tools/go/packages"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestArrowsBetweenFilesPointDown(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	for _, p := range sources(t) {
 		if rows := fileTable(p); len(rows) > 0 {
 			for _, wrong := range wrongArrows(p, rows) {

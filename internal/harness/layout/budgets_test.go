@@ -9,14 +9,14 @@ import (
 
 	"golang.org/x/tools/go/packages"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // budget is the most that is allowed; see the package comment.
 type budget struct{ fileLines, functionLines int }
 
 func TestBudgets(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	for _, p := range sources(t) {
 		for _, over := range (budget{fileLines: 900, functionLines: 70}).exceeded(p) {
 			t.Errorf("%s: %s", p.PkgPath, over)

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const (
@@ -28,7 +30,7 @@ func OnDisk(t testing.TB) { choose(t, onDisk{}) }
 // its time in fsync. It is on a disk after [OnDisk], in the long run, in measurements, and if memory is short.
 func Folder(t testing.TB) string {
 	t.Helper()
-	if slices.Contains(choicesOf(t), any(onDisk{})) || LongRun || measures(t) || !memoryHasSpace() {
+	if slices.Contains(choicesOf(t), any(onDisk{})) || tier.LongRun || measures(t) || !memoryHasSpace() {
 		return t.TempDir()
 	}
 	return MemoryFolder(t)

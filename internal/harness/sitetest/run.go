@@ -10,37 +10,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
-
-func inCI() bool { return os.Getenv("CI") != "" }
-
-// Long skips a slow test unless the tests are built with -tags long.
-func Long(t testing.TB) {
-	t.Helper()
-	if !LongRun {
-		t.Skip("slow test: run it with go test -tags long")
-	}
-}
-
-// MediumRun reports whether the medium tests run: in CI, and with -tags long.
-func MediumRun() bool { return inCI() || LongRun }
-
-// Medium skips a test that every change must pass, but that takes too long for the run between two edits.
-func Medium(t testing.TB) {
-	t.Helper()
-	if !MediumRun() {
-		t.Skip("medium test: run it with CI=1 or -tags long")
-	}
-}
-
-// Missing skips a test for a tool that this machine lacks. In CI it fails the test: a skip would go unnoticed there.
-func Missing(t testing.TB, what string) {
-	t.Helper()
-	if inCI() {
-		t.Fatal(what)
-	}
-	t.Skip("SKIPPED: " + what)
-}
 
 const (
 	// WaitTimeout is the timeout for something that must happen. It expires only if there is a defect, so it is long enough
@@ -52,21 +24,7 @@ const (
 	RaceVariable = "GORACE"
 	// busyFactor multiplies the time limits unless measurements are requested.
 	busyFactor = 10
-	// AllRounds reports whether random tests take all of their rounds: in the long run, but
-	// not under the race detector, which makes each round several times slower.
-	AllRounds = LongRun && !RaceDetector
-	// roundsDivisor divides the number of rounds otherwise.
-	roundsDivisor = 8
 )
-
-// Rounds returns how many of n rounds a random test should run: all of them if [AllRounds] is true, and an eighth
-// otherwise.
-func Rounds[N ~int | ~uint64](n N) N {
-	if AllRounds {
-		return n
-	}
-	return (n + roundsDivisor - 1) / roundsDivisor
-}
 
 // SetParallelism runs that many parallel tests for each processor, unless -parallel is set: tests of sites wait for links,
 // disks and retries far more than they compute. Under the race detector, where they compute more, it runs half as many.
@@ -77,7 +35,7 @@ func SetParallelism(perProcessor int) error {
 	if parallel.Value.String() != parallel.DefValue {
 		return nil
 	}
-	if RaceDetector {
+	if tier.RaceDetector {
 		perProcessor = (perProcessor + 1) / 2
 	}
 	return parallel.Value.Set(strconv.Itoa(perProcessor * runtime.GOMAXPROCS(0)))
@@ -86,7 +44,7 @@ func SetParallelism(perProcessor int) error {
 // DisableRaceExitDelay makes the programs that tests start exit as soon as they are done. Under the race detector each would first
 // sleep for a second, to catch goroutines that still run. TestMain calls it.
 func DisableRaceExitDelay() error {
-	if !RaceDetector {
+	if !tier.RaceDetector {
 		return nil
 	}
 	return os.Setenv(RaceVariable, os.Getenv(RaceVariable)+" atexit_sleep_ms=0")
@@ -117,7 +75,7 @@ func Within(t testing.TB, what string, took, limit time.Duration) {
 func Build(target string, tags ...string) error {
 	const keepSymbols = "-ldflags=-s=false" // a test that steps a node's clock looks them up
 	args := []string{"run", "-exec=cp", keepSymbols, "-tags=" + strings.Join(tags, ",")}
-	if RaceDetector {
+	if tier.RaceDetector {
 		args = append(args, "-race")
 	}
 	if out, err := exec.Command("go", append(args, "tidemark/cmd/tidemark", target)...).CombinedOutput(); err != nil {

@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
@@ -347,7 +348,7 @@ func TestIOErrorsCountWithoutARepair(t *testing.T) {
 }
 
 func TestAHungDiskBlocksNoDescription(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	hung, resume := make(chan struct{}, 1), make(chan struct{})
 	ours, theirs, broken := faultyPair(t, vfstest.OpWrite, func() error { wait.Wake(hung); <-resume; return nil })
 	theirs.standBy("a", func() error { return errors.New("it sends nothing") })

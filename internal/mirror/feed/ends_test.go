@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -153,7 +154,7 @@ func TestSilentSource(t *testing.T) {
 
 // A journal that is opened just when its closed predecessor expires must be a new one: the old one cannot be followed.
 func TestExpiringJournalIsNotReopened(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	j := newSource(t).journal("expiring").Journal
 	j.server.mu.Lock() // as Open does

@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
@@ -233,7 +234,7 @@ func (j *journal) demandOne(f *Feed, i int) {
 // TestSlowDirectoryHoldsNoOther: one feed is not read, and many others continue over the same connection. Then it is
 // read, and is complete.
 func TestSlowDirectoryHoldsNoOther(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := newSource(t)
 	c := client(t, s.site.Server.URL(), NewWindow())
@@ -264,7 +265,7 @@ func TestSlowDirectoryHoldsNoOther(t *testing.T) {
 // TestFeedFullBeforeItsAnswer: the buffer is full before the feed's source is known. The pause is sent then, and
 // nothing more arrives until messages are consumed.
 func TestFeedFullBeforeItsAnswer(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := newSource(t)
 	c := client(t, s.site.Server.URL(), NewWindow())
@@ -351,7 +352,7 @@ func TestFeedRelations(t *testing.T) {
 
 // TestLinkBecomesSlow: over a link that was fast, one frame can take long.
 func TestLinkBecomesSlow(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := newSource(t)
 	line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Speed{Rate: 50 * faultlink.Mbit})

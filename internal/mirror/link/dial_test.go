@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd"
 )
 
 // A refusal takes longer than dialInterval, so some attempt is always under way. Waiting for them all would hide the
 // cause, and keep a replica from a peer's new address for dialTimeout.
 func TestDialEndsWhenEveryNodeHasRefused(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	log := slog.New(slog.DiscardHandler)
 	server, err := natsd.Start(t.Context(), natsd.Config{Name: "east", Dir: t.TempDir(), Listen: "127.0.0.1:0", Sync: natsd.SyncNever, Auth: true, Log: log})
 	if err != nil {

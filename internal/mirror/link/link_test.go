@@ -12,13 +12,14 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/peers"
 )
 
 // TestLinkWithoutWaiters: a link that is established only after all its callers have given up is not kept.
 func TestLinkWithoutWaiters(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	site := sitetest.Start(t, "east")
 	line, err := faultlink.Listen(strings.TrimPrefix(site.Server.URL(), "nats://"), faultlink.Speed{RoundTrip: 200 * time.Millisecond})

@@ -13,6 +13,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -45,7 +46,7 @@ func TestCallerDistinguishesConnections(t *testing.T) {
 // TestLong: a caller that requests progress receives it for longer than its silence timeout. Other callers get only the
 // answer.
 func TestLong(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	nc := conn(t)
 	var asked atomic.Int64
@@ -136,7 +137,7 @@ func TestAnswersInParts(t *testing.T) {
 // TestHungMember: of two members one hangs. Every request is answered by the other, and what
 // the one gets when it is back is not carried out again.
 func TestHungMember(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	site := sitetest.Start(t, "east")
 	link := sitetest.NewLink(t, site.Server.URL())

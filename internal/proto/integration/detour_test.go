@@ -11,13 +11,14 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/detour"
 	"tidemark/internal/proto/rpc"
 )
 
 // A client that was given one address goes on through the others once that server is cut off, and has withdrawn them.
 func TestDetoursAroundAnIsolatedServer(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	sites, routes := sitetest.StartClusterWithRoutes(t, "east", 3)
 	var good atomic.Value // the one server that passes the probe
 	good.Store("n1")

@@ -16,6 +16,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -297,7 +298,7 @@ func TestShared(t *testing.T) {
 // TestServingRestarts: requests that arrive while their server stops and restarts are answered, rejected as not ready
 // at once, or find no responder. None stays unanswered, including those that must be taken first.
 func TestServingRestarts(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, call := range map[string]func(context.Context, *nats.Conn, string, any) (answer, error){
 		"asked": callPlain[answer], "taken": callTaken[answer],
@@ -336,7 +337,7 @@ func restart(t *testing.T, call func(context.Context, *nats.Conn, string, any) (
 			}
 		})
 	}
-	for range sitetest.Rounds(200) {
+	for range tier.Rounds(200) {
 		stop := serve(t, nc, rpc.On("test.work", func(context.Context, question) (answer, error) { return answer{"done"}, nil }))
 		seen := counts[0].Load()
 		sitetest.Eventually(t, "it is served", func() bool { return counts[0].Load() > seen })

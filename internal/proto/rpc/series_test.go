@@ -12,6 +12,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -19,7 +20,7 @@ import (
 // A receiver decides when each message after the first is sent, and one that stops taking
 // them ends the sending.
 func TestSeriesIsSentAsItIsAskedFor(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	var sent atomic.Int64

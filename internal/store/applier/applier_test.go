@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/store"
 )
 
@@ -136,7 +137,7 @@ func TestUnflushed(t *testing.T) {
 
 // TestFailures: a failed step ends the applier with its error, which every present and future waiter gets.
 func TestFailures(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	broken := errors.New("broken disk")
 	cases := []struct {

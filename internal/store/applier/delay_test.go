@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // setting is a delay that tests change.
@@ -123,7 +124,7 @@ func TestHeldBackByTheClockOfTheSource(t *testing.T) {
 }
 
 func TestHeldBackTakesNoMemory(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	r := newRig(t)
 	s := delayed(time.Hour)
 	r.start(s)

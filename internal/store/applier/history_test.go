@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -31,7 +32,7 @@ type historyRig struct {
 
 func newHistoryRig(t *testing.T) *historyRig {
 	t.Helper()
-	if sitetest.RaceDetector {
+	if tier.RaceDetector {
 		t.Skip("one goroutine reads hundreds of MiB: the race detector has nothing to see, and takes half a minute")
 	}
 	r := &historyRig{rig: newRig(t), from: 1, needed: Everything, marks: map[uint64]events.Mark{}}
@@ -101,7 +102,7 @@ func (r *historyRig) demand(what string, least, most uint64) {
 }
 
 func TestHistoryHasRoomOfItsOwn(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	r := newHistoryRig(t)
 	r.write(96) // more than its limit and the first grant
@@ -174,7 +175,7 @@ func TestHistoryGivesWayOnAFullDisk(t *testing.T) {
 }
 
 func TestIdleTailNoticesThatLessIsKept(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	var from atomic.Uint64

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -160,7 +161,7 @@ func TestTrimIsCutShort(t *testing.T) {
 // TestRegistrationAgainstTrim: while the log is trimmed repeatedly, a follower that is admitted at the commit position
 // finds the following messages in the log, until it releases its pin.
 func TestRegistrationAgainstTrim(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	r := newRig(t)
 	positions := said()

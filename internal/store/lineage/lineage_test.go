@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // In random trees of histories (claims, demotions, orderly and forced promotions, forks at any
@@ -41,7 +41,7 @@ func (w *world) failOver(from, to int) {
 // Twenty rounds of fail-over and fail-back, with writes and without, are no split brain at any
 // moment, wherever the follower stands.
 func TestTwentyRoundsAreNoSplitBrain(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	for _, writes := range []int{0, 3} {
 		for seed := range seeded.Each(t, 50) {
 			w := newWorld(seed, 2)

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -70,7 +71,7 @@ func lead(t *testing.T, s *sitetest.Site, streams ...string) {
 
 // TestClusterConforms: a cluster keeps the promises of a single server.
 func TestClusterConforms(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	conform(t, sites[1].Bus)
@@ -244,7 +245,7 @@ func (tr *traffic) goesOn(t *testing.T, when string) {
 
 // TestLeaderIsCutOff: nothing is lost or doubled at the majority, and nothing old is believed at the one that is alone.
 func TestLeaderIsCutOff(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sites, routes := sitetest.StartClusterWithRoutes(t, "east", 3)
 	alone, other := sites[0], sites[1]
@@ -321,7 +322,7 @@ func believesNothing(t *testing.T, b *bus.Bus, l *bus.Log, subject string, end u
 
 // TestClusterLosesAServer: a client of the server that ends goes on at another, and so does a durable place.
 func TestClusterLosesAServer(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	sites := sitetest.StartCluster(t, "east", 3)
 	urls := []string{sites[0].Node.URL, sites[1].Node.URL, sites[2].Node.URL}
@@ -377,7 +378,7 @@ func twoOutsideServers(t *testing.T) (url string) {
 
 // A site of one replica in an outside cluster needs nothing that a replicated one does, and is not taken for one.
 func TestOutsideCluster(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	url := twoOutsideServers(t)
 	var denied atomic.Bool

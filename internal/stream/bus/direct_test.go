@@ -11,7 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd"
 )
@@ -99,7 +99,7 @@ func wiredLog(t *testing.T) (*wire, *bus.Log, string) {
 // TestOwnConnectionFails: whatever becomes of a log's own connection, a message is stored
 // once, and the log goes on.
 func TestOwnConnectionFails(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	for name, fault := range map[string]func(*wire) *atomic.Bool{
 		"nothing is sent":      func(w *wire) *atomic.Bool { return &w.loseWrites },
@@ -157,7 +157,7 @@ func TestOwnConnectionIsSilent(t *testing.T) {
 // TestOwnConnectionEnds: one that is idle is closed before the server pings in vain; in
 // use it answers the pings.
 func TestOwnConnectionEnds(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	w, l, subject := wiredLog(t)
 	seq := uint64(2)

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -172,7 +173,7 @@ func TestStreamIsReplacedUnderItsReader(t *testing.T) {
 
 // A reader that takes so long over a message that the server drops its consumer goes on with another.
 func TestReaderOutlivesItsConsumer(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const last = 100
 	ctx := within(t)

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/harness/faultlink"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -60,7 +60,7 @@ func TestGuestReadsMuch(t *testing.T) {
 
 // TestGuestOutlivesItsDelivery: one that the server has given up is noticed, and begun again.
 func TestGuestOutlivesItsDelivery(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	own := inProcess(t, s)
@@ -105,7 +105,7 @@ func TestGuestOutlivesItsDelivery(t *testing.T) {
 // TestGuestTakesWhatIsSlow: a message that is on its way for longer than anything may be silent comes
 // whole, and once: what was sent is not thrown away to be sent again.
 func TestGuestTakesWhatIsSlow(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	l, subject := newLog(t, inProcess(t, s), 0)

@@ -5,12 +5,13 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
 // A message that is long on its way is none that cannot be read.
 func TestReadableWaitsForWhatIsThere(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	l, subject := newLog(t, inProcess(t, s), 0)

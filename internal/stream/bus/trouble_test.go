@@ -17,6 +17,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -25,7 +26,7 @@ import (
 // TestServerRestart: a server that goes and comes back on its address and store is
 // waited for; readers and writers go on where they were.
 func TestServerRestart(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	listen := sitetest.FreeAddress(t)
@@ -126,7 +127,7 @@ func awaitSequence(t *testing.T, seen <-chan uint64, want uint64) {
 // TestRottenMessage flips one byte of a block file while the server is down. JetStream
 // passes over what it cannot read; a reader is told.
 func TestRottenMessage(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	const last = 40
 	for _, c := range []struct {

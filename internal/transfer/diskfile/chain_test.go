@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // denseDisk can be compressed, and has no byte that is zero, so that every lost one shows.
@@ -159,7 +159,7 @@ func cutFiles(t *testing.T, lengths func(file []byte) []int) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if !slices.Contains([]string{"deflate", "data file", "chain", "qed", "vhdx", "flat", "split sparse"}, c.name) {
-				sitetest.Long(t)
+				tier.Long(t)
 			}
 			qemu, want := withDenseDisk(t), denseDisk()
 			if c.qemu != "" {
@@ -185,12 +185,12 @@ func cutFiles(t *testing.T, lengths func(file []byte) []int) {
 func unpadded(file []byte) int { return len(bytes.TrimRight(file, "\x00")) }
 
 func TestFilesThatLackTheirLastBytes(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	cutFiles(t, func(file []byte) []int { return []int{unpadded(file) - 9} })
 }
 
 func TestFilesThatAreCutAnywhere(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	cutFiles(t, func(file []byte) (lengths []int) {
 		for n := 1; n < unpadded(file); n *= 8 {
 			lengths = append(lengths, n, len(file)-n, unpadded(file)-n)
@@ -292,7 +292,7 @@ func TestBackingFileThatChangesOrLoops(t *testing.T) {
 
 // A disk of this size needs several tables in each format, and a vhdx table has entries for bitmaps.
 func TestEndOfALargeDiskIsChecked(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	qemu := withDenseDisk(t)
 	qemu("create -f raw hole 8191M")
 	for _, f := range []Format{QCOW2, QED, VMDK, VHDX, VDI, VPC} {

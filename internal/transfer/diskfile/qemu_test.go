@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 )
 
@@ -34,7 +34,7 @@ func (memoryDisk) Ended() <-chan struct{}                    { return nil }
 // withQemu changes to a folder that has the sample disk as disk.raw, and returns a function that runs qemu-img there.
 func withQemu(t *testing.T) func(line string) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
-		sitetest.Missing(t, "qemu-img is missing: install the Debian package qemu-utils")
+		tier.Missing(t, "qemu-img is missing: install the Debian package qemu-utils")
 	}
 	t.Chdir(t.TempDir())
 	check(t, os.WriteFile("disk.raw", sampleDisk(), 0o600))

@@ -4,7 +4,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // With lazy refcounts, a file that was not closed has all its data, and `qemu-img check` finds errors in it.
@@ -28,7 +28,7 @@ func TestUnusualBackingFiles(t *testing.T) {
 
 // Unlike a conversion, a guest writes parts of clusters, in any order.
 func TestFilesThatAGuestHasWrittenAreWhole(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	qemu := withDenseDisk(t)
 	for format, variants := range map[Format][]string{
 		QCOW2: {"compat=0.10", "preallocation=metadata", "extended_l2=on", "data_file=part", "data_file=part,data_file_raw=on", "data_file=part,extended_l2=on"},

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/condition"
@@ -122,7 +123,7 @@ func TestDetailsCache(t *testing.T) {
 
 // A host with 10,000 images is asked once for many pages, which stay small, and keep its answer when it fails.
 func TestDetailsOfALargeDirectory(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	const id = "vms-a"
 	site := sitetest.Start(t, "east")
 	var mu sync.Mutex

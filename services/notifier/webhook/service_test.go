@@ -17,6 +17,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -83,7 +84,7 @@ func TestRetries(t *testing.T) {
 
 // A dead endpoint delays no other, whether it hangs, responds endlessly or refuses connections.
 func TestOneDeadEndpoint(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	r := newRig(t)
 	ended := make(chan struct{})
 	t.Cleanup(func() { close(ended) })

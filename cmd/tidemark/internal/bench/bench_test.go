@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Each measurement runs once, small: it must work, and every figure must be one.
 func TestMeasurements(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	for name, measure := range map[string]func(context.Context, Options) ([]Result, error){
 		"append": Append, "write": Write, "replay": Replay,
 	} {

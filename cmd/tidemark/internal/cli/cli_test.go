@@ -14,6 +14,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/services/journal"
 	"tidemark/services/notifier"
 	"tidemark/services/policy"
@@ -22,7 +23,7 @@ import (
 
 // TestPasswordsAreNotShown: whatever is wrong with an URL, its password is in no message.
 func TestPasswordsAreNotShown(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	for _, url := range []string{
 		"nats://ann:s3cret@127.0.0.1:1", "nats://s3cret@127.0.0.1:1", "nats://ann:s3cret@127.0.0.1:1,nats://bob:s3cret@127.0.0.1:1",
 		"nats://ann:s3cret@127.0.0.1:port", "ann:s3cret@127.0.0.1:1", "http://ann:s3cret@127.0.0.1:1", "nats://ann:s3cret%zz@127.0.0.1:1",

@@ -12,6 +12,7 @@ import (
 	library "tidemark/client"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -88,7 +89,7 @@ func (s clientSite) writer(user string) (leave func()) {
 }
 
 func TestClientIsListedEvictedAndCleared(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := startClientSite(t)
 	s.says("client list vms/db -o json", 0, `^\[\]$`)

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/streamrepair"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -63,7 +64,7 @@ func TestClusterFlagsAreChecked(t *testing.T) {
 }
 
 func TestQuorumAtAnOutsideCluster(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	routes := newNodeFolders(t, 3).routes
 	var urls, monitors []string
@@ -164,7 +165,7 @@ func answerRetire(t *testing.T, url string) {
 }
 
 func TestNodesJoinAndLeave(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	f := newNodeFolders(t, 5)
 	waits := func(s *serving) *serving {

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/auth/invite"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/status/overview"
@@ -179,7 +180,7 @@ func startSecure(t *testing.T, name string, users ...shellUser) *serving {
 }
 
 func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *replayer.Timeouts) { to.Stall = 4 * time.Second })
 	user := func() shellUser { return shellUser{t, filepath.Join(t.TempDir(), "it's mine")} }
@@ -244,7 +245,7 @@ func TestPrintedCommandsWorkWithKeysAndTLS(t *testing.T) {
 
 // Scripts for release 0.2.0 run the commands of a status with one key for all sites.
 func TestPrintedCommandsWorkWithASharedKey(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	u, data := shellUser{t, t.TempDir()}, t.TempDir()
 	key := filepath.Join(data, "east", "operator.nk")
@@ -268,7 +269,7 @@ func TestPrintedCommandsWorkWithASharedKey(t *testing.T) {
 
 // The password is not printed, so the address has to come from the variable.
 func TestPrintedCommandsWorkWithAPassword(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	u := shellUser{t, t.TempDir()}
 	url := strings.Replace(startOutside(t, false, &server.User{Username: "ann", Password: "s3cret"}).ClientURL(), "//", "//ann:s3cret@", 1)

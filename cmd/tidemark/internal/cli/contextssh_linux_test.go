@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
 
 // The commands run at west's host. A script stands in for ssh, and runs its command at east's.
 func TestMovesBothWaysWithAnSSHLogin(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	u, bin := shellUser{t, t.TempDir()}, t.TempDir()
 	hostOf := func(site string) string {
@@ -48,7 +48,7 @@ func TestMovesBothWaysWithAnSSHLogin(t *testing.T) {
 }
 
 func TestMoveReplacesOnlyASelectedLesserContextOfThisMachine(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	local := startServe(t, "--data", t.TempDir(), "--site", "west", "--listen", "127.0.0.2:0").values["nats"]
 	_, token, _ := tidemark(t, "", "access", "invite", "drill", "--nats-url", local)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -99,7 +100,7 @@ func (s dfSite) remove(directory, item string, mib uint64, commands ...string) {
 }
 
 func TestDFAgreesWithTheDisk(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	s := startDFSite(t)
 	s.run("pool create p", "pool create empty", "image create p/d/a --size 1GiB", fillMiB("p/d/a", 0, 8),
@@ -139,7 +140,7 @@ func TestDFAgreesWithTheDisk(t *testing.T) {
 }
 
 func TestDFAtAReplicaInAProcessOfItsOwn(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	east, west := startDFSite(t, "--site", "east"), startDFSite(t, "--site", "west", "--services", "journal,policy,notifier")
 	startServe(t, "--data", west.data, "--node", "n1", "--services", "replayer", "--nats-url", west.url)

@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
@@ -54,7 +55,7 @@ func TestClientWaitsForADirectoryThatIsOpened(t *testing.T) {
 
 // A directory that has failed is held: what it is asked for is refused with its error.
 func TestCommandsToAFailedDirectoryTellItsError(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")
@@ -92,7 +93,7 @@ func TestCommandsToAFailedDirectoryTellItsError(t *testing.T) {
 // The same of one that fails while it is served: it is opened again and again, and says why that
 // does not help.
 func TestCommandsToADirectoryThatFailsTellItsError(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	run := func(args ...string) (int, string, string) {

@@ -12,11 +12,12 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 func TestClonesOfADrillAreMadeListedAndForgotten(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	p, ctx := mirroredPair(t, "vms/plain"), t.Context()
 	west := admin.New(admin.Config{URL: p.west.values["nats"], Timeouts: program.Timeouts{Settle: sitetest.WaitTimeout}})

@@ -9,7 +9,7 @@ import (
 
 	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/recovery/failover"
 )
@@ -34,7 +34,7 @@ func expectMove(t *testing.T, line string, wantCode int, want string) {
 }
 
 func TestFailoverChecksFirstAndSkipsWhatIsExcluded(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	p := mirroredPair(t, "vms/a", "vms/b", "vms/excluded")
 	p.storeContexts()
 	p.must(p.west, "", "mirror", "add", "vms", "--all")
@@ -58,7 +58,7 @@ func TestFailoverChecksFirstAndSkipsWhatIsExcluded(t *testing.T) {
 }
 
 func TestDirectoryThatIsLeftOutIsNamedAndFetched(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	p := mirroredPair(t, "vms/a")
 	p.storeContexts()
 	p.must(p.east, "", "image", "create", "vms/new/disk", "--size", "1MiB")
@@ -82,7 +82,7 @@ func TestAskedCommandNeedsNoNoteAtTheEnd(t *testing.T) {
 }
 
 func TestFailedPromotionIsRolledBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	p := &twoSites{
 		t:    t,
 		east: startServe(t, "--data", t.TempDir(), "--site", "east"),
@@ -98,7 +98,7 @@ func TestFailedPromotionIsRolledBack(t *testing.T) {
 
 // Without the consent of a third site, neither a promotion nor its roll-back succeeds.
 func TestFailoverDemotesNoMoreAfterAFailedSwitch(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	p := mirroredPair(t, "vms/a", "vms/b", "vms/c", "vms/d", "vms/e", "vms/f")
 	north := startServe(t, "--data", t.TempDir(), "--site", "north")
 	p.must(north, "", "pool", "create", "vms")
@@ -132,7 +132,7 @@ func TestFailoverDemotesNoMoreAfterAFailedSwitch(t *testing.T) {
 }
 
 func TestFailoverOfATreeNeedsTheOtherSitesList(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	p := mirroredPair(t, "vms/a")
 	p.storeContexts()
 	p.must(p.west, "", "dir", "create", "vms/unknown")

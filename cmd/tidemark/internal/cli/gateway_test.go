@@ -11,6 +11,7 @@ import (
 	"tidemark/cmd/tidemark/internal/contexts"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // startGateway runs a gateway inside the test. It returns the fields of its ready line, and its log.
@@ -118,7 +119,7 @@ func TestConfigUnderstandsAGatewaysFile(t *testing.T) {
 }
 
 func TestGatewayReportsASiteThatRefusesItsKey(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	eastData, westData := t.TempDir(), t.TempDir()
 	east := startServe(t, "--data", eastData, "--site", "east", "--auth").values["nats"]
 	west := startServe(t, "--data", westData, "--site", "west", "--auth").values["nats"]

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestHealth probes a running process, an address without a listener, and a malformed address.
@@ -95,7 +96,7 @@ func page(t *testing.T, address string) string {
 
 // The dashboard is where the notifier is, shows what is made, and another process says where.
 func TestDashboardIsWithTheNotifier(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy,notifier")

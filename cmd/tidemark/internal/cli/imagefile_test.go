@@ -18,6 +18,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -198,7 +199,7 @@ func failedImportLeavesNothing(t *testing.T, s siteUnderTest) {
 }
 
 func killedImportIsCleanedUp(t *testing.T, s siteUnderTest) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	temp, data := t.TempDir(), randomDisk(3<<20)
 	cmd := s.process(t, temp, "image import - vms/killed/disk")
 	in, err := cmd.StdinPipe()
@@ -248,7 +249,7 @@ func protectedSnapshotKeepsACompleteImage(t *testing.T, s siteUnderTest) {
 }
 
 func clientStaysAsLongAsItsImage(t *testing.T, s siteUnderTest) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	importAgain := func(want int, message string) {
 		t.Helper()
 		if code, _, messages := s.try(t, "other", "image", "import", "-", "vms/left/disk"); code != want || !strings.Contains(messages, message) {
@@ -315,7 +316,7 @@ func failedExportLeavesNothing(t *testing.T, s siteUnderTest) {
 
 func importConverts(t *testing.T, s siteUnderTest) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
-		sitetest.Missing(t, "qemu-img is missing: install the Debian package qemu-utils")
+		tier.Missing(t, "qemu-img is missing: install the Debian package qemu-utils")
 	}
 	raw, data := filepath.Join(t.TempDir(), "disk"), slices.Concat(randomDisk(3<<20), make([]byte, 5<<20))
 	mustSucceed(t, os.WriteFile(raw, data, 0o600))
@@ -328,7 +329,7 @@ func importConverts(t *testing.T, s siteUnderTest) {
 }
 
 func TestExportAtAReplica(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	pair := mirroredPair(t, "vms/a")
 	east, west, data := siteUnderTest{pair.east}, siteUnderTest{pair.west}, randomDisk(8<<20)
@@ -354,7 +355,7 @@ func TestExportAtAReplica(t *testing.T) {
 }
 
 func TestImportAndExportWithKeys(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	remote, local := shellUser{t, t.TempDir()}, shellUser{t, t.TempDir()}
 	site := startSecure(t, "east", remote)

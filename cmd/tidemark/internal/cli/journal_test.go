@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/transfer/journalio"
 )
@@ -131,7 +131,7 @@ func TestDamagedFormerJournal(t *testing.T) {
 
 // A journal is readable when its directory has no host, and when a part of it is damaged.
 func TestJournalWithoutAHolder(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")

@@ -21,6 +21,7 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const testTimeout = sitetest.WaitTimeout
@@ -86,14 +87,14 @@ func scripts(folder string, variables map[string]string) testscript.Params {
 
 // TestWithoutASite runs the scripts that need no server.
 func TestWithoutASite(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	testscript.Run(t, scripts("alone", nil))
 }
 
 // TestCommands runs the scripts that talk to a site.
 func TestCommands(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	repo := filepath.Join(t.TempDir(), "repo.toml")
 	if err := os.WriteFile(repo, []byte("url = 'file://"+t.TempDir()+"'\npassword = 'secret'\n"), 0o600); err != nil {
@@ -212,7 +213,7 @@ func tidemark(t testing.TB, in string, args ...string) (code int, out, messages 
 
 // TestTwoSites runs the scripts that talk to two sites, at $EAST and $WEST.
 func TestTwoSites(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "e1")
 	west := startServe(t, "--data", t.TempDir(), "--site", "west", "--node", "w1")

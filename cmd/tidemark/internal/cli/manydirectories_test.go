@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/largesite"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/services/notifier"
 	"tidemark/services/notifier/dashboard"
@@ -61,9 +62,9 @@ func largeSite(t *testing.T, directories, nodes int) (large *largesite.Site, at 
 // The status of a site with many directories comes promptly: the unusual ones for a person, all of
 // them for a program.
 func TestManyDirectoriesAreTold(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	const bound = 200 * time.Millisecond
-	directories := sitetest.Rounds(2000)
+	directories := tier.Rounds(2000)
 	if os.Getenv(sitetest.NumbersVariable) != "" {
 		directories = 10_000
 	}

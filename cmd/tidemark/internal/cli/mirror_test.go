@@ -9,6 +9,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -27,7 +28,7 @@ func (n *namesakes) line(directory, site string) string {
 // A whole pool is followed from two sites, as it is and as it becomes; what two sites mean differently is left to
 // a person, and what was removed stays out.
 func TestWholePoolIsFollowed(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n := startNamesakes(t)
 	n.must("east", "", "image", "create", "p/a/b/disk", "--size", "1MiB")
@@ -130,7 +131,7 @@ func (n *namesakes) status() string {
 // A site follows the one of several directories of a name that was meant, whatever it is asked for later,
 // until another one is named.
 func TestReplicaBelongsToOneSource(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n := startNamesakes(t)
 	code, _, messages := n.run("west", "", "mirror", "add", "p/x")
@@ -160,7 +161,7 @@ func TestReplicaBelongsToOneSource(t *testing.T) {
 // A site that has an unrelated directory of the name has no say in a change of role, nothing to give up in a
 // split brain, and does not take the place of a source that is away.
 func TestNamesakeHasNoPartInADirectory(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n := startNamesakes(t)
 	n.must("west", "", "mirror", "add", "p/x", "--from", "north")
@@ -241,7 +242,7 @@ tidemark --nats-url nats://127.0.0.1:4222 mirror resync --keep west --keep-refus
 // An image that was removed at the primary can be restored at the replica: in another directory while that
 // follows, and in its own once it is promoted; also after a resync, and whatever was killed.
 func TestRemovedImageIsRestored(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n := &namesakes{t, map[string]*serving{}}
 	for _, name := range []string{"east", "west"} {
@@ -285,7 +286,7 @@ func TestRemovedImageIsRestored(t *testing.T) {
 }
 
 func TestAddExplainsANamesakeThatIsPrimaryHere(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	n := startNamesakes(t)
 	n.must("west", "", "image", "create", "p/x/of-west", "--size", "1MiB")

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/stream/bus"
 )
@@ -28,7 +29,7 @@ func limitStore(t *testing.T, s *server.Server, bytes int64) {
 // TestOutsideStoreIsFull fills what an account may store at a NATS server that is none of ours:
 // a part is kept for what makes room, the place is named, and writers go on when there is room.
 func TestOutsideStoreIsFull(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	outside := startOutside(t, false)
 	url := outside.ClientURL()
@@ -111,7 +112,7 @@ func TestRefusedByTheStore(t *testing.T) {
 // TestStoreThatDoesNotAnswer appends to a log whose server answers everything but that, as JetStream
 // does after its disk was full: that is told while the append is tried again, and at its end.
 func TestStoreThatDoesNotAnswer(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	outside := startOutside(t, false, &server.User{Username: "u", Password: "p", Permissions: &server.Permissions{
 		Publish: &server.SubjectPermission{Deny: []string{"OTHER"}},

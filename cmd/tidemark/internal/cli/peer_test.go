@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // neighbour is a site that admits only known users.
@@ -51,7 +52,7 @@ func (g *neighbour) eventually(what, text string, there bool, args ...string) {
 // Two sites that let only users in stay peers when one has moved, and end it together: the journal of the one
 // waits no more for the replica of the other.
 func TestPeersStayInTouch(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := startNeighbour(t, "east"), startNeighbour(t, "west")
 	for _, g := range []*neighbour{east, west} {

@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -177,7 +178,7 @@ func TestNodeBeforeItsSite(t *testing.T) {
 // A node that cannot open a directory says why, and goes on by itself as soon as it can. Removing
 // the directory clears the error.
 func TestNodeCannotBegin(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	p := mirroredPair(t)
 	data := t.TempDir()
@@ -230,7 +231,7 @@ func TestNodeCannotBegin(t *testing.T) {
 
 // The map shows real nodes as they join and leave.
 func TestNodesComeAndGo(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	site := siteUnderTest{startServe(t, "--data", t.TempDir(), "--site", "east", "--services", "policy,notifier")}
 	site.run(t, "", "pool", "create", "vms")

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
@@ -111,7 +112,7 @@ func (p *twoSites) level(at *serving, directories int) {
 // One command demotes or promotes a pool with more directories than may change their role at a
 // time.
 func TestPoolOfManyChangesItsRole(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	var names []string
 	for i := range roleChangesMax + 3 {
 		names = append(names, fmt.Sprintf("vms/d%02d", i))
@@ -136,7 +137,7 @@ func TestPoolOfManyChangesItsRole(t *testing.T) {
 
 // A peer that is gone can be removed, with what followed it: nothing waits for it.
 func TestUnreachablePeerIsRemoved(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	p := mirroredPair(t, "vms/a", "vms/b", "vms/c")
 	at := p.west.values["nats"]
@@ -201,7 +202,7 @@ func BenchmarkForcedFailOver(b *testing.B) {
 
 // A lost primary that returns after many writes elsewhere follows from its old position, without a new first sync.
 func TestLostPrimaryFollowsWhenItIsBack(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	data := t.TempDir()
 	east := func() *serving { return startServe(t, "--data", data, "--site", "east", "--node", "e1") }
@@ -237,7 +238,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if c.delay > 0 {
-				sitetest.Long(t)
+				tier.Long(t)
 			}
 			site := sitetest.Start(t, "west")
 			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
@@ -267,7 +268,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 // and east has not followed that. East's journal ends with a demotion, but not with the latest
 // one.
 func TestPromotionNeedsTheLastDemotion(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	p := &twoSites{
@@ -352,7 +353,7 @@ func (s *spread) promoted() {
 // The primary is lost, and then a second node joins: what is complete stays where it is, also when
 // its node is started again. What has no copy yet goes to the new node.
 func TestReplicasStayWhenThePrimaryIsLost(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *replayer.Timeouts) { to.Stall = 4 * time.Second })
 	first := t.TempDir()
@@ -382,7 +383,7 @@ func TestReplicasStayWhenThePrimaryIsLost(t *testing.T) {
 // forced promotion takes the complete copies, wherever they are; while their node does not run it
 // is refused, and names it.
 func TestForcedPromotionWhileReplicasMove(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	first := t.TempDir()
 	s, n1 := newSpread(t, first)

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
 )
@@ -176,7 +177,7 @@ func eventful(t *testing.T, s siteUnderTest, dir string) {
 // A journal that is exported and imported again gives the same images, in another directory and in
 // the same one after a rollback.
 func TestJournalExportAndImport(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	s := siteUnderTest{startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")}
 	s.run(t, "", "pool", "create", "jou")

@@ -13,6 +13,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/overview"
 )
@@ -234,7 +235,7 @@ func TestScrubRunsByItself(t *testing.T) {
 
 // startScrubCluster starts the nodes n1 to n3 of a site.
 func startScrubCluster(t *testing.T) (nodes []*scrubNode) {
-	if sitetest.RaceDetector {
+	if tier.RaceDetector {
 		t.Skip("under the race detector, three whole nodes in a process that runs other tests cannot renew their leases in time")
 	}
 	f := newNodeFolders(t, 3)
@@ -249,7 +250,7 @@ func startScrubCluster(t *testing.T) (nodes []*scrubNode) {
 }
 
 func TestScrubOfASoftCopy(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	nodes := startScrubCluster(t)
 	first, soft := nodes[0], 0
@@ -266,7 +267,7 @@ func TestScrubOfASoftCopy(t *testing.T) {
 }
 
 func TestScrubOfThreeMasters(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	nodes := startScrubCluster(t)
 	first := nodes[0]

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -193,7 +194,7 @@ func startOutside(t *testing.T, syncAlways bool, users ...*server.User) *server.
 }
 
 func TestOutsideServerMustProveThatItSyncs(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	t.Parallel()
 	good, goodMonitor := outsideServer(t, true)
 	lazy, lazyMonitor := outsideServer(t, false)

@@ -11,7 +11,7 @@ import (
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
@@ -194,7 +194,7 @@ func TestCheckWithoutAnAnswer(t *testing.T) {
 
 // Both sites say, before a fail-over needs it, that one of them cannot be reached back.
 func TestStatusTellsOfPeers(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	east, west := startNeighbour(t, "east"), startNeighbour(t, "west")
 	west.stop(t)

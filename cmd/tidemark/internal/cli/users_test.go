@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -152,7 +153,7 @@ func ask[Body, Reply any](t *testing.T, to api.Target, request caller[Body, Repl
 // TestServicesAsUsers runs a site whose services have the rights of one user each, and what
 // operators and monitors ask of it.
 func TestServicesAsUsers(t *testing.T) {
-	sitetest.Medium(t)
+	tier.Medium(t)
 	for _, founder := range []string{grants.Policy, grants.Notifier, grants.Journal, grants.Replayer, grants.Node} {
 		t.Run("founded by "+founder, func(t *testing.T) {
 			t.Parallel()

@@ -12,8 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"tidemark/events"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // Compaction reduces the messages of a stream to a snapshot.
@@ -34,7 +34,7 @@ type Reader struct {
 func Check[C Compaction](t *testing.T, newCompaction func(stream string) C, streams []string, newReader func() Reader, options ...cmp.Option) {
 	t.Helper()
 	options = append(options, cmpopts.EquateEmpty(), cmp.Exporter(func(reflect.Type) bool { return true }))
-	for seed := range seeded.Each(t, sitetest.Rounds(uint64(100))) {
+	for seed := range seeded.Each(t, tier.Rounds(uint64(100))) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		whole, fresh, overtaken := newReader(), newReader(), newReader()
 		for _, i := range random.Perm(len(streams)) {

@@ -9,8 +9,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -235,7 +235,7 @@ func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
 // In any history there is one owner, policy costs no directory a sound copy that it is to have, and once the
 // nodes are well all is as it was asked for.
 func TestAnyClusterHistory(t *testing.T) {
-	for range sitetest.Rounds(10) {
+	for range tier.Rounds(10) {
 		seeded.Check(t, func(t *rapid.T) {
 			m := &clusterModel{newModel(), map[events.SeatID]events.Condition{}}
 			for _, node := range clusterNodes()[:4] {

@@ -13,8 +13,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // compact gives the model's state a snapshot of a stream, which keeps only so many removed directories.
@@ -84,7 +84,7 @@ func (m *model) compactAny(t *rapid.T) {
 // The rules of the map, such as one host at a time and rising epochs, hold across snapshots that drop what they may.
 func TestAnyHistoryWithSnapshots(t *testing.T) {
 	codes := []fault.Code{"", "", "", fault.Internal, fault.Busy, fault.NotFound}
-	for range sitetest.Rounds(2) {
+	for range tier.Rounds(2) {
 		seeded.Check(t, func(t *rapid.T) {
 			m := newModel()
 			directory := func(t *rapid.T) events.DirectoryID { return rapid.SampledFrom(directories()[2:]).Draw(t, "directory") }
@@ -111,7 +111,7 @@ func TestAnyHistoryWithSnapshots(t *testing.T) {
 }
 
 func TestAnyClusterHistoryWithSnapshots(t *testing.T) {
-	for range sitetest.Rounds(1) {
+	for range tier.Rounds(1) {
 		seeded.Check(t, func(t *rapid.T) {
 			m := &clusterModel{newModel(), map[events.SeatID]events.Condition{}}
 			for _, node := range clusterNodes()[:4] {

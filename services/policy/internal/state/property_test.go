@@ -12,8 +12,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // model is the world around the pure core: nodes that start, go silent, return and reply, in any order. It tracks the
@@ -363,7 +363,7 @@ func (m *model) refold(t *rapid.T) {
 func TestAnyHistory(t *testing.T) {
 	codes := []fault.Code{"", "", "", fault.Internal, fault.Busy, fault.SplitBrain, fault.NotFound, fault.Fenced}
 	// One call checks 100 histories; rare orders of events need more.
-	for range sitetest.Rounds(30) {
+	for range tier.Rounds(30) {
 		seeded.Check(t, func(t *rapid.T) {
 			m := newModel()
 			t.Repeat(map[string]func(*rapid.T){

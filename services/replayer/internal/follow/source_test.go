@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
@@ -41,7 +42,7 @@ const eastID events.DirectoryID = "00112233aabbccdd"
 // A source that is started again between a request and its answer never answers, and the
 // connection to it goes on: a first sync must not wait for ever.
 func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	asked, err := at.Bus.Conn().Subscribe(api.HostSubject(eastID, api.SyncObjects), func(*nats.Msg) {})
@@ -61,7 +62,7 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 
 // The first head of a source of the first release may be as late over a link as each later one.
 func TestFirstHeadMayBeLate(t *testing.T) {
-	sitetest.Long(t)
+	tier.Long(t)
 	t.Parallel()
 	src := sourceAt(sitetest.Start(t, "east"))
 	src.Timeouts.SourceSilence = 100 * time.Millisecond

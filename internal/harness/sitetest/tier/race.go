@@ -1,6 +1,6 @@
-//go:build !race
+//go:build race
 
-package sitetest
+package tier
 
 // RaceDetector reports whether the tests run under the race detector.
-const RaceDetector = false
+const RaceDetector = true

@@ -1,6 +1,6 @@
 //go:build !long
 
-package sitetest
+package tier
 
 // LongRun reports whether the tests are built with -tags long.
 const LongRun = false

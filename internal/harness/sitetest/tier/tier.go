@@ -1,0 +1,55 @@
+// Package tier decides which tests run, and with how many random rounds: the short ones always, the medium ones in CI, and
+// all with the build tag long. Unlike sitetest, it does not link the NATS server into a package's tests.
+package tier
+
+import (
+	"os"
+	"testing"
+)
+
+func inCI() bool { return os.Getenv("CI") != "" }
+
+// Long skips a slow test unless the tests are built with -tags long.
+func Long(t testing.TB) {
+	t.Helper()
+	if !LongRun {
+		t.Skip("slow test: run it with go test -tags long")
+	}
+}
+
+// MediumRun reports whether the medium tests run: in CI, and with -tags long.
+func MediumRun() bool { return inCI() || LongRun }
+
+// Medium skips a test that every change must pass, but that takes too long for the run between two edits.
+func Medium(t testing.TB) {
+	t.Helper()
+	if !MediumRun() {
+		t.Skip("medium test: run it with CI=1 or -tags long")
+	}
+}
+
+// Missing skips a test for a tool that this machine lacks. In CI it fails the test: a skip would go unnoticed there.
+func Missing(t testing.TB, what string) {
+	t.Helper()
+	if inCI() {
+		t.Fatal(what)
+	}
+	t.Skip("SKIPPED: " + what)
+}
+
+const (
+	// AllRounds reports whether random tests take all of their rounds: in the long run, but
+	// not under the race detector, which makes each round several times slower.
+	AllRounds = LongRun && !RaceDetector
+	// roundsDivisor divides the number of rounds otherwise.
+	roundsDivisor = 8
+)
+
+// Rounds returns how many of n rounds a random test should run: all of them if [AllRounds] is true, and an eighth
+// otherwise.
+func Rounds[N ~int | ~uint64](n N) N {
+	if AllRounds {
+		return n
+	}
+	return (n + roundsDivisor - 1) / roundsDivisor
+}
