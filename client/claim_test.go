@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
@@ -64,6 +65,7 @@ func (h *host) writeAsGuest() { must(h.site.t, h.dial().WriteAt(h.site.ctx, []by
 func (s *site) writeElsewhere() { s.host("other", gateway.Config{}).connect().put(1, 'x').disconnect() }
 
 func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	evict := func(s *site, _ *host) { ask(s, api.ClientEvict, api.ClientRequest{Client: "h"}) }
 	for name, c := range map[string]struct {
@@ -135,6 +137,7 @@ func TestClaimLastsFromASessionToItsCleanEnd(t *testing.T) {
 }
 
 func TestClaimIsInheritedFromAnEarlierGateway(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		event func(*site, *host)

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 )
@@ -44,6 +45,7 @@ func withRefusedWrite(t *testing.T) (*site, *host, session) {
 }
 
 func TestClearedGatewayDeliversNoRefusedWriteAgain(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		before func(*site, *host) // the clear

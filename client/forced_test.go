@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -47,6 +48,7 @@ func TestReplayFromMissedOpeningsDoesNotUndoAnEviction(t *testing.T) {
 }
 
 func TestLateReplayFromMissedOpeningsDestroysNothingNewer(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		generations events.Tag

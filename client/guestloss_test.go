@@ -11,6 +11,7 @@ import (
 )
 
 func TestReplayNeedsItsBase(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{name: "another's write", safe: "a create n", lost: "b write n 2 b; b close n; a write n 4 c", primary: "a!", want: "n n.conflict:....c"},
@@ -32,6 +33,7 @@ func TestReplayNeedsItsBase(t *testing.T) {
 }
 
 func TestFailOverAfterAGatewayRestartLeavesNoHole(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, end := range map[string]func(session){"killed": func(session) {}, "stopped": session.drop} {
 		t.Run(name, func(t *testing.T) {
@@ -118,6 +120,7 @@ func TestClearDoesNotCoverALaterLoss(t *testing.T) {
 }
 
 func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		cached, late bool

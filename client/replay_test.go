@@ -54,6 +54,7 @@ func runLosses(t *testing.T, losses []loss) {
 }
 
 func TestNothingIsLostWhenAllClientsComeBack(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{name: "nothing to replay", safe: "a create n; a write n 0 a", primary: "a b", then: "a write n 1 b", want: "n:ab"},
@@ -96,6 +97,7 @@ func TestNothingIsLostWhenAllClientsComeBack(t *testing.T) {
 
 // In all of these b never comes back.
 func TestWritesAreReplayedWhereTheirObjectsHaveTheVersionsThatTheyHad(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	const shared = "a share n; a open n; b open n"
 	runLosses(t, []loss{
@@ -126,6 +128,7 @@ func TestWritesAreReplayedWhereTheirObjectsHaveTheVersionsThatTheyHad(t *testing
 
 // In all of these b never comes back.
 func TestOperationsAreReplayedWhereTheirNamesHaveTheVersionsThatTheyHad(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{name: "create after a lost removal", lost: "a create n; b remove n; a create n 2", primary: "a!", want: "n"},
@@ -159,6 +162,7 @@ func TestOperationsAreReplayedWhereTheirNamesHaveTheVersionsThatTheyHad(t *testi
 
 // In all of these b never comes back.
 func TestReadsAreValidatedObjectByObject(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	const two = "a create n; a create m; b write n 0 a; a view n; a open m"
 	runLosses(t, []loss{
@@ -177,6 +181,7 @@ func TestReadsAreValidatedObjectByObject(t *testing.T) {
 }
 
 func TestLateClientRecoversLate(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	const shared = "a share n; a open n; b open n"
 	runLosses(t, []loss{
@@ -229,6 +234,7 @@ func TestLateClientRecoversLate(t *testing.T) {
 }
 
 func TestLateCreationsWhoseNumbersWereGivenOutGetOthers(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	runLosses(t, []loss{
 		{
@@ -269,6 +275,7 @@ func TestLateCreationsWhoseNumbersWereGivenOutGetOthers(t *testing.T) {
 }
 
 func TestOrphansStayWhileTheyAreOpen(t *testing.T) {
+	tier.Medium(t)
 	sitetest.OnDisk(t)
 	const orphan = "b create n; b write n 0 a; b remove n"
 	runLosses(t, []loss{

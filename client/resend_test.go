@@ -96,6 +96,7 @@ func TestLostRequestsAreSentAgain(t *testing.T) {
 }
 
 func TestOperationWhoseAnswerIsLostIsCarriedOutOnce(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	// Each of these would fail the second time.
@@ -249,6 +250,7 @@ func TestWriteThatWasGivenUpIsNotSentAgain(t *testing.T) {
 }
 
 func TestRecoveryOutlastsACrashInItsMiddle(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	for name, crash := range map[string]func(s *site, begun disk){
@@ -329,6 +331,7 @@ func TestClientWhoseLeavingIsLostStartsOver(t *testing.T) {
 
 // The second loss takes back the first recovery, and what was done after it.
 func TestWhatWasReplayedIsReplayedAgain(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	for name, again := range map[string]string{"with the same numbers": "a join", "with yet others": "a create j; a remove j"} {

@@ -196,6 +196,7 @@ func TestImageThatBecomesReadOnlyIsNotCached(t *testing.T) {
 }
 
 func TestCachedWritesAreReplayedInTheirPlace(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	for name, c := range map[string]struct{ lost, want string }{

@@ -18,6 +18,7 @@ import (
 )
 
 func TestOthersWaitOnlyWhereAnsweredWritesCanBeMissing(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	for name, c := range map[string]struct {
@@ -294,6 +295,7 @@ func TestRefusalNamesObjectVersionsAndWhereWritesAreKept(t *testing.T) {
 }
 
 func TestCommitOnSharingMakesSafeWhatAnotherBuildsOn(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		on    bool

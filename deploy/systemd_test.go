@@ -239,6 +239,7 @@ func installed(name string) string { return strings.Replace(name, "@.", "@east."
 
 // TestSystemdTakesTheUnits: systemd knows every setting, and finds little exposed.
 func TestSystemdTakesTheUnits(t *testing.T) {
+	tier.Medium(t)
 	root := systemRoot(t)
 	for name := range units(t) {
 		if out, err := output(t, exec.CommandContext(bounded(t), "systemd-analyze", "verify", "--root="+root, "--man=no", installed(name))); err != nil || out != "" {

@@ -47,6 +47,7 @@ func TestGuest(t *testing.T) {
 
 // TestGuestReconnects ends the gateway under qemu's NBD client, while a supervisor holds the socket.
 func TestGuestReconnects(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-io")
 	for _, cache := range []string{"none", "writeback"} {

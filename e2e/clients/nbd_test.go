@@ -72,6 +72,7 @@ func checkInfo(t *testing.T, out string) {
 
 // TestNBDClient asks for the list as the kernel's tool does.
 func TestNBDClient(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "nbd-client")
 	address := sitetest.FreeAddress(t)

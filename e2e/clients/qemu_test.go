@@ -84,6 +84,7 @@ func checkMap(t *testing.T, out string) {
 // TestQemuIO sends what qemu's block layer sends: FUA with every write, fast zeroes,
 // discards, and requests that no alignment fits.
 func TestQemuIO(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	harness.Need(t, "qemu-io")
 	s := harness.StartSite(t, "east")

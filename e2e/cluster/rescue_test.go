@@ -179,6 +179,7 @@ func TestRescueWithALaggingJournal(t *testing.T) {
 }
 
 func TestRescueRefusesOtherFolders(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.Terminate()

@@ -15,6 +15,7 @@ import (
 )
 
 func TestNodeWithoutQuorumRefusesNBDClients(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *program.Timeouts) { to.NBDHandshake = 2 * time.Second })
 	node := harness.NewCluster(t, "east").Nodes[0]

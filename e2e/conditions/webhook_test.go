@@ -186,6 +186,7 @@ func TestWebhooks(t *testing.T) {
 
 // TestWebhookFlags: flags that would notify no receiver, or too many, are refused at the start.
 func TestWebhookFlags(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir := harness.ShortDir(t)
 	good, open, bad := filepath.Join(dir, "good"), filepath.Join(dir, "open"), filepath.Join(dir, "bad")

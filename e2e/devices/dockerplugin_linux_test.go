@@ -360,6 +360,7 @@ func TestDockerPluginKeepsAVolumeForItsUsers(t *testing.T) {
 }
 
 func TestDockerPluginStartsBeforeItsSite(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.NewSite(t, "east")
 	h := &volumeHost{v: volumes{t: t, site: s, key: harness.Invited{Commands: &harness.Site{}}}, dir: harness.ShortDir(t)}

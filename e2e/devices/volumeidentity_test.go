@@ -82,6 +82,7 @@ func TestNoDriverRemovesTheHistoryOfARemovedImage(t *testing.T) {
 }
 
 func TestAGroupKeepsTheHistoryOfARemovedImage(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	data, log := v.create("data", "group=shop", "size=1M", "history=24h"), v.create("log", "group=shop", "size=1M")
@@ -91,6 +92,7 @@ func TestAGroupKeepsTheHistoryOfARemovedImage(t *testing.T) {
 }
 
 func TestAnAbandonedDraftDoesNotOwnTheHistoryOfARemovedImage(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	const dir = "v/volumes/db"
 	v := startVolumes(t)
@@ -158,6 +160,7 @@ func TestADeletedVolumeGoesWithItsLastSnapshot(t *testing.T) {
 }
 
 func TestARenamedVolumeKeepsItsSchedule(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	v.site.Must("image", "rename", string(v.create("db", "size=1M", "schedule=52w")), "old")
@@ -168,6 +171,7 @@ func TestARenamedVolumeKeepsItsSchedule(t *testing.T) {
 }
 
 func TestASourceMustHaveTheFileSystemOfItsClone(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	id := v.create("db", "size=300M")

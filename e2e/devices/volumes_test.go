@@ -248,6 +248,7 @@ func TestDriversRemoveOnlyWhatTheyMade(t *testing.T) {
 }
 
 func TestAGroupKeepsItsScheduleUntilItsLastVolume(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	v, ctx := startVolumes(t), t.Context()
 	data := v.create("data", "group=shop", "size=1M", "schedule=52w")
@@ -330,6 +331,7 @@ func TestDeletingAVolumeSparesTheBackupOfItsGroup(t *testing.T) {
 }
 
 func TestDeletingAVolumeEndsItsCopy(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	source := v.create("source", "group=shop", "size=8M")
@@ -380,6 +382,7 @@ func TestVolumeIDsAreValidAtAReplica(t *testing.T) {
 
 // A draft without the snapshot that it was made from is of an earlier time, or of an earlier volume of that name.
 func TestAnOutdatedCloneIsNotResumed(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	v := startVolumes(t)
 	source := v.create("source", "size=1M")

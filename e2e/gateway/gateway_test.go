@@ -60,6 +60,7 @@ func TestGatewayComesBackToAnotherWriter(t *testing.T) {
 
 // TestGatewayDeliversWhatItAnswered kills a gateway that alone has some writes. No guest comes back to it.
 func TestGatewayDeliversWhatItAnswered(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, func(to *journal.Timeouts) { to.ClientAway = 2 * time.Second })
 	r := harness.NewRemote(t, "--cache", "writeback")
@@ -74,6 +75,7 @@ func TestGatewayDeliversWhatItAnswered(t *testing.T) {
 // TestGatewayDropsWhatItNeverAnswered ends the session of a write that waits for the owner. Nothing could refuse
 // that write if it came later, over newer data.
 func TestGatewayDropsWhatItNeverAnswered(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, end := range map[string]func(*harness.Remote, *net.UnixConn){
 		"the guest hangs up": func(_ *harness.Remote, session *net.UnixConn) {

@@ -254,6 +254,7 @@ func TestDecodeGarbage(t *testing.T) {
 
 // TestUnknownExports asks the NBD server for what it does not have.
 func TestUnknownExports(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	s.CreateImage("vms/disk", "8MiB")

@@ -49,6 +49,7 @@ func TestHTTP(t *testing.T) {
 
 // TestSecondServe checks that two processes never share a data folder or an address.
 func TestSecondServe(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := harness.StartSite(t, "east")
 	for name, c := range map[string]struct {
@@ -73,6 +74,7 @@ func TestSecondServe(t *testing.T) {
 
 // TestStrangers checks that nothing listens beyond this host by accident.
 func TestStrangers(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, flag := range []string{"--nats-listen", "--nbd", "--http"} {
 		for _, address := range []string{"0.0.0.0:0", "[::]:0", ":0"} {
@@ -86,6 +88,7 @@ func TestStrangers(t *testing.T) {
 
 // TestWrongFlags checks what serve says to flags that cannot be meant.
 func TestWrongFlags(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, args := range []string{
 		"", "--data", "--data d --services nonsense", "--data d --services ", "--data d --durability maybe",

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"
@@ -182,6 +183,7 @@ func TestVanishedClientDoesNotWaitForTheBudget(t *testing.T) {
 }
 
 func TestAbandonedRequestsGiveTheirBytesBack(t *testing.T) {
+	tier.Medium(t)
 	d := largeDisk()
 	l := tight()
 	l.StallTimeout = 500 * time.Millisecond

@@ -18,6 +18,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/guest/record"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/internal/stream/natsd/jsfile"
@@ -180,6 +181,7 @@ func (r *rig) export() (Result, error) {
 }
 
 func TestExport(t *testing.T) {
+	tier.Medium(t)
 	late := func(r *rig) { r.change(written(5*block, 7, 9)) }
 	lateRange := []Range{{5 * block, 7}}
 	for name, c := range map[string]struct {

@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // comparer is an image or a snapshot.
@@ -172,6 +173,7 @@ func (m *model) checkChanges(t *testing.T, r *Store, staged bool) {
 // TestChangedMissesNothing compares every image and snapshot of random histories with every snapshot of the
 // same image, between steps of compaction and with changes staged.
 func TestChangedMissesNothing(t *testing.T) {
+	tier.Medium(t)
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 23))

@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // diskUsed returns how many bytes the layers' data files take on the disk, and how many there are. It demands that no
@@ -79,6 +80,7 @@ func fillBlocks(image events.ImageID, from, n int, value byte) events.Event {
 // TestSpaceComesBack removes snapshots from the middle, the end and the start of a chain, and flattens a clone. Data
 // that are no longer visible leave the disk.
 func TestSpaceComesBack(t *testing.T) {
+	tier.Medium(t)
 	j := newJournal(nil)
 	j.claim(1)
 	one := []events.ImageID{1}

@@ -412,6 +412,7 @@ var errInjected = errors.New("injected")
 
 // TestFailedIO fails every single operation of a run, one per run.
 func TestFailedIO(t *testing.T) {
+	tier.Medium(t)
 	kinds := []vfstest.OpKind{vfstest.OpWrite, vfstest.OpSync, vfstest.OpSyncDir, vfstest.OpCreate, vfstest.OpPunchHole, vfstest.OpZeroRange, vfstest.OpWriteback}
 	for seed := range tier.Rounds(uint64(2)) {
 		for _, kind := range kinds {

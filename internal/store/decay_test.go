@@ -14,6 +14,7 @@ import (
 
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // decay is some copies that follow an owner while their disks decay. The owner's copy only makes the history and tells
@@ -39,6 +40,7 @@ type decayingCopy struct {
 }
 
 func TestDecayingCopiesRepairEachOther(t *testing.T) {
+	tier.Medium(t)
 	eachSeed(t, 24, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		d := &decay{owner: newOwner(t, rng, create1(t, vfs.OS(), newDir(t)), newModel()), sound: seed%5 == 2}
 		d.must(d.r.Trash().SetRetention(time.Hour))

@@ -14,11 +14,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // The files are on a disk, and opened as a node opens them, because only then are reads batched. With few descriptors,
 // only some of them are.
 func TestReadsThroughManyLayersMatchModel(t *testing.T) {
+	tier.Medium(t)
 	const blocks = 300 // the last object is not whole
 	for _, descriptors := range []int{100, 10} {
 		rng := rand.New(rand.NewPCG(1, uint64(descriptors)))

@@ -263,6 +263,7 @@ func (o *owner) checkNothingLeaks() {
 
 // Directories that are moments of each other go their own ways, with all that can happen to one.
 func TestClonedDirectoriesEqualTheirModels(t *testing.T) {
+	tier.Medium(t)
 	eachSeed(t, 32, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		r := create1(t, vfstest.NewLimited(guardingLinks(t), largestFile(seed+1)), newDir(t))
 		all := []*owner{newOwner(t, rng, r, newModel())}
@@ -347,6 +348,7 @@ func (o *owner) follow(follower *Store) bool {
 
 // A follower begins anywhere, compacts in its own way, and has the source's moments.
 func TestFollowersOfJobsAndRestoresEqualTheirSource(t *testing.T) {
+	tier.Medium(t)
 	eachSeed(t, 24, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		o := newOwner(t, rng, create1(t, guardingLinks(t), newDir(t)), newModel())
 		for range 10 + rng.IntN(40) {

@@ -160,6 +160,7 @@ func TestGatewayReadsFlushesAndOpensBetweenWritesThatFindNoRoom(t *testing.T) {
 }
 
 func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, writes := range map[string]bool{"on its pipe": false, "on the next, which serves reads": true} {
 		t.Run(name, func(t *testing.T) {

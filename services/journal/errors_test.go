@@ -461,6 +461,7 @@ func second[T any](_ T, err error) error { return err }
 
 // Otherwise the process would go on with a service that has left the site, and that nothing starts again.
 func TestServiceEndsWithItsDirectoriesWhenAReaderFails(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -56,6 +57,7 @@ func (r *fillRig) await(job api.Job, meanwhile func()) {
 }
 
 func TestInterruptedFillLeavesNoHalfImage(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, way := range map[string]struct {
 		temporary string

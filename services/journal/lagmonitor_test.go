@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -75,6 +76,7 @@ func stateOf(s *Service, d *directory, name string) events.ClientState {
 // disconnected and named in heads, and the journal is trimmed. A follower that keeps up is not affected. The stalled
 // one stays disconnected whatever it reports, also after a restart of the owner.
 func TestLaggyFollowerIsDisconnected(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.LagGrace = 300 * time.Millisecond })

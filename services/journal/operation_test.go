@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/ops"
@@ -64,6 +65,7 @@ func (c operationCase) prepare(t *testing.T, s *Service, at *sitetest.Site, d *d
 // restart, and another one works then. The same holds for one whose finish was lost with
 // its owner: the next one finishes it.
 func TestOperations(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	was := pattern(5, 200_000)
 	for _, c := range operationCases(was) {

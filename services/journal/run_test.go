@@ -49,6 +49,7 @@ func (b *breakAt) arm(n int64) {
 // A write that takes several messages is there as a whole or not at all, wherever the owner is
 // killed between them, and no message is larger than the bus carries.
 func TestRunIsAllOrNothing(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	for cut := int64(1); !t.Failed(); cut++ {
@@ -254,6 +255,7 @@ func TestLargestWrite(t *testing.T) {
 // What was logged of a large write before the log was full does not keep the next one
 // waiting for its room.
 func TestLargeWriteAfterABrokenOne(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	cut := &breakAt{refused: func() {}}

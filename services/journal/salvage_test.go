@@ -30,6 +30,7 @@ import (
 // A disk may need longer to give up what a journal has lost than the directory waits until it is
 // opened once more: what was begun is finished.
 func TestGivingUpOutlastsTheWait(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	const wait = 200 * time.Millisecond

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
@@ -223,6 +224,7 @@ func TestImageOperations(t *testing.T) {
 // A full journal refuses writes and nothing else, and takes them again when there is
 // room: what was refused has left no trace in positions or versions.
 func TestFullJournalRefusesAndRecovers(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 64 << 20, Lag: LagLimits{Bytes: -1}})

@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -15,6 +16,7 @@ import (
 // What was removed while this site followed another can be restored once it is primary; what it removes
 // itself is gone.
 func TestRestoreRemovedImage(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
 	data := bytes.Repeat([]byte("content "), 1<<17)

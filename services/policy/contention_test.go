@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -35,6 +36,7 @@ func attempts() map[string]attempt {
 
 // Two commands at once on one directory: one wins, and the other is told what it met.
 func TestContention(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, policies := range map[string]int{"one policy": 1, "two policies": 2} {
 		t.Run(name, func(t *testing.T) {

@@ -298,6 +298,7 @@ func TestMutualRemoval(t *testing.T) {
 
 // The end of a whole pool is the end of the mirroring with its peers, and they hear of it, though it comes again.
 func TestRemovalOfAPoolIsTold(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, way := range []events.Direction{events.ReceiveAndSend, events.ReceiveOnly} {
 		for _, again := range []bool{false, true} {

@@ -150,6 +150,7 @@ func TestNewPairingNeverAdmitsTheSiteKey(t *testing.T) {
 
 // A crash leaves the two sites at neighbouring steps of the switch, and a restore at any two.
 func TestSwitchContinuesFromEveryStep(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ admitted, dials, only bool }{
 		"not begun":                         {},

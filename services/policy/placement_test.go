@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -48,6 +49,7 @@ func TestMirrorPlacement(t *testing.T) {
 
 // A node joins, and when the throttle ends the surplus moves to it: mapped, released and acquired, in this order.
 func TestRebalance(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w := newWorld(t, "west")
 	w.startPolicy()

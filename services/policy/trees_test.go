@@ -78,6 +78,7 @@ func (w *world) awaitReplica(path string) {
 // Many directories are followed at once, each by one fact, though two services look; what is created later, too,
 // and nothing that was removed.
 func TestTreeIsFollowed(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	const directories = 500
 	w, peer, _ := shelved(t)

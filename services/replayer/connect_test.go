@@ -195,6 +195,7 @@ func TestStoppedWhileConnecting(t *testing.T) {
 // The source's journal was reset, so the history that the copy lacks is gone. That is no split brain, and a rebuilt
 // copy follows.
 func TestResetIsNoSplitBrain(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	west.release()

@@ -138,6 +138,7 @@ func (m *moved) refused(why string, want fault.Code) {
 // An old copy is deleted only while another node of the site has all that is in it and follows
 // the primary, and nothing is kept beside it.
 func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m := newMoved(t)
 	m.refused("nobody holds the directory", fault.NotReady)

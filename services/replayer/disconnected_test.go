@@ -131,6 +131,7 @@ func TestDisconnectedCopyResyncsByItself(t *testing.T) {
 
 // A split brain is never resolved by itself.
 func TestSplitBrainIsNotResyncedByItself(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	_, west := disconnectedWest(t)
 	west.release()
@@ -148,6 +149,7 @@ func TestSplitBrainIsNotResyncedByItself(t *testing.T) {
 
 // Nor is a copy that has what its primary lacks, which was promoted without it: it says so, and stays as it is.
 func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	c := newChain(t)
 	c.north.set(events.DirectoryConfigured{Paused: true})

@@ -7,12 +7,14 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
 // A site may have ten thousand directories, so what each takes while it is idle must not grow unnoticed. The figures
 // include the NATS server's part. The test is not parallel, because they are those of the whole process.
 func TestIdleDirectoriesAreCheap(t *testing.T) {
+	tier.Medium(t)
 	const directories = 12
 	east, west := newPair(t)
 	for _, side := range []struct {

@@ -55,6 +55,7 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 
 // The primary is lost before the resync has ended, or begun. Force gives the directory as it was before the restore.
 func TestCopyWithoutTheRestorePointIsPromotedByForce(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, settings := range map[string]events.DirectoryConfigured{"resyncing": {SyncRate: crawl}, "delayed": {Delay: time.Hour}} {
 		t.Run(name, func(t *testing.T) {

@@ -82,6 +82,7 @@ func hangingCopy(t *testing.T, kind vfstest.OpKind) (n1, n2 *party, repair func(
 
 // However little is written.
 func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n1, n2, repair := hangingCopy(t, vfstest.OpWrite)
 	k := n2.follower.standbys.Get(n2.id)
@@ -163,6 +164,7 @@ func TestAbandonedFollowerPublishesNothing(t *testing.T) {
 
 // The pulse takes a while, and a directory is also moved for other reasons.
 func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	_, west, _, _ := hangingFollower(t)
 	hanging := west.follower.followers.Get(west.id)

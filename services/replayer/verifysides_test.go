@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host/repair"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
@@ -296,6 +297,7 @@ func (p *party) loseObjects() {
 
 // An object that only one side has is found, whichever side that is. No repair allocates blocks.
 func TestVerifyFindsAnObjectThatOneSideLacks(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, lacking := range []string{"west", "north"} {
 		t.Run(lacking, func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd"
 )
 
@@ -24,6 +25,7 @@ var besides = []string{
 // TestNoReplyIsACommand: the server answers where a user says, also at its own commands. Nothing
 // that a peer or a monitor may ask for is answered with something that is one.
 func TestNoReplyIsACommand(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	journal := "JOURNAL_vms_prod_" + mine
 	for _, user := range []struct {

@@ -241,6 +241,7 @@ func TestWaitersAreNotForgotten(t *testing.T) {
 
 // The callback of a flush refers to its NBD session, whose buffers an idle directory must not keep.
 func TestAnsweredWaiterIsReleased(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)

@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // slowDisk lets each operation of one kind on a file wait until it may go on.
@@ -168,6 +169,7 @@ func TestAwaitApplied(t *testing.T) {
 // TestMemoryIsBounded: a writer that is faster than the disk waits; at no moment is more
 // unapplied than the bound. What is staged is the same memory, and none of it stays.
 func TestMemoryIsBounded(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	disk := slow(r, vfstest.OpWrite)

@@ -73,6 +73,7 @@ func (r *rig) beginHeld() {
 // A message is applied when its delay has passed and no sooner, however many arrive. Delayed
 // messages take no memory.
 func TestHeldBackUntilDue(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	s := delayed(400 * time.Millisecond)

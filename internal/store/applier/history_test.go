@@ -142,6 +142,7 @@ func TestHistoryHasRoomOfItsOwn(t *testing.T) {
 }
 
 func TestHistoryIsNotCutPastAFollowerThatReturns(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newHistoryRig(t)
 	r.write(48)
@@ -161,6 +162,7 @@ func TestHistoryIsNotCutPastAFollowerThatReturns(t *testing.T) {
 }
 
 func TestHistoryGivesWayOnAFullDisk(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newHistoryRig(t)
 	r.write(56)

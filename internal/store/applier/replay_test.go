@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -151,6 +152,7 @@ func again(t *testing.T, r *rig, site *sitetest.Site) *rig {
 // handed to the store. A wrong sequence, a hole, a tag that does not begin at its beginning, a
 // duplicate and damage are each refused, not passed over.
 func TestReplayRefusesStrangers(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name string

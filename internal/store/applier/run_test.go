@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // parts returns the messages of a run: one part each, a write of n bytes to object i.
@@ -103,6 +104,7 @@ func TestRunIsOneStep(t *testing.T) {
 // TestBrokenRun: a run that the next message breaks off is passed with it, and readers
 // never see it.
 func TestBrokenRun(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name string
@@ -177,6 +179,7 @@ func TestReplayOfABrokenRun(t *testing.T) {
 // TestLargestRun: a run as large as any goes through an applier together with others, and
 // one by its side does not starve it.
 func TestLargestRun(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)

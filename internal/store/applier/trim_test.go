@@ -21,6 +21,7 @@ import (
 // beginning, somewhere in the middle, and is disconnected. What it or the store needs
 // is never cut; the log shrinks as soon as they do not, without another write.
 func TestTrim(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	positions := NewPositions()
@@ -120,6 +121,7 @@ func (r *rig) mib(n uint64) map[uint64]events.Mark {
 // A trim that dies after the purge, or before the steps that must follow it, is completed by the next. That leaves
 // the slack, from which the store replays.
 func TestTrimIsCutShort(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := newRig(t)
 	r.open(func(cfg *Config) { cfg.TrimBelow = func() events.Position { return Everything } })
@@ -254,6 +256,7 @@ func TestLandmarksNarrowASearch(t *testing.T) {
 // No caller asks for a checkpoint or a trim, and none comes by age. The limit is lowered while the applier runs, and its
 // follower commits only after the checkpoint.
 func TestASmallLogIsTrimmedBeforeItIsFull(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	const limit = 64 << 20
 	r := newRig(t)

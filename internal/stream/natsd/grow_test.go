@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/freeport"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/natsd/jsfile"
 )
@@ -146,6 +147,7 @@ func growUntil(t *testing.T, cfg Config, last stage) (log string) {
 // One growth meets every failure: it is interrupted after each step, each step runs twice as after a crash before its
 // record, and the cluster loses a stream.
 func TestGrowthIsCutShortAtEachStep(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at, dir := clusterAddresses(t, 4), t.TempDir()
 	want := singleSite(t, dir)

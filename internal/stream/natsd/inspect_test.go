@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -61,6 +62,7 @@ func usedMember(t *testing.T) (*Member, jetstream.Stream) {
 
 // A restart after a full disk does not read the older blocks of a journal.
 func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m, stream := usedMember(t)
 	block := filepath.Join(jsfile.StreamsFolder(m.cfg.Dir), inspectedStream, "msgs", "1.blk")
@@ -92,6 +94,7 @@ func TestMemberThatReadsAnInvalidRecordIsRenewed(t *testing.T) {
 // NATS opens a journal that was closed in order from its index. If it meets a damaged header later, it takes the block's
 // messages for deleted, and so does each member that catches up with it.
 func TestStartingMemberReadsAllBlocks(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m, _ := usedMember(t)
 	m.server.Stop()
@@ -107,6 +110,7 @@ func TestStartingMemberReadsAllBlocks(t *testing.T) {
 }
 
 func TestMemberWhoseLogIsDeletedWithholdsItsVote(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m, _ := usedMember(t)
 	until(t, "it has recorded the log's end", func(context.Context) error {
@@ -132,6 +136,7 @@ func TestMemberWhoseLogIsDeletedWithholdsItsVote(t *testing.T) {
 
 // An operator's `nats consumer add --memory` makes such a group.
 func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m, stream := usedMember(t)
 	until(t, "n1 runs the consumer's group", func(ctx context.Context) error {
@@ -151,6 +156,7 @@ func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
 }
 
 func TestInspectionFindsLostRecords(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m, _ := usedMember(t)
 	original := t.TempDir()

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // victimDir names the store in the environment of the child that is killed.
@@ -54,6 +55,7 @@ func exitOn(err error) {
 // TestKilled kills a server in the middle of appending, again and again: nothing that
 // was acknowledged is missing afterwards.
 func TestKilled(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir := t.TempDir()
 	acknowledged := uint64(0)

@@ -18,6 +18,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/natsd/jsfile"
 )
@@ -185,6 +186,7 @@ func TestMemberThatLostItsMarkIsStillOne(t *testing.T) {
 
 // A server whose disk is full shuts JetStream down, and NATS never starts it again.
 func TestMemberReturnsAfterItsStoreFailed(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	servers := members(t, "", "", "")
 	failing := servers[2]
@@ -239,6 +241,7 @@ func (f lineHook) Write(p []byte) (int, error) { f(string(p)); return len(p), ni
 // While JetStream opens its streams it acts as a single server: it reports that the rest do not exist, and gives the old
 // state of those that it has opened.
 func TestMemberAnswersNothingWhileItOpensItsStreams(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	opening, resume := make(chan struct{}), make(chan struct{})
 	var servers []*Server

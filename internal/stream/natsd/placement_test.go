@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -34,6 +35,7 @@ func TestCrowded(t *testing.T) {
 }
 
 func TestReplicasGoToDifferentZones(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	servers := members(t, "Left", "Left", "Middle", "Right")
 	js := must(connectLocal(servers[0]))(t).js

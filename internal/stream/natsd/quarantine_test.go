@@ -13,11 +13,13 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
 // n3 lags, so neither damaged store can be replaced as a whole. Yet each stream has a whole copy.
 func TestMembersThatAreDamagedInDifferentStreamsHeal(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	var configs []func() Config
 	var servers []*Server

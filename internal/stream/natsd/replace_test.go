@@ -10,6 +10,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // store makes a stream with one message, or returns the message that it has.
@@ -47,6 +49,7 @@ func store(t *testing.T, s *Server, stream, text string) string {
 // A replacement that is cut short at any of its steps leaves the old stream, or the new one once
 // it is settled; the others are untouched, and what was replaced is kept.
 func TestReplaceIsCutShort(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	killed := errors.New("the process is dead")
 	old, fresh := 0, 0

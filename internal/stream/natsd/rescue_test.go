@@ -18,6 +18,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -105,6 +106,7 @@ func (f interruptedFS) Rename(from, to string) error {
 
 // The rescue is interrupted at each sync of its commit, and run again.
 func TestRescueReplaysTheRaftLog(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	member := killedMember(t)
 	errCrash := errors.New("crash")

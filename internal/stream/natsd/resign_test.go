@@ -9,11 +9,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd"
 )
 
 // A new version of the server may keep its groups elsewhere. TestNemesis in e2e stalls a real disk.
 func TestLeaderResignsWhenItsDiskHangs(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	nodes := sitetest.StartCluster(t, "east", 3)
 	js, err := jetstream.New(nodes[0].Bus.Conn())

@@ -12,9 +12,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestFrozenStreamStoresAgainWhenTheDiskHasRoom(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, auth := range map[string]bool{"open": false, "with users": true} {
 		t.Run(name, func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -104,6 +105,7 @@ func mustStayDamaged(t *testing.T, dir string, last uint64) {
 // with: what was noted before says nothing of its blocks, whether all of them were synced
 // or none.
 func TestHoleInWhatAnotherModeSynced(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	fallback := func(s *Server) { s.files = jsfile.NewSyncer(config(t.TempDir()).store()) } // the probe finds no message
 	for _, c := range []struct {

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/grants"
 	"tidemark/internal/auth/keys"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -228,6 +229,7 @@ func TestConnectionForOneDirectory(t *testing.T) {
 // TestChangesOfUsersDisturbNoRequest: requests to JetStream are answered throughout. The server's own reload of users
 // briefly fails them for all clients.
 func TestChangesOfUsersDisturbNoRequest(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	cfg := config(t.TempDir())
 	cfg.Auth = true

@@ -61,6 +61,7 @@ func convertsToSample(t *testing.T, s *Source, f Format, allow bool) {
 }
 
 func TestFormatsAreConverted(t *testing.T) {
+	tier.Medium(t)
 	qemu := withQemu(t)
 	for options, f := range map[string]Format{
 		"": QCOW2, "-c -o compat=0.10": QCOW2, "-o subformat=monolithicSparse": VMDK, "-o subformat=streamOptimized": VMDK,

@@ -21,6 +21,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // TestFollowedUsers: the file has the users. The server is signalled once for each change,
@@ -90,6 +91,7 @@ func TestFollowedUsers(t *testing.T) {
 
 // The monitor's key gets NATS' permission error from every kind of request, and still runs what only looks.
 func TestMonitorIsDeniedAtOnce(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := filepath.Join(t.TempDir(), "east")
 	site := startServe(t, "--data", data, "--site", "east", "--auth")
@@ -133,6 +135,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 
 // A process whose key is that of another user says at once which one it needs.
 func TestServicesNeedTheirOwnKey(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "west", "--node", "n1", "--auth")

@@ -121,6 +121,7 @@ func TestClientIsListedEvictedAndCleared(t *testing.T) {
 }
 
 func TestClientSettings(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := startClientSite(t)
 	s.says("client set vms/db", 0, `reads +strict\ncommit-on-sharing +false\nwindow +15s\nkeep-for +168h0m0s\nkeep-most +1024`)
@@ -135,6 +136,7 @@ func TestClientSettings(t *testing.T) {
 }
 
 func TestWhatAClientDidIsShownAndImported(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := startClientSite(t)
 	defer s.writer("operator")()

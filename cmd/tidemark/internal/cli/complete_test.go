@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // completed returns the candidates for the last word of line, followed by cobra's directive.
@@ -16,6 +17,7 @@ func completed(t *testing.T, line string) string {
 }
 
 func TestCompletionOfNames(t *testing.T) {
+	tier.Medium(t)
 	at := func(site string) string {
 		return "--timeout " + testTimeout.String() + " --nats-url " + startServe(t, "--data", t.TempDir(), "--site", site, "--node", "n1").values["nats"] + " "
 	}

@@ -22,6 +22,7 @@ import (
 // A client that comes back while the site is just starting waits for its disk, and is not told that there
 // is none.
 func TestClientWaitsForADirectoryThatIsOpened(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")

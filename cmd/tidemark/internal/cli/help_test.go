@@ -11,10 +11,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/status/hints"
 )
 
 func TestEveryCommandHasExamplesThatParse(t *testing.T) {
+	tier.Medium(t)
 	unused := examples()
 	word, afterCommand := regexp.MustCompile(`'[^']*'|\S+`), regexp.MustCompile(`[#|<>].*`)
 	eachCommand(newRoot(&cli{}), func(cmd *cobra.Command) {

@@ -104,6 +104,7 @@ func (s siteUnderTest) process(t *testing.T, temp, line string) *exec.Cmd {
 }
 
 func TestImportAndExport(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := siteUnderTest{startServe(t, "--data", t.TempDir())}
 	s.run(t, "", "pool", "create", "vms")

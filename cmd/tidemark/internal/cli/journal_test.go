@@ -15,6 +15,7 @@ import (
 
 // What is set for one directory's journal is in force when the command ends, and after a restart.
 func TestJournalSetCommand(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	s := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--journal-max-bytes", "1GiB")
@@ -59,6 +60,7 @@ func TestJournalSetCommand(t *testing.T) {
 
 // The export of a former journal has the image names of its time, whatever happened in later journals.
 func TestFormerJournalHasTheNamesOfThen(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	run := func(command string) (out string) {
@@ -98,6 +100,7 @@ func TestFormerJournalHasTheNamesOfThen(t *testing.T) {
 
 // A former journal whose last message is damaged is listed, and can be deleted.
 func TestDamagedFormerJournal(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	site := startServe(t, "--data", data, "--site", "east", "--node", "n1")

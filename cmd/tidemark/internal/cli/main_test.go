@@ -111,6 +111,7 @@ func TestCommands(t *testing.T) {
 
 // TestDemo is the product's main job, with nothing to prepare.
 func TestDemo(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	testscript.Run(t, scripts("demo", nil))
 }

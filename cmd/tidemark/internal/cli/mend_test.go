@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -85,6 +86,7 @@ func servesPrecious(t *testing.T, data string) *serving {
 // A damaged byte in a disposable or reproducible stream does not block access to images: the stream is rebuilt, and the
 // old one is kept.
 func TestDamagedStreamIsRebuilt(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, stream := range []string{"INSTANCES", "NOTIFICATIONS", "LIFECYCLE"} {
 		t.Run(stream, func(t *testing.T) {
@@ -101,6 +103,7 @@ func TestDamagedStreamIsRebuilt(t *testing.T) {
 // If pools or directories are damaged, serve names the command that repairs them. That command shows its plan, executes
 // it with --yes, and preserves the site's identity.
 func TestMend(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, stream := range []string{"POOLS", "DIRECTORIES"} {
 		t.Run(stream, func(t *testing.T) {
@@ -142,6 +145,7 @@ func TestMend(t *testing.T) {
 // directory that is forgotten by that is missed, because its copy is there, and comes back; so does
 // a pool that has directories.
 func TestMendWhatWasCutOff(t *testing.T) {
+	tier.Medium(t)
 	for stream, at := range map[string]string{"POOLS": "pool_created", "DIRECTORIES": "/late"} {
 		t.Run(stream, func(t *testing.T) {
 			t.Parallel()
@@ -198,6 +202,7 @@ func repairsTruncation(t *testing.T, name, at string) {
 
 // Without a replica, a primary's copy that has lost its metadata is rebuilt from its journal.
 func TestMendCopy(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := damagedSite(t, "INSTANCES")
 	servesPrecious(t, data).stop(t)

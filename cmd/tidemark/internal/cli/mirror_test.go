@@ -307,6 +307,7 @@ func TestAddExplainsANamesakeThatIsPrimaryHere(t *testing.T) {
 }
 
 func TestRenamedReplicaCanBeCloned(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n := startNamesakes(t)
 	n.must("north", "", "snap", "create", "p/x/of-north@last")

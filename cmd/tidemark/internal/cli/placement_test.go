@@ -158,6 +158,7 @@ func (s siteUnderTest) shares(t *testing.T, pool string) (nodes map[string]nodeS
 // A node that starts before its site's NATS server joins by itself and is idle. No node is listed
 // until one reports.
 func TestNodeBeforeItsSite(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	address := sitetest.FreeAddress(t)
 	early := launchServe(t, "--data", t.TempDir(), "--node", "n1", "--nats-url", "nats://"+address)

@@ -412,6 +412,7 @@ func TestForcedPromotionWhileReplicasMove(t *testing.T) {
 
 // A node that the site's peers would reject fails at startup, with an error that names the missing key.
 func TestNodeWithAnotherSiteKeyIsRefused(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	guarded, data := t.TempDir(), t.TempDir()
 	east := startServe(t, "--data", guarded, "--site", "east", "--auth")

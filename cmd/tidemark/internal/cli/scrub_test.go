@@ -107,6 +107,7 @@ func (n *scrubNode) createDisk() {
 }
 
 func TestScrubAtPrimaryAndReplica(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newScrubNode(t, "east", "e1").start(), newScrubNode(t, "west", "w1").start()
 	(&twoSites{t: t, east: east.serving, west: west.serving}).mirror("vms/a")
@@ -168,6 +169,7 @@ func TestScrubAndItsWaitOutliveARestart(t *testing.T) {
 }
 
 func TestScrubOutlivesAFailOver(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newScrubNode(t, "east", "e1").start(), newScrubNode(t, "west", "w1").start()
 	(&twoSites{t: t, east: east.serving, west: west.serving}).mirror("vms/a")
@@ -189,6 +191,7 @@ func TestScrubOutlivesAFailOver(t *testing.T) {
 }
 
 func TestScrubOutlivesAResync(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newScrubNode(t, "east", "e1").start(), newScrubNode(t, "west", "w1").start()
 	(&twoSites{t: t, east: east.serving, west: west.serving}).mirror("vms/a")
@@ -208,6 +211,7 @@ func TestScrubOutlivesAResync(t *testing.T) {
 }
 
 func TestScrubAtADelayedReplica(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newScrubNode(t, "east", "e1").start(), newScrubNode(t, "west", "w1").start()
 	(&twoSites{t: t, east: east.serving, west: west.serving}).mirror("vms/a")
@@ -222,6 +226,7 @@ func TestScrubAtADelayedReplica(t *testing.T) {
 }
 
 func TestScrubRunsByItself(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n := newScrubNode(t, "east", "n1").start()
 	n.createDisk()

@@ -210,6 +210,7 @@ func TestStatusTellsOfPeers(t *testing.T) {
 }
 
 func TestStatusReportsDamagedBlocksUntilTheyAreRemoved(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := damagedSite(t, events.StreamLifecycle)
 	s := startServe(t, "--data", data, "--node", "n1")

@@ -12,12 +12,14 @@ import (
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/cmd/tidemark/internal/term"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/harness/workload"
 )
 
 // TestASiteSurvivesItsDeath starts a site as the demo does, kills it, and restarts it. Its stale socket and locks must
 // not prevent that.
 func TestASiteSurvivesItsDeath(t *testing.T) {
+	tier.Medium(t)
 	dir, err := os.MkdirTemp("", "tm") // t.TempDir is too long for a socket's path
 	if err != nil {
 		t.Fatal(err)

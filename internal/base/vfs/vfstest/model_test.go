@@ -13,11 +13,13 @@ import (
 
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // These tests compare real files with the model of a file from which [Crash] makes its images.
 
 func TestOSFiles(t *testing.T) {
+	tier.Medium(t)
 	for _, dir := range []string{t.TempDir(), "/dev/shm"} { // disk, and memory, which lacks ZERO_RANGE
 		fsys := vfs.OS()
 		root, err := os.MkdirTemp(dir, "tidemark-vfs-")
@@ -90,6 +92,7 @@ func compare(t *rapid.T, f vfs.File, want *content) {
 // to it, and opens it again by its layout in between. The size of the largest file is no
 // whole number of pages, nor of writes.
 func TestLarge(t *testing.T) {
+	tier.Medium(t)
 	root := t.TempDir()
 	seeded.Check(t, func(t *rapid.T) {
 		name := filepath.Join(root, "f")

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestOnlyChangesAreReadAndEqualChunksAreStoredOnce(t *testing.T) {
@@ -542,6 +543,7 @@ func TestOnlyInitCreatesARepository(t *testing.T) {
 }
 
 func TestRepositoriesTakeTurnsAtScrypt(t *testing.T) {
+	tier.Medium(t)
 	const scryptBytes = 1 << 10 << workFactorDefault
 	m := &memory{t: t, objects: map[string][]byte{}, used: map[string]bool{}}
 	if _, err := Init(t.Context(), m, testPassword, Settings{}); err != nil {

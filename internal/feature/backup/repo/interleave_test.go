@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // actor is work on a repository that the test advances request by request.
@@ -57,6 +58,7 @@ func meets(contested chunkName) func(verb, name string) bool {
 // TestPruneAndBackupStalledAtEveryStep lets a backup use a chunk that a prune is about to delete. The prune runs i
 // steps, the backup j, and the prune k more. Then the backup ends, and last the prune.
 func TestPruneAndBackupStalledAtEveryStep(t *testing.T) {
+	tier.Medium(t)
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		writer, pruner := openNode(n.memory), openNode(n.memory)

@@ -235,6 +235,7 @@ func (m *clusterModel) checkWhole(t *rapid.T, d *Directory) {
 // In any history there is one owner, policy costs no directory a sound copy that it is to have, and once the
 // nodes are well all is as it was asked for.
 func TestAnyClusterHistory(t *testing.T) {
+	tier.Medium(t)
 	for range tier.Rounds(10) {
 		seeded.Check(t, func(t *rapid.T) {
 			m := &clusterModel{newModel(), map[events.SeatID]events.Condition{}}

@@ -26,6 +26,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/feature/backup/repo"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const accessKey, secretKey = "tester", "a/secret+of the test"
@@ -151,6 +152,7 @@ func (i image) ReadAt(_ context.Context, p []byte, offset uint64) error {
 }
 
 func TestBackupsThroughFaults(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	random := seeded.Rand(t)
 	var mu sync.Mutex
