@@ -60,15 +60,15 @@ func TestFullRunResumes(t *testing.T) {
 		want    []string
 	}{
 		{"FAIL=fuzz bash .ci/run full", all},
-		{"bash .ci/run full", slices.Concat(always, []string{"fuzz", "promises"})},
+		{"bash .ci/run full", slices.Concat(always, []string{"fuzz", "promises", "sim"})},
 		{"FAIL=vet bash .ci/run", gate[:slices.Index(gate, "vet")+1]},
 		{"FAIL=ceph bash .ci/run release", strings.Fields("tools package early ceph versions apparmor kubernetes")},
 		{"bash .ci/run release", strings.Fields("tools package ceph")},
 		{"bash .ci/run", gate},
 		{"FAIL=s3 bash .ci/run s3", []string{"s3"}},
-		{"bash .ci/run full", slices.Concat(always, []string{"s3", "promises"})},
+		{"bash .ci/run full", slices.Concat(always, []string{"s3", "promises", "sim"})},
 		{"FAIL=sim_long bash .ci/run sim_long", []string{"sim_long"}},
-		{"FAIL=sim_long bash .ci/run full", slices.Concat(always, []string{"promises", "sim_long"})}, // in the background
+		{"FAIL=sim_long bash .ci/run full", slices.Concat(always, []string{"promises", "sim", "sim_long"})}, // in the background
 		{"TIDEMARK_SWEEP=all bash .ci/run full", all},
 		{"touch new && bash .ci/run full", all},
 		{commit + " && bash .ci/run full", all},
