@@ -46,6 +46,7 @@ type elections struct {
 	listen sync.Once
 	mu     sync.Mutex
 	terms  map[string]term // by stream; only those in use
+	known  knownStreams
 }
 
 // term is the period in which a stream keeps its leader.
@@ -98,6 +99,9 @@ func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
 
 func (e *elections) onAdvisory(m *nats.Msg) {
 	stream := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
+	if m.Subject == events.DeletedSubject(stream) {
+		e.known.forget(stream)
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if t, known := e.terms[stream]; known {

@@ -174,6 +174,7 @@ func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(cont
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 		return fmt.Errorf("delete stream %s: %w", name, err)
 	}
+	b.elections.known.forget(name)
 	return nil
 }
 

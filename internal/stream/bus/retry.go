@@ -67,7 +67,8 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 		}
 		bounded, done := context.WithTimeout(during, limit)
 		err := try(bounded)
-		again := err != nil && unsettled(err)
+		again := err != nil && unsettled(err) ||
+			errors.Is(err, jetstream.ErrStreamNotFound) && b.elections.known.doubt(stream, time.Now())
 		if again && bounded.Err() == nil {
 			wait.Sleep(during, min(max(time.Since(began)/2, pauseMin), pauseMax))
 		}
@@ -196,6 +197,9 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 	if !known && s.CachedInfo().Config.Replicas > 1 {
 		r.bus.knownClustered.Store(true)
 		return r.Stream(ctx, name)
+	}
+	if known && !r.bus.peerUser { // a peer hears of no deletion
+		r.bus.elections.known.add(name)
 	}
 	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
 	// cannot be granted to any user (package grants).

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -18,10 +17,6 @@ import (
 
 // roamingRetention is how long a leader keeps a consumer without a subscriber. No request can delete a direct consumer.
 const roamingRetention = 5 * time.Second
-
-// missingStreamTimeout is how long a reader doubts that one of the site's own streams is gone. While a stream has no
-// leader, a server that has just replaced its store reports the stream as not found, until it has created its replica.
-const missingStreamTimeout = 5 * time.Second
 
 // errElected ends a delivery when its stream has another leader.
 var errElected = errors.New("the stream has a new leader")
@@ -76,16 +71,10 @@ func (r *roaming) close() {
 // open begins a delivery. It returns [ErrNotFound] if the stream was deleted or recreated.
 func (r *roaming) open(ctx context.Context) error {
 	b, name := r.bus, r.spec.stream
-	var missingSince time.Time
 	return b.retryUntilSettled(ctx, name, func(ctx context.Context) error {
 		r.close()
 		term := b.term(name)
 		info, err := b.checkSameStream(ctx, r.spec)
-		if errors.Is(err, jetstream.ErrStreamNotFound) && r.hasSeenSiteStream() {
-			if missingSince = cmp.Or(missingSince, time.Now()); time.Since(missingSince) < missingStreamTimeout {
-				return errUnsettled
-			}
-		}
 		if err != nil {
 			return err
 		}
@@ -108,12 +97,6 @@ func (r *roaming) open(ctx context.Context) error {
 		r.delivery = newPushed(b.nc, r.inbox, to, ahead)
 		return nil
 	})
-}
-
-// hasSeenSiteStream reports whether the reader has found its stream before, and that stream lasts as long as the site.
-func (r *roaming) hasSeenSiteStream() bool {
-	return !r.spec.created.IsZero() &&
-		slices.ContainsFunc(events.SiteStreams(), func(s events.Stream) bool { return s.Name == r.spec.stream })
 }
 
 // createConsumer has the leader deliver to a subject, and returns how many messages are pending. The client library
