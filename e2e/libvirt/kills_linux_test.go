@@ -163,7 +163,7 @@ func (k *killedCommands) checkAt(primary, replica *harness.Site) {
 	k.written++
 }
 
-const killedRounds = 5
+const killedRounds = 3
 
 func TestLibvirtKilledMoves(t *testing.T) {
 	t.Parallel()

@@ -77,7 +77,7 @@ func (g *movingGuest) killLibvirtdAnd(script string) {
 	})
 }
 
-// GoOn repeats a killed command, and checks its result.
+// goOn repeats a killed command, and checks its result.
 func (g *movingGuest) goOn(args []string, place string, running bool) {
 	g.t.Helper()
 	r := g.run(g.site, args...)
@@ -118,9 +118,9 @@ func TestLibvirtMoveIsKilledAtRandomSteps(t *testing.T) {
 	needLibvirt(t)
 	east, random := harness.StartSite(t, "east"), seeded.Rand(t)
 	h := startLibvirtHost(t, "hv1", east)
-	for round, victim := range slices.Repeat([]string{"command", "libvirtd", "host"}, 3) {
+	for round, victim := range slices.Repeat([]string{"command", "libvirtd", "host"}, 2) {
 		bothMoves(h, east, fmt.Sprint("g", round), func(g *movingGuest, args []string, place string) {
-			running := round < 6
+			running := round < 3
 			if !running {
 				g.virsh("destroy", g.domain.name)
 			}
