@@ -55,7 +55,7 @@ func (b backupBench) write(image string, file io.WriterAt, mebibytes []int) {
 	}
 }
 
-// BackUp times a backup of a directory at rest.
+// backUp times a backup of a directory at rest.
 func (b backupBench) backUp(directory string) (api.Backup, time.Duration) {
 	harness.Settle(b.test, b.Site, directory)
 	began := time.Now()

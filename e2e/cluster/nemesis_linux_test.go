@@ -293,7 +293,7 @@ func (n *nemesis) stamp(ctx context.Context, node *harness.Site, conn *nbdclient
 	return nil
 }
 
-// AwaitWrites waits until the owner, if it is among some nodes, has acknowledged more writes.
+// awaitWrites waits until the owner, if it is among some nodes, has acknowledged more writes.
 func (n *nemesis) awaitWrites(at ...*harness.Site) {
 	n.t.Helper()
 	count := func() (sum int64) {

@@ -13,7 +13,7 @@ import (
 // slowJournalBytes take four times as long over a slow link as a route may be silent.
 const slowJournalBytes = 64 << 20
 
-// SlowDown limits what each machine sends, and what it receives, to 40 Mbit/s.
+// slowDown limits what each machine sends, and what it receives, to 40 Mbit/s.
 func slowDown(machines []*harness.Machine) {
 	for _, m := range machines {
 		bridge := m.Space[:len(m.Space)-1]

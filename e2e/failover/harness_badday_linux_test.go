@@ -170,7 +170,7 @@ func (d *badDay) demandMoved(to *harness.Site, p *harness.Process) harness.Resul
 	return r
 }
 
-// AwaitMirrored waits until a replica follows in every directory, and has all that its primary has now.
+// awaitMirrored waits until a replica follows in every directory, and has all that its primary has now.
 func (d *badDay) awaitMirrored(primary, replica *harness.Site) {
 	d.t.Helper()
 	want := harness.Query[[]harness.MirrorState](primary, "mirror", "status", "vms")

@@ -137,7 +137,7 @@ func (m *misfortunes) lookAtFollower() {
 	}
 }
 
-// RecreateCopy drops a follower's copy and has it made again, and kills either side in the
+// recreateCopy drops a follower's copy and has it made again, and kills either side in the
 // middle of that.
 func (m *misfortunes) recreateCopy() {
 	m.mend()

@@ -112,7 +112,7 @@ func (r *runbook) awaitData(site, guest, pattern string) {
 	r.do(site, "qemu-io -r -f raw 'nbd+unix:///vms/"+guest+"/disk0?socket="+site+".sock' -c 'read -P "+pattern+"' # repeat it")
 }
 
-// CutPower kills what runs at a host.
+// cutPower kills what runs at a host.
 func (r *runbook) cutPower(host string) {
 	r.T.Helper()
 	r.do(host, `for job in $(jobs -p); do kill -9 $job; done; wait; rm -f "$HOME/ready"`)

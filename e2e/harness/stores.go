@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 
@@ -116,9 +115,6 @@ func Unpack(archive, dir string) error {
 	}
 }
 
-// storeQueues has a mutex for each lock of [lockStores]. The tests of one run wait there, so that they need no deadline.
-var storeQueues sync.Map
-
 // lockStores waits until no other test, in any process, serves a store, and blocks the others until the test ends.
 func lockStores(t *testing.T, lock string) {
 	t.Helper()
@@ -127,17 +123,14 @@ func lockStores(t *testing.T, lock string) {
 		tier.Missing(t, fmt.Sprintf("a loopback address besides 127.0.0.1: %v", err))
 	}
 	_ = probe.Close()
-	queue, _ := storeQueues.LoadOrStore(lock, new(sync.Mutex))
-	queue.(*sync.Mutex).Lock()
-	t.Cleanup(queue.(*sync.Mutex).Unlock)
 	file, err := os.OpenFile(filepath.Join(os.TempDir(), lock), os.O_CREATE|os.O_RDONLY, 0o644)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = file.Close() }) // which unlocks it
-	Await(t, 2*WaitTimeout, "another run ends", func() error {
-		return syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-	})
+	if err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func ReadExpected(t *testing.T, file string) (all []StoredContent) {

@@ -285,7 +285,7 @@ func (s *sweptSite) runDamaged(d damageCase, lagging *harness.Site, killed bool,
 	s.stopAll(killed)
 }
 
-// StopAll ends all nodes at once. A damaged one need not end with success.
+// stopAll ends all nodes at once. A damaged one need not end with success.
 func (s *sweptSite) stopAll(killed bool) {
 	s.T.Logf("the nodes are killed: %v", killed)
 	for _, n := range s.Nodes {

@@ -203,7 +203,7 @@ func (h *libvirtHost) running() []string {
 	return slices.Sorted(strings.FieldsSeq(h.virsh("list", "--name")))
 }
 
-// QemuIO has a running domain use its disk of that number, as in "write -P 1 0 4k".
+// qemuIO has a running domain use its disk of that number, as in "write -P 1 0 4k".
 func (h *libvirtHost) qemuIO(domain string, disk int, command string) {
 	h.t.Helper()
 	h.check(h.tryQemuIO(domain, disk, command))

@@ -201,7 +201,7 @@ func TestStateNumbers(t *testing.T) {
 	}
 }
 
-// SizeOf adds up the files below a folder that are wanted.
+// sizeOf adds up the files below a folder that are wanted.
 func sizeOf(t *testing.T, dir string, wanted func(string) bool) (sum int64) {
 	t.Helper()
 	err := filepath.WalkDir(filepath.Join(dir, "replicas"), func(name string, e fs.DirEntry, err error) error {

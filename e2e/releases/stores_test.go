@@ -187,7 +187,7 @@ func importJournal(s *harness.Stored, t *testing.T) {
 	}
 }
 
-// GoOn writes to what was stored, at each primary, and promotes what had none.
+// goOn writes to what was stored, at each primary, and promotes what had none.
 func goOn(s *harness.Stored, t *testing.T) {
 	t.Helper()
 	s.West.Must("mirror", "promote", "vms/attic")
