@@ -144,7 +144,7 @@ func (f *Fleet) AwaitFollowing(source, follower int, dir string) {
 			return err
 		}
 		if m.State == "split_brain" || m.State == "disconnected" {
-			f.T.Fatalf("%s is %s after %s, and nothing parted its history from that of %s: %s", to.Name, m.State, Seconds(began), from.Name, m.Error)
+			f.T.Fatalf("%s is %s after %s, and its history has not diverged from that of %s: %s", to.Name, m.State, Seconds(began), from.Name, m.Error)
 		}
 		return Unless(m.State == "replaying" && !m.Position.Before(end.Position),
 			"%s was at %v, %s is %s at %v: %s", from.Name, end.Position, to.Name, m.State, m.Position, m.Error)

@@ -228,7 +228,7 @@ func (m *Machine) AwaitClockSetBack(by time.Duration) {
 	defer func() { _ = conn.Close() }() // the server has hung up
 	_, err = conn.Write([]byte{0xff, 0xff, 0xff, 0xff})
 	m.must(err)
-	Await(m.T, WaitTimeout, "the clock of "+m.Node()+" is behind", func() error {
+	Await(m.T, WaitTimeout, "the clock of "+m.Node()+" is set back", func() error {
 		lines := strings.Split(strings.TrimSpace(m.LastWords()), "\n")
 		var last struct{ Time time.Time }
 		err := json.Unmarshal([]byte(lines[len(lines)-1]), &last)

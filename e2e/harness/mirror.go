@@ -152,7 +152,7 @@ func AwaitLevel(t testing.TB, source, follower *Site, dir string) Position {
 		}
 		at = to.Position
 		return Unless(from.Role == "master" && to.State == "replaying" && to.Entries == 0 && from.Position == to.Position,
-			"%s is %s at %v, %s is %s at %v, %d entries behind: %s",
+			"%s is %s at %v, %s is %s at %v, lagging by %d entries: %s",
 			source.Name, from.Role, from.Position, follower.Name, to.State, to.Position, to.Entries, to.Error)
 	})
 	return at

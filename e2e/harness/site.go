@@ -192,7 +192,7 @@ func RunProgram(t testing.TB, binary string, stdin []byte, args ...string) Resul
 	r := Result{args, CodeOf(t, err), out.String(), messages.String()}
 	for _, bad := range []string{"panic:", "goroutine ", "DATA RACE", "&{", "0xc0"} {
 		if strings.Contains(r.Stderr, bad) {
-			t.Errorf("a message that is for nobody (%q): %s", bad, r)
+			t.Errorf("a message that is not for users (%q): %s", bad, r)
 		}
 	}
 	return r

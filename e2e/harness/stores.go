@@ -177,7 +177,7 @@ func (c StoredContent) Check(at *Site) error {
 	if held < c.Blocks {
 		return fmt.Errorf("%s at %s holds %d blocks, %d were acknowledged", c.Image, at.Name, held, c.Blocks)
 	}
-	return Unless(!dataFollows, "%s at %s has a hole at block %d, and data behind it", c.Image, at.Name, held)
+	return Unless(!dataFollows, "%s at %s has a hole at block %d, and data after it", c.Image, at.Name, held)
 }
 
 // StoreManifest is the file expected.json of an archive.
