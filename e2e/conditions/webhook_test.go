@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -214,4 +215,25 @@ func TestWebhookFlags(t *testing.T) {
 			t.Errorf("want a refusal that says %q: %s", says, r)
 		}
 	}
+}
+
+// advised returns the command that ends what `status` advises for the first thing of a name.
+func advised(t *testing.T, s *harness.Site, what string) (command string) {
+	t.Helper()
+	harness.Await(t, harness.WaitTimeout, "status advises about "+what, func() error {
+		status, err := harness.Try[struct {
+			Attention []struct{ What, Message, Do string }
+		}](s, "status")
+		if err != nil {
+			return err
+		}
+		for _, a := range status.Attention {
+			if at := strings.LastIndex(a.Do, "tidemark "); strings.HasPrefix(a.What, what) && at >= 0 {
+				command, _, _ = strings.Cut(a.Do[at:], ", or ")
+				return nil
+			}
+		}
+		return fmt.Errorf("%+v", status.Attention)
+	})
+	return command
 }
