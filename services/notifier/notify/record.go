@@ -103,8 +103,13 @@ func (r record) advance(v *view) (_ record, changed bool) {
 	if begins {
 		r = r.withFindings(v)
 	}
+	// The causes of one outage end some seconds apart, and their ends are to share a message.
+	endsSoon := func(e entry) bool {
+		left := endDelay(e.Returns) - v.absent[e.key]
+		return e.isOpen() && v.absent[e.key] > 0 && left > beginMargin && left < endDelay(0)
+	}
 	var grace time.Duration
-	if slices.ContainsFunc(v.findings, func(f finding) bool { return !r.isOpen(f.key) }) {
+	if slices.ContainsFunc(r.Entries, endsSoon) || slices.ContainsFunc(v.findings, func(f finding) bool { return !r.isOpen(f.key) }) {
 		grace = aftermathTimeout
 	}
 	ends := slices.ContainsFunc(r.Entries, func(e entry) bool { return e.isOpen() && v.absent[e.key] >= endDelay(e.Returns)+grace })

@@ -125,6 +125,14 @@ func TestACauseIsToldRemindedAndEnded(t *testing.T) {
 	f.expect("OK: ended: replica unheard.*after 2d.*Nothing needs attention")
 }
 
+func TestCausesThatEndWithinAMinuteShareAMessage(t *testing.T) {
+	f, unreachable := newSite(t, "n1"), overview.Warn(condition.PeerUnreachable, "site north", "is away", "")
+	f.pass(2*time.Minute, unheard(), unreachable)
+	f.pass(45*time.Second, unreachable)
+	f.pass(2 * time.Minute)
+	f.expect("CRITICAL", "OK: ended.*ENDED.*ENDED")
+}
+
 func TestAFlappingCauseDoesNotFlood(t *testing.T) {
 	for _, period := range []time.Duration{time.Minute, 5 * time.Minute, time.Hour} {
 		f := newSite(t, "n1")
