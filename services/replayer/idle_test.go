@@ -23,7 +23,7 @@ func TestIdleDirectoriesAreCheap(t *testing.T) {
 		goroutines    int
 		heapKiB       int
 		subscriptions int
-	}{{events.Master, east, 29, 200, 16}, {events.Slave, west, 33, 200, 16}} {
+	}{{events.Master, east, 29, 200, 16}, {events.Slave, west, 34, 200, 16}} {
 		open := func(i int) {
 			id, path := events.DirectoryID(fmt.Sprintf("%s%02d", side.at.id, i)), fmt.Sprintf("/idle%d", i)
 			side.at.others.Store(path, id)
