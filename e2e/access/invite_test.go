@@ -17,7 +17,7 @@ import (
 )
 
 // awaitAnswer waits until a node that has started admits or refuses the key, and reports whether it admits it.
-func awaitAnswer(in harness.Invited, t *testing.T, node *harness.Site) (admitted bool) {
+func awaitAnswer(t *testing.T, in harness.Invited, node *harness.Site) (admitted bool) {
 	t.Helper()
 	harness.Await(t, harness.WaitTimeout, node.Node()+" knows its users", func() error {
 		_, err := in.Connect(t, node)
@@ -116,7 +116,7 @@ func TestInvitedGatewaySurvivesRestartsUntilRevoked(t *testing.T) {
 	harness.Await(t, harness.WaitTimeout, "the gateway is refused", func() error { return harness.Unless(refusedAtGateway(), "%s", g.LastWords()) })
 	east.Terminate()
 	east.Start()
-	if awaitAnswer(hv, t, east) {
+	if awaitAnswer(t, hv, east) {
 		t.Error("a restart admits the revoked key")
 	}
 
@@ -170,7 +170,7 @@ func TestInvitedKeysWorkAtEveryNode(t *testing.T) {
 	c.Start(n1, n2)
 	n3.AwaitReady(t)
 	for _, n := range c.Nodes {
-		if !awaitAnswer(kept, t, n) || awaitAnswer(missed, t, n) || awaitAnswer(revoked, t, n) {
+		if !awaitAnswer(t, kept, n) || awaitAnswer(t, missed, n) || awaitAnswer(t, revoked, n) {
 			t.Errorf("%s does not admit exactly %s", n.Node(), kept.Name)
 		}
 	}
@@ -181,7 +181,7 @@ func TestInvitedKeysWorkAtEveryNode(t *testing.T) {
 	}
 	n1.Must("cluster", "rescue", "--data", n1.Data(), "--yes")
 	n1.Start()
-	if !awaitAnswer(kept, t, n1) || awaitAnswer(missed, t, n1) {
+	if !awaitAnswer(t, kept, n1) || awaitAnswer(t, missed, n1) {
 		t.Errorf("the rescued node does not admit exactly %s", kept.Name)
 	}
 }

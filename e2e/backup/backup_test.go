@@ -34,7 +34,7 @@ func backupScript(t *testing.T, s, readAt *harness.Site) string {
 type byteRange [2]uint64
 
 // dirty returns what has changed in an export since a snapshot, on which nbdinfo and qemu-img have to agree.
-func dirty(s *harness.Site, t *testing.T, export, since string) (ranges []byteRange) {
+func dirty(t *testing.T, s *harness.Site, export, since string) (ranges []byteRange) {
 	t.Helper()
 	context := "qemu:dirty-bitmap:" + since
 	var byInfo, byQemu []struct {
@@ -66,7 +66,7 @@ func dirty(s *harness.Site, t *testing.T, export, since string) (ranges []byteRa
 }
 
 // bytesRead returns how much NBD clients have read at a site.
-func bytesRead(s *harness.Site, t *testing.T) uint64 {
+func bytesRead(t *testing.T, s *harness.Site) uint64 {
 	t.Helper()
 	_, page := harness.Get(t, "http://"+s.HTTP+"/metrics")
 	_, rest, _ := strings.Cut(page, "\ntidemark_nbd_read_bytes_total ")
@@ -104,14 +104,14 @@ func TestNightlyBackup(t *testing.T) {
 	} {
 		s.QemuIO(t, quiet, append(night.day, "flush")...)
 		w.AwaitWrites(20)
-		before := bytesRead(s, t)
+		before := bytesRead(t, s)
 		// The old snapshot goes a little later than the script has it, so that its bitmap can be looked at.
 		steps, giveBack, _ := strings.Cut(script, "sync .\n")
 		harness.RunTool(t, dir, "sh", "-c", steps, "backup.sh", night.name, last)
-		if read := bytesRead(s, t) - before; last != "" {
-			known := dirty(s, t, quiet+"@"+night.name, last)
+		if read := bytesRead(t, s) - before; last != "" {
+			known := dirty(t, s, quiet+"@"+night.name, last)
 			var changed uint64
-			for _, r := range slices.Concat(known, dirty(s, t, busy+"@"+night.name, last)) {
+			for _, r := range slices.Concat(known, dirty(t, s, busy+"@"+night.name, last)) {
 				changed += r[1]
 			}
 			if read != changed || !slices.Equal(known, night.changed) {
@@ -157,7 +157,7 @@ func TestDirtyBitmapAtBothSites(t *testing.T) {
 	harness.AwaitLevel(t, east, west, "vms/db")
 	for _, s := range []*harness.Site{east, west} {
 		for export, want := range map[string][]byteRange{image: {{8 << 10, 4096}, {5 << 30, 4096}}, image + "@next": {{5 << 30, 4096}}} {
-			if got := dirty(s, t, export, since); !slices.Equal(got, want) {
+			if got := dirty(t, s, export, since); !slices.Equal(got, want) {
 				t.Errorf("%s at %s: %v, not %v", export, s.Name, got, want)
 			}
 		}

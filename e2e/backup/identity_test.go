@@ -128,7 +128,7 @@ func TestUUIDStandsForAName(t *testing.T) {
 	harness.AwaitLevel(t, east, west, "vms/db")
 	for _, s := range []*harness.Site{east, west, gateway} {
 		for _, since := range []string{base, "renamed"} {
-			if got := dirty(s, t, image+"@"+next, since); !slices.Equal(got, []byteRange{{8 << 10, 4096}}) {
+			if got := dirty(t, s, image+"@"+next, since); !slices.Equal(got, []byteRange{{8 << 10, 4096}}) {
 				t.Errorf("since %s at %s: %v", since, s.Name, got)
 			}
 		}

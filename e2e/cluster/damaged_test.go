@@ -77,7 +77,7 @@ func awaitAdvice(s *harness.Site, texts ...string) {
 	}
 }
 
-func removeDamagedStores(s *harness.Site, t *testing.T) {
+func removeDamagedStores(t *testing.T, s *harness.Site) {
 	t.Helper()
 	harness.Await(t, harness.WaitTimeout, "status names the damaged store", func() error {
 		status := s.Must("status", "--all")
@@ -106,7 +106,7 @@ func TestLostRecordElectsNoLeader(t *testing.T) {
 				n.DemandHolds(harness.ClusterImage, recordText)
 			}
 			if _, err := os.Stat(filepath.Join(other.Data(), "nats", "aside")); err == nil {
-				removeDamagedStores(other, t)
+				removeDamagedStores(t, other)
 			}
 			demandBlock(c, owner)
 		})
@@ -162,7 +162,7 @@ func TestDamagedSnapshotHealsFromTheOthers(t *testing.T) {
 	n.Terminate()
 	changeNATSFile(n, "SYS/_js_/_meta_/snapshots/*", "", flipBitAt)
 	c.Start(n)
-	removeDamagedStores(n, t)
+	removeDamagedStores(t, n)
 	demandBlock(c, c.Nodes[0])
 }
 

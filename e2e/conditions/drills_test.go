@@ -34,7 +34,7 @@ type drillSender struct {
 }
 
 // newDrillSender invites a key in the role drill, if the site requires keys.
-func newDrillSender(s *harness.Site, t *testing.T) drillSender {
+func newDrillSender(t *testing.T, s *harness.Site) drillSender {
 	t.Helper()
 	d := drillSender{t: t, at: s}
 	var err error
@@ -127,7 +127,7 @@ func TestDrillClonesTouchNothingElse(t *testing.T) {
 	address := sitetest.FreeAddress(t)
 	g := harness.StartGateway(t, []string{east.URL(), west.URL()}, "--http", address)
 	for at, other := range map[*harness.Site]*harness.Site{west: east, east: west} {
-		d := newDrillSender(at, t)
+		d := newDrillSender(t, at)
 		d.begin(0, 0)
 		clone := d.clone("vms/a")
 		d.must(hasWrite(g.Exports(), clone.Name+"/disk", harness.AcknowledgedWrite{Data: harness.TextBlock("real")}))
@@ -171,7 +171,7 @@ func TestDrillAtAClusterThatLosesTheClonesNode(t *testing.T) {
 	c.KeepThrice("vms/a")
 	owner := c.Owner("vms/a/disk", c.Nodes...)
 	others := c.But(owner)
-	d := newDrillSender(others[0], t)
+	d := newDrillSender(t, others[0])
 	d.begin(0, 0)
 	clone := d.clone("vms/a")
 	if out := others[0].Run("status"); harness.Contains(out.Stdout+out.Stderr, "drill-") {
@@ -189,20 +189,20 @@ func TestDrillAfterARestoreOfTheSitesArchive(t *testing.T) {
 	t.Parallel()
 	s := harness.StartSite(t, "west")
 	createDrillable(s)
-	d := newDrillSender(s, t)
+	d := newDrillSender(t, s)
 	clone := d.clone("vms/a")
 	d.end(2, "")
 	s.Terminate()
 	restore := s.BackUp(t)
 	s.Start()
-	newDrillSender(s, t).remove(clone)
+	newDrillSender(t, s).remove(clone)
 	s.Terminate()
 	restore()
 	s.Start()
 	if got := harness.Query[drillStatus](s, "status").Drills; len(got) != 1 || !got[0].Last.Passed || len(got[0].Clones) != 1 {
 		t.Errorf("%+v", got)
 	}
-	d = newDrillSender(s, t)
+	d = newDrillSender(t, s)
 	d.remove(clone)
 	d.must(hasWrite(s, d.clone("vms/a").Name+"/disk", harness.AcknowledgedWrite{Data: harness.TextBlock("real")}))
 }
@@ -231,7 +231,7 @@ func TestDrillLeavesSpaceForMirroring(t *testing.T) {
 	createDrillable(east)
 	west.Must("mirror", "add", "vms/a")
 	harness.AwaitLevel(t, east, west, "vms/a")
-	d := newDrillSender(west, t)
+	d := newDrillSender(t, west)
 	clone := d.clone("vms/a")
 	guest := west.Dial(clone.Name + "/disk")
 	defer harness.HangUp(guest)
@@ -271,7 +271,7 @@ func drillKeyIsConfined(t *testing.T, s *harness.Site) {
 	t.Helper()
 	createDrillable(s)
 	s.Must("clone", "vms/a", "--at", "now", "vms/drill-0123abcd/a") // only its name is that of a drill's clone
-	ctx, d := t.Context(), newDrillSender(s, t)
+	ctx, d := t.Context(), newDrillSender(t, s)
 	d.begin(0, 0)
 	clone, source := d.clone("vms/a"), harness.DirectoryID(s, "vms/a")
 	write := api.GuestData{Data: bytes.Repeat([]byte("d"), api.GuestBytesMax)}
@@ -317,7 +317,7 @@ func TestDrillsBesideThirdRelease(t *testing.T) {
 	t.Parallel()
 	s := harness.StartSite(t, "west")
 	createDrillable(s)
-	d := newDrillSender(s, t)
+	d := newDrillSender(t, s)
 	clone := d.clone("vms/a")
 	d.end(2, "")
 
@@ -340,7 +340,7 @@ func TestDrillsBesideThirdRelease(t *testing.T) {
 	if got := harness.Query[drillStatus](s, "status").Drills; len(got) == 0 || !got[0].Last.Passed || len(got[0].Clones) != 1 {
 		t.Errorf("%+v", got)
 	}
-	newDrillSender(s, t).remove(clone)
+	newDrillSender(t, s).remove(clone)
 }
 
 func TestConditionsOfDrills(t *testing.T) {
@@ -349,7 +349,7 @@ func TestConditionsOfDrills(t *testing.T) {
 	const plan = "plan nightly"
 	s := harness.StartSite(t, "west")
 	createDrillable(s)
-	o, d := observe(t, s), newDrillSender(s, t)
+	o, d := observe(t, s), newDrillSender(t, s)
 	d.end(1, "<script>db\x1b[2J\nis down")
 	o.expect(condition.DrillFailed, plan)
 	page, pageErr := httpText(s.HTTP, "/")
@@ -372,7 +372,7 @@ func TestConditionsOfDrills(t *testing.T) {
 	o.expect(condition.DrillFailed, plan)
 	o.expect(condition.DrillLeftovers, plan)
 	o.expect(condition.DrillOverdue, plan)
-	d = newDrillSender(s, t)
+	d = newDrillSender(t, s)
 	o.remedy(condition.DrillLeftovers, plan, looking("drill list", "the next drill", func() { d.remove(clone) }))
 	d.clone("vms/a")
 	o.remedy(condition.DrillOverdue, plan, looking("drill list", "if the plan is retired", func() { s.Must("drill", "forget", "nightly") }))

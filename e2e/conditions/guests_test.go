@@ -17,9 +17,9 @@ func reportFrom(host string) api.GuestReport {
 }
 
 // guestReporter returns a function that reports on vms/a, as a watcher does.
-func guestReporter(s *harness.Site, t *testing.T) func(api.GuestReport) {
+func guestReporter(t *testing.T, s *harness.Site) func(api.GuestReport) {
 	t.Helper()
-	d := newDrillSender(s, t)
+	d := newDrillSender(t, s)
 	to := api.ToHost(d.nc, harness.DirectoryID(s, "vms/a"))
 	return func(r api.GuestReport) { d.must(api.GuestTell.Do(t.Context(), to, r)) }
 }
@@ -50,7 +50,7 @@ func TestConditionsThatAHypervisorReports(t *testing.T) {
 	const dir = "vms/a"
 	s := harness.StartSite(t, "east")
 	createDrillable(s)
-	o, tell := observe(t, s), guestReporter(s, t)
+	o, tell := observe(t, s), guestReporter(t, s)
 	allWell := func() { tell(reportFrom("hv1")) }
 	trouble := func(name condition.Name) {
 		r := reportFrom("hv1")
@@ -106,9 +106,9 @@ func TestConditionOfAGuestThatRunsTwice(t *testing.T) {
 	east.Start()
 	atEast, atWest := observe(t, east), observe(t, west)
 	atEast.expect(condition.PrimaryReplaced, "vms/a")
-	tellEast, stale := guestReporter(east, t), reportFrom("hv1")
+	tellEast, stale := guestReporter(t, east), reportFrom("hv1")
 	tellEast(stale)
-	guestReporter(west, t)(reportFrom("hv2"))
+	guestReporter(t, west)(reportFrom("hv2"))
 	atEast.expect(condition.GuestRunsTwice, "vms/a")
 	atWest.expect(condition.GuestRunsTwice, "vms/a")
 	stale.RunningSeconds = 0

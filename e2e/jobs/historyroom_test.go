@@ -15,7 +15,7 @@ import (
 )
 
 // gauge returns the value of the first series of a metric, and whether there is one.
-func gauge(s *harness.Site, t *testing.T, name string) (float64, bool) {
+func gauge(t *testing.T, s *harness.Site, name string) (float64, bool) {
 	t.Helper()
 	_, page := harness.Get(t, "http://"+s.HTTP+"/metrics")
 	_, rest, _ := strings.Cut(page, "\n"+name+"{")
@@ -78,9 +78,9 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 
 	writeUntil("the oldest moments go", func() bool { return written > room+limit && past.Reaches != nil && past.Reaches.Position > began })
 	harness.Await(t, harness.WaitTimeout, "the history is within its room, and the metrics say so", func() error {
-		bytes, _ := gauge(s, t, "tidemark_history_bytes")
-		reach, _ := gauge(s, t, "tidemark_history_reach_seconds")
-		ahead, _ := gauge(s, t, "tidemark_history_room_seconds")
+		bytes, _ := gauge(t, s, "tidemark_history_bytes")
+		reach, _ := gauge(t, s, "tidemark_history_reach_seconds")
+		ahead, _ := gauge(t, s, "tidemark_history_room_seconds")
 		past = harness.Query[api.RetainedHistory](s, "history", dir) // the metrics may be from before the last writes
 		return harness.Unless(past.Bytes-past.MarkBytes < room && bytes > room/2 && bytes <= room && reach > 0 && ahead > 0,
 			"%v bytes reach %vs, the room %vs: %+v", bytes, reach, ahead, past)
@@ -98,7 +98,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 	s.Must("history", "set", dir, "--keep", "0")
 	harness.Await(t, harness.WaitTimeout, "the disk is free again", func() error {
 		now := diskBytes(s)
-		reach, _ := gauge(s, t, "tidemark_history_reach_seconds")
+		reach, _ := gauge(t, s, "tidemark_history_reach_seconds")
 		return harness.Unless(now < with-room/2 && reach == 0, "%d MiB are taken, of %d before; it reaches back %vs", now>>20, with>>20, reach)
 	})
 	s.AwaitLayers(dir, 2)

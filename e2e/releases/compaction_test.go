@@ -32,7 +32,7 @@ func shrink(t *testing.T, js jetstream.JetStream, stream string, more int64) {
 }
 
 // compact has a running site without keys compact its streams.
-func compact(s *harness.Site, t *testing.T) {
+func compact(t *testing.T, s *harness.Site) {
 	t.Helper()
 	harness.Pad(t, s.JetStream(), harness.IdleFact())
 	s.AwaitBarred()
@@ -232,7 +232,7 @@ func TestCompactedSiteGrowsAndIsRescued(t *testing.T) {
 	first.Start()
 	first.CreateImage(harness.ClusterImage, "8MiB")
 	first.Put(harness.ClusterImage, 0, harness.TextBlock("alone"))
-	compact(first, t)
+	compact(t, first)
 	first.Terminate()
 
 	first.Flags = clustered
@@ -261,7 +261,7 @@ func TestDamagedSnapshotIsRebuilt(t *testing.T) {
 	s.CreateImage("vms/prod/a", "8MiB")
 	s.Put("vms/prod/a", 0, harness.TextBlock("kept"))
 	s.Must("mirror", "enable", "vms")
-	compact(s, t)
+	compact(t, s)
 	s.Terminate()
 	if r := s.Run("mend", "--data", s.Data()); !harness.Contains(r.Stderr, "nothing is damaged") {
 		t.Fatal(r)

@@ -28,14 +28,14 @@ func TestStoredByFirstRelease(t *testing.T) {
 			harness.AwaitLevel(t, s.East, s.West, storedDir)
 			harness.AwaitLevel(t, s.West, s.East, "vms/home")
 			harness.AwaitLevel(t, s.East, s.West, "vms/torn")
-			checkRoles(s, t)
-			checkContents(s, t)
+			checkRoles(t, s)
+			checkContents(t, s)
 			for _, at := range []*harness.Site{s.East, s.West} {
 				checkCatalogue(t, at)
 			}
-			checkSettings(s, t)
-			importJournal(s, t)
-			goOn(s, t)
+			checkSettings(t, s)
+			importJournal(t, s)
+			goOn(t, s)
 			s.East.Terminate()
 			s.West.Terminate()
 		})
@@ -45,7 +45,7 @@ func TestStoredByFirstRelease(t *testing.T) {
 // storedDir is the directory of the stores that has most in it.
 const storedDir = "vms/prod/db"
 
-func checkRoles(s *harness.Stored, t *testing.T) {
+func checkRoles(t *testing.T, s *harness.Stored) {
 	t.Helper()
 	for dir, primary := range map[string]string{storedDir: "east", "vms/home": "west", "vms/torn": "east", "vms/attic": ""} {
 		for _, at := range []*harness.Site{s.East, s.West} {
@@ -57,7 +57,7 @@ func checkRoles(s *harness.Stored, t *testing.T) {
 	}
 }
 
-func checkContents(s *harness.Stored, t *testing.T) {
+func checkContents(t *testing.T, s *harness.Stored) {
 	t.Helper()
 	for _, c := range s.Contents {
 		for _, at := range []*harness.Site{s.East, s.West} {
@@ -136,7 +136,7 @@ func checkCatalogue(t *testing.T, at *harness.Site) {
 }
 
 // checkSettings checks the other state that operators and programs had stored.
-func checkSettings(s *harness.Stored, t *testing.T) {
+func checkSettings(t *testing.T, s *harness.Stored) {
 	t.Helper()
 	for _, at := range []*harness.Site{s.East, s.West} {
 		if peers := harness.Query[[]any](at, "mirror", "peer", "list", "vms"); len(peers) != 1 {
@@ -170,7 +170,7 @@ func checkSettings(s *harness.Stored, t *testing.T) {
 }
 
 // importJournal makes a directory of the journal that was exported to text.
-func importJournal(s *harness.Stored, t *testing.T) {
+func importJournal(t *testing.T, s *harness.Stored) {
 	t.Helper()
 	const again = "lab/again"
 	s.East.Must("dir", "create", again)
@@ -188,7 +188,7 @@ func importJournal(s *harness.Stored, t *testing.T) {
 }
 
 // goOn writes to what was stored, at each primary, and promotes what had none.
-func goOn(s *harness.Stored, t *testing.T) {
+func goOn(t *testing.T, s *harness.Stored) {
 	t.Helper()
 	s.West.Must("mirror", "promote", "vms/attic")
 	for _, c := range []struct {

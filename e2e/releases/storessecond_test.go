@@ -47,7 +47,7 @@ func openStoredSites(t *testing.T, r harness.Release, scrub scrubCheck) {
 	g.Start()
 	east.AwaitReady(t)
 	west.AwaitReady(t)
-	awaitContents(want, t, sites)
+	awaitContents(t, want, sites)
 	scrub(east, "vms/db", 1)
 	scrub(west, "vms/db", 1)
 
@@ -127,11 +127,11 @@ func openStoredCluster(t *testing.T, r harness.Release, scrub scrubCheck) {
 		nodes[n.Node()] = n
 	}
 	c.Start(c.Nodes...)
-	awaitContents(want, t, nodes)
+	awaitContents(t, want, nodes)
 
 	c.AwaitSynced("vms/db")
 	scrub(c.Nodes[0], "vms/db", 3)
-	awaitContents(want, t, nodes)
+	awaitContents(t, want, nodes)
 	c.Owner(image, c.Nodes...).Put(image, 0, harness.TextBlock("new"))
 	for name, n := range nodes {
 		harness.Await(t, harness.WaitTimeout, "a new write arrives at "+name, func() error { return n.Holds(image, "new") })
@@ -139,7 +139,7 @@ func openStoredCluster(t *testing.T, r harness.Release, scrub scrubCheck) {
 }
 
 // awaitContents waits until each image has its content: replicas have to catch up, and a gateway has to deliver.
-func awaitContents(m harness.StoreManifest, t *testing.T, sites map[string]*harness.Site) {
+func awaitContents(t *testing.T, m harness.StoreManifest, sites map[string]*harness.Site) {
 	t.Helper()
 	var all []harness.StoredContent
 	for _, row := range m.Sums {

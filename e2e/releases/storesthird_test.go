@@ -59,7 +59,7 @@ func openStoredProtection(t *testing.T) {
 	for _, name := range []string{"east", "west"} {
 		want.Blocks = append(want.Blocks, [3]any{name, dir + "/load", float64(want.Acknowledged)})
 	}
-	awaitContents(want, t, sites)
+	awaitContents(t, want, sites)
 	harness.Await(t, harness.WaitTimeout, "east reports the repair", func() error {
 		return harness.Unless(len(east.Lifecycle("blocks_repaired")) > 0, "there is no such event")
 	})
