@@ -13,7 +13,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/lists"
