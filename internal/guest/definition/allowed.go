@@ -20,13 +20,14 @@ const (
 	textField    = "TEXT" // stands for an element's content among its attributes
 )
 
+// The patterns leave long bounds to [accepts], because every command would spend milliseconds compiling them.
 var (
 	// A word has no comma, equals sign, slash, quote or space, so it is neither a path nor a further option of qemu's.
-	wordPattern    = regexp.MustCompile(`^(-[0-9]{1,20}|\w[\w.:+-]{0,127})$`)
-	wordsPattern   = regexp.MustCompile(`^[\w.+ -]{1,128}$`)
-	zonePattern    = regexp.MustCompile(`^\w[\w/+-]{0,63}$`)
+	wordPattern    = regexp.MustCompile(`^(-[0-9]{1,20}|\w[\w.:+-]*)$`)
+	wordsPattern   = regexp.MustCompile(`^[\w.+ -]+$`)
+	zonePattern    = regexp.MustCompile(`^\w[\w/+-]*$`)
 	tapPattern     = regexp.MustCompile(`^(vnet|macvtap)[0-9]+$`) // the names that libvirt gives
-	numbersPattern = regexp.MustCompile(`^[0-9][0-9,^-]{0,999}$`)
+	numbersPattern = regexp.MustCompile(`^[0-9][0-9,^-]*$`)
 )
 
 // rule is a line of allowed.txt, which explains the notation.
@@ -101,13 +102,13 @@ func (r *rule) selects(e *element) bool {
 func accepts(values, value string) bool {
 	switch values {
 	case "":
-		return wordPattern.MatchString(value)
+		return len(value) <= 128 && wordPattern.MatchString(value)
 	case "WORDS":
-		return wordsPattern.MatchString(value)
+		return len(value) <= 128 && wordsPattern.MatchString(value)
 	case "NUMBERS":
-		return numbersPattern.MatchString(value)
+		return len(value) <= 1000 && numbersPattern.MatchString(value)
 	case "ZONE":
-		return zonePattern.MatchString(value)
+		return len(value) <= 64 && zonePattern.MatchString(value)
 	case "TAP":
 		return tapPattern.MatchString(value)
 	case "LINES":
