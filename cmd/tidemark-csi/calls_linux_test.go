@@ -1,3 +1,5 @@
+//go:build e2e || long
+
 package main
 
 // This file makes the calls that the sidecars and the kubelet make for claims and pods.

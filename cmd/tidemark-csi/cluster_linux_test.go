@@ -1,3 +1,5 @@
+//go:build e2e || long
+
 package main
 
 // This file stands in for Kubernetes. It runs the containers of the manifests as processes, with their own arguments

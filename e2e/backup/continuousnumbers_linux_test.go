@@ -1,3 +1,5 @@
+//go:build e2e || long
+
 package backup_test
 
 import (
@@ -18,7 +20,7 @@ import (
 
 // The tests of this file measure, and need TIDEMARK_TEST_VERSITYGW as in `.ci/run s3`:
 //
-//	TIDEMARK_NUMBERS=1 go test -run 'Test(Shipping|DayOfSegments)Numbers' -v ./e2e/backup
+//	TIDEMARK_NUMBERS=1 go test -tags e2e -run 'Test(Shipping|DayOfSegments)Numbers' -v ./e2e/backup
 
 // TestShippingNumbers compares a guest's write rate with and without shipping. The bucket shares the machine.
 func TestShippingNumbers(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build e2e || long
+
 package gateway_test
 
 import (

@@ -1,3 +1,5 @@
+//go:build e2e || long
+
 package mirror_test
 
 import (

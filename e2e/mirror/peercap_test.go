@@ -1,3 +1,5 @@
+//go:build e2e || long
+
 package mirror_test
 
 import (
@@ -37,7 +39,7 @@ func TestCapOfAReleasedPeer(t *testing.T) {
 
 // TestLinkBytesNumbers measures what a link carries for each written byte:
 //
-//	TIDEMARK_NUMBERS=1 go test -run TestLinkBytesNumbers -v ./e2e/mirror
+//	TIDEMARK_NUMBERS=1 go test -tags e2e -run TestLinkBytesNumbers -v ./e2e/mirror
 func TestLinkBytesNumbers(t *testing.T) {
 	harness.NumbersRounds(t)
 	const size = 3 << 20

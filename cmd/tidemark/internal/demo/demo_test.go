@@ -53,6 +53,7 @@ func TestASiteSurvivesItsDeath(t *testing.T) {
 }
 
 func TestAChildThatDoesNotStartSaysWhy(t *testing.T) {
+	tier.Medium(t)
 	c, err := startChild(executable, []string{"serve"}, filepath.Join(t.TempDir(), "log"))
 	if err != nil {
 		t.Fatal(err)
