@@ -62,7 +62,7 @@ func TestFullRunResumes(t *testing.T) {
 		{"FAIL=fuzz bash .ci/run full", all},
 		{"bash .ci/run full", slices.Concat(always, []string{"fuzz", "promises", "sim"})},
 		{"FAIL=vet bash .ci/run", gate[:slices.Index(gate, "vet")+1]},
-		{"FAIL=ceph bash .ci/run release", strings.Fields("tools package early ceph versions apparmor kubernetes")},
+		{"FAIL=ceph bash .ci/run release", strings.Fields("tools package early ceph versions apparmor kubernetes sim_bugs")},
 		{"bash .ci/run release", strings.Fields("tools package ceph")},
 		{"bash .ci/run", gate},
 		{"FAIL=s3 bash .ci/run s3", []string{"s3"}},

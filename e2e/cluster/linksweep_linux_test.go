@@ -22,9 +22,8 @@ import (
 const (
 	// linkSweepVariable is "sample", "all", or names of cases with commas between them. Without it the sweep is skipped.
 	linkSweepVariable = "TIDEMARK_SWEEP"
-	linkSampleSize    = 48
-	// No round of a sample begins after linkSampleTimeout, so that the sample ends within 10 minutes.
-	linkSampleTimeout = 7 * time.Minute
+	// A sample has whole rounds, because the eight cases of a round take no longer than one.
+	linkSampleRounds = 6
 	// linkPauseMax is far above an election and a take-over, and below the minute for which a blocked socket can hang.
 	linkPauseMax = 45 * time.Second
 )
@@ -70,8 +69,11 @@ func TestLinkSweep(t *testing.T) {
 		t.Skipf("%s is not set", linkSweepVariable)
 	case "all":
 	case "sample":
-		seeded.Rand(t).Shuffle(len(cases), func(i, j int) { cases[i], cases[j] = cases[j], cases[i] })
-		cases = cases[:linkSampleSize]
+		random, rounds := seeded.Rand(t), map[string]bool{}
+		for len(rounds) < linkSampleRounds {
+			rounds[cases[random.IntN(len(cases))].round()] = true
+		}
+		cases = slices.DeleteFunc(cases, func(c linkCase) bool { return !rounds[c.round()] })
 	default:
 		names := strings.Split(chosen, ",")
 		cases = slices.DeleteFunc(cases, func(c linkCase) bool { return !slices.Contains(names, c.String()) })
@@ -102,7 +104,7 @@ func (h guestHost) openAndClose(t *testing.T) {
 // runLinkCases cuts and heals links while guests write. No guest may get an error or lose a write. Whenever a host reaches
 // a node through which the owner answers, its guest goes on and its commands work. Status reports the broken links.
 func runLinkCases(t *testing.T, cases []linkCase) {
-	rounds, width, began := map[string][]linkCase{}, 0, time.Now()
+	rounds, width := map[string][]linkCase{}, 0
 	for _, c := range cases {
 		rounds[c.round()] = append(rounds[c.round()], c)
 		width = max(width, len(rounds[c.round()]))
@@ -124,10 +126,6 @@ func runLinkCases(t *testing.T, cases []linkCase) {
 	order := slices.Sorted(maps.Keys(rounds))
 	seeded.Rand(t).Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	for i, round := range order {
-		if os.Getenv(linkSweepVariable) == "sample" && time.Since(began) > linkSampleTimeout {
-			t.Logf("SKIPPED: the sample's time is over before the rounds %v", order[i:])
-			break
-		}
 		runRound(n, i, hosts, rounds[round])
 	}
 	for _, h := range hosts {

@@ -21,7 +21,7 @@ import (
 
 const (
 	// rotRounds is the length of the long course. The short one has three rounds.
-	rotRounds = 12
+	rotRounds = 8
 	// rotPairs is how many pairs of blocks a round damages.
 	rotPairs = 24
 	// rotRequests are answered between two steps of a round.

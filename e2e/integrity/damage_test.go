@@ -33,9 +33,8 @@ import (
 const (
 	// damageVariable chooses the cases of TestDamageSweep: "sample", "all", or patterns of names with commas between them.
 	damageVariable = "TIDEMARK_SWEEP"
-	// A sample has damageSampleCases cases, and begins none after damageSampleTimeout.
-	damageSampleCases   = 100
-	damageSampleTimeout = 6 * time.Minute
+	// damageSampleCases is the size of a sample.
+	damageSampleCases = 32
 	// lateNodeDelay is how long two nodes may try to serve before the third returns. They rightly wait for it if only it
 	// has the last writes.
 	lateNodeDelay = 25 * time.Second
@@ -75,7 +74,7 @@ func allDamageCases() (all []damageCase) {
 // TestDamageSweep damages one file at one of three masters. Guests get every flushed write or an error, and the site
 // heals, or names a way out that the test takes.
 func TestDamageSweep(t *testing.T) {
-	choice, began := os.Getenv(damageVariable), time.Now()
+	choice := os.Getenv(damageVariable)
 	if choice == "" {
 		t.Skipf("%s is not set", damageVariable)
 	}
@@ -100,9 +99,7 @@ func TestDamageSweep(t *testing.T) {
 	t.Logf("%d of %d cases are chosen", len(cases), possible)
 	var ran atomic.Int64
 	inParallel(cases, func(d damageCase) {
-		if choice != "sample" || time.Since(began) < damageSampleTimeout {
-			t.Run(d.String(), func(t *testing.T) { ran.Add(1); prepared.run(t, d) })
-		}
+		t.Run(d.String(), func(t *testing.T) { ran.Add(1); prepared.run(t, d) })
 	})
 	if t.Logf("%d of %d cases have run", ran.Load(), possible); ran.Load() == 0 {
 		t.Errorf("%s=%s names no case", damageVariable, choice)

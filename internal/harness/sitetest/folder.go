@@ -27,10 +27,11 @@ type onDisk struct{}
 func OnDisk(t testing.TB) { choose(t, onDisk{}) }
 
 // Folder returns a temporary folder for the data of a node. It is in memory, because a short test would spend much of
-// its time in fsync. It is on a disk after [OnDisk], in the long run, in measurements, and if memory is short.
+// its time in fsync. It is on a disk after [OnDisk], in the long run without the race detector, in measurements, and if
+// memory is short.
 func Folder(t testing.TB) string {
 	t.Helper()
-	if slices.Contains(choicesOf(t), any(onDisk{})) || tier.LongRun || measures(t) || !memoryHasSpace() {
+	if slices.Contains(choicesOf(t), any(onDisk{})) || tier.AllRounds || measures(t) || !memoryHasSpace() {
 		return t.TempDir()
 	}
 	return MemoryFolder(t)
