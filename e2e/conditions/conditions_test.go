@@ -179,11 +179,13 @@ func TestConditionOfASiteWithoutPolicy(t *testing.T) {
 	o.expect(condition.MonitoringBlind, "policy")
 	o.remedy(condition.MonitoringBlind, "policy", byHand("start the policy service", func() { start("policy", "") }))
 
-	older := *s
-	older.Binary = harness.SecondRelease.Program(t)
-	if got := older.Lifecycle("condition_began"); len(got) == 0 || !harness.Contains(got[0], "policy: the site cannot be assessed") {
-		t.Errorf("release 0.2.0 reads %q", got)
-	}
+	t.Run("0.2.0", func(t *testing.T) {
+		older := *s
+		older.T, older.Binary = t, harness.SecondRelease.Program(t)
+		if got := older.Lifecycle("condition_began"); len(got) == 0 || !harness.Contains(got[0], "policy: the site cannot be assessed") {
+			t.Errorf("release 0.2.0 reads %q", got)
+		}
+	})
 }
 
 // A copy that differs from its source ends its condition by being repaired or removed.

@@ -251,8 +251,10 @@ func TestCompactedSiteGrowsAndIsRescued(t *testing.T) {
 	survivor.Start()
 	survivor.AwaitHolds(harness.ClusterImage, "alone")
 	survivor.AwaitNoAttention()
-	survivor.Binary = harness.SecondRelease.Program(t)
-	demandBarred(t, survivor.ServeAt(t.TempDir(), "old", "--node", "old", "--services", "policy", "--nats-url", survivor.URL(), "--http", ""), serveBarred)
+	t.Run("0.2.0", func(t *testing.T) {
+		survivor.Binary = harness.SecondRelease.Program(t)
+		demandBarred(t, survivor.ServeAt(t.TempDir(), "old", "--node", "old", "--services", "policy", "--nats-url", survivor.URL(), "--http", ""), serveBarred)
+	})
 }
 
 // TestDamagedSnapshotIsRebuilt spoils the snapshots of POOLS and DIRECTORIES, which `mend` rebuilds with their barrier.
@@ -281,8 +283,10 @@ func TestDamagedSnapshotIsRebuilt(t *testing.T) {
 		t.Fatalf("exit code %d\n%s", code, s.LastWords())
 	}
 	s.Must("mend", "--data", s.Data(), "--yes")
-	s.Binary = harness.SecondRelease.Program(t)
-	demandBarred(t, s.Launch(), serveBarred)
+	t.Run("0.2.0", func(t *testing.T) {
+		s.Binary = harness.SecondRelease.Program(t)
+		demandBarred(t, s.Launch(), serveBarred)
+	})
 	s.Binary = harness.Program
 	s.Start()
 	s.AwaitHolds("vms/prod/a", "kept")
