@@ -125,7 +125,9 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 		all := slices.DeleteFunc(statuses(), func(d api.ReportedStatus) bool { return d.DrillPlan != "" })
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all, Protection: overview.ProtectionOf(all, time.Now())}
 		for _, d := range all {
-			out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
+			if d.Ended == nil { // an ended replica never catches up, so its age would hide the lag of all others
+				out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
+			}
 		}
 		logged := growth.observe(all)
 		out.Logged = &logged
