@@ -337,6 +337,9 @@ func TestChainOfPoolsContinuesAcrossSnapshots(t *testing.T) {
 	all := ok(c.Bus.Conn().Subscribe(events.PoolsSubject, func(m *nats.Msg) {
 		mu.Lock()
 		defer mu.Unlock()
+		if last := m.Header.Get(jetstream.ExpectedLastSeqHeader); last != "" && last != strconv.Itoa(len(chains)-1) {
+			return // the stream refuses it, as when the compactor's state lags
+		}
 		chains = append(chains, chains[len(chains)-1].Extend(m.Data))
 	}))(t)
 	defer all.Unsubscribe()
