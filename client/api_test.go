@@ -34,6 +34,7 @@ import (
 )
 
 func TestViewsKeepTheContractsOfPackageIO(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	dir, content := s.user("a").dir, make([]byte, 512)

@@ -163,6 +163,7 @@ func TestClaimIsInheritedFromAnEarlierGateway(t *testing.T) {
 
 // The parent process stands for the source, and gets its claim by inheritance.
 func TestGuestMigratesWithinOneGateway(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{})

@@ -80,6 +80,7 @@ func TestMappingKeepsTheRightUntilItIsUnmapped(t *testing.T) {
 }
 
 func TestMappingEndsWithItsRight(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{})
@@ -245,6 +246,7 @@ func TestReadOnlyMappingDoesNotKeepAGuestsRight(t *testing.T) {
 }
 
 func TestIdleMappingGivesUpItsLease(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{Writeback: true})

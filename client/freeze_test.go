@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
@@ -93,6 +94,7 @@ func TestEveryGatewayFreezes(t *testing.T) {
 }
 
 func TestGatewayThawsWithoutItsOwner(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	a, atA := s.freezingHost("a", false)
@@ -119,6 +121,7 @@ func TestClientWithoutHooksPreventsAFreeze(t *testing.T) {
 }
 
 func TestNoFreezeAfterAGuestHasVanished(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := withImage(t)
 	a, _ := s.freezingHost("a", false)

@@ -8,12 +8,14 @@ import (
 
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 )
 
 // A gateway is this package's client with guests, so its metrics are tested with the same site and links.
 func TestGatewayMetricsShowWhatWaitsAndWhatIsLost(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")

@@ -282,6 +282,7 @@ func TestRecoveryOutlastsACrashInItsMiddle(t *testing.T) {
 }
 
 func TestClientThatWasKilledReplaysFromItsFolder(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n")
@@ -315,6 +316,7 @@ func TestImagesThatAKilledClientHadOpenAreGivenUpInTheReplayToo(t *testing.T) {
 }
 
 func TestClientWhoseLeavingIsLostStartsOver(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a; b join")
@@ -358,6 +360,7 @@ func TestWhatWasReplayedIsReplayedAgain(t *testing.T) {
 }
 
 func TestClientThatWasClearedHasItsWritesKept(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, brief)

@@ -42,6 +42,7 @@ func TestImageThatAnAbsentClientHasOpenIsSparedUntilItIsEvicted(t *testing.T) {
 }
 
 func TestEvictedClientHasWhatItSendsKept(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; a write n 0 a")

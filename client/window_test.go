@@ -51,6 +51,7 @@ func TestOthersWaitOnlyWhereAnsweredWritesCanBeMissing(t *testing.T) {
 }
 
 func TestRecoveryReportsAwaitedClientsAndWhatEachLacks(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a create n; b create m; b open m")
@@ -97,6 +98,7 @@ func TestNoClientOvertakesAnAwaitedOne(t *testing.T) {
 }
 
 func TestClientThatIsKilledWhileItWaitsForItsTurnComesBack(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -209,6 +211,7 @@ func TestEvictionEndsAReplayThatWaitsForItsTurn(t *testing.T) {
 }
 
 func TestNewClientIsServedWhenTheWindowEnds(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, brief)
@@ -226,6 +229,7 @@ func TestNewClientIsServedWhenTheWindowEnds(t *testing.T) {
 }
 
 func TestOperatorEndsTheWaitByEvicting(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, endless)
@@ -243,6 +247,7 @@ func TestOperatorEndsTheWaitByEvicting(t *testing.T) {
 }
 
 func TestClientThatHasSeenWhatIsLostOpensTheWindow(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSite(t, endless)
 	s.play("a share n; a open n; b open n")
@@ -269,6 +274,7 @@ func TestClientThatHasLeftIsNotWaitedFor(t *testing.T) {
 }
 
 func TestRefusalNamesObjectVersionsAndWhereWritesAreKept(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sitetest.OnDisk(t)
 	s := newSite(t, brief)

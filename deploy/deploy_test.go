@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 }
 
 func buildAndRun(m *testing.M) int {
-	if !tier.MediumRun() {
+	if !tier.MediumRun {
 		return m.Run()
 	}
 	dir, err := os.MkdirTemp("", "tidemark-deploy-")

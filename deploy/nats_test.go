@@ -43,7 +43,7 @@ func TestUsersAreRendered(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(file); err != nil || string(got) != want {
-		t.Errorf("%s is not what `tidemark access users` makes of its list (%v): CI=1 go test ./deploy -run TestUsersAreRendered -update", file, err)
+		t.Errorf("%s is not what `tidemark access users` makes of its list (%v): go test -tags medium ./deploy -run TestUsersAreRendered -update", file, err)
 	}
 }
 

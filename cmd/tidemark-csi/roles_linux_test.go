@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package main
 
@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 	os.Exit(sitetest.WithoutContexts(func() int {
 		folder, err := os.MkdirTemp("", "tidemark-csi-")
 		defer os.RemoveAll(folder)
-		if flag.Parse(); err == nil && tier.MediumRun() && *tidemark == "" {
+		if flag.Parse(); err == nil && tier.MediumRun && *tidemark == "" {
 			*tidemark = filepath.Join(folder, "tidemark")
 			err = errors.Join(sitetest.SetParallelism(2), sitetest.Build(*tidemark))
 		}

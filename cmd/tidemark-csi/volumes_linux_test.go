@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package main
 
@@ -504,7 +504,7 @@ func TestFailOverBetweenClusters(t *testing.T) {
 
 // TestVolumeNumbers measures, and runs only with TIDEMARK_NUMBERS:
 //
-//	TIDEMARK_NUMBERS=1 CI=1 go test -tags e2e -run TestVolumeNumbers -v ./cmd/tidemark-csi
+//	TIDEMARK_NUMBERS=1 go test -tags medium -run TestVolumeNumbers -v ./cmd/tidemark-csi
 func TestVolumeNumbers(t *testing.T) {
 	if os.Getenv(sitetest.NumbersVariable) == "" {
 		t.Skip("set " + sitetest.NumbersVariable)

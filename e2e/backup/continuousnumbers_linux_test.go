@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package backup_test
 
@@ -20,7 +20,7 @@ import (
 
 // The tests of this file measure, and need TIDEMARK_TEST_VERSITYGW as in `.ci/run s3`:
 //
-//	TIDEMARK_NUMBERS=1 go test -tags e2e -run 'Test(Shipping|DayOfSegments)Numbers' -v ./e2e/backup
+//	TIDEMARK_NUMBERS=1 go test -tags medium -run 'Test(Shipping|DayOfSegments)Numbers' -v ./e2e/backup
 
 // TestShippingNumbers compares a guest's write rate with and without shipping. The bucket shares the machine.
 func TestShippingNumbers(t *testing.T) {

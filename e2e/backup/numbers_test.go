@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package backup_test
 
@@ -76,7 +76,7 @@ func spaced(n, step int) (all []int) {
 // TestBackupNumbers compares backups of 4 GiB, or of TIDEMARK_BACKUP_MIB, with restic's of the same raw file. It needs
 // five times that space, and runs only when TIDEMARK_NUMBERS says how many rounds:
 //
-//	TIDEMARK_NUMBERS=1 go test -tags e2e -run TestBackupNumbers -timeout 1h -v ./e2e/backup
+//	TIDEMARK_NUMBERS=1 go test -tags medium -run TestBackupNumbers -timeout 1h -v ./e2e/backup
 func TestBackupNumbers(t *testing.T) {
 	rounds := harness.NumbersRounds(t)
 	harness.Need(t, "restic")

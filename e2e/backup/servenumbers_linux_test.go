@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package backup_test
 
@@ -14,7 +14,7 @@ import (
 // TestServedBackupNumbers measures how long a backup takes to open, and an emulated Linux guest to boot from it and from a
 // local file. It needs versitygw, and the packages of `.ci/run libvirt`.
 //
-//	TIDEMARK_TEST_VERSITYGW=FILE TIDEMARK_NUMBERS=5 go test -tags e2e -run TestServedBackupNumbers -v ./e2e/backup
+//	TIDEMARK_TEST_VERSITYGW=FILE TIDEMARK_NUMBERS=5 go test -tags medium -run TestServedBackupNumbers -v ./e2e/backup
 func TestServedBackupNumbers(t *testing.T) {
 	rounds := harness.NumbersRounds(t)
 	harness.Need(t, "qemu-system-x86_64", "syslinux", "mcopy", "mkfs.vfat", "qemu-ga")

@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package cluster_test
 
@@ -345,7 +345,7 @@ func TestParcelOnFullDisks(t *testing.T) {
 // TestFillNumbers times whole commands that fill 512 MiB with three masters. It runs only when TIDEMARK_NUMBERS says how
 // many rounds:
 //
-//	TIDEMARK_NUMBERS=3 go test -tags e2e -run TestFillNumbers -v ./e2e/cluster
+//	TIDEMARK_NUMBERS=3 go test -tags medium -run TestFillNumbers -v ./e2e/cluster
 func TestFillNumbers(t *testing.T) {
 	const mebibytes = 512
 	rounds := harness.NumbersRounds(t)

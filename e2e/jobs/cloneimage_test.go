@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package jobs_test
 
@@ -275,7 +275,7 @@ func TestCloneElsewhereAndTheSecondRelease(t *testing.T) {
 // TestTemplateNumbers clones a template of 100 GiB into new directories. The time depends on the number of objects that
 // have data, and not on how much they have. So each of the 25,600 has one block in each of two layers.
 //
-//	TIDEMARK_NUMBERS=5 go test -tags e2e -run TestTemplateNumbers -v ./e2e/jobs
+//	TIDEMARK_NUMBERS=5 go test -tags medium -run TestTemplateNumbers -v ./e2e/jobs
 func TestTemplateNumbers(t *testing.T) {
 	rounds := harness.NumbersRounds(t)
 	s := harness.StartSite(t, "east")

@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package jobs_test
 
@@ -19,7 +19,7 @@ import (
 
 // The tests of this file measure, and run only when TIDEMARK_NUMBERS says how many rounds:
 //
-//	TIDEMARK_NUMBERS=3 go test -tags e2e -run 'Test(Commit|History|Moment)Numbers' -timeout 1h -v ./e2e/jobs
+//	TIDEMARK_NUMBERS=3 go test -tags medium -run 'Test(Commit|History|Moment)Numbers' -timeout 1h -v ./e2e/jobs
 
 // noise writes a file of so many GiB that does not compress.
 func noise(t *testing.T, gibibytes int) string {

@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package mirror_test
 
@@ -16,7 +16,7 @@ import (
 // several directories catch up at once, from a source of today's version and from a released one. It
 // runs only when TIDEMARK_NUMBERS is set:
 //
-//	TIDEMARK_NUMBERS=1 go test -tags e2e -run TestLinkNumbers -timeout 1h -v ./e2e/mirror
+//	TIDEMARK_NUMBERS=1 go test -tags medium -run TestLinkNumbers -timeout 1h -v ./e2e/mirror
 func TestLinkNumbers(t *testing.T) {
 	harness.NumbersRounds(t)
 	old := harness.FirstRelease.Program(t)

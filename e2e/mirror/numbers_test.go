@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package mirror_test
 
@@ -34,7 +34,7 @@ func numbersPair(t *testing.T, size string) (east, west *harness.Site) {
 // before. Each sample is one write of its own, looked for at the follower again and again.
 // Runs only with TIDEMARK_NUMBERS:
 //
-//	TIDEMARK_NUMBERS=200 go test -tags e2e -run TestLagNumbers -timeout 1h -v ./e2e/mirror
+//	TIDEMARK_NUMBERS=200 go test -tags medium -run TestLagNumbers -timeout 1h -v ./e2e/mirror
 func TestLagNumbers(t *testing.T) {
 	samples := harness.NumbersRounds(t)
 	harness.Need(t, "fio")

@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package mirror_test
 
@@ -39,7 +39,7 @@ func TestCapOfAReleasedPeer(t *testing.T) {
 
 // TestLinkBytesNumbers measures what a link carries for each written byte:
 //
-//	TIDEMARK_NUMBERS=1 go test -tags e2e -run TestLinkBytesNumbers -v ./e2e/mirror
+//	TIDEMARK_NUMBERS=1 go test -tags medium -run TestLinkBytesNumbers -v ./e2e/mirror
 func TestLinkBytesNumbers(t *testing.T) {
 	harness.NumbersRounds(t)
 	const size = 3 << 20

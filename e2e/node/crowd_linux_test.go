@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package node_test
 
@@ -22,7 +22,7 @@ import (
 // site that mirrors none, at a primary's and a replica's, and connections between those. Then how soon one write is there.
 // It runs only when TIDEMARK_NUMBERS says how many directories:
 //
-//	TIDEMARK_NUMBERS=1000 go test -tags e2e -run TestCrowdNumbers -timeout 2h -v ./e2e/node
+//	TIDEMARK_NUMBERS=1000 go test -tags medium -run TestCrowdNumbers -timeout 2h -v ./e2e/node
 func TestCrowdNumbers(t *testing.T) {
 	directories := harness.NumbersRounds(t)
 	sites := [3]crowded{startCrowded(t, "east", directories), startCrowded(t, "west", directories), startCrowded(t, "unmirrored", directories)}

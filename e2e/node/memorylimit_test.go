@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package node_test
 
@@ -104,7 +104,7 @@ func TestMemoryLimit(t *testing.T) {
 
 // TestMemoryLimitNumbers is TestMemoryLimit with 256 MiB for each process, and as many directories as TIDEMARK_NUMBERS says:
 //
-//	TIDEMARK_NUMBERS=8 go test -tags e2e -run TestMemoryLimitNumbers -v ./e2e/node
+//	TIDEMARK_NUMBERS=8 go test -tags medium -run TestMemoryLimitNumbers -v ./e2e/node
 func TestMemoryLimitNumbers(t *testing.T) { runWithin(t, 256<<20, 256<<20, harness.NumbersRounds(t)) }
 
 func runWithin(t *testing.T, serveLimit, gatewayLimit, directories int) {

@@ -1,4 +1,4 @@
-//go:build e2e || long
+//go:build medium || long
 
 package node_test
 
@@ -23,7 +23,7 @@ const burdenedKiB = 1 << 20
 // a time and many, small and large, for as long as TIDEMARK_PRESSURE says, and samples
 // the memory of the site:
 //
-//	TIDEMARK_PRESSURE=5m go test -tags e2e -run TestMemoryUnderPressure -timeout 1h -v ./e2e/node
+//	TIDEMARK_PRESSURE=5m go test -tags medium -run TestMemoryUnderPressure -timeout 1h -v ./e2e/node
 func TestMemoryUnderPressure(t *testing.T) {
 	sitetest.ProductionTimeouts(t)
 	length, err := time.ParseDuration(os.Getenv("TIDEMARK_PRESSURE"))

@@ -9,11 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/wire"
 )
 
 func TestHandshakeDeadline(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := serve(t, nbd.Limits{HandshakeTimeout: time.Second}, newDisk())
 	silent, halfway := s.dial(t), s.dial(t).hello()

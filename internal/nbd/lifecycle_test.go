@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdtest"
 	"tidemark/internal/nbd/wire"
@@ -202,6 +203,7 @@ func TestShutdownDoesNotWaitForHalfARequest(t *testing.T) {
 }
 
 func TestShutdownCancelsWhatDoesNotFinishInTime(t *testing.T) {
+	tier.Medium(t)
 	d := newDisk()
 	s := serve(t, nbd.Limits{DrainTimeout: time.Second}, d) // also the time that the replies have
 	c := s.simple(t)
@@ -248,6 +250,7 @@ func TestEndedExportEndsItsSessionsOnly(t *testing.T) {
 }
 
 func TestHalfARequestMustGoOn(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := serve(t, nbd.Limits{StallTimeout: 500 * time.Millisecond}, newDisk())
 	header, payload, large, idle := s.simple(t), s.simple(t), s.simple(t), s.simple(t)

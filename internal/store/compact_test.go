@@ -172,6 +172,7 @@ func TestHoldCompaction(t *testing.T) {
 
 // TestDeepChain reads and writes through 200 snapshots, and merges them all.
 func TestDeepChain(t *testing.T) {
+	tier.Medium(t)
 	const depth, blocks = 200, 64
 	j := newJournal(rand.New(rand.NewPCG(1, 20)).IntN)
 	j.claim(1)

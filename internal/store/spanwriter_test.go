@@ -181,6 +181,7 @@ func wordsOf(b *bitmap) []uint64 {
 // smaller count there, whether the writes were staged before (the owner) or not (a
 // follower): what is carried out in the order of the file shows in the order of the log.
 func TestReadersSeeOrder(t *testing.T) {
+	tier.Medium(t)
 	for _, staged := range []bool{false, true} {
 		t.Run(fmt.Sprintf("staged=%v", staged), func(t *testing.T) {
 			const objects = 50

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/seeded"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // dumbStage is what segments do, byte by byte.
@@ -94,6 +95,7 @@ func checkSegments(t *rapid.T, segs segments, dumb *dumbStage) {
 // TestStagedReads stages ahead of what is applied and compares every read with a model
 // that has everything staged.
 func TestStagedReads(t *testing.T) {
+	tier.Medium(t)
 	root := sitetest.MemoryFolder(t)
 	runs := 0
 	seeded.Check(t, func(t *rapid.T) {

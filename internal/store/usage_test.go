@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // usageByBlocks finds the uses of a store's blocks one by one, as a read finds a block.
@@ -154,6 +155,7 @@ func TestWhatAnotherDirectorySharesIsNotFreed(t *testing.T) {
 }
 
 func TestUsageOfMoreObjectsThanOneStepCopies(t *testing.T) {
+	tier.Medium(t)
 	o := newOwner(t, rand.New(rand.NewPCG(1, 1)), create1(t, vfs.OS(), newDir(t)), newModel())
 	const objects = copiedObjects + 2*objectsPerPage
 	var discards, writes []events.Event // a discard makes objects without the cost of data

@@ -114,6 +114,7 @@ func wantBlock(t *testing.T, dev nbd.Device, offset, seed uint64) {
 }
 
 func TestGatewayReadsWhileACachedWriteFindsNoRoom(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	o, dev := startFullOwner(t, diskspace.Data, true)
 	o.full.Store(true)

@@ -148,6 +148,7 @@ func TestWritesThatWaitKeepTheirOrderAcrossSessions(t *testing.T) {
 }
 
 func TestWithoutTheMastersChangesAreRefusedAndJobsWait(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	r := clusterRig(t, sitetest.Start(t, "east"), hasty)
 	planned := copyingJobs(1 << 20)[events.JobFlatten](r)
@@ -254,6 +255,7 @@ func TestOwnerKilledBeforeItsFirstCheckpoint(t *testing.T) {
 }
 
 func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for name, trouble := range map[string]func(op vfstest.Op, repaired <-chan struct{}) error{
 		"syncs fail": func(op vfstest.Op, _ <-chan struct{}) error {

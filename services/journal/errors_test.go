@@ -339,6 +339,7 @@ func TestLostTailIsTold(t *testing.T) {
 
 // A disk that fails for a moment costs nothing that was acknowledged: the journal has it.
 func TestDiskThatWasAway(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	var away atomic.Bool

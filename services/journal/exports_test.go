@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 )
@@ -166,6 +167,7 @@ func TestCompareAndWrite(t *testing.T) {
 
 // A fill writes its pattern correctly, also across entries that end in the middle of the pattern.
 func TestFill(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at, s, d, stop := owning(t, 64<<20)
 	unit := pattern(4, 4099)

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/feature/backup/repo/bucket"
 	"tidemark/internal/gateway"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -128,6 +129,7 @@ func emptyVault(t *testing.T) *backup.Repositories {
 }
 
 func TestFillingAnImageLeavesGuestsTheirSpace(t *testing.T) {
+	tier.Medium(t)
 	disk := &disk{}
 	space := disk.space()
 	disk.free.Store(900)

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/host/source"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
@@ -55,6 +56,7 @@ func TestMarkDoesNotLeadPastARestore(t *testing.T) {
 }
 
 func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
+	tier.Medium(t)
 	r := newJobRig(t)
 	create(t, r.d, "a", piece)
 	r.put("a", 0, 1)

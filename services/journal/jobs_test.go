@@ -28,6 +28,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -233,6 +234,7 @@ func (r *jobRig) refusesByTable(job api.Job, state events.JobState) {
 
 // Scenario 20, and all other refusals of the table but those of the state created, which no job stays in.
 func TestEachStateRefusesInOneShape(t *testing.T) {
+	tier.Medium(t)
 	r := newJobRig(t)
 	r.family()
 	job := r.runs(r.begin(api.ImagePull, api.PullRequest{Image: "clone", Pacing: api.Pacing{Bandwidth: crawl}}))

@@ -213,6 +213,7 @@ func TestRestoreBringsSettingsBack(t *testing.T) {
 
 // The history has nothing of a local image's content, so that stays. Only its name may be needed.
 func TestRestoreSparesLocalImages(t *testing.T) {
+	tier.Medium(t)
 	r := newJobRig(t)
 	r.pair()
 	moment, then := r.now(), r.all()

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/nbd"
 	"tidemark/internal/nbd/nbdclient"
 )
@@ -28,6 +29,7 @@ func replaceLease(s *Service) {
 }
 
 func TestSessionGoesOnOnlyIfNoOtherNodeWrote(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	const image = "vms/prod/disk0"
 	before, held, foreign := pattern(1, 4096), pattern(2, 4096), pattern(3, 4096)

@@ -170,6 +170,7 @@ func TestRunRefusedInTheMiddle(t *testing.T) {
 // A run stands in the log without anything between its parts, in messages of its own when
 // it takes several, whatever else is written.
 func TestRunStandsByItself(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, _ := with(t, at, func(d *Deps) {

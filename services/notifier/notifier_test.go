@@ -105,6 +105,7 @@ func TestDelivery(t *testing.T) {
 
 // Silence, garbage and foreign answers are no answers: the same operation is sent again.
 func TestRetries(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	f := newFixture(t)
 	f.start()

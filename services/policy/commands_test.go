@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 )
@@ -157,6 +158,7 @@ func TestDirectoryRemoveAsksTheHolder(t *testing.T) {
 
 // A removal that is held up is visible, and refuses everything else.
 func TestSlowRemoval(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")

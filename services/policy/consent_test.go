@@ -184,6 +184,7 @@ func TestPromotionWithABlackHole(t *testing.T) {
 // Two sites are promoted in order at the same moment, each by two policies: at most one
 // of them is.
 func TestSimultaneousPromotions(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	sites := []*world{newWorld(t, "east"), newWorld(t, "west")}
 	name := dir("vms", "/db")

@@ -98,6 +98,7 @@ func (w *world) contend(name events.DirectoryName, before, first, second string,
 // What is being removed is busy, then free; its epoch goes on growing, so that nothing that was
 // asked of the old one is taken for the new one.
 func TestEpochOutlivesRemoval(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"tidemark/events"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -76,6 +77,7 @@ func TestHeldBackAcquire(t *testing.T) {
 
 // Each of two directories is mapped once and asked for once.
 func TestTwoAreAdded(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
@@ -92,6 +94,7 @@ func TestTwoAreAdded(t *testing.T) {
 // The site that is followed gives way to another one, with all directories removed and added
 // again: each is released, removed, and mapped with epochs of its own.
 func TestAnotherPeer(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	call(w, api.PoolCreate, api.Pool{Pool: "vms"})

@@ -294,6 +294,7 @@ func TestJoinUnderAPeersUUIDNeedsItsSignature(t *testing.T) {
 
 // A follower that has switched by hellos never learns its source's pairing key, but logs in there with its own.
 func TestJoinUnderASourcesUUIDNeedsItsSignature(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := keyedSite(t, "east"), keyedSite(t, "west")
 	east.record("vms", west, events.SendOnly, events.PairingKeys{})

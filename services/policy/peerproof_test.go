@@ -6,12 +6,14 @@ import (
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 )
 
 // Where a site admits only known users, one peer can neither move nor remove another.
 func TestPeerSpeaksForItselfAlone(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east := stand(t, "east")
 	east.stop()

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy"
@@ -311,6 +312,7 @@ func (w *world) grown(before map[string][][]byte) map[string]int {
 // Policy and notifier have no state but the log. Restarted during an acquire and a release, they add only the
 // outstanding acknowledgements.
 func TestRestartAddsNothingToTheLog(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w := newWorld(t, "east")
 	_, stopPolicy := w.startPolicy()

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 )
 
@@ -35,6 +36,7 @@ func TestMirrorSet(t *testing.T) {
 // A resync is requested once, whichever node hosts the copy. It is refused for a primary and for an unmirrored
 // directory.
 func TestMirrorResync(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w, h := startAll(t, "west")
 	w.mirroredPool("vms")
@@ -85,6 +87,7 @@ func TestMirrorResyncIsAskedForAhead(t *testing.T) {
 // A copy is paused and resumed by name. What is primary has none, and balance leaves a paused one where it is: another
 // node would have to copy it.
 func TestMirrorPause(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	w.mirroredPool("vms")

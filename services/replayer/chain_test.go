@@ -178,6 +178,7 @@ func TestPeersComeAndGo(t *testing.T) {
 // A replica does not report zero lag while the directory has no host at its source: another process there may have
 // logged more already.
 func TestSourceThatReleasesTheDirectory(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	c := newChain(t)
 	f := c.north.follower.followers.Get(c.north.id)

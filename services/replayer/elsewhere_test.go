@@ -158,6 +158,7 @@ func keepCopyWhileMoving(t *testing.T, followed bool) {
 // At the end of a chain a replica moves as well: its new copy comes from where a first sync
 // would take it, which is no primary.
 func TestReplicaMovesAtTheEndOfAChain(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	c := newChain(t)
 	c.east.write("disk0", []byte("after"), 1<<20)

@@ -31,6 +31,7 @@ func (p *party) says(stream string, f events.Fact) {
 // A first sync waits while as many are under way as there may be, and says so; so does a resync, whose old copy is served
 // meanwhile. A turn ends when it is given back, when its holder is fenced, and when its directory is none any more.
 func TestFirstSyncWaitsForASlot(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	east.own("")

@@ -131,6 +131,7 @@ func TestFirstSyncIsOneJobOverPauseAndRestart(t *testing.T) {
 }
 
 func TestResyncIsOneJobOverARestart(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west, job := slowResync(t)
 	west.restart(1)

@@ -163,6 +163,7 @@ func TestTheNextOwnerRepairsWhatItServes(t *testing.T) {
 }
 
 func TestEveryKindOfReadIsRepaired(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n1 := newParty(t, "east", eastID)
 	want := n1.filledOwner()
@@ -196,6 +197,7 @@ func TestEveryKindOfReadIsRepaired(t *testing.T) {
 }
 
 func TestPeersRepairEachOther(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	want := east.filledOwner()
@@ -220,6 +222,7 @@ func TestPeersRepairEachOther(t *testing.T) {
 }
 
 func TestImageRepairRestoresCutFiles(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west := newPair(t)
 	want := east.filledOwner()

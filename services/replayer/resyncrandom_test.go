@@ -122,6 +122,7 @@ func TestResyncOfRandomHistories(t *testing.T) {
 
 // The decision to swap in the new copy holds whichever role opens the directory next. Here it is promoted.
 func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	const size = 1 << 20
 	east, west, rng := splitBrain(t, 1, size)

@@ -52,6 +52,7 @@ func (p *party) beside() bool {
 // A resync without a reachable primary waits visibly, leaves the copy unchanged and goes on by
 // itself, also if it was requested while the replayer was down.
 func TestResyncWaitsForAPrimary(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west, _ := splitBrain(t, 1, 1<<20)
 	east.write("disk0", []byte("east"), 0)

@@ -300,6 +300,7 @@ func TestCopiesTakeOverOnAReplicatedJournal(t *testing.T) {
 }
 
 func TestCopyOutlivesItsJournal(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
 	level, away := n1.neighbour("level"), n1.neighbour("away")

@@ -128,6 +128,7 @@ func (p *party) releaseSeat(ctx context.Context) error {
 
 // At a site that holds the replica, the owner is a follower.
 func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	east, west, w2, repair := hangingFollower(t)
 	west.awaitFaulty(west.follower.followers.Get(west.id))
@@ -144,6 +145,7 @@ func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
 
 // A live node is not fenced. Its late records would be taken for those of the directory's owner.
 func TestAbandonedFollowerPublishesNothing(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	_, west, _, repair := hangingFollower(t)
 	hanging := west.follower.followers.Get(west.id)
@@ -233,6 +235,7 @@ func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
 }
 
 func TestCopyWithoutASeatIsNoFollowerAnyMore(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
 	gone, back := n1.neighbour("gone"), n1.neighbour("back")

@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -152,6 +153,7 @@ func (p *party) seeSourceAsV020() {
 }
 
 func TestVerifyOfUnchangedSnapshotsReadsTheDataOnce(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m := newMetered(t, 32<<20, store.ObjectSizeDefault)
 	for i := range 30 {
@@ -198,6 +200,7 @@ func TestVerifyReadsTheParentOfClonesOnce(t *testing.T) {
 
 // East has merged the layers of removed snapshots and copied the data of a flattened clone. West has not.
 func TestVerifyOfLayersThatAreMergedDifferently(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	m := newMetered(t, 4<<20, 1<<20)
 	defer m.west.follower.followers.Get(m.west.id).Status.Copy().Store.Compactor().PinLayers()()

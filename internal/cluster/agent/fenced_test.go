@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/cluster/agent"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // say publishes what a notifier would.
@@ -41,6 +42,7 @@ func (f *fixture) beatOf(other string) *events.Heartbeat {
 // An incarnation that was declared dead releases all directories that may be open, whatever is in progress, and answers
 // nothing. Only then does the service return, as another incarnation.
 func TestTakenForDead(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	begun, proceed := make(chan string, 8), make(chan struct{})
 	h := &holder{during: func(ctx context.Context, operation string) error {
@@ -106,6 +108,7 @@ func TestTakenForDead(t *testing.T) {
 // Of two processes with one name, the older releases its directories and waits until the newer is gone. They do not end
 // each other in turn.
 func TestTwin(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	h := &holder{}
 	f := start(t, h)
@@ -150,6 +153,7 @@ func (f fenceable) Fenced() <-chan string { return f.fenced }
 
 // What a directory finds counts like INSTANCES, and only for the incarnation that found it.
 func TestToldByADirectory(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	h := fenceable{&holder{}, make(chan string, 1)}
 	var _ agent.Fenceable = h

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // echo returns a link with a router to an echo server.
@@ -122,6 +124,7 @@ func TestRoundTrip(t *testing.T) {
 
 // TestSenderIsHeldBack: a sender blocks when the link cannot carry its data.
 func TestSenderIsHeldBack(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	const most = 1 << 20 // of kernel, queue and line together
 	conn := dial(t, echo(t, Speed{Rate: 256 * Kbit}))

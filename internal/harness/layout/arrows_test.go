@@ -1,3 +1,5 @@
+//go:build medium || long
+
 package layout
 
 import (
@@ -9,12 +11,9 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
-
-	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestArrowsBetweenFilesPointDown(t *testing.T) {
-	tier.Medium(t)
 	for _, p := range sources(t) {
 		if rows := fileTable(p); len(rows) > 0 {
 			for _, wrong := range wrongArrows(p, rows) {

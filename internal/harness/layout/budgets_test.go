@@ -1,3 +1,5 @@
+//go:build medium || long
+
 package layout
 
 import (
@@ -8,15 +10,12 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
-
-	"tidemark/internal/harness/sitetest/tier"
 )
 
 // budget is the most that is allowed; see the package comment.
 type budget struct{ fileLines, functionLines int }
 
 func TestBudgets(t *testing.T) {
-	tier.Medium(t)
 	for _, p := range sources(t) {
 		for _, over := range (budget{fileLines: 900, functionLines: 70}).exceeded(p) {
 			t.Errorf("%s: %s", p.PkgPath, over)

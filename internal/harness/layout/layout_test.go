@@ -30,7 +30,7 @@ type goPackage struct {
 // list returns every package of the module.
 func list(t *testing.T) []goPackage {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-e", "-json=ImportPath,Doc,GoFiles,Imports,TestImports,XTestImports", module+"...")
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-e", "-tags=long", "-json=ImportPath,Doc,GoFiles,Imports,TestImports,XTestImports", module+"...")
 	var messages bytes.Buffer
 	cmd.Stderr = &messages
 	out, err := cmd.Output()

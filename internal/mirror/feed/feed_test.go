@@ -174,6 +174,7 @@ func TestFeedCarriesEveryByte(t *testing.T) {
 
 // TestFeedGoesOnInsideAMessage: a follower that has lost its link asks only for what did not come.
 func TestFeedGoesOnInsideAMessage(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSource(t)
 	j := s.journal("cut")
@@ -299,6 +300,7 @@ func TestFeedFullBeforeItsAnswer(t *testing.T) {
 
 // TestHeadThatIsToldLate: a head is as old as the moment when it is told, not as the last change.
 func TestHeadThatIsToldLate(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := newSource(t)
 	j := s.journal("idle")

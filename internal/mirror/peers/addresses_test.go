@@ -11,6 +11,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/mirror/link"
 	"tidemark/internal/mirror/peers"
 )
@@ -27,6 +28,7 @@ func TestListPassesTheFirstRelease(t *testing.T) {
 
 // One node is dead, and one takes connections and says nothing.
 func TestWhicheverNodeAnswersIsReached(t *testing.T) {
+	tier.Medium(t)
 	at := sitetest.Start(t, "east")
 	list := at.Node.URL
 	for _, dead := range []bool{false, true} {

@@ -195,6 +195,7 @@ func TestHungMember(t *testing.T) {
 
 // TestTaken: a caller that times out can tell whether the request was taken up.
 func TestTaken(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	nc := conn(t)
 	begun, release := make(chan struct{}), make(chan struct{})

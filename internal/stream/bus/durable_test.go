@@ -10,12 +10,14 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
 // TestDurable: a consumer outlives its readers. One message is outstanding at a time, and is redelivered when it was
 // returned, or when its reader is silent.
 func TestDurable(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)
@@ -80,6 +82,7 @@ func TestDurable(t *testing.T) {
 // TestDurableAfterTheClockWasSetBack: the clock was an hour ahead, so the server would redeliver an outstanding message
 // only in an hour. A reader that reopens the consumer gets it soon.
 func TestDurableAfterTheClockWasSetBack(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, t.TempDir(), "127.0.0.1:0")
 	b := inProcess(t, s)

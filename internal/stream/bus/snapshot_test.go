@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -189,6 +190,7 @@ func TestPurgeOfNothingMatchesNoMessage(t *testing.T) {
 
 // The server rewrites the block file in which a purge ends, and does not sync it. That file must not hold the snapshot.
 func TestPurgeLeavesTheSnapshotsFileAlone(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir := t.TempDir()
 	b := connect(t, bus.Config{URL: start(t, dir, "127.0.0.1:0").URL()})

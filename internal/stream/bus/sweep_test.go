@@ -8,10 +8,12 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/bus"
 )
 
 func TestWatchCatchesUpWhenItsLastMessagesAreSwept(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := sitetest.Start(t, "east")
 	// It asks for few messages at a time, so that most are still in the stream when they are swept.

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"tidemark/events"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/frontlog/ring"
 	"tidemark/internal/stream/natsd/jsfile"
 )
@@ -51,6 +52,7 @@ func flushedInRing(t *testing.T) (dir string, number uint64, messages [][]byte) 
 
 // TestRingIsRecoveredAndSynced starts in the modes that keep no ring, too, and on a disk that fails the probe.
 func TestRingIsRecoveredAndSynced(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	for _, mode := range []SyncMode{SyncFiles, SyncNever} {
 		dir, number, messages := flushedInRing(t)

@@ -210,6 +210,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 }
 
 func TestNewNodesFoundASiteWhenAllHaveSaidThatTheyBringNone(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	at := clusterAddresses(t, 3)
 	var waits []chan error

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 // taken returns a configuration whose address is in use.
@@ -35,6 +37,7 @@ func TestStartWaitsForItsAddress(t *testing.T) {
 }
 
 func TestTakenAddressIsRefusedInTime(t *testing.T) {
+	tier.Medium(t)
 	cfg, _ := taken(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*addressPollInterval) // a busy machine has looked by then
 	defer cancel()

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -122,6 +123,7 @@ func firstRecordBytes(b []byte) int { return int(binary.LittleEndian.Uint32(b) &
 
 // The check must agree with the server on when an index counts, or it reads too much or misses a truncation.
 func TestCheckReadsWhatTheServerWillRead(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir := t.TempDir()
 	s := start(t, config(dir))

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
@@ -97,6 +98,7 @@ func blockFile(s *Server, n string) string { return jsfile.StreamFolder(s.cfg.Di
 // numbered on end, only the newest one grows, and what Sync has synced is all that a
 // server needs after a power cut.
 func TestSyncFilesConformance(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
@@ -172,6 +174,7 @@ func TestSyncCostsOneFsync(t *testing.T) {
 // TestBlockFilledDuringSync: messages that reach the newest block while it is being
 // synced, and fill it, are covered by the next sync.
 func TestBlockFilledDuringSync(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
@@ -199,6 +202,7 @@ func TestBlockFilledDuringSync(t *testing.T) {
 // TestTrimmed proves that the block in which a purge ended is synced, that syncing continues after it, and that a power
 // cut brings back no hole.
 func TestTrimmed(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
@@ -249,6 +253,7 @@ func (d *disk) forgetRemoved() {
 
 // TestPurgeOfEverything: the server replaces all blocks by one.
 func TestPurgeOfEverything(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)
@@ -273,6 +278,7 @@ func TestPurgeOfEverything(t *testing.T) {
 // TestOldDisk copies the store while appending goes on, as a disk that stops at some
 // moment would have it: everything up to the last sync is there.
 func TestOldDisk(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir := t.TempDir()
 	s := start(t, config(dir))
@@ -389,6 +395,7 @@ func TestProbeFailureFallsBack(t *testing.T) {
 
 // TestAnotherLimitSyncsNoOldBlock: a journal that keeps a history has thousands, and gets a new limit as that grows.
 func TestAnotherLimitSyncsNoOldBlock(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := start(t, config(t.TempDir()))
 	d := watch(t, s)

@@ -58,6 +58,7 @@ func tear(t *testing.T, s *Server) (last uint64) {
 // TestTornTail loses the end of an unsynced block that a later one follows: the journal ends and continues there, and
 // the later blocks are moved away.
 func TestTornTail(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir, last := tornStore(t, nil)
 	s := start(t, config(dir))
@@ -75,6 +76,7 @@ func TestTornTail(t *testing.T) {
 // TestHoleInWhatWasPromised has the same hole in a journal that had been synced to its end: it is damage, and nothing
 // is moved away.
 func TestHoleInWhatWasPromised(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	dir, last := tornStore(t, func(s *Server, _ *client) {
 		if err := s.Sync(t.Context(), testStream); err != nil {

@@ -33,6 +33,7 @@ func (memoryDisk) Ended() <-chan struct{}                    { return nil }
 
 // withQemu changes to a folder that has the sample disk as disk.raw, and returns a function that runs qemu-img there.
 func withQemu(t *testing.T) func(line string) {
+	tier.Medium(t)
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		tier.Missing(t, "qemu-img is missing: install the Debian package qemu-utils")
 	}

@@ -53,6 +53,7 @@ func TestDelivery(t *testing.T) {
 
 // TestRetries: a failure is tried again with the same id, and nothing overtakes it.
 func TestRetries(t *testing.T) {
+	tier.Medium(t)
 	r := newRig(t)
 	e := newEndpoint(t, func(n int, w http.ResponseWriter, _ *http.Request) {
 		switch n {

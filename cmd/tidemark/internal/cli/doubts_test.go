@@ -3,6 +3,8 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 func TestConfigCheckRefusesWhatCannotBeMeant(t *testing.T) {
@@ -75,6 +77,7 @@ func TestConfigCheckAcceptsWhatOnlyLooksOdd(t *testing.T) {
 }
 
 func TestServeOnlyWarnsAboutADoubt(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	s := startServe(t, "--config", configFile(t, "c.yaml", "data: d\nsite: east\nnode: ${HOSTNAME}\nnbd-max-connections: 0100\nadvertise: nats://0.0.0.0:1"))
 	for _, want := range []string{"c.yaml:3: --node: ${HOSTNAME} is not", "c.yaml:4: --nbd-max-connections: 0100 is read as", "c.yaml:5: --advertise"} {

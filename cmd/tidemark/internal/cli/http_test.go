@@ -50,6 +50,7 @@ func TestUnwell(t *testing.T) {
 // TestServiceManagerIsTold: serve sends READY=1 once, when it is ready, to the socket that systemd names. A socket
 // without a listener does no harm.
 func TestServiceManagerIsTold(t *testing.T) {
+	tier.Medium(t)
 	socket := filepath.Join(t.TempDir(), "notify")
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {

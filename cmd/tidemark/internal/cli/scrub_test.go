@@ -133,6 +133,7 @@ func TestScrubAtPrimaryAndReplica(t *testing.T) {
 }
 
 func TestScrubReadsLocalImages(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n := newScrubNode(t, "east", "n1").start()
 	n.createDisk()
@@ -150,6 +151,7 @@ func TestScrubReadsLocalImages(t *testing.T) {
 }
 
 func TestScrubAndItsWaitOutliveARestart(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	n := newScrubNode(t, "east", "n1", "--nats-listen", sitetest.FreeAddress(t)).start()
 	n.createDisk()

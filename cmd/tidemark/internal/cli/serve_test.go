@@ -92,6 +92,7 @@ func fetch(t *testing.T, url string) string {
 }
 
 func TestServicesInProcessesOfTheirOwn(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := t.TempDir()
 	hub := startServe(t, "--data", data, "--site", "east", "--node", "n1", "--services", "policy")
@@ -142,6 +143,7 @@ func TestServicesInProcessesOfTheirOwn(t *testing.T) {
 // A second data folder with the name of a running node would get all that node's directories. It is refused, and
 // changes nothing.
 func TestNodeNameIsTaken(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	hub := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	at := hub.values["nats"]
@@ -281,6 +283,7 @@ func TestServeMissesItsSite(t *testing.T) {
 }
 
 func TestBareMountPointIsRefused(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	data := filepath.Join(t.TempDir(), "data")
 	first := startServe(t, "--data", data, "--site", "east")

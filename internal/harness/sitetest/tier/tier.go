@@ -1,13 +1,11 @@
-// Package tier decides which tests run, and with how many random rounds: the short ones always, the medium ones in CI, and
-// all with the build tag long. Unlike sitetest, it does not link the NATS server into a package's tests.
+// Package tier decides which tests run, and with how many random rounds: the short ones always, the medium ones with the
+// build tag medium, and all with the tag long. Unlike sitetest, it does not link the NATS server into a package's tests.
 package tier
 
 import (
 	"os"
 	"testing"
 )
-
-func inCI() bool { return os.Getenv("CI") != "" }
 
 // Long skips a slow test unless the tests are built with -tags long.
 func Long(t testing.TB) {
@@ -17,21 +15,18 @@ func Long(t testing.TB) {
 	}
 }
 
-// MediumRun reports whether the medium tests run: in CI, and with -tags long.
-func MediumRun() bool { return inCI() || LongRun }
-
 // Medium skips a test that every change must pass, but that takes too long for the run between two edits.
 func Medium(t testing.TB) {
 	t.Helper()
-	if !MediumRun() {
-		t.Skip("medium test: run it with CI=1 or -tags long")
+	if !MediumRun {
+		t.Skip("medium test: run it with go test -tags medium")
 	}
 }
 
 // Missing skips a test for a tool that this machine lacks. In CI it fails the test: a skip would go unnoticed there.
 func Missing(t testing.TB, what string) {
 	t.Helper()
-	if inCI() {
+	if os.Getenv("CI") != "" {
 		t.Fatal(what)
 	}
 	t.Skip("SKIPPED: " + what)

@@ -15,6 +15,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
+	"tidemark/internal/harness/sitetest/tier"
 )
 
 const stream = "JOURNAL_vms_prod_0011"
@@ -157,6 +158,7 @@ func TestRecovery(t *testing.T) {
 // TestPowerCutOverLaps cuts the power of a ring that goes round with frames of all sizes. Everything synced comes back,
 // whatever is left of earlier laps and of frames that were not.
 func TestPowerCutOverLaps(t *testing.T) {
+	tier.Medium(t)
 	t.Parallel()
 	random, dir := rand.New(rand.NewPCG(1, 2)), t.TempDir()
 	disk := vfstest.NewCrash(vfs.OS(), nil)
