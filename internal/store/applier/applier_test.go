@@ -22,6 +22,28 @@ import (
 	"tidemark/internal/store"
 )
 
+// The store has a message before the applier advances its mark, and a checkpoint can end in between.
+func TestCheckpointNeverOvertakesTheAppliedMark(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.open(func(cfg *Config) {
+		owner(cfg)
+		cfg.OnApplied = func(m events.JournalMessage) {
+			r.applier.RequestCheckpoint()
+			r.applier.CheckStore() // wakes the checkpoint loop
+			err := r.applier.wait(r.ctx(), func() bool { return r.applier.marks.Committed.Position >= m.Ends().Position })
+			if marks := r.applier.Marks(); err != nil || marks.Applied.Position < marks.Committed.Position {
+				t.Errorf("%v is committed, but only %v is applied (%v)", marks.Committed.Position, marks.Applied.Position, err)
+			}
+		}
+	})
+	r.run()
+	r.begin()
+	if err := r.applier.Drain(r.ctx()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // TestStations carries many messages through and looks on at each step: applied only
 // what is safe here, in order, each once; committed only what is applied; announced only
 // what is committed.

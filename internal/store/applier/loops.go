@@ -300,6 +300,9 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 	a.mu.Lock()
 	if a.marks.Committed != mark {
 		a.marks.Committed = mark
+		if a.marks.Applied.Position < mark.Position { // the store has applied it, and finishApplied is yet to run
+			a.marks.Applied = mark
+		}
 		a.updateAccount()
 		a.broadcast()
 	}
