@@ -13,7 +13,6 @@ import (
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
 
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/harness/sitetest/tier"
 )
 
 // roleVariable makes the test's program run as tidemark-csi, or as csi-sanity.
@@ -39,7 +38,7 @@ func TestMain(m *testing.M) {
 	os.Exit(sitetest.WithoutContexts(func() int {
 		folder, err := os.MkdirTemp("", "tidemark-csi-")
 		defer os.RemoveAll(folder)
-		if flag.Parse(); err == nil && tier.MediumRun && *tidemark == "" {
+		if flag.Parse(); err == nil && *tidemark == "" {
 			*tidemark = filepath.Join(folder, "tidemark")
 			err = errors.Join(sitetest.SetParallelism(2), sitetest.Build(*tidemark))
 		}
