@@ -29,8 +29,7 @@ func TestCheckpointNeverOvertakesTheAppliedMark(t *testing.T) {
 	r.open(func(cfg *Config) {
 		owner(cfg)
 		cfg.OnApplied = func(m events.JournalMessage) {
-			r.applier.RequestCheckpoint()
-			r.applier.CheckStore() // wakes the checkpoint loop
+			r.applier.CheckStore() // requests a checkpoint even before the first message is done
 			err := r.applier.wait(r.ctx(), func() bool { return r.applier.marks.Committed.Position >= m.Ends().Position })
 			if marks := r.applier.Marks(); err != nil || marks.Applied.Position < marks.Committed.Position {
 				t.Errorf("%v is committed, but only %v is applied (%v)", marks.Committed.Position, marks.Applied.Position, err)
