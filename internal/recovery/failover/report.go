@@ -366,7 +366,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 	case t.replacedThere() || t.here.splitWith(site) && t.sent != Overrule:
 		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
 	case t.peer.client != nil && !t.there.exists() && t.silent == "":
-		left.Add(name, "site "+site+" has removed it, or never had it; remove it here too, or mirror it", t.peer.place().Command("mirror", "add", t.targetThere()))
+		left.Add(name, "site "+site+" has no copy of it; mirror it, unless that site has removed it on purpose", t.peer.place().Command("mirror", "add", t.targetThere()))
 	default:
 		left.Add(name, "site "+site+" does not follow it yet", hints.Command("mirror", "status", m.Scope.Pool))
 	}
