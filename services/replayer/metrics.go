@@ -77,6 +77,9 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
 	gauge(m.bytes, float64(l.Bytes))
 	gauge(m.entries, float64(l.Entries))
 	gauge(m.silent, l.SilentFor)
+	if settings.HasEnded() {
+		settings.TargetRPO = 0 // the copy never catches up, so its alert would never end
+	}
 	gauge(m.target, settings.TargetRPO.Seconds())
 	gauge(m.delay, settings.Delay.Seconds())
 }

@@ -209,6 +209,29 @@ func TestMetricsOfAPair(t *testing.T) {
 	}
 }
 
+// An ended replica never catches up, so a target would keep RPOExceeded firing for as long as the copy is kept.
+func TestEndedReplicaExportsNoTarget(t *testing.T) {
+	t.Parallel()
+	p := &twoSites{
+		t:    t,
+		east: startServe(t, "--data", t.TempDir(), "--site", "east"),
+		west: startServe(t, "--data", t.TempDir(), "--site", "west"),
+	}
+	p.mirror("vms/prod")
+	awaitTarget := func(want float64) {
+		t.Helper()
+		sitetest.Eventually(t, "west exports the expected target", func() bool {
+			got, there := scrape{}.take(t, p.west.values["http"])[`tidemark_target_rpo_seconds{directory="vms/prod", pool="vms", role="slave"}`]
+			return there && got == want
+		})
+	}
+	p.must(p.west, "", "mirror", "set", "vms/prod", "--target-rpo", "5s", "--keep-removed", "1h")
+	awaitTarget(5)
+	p.must(p.east, "", "image", "remove", "vms/prod/disk")
+	p.must(p.east, "", "dir", "remove", "vms/prod")
+	awaitTarget(0)
+}
+
 func deployed(t *testing.T, path ...string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(append([]string{"..", "..", "..", "..", "deploy"}, path...)...))
@@ -218,8 +241,6 @@ func deployed(t *testing.T, path ...string) []byte {
 	return text
 }
 
-// checkRules checks every alert rule, that the handbook says what to do about it, and that the handbook names
-// exactly the metrics that are exported.
 // takeDrillAndContinuousBackup gives east one of each, and waits for their series.
 func (s scrape) takeDrillAndContinuousBackup(t *testing.T, p *twoSites) {
 	east := admin.New(admin.Config{URL: p.east.values["nats"]})
@@ -232,6 +253,8 @@ func (s scrape) takeDrillAndContinuousBackup(t *testing.T, p *twoSites) {
 	})
 }
 
+// checkRules checks every alert rule, that the handbook says what to do about it, and that the handbook names
+// exactly the metrics that are exported.
 func checkRules(t *testing.T, all scrape) {
 	t.Helper()
 	var file struct {
