@@ -95,8 +95,8 @@ func allMisfortunes() []misfortune {
 //
 // The order of things follows from the seed, their timing does not:
 //
-//	TIDEMARK_TEST_SEED=7 go test -tags medium ./e2e/failover -run TestMisfortunes -v
-//	TIDEMARK_E2E_LONG=30m go test -tags medium ./e2e/failover -run TestMisfortunes -timeout 2h -v
+//	TIDEMARK_TEST_SEED=7 go test -tags long ./e2e/failover -run TestMisfortunes -v
+//	TIDEMARK_E2E_LONG=30m go test -tags long ./e2e/failover -run TestMisfortunes -timeout 2h -v
 func TestMisfortunes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
