@@ -1,12 +1,10 @@
 package guest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 	"syscall"
 
 	"tidemark/internal/base/fault"
@@ -35,12 +33,4 @@ func separateGateway(ctx context.Context, ask askFunc, socket, domain string) (b
 			return false, fmt.Errorf("keep the gateway in its own process: %w", err)
 		}
 	}
-}
-
-// failsAtRestart reports whether a restart of the gateway gives the guest I/O errors, and a restart of the site must not.
-func (d domain) failsAtRestart() bool {
-	return d.label().resumable() && slices.ContainsFunc(d.ownDisks(), func(k domainDisk) bool {
-		pauses := k.Driver.ErrorPolicy == policyStop && cmp.Or(k.Driver.RErrorPolicy, policyStop) == policyStop
-		return !pauses && k.Source.Dev == "" && k.Source.Reconnect.Delay == 0
-	})
 }

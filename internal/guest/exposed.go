@@ -1,0 +1,62 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"tidemark/internal/guest/hypervisor"
+)
+
+// alwaysPauses reports whether none of the disk's errors reaches the guest.
+func (k domainDisk) alwaysPauses() bool {
+	return k.Driver.ErrorPolicy == policyStop && k.readsMayPause()
+}
+
+// readsMayPause reports whether failed reads pause the guest if failed writes do.
+func (k domainDisk) readsMayPause() bool {
+	return cmp.Or(k.Driver.RErrorPolicy, policyStop) == policyStop
+}
+
+// failsAtRestart reports whether a restart of the gateway gives the guest errors on this disk. The requests of a mapped
+// device wait, and so do those of a disk that reconnects.
+func (k domainDisk) failsAtRestart() bool {
+	waits := k.Source.Dev != "" || k.Source.Reconnect.Delay > 0
+	return !waits && !k.alwaysPauses()
+}
+
+// failsAtRestart reports whether a restart of the gateway gives the guest I/O errors, and a restart of the site must not.
+func (d domain) failsAtRestart() bool {
+	return d.label().resumable() && slices.ContainsFunc(d.ownDisks(), domainDisk.failsAtRestart)
+}
+
+// exposed reports whether a running guest fails at a restart of its gateway, although the user has not chosen that.
+func (d domain) exposed() bool {
+	if !d.lasting() {
+		return false
+	}
+	own := d.ownPolicies()
+	return slices.ContainsFunc(d.ownDisks(), func(k domainDisk) bool {
+		usersWrites := k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy())
+		return k.failsAtRestart() && !usersWrites && k.readsMayPause()
+	})
+}
+
+// Exposed returns the names of the host's exposed guests, in order. It needs no site.
+func (h Host) Exposed(ctx context.Context) (names []string, _ error) {
+	handles, err := h.Conn.Domains(ctx)
+	for _, handle := range handles {
+		if handle.Run() < 0 {
+			continue
+		}
+		switch d, err := describe(ctx, handle, hypervisor.Live); {
+		case errors.Is(err, hypervisor.ErrNotFound):
+		case err != nil:
+			return nil, err
+		case d.exposed():
+			names = append(names, d.Name)
+		}
+	}
+	return names, err
+}
