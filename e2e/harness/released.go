@@ -24,6 +24,7 @@ var (
 	SecondRelease = newRelease("0.2.0", "f14a67bdc73a3c681f05a2c66848e43df8736c35")
 	ThirdRelease  = newRelease("0.3.0", "cef1df13fbadc446e7711c88aa4b163de431ee02")
 	FourthRelease = newRelease("0.4.0", "50c68b26b8ff332b3eb8714e13dd1b000eec13ad")
+	FifthRelease  = newRelease("0.5.0", "ece6a1f47ad249f426b3d50cc7acab0f1a599546")
 )
 
 // releasesVariable names a folder with the binaries tidemark-VERSION, which are then not built.
@@ -70,7 +71,7 @@ func WithReleases(t *testing.T, test func(t *testing.T, old string), releases ..
 // EachRelease runs a test with the binary of each release.
 func EachRelease(t *testing.T, test func(t *testing.T, old string)) {
 	t.Helper()
-	WithReleases(t, test, FirstRelease, SecondRelease, ThirdRelease, FourthRelease)
+	WithReleases(t, test, FirstRelease, SecondRelease, ThirdRelease, FourthRelease, FifthRelease)
 }
 
 // EachEarlyRelease is EachRelease for those that have no checksums, and cannot read compacted control streams.
@@ -82,7 +83,7 @@ func EachEarlyRelease(t *testing.T, test func(t *testing.T, old string)) {
 // EachReleaseSinceSecond is EachRelease for those that have clusters and gateways.
 func EachReleaseSinceSecond(t *testing.T, test func(t *testing.T, old string)) {
 	t.Helper()
-	WithReleases(t, test, SecondRelease, ThirdRelease, FourthRelease)
+	WithReleases(t, test, SecondRelease, ThirdRelease, FourthRelease, FifthRelease)
 }
 
 // buildCommit builds the program from the repository's history.
