@@ -389,6 +389,16 @@ func TestSiteWaitsForTheNetworkUnlessItsHostHasProtectedGuests(t *testing.T) {
 	}
 }
 
+func TestWatcherOutlastsTheGuestsAtAShutdown(t *testing.T) {
+	u, err := deploy.ReadUnit(unitFolder, "tidemark-guest-watch.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if before := u.All("Unit", "Before"); !slices.Contains(before, "libvirt-guests.service") {
+		t.Errorf("the watcher is ordered only before %q", before)
+	}
+}
+
 // No script has enabled the watcher at a hypervisor that an earlier release set up.
 func TestGatewayStartsTheWatcher(t *testing.T) {
 	const name = "tidemark-guest-watch.service"

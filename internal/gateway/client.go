@@ -74,6 +74,8 @@ type Config struct {
 	// Separate keeps a gateway out of its site's process, and reports whether it is outside already. It is nil for one that
 	// never runs there.
 	Separate func(why string) bool
+	// Apart says why such a gateway runs in its own process, or returns "" in the site's.
+	Apart func() string
 }
 
 // Client reads and writes images through their owners, under an identity that survives restarts.
@@ -83,6 +85,7 @@ type Client struct {
 	stop     context.CancelCauseFunc
 	lock     io.Closer
 	separate func(why string) bool // see [Config]
+	apart    func() string         // likewise
 	running  sync.WaitGroup
 	// beginning has a *context.CancelFunc for each mapping that is being begun, by id.
 	beginning sync.Map
@@ -93,7 +96,7 @@ type Client struct {
 
 // Open starts a client, which at once begins to deliver its pending writes. No site has to be reachable.
 func Open(cfg Config) (_ *Client, err error) {
-	c := &Client{separate: cfg.Separate, links: map[events.DirectoryName]*link{}}
+	c := &Client{separate: cfg.Separate, apart: cfg.Apart, links: map[events.DirectoryName]*link{}}
 	if c.clientEnv, err = cfg.env(); err != nil {
 		return nil, err
 	}

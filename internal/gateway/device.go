@@ -53,6 +53,10 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	if leaving := c.separateFor(req); leaving != nil || req.Verb == deviceproto.Separate {
 		return nil, leaving
 	}
+	if req.Verb == deviceproto.Locate {
+		*reply = c.locate()
+		return nil, nil //nolint:nilnil // it begins no session
+	}
 	if err != nil || req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
@@ -61,7 +65,7 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
 	switch req.Verb {
-	case deviceproto.Separate: // answered above, because it names no image
+	case deviceproto.Separate, deviceproto.Locate: // answered above, because they name no image
 	case deviceproto.Map:
 		return c.mapImage(ctx, name, req)
 	case deviceproto.Resume:
@@ -94,6 +98,11 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	return nil, fault.New(fault.Usage, "this gateway has no request %.20q for devices: upgrade it", req.Verb)
 }
 
+// NeededBy words why a guest keeps the gateway out of its site's process. It stays true once the guest no longer does.
+func NeededBy(guest string) string {
+	return fmt.Sprintf("a restart of the site would have given the guest %.64q I/O errors", guest)
+}
+
 // separateFor keeps the gateway out of its site's process if a request needs that. It fails while the gateway is there.
 func (c *Client) separateFor(req deviceproto.Request) error {
 	var why string
@@ -101,7 +110,7 @@ func (c *Client) separateFor(req deviceproto.Request) error {
 	case req.Verb == deviceproto.Separate && c.separate == nil:
 		return fault.New(fault.Usage, "this gateway never runs in a site's process")
 	case req.Verb == deviceproto.Separate:
-		why = fmt.Sprintf("a restart of the site would give the guest %.64q I/O errors", req.Guest)
+		why = NeededBy(req.Guest)
 	case (req.Verb == deviceproto.Map || req.Verb == deviceproto.Resume) && !req.ReadOnly:
 		why = "it serves a writable block device" // which needs package ioflusher, and the site lacks the capability
 	}
@@ -109,6 +118,15 @@ func (c *Client) separateFor(req deviceproto.Request) error {
 		return nil
 	}
 	return fault.New(fault.NotReady, "the gateway is leaving the site's process")
+}
+
+// locate is [deviceproto.Locate].
+func (c *Client) locate() deviceproto.Reply {
+	if c.apart == nil {
+		return deviceproto.Reply{Apart: "it is not set up to run in a site's"}
+	}
+	why := c.apart()
+	return deviceproto.Reply{InSite: why == "", Apart: why}
 }
 
 // inspect is [deviceproto.Inspect].

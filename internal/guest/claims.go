@@ -42,9 +42,6 @@ type claims struct {
 
 func claimsFile(uuid string) string { return path.Join(runFolder, uuid+".claims") }
 
-// errorsFile names a disk whose errors have reached the guest since it started.
-func errorsFile(uuid string) string { return path.Join(runFolder, uuid+".errors") }
-
 // key differs for a disk that was detached and attached again.
 func (k domainDisk) key() string { return k.Target.Dev + " " + k.Source.Index }
 
@@ -156,10 +153,9 @@ func (h *hook) announceArrival(ctx context.Context) {
 func (h *hook) givenUp() bool { return h.files.lastClaims(h.domain.UUID).Never != "" }
 
 // forgetRun removes the notes about a domain's last process.
-func (h *hook) forgetRun() error {
-	remove := func(file string) error { return vfs.IgnoreMissing(os.Remove(h.files.path(file))) }
-	if err := remove(claimsFile(h.domain.UUID)); err != nil || h.stage() == restoring { // saved memory has seen the errors
+func (h *hook) forgetRun(ctx context.Context) error {
+	if err := vfs.IgnoreMissing(os.Remove(h.files.path(claimsFile(h.domain.UUID)))); err != nil {
 		return err
 	}
-	return remove(errorsFile(h.domain.UUID))
+	return h.resetErrors(ctx)
 }

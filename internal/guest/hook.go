@@ -82,7 +82,9 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 		"restore": h.restore,
 		"prepare": h.prepareWithDisks,
 		"started": h.started,
-		"release": func(ctx context.Context) error { return errors.Join(h.release(ctx, call.Reason), h.unmapDisks(ctx)) },
+		"release": func(ctx context.Context) error {
+			return errors.Join(h.keepErrors(), h.release(ctx, call.Reason), h.unmapDisks(ctx))
+		},
 	}[call.Operation]
 	if step == nil { // above all "reconnect", whose failure would kill a running guest
 		return nil
@@ -247,7 +249,7 @@ func (h *hook) install(f record.Firmware, replace bool) error {
 
 // started runs once qemu has the disks open. If it fails, libvirt ends that qemu.
 func (h *hook) started(ctx context.Context) error {
-	if err := h.forgetRun(); err != nil {
+	if err := h.forgetRun(ctx); err != nil {
 		return err
 	}
 	if h.stage() == arriving {

@@ -31,6 +31,8 @@ type Summary struct {
 	Skipped     []record.Skip `json:"skipped_disks,omitempty"`
 	// Left is set if the domain no longer uses the directory. Phase is still that of the record.
 	Left api.Departure `json:"left,omitempty"`
+	// Exposed is set while a restart of its gateway would give the running guest I/O errors.
+	Exposed bool `json:"exposed,omitempty"`
 	// State is that at the host of [Host.Annotate]. It is empty if that host does not have the guest.
 	State hypervisor.State `json:"state,omitempty"`
 	Error string           `json:"error,omitempty"`
@@ -83,12 +85,13 @@ func (g *Summary) addReports(ctx context.Context, dir directory) {
 	if err != nil {
 		g.Error = err.Error()
 	}
+	g.Exposed = slices.ContainsFunc(status.Guest.Reports, func(r api.GuestReport) bool { return r.Exposed })
 	if g.Left = status.Guest.Left; len(g.Unprotected) == 0 && status.Guest.Unprotected != "" {
 		g.Unprotected = strings.Split(status.Guest.Unprotected, ", ")
 	}
 }
 
-// Annotate adds what the host knows of guests: their state, and unprotected disks that no sync has recorded yet.
+// Annotate adds what the host knows of guests: their state, their exposure, and unprotected disks that no sync has recorded yet.
 func (h Host) Annotate(ctx context.Context, guests []Summary) error {
 	domains, err := h.domains(ctx)
 	for _, d := range domains {
@@ -103,6 +106,7 @@ func (h Host) Annotate(ctx context.Context, guests []Summary) error {
 		if err != nil {
 			return err
 		}
+		guests[i].Exposed = live.exposed()
 		guests[i].Unprotected = record.Record{Disks: protectedDisks(d.disks(d.label()), live.disks(d.label()))}.Unprotected()
 	}
 	return err

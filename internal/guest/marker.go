@@ -61,6 +61,7 @@ func (h Host) forget(ctx context.Context, uuid string) error {
 	for _, file := range []string{claimsFile(uuid), errorsFile(uuid)} {
 		_ = h.Conn.Files().Remove(ctx, file) // if it exists and stays, the next boot removes it
 	}
+	_ = dropBaselines(ctx, h.Conn.Files(), uuid) // likewise
 	return h.dropPermits(ctx, uuid)
 }
 

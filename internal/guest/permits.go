@@ -19,8 +19,9 @@ const permitFolder = "/var/lib/libvirt/tidemark"
 
 // The hook also leaves notes there, named UUID-NOTE.
 const (
-	disksNote = "disks" // see [hook.noteDisks]
-	lossNote  = "loss"  // see [hook.acceptLosses]
+	disksNote  = "disks"  // see [hook.noteDisks]
+	errorsNote = "errors" // see [hook.keepErrors]
+	lossNote   = "loss"   // see [hook.acceptLosses]
 )
 
 // files are those of a hypervisor. Commands reach them through libvirt, and the hook directly.

@@ -54,8 +54,7 @@ type resumer struct {
 	dial    func(_ context.Context, _ Label, image string) (export, error)
 	devices func(_ context.Context, gateway string) ([]device.Device, error)
 
-	subscribed *hypervisor.Conn
-	runs       map[string]*guestRun // by UUID
+	runs map[string]*guestRun // by UUID
 }
 
 // guestRun is what a [resumer] remembers of one qemu process. Safety depends on none of it.
@@ -109,9 +108,9 @@ func newResumer(log *slog.Logger) *resumer {
 }
 
 // round is a [duty].
-func (r *resumer) round(ctx context.Context, host Host, domains []watched) (all []Trouble) {
-	if err := r.setUp(ctx, host.Conn); err != nil {
-		r.log.Warn("the watch over disk errors is incomplete", "error", err)
+func (r *resumer) round(ctx context.Context, _ Host, domains []watched) (all []Trouble) {
+	if err := r.announce(ctx); err != nil {
+		r.log.Warn("cannot note that this host resumes its guests", "error", err)
 	}
 	runs := map[string]*guestRun{}
 	for _, d := range domains {
@@ -126,9 +125,6 @@ func (r *resumer) round(ctx context.Context, host Host, domains []watched) (all 
 		if t := cmp.Or(run.trouble.Load(), run.unclaimed.Load()); t != nil {
 			all = append(all, d.trouble(t.Kind, t.Detail))
 		}
-		if image, err := os.ReadFile(r.files.path(errorsFile(d.UUID))); err == nil {
-			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+string(image)))
-		}
 		if run.busy.TryLock() {
 			go func() {
 				defer run.busy.Unlock()
@@ -140,34 +136,12 @@ func (r *resumer) round(ctx context.Context, host Host, domains []watched) (all 
 	return all
 }
 
-// setUp subscribes to a new connection's errors, and tells commands and the hook that this host resumes its guests.
-func (r *resumer) setUp(ctx context.Context, conn *hypervisor.Conn) error {
-	if r.subscribed != conn {
-		err := conn.OnReportedError(ctx, func(d *hypervisor.Domain, alias string) {
-			if err := r.noteError(ctx, d, alias); err != nil {
-				r.log.Warn("a guest has got an I/O error", "domain", d.Name(), "error", err)
-			}
-		})
-		if err != nil {
-			return err
-		}
-		r.subscribed = conn
-	}
+// announce tells commands and the hook that this host resumes its guests.
+func (r *resumer) announce(ctx context.Context) error {
 	if file := path.Join(permitFolder, watcherFile); !r.files.exists(file) {
 		return r.files.Touch(ctx, file)
 	}
 	return nil
-}
-
-func (r *resumer) noteError(ctx context.Context, handle *hypervisor.Domain, alias string) error {
-	if r.files.exists(errorsFile(handle.UUID())) {
-		return nil
-	}
-	d, err := describe(ctx, handle, hypervisor.Live)
-	if k, own := lists.Find(d.ownDisks(), func(k domainDisk) bool { return k.Alias.Name == alias }); own {
-		return r.files.write(errorsFile(d.UUID), []byte(k.image()))
-	}
-	return err
 }
 
 func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {

@@ -2,6 +2,9 @@ package guest
 
 import (
 	"context"
+	"errors"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -27,5 +30,32 @@ func TestHookSeparatesTheGatewayOfAGuestThatWouldGetErrors(t *testing.T) {
 		if asked != want {
 			t.Errorf("%s: separated is %t", disk, asked)
 		}
+	}
+}
+
+func TestStartingGatewayLearnsOfItsGuestsThatWouldGetErrors(t *testing.T) {
+	t.Parallel()
+	host, _ := twoHookHosts(t)
+	at := host.files
+	socket, alias, other := at.path("nbd"), at.path("alias"), at.path("other")
+	host.must(errors.Join(os.WriteFile(socket, nil, 0o600), os.WriteFile(other, nil, 0o600), os.Symlink(socket, alias)))
+	run := func(name, gateway, driver string) {
+		text := strings.NewReplacer("/gateway", gateway, "<name>web", "<name>"+name).Replace(runningWeb(t, `policies="none"`, driver).text)
+		host.must(at.write(liveFolder+"/"+name+".xml", []byte("<domstatus state='running' pid='7'><monitor/>"+text+"</domstatus>")))
+	}
+	known := func() []string {
+		host.must(at.noteSeparateNeeds())
+		return guestsAt(at.notedSeparateNeeds(), []string{"127.0.0.1:10809", socket})
+	}
+	run("exposed", alias, "")
+	run("by choice", socket, `<driver error_policy="report"/>`)
+	run("pauses", socket, `<driver error_policy="stop"/>`)
+	run("elsewhere", other, "")
+	if got := known(); !slices.Equal(got, []string{"by choice", "exposed"}) {
+		t.Errorf("the gateway knows of %q", got)
+	}
+	host.must(os.RemoveAll(at.path(liveFolder)))
+	if got := known(); got != nil {
+		t.Errorf("the gateway knows of %q, although no guest runs", got)
 	}
 }

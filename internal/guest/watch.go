@@ -68,7 +68,7 @@ type WatchOptions struct {
 
 // duties are made once, so what they remember outlasts a restart of libvirt.
 func (o WatchOptions) duties() []duty {
-	return []duty{(&repeater{hook: *localHook(), log: o.Log}).round, newResumer(o.Log).round}
+	return []duty{(&repeater{hook: *localHook(), log: o.Log}).round, newResumer(o.Log).round, (&errorWatch{log: o.Log}).round}
 }
 
 type watcher struct {
@@ -82,8 +82,9 @@ type watcher struct {
 // Watch looks after the guests of this machine until ctx ends. It waits for a libvirt that is away.
 func Watch(ctx context.Context, o WatchOptions) {
 	w := &watcher{WatchOptions: o}
-	reports := &reporter{log: o.Log, troubles: w.allTroubles}
-	w.duties = append(o.duties(), reports.observe)
+	gateways := &locator{ask: askGateway}
+	reports := &reporter{log: o.Log, troubles: w.allTroubles, place: gateways.place}
+	w.duties = append(o.duties(), gateways.round, reports.observe)
 	w.troubles = make([][]Trouble, len(w.duties))
 	go reports.run(ctx, o.Sites)
 	for failure := lastFailure(""); ; {

@@ -32,6 +32,7 @@ type home struct {
 type sighting struct {
 	api.GuestReport
 	directory string
+	socket    string // of its gateway
 }
 
 // census finds out what the host has to report.
@@ -99,7 +100,9 @@ func (c *census) homeOf(ctx context.Context, uuid string) home {
 
 // sight describes a domain, which is zero if it is gone.
 func sight(d watched, h home, troubles []Trouble) sighting {
-	s := sighting{directory: h.Directory}
+	s := sighting{directory: h.Directory, socket: d.live.label().Gateway}
+	s.Stopped = d.state == hypervisor.Stopped
+	s.Exposed = !s.Stopped && d.live.exposed()
 	if s.Domain, s.Left = h.Domain, d.departure(); s.Left == "" {
 		s.Unprotected = strings.Join(record.Record{Disks: protectedDisks(d.disks(d.label()), d.live.disks(d.label()))}.Unprotected(), ", ")
 	}

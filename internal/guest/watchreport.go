@@ -46,6 +46,7 @@ type reporter struct {
 	census   census
 	failure  lastFailure // of the census
 	troubles func() []Trouble
+	place    func(socket string) api.GatewayPlace
 	latest   atomic.Pointer[round]
 }
 
@@ -70,6 +71,7 @@ func (r *reporter) observe(ctx context.Context, _ Host, domains []watched) []Tro
 	machine := sha256.Sum256(append(id, name...))
 	for i := range all {
 		all[i].Host, all[i].Machine = name, hex.EncodeToString(machine[:8])
+		all[i].Gateway = r.place(all[i].socket)
 	}
 	r.latest.Store(&round{now, all})
 	return nil

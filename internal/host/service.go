@@ -129,6 +129,7 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 				out.WorstLag = max(out.WorstLag, overview.WorstLag(d.Lag, d.Replicas).Seconds)
 			}
 		}
+		out.Hypervisors = overview.HypervisorsOf(all)
 		logged := growth.observe(all)
 		out.Logged = &logged
 		for _, add := range more {

@@ -36,6 +36,8 @@ type Gateway struct {
 	// Ready is called with the ready line of each stay, and Status with a sentence that says where the gateway runs.
 	Ready  func(line string) error
 	Status func(string)
+	// StayApart is why the gateway must not enter the site's process in this run, if that is known at its start.
+	StayApart string
 
 	StartDelay, ReturnDelay, SilenceTimeout time.Duration
 	StopTimeout                             time.Duration // for the site to stop serving
@@ -53,8 +55,13 @@ func (g *Gateway) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	sites := make(chan *net.UnixConn)
+	delay := g.StartDelay
+	if g.StayApart != "" {
+		g.separate(g.StayApart)
+		delay = 0
+	}
 	go g.accept(ctx, program, sites)
-	for delay, short := g.StartDelay, 0; ; {
+	for short := 0; ; {
 		site, err := g.serveUntilSite(ctx, delay, sites)
 		if site == nil {
 			return err
@@ -113,6 +120,14 @@ func (g *Gateway) separate(why string) bool {
 	return true
 }
 
+// whyApart implements [Stay].Apart.
+func (g *Gateway) whyApart() string {
+	if why := g.apart.Load(); why != nil {
+		return *why + "; it stays there until it is restarted"
+	}
+	return "its site has not connected"
+}
+
 // serveUntilSite returns the next site, and serves meanwhile unless that comes within delay. It returns nil when the
 // gateway has stopped or failed.
 func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites <-chan *net.UnixConn) (*net.UnixConn, error) {
@@ -132,7 +147,7 @@ func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites
 	ended := make(chan error)
 	go func() {
 		ended <- withListeners(g.Sockets, func(listeners []net.Listener) error {
-			return g.Serve(serving, Stay{Listeners: listeners, Ready: g.Ready, Separate: g.separate})
+			return g.Serve(serving, Stay{Listeners: listeners, Ready: g.Ready, Separate: g.separate, Apart: g.whyApart})
 		})
 	}()
 	for {

@@ -43,6 +43,8 @@ type Stay struct {
 	// Separate keeps the gateway out of the site's process until its next start. It reports whether the gateway is
 	// outside already. Otherwise the stay ends.
 	Separate func(why string) bool
+	// Apart says why the gateway runs in its own process, or returns "" in the site's.
+	Apart func() string
 }
 
 // Settings are a gateway's flags, by name.

@@ -170,6 +170,13 @@ func TestGatewayStaysApart(t *testing.T) {
 		r.movesTo("own").Separate("a guest")
 		r.staysApart("a guest")
 	})
+	t.Run("known at its start", func(t *testing.T) {
+		r := newRig(t, time.Hour, func(g *Gateway) { g.StayApart = "a guest" })
+		if why := r.movesTo("own").Apart(); !strings.Contains(why, "a guest") {
+			t.Errorf("it says that it is apart because %q", why)
+		}
+		r.staysApart("a guest")
+	})
 	t.Run("failed in the site", func(t *testing.T) {
 		r := newRig(t, time.Hour)
 		r.startSite(errors.New("read-only file system"))

@@ -88,6 +88,7 @@ func (s Site) stay(ctx context.Context) error {
 			s.Log.Info("the gateway runs in this process")
 			return send(message{Ready: line, Process: os.Getpid()})
 		},
+		Apart: func() string { return "" },
 		Separate: func(why string) bool {
 			_ = send(message{Apart: why}) // a gateway that is gone has nothing to remember
 			stop()

@@ -72,12 +72,16 @@ func (d *Domain) Pivot(ctx context.Context, target string) error {
 	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainBlockJobAbort(d.ref, target, libvirt.DomainBlockJobAbortPivot) })
 }
 
-// UsesSource asks qemu itself whether a device uses the <source> with this index. libvirt logs the domain as tainted
-// by a custom monitor command.
-func (d *Domain) UsesSource(ctx context.Context, index uint) (bool, error) {
-	reply, err := call(ctx, d.conn, func() (string, error) {
+// blockStats asks qemu itself, for what libvirt's statistics lack. libvirt logs the domain as tainted by a custom monitor command.
+func (d *Domain) blockStats(ctx context.Context) (string, error) {
+	return call(ctx, d.conn, func() (string, error) {
 		return d.conn.rpc.QEMUDomainMonitorCommand(d.ref, `{"execute":"query-blockstats"}`, 0)
 	})
+}
+
+// UsesSource reports whether a device of qemu uses the <source> with this index.
+func (d *Domain) UsesSource(ctx context.Context, index uint) (bool, error) {
+	reply, err := d.blockStats(ctx)
 	if err == nil && !strings.Contains(reply, `"node-name":"libvirt-`) {
 		err = fmt.Errorf("qemu names none of its disks: %.200s", reply)
 	}

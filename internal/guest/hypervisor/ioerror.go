@@ -2,6 +2,9 @@ package hypervisor
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
 
 	"github.com/digitalocean/go-libvirt"
 )
@@ -40,4 +43,38 @@ func (c *Conn) OnReportedError(ctx context.Context, f func(d *Domain, alias stri
 		}()
 		return nil
 	})
+}
+
+// FailedRequests returns how many requests qemu has answered with an error since it started, by the alias of their disk.
+// Errors that have paused the guest are not among them. Nor are those of queued SATA requests, which qemu counts as done.
+func (d *Domain) FailedRequests(ctx context.Context) (map[string]uint64, error) {
+	reply, err := d.blockStats(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return failedRequestsIn(reply)
+}
+
+func failedRequestsIn(reply string) (map[string]uint64, error) {
+	var parsed struct {
+		Devices []struct {
+			// Path is the alias, or for a virtio or USB disk a path below it.
+			Path  string `json:"qdev"`
+			Stats struct {
+				Reads    uint64 `json:"failed_rd_operations"`
+				Writes   uint64 `json:"failed_wr_operations"`
+				Flushes  uint64 `json:"failed_flush_operations"`
+				Discards uint64 `json:"failed_unmap_operations"`
+			} `json:"stats"`
+		} `json:"return"`
+	}
+	if json.Unmarshal([]byte(reply), &parsed) != nil || parsed.Devices == nil {
+		return nil, fmt.Errorf("qemu has sent no statistics of its disks: %.200s", reply)
+	}
+	failed := map[string]uint64{}
+	for _, d := range parsed.Devices {
+		alias, _, _ := strings.Cut(strings.TrimPrefix(d.Path, "/machine/peripheral/"), "/")
+		failed[alias] = d.Stats.Reads + d.Stats.Writes + d.Stats.Flushes + d.Stats.Discards
+	}
+	return failed, nil
 }

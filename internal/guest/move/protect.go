@@ -87,6 +87,9 @@ func (p *protector) protect(ctx context.Context) error {
 	if len(targets) > 0 && v.state.Active() && p.Attach == NBD && !p.version.ReconnectsNBD() {
 		p.separateGateway(ctx)
 	}
+	if v.state.Active() {
+		p.ignoreEarlierErrors(ctx, v, targets)
+	}
 	if err := p.moveAll(ctx, v, targets, p); err != nil {
 		return err
 	}
@@ -123,7 +126,19 @@ func (p *protector) separateGateway(ctx context.Context) {
 	case err != nil:
 		p.warnf(risk+" (%v)", err)
 	case separated:
-		p.warnf("for this guest, the gateway stays in its own process, which is slower: restart the gateway once all protected guests were shut down and started")
+		p.warnf("for this guest, the gateway stays in its own process, which is slower: restart the gateway once no guest is exposed")
+	}
+}
+
+// ignoreEarlierErrors covers the disks that are about to move in, and those that a new guest has in the directory already.
+func (p *protector) ignoreEarlierErrors(ctx context.Context, v view, targets []string) {
+	for _, d := range v.live.Devices.Disks {
+		if p.label.Directory == "" && p.holds(d) {
+			targets = append(slices.Clip(targets), d.Target.Dev)
+		}
+	}
+	if err := p.Host.IgnoreEarlierErrors(ctx, p.domain, targets); err != nil {
+		p.warnf("status may report I/O errors that the guest has got before now (%v)", err)
 	}
 }
 
@@ -350,7 +365,8 @@ func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
 		switch target := d.Target.Dev; {
 		case !protected(d), pauses(d) && pauses(diskOf(v.live, target)):
 		case pauses(d):
-			notes = append(notes, "libvirt cannot change the error policy of a running guest: until it is shut down and started, "+risk)
+			notes = append(notes, fmt.Sprintf("libvirt cannot change the error policy of a running guest, so it is exposed: %s until you run `%s`, or shut it down and start it",
+				risk, hints.Command("guest", "reload", v.next.Name)))
 		case d.Driver.ErrorPolicy != "stop" && guest.OwnsPolicy(v.text, target):
 			notes = append(notes, "nothing at this host resumes a paused guest, so "+risk+": start tidemark-guest-watch.service, and run this command again")
 		default:

@@ -119,6 +119,7 @@ func (r *Reports) Relay(theirs api.GuestStatus, now time.Time) {
 
 func (r *Reports) add(report api.GuestReport, at time.Time) {
 	report.GuestHolder, report.Machine, report.Unprotected = plainHolder(report.GuestHolder), plain(report.Machine), plain(report.Unprotected)
+	report.Gateway.Apart = plain(report.Gateway.Apart)
 	report.Troubles = lists.Map(report.Troubles[:min(len(report.Troubles), troublesMax)], func(t api.GuestTrouble) api.GuestTrouble {
 		return api.GuestTrouble{Condition: plain(t.Condition), Detail: plain(t.Detail)}
 	})

@@ -45,10 +45,27 @@ type GuestReport struct {
 	RunningSeconds float64        `json:"running_seconds,omitempty"`
 	Unprotected    string         `json:"unprotected_disks,omitempty"`
 	Troubles       []GuestTrouble `json:"troubles,omitempty"`
+	// Releases up to 0.5.0 send none of these. Exposed is set while a restart of its gateway would give the guest I/O errors.
+	Stopped bool         `json:"stopped,omitempty"`
+	Exposed bool         `json:"exposed,omitempty"`
+	Gateway GatewayPlace `json:"gateway,omitzero"`
 
 	// A site sets these. A relayed report has come from another primary.
 	AgeSeconds float64 `json:"age_seconds,omitempty"`
 	Relayed    bool    `json:"relayed,omitempty"`
+}
+
+// GatewayPlace says in which process a gateway runs. It is zero if that is not known.
+type GatewayPlace struct {
+	InSite bool   `json:"in_site,omitempty"`
+	Apart  string `json:"apart,omitempty"` // why it runs in its own
+}
+
+// Hypervisor sums up the recent reports of one host.
+type Hypervisor struct {
+	Host    string       `json:"host"`
+	Gateway GatewayPlace `json:"gateway,omitzero"`
+	Exposed []string     `json:"exposed_guests,omitempty"` // their domains
 }
 
 // GuestTrouble is a condition that a hypervisor has found.

@@ -63,6 +63,8 @@ type Report struct {
 	Logged *uint64 `json:"logged_bytes,omitempty"`
 	// Protection sums up all directories, by pool. Releases up to 0.3.0 send none.
 	Protection map[string]Protection `json:"protection,omitempty"`
+	// Hypervisors sums up the guests of all directories. Releases up to 0.5.0 send none.
+	Hypervisors []Hypervisor `json:"hypervisors,omitempty"`
 	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 	// Diverged are the copies that a replayer preserves because they alone have some writes.

@@ -44,6 +44,8 @@ const (
 	// Separate keeps a gateway out of its site's process until its next start. While the gateway is leaving, the request
 	// fails with NotReady, or its connection ends. A gateway that never runs there refuses it.
 	Separate Verb = "separate"
+	// Locate returns in which process the gateway runs. A gateway of release 0.5.0 refuses it.
+	Locate Verb = "locate"
 )
 
 // Ended is the code of the error that says that a mapping has ended for good.
@@ -120,6 +122,9 @@ type Reply struct {
 	Setbacks string `json:"setbacks,omitempty"`
 	// Detached answers [Vouch]. It is set while the process has no session on the image.
 	Detached bool `json:"detached,omitempty"`
+	// InSite and Apart answer [Locate]. Apart is why the gateway runs in its own process.
+	InSite bool   `json:"in_site,omitempty"`
+	Apart  string `json:"apart,omitempty"`
 
 	Code    fault.Code `json:"code,omitempty"` // set if the request has failed
 	Message string     `json:"message,omitempty"`

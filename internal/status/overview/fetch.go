@@ -128,6 +128,7 @@ type Reports struct {
 
 	Protection   map[string]api.Protection // by pool
 	NATSFaults   []NodeFault
+	Hypervisors  []api.Hypervisor
 	Repositories []api.RepoHealth // once for each host that reports it
 }
 
@@ -158,6 +159,7 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
 		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.Repositories = append(all.Repositories, r.Repositories...)
+		all.Hypervisors = mergeHypervisors(append(all.Hypervisors, r.Hypervisors...))
 		all.addDisk(r)
 		all.addProtection(r)
 		all.addStandbys(r)

@@ -8,7 +8,10 @@ import (
 )
 
 // guestAt names a guest at one hypervisor.
-type guestAt struct{ directory, domain, host string }
+type guestAt struct {
+	directory, domain, uuid, host string
+	stopped                       bool
+}
 
 // virsh returns a command for the guest's domain, to be run at its host.
 func (g guestAt) virsh(command string) string { return hints.Words("virsh", command, g.domain) }
@@ -19,6 +22,10 @@ func (g guestAt) virsh(command string) string { return hints.Words("virsh", comm
 func (g guestAt) advice(kind condition.Name) (message, do string) {
 	there := "at host " + g.host + ": "
 	cancelStart := Or + "to leave it off, " + there + hints.Words("rm", "/run/libvirt/tidemark/"+path.Base(g.domain)+".start")
+	bootAfresh := "shut it down, then start it and check its file systems, " + there + g.virsh("shutdown")
+	if g.stopped {
+		bootAfresh = "start it and check its file systems, " + there + g.virsh("start")
+	}
 	text := map[condition.Name][2]string{
 		condition.GuestPaused: {
 			"is paused until its disks answer",
@@ -40,7 +47,7 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 		},
 		condition.GuestIOErrors: {
 			"has got I/O errors",
-			"shut it down, then start it and check its file systems, " + there + g.virsh("shutdown"),
+			bootAfresh + Or + "if you have checked them, " + there + hints.Words("rm", "/run/libvirt/tidemark/"+path.Base(g.uuid)+".errors"),
 		},
 
 		condition.GuestAwaitsSite: {

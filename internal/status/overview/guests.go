@@ -46,9 +46,10 @@ func (row Row) hypervisorWarnings() (found []Warning) {
 		found = append(found, row.warning(condition.GuestRunsTwice, do, "%s", message))
 	}
 	for _, r := range row.guest.Reports {
+		guest := guestAt{directory: row.Directory, domain: r.Domain, uuid: r.UUID, host: r.Host, stopped: r.Stopped}
 		for _, t := range r.Troubles {
 			kind := condition.Name(t.Condition)
-			if message, do := (guestAt{directory: row.Directory, domain: r.Domain, host: r.Host}).advice(kind); message != "" {
+			if message, do := guest.advice(kind); message != "" {
 				found = append(found, row.warning(kind, do, "its guest %s at host %s %s", r.Domain, r.Host, strings.TrimSuffix(message+": "+t.Detail, ": ")))
 			}
 		}

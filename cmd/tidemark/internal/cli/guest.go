@@ -5,8 +5,10 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +25,7 @@ import (
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 // hookInputBytesMax is the longest string of libvirt's protocol.
@@ -31,6 +34,7 @@ const hookInputBytesMax = 4 << 20
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
 		newGuestProtect(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
+		newGuestPrepareGateway(c),
 	)
 }
 
@@ -255,10 +259,14 @@ func newGuestList(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the guests of a site", Args: takes(0, 0),
 		Long: `Lists the directories that hold a guest. HOST is the one host that may run it.
-HERE is its state at this machine's libvirt, if there is one, or at --connect.`,
+HERE is its state at this machine's libvirt, if there is one, or at --connect.
+
+It also names the exposed guests: those to which a restart of the gateway would
+give I/O errors. 'guest reload' ends that.`,
 	}
 	flags.register(cmd)
-	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
+	exposed := cmd.Flags().Bool("exposed", false, "print only the names of this host's exposed guests; needs no site")
+	listAll := c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
 		all, err := guest.Site{Client: s, Timeout: c.timeout}.List(ctx)
 		if err != nil {
 			return err
@@ -280,7 +288,31 @@ HERE is its state at this machine's libvirt, if there is one, or at --connect.`,
 		}
 		return err
 	})
+	listExposed := c.action(func(ctx context.Context, _ []string) error { return c.listExposed(ctx, flags) })
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *exposed {
+			return listExposed(cmd, args)
+		}
+		return listAll(cmd, args)
+	}
 	return cmd
+}
+
+func (c *cli) listExposed(ctx context.Context, flags guestFlags) error {
+	host, err := flags.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer host.Conn.Close()
+	names, err := host.Exposed(ctx)
+	if err != nil {
+		return err
+	}
+	return c.ShowVerbatim(term.List(names), func(t *term.Table) {
+		for _, name := range names {
+			t.Line(name)
+		}
+	})
 }
 
 func guestRows(t *term.Table, all []guest.Summary) {
@@ -295,6 +327,17 @@ func guestRows(t *term.Table, all []guest.Summary) {
 		}
 		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), cmp.Or(string(g.Left), string(g.Phase), "unknown"), cmp.Or(g.Host, "-"),
 			cmp.Or(string(g.State), "-"), disksOutside(g.Unprotected, g.Skipped), stored)
+	}
+	exposed := map[string][]string{}
+	for _, g := range all {
+		if g.Exposed {
+			exposed[g.Host] = append(exposed[g.Host], g.Name)
+		}
+	}
+	for _, host := range slices.Sorted(maps.Keys(exposed)) {
+		t.Gap()
+		t.Message("exposed to I/O errors at a restart of the gateway: " + strings.Join(exposed[host], ", "))
+		t.Line("at host " + host + ", end that with: " + overview.ReloadCommand(exposed[host]))
 	}
 }
 

@@ -35,6 +35,13 @@ site instead.`,
 	return cmd
 }
 
+func newGuestPrepareGateway(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "prepare-gateway", Short: "Note which running guests need the gateway in its own process", Args: takes(0, 0), Hidden: true,
+		RunE: c.action(func(context.Context, []string) error { return guest.PrepareGateway() }),
+	}
+}
+
 // gatewaySites returns the sites that the gateway's unit would use in this environment, unless flags name one.
 func (c *cli) gatewaySites() ([]admin.Config, error) {
 	if slices.ContainsFunc(append(connectionFlags(), contextFlag), c.site.changed) {

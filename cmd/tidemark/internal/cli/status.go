@@ -49,9 +49,10 @@ type siteStatus struct {
 	// NoReceivers is set if the site has peers, and no receiver of messages, heartbeat or webhook.
 	NoReceivers bool `json:"no_receivers,omitempty"`
 	// Causes groups the items of Attention.
-	Causes     []overview.Cause          `json:"causes"`
-	Protection []overview.PoolProtection `json:"protection"`
-	Drills     []api.PlanDrills          `json:"drills,omitempty"`
+	Causes      []overview.Cause          `json:"causes"`
+	Protection  []overview.PoolProtection `json:"protection"`
+	Drills      []api.PlanDrills          `json:"drills,omitempty"`
+	Hypervisors []api.Hypervisor          `json:"hypervisors,omitempty"`
 
 	notes    []overview.Cause // what the plain status shows although it is no condition
 	critical int              // the number of critical items in Attention
@@ -127,6 +128,8 @@ func statusOf(survey admin.Survey) siteStatus {
 	status.setAttention(warnings)
 	status.Causes = term.List(survey.Causes(warnings))
 	status.transitions = survey.TransitionNotes()
+	status.Hypervisors = survey.Reports.Hypervisors
+	status.notes = overview.ExposureNotes(status.Hypervisors)
 	if len(survey.SingleMasters) > 0 {
 		status.notes = append(status.notes, singleMasterNote(survey.Survey, survey.SingleMasters))
 	}
@@ -168,6 +171,10 @@ func (s siteStatus) table(t *term.Table) {
 		t.Message("NOTE  " + note.What + "  " + note.Message)
 		t.Gap()
 	}
+	for _, note := range overview.ExposureNotes(s.Hypervisors) {
+		t.Message("NOTE  " + note.What + "  " + note.Message + "  " + note.Advice + " " + note.Command)
+		t.Gap()
+	}
 	s.singleMasterRow(t)
 	s.exclusionRow(t)
 	if note := receiversNote(); s.NoReceivers {
@@ -180,6 +187,9 @@ func (s siteStatus) table(t *term.Table) {
 	}
 	for _, c := range s.Certificates {
 		t.Row("certificate:", c.Node, c.Listener, "expires "+c.Expires.Time().Format(time.RFC3339))
+	}
+	for _, line := range overview.GatewayPlaces(s.Hypervisors) {
+		t.Message(line)
 	}
 	t.Gap()
 	protectionRows(t, s.Protection)

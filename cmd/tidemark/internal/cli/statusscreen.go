@@ -32,15 +32,16 @@ func (s siteStatus) screen(t *term.Table) {
 		rest.Pool = fmt.Sprintf("(%d more)", len(pools)-poolsShown+1)
 		pools = append(slices.Clone(pools[:poolsShown-1]), rest)
 	}
-	var drills []string
+	places := overview.GatewayPlaces(s.Hypervisors)
+	remarks := places[:min(len(places), namesListed)]
 	if each := lists.Map(s.Drills, func(p api.PlanDrills) string { return p.Plan + " " + overview.DrillSummary(p) }); len(each) > 0 {
-		drills = []string{"drills: " + overview.Some(each, namesListed)}
+		remarks = append(remarks, "drills: "+overview.Some(each, namesListed))
 	}
 	t.Message(s.headline())
 	t.Gap()
-	causeLines(t, slices.Concat(s.Causes, s.transitions, s.notes), screenLines-frame-len(pools)-t.Height(screenColumns, drills...))
+	causeLines(t, slices.Concat(s.Causes, s.transitions, s.notes), screenLines-frame-len(pools)-t.Height(screenColumns, remarks...))
 	protectionRows(t, pools)
-	for _, line := range drills {
+	for _, line := range remarks {
 		t.Message(line)
 	}
 	t.Message(s.inventory())

@@ -171,6 +171,7 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 // serve runs the gateway in this process until ctx ends. It opens the NBD sockets unless stay has them.
 func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, guard *memory.Guard, stay insite.Stay) error {
 	cfg.client.Log, cfg.client.Budget, cfg.client.Separate = log, guard.Budget(), stay.Separate
+	cfg.client.Apart = stay.Apart
 	cfg.client.Freezer = freezer.At(string(cfg.freezer), cfg.data)
 	client, err := gateway.Open(cfg.client)
 	if err != nil {

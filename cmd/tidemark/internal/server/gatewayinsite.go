@@ -14,9 +14,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/daemon/insite"
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/gateway"
+	"tidemark/internal/guest"
 )
 
 // checkSiteSocket validates the gateway's folder that a flag uses for [insite.Socket].
@@ -84,6 +87,10 @@ func (cfg *Gateway) offerToSite(ctx context.Context, timeouts program.Timeouts, 
 		}
 		defer socket.Close()
 		g.Sockets = append(g.Sockets, socket)
+	}
+	paths := lists.Map(listeners, func(l net.Listener) string { return l.Addr().String() })
+	if names := guest.GuestsNeedingSeparation(paths); len(names) > 0 {
+		g.StayApart = gateway.NeededBy(names[0])
 	}
 	if g.Offer, err = listen(ctx, UnixPrefix+insite.Socket(cfg.data)); err != nil {
 		return err

@@ -1,0 +1,263 @@
+package guest
+
+// An error that has reached a guest leaves a note, which the watcher reports until the guest boots or an operator removes it.
+//
+// libvirt's events tell of errors only while the watcher listens. So the watcher also reads qemu's counts, and compares
+// each with the disk's baseline: the errors that are from before its protection, or are noted already.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/status/condition"
+)
+
+// errorsFile names the first disk whose errors have reached the guest since it booted.
+func errorsFile(uuid string) string { return path.Join(runFolder, uuid+".errors") }
+
+// baselinePrefix, a disk's target, a dot and a count name an empty file in [runFolder]. `guest protect` can make no other
+// kind at a remote host.
+func baselinePrefix(uuid string) string { return uuid + ".failed." }
+
+func baselineName(uuid, target string, count uint64) string {
+	return fmt.Sprintf("%s%s.%d", baselinePrefix(uuid), target, count)
+}
+
+// baselinesIn returns a disk's baselines among the names in [runFolder]. It has several until the watcher has read its count.
+func baselinesIn(names []string, uuid, target string) (all []uint64) {
+	for _, name := range names {
+		text, found := strings.CutPrefix(name, baselinePrefix(uuid)+target+".")
+		if count, err := strconv.ParseUint(text, 10, 64); found && err == nil {
+			all = append(all, count)
+		}
+	}
+	return all
+}
+
+// fallibleDisks returns the disks in the domain's directory whose errors can reach the guest.
+func (d domain) fallibleDisks() []domainDisk {
+	return slices.DeleteFunc(d.ownDisks(), domainDisk.alwaysPauses)
+}
+
+// IgnoreEarlierErrors keeps the errors that some disks of a running guest have had so far from being reported.
+func (h Host) IgnoreEarlierErrors(ctx context.Context, handle *hypervisor.Domain, targets []string) error {
+	d, err := describe(ctx, handle, hypervisor.Live)
+	disks := slices.DeleteFunc(d.Disks, func(k domainDisk) bool { return k.alwaysPauses() || !slices.Contains(targets, k.Target.Dev) })
+	if err != nil || len(disks) == 0 {
+		return err
+	}
+	failed, err := handle.FailedRequests(ctx)
+	if err != nil {
+		return err
+	}
+	for _, k := range disks {
+		name := baselineName(d.UUID, k.Target.Dev, failed[k.Alias.Name])
+		if err := h.Conn.Files().Touch(ctx, path.Join(runFolder, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// noteError leaves the note of a guest's errors, unless it has one.
+func (root localFiles) noteError(uuid, text string) error {
+	if root.exists(errorsFile(uuid)) {
+		return nil
+	}
+	return root.write(errorsFile(uuid), []byte(text))
+}
+
+// noteCounts notes the errors among qemu's counts that are new, and then makes those counts the baselines.
+func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[string]uint64) error {
+	names, err := root.List(ctx, runFolder)
+	if err = vfs.IgnoreMissing(err); err != nil {
+		return err
+	}
+	for _, k := range d.fallibleDisks() {
+		count, baselines := failed[k.Alias.Name], baselinesIn(names, d.UUID, k.Target.Dev)
+		switch {
+		case count == 0, slices.Contains(baselines, count): // a lower count is that of a disk that was attached again
+		case len(baselines) == 0:
+			err = root.noteError(d.UUID, k.image()+"; the errors may be older than its protection")
+		default:
+			err = root.noteError(d.UUID, k.image())
+		}
+		if err != nil {
+			return err
+		}
+		if err := root.replaceBaselines(ctx, d.UUID, k.Target.Dev, baselines, count); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (root localFiles) replaceBaselines(ctx context.Context, uuid, target string, old []uint64, count uint64) error {
+	file := func(count uint64) string { return path.Join(runFolder, baselineName(uuid, target, count)) }
+	if err := root.Touch(ctx, file(count)); err != nil {
+		return err
+	}
+	for _, other := range old {
+		if other == count {
+			continue
+		}
+		if err := vfs.IgnoreMissing(root.Remove(ctx, file(other))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func dropBaselines(ctx context.Context, at files, uuid string) error {
+	names, err := at.List(ctx, runFolder)
+	for _, name := range names {
+		if err == nil && strings.HasPrefix(name, baselinePrefix(uuid)) {
+			err = vfs.IgnoreMissing(at.Remove(ctx, path.Join(runFolder, name)))
+		}
+	}
+	return vfs.IgnoreMissing(err)
+}
+
+// keepErrors copies the note of a guest that has stopped, because its memory may be saved, and outlast a reboot of the host.
+func (h *hook) keepErrors() error {
+	text, err := os.ReadFile(h.files.path(errorsFile(h.domain.UUID)))
+	if err != nil {
+		return vfs.IgnoreMissing(err)
+	}
+	return h.files.write(h.permits.noteFile(errorsNote), text)
+}
+
+// resetErrors gives a new qemu process its baselines. Only a guest with saved memory keeps the note of its errors.
+func (h *hook) resetErrors(ctx context.Context) error {
+	uuid := h.domain.UUID
+	if err := dropBaselines(ctx, h.files, uuid); err != nil {
+		return err
+	}
+	for _, k := range h.domain.fallibleDisks() {
+		_ = h.files.replaceBaselines(ctx, uuid, k.Target.Dev, nil, 0) // without it, errors are still reported
+	}
+	var err error
+	if h.stage() != restoring {
+		err = vfs.IgnoreMissing(h.files.Remove(ctx, errorsFile(uuid)))
+	} else if text, missing := os.ReadFile(h.files.path(h.permits.noteFile(errorsNote))); missing == nil {
+		err = h.files.noteError(uuid, string(text))
+	}
+	return errors.Join(err, h.permits.dropNote(ctx, errorsNote))
+}
+
+// errorWatch is the duty that reports the I/O errors which reach guests. It is apart from the [resumer], so that no
+// resume waits for qemu's counts.
+type errorWatch struct {
+	log   *slog.Logger
+	files localFiles
+
+	subscribed *hypervisor.Conn
+	counters   sync.Map // of *errorCounter, by UUID
+}
+
+// errorCounter reads the counts of one guest.
+type errorCounter struct {
+	// outdated is set by an event. The baseline must follow, or a cleared note would return after the next gap.
+	outdated atomic.Bool
+
+	busy    sync.Mutex // held while qemu is asked; guards the rest
+	counted string     // the live XML at the last reading
+	failure lastFailure
+}
+
+// round is a [duty].
+func (w *errorWatch) round(ctx context.Context, host Host, domains []watched) (all []Trouble) {
+	if err := w.subscribe(ctx, host.Conn); err != nil {
+		w.log.Warn("the watch over disk errors is incomplete", "error", err)
+	}
+	for _, d := range domains {
+		if !d.live.lasting() {
+			continue
+		}
+		if text, err := os.ReadFile(w.files.path(errorsFile(d.UUID))); err == nil && (d.state.Active() || w.mayRun(ctx, d.UUID)) {
+			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+string(text)))
+		}
+		if d.state.Active() && len(d.live.fallibleDisks()) > 0 {
+			w.count(ctx, d)
+		}
+	}
+	return all
+}
+
+// mayRun is false for a guest that has moved, and so has booted at another host.
+func (w *errorWatch) mayRun(ctx context.Context, uuid string) bool {
+	p, err := loadPermits(ctx, w.files, uuid)
+	return err != nil || len(p.names) > 0
+}
+
+// subscribe listens to a new connection's events. Only then are the counts read again, so that no error falls in between.
+func (w *errorWatch) subscribe(ctx context.Context, conn *hypervisor.Conn) error {
+	if w.subscribed == conn {
+		return nil
+	}
+	defer w.counters.Clear()
+	err := conn.OnReportedError(ctx, func(handle *hypervisor.Domain, alias string) {
+		if err := w.noteEvent(ctx, handle, alias); err != nil {
+			w.log.Warn("a guest has got an I/O error", "domain", handle.Name(), "error", err)
+		}
+		w.counter(handle.UUID()).outdated.Store(true)
+	})
+	if err == nil {
+		w.subscribed = conn
+	}
+	return err
+}
+
+func (w *errorWatch) noteEvent(ctx context.Context, handle *hypervisor.Domain, alias string) error {
+	if w.files.exists(errorsFile(handle.UUID())) {
+		return nil
+	}
+	d, err := describe(ctx, handle, hypervisor.Live)
+	if k, own := lists.Find(d.ownDisks(), func(k domainDisk) bool { return k.Alias.Name == alias }); own {
+		return w.files.noteError(d.UUID, k.image())
+	}
+	return err
+}
+
+func (w *errorWatch) counter(uuid string) *errorCounter {
+	stored, _ := w.counters.LoadOrStore(uuid, &errorCounter{})
+	c, _ := stored.(*errorCounter)
+	return c
+}
+
+// count reads a guest's counts in the background if they may have changed unseen.
+func (w *errorWatch) count(ctx context.Context, d watched) {
+	c := w.counter(d.UUID)
+	if !c.busy.TryLock() {
+		return
+	}
+	go func() {
+		defer c.busy.Unlock()
+		if !c.outdated.Swap(false) && c.counted == d.live.text {
+			return
+		}
+		c.counted = ""
+		failed, err := d.handle.FailedRequests(ctx)
+		if err == nil {
+			err = w.files.noteCounts(ctx, d.live, failed)
+		}
+		if err == nil {
+			c.counted = d.live.text
+		}
+		if c.failure.isNew(err) && ctx.Err() == nil {
+			w.log.Warn("cannot count the I/O errors of a guest", "domain", d.Name, "error", err)
+		}
+	}()
+}

@@ -1,0 +1,97 @@
+package overview
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// HypervisorsOf sums up what hypervisors have reported about the guests of some directories.
+func HypervisorsOf(directories []api.ReportedStatus) []api.Hypervisor {
+	var all []api.Hypervisor
+	for _, d := range directories {
+		for _, r := range d.Guest.Reports {
+			h := api.Hypervisor{Host: r.Host, Gateway: r.Gateway}
+			if r.Exposed {
+				h.Exposed = []string{r.Domain}
+			}
+			all = append(all, h)
+		}
+	}
+	return mergeHypervisors(all)
+}
+
+// mergeHypervisors returns one element for each host, in the order of their names.
+func mergeHypervisors(all []api.Hypervisor) (merged []api.Hypervisor) {
+	byHost := map[string]api.Hypervisor{}
+	for _, h := range all {
+		known := byHost[h.Host]
+		known.Host = h.Host
+		known.Gateway = cmp.Or(known.Gateway, h.Gateway)
+		known.Exposed = append(known.Exposed, h.Exposed...)
+		byHost[h.Host] = known
+	}
+	for _, host := range slices.Sorted(maps.Keys(byHost)) {
+		h := byHost[host]
+		slices.Sort(h.Exposed)
+		h.Exposed = slices.Compact(h.Exposed)
+		merged = append(merged, h)
+	}
+	return merged
+}
+
+// ExposureNotes names the exposed guests of each hypervisor, in the form of causes.
+func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
+	for _, h := range all {
+		if len(h.Exposed) == 0 {
+			continue
+		}
+		risk := "a restart of its gateway"
+		if h.Gateway.InSite {
+			risk = "a restart of its gateway or its site"
+		}
+		notes = append(notes, Cause{
+			Condition: "exposed guests", Rank: condition.Noted, What: "host " + h.Host,
+			Message: risk + " would give I/O errors to these exposed guests: " + strings.Join(h.Exposed, ", "),
+			Advice:  "at host " + h.Host + ", save and restore them, which pauses each:", Command: ReloadCommand(h.Exposed),
+		})
+	}
+	return notes
+}
+
+// ReloadCommand returns the command that ends the exposure of a host's guests.
+func ReloadCommand(domains []string) string {
+	looksLikeAFlag := func(name string) bool { return strings.HasPrefix(name, "-") }
+	if len(domains) > namesShown || slices.ContainsFunc(domains, looksLikeAFlag) {
+		return hints.Command("guest", "reload", "--all")
+	}
+	return hints.Command(append([]string{"guest", "reload"}, domains...)...)
+}
+
+// GatewayPlaces says where the hypervisors' gateways run and why, once for all hosts of which the same is true.
+func GatewayPlaces(all []api.Hypervisor) []string {
+	var places []api.GatewayPlace
+	hosts := map[api.GatewayPlace][]string{}
+	for _, h := range all {
+		if h.Gateway == (api.GatewayPlace{}) {
+			continue
+		}
+		if hosts[h.Gateway] == nil {
+			places = append(places, h.Gateway)
+		}
+		hosts[h.Gateway] = append(hosts[h.Gateway], h.Host)
+	}
+	return lists.Map(places, func(p api.GatewayPlace) string {
+		where := "in the site's process, as it is set up"
+		if !p.InSite {
+			where = "in its own process, because " + p.Apart
+		}
+		return "gateway at " + Some(hosts[p], namesShown) + ": " + where
+	})
+}
