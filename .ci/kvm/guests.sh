@@ -70,14 +70,16 @@ give_up_since() {
 }
 
 # check_guests HOST demands that the guests write at that host, and that nothing has gone wrong since their first boot.
+# Only the guest $EXPOSED may have had errors.
 check_guests() {
 	local guest missing
 	await_records "$1"
-	awk '
-		$6 != 0 { print "a guest has had I/O errors: " $0; exit 1 }
+	awk -v exposed="${EXPOSED-}" '
+		$6 != 0 && $3 != exposed { print "a guest has had I/O errors: " $0; exit 1 }
 		($4 in seen) && $4 != latest[$3] { print "a guest runs twice: " $0; exit 1 }
 		{ seen[$4]; latest[$3] = $4 }' "$work/records"
 	for guest in "${GUESTS[@]}"; do
+		[[ $guest != "${EXPOSED-}" ]] || continue
 		missing=$(missing_records "$1" "$guest")
 		[[ -z $missing ]] || fail "the disk of $guest lacks these records:"$'\n'"$missing"
 	done

@@ -1,56 +1,16 @@
-# The stages, in their order. The first two make new hosts. Unless its comment says otherwise, each of the others finds the
-# guests running at east and leaves them so, and can be repeated. A guest pauses at errors only from its first start after
-# `guest protect`, so the reboot comes before all faults.
-STAGES=(upgrade guide messages reboot_without_dns killed_gateway killed_site removal redefined full_disk outage rollback
-	east_lost east_returns way_back planned_move paused_fail_over)
+# The stages, in their order. Those of upgrades.sh make new hosts, and so does guide. Unless its comment says otherwise, each of
+# the others finds the guests running at east and leaves them so, and can be repeated.
+STAGES=(upgrade upgrade_and_reboot advised_restart guide messages reboot_without_dns killed_gateway killed_site removal redefined
+	full_disk outage rollback east_lost east_returns way_back planned_move paused_fail_over)
 
-RELEASE=50c68b26b8ff332b3eb8714e13dd1b000eec13ad # 0.4.0
 PLAN=/etc/tidemark/plans/vms.toml
 GATEWAY='tidemark-gateway.socket tidemark-gateway.service'
 PAUSED='paused (I/O error)'
-
-# Leaves the release's package and guide in $CACHE/$RELEASE. Without tags, its version sorts before every later commit's.
-build_release() {
-	[[ ! -d $CACHE/$RELEASE ]] || return 0
-	rm -rf "$CACHE/clone"
-	git clone --quiet --shared --no-tags --no-checkout . "$CACHE/clone"
-	git -C "$CACHE/clone" checkout --quiet $RELEASE
-	"$CACHE/clone/deploy/release/build" deb
-	cp "$CACHE/clone/docs/guides/kvm.md" "$CACHE/clone/dist"
-	mv "$CACHE/clone/dist" "$CACHE/$RELEASE"
-	rm -rf "$CACHE/clone"
-}
 
 protect_guests() {
 	follow 'Set up the hosts'
 	follow 'Protect the guests'
 	follow 'Write a plan'
-}
-
-main_pid() { on "$1" "systemctl show --value --property MainPID $2"; }
-
-upgrade() {
-	local gateway site
-	gateway=$(main_pid "$1" tidemark-gateway) site=$(main_pid "$1" "tidemark-site@$1")
-	cp "$package" "$work/$1/srv/new.deb"
-	on "$1" 'DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=a apt-get install -qy -o Dpkg::Use-Pty=0 /srv/new.deb'
-	[[ $(main_pid "$1" "tidemark-site@$1") != "$site" ]] || fail "needrestart has not restarted the site at $1"
-	[[ $(main_pid "$1" tidemark-gateway) == "$gateway" ]] || fail "the upgrade has restarted the gateway at $1"
-}
-
-# Hosts and guests that the release has set up need no command after the upgrade.
-stage_upgrade() {
-	local guest
-	build_release
-	new_hosts "$CACHE/$RELEASE"/*.deb
-	GUIDE=$CACHE/$RELEASE/kvm.md protect_guests
-	without_reboot upgrade west
-	without_reboot upgrade east
-	on east 'systemctl start tidemark-guest-sync' # as its timer does within a minute
-	for guest in "${GUESTS[@]}"; do prints east "virsh dumpxml --inactive $guest" "error_policy='stop'"; done
-	stage_reboot_without_dns
-	stage_killed_gateway
-	on east 'test ! -e /var/lib/tidemark-gateway/site.sock' # the gateway has stayed in its own process
 }
 
 stage_guide() {
