@@ -122,7 +122,7 @@ func (g Goal) foreseeGateways(p *pair, d decision) decision {
 func (g Goal) decideByRoles(p *pair) decision {
 	here, there := &p.here, &p.there
 	switch {
-	case g.omits(p.name):
+	case g.Omits(p.name):
 		return because(Skip, "--only does not name it")
 	case g.guests.staying[p.name] != "":
 		return because(Skip, "%s", g.guests.staying[p.name])

@@ -60,6 +60,8 @@ type Outcome struct {
 	Unshared *api.Split `json:"-"`
 	// NewConflicts is set by a fail-back, unless all of ConflictImages are from an earlier move.
 	NewConflicts bool `json:"-"`
+	// Own is set if the directory has been primary here all along, and not only since a forced fail-over.
+	Own bool `json:"-"`
 }
 
 // IsPrimary reports whether the directory is primary at this site.
@@ -189,6 +191,7 @@ func (m *Move) report(planned bool) Report {
 		o := Outcome{Directory: t.name.String(), Result: t.result(planned), Position: t.here.status.Position.Position}
 		switch o.Result {
 		case Promoted, Forced, AlreadyPrimary:
+			o.Own = t.isOwn()
 			o.Gateways, o.NewConflicts = t.gateways(), m.Back && t.hasNewConflicts()
 			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
 			if t.moves {
@@ -352,6 +355,8 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 			target = argument(t.peer.scopeOf(m.Scope))
 		}
 		left.Add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Command("mirror", "demote", target))
+	case lost != nil && t.isOwn():
+		left.Add(name, "primary here all along; without site "+site+" there is no current replica", "")
 	case lost != nil:
 		left.Add("", "when site "+site+" is back, fail back; until then it has no current replica", back)
 		left.Add("", "if site "+site+" still runs, or has release 0.3.0 or older, it takes writes: keep guests away from it", "")

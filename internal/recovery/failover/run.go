@@ -42,8 +42,6 @@ type Config struct {
 	From *admin.Client
 	// Find returns unconnected clients that may lead to a peer with an operator's key. The move closes them.
 	Find func(api.Peer) []*admin.Client
-	// WithPlan is set if the moves that are advised get --plan, which excludes --only.
-	WithPlan bool
 	// Timeout is how long the move goes on without progress. OperatorTimeout replaces it after a call of Ask.
 	Timeout, OperatorTimeout time.Duration
 	// Progress is told how many directories have passed a stage. Ask passes on commands for a site without a client.

@@ -12,14 +12,12 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-const onlyFlag = "--only"
-
 func isNamed(name events.DirectoryName, text string) bool {
 	return strings.TrimSuffix(text, "/") == name.String()
 }
 
-// omits reports whether Only leaves a directory out.
-func (g Goal) omits(name events.DirectoryName) bool {
+// Omits reports whether Only leaves a directory out.
+func (g Goal) Omits(name events.DirectoryName) bool {
 	return len(g.Only) > 0 && !slices.ContainsFunc(g.Only, func(text string) bool { return isNamed(name, text) })
 }
 
@@ -27,7 +25,7 @@ func (g Goal) omits(name events.DirectoryName) bool {
 func (m *Move) checkOnly() error {
 	for _, text := range m.Only {
 		if m.count(func(t *task) bool { return isNamed(t.name, text) }) == 0 {
-			return fault.New(fault.NotFound, "%s %.100q: %s has no such directory", onlyFlag, text, m.Scope)
+			return fault.New(fault.NotFound, "%s %.100q: %s has no such directory", hints.OnlyFlag, text, m.Scope)
 		}
 	}
 	return nil
@@ -39,7 +37,7 @@ func (m *Move) movedScopes() (scopes []admin.Scope) {
 		return []admin.Scope{m.Scope}
 	}
 	for _, t := range m.tasks {
-		if !m.omits(t.name) {
+		if !m.Omits(t.name) {
 			scopes = append(scopes, admin.Scope{DirectoryName: t.name})
 		}
 	}
@@ -62,18 +60,51 @@ func (m *Move) condense(left Remarks) {
 	}
 }
 
-// narrowed keeps a move that is offered for the scope to the directories of Only. Nothing is known of the others.
+// narrowed limits a move that is offered for the whole scope. A fail-back gets what has failed over, because the rest may
+// be the other site's own guests. Any move keeps to the directories of Only.
 func (m *Move) narrowed(command string) string {
 	step, at := directoryIn(command)
-	if len(m.Only) == 0 || at < 0 || !step.Is("failover", "failback") {
+	if at < 0 || !step.Is("failover", "failback") {
 		return command
 	}
-	pool, _, _ := strings.Cut(step[at], "/")
-	if m.Scope.Pool+strings.TrimPrefix(step[at], pool) != argument(m.Scope) {
+	pool, _, _ := strings.Cut(strings.TrimPrefix(step[at], "'"), "/") // as the command's site calls it
+	there := func(name string) string { return pool + strings.TrimPrefix(name, m.Scope.Pool) }
+	if step[at] != hints.Words(there(argument(m.Scope))) {
 		return command
 	}
-	names := lists.Map(m.Only, func(name string) string { return pool + strings.TrimPrefix(name, m.Scope.Pool) })
-	return command + " " + hints.Words(onlyFlag, strings.Join(names, ","))
+	var back, others []string
+	for _, t := range m.tasks {
+		if t.step != Skip && t.failedOver() {
+			back = append(back, there(t.name.String()))
+		} else if t.step != Skip || m.Omits(t.name) {
+			others = append(others, there(t.name.String()))
+		}
+	}
+	only := lists.Map(m.Only, there)
+	if step.Is("failback") && len(back) > 0 && len(others) > 0 {
+		if scopes := overview.Scopes(back, others); len(scopes) == 1 {
+			step[at] = hints.Words(scopes[0])
+			return step.String()
+		}
+		only = back
+	}
+	if len(only) == 0 {
+		return command
+	}
+	return command + " " + hints.Words(hints.Only(only)...)
+}
+
+// failedOver reports whether one site was promoted over another, which does not follow it yet.
+func (t *task) failedOver() bool {
+	diverged := func(s *side) bool { return replaced(s) || s.status.Replaces != nil || s.status.Split != nil }
+	return slices.Contains(t.steps, Force) || diverged(&t.here) || diverged(&t.there)
+}
+
+// isOwn reports whether a directory has been primary here all along, as opposed to one that an earlier run has promoted
+// by force. A site records that only for a peer that can follow it.
+func (t *task) isOwn() bool {
+	recorded := t.peer.Direction == events.ReceiveAndSend
+	return t.step == Done && !t.moves && recorded && !t.failedOver() && !t.there.primary()
 }
 
 // directoryIn parses a command that does for a tree what it does for each of its directories. at is the index of its
@@ -97,7 +128,7 @@ func directoryIn(command string) (step hints.Step, at int) {
 }
 
 // condensed joins commands that differ only in their directory. paths are those of all directories in the move's scope. A
-// move that no tree suits lists its directories, unless it has a plan.
+// move that no tree suits lists its directories.
 func (m *Move) condensed(commands, paths []string) []string {
 	var before, after hints.Step
 	var names []string
@@ -117,8 +148,8 @@ func (m *Move) condensed(commands, paths []string) []string {
 		return commands // some name a tree already
 	}
 	scopes := overview.Scopes(names, others)
-	if len(scopes) > 1 && !m.WithPlan && before.Is("failover", "failback") {
-		scopes, after = overview.Scopes(names, nil), append(after, onlyFlag, strings.Join(names, ","))
+	if len(scopes) > 1 && before.Is("failover", "failback") && !slices.Contains(after, hints.OnlyFlag) {
+		scopes, after = overview.Scopes(names, nil), append(after, hints.Words(hints.Only(names)...))
 	}
 	return lists.Map(scopes, func(scope string) string { return slices.Concat(before, hints.Step{scope}, after).String() })
 }

@@ -1,11 +1,14 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"tidemark/internal/base/lists"
+	"tidemark/internal/proto/api"
 )
 
 func TestCondensedCommandsAffectTheSameDirectories(t *testing.T) {
@@ -33,9 +36,73 @@ func TestRefusalKeepsToOnly(t *testing.T) {
 	}
 }
 
-func TestAdviceWithAPlanHasNoOnly(t *testing.T) {
-	m, commands := &Move{Config: Config{WithPlan: true}}, "tidemark failback vms/a; tidemark failback vms/b"
-	if got := strings.Join(m.condensed(strings.Split(commands, "; "), []string{"/a", "/b", "/c"}), "; "); got != commands {
+// afterForce returns a forced move at east, whose peer west is silent. It has promoted the directories of forced, an earlier
+// run those of earlier, and those of own have been primary all along.
+func afterForce(forced, earlier, own string) *Move {
+	west := peerNamed("west")
+	m := &Move{Config: Config{Goal: Goal{Scope: pool, Force: true}}, peers: []*peer{west}, theirs: []listing{{err: errors.New("silent")}}}
+	for name := range strings.FieldsSeq(forced + " " + earlier + " " + own) {
+		t := &task{pair: pairAt("/"+name, primary()), decision: decision{step: Done}}
+		t.there, t.peer = side{}, west
+		if slices.Contains(strings.Fields(forced), name) {
+			t.moves, t.steps = true, []Step{Force}
+		} else if slices.Contains(strings.Fields(earlier), name) {
+			t.here.status.Replaces = &api.Replacement{Site: "west"}
+		}
+		m.tasks = append(m.tasks, t)
+	}
+	return m
+}
+
+func waysBack(r Report) (arguments []string) {
+	for _, left := range r.Left {
+		for _, command := range left.Commands {
+			if _, rest, found := strings.Cut(command, " failback "); found {
+				arguments = append(arguments, rest)
+			}
+		}
+	}
+	return arguments
+}
+
+func TestWayBackHasOnlyWhatFailedOver(t *testing.T) {
+	for _, c := range []struct{ forced, earlier, own, want string }{
+		{"a b", "", "", "vms"},
+		{"a", "b", "", "vms"},
+		{"a b", "", "mail", "vms --only vms/a,vms/b"},
+		{"a", "b", "mail", "vms --only vms/a,vms/b"},
+		{"a", "", "mail", "vms/a"},
+		{"west/a west/b", "", "mail", "vms/west/..."},
+		{"a,1 b", "", "mail", `vms --only '"vms/a,1",vms/b'`},
+		{"", "", "mail", ""},
+	} {
+		r := afterForce(c.forced, c.earlier, c.own).report(false)
+		if got := strings.Join(waysBack(r), "; "); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+		for _, o := range r.Directories {
+			if o.Own != (o.Directory == "vms/mail") {
+				t.Errorf("%+v: %s is own: %t", c, o.Directory, o.Own)
+			}
+		}
+	}
+}
+
+func TestWayBackOmitsOwnDirectoriesThatOnlyNames(t *testing.T) {
+	m := afterForce("a b", "c", "mail")
+	m.Only, m.tasks[2].step = []string{"vms/a", "vms/b", "vms/mail"}, Skip
+	if got := waysBack(m.report(false)); !slices.Equal(got, []string{"vms --only vms/a,vms/b"}) {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestRefusalOffersNoFailbackOfTheOtherSitesOwn(t *testing.T) {
+	m := &Move{Config: Config{Goal: Goal{Scope: pool}}}
+	wasReplaced := primary(func(s *side) { s.status.Replaced = &api.Replacement{} })
+	for _, p := range []*pair{pairAt("/a", wasReplaced), pairAt("/b", wasReplaced), pairAt("/mail", replica())} {
+		m.tasks = append(m.tasks, &task{pair: p, decision: m.decide(p), blockedRounds: 2})
+	}
+	if err := m.obstacle(); err == nil || !strings.Contains(err.Error(), "failback vms --only vms/a,vms/b`") {
+		t.Errorf("got %v", err)
 	}
 }

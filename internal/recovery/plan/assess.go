@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"tidemark/internal/admin"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/guest"
@@ -110,7 +109,7 @@ func (a *assessment) checkNames() {
 	s := a.survey
 	missing := s.Plan.Missing(s.names(func(*member) bool { return true }))
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
-		if parsed, err := admin.ParseDirectory(name); err == nil && s.Scope.Has(parsed) {
+		if s.concerns(name) {
 			a.Problems.Add(name, missing[name].Error(), "")
 		}
 	}

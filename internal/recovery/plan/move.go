@@ -26,6 +26,8 @@ type Config struct {
 	Plan *Plan
 	// Scope is that of the plan, or a part of it.
 	Scope admin.Scope
+	// Only is as in [failover.Goal].
+	Only []string
 	// Here is the site that takes over.
 	Here guest.Site
 	// PeerHosts has the libvirt on the own host of some peers, by their UUIDs. It counts unless the plan names others.
@@ -103,6 +105,9 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 	}
 	p := m.intended
 	p.Left = m.withPlan(p.Left)
+	if len(m.own) > 0 {
+		p.Notes = append(slices.Clone(p.Notes), failover.Remark{Text: "this site's own guests are left alone", Names: m.own})
+	}
 	if err := m.obstacle(); err != nil {
 		p.Err, p.Urgent = cmp.Or(p.Err, err), false
 	}
@@ -137,9 +142,24 @@ func (m *Move) reassess(ctx context.Context, final bool) error {
 		members = append(members, g)
 	}
 	err := m.lookAt(ctx, members)
+	if m.Force {
+		m.excludeOwn()
+	}
 	m.found = m.assess(final)
 	m.Plan.checkPrograms(&m.found.Readiness, m.Action)
 	return err
+}
+
+// excludeOwn takes this site's own guests out of a forced move. It neither starts, restores nor checks them, and their
+// problems do not hold up the others. A guest whose directory is here, but whose host is lost, still has to come.
+func (m *Move) excludeOwn() {
+	isOwn := func(g *member) bool {
+		runsAway := slices.ContainsFunc(g.active(), func(i instance) bool { return !i.host.here })
+		_, runsHere := g.activeHere()
+		return outcomeOf(m.intended.Report, g).Own && !runsAway && (runsHere || g.permittedHere)
+	}
+	m.own = m.names(isOwn)
+	m.members = slices.DeleteFunc(m.members, isOwn)
 }
 
 func (m *Move) primaryOf(g *member) (_ location, reached bool) {
@@ -333,7 +353,7 @@ func (m *Move) missing() (results []Result) {
 	missing := m.Plan.Missing(m.names(func(g *member) bool { return g.isGuest() || m.Plan.KeepsOff(g.name.String()) }))
 	for _, group := range m.Plan.Order(m.Plan.Named()) {
 		for _, name := range group.Guests {
-			if parsed, err := admin.ParseDirectory(name); err == nil && m.Scope.Has(parsed) && missing[name] != nil {
+			if m.concerns(name) && missing[name] != nil {
 				results = append(results, Result{Guest: name, Group: group.Name, State: NotStarted, Detail: missing[name].Error()})
 			}
 		}

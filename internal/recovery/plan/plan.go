@@ -172,6 +172,23 @@ func (p *Plan) Part(text string) (admin.Scope, error) {
 	return admin.Scope{DirectoryName: name, Tree: tree && p.Scope.Tree}, err
 }
 
+// Directories returns the full names of directories that are written as for [Plan.Resolve]. The name of the pool means
+// its root directory.
+func (p *Plan) Directories(written []string) (names []string, _ error) {
+	for _, text := range written {
+		if strings.TrimSuffix(text, "/") == p.Scope.Pool {
+			names = append(names, p.Scope.Pool)
+			continue
+		}
+		name, err := p.Resolve(text)
+		if err != nil {
+			return nil, err
+		}
+		names = append(names, name.String())
+	}
+	return names, nil
+}
+
 func (p *Plan) covers(s admin.Scope) bool {
 	return p.Scope.Has(s.DirectoryName) && (p.Scope.Tree || !s.Tree)
 }

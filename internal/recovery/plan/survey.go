@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/guest"
 	"tidemark/internal/guest/definition"
 	"tidemark/internal/guest/record"
+	"tidemark/internal/recovery/failover"
 )
 
 // forcedLookTimeout is how long a forced move waits for a hypervisor of another site.
@@ -68,6 +69,9 @@ type member struct {
 	trials    map[*host]trial
 	moment    moment
 	momentErr error
+
+	// permittedHere is set in a forced move if a hypervisor of this site has the guest and its permit.
+	permittedHere bool
 }
 
 func (g *member) active() []instance {
@@ -96,6 +100,7 @@ type survey struct {
 
 	hosts   []*host
 	members []*member // by name
+	own     []string  // the guests that a forced move leaves alone; they are no members
 }
 
 func newSurvey(cfg Config) *survey {
@@ -200,8 +205,20 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 	if i, runs := g.activeHere(); runs && g.source.site.Client != s.Here.Client {
 		g.survivor = i.host.hostname(ctx) == g.record.Permit.Host
 	}
+	if s.Force && g.arrived && g.record.Permit.Token != "" {
+		g.permittedHere = slices.ContainsFunc(g.instances, func(i instance) bool {
+			return i.host.here && i.host.hostname(ctx) == g.record.Permit.Host
+		})
+	}
 	g.needs, err = definition.Parse(g.record.Definition)
 	return err
+}
+
+// concerns reports whether a guest that the plan names is a part of the command's work.
+func (s *survey) concerns(guest string) bool {
+	name, err := admin.ParseDirectory(guest)
+	omitted := failover.Goal{Only: s.Only}.Omits(name)
+	return err == nil && s.Scope.Has(name) && !omitted && !slices.Contains(s.own, guest)
 }
 
 func (s *survey) member(name string) *member {

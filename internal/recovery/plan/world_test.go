@@ -44,11 +44,13 @@ type world struct {
 	mu      sync.Mutex
 	dirs    map[string]*fakeDirectory
 	effects []string
+	only    []string // of the current move
 }
 
 type fakeDirectory struct {
 	record      *record.Record
 	moved, left bool
+	own         bool // it has been primary at west all along
 	twice       []api.GuestReport
 	age         time.Duration
 	domains     map[string]bool // whether it runs, by host
@@ -79,6 +81,7 @@ func (w *world) attach(s *survey) *survey {
 // move does what the command does.
 func (w *world) move(ctx context.Context, cfg Config) (Report, error) {
 	cfg.Action, w.effects = cmp.Or(cfg.Action, Failover), nil
+	w.only = cfg.Only
 	m := NewMove(cfg, w)
 	defer w.attach(m.survey).Close()
 	intended, _, err := m.Check(ctx)
@@ -113,9 +116,19 @@ func (w *world) dir(name events.DirectoryName) *fakeDirectory { return w.dirs[na
 
 func (w *world) report(moved, unmoved failover.Result) (r failover.Report) {
 	for _, name := range slices.Sorted(maps.Keys(w.dirs)) {
-		r.Directories = append(r.Directories, failover.Outcome{Directory: "vms/" + name, Result: map[bool]failover.Result{true: moved, false: unmoved}[w.dirs[name].moved]})
+		o := failover.Outcome{Directory: "vms/" + name, Result: unmoved, Own: w.dirs[name].own}
+		if w.omits(name) {
+			o.Result = failover.Skipped
+		} else if w.dirs[name].moved {
+			o.Result = moved
+		}
+		r.Directories = append(r.Directories, o)
 	}
 	return r
+}
+
+func (w *world) omits(name string) bool {
+	return len(w.only) > 0 && !slices.Contains(w.only, "vms/"+name)
 }
 
 func (*world) WillStop([]events.DirectoryName) {}
@@ -135,7 +148,7 @@ func (w *world) Leave(name events.DirectoryName, _ string) { w.dir(name).left = 
 
 func (w *world) Run(ctx context.Context) (_ failover.Report, err error) {
 	for _, name := range slices.Sorted(maps.Keys(w.dirs)) {
-		if d := w.dirs[name]; err == nil && !d.left && !d.moved {
+		if d := w.dirs[name]; err == nil && !d.left && !d.moved && !w.omits(name) {
 			err = w.do(ctx, "move "+name, func() { d.moved = true })
 		}
 	}

@@ -1,6 +1,7 @@
 package hints
 
 import (
+	"encoding/csv"
 	"regexp"
 	"strings"
 )
@@ -25,6 +26,16 @@ func MovedScopes(text string) (scopes []string) {
 		scopes = append(scopes, unquoted(m[2]))
 	}
 	return scopes
+}
+
+// OnlyFlag limits a fail-over or fail-back to some directories of its scope.
+const OnlyFlag = "--only"
+
+// Only returns [OnlyFlag] and its value. The flag reads a line of CSV, so a name may have commas.
+func Only(directories []string) []string {
+	var line strings.Builder
+	_ = csv.NewWriter(&line).WriteAll([][]string{directories}) // a builder does not fail
+	return []string{OnlyFlag, strings.TrimSuffix(line.String(), "\n")}
 }
 
 // unquoted also drops the comma that follows a command in a sentence.

@@ -84,8 +84,8 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		if err != nil {
 			return err
 		}
-		if cmd.Flags().Changed("only") && (len(f.Only) == 0 || recovery != nil) {
-			return fault.New(fault.Usage, "--only needs at least one directory, and cannot be used with --plan")
+		if cmd.Flags().Changed("only") && len(f.Only) == 0 {
+			return fault.New(fault.Usage, "--only needs at least one directory")
 		}
 		if err := c.chooseOperator(ctx, f.DryRun); err != nil {
 			return err
@@ -96,7 +96,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		progress := c.Progress()
 		defer progress.End()
 		cfg := c.moveConfig(f.Goal, s, progress)
-		cfg.Find, cfg.WithPlan = others.clientsOfPeer, recovery != nil
+		cfg.Find = others.clientsOfPeer
 		if f.from != "" {
 			from, err := contexts.Load(f.from)
 			if err != nil {

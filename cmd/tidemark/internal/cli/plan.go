@@ -30,7 +30,7 @@ const planMoveHelp = `
 
 With --plan it also stops the libvirt guests where they run, and starts them here in the
 plan's order. It then exits with 0 only if all of them came up. The argument may be left
-out, or selects a part of the plan, such as one guest.`
+out, or selects a part of the plan, such as one guest. --only selects several.`
 
 func newPlan(c *cli) *cobra.Command {
 	return group("plan", "Check recovery plans", &cobra.Command{
@@ -83,8 +83,8 @@ func (f *planFlags) define(cmd *cobra.Command) {
 	}
 }
 
-// read returns the scope of a move, and its plan if it has one.
-func (f *planFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err error) {
+// read returns the scope of a move, and its plan if it has one. It gives the guests of --only their full names.
+func (f *moveFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err error) {
 	if f.file == "" {
 		scope, err = admin.ParsePoolScope(args[0])
 		return scope, nil, err
@@ -95,7 +95,10 @@ func (f *planFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err er
 	if scope = p.Scope; len(args) > 0 {
 		scope, err = p.Part(args[0])
 	}
-	if err == nil && scope.Tree && f.at.Position != 0 {
+	if err == nil {
+		f.Only, err = p.Directories(f.Only)
+	}
+	if err == nil && scope.Tree && len(f.Only) != 1 && f.at.Position != 0 {
 		err = fault.New(fault.Usage, "a position belongs to one directory: name a guest, or give --at a time or a mark")
 	}
 	return scope, p, err
@@ -119,7 +122,7 @@ func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
 // moveGuests is [cli.move] with a recovery plan.
 func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *plan.Plan, others otherSites, f *moveFlags, progress *term.Progress) error {
 	cfg := plan.Config{
-		Plan: p, Scope: f.Scope, Here: guest.Site{Client: directories.Here, Timeout: c.timeout}, Action: plan.Failover,
+		Plan: p, Scope: f.Scope, Only: f.Only, Here: guest.Site{Client: directories.Here, Timeout: c.timeout}, Action: plan.Failover,
 		Force: f.Force, IgnoreProblems: f.ignoreProblems, At: f.at.PointInTime, Log: new(plan.Log), PeerHosts: others.hypervisors(),
 	}
 	if f.Back {
