@@ -233,7 +233,7 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 	}
 	for name := range reach {
 		if row := g.rows[name]; row != nil && (c.Condition == condition.PrimaryReplaced && row.Replaces != nil || c.Condition == condition.ReplicaUnheard && row.lostSite != "") {
-			cutOff[row.Pool()] = true // the fail-back adds their replicas
+			cutOff[row.Pool()] = true // they can get replicas once that site follows again
 		}
 	}
 	for name, row := range g.rows {

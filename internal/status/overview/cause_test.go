@@ -101,10 +101,8 @@ func TestBothSitesNameTheFailback(t *testing.T) {
 	wantCommands(t, twenty(func(_ int, s *api.Status) {
 		s.State, s.Replaced = Replaced, &api.Replacement{Site: "east", By: "west"}
 	}), "failback vms")
-	wantCommands(t, twenty(func(i int, s *api.Status) {
-		if s.Mirrored = true; i > 0 { // the first was created during the outage
-			s.Replaces = &api.Replacement{Site: "west", By: "east", Sides: &api.Split{}}
-		}
+	wantCommands(t, twenty(func(_ int, s *api.Status) {
+		s.Mirrored, s.Replaces = true, &api.Replacement{Site: "west", By: "east", Sides: &api.Split{}}
 	}), "--only-at west failback vms")
 }
 
@@ -201,11 +199,11 @@ func TestResyncWidensOnlyIfTheTreeWouldDoIt(t *testing.T) {
 func TestLostSiteIsNoReplicaUntilTheFailback(t *testing.T) {
 	for _, replicas := range [][]api.Replica{{{Site: "west", State: api.ReplicaAwaited}}, {{Site: "west", State: api.ReplicaSilent}}, nil} {
 		s := twenty(func(i int, s *api.Status) {
-			if s.Mirrored = true; i > 0 { // the first was created during the outage
+			if s.Mirrored = true; i >= 10 { // the others were created during the outage
 				s.Replicas, s.Replaces = replicas, &api.Replacement{Site: "west", By: "east"}
 			}
 		})
-		wantCommands(t, s, "--only-at west failback vms")
+		wantCommands(t, s, "--only-at west failback vms/test/...")
 		if got, all := s.Protection()[0].Replica, fmt.Sprint(s.Warnings()); got.Have > 0 || !strings.Contains(all, "until it is back") {
 			t.Errorf("%+v: %s", got, all)
 		}

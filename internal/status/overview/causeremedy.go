@@ -116,28 +116,37 @@ func (g *grouping) moveRemedy(c Cause, directories []string) (advice, command st
 			advice = "site " + first.Split.Peer + " is not reached; when it is back, " + advice
 		}
 	}
+	command, exact := g.moveCommand(site, verb, moved, flags)
+	if !exact {
+		advice = strings.TrimSuffix(advice, ":") + "; see the plan first, and narrow its scope if it moves directories that are to stay:"
+	}
+	return advice, command
+}
+
+// moveCommand returns a line that moves some directories to a site, and no others. An empty site is this one. If they
+// are too many to name, it returns the dry run of a wider scope, and exact is false.
+func (g *grouping) moveCommand(site, verb string, moved, flags []string) (command string, exact bool) {
 	scopes := g.Map.exactly(moved, func(d api.Directory) bool {
 		if d.Ended != nil { // every move skips it
 			return true
 		}
 		row := g.rows[d.Name]
-		if site != "" { // what was created here meanwhile is to come along
-			return row != nil && row.Missing() && row.Split == nil
-		}
-		return d.Role == events.Master && (row == nil || row.Split == nil && row.Replaced == nil)
+		return site == "" && d.Role == events.Master && (row == nil || row.Split == nil && row.Replaced == nil)
 	})
-	if len(scopes) > namesShown {
-		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
-		advice = strings.TrimSuffix(advice, ":") + "; see the plan first, and narrow its scope if it moves directories that are to stay:"
+	list := len(scopes) > namesShown
+	if verb == "failback" {
+		// A tree would also fetch the other site's own guests, of which this one may have no replica and know nothing.
+		fetchesGuests := site == "" && slices.ContainsFunc(moved, func(name string) bool { return g.rows[name].HasGuest() })
+		list = fetchesGuests || len(scopes) > len(enclosing(moved))
 	}
-	return advice, inTurn(lists.Map(scopes, func(scope string) string {
-		pool := ancestors(scope)[0]
-		at, path := g.Map.placeOf(site, pool), strings.TrimPrefix(scope, pool)
-		if path == treeSuffix {
-			path = ""
-		}
-		return at.Command(append([]string{verb, cmp.Or(at.Pool, pool) + path}, flags...)...)
-	}))
+	if list && len(moved) <= listedMax {
+		return g.Map.listedMoves(site, verb, moved, flags...), true
+	}
+	exact = len(scopes) <= namesShown
+	if !exact {
+		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
+	}
+	return inTurn(lists.Map(scopes, func(scope string) string { return g.Map.moveOf(site, verb, scope, nil, flags...) })), exact
 }
 
 // canTakeOver reports whether a replica is whole, and the silent site is its primary and not one on the way there.

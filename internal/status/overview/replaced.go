@@ -90,7 +90,12 @@ const whenBack = "if it never returns, pair a new site; when it is back, fail ba
 // lostSiteWarning reports a site that is away since a forced fail-over.
 func lostSiteWarning(site string, rows []Row, m Map) Warning {
 	lost := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return r.lostSite != site })
+	back := m.commandsAt(site, lost, "failback")
+	names := lists.Map(lost, func(r Row) string { return r.Directory })
+	if len(m.exactly(names, sparesNone)) > 1 && len(names) <= listedMax {
+		back = m.listedMoves(site, "failback", names)
+	}
 	return Warn(condition.ReplicaUnheard, siteName(site),
 		"was replaced by a forced fail-over, and has not been heard; until it is back, it is no replica of "+directoryNames(rows),
-		whenBack+" "+m.commandsAt(site, lost, "failback"))
+		whenBack+" "+back)
 }

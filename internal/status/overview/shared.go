@@ -226,6 +226,9 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) string {
 		targets := replicas[p.Pool]
 		if len(targets) > 1 && covered[p.Pool] == p.Directories {
 			targets = []string{p.Pool}
+		} else if len(targets) > namesShown && len(targets) <= listedMax {
+			commands = append(commands, hints.Command(append([]string{"failover", "--force", p.Pool}, hints.Only(targets)...)...))
+			continue
 		} else if root := slices.Index(targets, p.Pool); root >= 0 {
 			targets[root] += "/" // its name alone means the whole pool
 		}
