@@ -14,6 +14,7 @@ import (
 
 	"tidemark/e2e/harness"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/recovery/drill"
 )
 
 // drillLab is a hypervisor with guests that are protected at east, and drilled at west.
@@ -217,6 +218,24 @@ func TestLibvirtDrillFails(t *testing.T) {
 	fails(1, "its replica is paused", up, "--at", "whole")
 	l.east.CreateImage("vms/mail/vda", "1M")
 	fails(1, "vms/mail: this site has no replica", up)
+}
+
+func TestLibvirtDrillBootsTheGuestsThatFit(t *testing.T) {
+	t.Parallel()
+	l := newDrillLab(t)
+	l.define(libvirtDomain{name: "large"})
+	l.define(libvirtDomain{name: "small"})
+	l.virsh("setmaxmem", "large", "8T", "--config")
+	l.protectAndMirror("large")
+	l.protectAndMirror("small")
+	r := l.drill(1, "it needs 8TiB of memory", l.write("a.toml", "scope = 'vms'\n"+checkOfCopy), "-o", "json")
+	var report drill.Report
+	l.check(json.Unmarshal([]byte(r.Stdout), &report))
+	l.check(harness.Unless(len(report.Guests) == 2, "%s", r))
+	for _, g := range report.Guests {
+		fits := g.Guest == "vms/small"
+		l.check(harness.Unless(g.State.OK() == fits && (len(g.Problems) == 0) == fits, "%s: %s", g.Guest, r))
+	}
 }
 
 // What libvirt adds to a definition, and the secure boot that it chooses, must pass the allow-list.

@@ -1,6 +1,7 @@
 package drill
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -84,4 +85,53 @@ func placeTogether(demands []plan.Demand, free []uint64) map[string]plan.Placeme
 		}
 	}
 	return plan.Place(demands, free)
+}
+
+// misfit is a guest that no hypervisor has the memory for.
+type misfit struct {
+	plan.Demand
+	host int    // the one of its Hosts that has the most left
+	left uint64 // beside the guests that are placed there
+}
+
+// placeFitting places as many guests as fit into the free memory. Unlike a fail-over, a drill is no reason to risk a
+// host's real guests. A guest that stays off takes no memory from the others.
+func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.Placement, misfits []misfit) {
+	if all := placeTogether(demands, free); fits(all) {
+		return all, nil
+	}
+	placed = map[string]plan.Placement{}
+	var admitted, others []plan.Demand
+	for _, d := range plan.SmallestFirst(demands) {
+		with := append(slices.Clone(admitted), d)
+		if trial := placeTogether(with, free); fits(trial) {
+			admitted = with
+			placed = trial
+		} else {
+			others = append(others, d)
+		}
+	}
+	left := slices.Clone(free)
+	for _, d := range admitted {
+		left[placed[d.Guest].Host] -= d.Memory
+	}
+	for _, d := range others {
+		host := slices.MaxFunc(d.Hosts, func(a, b int) int { return cmp.Compare(left[a], left[b]) })
+		if d.Memory > left[host] {
+			misfits = append(misfits, misfit{d, host, left[host]})
+			continue
+		}
+		placed[d.Guest] = plan.Placement{Host: host} // Place does not find every way to fit
+		left[host] -= d.Memory
+	}
+	return placed, misfits
+}
+
+func fits(placed map[string]plan.Placement) bool {
+	for _, p := range placed {
+		if p.Short > 0 {
+			return false
+		}
+	}
+	return true
 }

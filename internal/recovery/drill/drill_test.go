@@ -3,6 +3,7 @@ package drill
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"image/color"
 	"image/png"
 	"os"
@@ -142,6 +143,32 @@ func TestGuestsShareAHypervisorIfTheyFit(t *testing.T) {
 	for free, together := range map[uint64]bool{8: true, 7: false} {
 		if got := placeTogether(demands, []uint64{7, free}); len(got) != 2 || (got["a"] == got["b"]) != together {
 			t.Errorf("with %d: %v", free, got)
+		}
+	}
+}
+
+func TestGuestsThatFitArePlaced(t *testing.T) {
+	for name, c := range map[string]struct {
+		memory, free []uint64
+		misfits      string
+	}{
+		"all fit":              {[]uint64{6, 4, 4}, []uint64{8, 6}, ""},
+		"one is too large":     {[]uint64{22 << 10, 320}, []uint64{8 << 10}, "a needs 22528 of 7872;"},
+		"one for three":        {[]uint64{2, 7, 2, 2}, []uint64{8}, "b needs 7 of 2;"},
+		"none fits":            {[]uint64{9, 10}, []uint64{8}, "a needs 9 of 8;b needs 10 of 8;"},
+		"a misfit has no host": {[]uint64{10, 7, 2}, []uint64{8, 8}, "a needs 10 of 6;"},
+	} {
+		var demands []plan.Demand
+		for i, memory := range c.memory {
+			demands = append(demands, plan.Demand{Guest: string(rune('a' + i)), Memory: memory, Hosts: []int{0, 1}[:len(c.free)]})
+		}
+		placed, misfits := placeFitting(demands, c.free)
+		var got strings.Builder
+		for _, m := range misfits {
+			fmt.Fprintf(&got, "%s needs %d of %d;", m.Guest, m.Memory, m.left)
+		}
+		if got.String() != c.misfits || len(placed)+len(misfits) != len(demands) || !fits(placed) {
+			t.Errorf("%s: placed %v, and not %q", name, placed, &got)
 		}
 	}
 }

@@ -59,12 +59,13 @@ func (r *run) place(ctx context.Context) (err error) {
 			demands = append(demands, d)
 		}
 	}
-	for name, placed := range placeTogether(demands, free) {
+	placements, misfits := placeFitting(demands, free)
+	for _, m := range misfits {
+		r.guests[m.Guest].exclude(fmt.Errorf("it needs %s of memory, and %s has only %s left for it",
+			quantity.Size(m.Memory), r.hosts[m.host].Conn.URI(), quantity.Size(m.left)))
+	}
+	for name, placed := range placements {
 		g, h := r.guests[name], r.hosts[placed.Host]
-		if placed.Short > 0 { // unlike a fail-over, a drill is no reason to risk the host's real guests
-			g.exclude(fmt.Errorf("%s lacks %s of free memory for it", h.Conn.URI(), quantity.Size(placed.Short)))
-			continue
-		}
 		g.host = h
 		for _, card := range g.definition.Interfaces {
 			if stored := card.Network.Name; r.plan.Drill.Networks[stored] == "" {

@@ -17,7 +17,8 @@ type Demand struct {
 // Placement is the hypervisor of a guest.
 type Placement struct {
 	Host int
-	// Short is the memory that the hypervisor lacks. Guests rarely use all of theirs, so a start may still succeed.
+	// Short is the memory that the hypervisor lacks for it, beside its smaller guests. Guests rarely use all of theirs, so a
+	// start may still succeed.
 	Short uint64
 }
 
@@ -47,8 +48,22 @@ func place(guests []Demand, free []uint64, pack bool) (placed map[string]Placeme
 			}
 		}
 		used[best] += g.Memory
-		placed[g.Guest] = Placement{Host: best, Short: min(g.Memory, uint64(max(0, -left(best))))}
+		placed[g.Guest] = Placement{Host: best}
 		fits = fits && left(best) >= 0
 	}
+	// A guest that is too large must not make the small ones beside it look so.
+	clear(used)
+	for _, g := range SmallestFirst(guests) {
+		host := placed[g.Guest].Host
+		used[host] += g.Memory
+		placed[g.Guest] = Placement{Host: host, Short: min(g.Memory, uint64(max(0, -left(host))))}
+	}
 	return placed, fits
+}
+
+// SmallestFirst returns a copy that is sorted by memory, and then by name.
+func SmallestFirst(guests []Demand) []Demand {
+	return slices.SortedFunc(slices.Values(guests), func(a, b Demand) int {
+		return cmp.Or(cmp.Compare(a.Memory, b.Memory), cmp.Compare(a.Guest, b.Guest))
+	})
 }
