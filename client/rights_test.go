@@ -29,7 +29,7 @@ func TestImageThatAnAbsentClientHasOpenIsSparedUntilItIsEvicted(t *testing.T) {
 		event()
 		s.back("b")
 		for _, destroy := range destructions {
-			s.wantError("destruction", destroy(), "busy", "client evict "+directory+" "+s.user("a").ID())
+			s.wantError("destruction", destroy(), "busy", "open: shut down the guest", "client evict "+directory+" "+s.user("a").ID())
 		}
 	}
 	s.want("m n:a n@s")

@@ -129,6 +129,10 @@ func TestLibvirtGuestThatGoesBackGetsAnotherGenerationID(t *testing.T) {
 	east.Kill()
 	east.Start()
 	h.must(east, "guest", "start", "vms/dc")
+	for _, goBack := range [][]string{{"snap", "rollback", "vms/dc/vda@before"}, {"restore", "vms/dc", "--at", "before", "--yes"}} {
+		refusal := east.Refused(harness.ExitRefused, "busy", goBack...).Message
+		h.check(harness.Unless(harness.Contains(refusal, "open: shut down the guest"), "%s: %s", goBack, refusal))
+	}
 	ran(h, false)
 
 	east.MustUnused("snap", "rollback", "vms/dc/vda@before")

@@ -148,10 +148,13 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 	holders := c.store.Clients().Holds(func(h clienttable.Hold) bool {
 		return uses(SessionKey{Image: h.Image, Snapshot: h.Snapshot, ReadOnly: h.Mode == events.Reading})
 	})
-	if len(holders) > 0 {
-		return ErrHeld(c.copy, holders[0], "has %s open")
+	if len(holders) == 0 {
+		return nil
 	}
-	return nil
+	// The eviction comes last, because it takes the disks from a guest that runs.
+	h := holders[0]
+	return fault.New(fault.Busy, "client %v (%s) has %s open: shut down the guest that uses it, or stop the program; "+
+		"only if the client is gone or hangs, end its right with `%s`", h.Client, h.Name, SubjectName(c.copy, h.Subject), evictCommand(c.copy, h))
 }
 
 // checkSharable refuses to enable the feature shared while a known copy is too old, and to disable it while in use.
@@ -197,7 +200,11 @@ func SubjectName(c *host.Copy, s clienttable.Subject) string {
 // ErrHeld returns the error for a request that a client's hold blocks. what describes the hold, with %s for the image.
 func ErrHeld(c *host.Copy, h clienttable.ClientHold, what string) error {
 	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
-		fmt.Sprintf(what, SubjectName(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
+		fmt.Sprintf(what, SubjectName(c, h.Subject)), evictCommand(c, h))
+}
+
+func evictCommand(c *host.Copy, h clienttable.ClientHold) string {
+	return hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String())
 }
 
 // WrapWithDirectory prefixes an error with the name of its directory, and returns nil for nil. It keeps an explicit
