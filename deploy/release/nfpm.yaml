@@ -28,6 +28,8 @@ contents:
   - {expand: true, src: "${STAGE}/doc/deploy/systemd/tidemark.sysusers", dst: /usr/lib/sysusers.d/tidemark.conf}
   - {expand: true, src: "${STAGE}/doc/deploy/udev/59-tidemark.rules", dst: /usr/lib/udev/rules.d/}
   - {expand: true, src: "${STAGE}/doc/deploy/libvirt/tidemark-kvm-setup", dst: /usr/bin/, file_info: {mode: 0755}}
+  # Not loaded by the package: only a hypervisor needs it.
+  - {src: internal/guest/selinux/tidemark.cil, dst: /usr/share/selinux/packages/tidemark.cil, file_info: {mode: 0644}}
   # No configuration file: it must leave with the program, and libvirt would also run a saved copy beside it.
   - {expand: true, src: "${STAGE}/doc/deploy/libvirt/qemu-hook", dst: /etc/libvirt/hooks/qemu.d/tidemark, file_info: {mode: 0755}}
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"tidemark/internal/base/fault"
@@ -109,17 +108,7 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 			return err
 		}
 	}
-	return m.explainAccess(by.StartCopy(ctx, target, hypervisor.BlockCopy{To: i.DiskXML, Exists: exists, Bandwidth: m.Bandwidth}))
-}
-
-// explainAccess adds advice to qemu's failure to open the gateway's socket.
-func (m *mover) explainAccess(err error) error {
-	if err == nil || !strings.Contains(err.Error(), m.Host.Gateway+"': Permission denied") {
-		return err
-	}
-	return fault.New(fault.Denied, "%w; a running qemu gets no new groups, so admit its user: now as with `%s`, and for good with "+
-		"SocketUser= in tidemark-gateway.socket. AppArmor or SELinux must allow the socket too",
-		err, hints.Words("chown", "libvirt-qemu", m.Host.Gateway))
+	return m.explainAccess(ctx, by.StartCopy(ctx, target, hypervisor.BlockCopy{To: i.DiskXML, Exists: exists, Bandwidth: m.Bandwidth}))
 }
 
 // awaitCopy returns when a job has flushed a whole copy, and has little left of the guest's later writes.

@@ -56,7 +56,7 @@ func (m *mover) startBare(ctx context.Context, prefix string, label guest.Label,
 		return nil, err
 	}
 	started, err := m.Host.Conn.Create(ctx, text, hypervisor.StartPaused|hypervisor.AutoDestroy)
-	return started, m.explainAccess(err)
+	return started, m.explainAccess(ctx, err)
 }
 
 func bareDisk() disk {
