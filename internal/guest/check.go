@@ -50,7 +50,7 @@ func (s *starter) validate(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	has, err := s.supplies(ctx, slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" }))
+	has, err := s.supplies(ctx, n.hasFilters())
 	if err != nil {
 		return err
 	}
@@ -66,6 +66,10 @@ func (s *starter) validate(ctx context.Context, text string) error {
 		}
 	}
 	return nil
+}
+
+func (n needs) hasFilters() bool {
+	return slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" })
 }
 
 func (s *starter) needsOf(text string) (n needs, err error) {
@@ -104,13 +108,19 @@ func (s *starter) checkPortGroups(ctx context.Context, text string) error {
 	return nil
 }
 
-// supplies reads the network filters only on demand, because a host need not run their daemon.
-func (s *starter) supplies(ctx context.Context, withFilters bool) (has supplies, err error) {
-	h := s.host
+func (s *starter) supplies(ctx context.Context, withFilters bool) (supplies, error) {
+	return s.host.supplies(ctx, withFilters, func(file string, err error) {
+		s.warn("it is not known whether the host %s has %s: %v", s.result.Host, file, err)
+	})
+}
+
+// supplies reads the network filters only on demand, because a host need not run their daemon. It calls unknown for each
+// file that it cannot look for.
+func (h Host) supplies(ctx context.Context, withFilters bool, unknown func(file string, _ error)) (has supplies, err error) {
 	has.lacks = func(file string) bool {
 		lacks, err := h.Conn.Lacks(ctx, file)
 		if err != nil { // no failure, because a stopped storage pool on a folder that exists has the same effect
-			s.warn("it is not known whether the host %s has %s: %v", s.result.Host, file, err)
+			unknown(file, err)
 		}
 		return lacks
 	}

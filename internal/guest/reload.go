@@ -1,0 +1,276 @@
+package guest
+
+// libvirt cannot change the error policy of a running guest, but it can change that of a saved one. So a reload takes these
+// steps, and a second one continues after any of them:
+//
+//  1. It leaves a note at the host, which tells its saved memory from what an operator has saved.
+//  2. libvirt saves the memory. That goes on if the command is killed, and the guest runs on if it fails.
+//  3. The saved XML gets the policy.
+//  4. libvirt restores the memory, and keeps it if that fails.
+//  5. The note is removed. The hook does that too, at any start.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/hypervisor"
+	"tidemark/internal/status/hints"
+)
+
+// transitTimeout limits the wait for a save or a restore that libvirt has under way.
+const transitTimeout = 30 * time.Minute
+
+// The outcomes of [Reload], besides [Failed].
+const (
+	Reloaded    Outcome = "reloaded"
+	WouldReload Outcome = "would_reload" // in a dry run
+	NotExposed  Outcome = "not_exposed"
+	Refused     Outcome = "refused" // nothing was changed
+)
+
+// ReloadOptions say how a guest is reloaded.
+type ReloadOptions struct {
+	DryRun bool
+	// Announce is called once the checks have passed, before anything changes.
+	Announce func(ReloadResult)
+}
+
+// ReloadResult is what [Reload] has done, or would do.
+type ReloadResult struct {
+	Domain    string  `json:"domain"`
+	Directory string  `json:"directory,omitempty"`
+	Outcome   Outcome `json:"result"`
+	ReloadCost
+	// Interrupted is set if an earlier reload has saved the guest.
+	Interrupted   bool     `json:"interrupted,omitempty"`
+	NewGeneration bool     `json:"new_generation_id,omitempty"`
+	PausedSeconds float64  `json:"paused_seconds,omitempty"`
+	Warnings      []string `json:"warnings,omitempty"`
+	Error         string   `json:"error,omitempty"`
+}
+
+// ReloadCost is what a reload takes.
+type ReloadCost struct {
+	MemoryBytes     uint64  `json:"memory_bytes,omitempty"` // which it needs on the host's disk meanwhile
+	EstimateSeconds float64 `json:"estimated_pause_seconds,omitempty"`
+}
+
+// reloadable is a domain with its host and its site.
+type reloadable interface {
+	look(ctx context.Context) (reloadState, error)
+	// check fails unless a running guest can be saved and restored.
+	check(ctx context.Context, live domain) (ReloadCost, error)
+	setNote(ctx context.Context, present bool) error
+	Save(ctx context.Context) error
+	SetSavedXML(ctx context.Context, xml string) error
+	Start(ctx context.Context) error
+}
+
+// reloadState is a domain at one moment.
+type reloadState struct {
+	// domain is the one that runs, or else the one that is saved, or else the definition.
+	domain
+	state      hypervisor.State
+	inTransit  bool  // libvirt is saving or restoring it
+	saved      bool  // it has saved memory
+	unreadable error // why that memory cannot be restored
+}
+
+// needsReload decides about a guest that no reload has saved. It fails for one that must be left alone.
+func (s reloadState) needsReload() (bool, error) {
+	switch {
+	case s.state == hypervisor.Paused && s.saved:
+		return false, fault.New(fault.Busy, "%s is paused, perhaps by a restore that has not finished: `%s` lets it run", s.Name, s.virsh("resume"))
+	case !s.exposed(), s.state == hypervisor.Stopped && !s.saved:
+		return false, nil
+	case s.state == hypervisor.Running:
+		return true, nil
+	case s.state == hypervisor.Stopped:
+		return false, fault.New(fault.Busy, "%s was saved by another command, and is left alone: restore it with `%s`, and repeat this one", s.Name, s.virsh("start"))
+	}
+	return false, fault.New(fault.Busy, "%s is %s, and is left alone: repeat the command when it runs", s.Name, s.state)
+}
+
+// checkRestorable fails if the start of a stopped guest would boot it.
+func (s reloadState) checkRestorable() error {
+	switch {
+	case !s.saved:
+		return fmt.Errorf("%s has stopped during a reload, and has no saved memory: `%s` boots it", s.Name, s.virsh("start"))
+	case s.unreadable != nil:
+		return fmt.Errorf("%s is off, and libvirt cannot read its saved memory (%w): repeat the command if that passes, or boot it without that memory with `%s`",
+			s.Name, s.unreadable, s.virsh("start", "--force-boot"))
+	}
+	return nil
+}
+
+func (d domain) virsh(command ...string) string {
+	return hints.Words(append(append([]string{"virsh"}, command...), d.Name)...)
+}
+
+// reloader is the reload of one guest.
+type reloader struct {
+	guest   reloadable
+	options ReloadOptions
+	noted   bool // an earlier reload has left its note
+
+	before domain // as it ran, or was saved
+	result ReloadResult
+}
+
+// run sets the outcome, unless it refuses the guest.
+func (r *reloader) run(ctx context.Context) error {
+	s, err := r.look(ctx, r.noted && !r.options.DryRun)
+	if err != nil {
+		return err
+	}
+	r.before = s.domain
+	r.result.Directory = s.label().Directory
+	if r.noted && (s.state == hypervisor.Stopped || s.inTransit) {
+		return r.finishInterrupted(ctx, s)
+	}
+	if r.noted && !r.options.DryRun {
+		if err := r.guest.setNote(ctx, false); err != nil {
+			return err
+		}
+	}
+	switch needed, err := s.needsReload(); {
+	case err != nil:
+		return err
+	case needed:
+		return r.reload(ctx, s.domain)
+	case r.noted && !r.options.DryRun && s.state == hypervisor.Running: // libvirt has restored it by itself
+		r.result.Outcome, r.result.Interrupted = Reloaded, true
+	default:
+		r.result.Outcome = NotExposed
+	}
+	return nil
+}
+
+// look can wait until libvirt has ended a save or a restore.
+func (r *reloader) look(ctx context.Context, settled bool) (reloadState, error) {
+	for deadline := time.Now().Add(transitTimeout); ; {
+		s, err := r.guest.look(ctx)
+		switch {
+		case err != nil, !s.inTransit, !settled:
+			return s, err
+		case time.Now().After(deadline):
+			return s, fault.New(fault.Timeout, "libvirt is still saving or restoring %s: see `%s`", s.Name, s.virsh("domjobinfo"))
+		case !wait.Sleep(ctx, statePollInterval):
+			return s, context.Cause(ctx)
+		}
+	}
+}
+
+// announce reports whether the reload goes on.
+func (r *reloader) announce() bool {
+	r.result.NewGeneration = r.before.GenerationID != nil // libvirt renews it at every restore
+	r.options.Announce(r.result)
+	if r.options.DryRun {
+		r.result.Outcome = WouldReload
+	}
+	return !r.options.DryRun
+}
+
+func (r *reloader) finishInterrupted(ctx context.Context, s reloadState) error {
+	r.result.Interrupted = true
+	if s.state == hypervisor.Stopped {
+		if err := s.checkRestorable(); err != nil {
+			return r.giveUp(ctx, s, err)
+		}
+	}
+	if !r.announce() {
+		return nil
+	}
+	return r.restore(context.WithoutCancel(ctx), nil)
+}
+
+// giveUp keeps the note for as long as the guest has saved memory.
+func (r *reloader) giveUp(ctx context.Context, s reloadState, cause error) error {
+	r.result.Outcome = Failed
+	if s.saved || r.options.DryRun {
+		return cause
+	}
+	return errors.Join(cause, r.guest.setNote(ctx, false))
+}
+
+func (r *reloader) reload(ctx context.Context, live domain) (err error) {
+	if r.result.ReloadCost, err = r.guest.check(ctx, live); err != nil || !r.announce() {
+		return err
+	}
+	if err := r.guest.setNote(ctx, true); err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx)                                              // Ctrl-C must not leave the guest off
+	if s, err := r.guest.look(ctx); err != nil || s.state != hypervisor.Running { // the checks took time
+		left := fault.New(fault.Busy, "%s no longer runs, and is left alone", live.Name)
+		return errors.Join(cmp.Or[error](err, left), r.guest.setNote(ctx, false))
+	}
+	began := time.Now()
+	failure := r.guest.Save(ctx)
+	if failure != nil {
+		failure = fmt.Errorf("libvirt cannot save it (%w): %s", failure, shutDownInstead)
+	}
+	if err = r.restore(ctx, failure); err == nil {
+		r.result.PausedSeconds = time.Since(began).Seconds()
+	}
+	return err
+}
+
+// restore brings a saved guest back. The state decides each step, because a call that has failed may have taken effect,
+// and the watcher repeats a start that the hook refuses for now. failure is why the guest may stay exposed.
+func (r *reloader) restore(ctx context.Context, failure error) error {
+	r.result.Outcome = Failed
+	var refusal error // of the last start
+	for began := time.Now(); ; {
+		s, err := r.look(ctx, true)
+		if err != nil {
+			return fmt.Errorf("%s may be off, with its memory saved: %w. `%s` finishes the reload", r.result.Domain, err, r.command())
+		}
+		if s.state.Active() {
+			return r.conclude(ctx, s, failure)
+		}
+		if err := s.checkRestorable(); err != nil {
+			return r.giveUp(ctx, s, errors.Join(err, failure, refusal))
+		}
+		if refusal != nil && (!strings.Contains(refusal.Error(), notYet) || time.Since(began) > launchTimeout) {
+			return fmt.Errorf("%s is off, and its saved memory is intact, but the restore has failed: %s. Remove the cause and run `%s`, or boot it without that memory with `%s`",
+				s.Name, startFailure(refusal), r.command(), s.virsh("start", "--force-boot"))
+		}
+		if s.exposed() {
+			if err := r.guest.SetSavedXML(ctx, reloadedXML(s.text)); err != nil { // it is better exposed than off
+				failure = fmt.Errorf("libvirt refuses the policy for its saved memory (%w): %s", err, shutDownInstead)
+			}
+		}
+		if refusal = r.guest.Start(ctx); refusal != nil {
+			wait.Sleep(ctx, launchInterval)
+		}
+	}
+}
+
+func (r *reloader) command() string { return hints.Command("guest", "reload", r.result.Domain) }
+
+// conclude ends the reload of a guest that has a qemu.
+func (r *reloader) conclude(ctx context.Context, s reloadState, failure error) error {
+	if err := r.guest.setNote(ctx, false); err != nil {
+		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("the note of the reload of %s remains: %v", s.Name, err))
+	}
+	if s.exposed() {
+		failure = cmp.Or(failure, errors.New("another command has restored it too early: repeat this one"))
+		return fault.New(fault.Busy, "%s is %s, and is still exposed, because %w", s.Name, s.state, failure)
+	}
+	r.result.Outcome = Reloaded
+	return nil
+}
+
+// reloadedXML returns a saved domain's XML with Tidemark's error policy. libvirt validates it, so it also needs what the
+// hook changes at a restore.
+func reloadedXML(saved string) string {
+	text := withPolicy(saved, policyStop)
+	return cmp.Or(HookCall{Operation: "restore", XML: text}.Amended(), text)
+}
