@@ -40,6 +40,9 @@
 // that were made when the guest had its disks (claims.go). Tidemark's error policy is noted in the domain's
 // <metadata>, and is left out of the record.
 //
+// A guest is exposed while its qemu lacks that policy (exposed.go). Errors that reach a guest are noted and reported
+// (ioerrors.go), and a guest that a restart would give errors keeps the gateway out of its site's process (separate.go).
+//
 // # Definitions
 //
 // Checks, drills and starts get the definition for a host from next.go. It is the host's own, one that is built from the
@@ -54,11 +57,12 @@
 //
 // # What a host stores
 //
-// These files are in /var/lib/libvirt/tidemark. Those without JSON are empty.
+// These files are in /var/lib/libvirt/tidemark. Those without JSON or text are empty.
 //
 //	UUID.EPOCH.TOKEN         a permit
 //	UUID.EPOCH.TOKEN.DIGEST  the base of the host's firmware files
 //	UUID-loss                a loss that `guest start` has yet to report
+//	UUID-errors              text: the note of a stopped guest's I/O errors, for its saved memory
 //	UUID-disks               JSON: the version of each disk when the guest stopped
 //	UUID-home                JSON: the guest's directory and domain
 //	protected-UUID           the marker of a protected guest

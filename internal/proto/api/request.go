@@ -25,13 +25,14 @@ type Spec struct {
 // Release is a release of Tidemark.
 type Release int
 
-// The releases 0.1.0 to 0.4.0, and the one after them.
+// The releases 0.1.0 to 0.5.0, and the one after them.
 const (
 	V01 Release = iota + 1
 	V02
 	V03
 	V04
 	V05
+	V06
 )
 
 // A Trait is a property of a request.
