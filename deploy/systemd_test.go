@@ -397,6 +397,17 @@ func TestWatcherOutlastsTheGuestsAtAShutdown(t *testing.T) {
 	if before := u.All("Unit", "Before"); !slices.Contains(before, "libvirt-guests.service") {
 		t.Errorf("the watcher is ordered only before %q", before)
 	}
+	delay, err := deploy.ReadUnit(unitFolder, u.Get("Unit", "Wants"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if after := strings.Fields(delay.Get("Unit", "After")); !slices.Contains(after, "libvirt-guests.service") {
+		t.Errorf("%s is ordered only after %q", delay.Name, after)
+	}
+	_, line, _ := strings.Cut(strings.TrimSuffix(delay.Get("Service", "ExecStop"), "'"), "/usr/local/bin/tidemark ")
+	if err := accepts(t, strings.Fields(line)...); err != nil {
+		t.Error(err)
+	}
 }
 
 // No script has enabled the watcher at a hypervisor that an earlier release set up.

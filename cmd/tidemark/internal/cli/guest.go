@@ -34,7 +34,7 @@ const hookInputBytesMax = 4 << 20
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
 		newGuestProtect(c), newGuestReload(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
-		newGuestPrepareGateway(c),
+		newGuestPrepareGateway(c), newGuestAwaitResumes(c),
 	)
 }
 

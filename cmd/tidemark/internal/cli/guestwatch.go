@@ -42,6 +42,22 @@ func newGuestPrepareGateway(c *cli) *cobra.Command {
 	}
 }
 
+func newGuestAwaitResumes(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "await-resumes", Short: "Wait until the watcher has resumed this host's paused guests", Args: takes(0, 0), Hidden: true,
+		RunE: c.action(func(ctx context.Context, _ []string) error {
+			ctx, cancel := context.WithTimeout(ctx, c.timeout)
+			defer cancel()
+			conn, err := hypervisor.Connect(ctx, hypervisor.DefaultURI)
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+			return guest.Host{Conn: conn}.AwaitResumes(ctx)
+		}),
+	}
+}
+
 // gatewaySites returns the sites that the gateway's unit would use in this environment, unless flags name one.
 func (c *cli) gatewaySites() ([]admin.Config, error) {
 	if slices.ContainsFunc(append(connectionFlags(), contextFlag), c.site.changed) {

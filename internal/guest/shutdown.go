@@ -1,0 +1,47 @@
+package guest
+
+import (
+	"context"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/guest/hypervisor"
+)
+
+// AwaitResumes returns once no guest of this machine has waited for the watcher during [steadyAfter]. A guest whose
+// gateway has just restarted pauses only at its next request, so one look is not enough.
+func (h Host) AwaitResumes(ctx context.Context) error {
+	var last []watched
+	for calm := time.Now(); ; {
+		domains, err := h.survey(ctx, last)
+		if err != nil {
+			return err
+		}
+		last = domains
+		running := false
+		for _, d := range domains {
+			if !d.state.Active() || !d.live.lasting() {
+				continue
+			}
+			running = true
+			if d.awaitsResume(ctx) {
+				calm = time.Now()
+			}
+		}
+		if !running || time.Since(calm) >= steadyAfter {
+			return nil
+		}
+		if !wait.Sleep(ctx, dialInterval) {
+			return fault.New(fault.Timeout, "a guest is still paused, and cannot shut down")
+		}
+	}
+}
+
+func (d watched) awaitsResume(ctx context.Context) bool {
+	if d.state != hypervisor.Paused || localFiles("").lastClaims(d.UUID).Never != "" {
+		return false
+	}
+	target, err := d.handle.FailedDisk(ctx)
+	return target != "" || err != nil
+}
