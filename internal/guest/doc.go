@@ -38,7 +38,8 @@
 //
 // A disk's error pauses its guest (policy.go). The watcher resumes it (resume.go) only while the gateway has the claims
 // that were made when the guest had its disks (claims.go). Tidemark's error policy is noted in the domain's
-// <metadata>, and is left out of the record.
+// <metadata>, and is left out of the record. A running guest gets it by a save and a restore (reload.go). After a resume
+// or a reload, the guest's agent sets its clock (clock.go).
 //
 // A guest is exposed while its qemu lacks that policy (exposed.go). Errors that reach a guest are noted and reported
 // (ioerrors.go), and a guest that a restart would give errors keeps the gateway out of its site's process (separate.go).
@@ -63,6 +64,7 @@
 //	UUID.EPOCH.TOKEN.DIGEST  the base of the host's firmware files
 //	UUID-loss                a loss that `guest start` has yet to report
 //	UUID-errors              text: the note of a stopped guest's I/O errors, for its saved memory
+//	UUID-reload              a reload that may have saved the guest
 //	UUID-disks               JSON: the version of each disk when the guest stopped
 //	UUID-home                JSON: the guest's directory and domain
 //	protected-UUID           the marker of a protected guest

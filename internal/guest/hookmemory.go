@@ -66,9 +66,12 @@ func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
 	return nil
 }
 
-// settle lets the guest run, which outdates the note of its disks.
+// settle lets the guest run, which outdates the notes of its disks and of a reload.
 func (h *hook) settle(ctx context.Context) error {
 	if err := h.permits.dropNote(ctx, disksNote); err != nil {
+		return err
+	}
+	if err := h.permits.dropNote(ctx, reloadNote); err != nil {
 		return err
 	}
 	_ = os.Remove(h.files.path(commandFile(h.domain.UUID))) // in case Start was killed

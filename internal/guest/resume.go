@@ -40,7 +40,7 @@ const (
 
 // pausable is what a [resumer] needs of a [hypervisor.Domain].
 type pausable interface {
-	State(ctx context.Context) (hypervisor.State, error)
+	clocked
 	FailedDisk(ctx context.Context) (string, error)
 	XML(ctx context.Context, view hypervisor.View) (string, error)
 	Resume(ctx context.Context) error
@@ -53,6 +53,7 @@ type resumer struct {
 	ask     askFunc
 	dial    func(_ context.Context, _ Label, image string) (export, error)
 	devices func(_ context.Context, gateway string) ([]device.Device, error)
+	clocks  clockSetter
 
 	runs map[string]*guestRun // by UUID
 }
@@ -69,6 +70,7 @@ type guestRun struct {
 	nextClaim time.Time
 	lastError string
 	tries     tries
+	clock     guestClock
 }
 
 // settle forgets the last pause of a guest that has stayed free of errors.
@@ -102,9 +104,8 @@ func (t tries) next(disk string, gateway deviceproto.Reply, now time.Time) (_ tr
 }
 
 func newResumer(log *slog.Logger) *resumer {
-	return &resumer{log: log, ask: askGateway, dial: dialGateway, devices: func(ctx context.Context, gateway string) ([]device.Device, error) {
-		return Mapper(gateway).List(ctx)
-	}}
+	devices := func(ctx context.Context, gateway string) ([]device.Device, error) { return Mapper(gateway).List(ctx) }
+	return &resumer{log: log, ask: askGateway, dial: dialGateway, devices: devices, clocks: newClockSetter(log, "")}
 }
 
 // round is a [duty].
@@ -274,6 +275,7 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 	}
 	run.tries = next
 	report(condition.GuestPaused, "a request to "+failed.image()+" has failed, and is tried again")
+	defer r.clocks.afterResume(ctx, &run.clock, handle, d)
 	return handle.Resume(ctx)
 }
 

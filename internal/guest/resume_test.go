@@ -30,6 +30,7 @@ type pausingGuest struct {
 func (g *pausingGuest) State(context.Context) (hypervisor.State, error)      { return g.state, nil }
 func (g *pausingGuest) FailedDisk(context.Context) (string, error)           { return g.failed, nil }
 func (g *pausingGuest) XML(context.Context, hypervisor.View) (string, error) { return g.xml, nil }
+func (*pausingGuest) SetClock(context.Context) error                         { return nil }
 
 func (g *pausingGuest) Resume(context.Context) error {
 	if g.resumes++; g.full {
