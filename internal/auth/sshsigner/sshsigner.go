@@ -12,8 +12,8 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net/url"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -63,15 +63,6 @@ func Serve(in io.Reader, out io.Writer, h Hello, key *keys.Key) error {
 		}
 	}
 	return lines.Err()
-}
-
-// CheckLogin accepts [USER@]HOST[:PORT], which also fits into a URI of libvirt.
-func CheckLogin(login string) error {
-	u, err := url.Parse("ssh://" + login)
-	if err != nil || u.Hostname() == "" || strings.HasPrefix(u.Host, "-") || strings.Contains(u.User.String(), ":") || strings.ContainsAny(login, "/?#") {
-		return fault.New(fault.Usage, "write the ssh login as USER@HOST or USER@HOST:PORT, without a password")
-	}
-	return nil
 }
 
 // Signer asks one host for signatures. It logs in at its first use, and is safe for concurrent use.
@@ -150,10 +141,17 @@ type session struct {
 	hello    Hello
 }
 
-func logIn(login string) (_ *session, err error) {
-	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", "-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no",
+func logIn(text string) (*session, error) {
+	login, err := ParseLogin(text)
+	if err != nil {
+		return nil, err
+	}
+	options := []string{
+		"-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no",
 		"-oForwardAgent=no", "-oForwardX11=no", // the host must get no power over this one, whatever the user's configuration says
-		"-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=30", "ssh://"+login, "tidemark access sign")}
+		"-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=30",
+	}
+	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", slices.Concat(options, login.Arguments(), []string{"tidemark access sign"})...)}
 	s.cmd.Stderr, s.cmd.WaitDelay = &s.messages, exitTimeout
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a move goes on after its terminal has closed
 	if s.in, err = s.cmd.StdinPipe(); err != nil {

@@ -13,10 +13,10 @@ func TestLoginForwardsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", bin)
-	s := Signer{Login: "root@east.invalid"}
+	s := Signer{Login: "root@[::1]:2222"}
 	defer s.Close()
 	h, err := s.Hello()
-	for _, option := range []string{"-oForwardAgent=no", "-oForwardX11=no", "-oClearAllForwardings=yes"} {
+	for _, option := range []string{"-oForwardAgent=no", "-oForwardX11=no", "-oClearAllForwardings=yes", "-l root -p 2222 -- ::1 tidemark access sign"} {
 		if err != nil || !strings.Contains(h.Site, option) {
 			t.Errorf("ssh %s lacks %s: %v", h.Site, option, err)
 		}

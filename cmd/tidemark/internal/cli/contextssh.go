@@ -38,17 +38,18 @@ func newAccessSign(c *cli) *cobra.Command {
 }
 
 // draftFromLogin asks the host of an ssh login for its site.
-func (c *cli) draftFromLogin(login string) (d contexts.Draft, _ error) {
+func (c *cli) draftFromLogin(text string) (d contexts.Draft, _ error) {
 	if c.site.changed("nats-url") || c.site.changed("creds") {
 		return d, fault.New(fault.Usage, "the login's host has the address and the key: give --ssh without --nats-url and --creds")
 	}
-	if err := sshsigner.CheckLogin(login); err != nil {
+	login, err := sshsigner.ParseLogin(text)
+	if err != nil {
 		return d, err
 	}
-	signer := sshsigner.Signer{Login: login}
+	signer := sshsigner.Signer{Login: login.String()}
 	defer signer.Close()
 	h, err := signer.Hello()
-	d.Context = contexts.Context{URLs: strings.Split(h.URL, ","), SSH: login, Site: h.Site, SiteUUID: h.UUID, Role: grants.RoleOperator}
+	d.Context = contexts.Context{URLs: strings.Split(h.URL, ","), SSH: signer.Login, Site: h.Site, SiteUUID: h.UUID, Role: grants.RoleOperator}
 	if d.Authority = h.Authority; c.site.changed("nats-ca") {
 		d.CA = absolute(c.natsCA)
 	}

@@ -78,7 +78,7 @@ func TestMoveReplacesOnlyASelectedLesserContextOfThisMachine(t *testing.T) {
 
 func TestMalformedSSHLoginIsRefused(t *testing.T) {
 	t.Setenv("PATH", t.TempDir()) // which has no ssh
-	for _, login := range []string{"root@", "-v", "root:password@east", "ssh://east", "east:port"} {
+	for _, login := range []string{"root@", "-v", "root:password@east", "http://east", "east:port"} {
 		expect(t, "", "context add east --ssh="+login, 2, "write the ssh login as")
 	}
 }

@@ -1,0 +1,76 @@
+package sshsigner
+
+import (
+	"net"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"tidemark/internal/base/fault"
+)
+
+// Login is where ssh logs in. User and Port are empty if ssh's configuration chooses them.
+type Login struct {
+	User string
+	Host string // an IPv6 address has no brackets
+	Port string
+}
+
+// ParseLogin reads [ssh://][USER@]HOST[:PORT]. An IPv6 address needs brackets only before a port.
+func ParseLogin(text string) (Login, error) {
+	malformed := fault.New(fault.Usage, "write the ssh login as USER@HOST or USER@HOST:PORT, without a password, and an IPv6 address as in root@[2001:db8::1]:22")
+	if rest, isURL := strings.CutPrefix(text, "ssh://"); isURL {
+		text = strings.TrimSuffix(rest, "/")
+	}
+	if strings.ContainsAny(text, "/?#") {
+		return Login{}, malformed
+	}
+	hostStart := strings.LastIndex(text, "@") + 1
+	user, host := text[:hostStart], text[hostStart:]
+	if address, err := netip.ParseAddr(host); err == nil && address.Is6() {
+		host = "[" + host + "]"
+	}
+	if !strings.Contains(host, "%25") { // people write a zone as ssh does, and a URL escapes it
+		host = strings.Replace(host, "%", "%25", 1)
+	}
+	u, err := url.Parse("ssh://" + user + host)
+	if err != nil {
+		return Login{}, malformed
+	}
+	login := Login{User: u.User.Username(), Host: u.Hostname(), Port: u.Port()}
+	if _, hasPassword := u.User.Password(); hasPassword || !login.isValid() {
+		return Login{}, malformed
+	}
+	return login, nil
+}
+
+func (l Login) isValid() bool {
+	if port, err := strconv.ParseUint(l.Port, 10, 16); l.Port != "" && (err != nil || port == 0) {
+		return false
+	}
+	if _, err := netip.ParseAddr(l.Host); err != nil && strings.Contains(l.Host, ":") {
+		return false
+	}
+	return l.Host != "" && !strings.HasPrefix(l.Host, "-")
+}
+
+// String returns [USER@]HOST[:PORT] as a URL has it, so it also fits into a URI of libvirt.
+func (l Login) String() string {
+	u := url.URL{Host: strings.TrimSuffix(net.JoinHostPort(l.Host, l.Port), ":")}
+	if l.User != "" {
+		u.User = url.User(l.User)
+	}
+	return strings.TrimPrefix(u.String(), "//")
+}
+
+// Arguments returns what ssh takes before the command. They are no URL, because ssh reads none with an IPv6 address.
+func (l Login) Arguments() (args []string) {
+	if l.User != "" {
+		args = append(args, "-l", l.User)
+	}
+	if l.Port != "" {
+		args = append(args, "-p", l.Port)
+	}
+	return append(args, "--", l.Host)
+}
