@@ -1,0 +1,46 @@
+package kvmsetup
+
+import (
+	"context"
+	"os"
+
+	"tidemark/internal/status/hints"
+)
+
+// earlierStep runs the steps that only the scripts of releases 0.4.0 and 0.5.0 ask for.
+func (s setup) earlierStep(ctx context.Context, name string, args []string) error {
+	here := s.here()
+	switch {
+	case name == "site_name" && len(args) == 0:
+		own, err := here.site(ctx)
+		if err == nil {
+			s.sayf("%s", own.Name)
+		}
+		return err
+	case name == "site":
+		return s.passOn(here.run(ctx, "", atSite(args...)...))
+	case name == "quietly" && len(args) > 0 && args[0] == "site":
+		return here.do(ctx, atSite(args[1:]...)...)
+	case name == "token":
+		r := here.run(ctx, "", atSite(args...)...)
+		if err := here.failure(r); err != nil {
+			return err
+		}
+		return s.passOn(result{out: r.out})
+	case name == "create_pool" && len(args) == 1:
+		return here.createPool(ctx, args[0])
+	case name == "has_context" && len(args) == 2:
+		if _, err := os.Stat(s.path(args[0] + "/tidemark/context/" + args[1] + "/context.json")); err != nil {
+			return exitError(exitFailed)
+		}
+		return nil
+	case name == "add_context" && len(args) == 2:
+		token, err := readInput(s.in)
+		if err != nil {
+			return err
+		}
+		return here.failure(here.run(ctx, token, store{here, args[0]}.command("context", "add", args[1], "--token-file", "-")...))
+	}
+	s.warnf("%s: at %s there is no step %s with %d arguments", program, s.hostname, hints.Words(name), len(args))
+	return exitError(exitUnknown)
+}

@@ -1,0 +1,148 @@
+package kvmsetup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"tidemark/internal/base/privatefile"
+)
+
+// The settings of a site that hold URLs.
+const (
+	settingNotify    = "notify"
+	settingHeartbeat = "heartbeat"
+)
+
+func urlFile(siteName, setting string) string { return settingsFolder + "/" + siteName + "." + setting }
+func urlVariable(setting string) string       { return "TIDEMARK_" + strings.ToUpper(setting) }
+
+// notify is the command notify. other is empty, or the other host's login and heartbeat. No site is restarted until both
+// have accepted their URLs.
+func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []string) error {
+	hosts, heartbeats := []host{s.here()}, []string{heartbeat}
+	if len(other) > 0 {
+		there, err := s.notifiedHost(other[0])
+		if err != nil {
+			return err
+		}
+		hosts, heartbeats = append(hosts, there), append(heartbeats, other[1])
+	}
+	receivers, err := urlsOf(receiver) // once, because the file may be a pipe
+	if err != nil {
+		return err
+	}
+	for i := range heartbeats {
+		if heartbeats[i], err = urlsOf(heartbeats[i]); err != nil {
+			return err
+		}
+	}
+	if len(hosts) > 1 && strings.TrimSpace(heartbeats[0]) == strings.TrimSpace(heartbeats[1]) {
+		return errors.New("give each host a heartbeat of its own, or one would hide the other's silence")
+	}
+	sites := make([]site, len(hosts))
+	for i, h := range hosts {
+		if sites[i], err = h.site(ctx); err != nil {
+			return fmt.Errorf("run 'tidemark-kvm-setup site' at each host first (%w)", err)
+		}
+		if i > 0 && sites[i].UUID == sites[0].UUID {
+			return fmt.Errorf("%s is this host: name the other one", h.login)
+		}
+		if err := sites[i].stage(ctx, settingNotify, receivers); err != nil {
+			return err
+		}
+		if err := sites[i].stage(ctx, settingHeartbeat, heartbeats[i]); err != nil {
+			return err
+		}
+	}
+	for _, one := range sites {
+		if err := one.step(ctx, "", stepUseURLs, one.Name); err != nil {
+			return err
+		}
+	}
+	for _, one := range sites {
+		err = cmp.Or(s.passOn(one.run(ctx, "", atSite("notify", "test")...)), err)
+	}
+	return err
+}
+
+// notifiedHost does not repeat a login that is a URL in the wrong place, because that may be a secret.
+func (s setup) notifiedHost(login string) (host, error) {
+	isURL := strings.Contains(login, "://") && !strings.HasPrefix(login, "ssh://")
+	if isURL || strings.HasPrefix(login, "@") {
+		return host{}, errors.New("write root@HOST before that host's heartbeat")
+	}
+	return s.there(login)
+}
+
+// urlsOf returns the lines of a URL or of @FILE.
+func urlsOf(given string) (string, error) {
+	name, isFile := strings.CutPrefix(given, "@")
+	if !isFile {
+		return given + "\n", nil
+	}
+	file, err := os.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = file.Close() }() // only read
+	return readInput(file)
+}
+
+// stage has the site's host run [setup.stageURLs].
+func (s site) stage(ctx context.Context, setting, urls string) error {
+	r := s.runStep(ctx, urls, stepStageURLs, s.Name, setting)
+	if r.code == exitUnknown {
+		return fmt.Errorf("the release at %s sends no messages: upgrade it first", s.label)
+	}
+	return s.finish(r)
+}
+
+// stageURLs stores the URLs of the input beside the file that the site reads, if the site would accept them.
+func (s setup) stageURLs(ctx context.Context, siteName, setting string) error {
+	urls, err := readInput(s.in)
+	if err != nil {
+		return err
+	}
+	if err := s.checkVariable(siteSettings(siteName), urlVariable(setting), "@"+urlFile(siteName, setting)); err != nil {
+		return err
+	}
+	staged := urlFile(siteName, setting) + ".new"
+	trial := staged + ".toml"
+	if err := privatefile.Replace(s.path(staged), urls); err != nil {
+		return err
+	}
+	defer func() { _ = os.Remove(s.path(trial)) }() // nothing else reads it
+	err = s.write(trial, fmt.Sprintf("data = %q\n%s = %q\n", "/var/lib/tidemark/"+siteName, setting, "@"+staged))
+	if err == nil {
+		err = s.here().do(ctx, "chown", "tidemark", staged)
+	}
+	if err == nil {
+		err = s.here().do(ctx, "tidemark", "config", "check", trial)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(s.path(staged)))
+	}
+	return nil
+}
+
+// useURLs restarts the site with the staged URLs.
+func (s setup) useURLs(ctx context.Context, siteName string) error {
+	s.nameExposed(ctx)
+	for _, setting := range []string{settingNotify, settingHeartbeat} {
+		file := urlFile(siteName, setting)
+		if err := os.Rename(s.path(file+".new"), s.path(file)); err != nil {
+			return err
+		}
+		if err := privatefile.SyncName(s.path(file)); err != nil { // the site would not start without it
+			return err
+		}
+		if err := s.setVariable(siteSettings(siteName), urlVariable(setting), "@"+file); err != nil {
+			return err
+		}
+	}
+	return s.here().do(ctx, "systemctl", "restart", siteUnit(siteName))
+}
