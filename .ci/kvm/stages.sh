@@ -76,12 +76,17 @@ stage_redefined() {
 	await_ok
 }
 
+clock_is_right() { on east "((\$(date +%s) - \$(virsh domtime $1 | tr -cd 0-9) < 5))"; }
+
 # pause_between CAUSE REMEDY runs two scripts at east. The guests must pause after the first, and resume after the second.
 pause_between() {
+	local guest
+	for guest in "${GUESTS[@]}"; do eventually on east "virsh domtime $guest --time \$((\$(date +%s) - 3600))"; done # as in a long pause
 	on east "$1"
 	eventually guests_are east "$PAUSED"
 	on east "$2"
 	within=10 eventually guests_are east running
+	for guest in "${GUESTS[@]}"; do within=30 eventually clock_is_right "$guest"; done
 }
 
 stage_full_disk() {

@@ -81,7 +81,7 @@ give_errors() {
 	before=$(errors_of "$1")
 	on east "$2"
 	eventually has_more_errors "$1" "$before"
-	await_records east
+	await_records east "$1"
 }
 
 # The watcher reads qemu's counts in its first round, and a site's next report shows that round.
@@ -117,6 +117,7 @@ stage_advised_restart() {
 	# The gateway's unit would start a watcher that is only stopped.
 	give_errors web 'systemctl mask --runtime --now tidemark-guest-watch; systemctl restart tidemark-gateway'
 	on east 'systemctl unmask --runtime tidemark-guest-watch; systemctl start tidemark-guest-watch'
+	await_records east
 	await_condition east guest_io_errors
 	on east 'tidemark guest release web --to /var/lib/libvirt/images; tidemark guest protect web vms/web'
 	reports_no_errors_of web
