@@ -45,10 +45,19 @@ func (s setup) write(name, text string) error {
 	return os.Chmod(path, 0o644)
 }
 
-// addLine appends a line to a file that lacks it. The file may be an operator's, so it keeps its owner, mode and links.
+// addLine appends a line to a file that lacks it.
 func (s setup) addLine(name, line string) error {
 	text, err := s.read(name)
 	if err != nil || slices.Contains(strings.Split(text, "\n"), line) {
+		return err
+	}
+	return s.appendLine(name, line)
+}
+
+// appendLine keeps a file's owner, mode and links, because it may be an operator's.
+func (s setup) appendLine(name, line string) error {
+	text, err := s.read(name)
+	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(s.path(name)), 0o755); err != nil {
@@ -92,11 +101,5 @@ func (s setup) setVariable(file, name, value string) error {
 	if has, err := s.variable(file, name); err != nil || has == value {
 		return err
 	}
-	if err := s.addLine(file, name+"="+value); err != nil {
-		return err
-	}
-	if has, err := s.variable(file, name); err != nil || has == value {
-		return err
-	}
-	return fmt.Errorf("%s at %s sets %s and then empties it: remove the empty line", file, s.hostname, name)
+	return s.appendLine(file, name+"="+value)
 }
