@@ -126,15 +126,17 @@ new_hosts() {
 	await_records east
 }
 
+remove_host() {
+	! is_emulated "$1" || end_emulation "$1"
+	is_off "$1" || cut_power "$1"
+	! mountpoint -q "$work/$1" || umount "$work/$1"
+	[[ ! -d $work/$1 ]] || rmdir "$work/$1"
+	rm -f "$work/$1".{disk,console,pid,qemu}
+}
+
 remove_hosts() {
 	local host cgroup
-	for host in east west; do
-		! is_emulated $host || end_emulation $host
-		is_off $host || cut_power $host
-		! mountpoint -q "$work/$host" || umount "$work/$host"
-		[[ ! -d $work/$host ]] || rmdir "$work/$host"
-		rm -f "$work/$host".{disk,console,pid,qemu}
-	done
+	for host in east west; do remove_host $host; done
 	for host in east west switch; do
 		[[ ! -e /run/netns/$network-$host ]] || ip netns delete "$network-$host"
 	done
