@@ -261,6 +261,23 @@ func TestReloadForeseesTheHook(t *testing.T) {
 	}
 }
 
+// A note that stayed would let a reload restore what an operator saves later.
+func TestAnyStartEndsTheNoteOfAReload(t *testing.T) {
+	t.Parallel()
+	h, _ := twoHookHosts(t)
+	h.must(h.call("prepare started"))
+	note := (&permits{uuid: webUUID}).noteFile(reloadNote)
+	h.must(h.files.Touch(t.Context(), note))
+	h.must(h.call("release restore prepare release"))
+	if !h.files.exists(note) {
+		t.Error("a failed restore has removed the note")
+	}
+	h.must(h.call("restore prepare started"))
+	if h.files.exists(note) {
+		t.Error("the note has outlasted the restore")
+	}
+}
+
 func TestReloadRefusesALoss(t *testing.T) {
 	t.Parallel()
 	live, _ := parseDomain(webXML())

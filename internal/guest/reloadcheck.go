@@ -204,10 +204,7 @@ func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	if c.Never != "" {
 		return live.refuseLoss(c.Never)
 	}
-	settings, err := g.readOptional(ctx, SettingsFile)
-	if err != nil {
-		return err
-	}
+	settings, _ := g.readOptional(ctx, SettingsFile) // without it, the default wait for peers counts
 	socket := g.host.gateway(live.label())
 	if g.host.Conn.LacksSocket(ctx, socket) {
 		return fault.New(fault.NotReady, "the hook would not restore %s, because no gateway runs at %s", live.Name, socket)
