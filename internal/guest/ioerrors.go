@@ -27,6 +27,18 @@ import (
 // errorsFile names the first disk whose errors have reached the guest since it booted.
 func errorsFile(uuid string) string { return path.Join(runFolder, uuid+".errors") }
 
+// keptErrorsFile is its copy for a guest that is off or saved, which outlasts a reboot of the host.
+func keptErrorsFile(uuid string) string { return (&permits{uuid: uuid}).noteFile(errorsNote) }
+
+// notedErrors returns the note of a guest's errors, if it has one.
+func (root localFiles) notedErrors(uuid string) (_ string, found bool) {
+	text, err := os.ReadFile(root.path(errorsFile(uuid)))
+	if err != nil {
+		text, err = os.ReadFile(root.path(keptErrorsFile(uuid)))
+	}
+	return string(text), err == nil
+}
+
 // baselinePrefix, a disk's target, a dot and a count name an empty file in [runFolder]. `guest protect` can make no other
 // kind at a remote host.
 func baselinePrefix(uuid string) string { return uuid + ".failed." }
@@ -130,13 +142,13 @@ func dropBaselines(ctx context.Context, at files, uuid string) error {
 	return vfs.IgnoreMissing(err)
 }
 
-// keepErrors copies the note of a guest that has stopped, because its memory may be saved, and outlast a reboot of the host.
+// keepErrors copies the note of a guest that has stopped.
 func (h *hook) keepErrors() error {
 	text, err := os.ReadFile(h.files.path(errorsFile(h.domain.UUID)))
 	if err != nil {
 		return vfs.IgnoreMissing(err)
 	}
-	return h.files.write(h.permits.noteFile(errorsNote), text)
+	return h.files.write(keptErrorsFile(h.domain.UUID), text)
 }
 
 // resetErrors gives a new qemu process its baselines. Only a guest with saved memory keeps the note of its errors.
@@ -151,8 +163,8 @@ func (h *hook) resetErrors(ctx context.Context) error {
 	var err error
 	if h.stage() != restoring {
 		err = vfs.IgnoreMissing(h.files.Remove(ctx, errorsFile(uuid)))
-	} else if text, missing := os.ReadFile(h.files.path(h.permits.noteFile(errorsNote))); missing == nil {
-		err = h.files.noteError(uuid, string(text))
+	} else if text, found := h.files.notedErrors(uuid); found {
+		err = h.files.noteError(uuid, text)
 	}
 	return errors.Join(err, h.permits.dropNote(ctx, errorsNote))
 }
@@ -186,8 +198,8 @@ func (w *errorWatch) round(ctx context.Context, host Host, domains []watched) (a
 		if !d.live.lasting() {
 			continue
 		}
-		if text, err := os.ReadFile(w.files.path(errorsFile(d.UUID))); err == nil && (d.state.Active() || w.mayRun(ctx, d.UUID)) {
-			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+string(text)))
+		if text, found := w.files.notedErrors(d.UUID); found && (d.state.Active() || w.mayRun(ctx, d.UUID)) {
+			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+text))
 		}
 		if d.state.Active() && len(d.live.fallibleDisks()) > 0 {
 			w.count(ctx, d)

@@ -8,8 +8,8 @@ import (
 
 // errorNote returns the note of web's errors, or "".
 func errorNote(at localFiles) string {
-	text, _ := os.ReadFile(at.path(errorsFile(webUUID)))
-	return string(text)
+	text, _ := at.notedErrors(webUUID)
+	return text
 }
 
 func TestWhichCountedErrorsAreNoted(t *testing.T) {
@@ -72,6 +72,7 @@ func TestSavedMemoryKeepsItsErrorsThroughARebootOfTheHost(t *testing.T) {
 	h, _ := twoHookHosts(t)
 	h.must(h.call("prepare started"))
 	h.must(h.files.noteError(webUUID, "vms/web/vda"))
+	before := "vms/web/vda"
 	for _, step := range []struct{ start, want string }{
 		{"restore prepare started", "vms/web/vda"},
 		{"prepare started", ""},
@@ -79,6 +80,10 @@ func TestSavedMemoryKeepsItsErrorsThroughARebootOfTheHost(t *testing.T) {
 	} {
 		h.must(h.call("release"))
 		h.must(os.RemoveAll(h.files.path(runFolder)))
+		if got := errorNote(h.files); got != before {
+			t.Errorf("before %s, the note is %q", step.start, got)
+		}
+		before = step.want
 		h.must(h.call(step.start))
 		if got := errorNote(h.files); got != step.want {
 			t.Errorf("after %s, the note is %q", step.start, got)

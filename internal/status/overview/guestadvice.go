@@ -23,7 +23,10 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 	there := "at host " + g.host + ": "
 	cancelStart := Or + "to leave it off, " + there + hints.Words("rm", "/run/libvirt/tidemark/"+path.Base(g.domain)+".start")
 	bootAfresh := "shut it down, then start it and check its file systems, " + there + g.virsh("shutdown")
+	uuid := path.Base(g.uuid)
+	clearErrors := hints.Words("rm", "/run/libvirt/tidemark/"+uuid+".errors")
 	if g.stopped {
+		clearErrors = hints.Words("rm", "-f", "/run/libvirt/tidemark/"+uuid+".errors", "/var/lib/libvirt/tidemark/"+uuid+"-errors")
 		bootAfresh = "start it and check its file systems, " + there + g.virsh("start")
 	}
 	text := map[condition.Name][2]string{
@@ -47,7 +50,7 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 		},
 		condition.GuestIOErrors: {
 			"has got I/O errors",
-			bootAfresh + Or + "if you have checked them, " + there + hints.Words("rm", "/run/libvirt/tidemark/"+path.Base(g.uuid)+".errors"),
+			bootAfresh + Or + "if you have checked them, " + there + clearErrors,
 		},
 
 		condition.GuestAwaitsSite: {
