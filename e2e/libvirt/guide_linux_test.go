@@ -44,6 +44,7 @@ func TestLibvirtSetup(t *testing.T) {
 		"site north west.example.org":    "runs the site west already",
 		"site west 127.0.0.2":            "has another TIDEMARK_LISTEN",
 		"pair vms root@127.0.0.1":        "must log in as root",
+		"site west east.example.org":     "cannot listen at east.example.org",
 		"pair a/b root@east.example.org": "a/b",
 	} {
 		if out, err := p.west.tryShell("tidemark-kvm-setup " + args); err == nil || !harness.Contains(out, want) {
@@ -52,6 +53,7 @@ func TestLibvirtSetup(t *testing.T) {
 	}
 	p.west.shell(`tidemark-kvm-setup site west west.example.org
 		tidemark-kvm-setup pair vms root@east.example.org
+		tidemark-kvm-setup pair --replace vms ssh://root@east.example.org:22
 		tidemark-kvm-setup pair 'more; vms' root@east.example.org`)
 	if after := p.east.shell(show) + p.west.shell(show); after != before {
 		t.Errorf("keys and settings were\n%s\nand are\n%s", before, after)
