@@ -74,6 +74,11 @@ type hostedGuest struct {
 
 func (h Host) findReloadable(ctx context.Context, site Site, name string) (*hostedGuest, error) {
 	d, err := h.domain(ctx, name)
+	if errors.Is(err, hypervisor.ErrNotFound) { // status shows the UUID in place of a name that is not safe to paste
+		if handle, missing := h.Conn.DomainByUUID(ctx, name); missing == nil {
+			d, err = inspect(ctx, handle)
+		}
+	}
 	if errors.Is(err, hypervisor.ErrNotFound) {
 		return nil, fault.New(fault.NotFound, "this host has no domain %s", name)
 	} else if err != nil {

@@ -366,7 +366,7 @@ func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
 		case !protected(d), pauses(d) && pauses(diskOf(v.live, target)):
 		case pauses(d):
 			notes = append(notes, fmt.Sprintf("libvirt cannot change the error policy of a running guest, so it is exposed: %s until you run `%s`, or shut it down and start it",
-				risk, hints.Command("guest", "reload", v.next.Name)))
+				risk, hints.Reload(v.next.Name)))
 		case d.Driver.ErrorPolicy != "stop" && guest.OwnsPolicy(v.text, target):
 			notes = append(notes, "nothing at this host resumes a paused guest, so "+risk+": start tidemark-guest-watch.service, and run this command again")
 		default:

@@ -59,19 +59,10 @@ func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 		notes = append(notes, Cause{
 			Condition: "exposed guests", Rank: condition.Noted, What: "host " + h.Host,
 			Message: risk + " would give I/O errors to these exposed guests: " + strings.Join(h.Exposed, ", "),
-			Advice:  "at host " + h.Host + ", save and restore them, which pauses each:", Command: ReloadCommand(h.Exposed),
+			Advice:  "at host " + h.Host + ", save and restore them, which pauses each:", Command: hints.Reload(h.Exposed...),
 		})
 	}
 	return notes
-}
-
-// ReloadCommand returns the command that ends the exposure of a host's guests.
-func ReloadCommand(domains []string) string {
-	looksLikeAFlag := func(name string) bool { return strings.HasPrefix(name, "-") }
-	if len(domains) > namesShown || slices.ContainsFunc(domains, looksLikeAFlag) {
-		return hints.Command("guest", "reload", "--all")
-	}
-	return hints.Command(append([]string{"guest", "reload"}, domains...)...)
 }
 
 // GatewayPlaces says where the hypervisors' gateways run and why, once for all hosts of which the same is true.

@@ -34,6 +34,9 @@ interrupted or a restore fails, run the same command again.`,
 		return nil
 	}
 	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, names []string) (err error) {
+		// The operator's session may lead through the guest, and its end must not leave that off.
+		ctx, stop := untilHangUp(ctx)
+		defer stop()
 		if *all {
 			if names, err = host.ToReload(ctx); err != nil {
 				return err

@@ -1,0 +1,22 @@
+package hints
+
+import (
+	"slices"
+	"strings"
+)
+
+// reloadNamesMax is how many domains a reload names. For more, it takes all that need one.
+const reloadNamesMax = 3
+
+// Reload returns the command that ends the exposure of a host's guests.
+func Reload(domains ...string) string {
+	looksLikeAFlag := func(name string) bool { return strings.HasPrefix(name, "-") }
+	words := []string{"guest", "reload"}
+	switch {
+	case len(domains) > reloadNamesMax:
+		return Command(append(words, "--all")...)
+	case slices.ContainsFunc(domains, looksLikeAFlag):
+		words = append(words, "--")
+	}
+	return Command(append(words, domains...)...)
+}

@@ -1,0 +1,9 @@
+package hints
+
+import "testing"
+
+func TestReloadTakesNoNameForAFlag(t *testing.T) {
+	if got := Reload("my web", "-x"); got != "tidemark guest reload -- 'my web' -x" {
+		t.Error(got)
+	}
+}
