@@ -16,9 +16,9 @@ protect_guests() {
 stage_guide() {
 	new_hosts "$package"
 	without_reboot protect_guests
-	without_reboot follow 'Reload the guests'
 	without_reboot follow 'Run a drill'
 	on west 'systemctl start tidemark-drill@vms; ls /var/lib/tidemark-drill/*.html' # as its timer does at night
+	without_reboot follow 'Reload the guests'
 	await_ok
 }
 

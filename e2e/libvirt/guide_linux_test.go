@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	kvmGuide         = "guides/kvm.md"
-	kvmGuideDisaster = "## If east is lost"
+	kvmGuide       = "guides/kvm.md"
+	kvmGuideReload = "## Reload the guests"
 )
 
-// TestKVMGuideIsShort counts each command up to the nightly drill, also those that share a line.
+// TestKVMGuideIsShort counts each command up to the working alerts, also those that share a line.
 func TestKVMGuideIsShort(t *testing.T) {
-	page, count := harness.PageBefore(t, kvmGuide, kvmGuideDisaster), 0
+	page, count := harness.PageBefore(t, kvmGuide, kvmGuideReload), 0
 	for _, step := range harness.PageSteps(page) {
 		for _, command := range strings.FieldsFunc(step.Commands, func(r rune) bool { return strings.ContainsRune("\n;|&", r) }) {
 			if !strings.HasPrefix(command, "#") {

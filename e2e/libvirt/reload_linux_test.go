@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -156,22 +157,33 @@ func TestLibvirtReloadIsInterrupted(t *testing.T) {
 while [ -e "/root/hold-$2" ]; do touch /root/held; sleep 0.1; done
 [ ! -e "/root/fail-$2" ] || { echo "the test refuses" >&2; exit 1; }
 `)
-	for _, call := range []string{"release", "prepare", "started"} {
-		name := "at-" + call
-		h.expose(libvirtDomain{name: name, uefi: call == "release"})
+	reloadUntil := func(name, call string) *harness.Process {
 		h.shell("rm -f held; touch hold-" + call)
 		reload := h.launch(h.site, "guest", "reload", name)
 		harness.Await(t, harness.WaitTimeout, "libvirt calls "+call, func() error {
 			_, err := os.Stat(h.path("/root/held"))
 			return err
 		})
-		reload.Kill()
+		return reload
+	}
+	for _, call := range []string{"release", "prepare", "started"} {
+		name := "at-" + call
+		h.expose(libvirtDomain{name: name, uefi: call == "release"})
+		reloadUntil(name, call).Kill()
 		h.shell("rm hold-" + call)
 		h.must(h.site, "guest", "reload", "--all")
 		h.isReloaded(name)
 		h.virsh("managedsave", name) // no later reload may take this for its own
 	}
 	h.guestSays(h.site, 0, "no guest", "reload", "--all")
+
+	h.expose(libvirtDomain{name: "router"})
+	hungUp := reloadUntil("router", "release")
+	hungUp.Signal(t, syscall.SIGHUP)
+	h.shell("rm hold-release")
+	hungUp.ExitCode(t)
+	h.isReloaded("router")
+	h.virsh("destroy", "router")
 
 	h.expose(libvirtDomain{name: "web"})
 	h.shell("touch fail-prepare")

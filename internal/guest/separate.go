@@ -1,11 +1,13 @@
 package guest
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -41,17 +43,40 @@ func separateGateway(ctx context.Context, ask askFunc, socket, domain string) (b
 	}
 }
 
-// separateFile has the [separateNeed]s of the moment before the gateway started, as JSON. All users may read it.
-const separateFile = runFolder + "/separate"
+const (
+	// separateFile has the [Vulnerable] guests of the moment before the gateway started, as JSON. All users may read it.
+	separateFile = runFolder + "/separate"
+	// StatusFiles matches libvirt's files about the running domains. Only root may read them.
+	StatusFiles = liveFolder + "/*.xml"
+)
 
-// separateNeed is a running guest to which a restart of its gateway gives I/O errors.
-type separateNeed struct {
+// Vulnerable is a running guest to which a restart of its gateway gives I/O errors.
+type Vulnerable struct {
 	Domain  string `json:"domain"`
 	Gateway string `json:"gateway"`
+	Exposed bool   `json:"-"` // otherwise the user has chosen its error policy
 }
 
-// separateNeeds reads libvirt's files about the running domains. It cannot ask libvirt, which at a boot waits for the gateway.
-func (root localFiles) separateNeeds() (all []separateNeed, _ error) {
+// VulnerableIn reads some of [StatusFiles], one after the other.
+func VulnerableIn(files io.Reader) (all []Vulnerable, _ error) {
+	for decoder := xml.NewDecoder(files); ; {
+		var status struct {
+			Domain domain `xml:"domain"`
+		}
+		switch err := decoder.Decode(&status); {
+		case errors.Is(err, io.EOF):
+			return all, nil
+		case err != nil:
+			return all, err
+		}
+		if d := status.Domain; d.failsAtRestart() {
+			all = append(all, Vulnerable{Domain: d.Name, Gateway: d.label().Gateway, Exposed: d.exposed()})
+		}
+	}
+}
+
+// separateNeeds cannot ask libvirt, which at a boot waits for the gateway.
+func (root localFiles) separateNeeds() (all []Vulnerable, _ error) {
 	names, err := vfs.OS().ReadDir(root.path(liveFolder))
 	if err != nil {
 		return nil, vfs.IgnoreMissing(err)
@@ -64,12 +89,8 @@ func (root localFiles) separateNeeds() (all []separateNeed, _ error) {
 		if err = vfs.IgnoreMissing(err); err != nil {
 			return nil, err
 		}
-		var status struct {
-			Domain domain `xml:"domain"`
-		}
-		if d := &status.Domain; xml.Unmarshal(text, &status) == nil && d.failsAtRestart() {
-			all = append(all, separateNeed{d.Name, d.label().Gateway})
-		}
+		found, _ := VulnerableIn(bytes.NewReader(text)) // one broken file must not hide the other guests
+		all = append(all, found...)
 	}
 	return all, nil
 }
@@ -101,14 +122,14 @@ func GuestsNeedingSeparation(sockets []string) []string {
 	return guestsAt(all, sockets)
 }
 
-func (root localFiles) notedSeparateNeeds() (all []separateNeed) {
+func (root localFiles) notedSeparateNeeds() (all []Vulnerable) {
 	text, _ := os.ReadFile(root.path(separateFile)) // it is missing if there are none
 	_ = json.Unmarshal(text, &all)
 	return all
 }
 
 // guestsAt compares files, because /var/run and /run name the same socket.
-func guestsAt(all []separateNeed, sockets []string) (names []string) {
+func guestsAt(all []Vulnerable, sockets []string) (names []string) {
 	for _, need := range all {
 		isTheirs := func(socket string) bool {
 			ours, _ := os.Stat(socket) // without a result, nothing is the same file

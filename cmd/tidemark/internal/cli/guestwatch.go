@@ -37,7 +37,10 @@ site instead.`,
 
 func newGuestPrepareGateway(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "prepare-gateway", Short: "Note which running guests need the gateway in its own process", Args: takes(0, 0), Hidden: true,
+		Use: "prepare-gateway", Short: "Note which running guests need the gateway in its own process", Args: takes(0, 0),
+		Long: `tidemark-gateway.service runs this as root before each start. A gateway with
+--in-site then stays out of its site's process if a restart would give one of
+its guests I/O errors. The gateway's own user may not see the guests.`,
 		RunE: c.action(func(context.Context, []string) error { return guest.PrepareGateway() }),
 	}
 }

@@ -31,7 +31,7 @@ type fakeHost struct {
 	*network
 	name, root string
 	identity
-	// earlier makes the host lack the steps that release 0.5.0 lacks.
+	// earlier makes the host lack `guest reload`, as release 0.5.0 does.
 	earlier bool
 	// refuses fails each program whose command line has this text.
 	refuses string
@@ -44,6 +44,7 @@ type fakeHost struct {
 	active      map[string]bool
 	restarted   []string
 	guests      []string // the exposed ones
+	reporting   []string // those with the user's policy report
 	guestsError error
 	selinux     bool
 	ssh         []string // the last arguments
@@ -140,7 +141,20 @@ func (h *fakeHost) awaitListener(ctx context.Context, address string) error {
 	return host{}.failure(h.run(ctx, "", "connect", address))
 }
 
-func (h *fakeHost) exposed(context.Context) ([]string, error) { return h.guests, h.guestsError }
+// runningDomains prints libvirt's status files.
+func (h *fakeHost) runningDomains() (r result) {
+	if h.guestsError != nil {
+		return result{messages: h.guestsError.Error(), code: exitFailed}
+	}
+	for policy, names := range map[string][]string{"": h.guests, "report": h.reporting} {
+		for _, name := range names {
+			r.out += fmt.Sprintf(`<!-- a warning --><domstatus><domain><name>%s</name><uuid>u</uuid>
+				<metadata><guest xmlns="urn:tidemark:guest:1" directory="vms/a" gateway="/g" uuid="u" policies="none"/></metadata><devices><disk>
+				<driver error_policy=%q/><source protocol="nbd" name="vms/a/vda"><host socket="/g"/></source></disk></devices></domain></domstatus>`, name, policy)
+		}
+	}
+	return r
+}
 
 func (h *fakeHost) loadSELinux(context.Context) error {
 	h.selinux = true
@@ -183,9 +197,6 @@ func (h *fakeHost) run(ctx context.Context, input string, args ...string) result
 		r.out = strings.Repeat("Welcome\n", min(1, len(r.out))) + r.out
 		return r
 	case program:
-		if h.earlier && args[2] == stepRestartGateway {
-			return result{code: exitUnknown}
-		}
 		return h.setup(input, args[1:]...)
 	case "env":
 		return h.withContexts(strings.TrimPrefix(args[1], "XDG_CONFIG_HOME="), input, args[3:])
@@ -198,6 +209,9 @@ func (h *fakeHost) run(ctx context.Context, input string, args ...string) result
 	case "id":
 		return result{out: "user-" + last + "\n"}
 	case "sh":
+		if last == printRunningDomains {
+			return h.runningDomains()
+		}
 		return result{out: "/root\n"}
 	case "test":
 		return succeedsIf((h.file(last) == "") == (args[1] == "!"))
@@ -245,6 +259,8 @@ func (h *fakeHost) tidemark(input string, args []string) result {
 	switch {
 	case args[0] == "access":
 		return reply([]api.AccessKey{{Key: args[2]}})
+	case args[0] == "guest":
+		return succeedsIf(!h.earlier)
 	case args[0] == "config":
 		return succeedsIf(strings.HasPrefix(h.file(strings.TrimSuffix(args[2], ".toml")), "https:"))
 	case h.UUID == "":

@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"tidemark/internal/device"
-	"tidemark/internal/status/hints"
 )
 
 const (
@@ -58,7 +57,7 @@ func (s setup) chooseGateway(ctx context.Context, place string) error {
 // placeGateway uses variables, which an earlier release ignores.
 func (s setup) placeGateway(ctx context.Context, place, siteName string) error {
 	for _, dropIn := range []struct{ unit, text string }{
-		{siteUnit(siteName), "[Service]\nStateDirectory=tidemark-gateway\nEnvironment=TIDEMARK_HOST_GATEWAY=/var/lib/tidemark-gateway\n"},
+		{siteUnit(siteName), "[Service]\nStateDirectory=tidemark-gateway\nEnvironment=TIDEMARK_HOST_GATEWAY=" + gatewayData + "\n"},
 		{gatewayUnit, "[Service]\nEnvironment=TIDEMARK_GATEWAY_IN_SITE=true\n"},
 	} {
 		file := unitsFolder + "/" + dropIn.unit + ".d/in-site.conf"
@@ -100,27 +99,6 @@ func (s setup) startGateway(ctx context.Context, contexts string) error {
 		return err
 	}
 	return here.do(ctx, "systemctl", "restart", watcherUnit) // it reads the contexts only when it starts
-}
-
-// restartGateway refuses if that could give a guest I/O errors.
-func (s setup) restartGateway(ctx context.Context) error {
-	if !s.nameExposed(ctx) {
-		return fmt.Errorf("the gateway at %s needs a restart, to learn the new site's address: do as above, and run this again", s.hostname)
-	}
-	return s.here().do(ctx, "systemctl", "restart", gatewayUnit)
-}
-
-// nameExposed warns of this host's exposed guests, and reports whether it certainly has none.
-func (s setup) nameExposed(ctx context.Context) (safe bool) {
-	names, err := s.machine.exposed(ctx)
-	switch {
-	case err != nil:
-		s.warnf("at %s, it is not known which guests a restart of the gateway would give I/O errors (%v): see tidemark guest list", s.hostname, err)
-	case len(names) > 0:
-		s.warnf("at %s, a restart of the gateway would give I/O errors to %s; to end that, run there: %s",
-			s.hostname, strings.Join(names, ", "), hints.Command(append([]string{"guest", "reload"}, names...)...))
-	}
-	return err == nil && len(names) == 0
 }
 
 // admitQEMU makes qemu's user the socket's owner, because running guests would not get a new group.

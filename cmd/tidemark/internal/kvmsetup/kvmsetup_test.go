@@ -188,6 +188,17 @@ func TestNotify(t *testing.T) {
 	}
 }
 
+func TestNotifyRestartsNoSiteThatHasTheGatewayOfAnExposedGuest(t *testing.T) {
+	east, west := paired(t)
+	east.restarted, west.restarted = nil, nil
+	east.earlier, east.guests = true, []string{"web"}
+	east.put("/var/lib/tidemark-gateway/site.sock", "a socket")
+	west.fails("notify https://n https://w root@east https://e", "I/O errors to web")
+	if len(east.restarted)+len(west.restarted) > 0 {
+		t.Errorf("it has restarted %v and %v", east.restarted, west.restarted)
+	}
+}
+
 // These are the calls of the scripts of releases 0.4.0 and 0.5.0.
 func TestStepsOfEarlierReleases(t *testing.T) {
 	east := newNetwork(t).install("east", "east")

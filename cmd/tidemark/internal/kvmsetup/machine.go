@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"tidemark/internal/base/wait"
-	"tidemark/internal/guest"
-	"tidemark/internal/guest/hypervisor"
 	"tidemark/internal/guest/selinux"
 )
 
@@ -19,8 +17,6 @@ const (
 	// listenTimeout limits the wait for a started site to accept connections.
 	listenTimeout = 15 * time.Second
 	dialInterval  = 200 * time.Millisecond
-	// libvirtTimeout limits the look at the guests.
-	libvirtTimeout = 30 * time.Second
 )
 
 // machine is what the set-up needs of this host, apart from its files.
@@ -31,8 +27,6 @@ type machine interface {
 	canListen(ctx context.Context, host string) error
 	// awaitListener waits until HOST:PORT accepts connections.
 	awaitListener(ctx context.Context, address string) error
-	// exposed names the running guests to which a restart of the gateway would give I/O errors.
-	exposed(ctx context.Context) ([]string, error)
 	// loadSELinux lets qemu connect to the gateway, if SELinux is on.
 	loadSELinux(ctx context.Context) error
 }
@@ -84,17 +78,6 @@ func (thisMachine) awaitListener(ctx context.Context, address string) error {
 			return err
 		}
 	}
-}
-
-func (thisMachine) exposed(ctx context.Context) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, libvirtTimeout)
-	defer cancel()
-	conn, err := hypervisor.Connect(ctx, hypervisor.DefaultURI)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	return guest.Host{Conn: conn}.Exposed(ctx)
 }
 
 func (thisMachine) loadSELinux(ctx context.Context) error { return selinux.Load(ctx) }

@@ -51,6 +51,9 @@ func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []s
 		if i > 0 && sites[i].UUID == sites[0].UUID {
 			return fmt.Errorf("%s is this host: name the other one", h.login)
 		}
+		if err := h.checkSiteRestart(ctx); err != nil {
+			return err
+		}
 		if err := sites[i].stage(ctx, settingNotify, receivers); err != nil {
 			return err
 		}

@@ -342,13 +342,7 @@ func (s setup) renewGateway(ctx context.Context, r succession) error {
 		return err
 	}
 	if len(r.lost.URLs) > 0 && !slices.Equal(r.lost.URLs, now.URLs) {
-		restart := r.survivor.runStep(ctx, "", stepRestartGateway)
-		if restart.code == exitUnknown {
-			s.warnf("the gateway at %s needs a restart, to learn the new site's address, and its release cannot tell which guests that would give I/O errors. "+
-				"There, shut down the guests that have run since `guest protect`, and run: systemctl restart tidemark-gateway", r.survivor.Name)
-			return nil
-		}
-		if err := r.survivor.finish(restart); err != nil {
+		if err := r.survivor.restartGateway(ctx); err != nil {
 			return err
 		}
 	}

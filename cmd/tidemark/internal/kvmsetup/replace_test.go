@@ -156,10 +156,15 @@ func TestReplaceRestartsNoGatewayUnderAnExposedGuest(t *testing.T) {
 	printed := east.fails(line, "tidemark guest reload web").out
 	west.guests, west.guestsError = nil, errors.New("libvirt is down")
 	printed += east.fails(line, "libvirt is down").out
-	west.earlier = true
-	r := east.must(line)
-	contains(t, r.messages, "systemctl restart tidemark-gateway")
-	if slices.Contains(west.restarted, gatewayUnit) || strings.Contains(printed+r.out, claim) {
-		t.Errorf("west has restarted %v: %s", west.restarted, printed+r.out)
+	west.guestsError, west.reporting = nil, []string{"db"}
+	printed += east.fails(line, "shut down db").out
+	west.earlier, west.guests, west.reporting = true, []string{"web"}, nil
+	printed += east.fails(line, "upgrade that host, or shut down web").out
+	if slices.Contains(west.restarted, gatewayUnit) || strings.Contains(printed, claim) {
+		t.Errorf("west has restarted %v: %s", west.restarted, printed)
+	}
+	west.guests = nil
+	if contains(t, east.must(line).out, claim); !slices.Contains(west.restarted, gatewayUnit) {
+		t.Errorf("west has restarted only %v", west.restarted)
 	}
 }

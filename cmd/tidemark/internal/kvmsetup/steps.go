@@ -12,12 +12,11 @@ import (
 const inputBytesMax = 1 << 20
 
 // The steps that this release asks of a host. Releases 0.4.0 and 0.5.0 have functions of these names, except that 0.4.0
-// lacks those for URLs, and both lack stepRestartGateway.
+// lacks those for URLs.
 const (
-	stepStartGateway   = "start_gateway" // CONTEXTS
-	stepRestartGateway = "restart_gateway"
-	stepStageURLs      = "stage_urls" // SITE SETTING, and the URLs as input
-	stepUseURLs        = "use_urls"   // SITE
+	stepStartGateway = "start_gateway" // CONTEXTS
+	stepStageURLs    = "stage_urls"    // SITE SETTING, and the URLs as input
+	stepUseURLs      = "use_urls"      // SITE
 )
 
 // step runs what the set-up at either host asks of this one. The names and arguments never change.
@@ -25,8 +24,6 @@ func (s setup) step(ctx context.Context, name string, args []string) error {
 	switch {
 	case name == stepStartGateway && len(args) == 1:
 		return s.startGateway(ctx, args[0])
-	case name == stepRestartGateway && len(args) == 0:
-		return s.restartGateway(ctx)
 	case name == stepStageURLs && len(args) == 2:
 		return s.stageURLs(ctx, args[0], args[1])
 	case name == stepUseURLs && len(args) == 1:
