@@ -2,6 +2,7 @@ package plan
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -49,6 +50,7 @@ func TestForcedMoveLeavesThisSitesOwnGuestsAlone(t *testing.T) {
 		expect(t, strings.Contains(strings.Join(w.effects, " "), "db"), false)
 		expect(t, hooks(), "stop vms/app vms/web; group vms/app; started vms/app vms/web")
 		expect(t, r.OutageBegan.IsZero(), false)
+		expect(t, strings.Contains(fmt.Sprintf("%#v", r.Left), "tidemark guest start vms/db"), !runs)
 	}
 }
 

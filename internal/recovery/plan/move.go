@@ -159,6 +159,12 @@ func (m *Move) excludeOwn() {
 		return outcomeOf(m.intended.Report, g).Own && !runsAway && (runsHere || g.permittedHere)
 	}
 	m.own = m.names(isOwn)
+	for _, g := range m.members {
+		// A move away may have stopped it before the other site was lost, or its start may wait for that site.
+		if _, runs := g.activeHere(); isOwn(g) && !runs && !m.Plan.KeepsOff(g.name.String()) {
+			m.left.Add(g.name.String(), "a guest of this site is off, and was left so; if it should run, start it at its host", hints.Command("guest", "start", g.name.String()))
+		}
+	}
 	m.members = slices.DeleteFunc(m.members, isOwn)
 }
 

@@ -129,6 +129,7 @@ func (s setup) report(err error) int {
 
 // sayf prints a result, and warnf a message. The work goes on if they cannot be printed.
 func (s setup) sayf(format string, args ...any) { _, _ = fmt.Fprintf(s.out, format+"\n", args...) }
+
 func (s setup) warnf(format string, args ...any) {
 	_, _ = fmt.Fprintf(s.messages, format+"\n", args...)
 }

@@ -33,8 +33,10 @@ func checkPaired(t *testing.T, a, b *fakeHost, pools ...string) {
 
 func TestReplaceEitherHostFromEitherEnd(t *testing.T) {
 	for _, c := range []struct{ lost, survivor, at, login string }{
-		{"east", "west", "west", "root@east"}, {"east", "west", "east", "root@west"},
-		{"west", "east", "west", "root@east"}, {"west", "east", "east", "root@west"},
+		{"east", "west", "west", "root@east"},
+		{"east", "west", "east", "root@west"},
+		{"west", "east", "west", "root@east"},
+		{"west", "east", "east", "root@west"},
 	} {
 		t.Run(c.lost+" from "+c.at, func(t *testing.T) {
 			_, west := paired(t)
