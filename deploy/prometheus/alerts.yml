@@ -969,6 +969,15 @@ groups:
           summary: "{{ $labels.subject }} at {{ $labels.site }}: the start of a guest has failed, as for lack of a new generation ID, and is not tried again"
           description: "Run `guest start` at its host. That starts the guest, or says what is in the way."
           runbook: docs/operate/monitoring.md#alerts
+      - alert: GuestReloadUnfinished
+        expr: |-
+          max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_reload_unfinished"})
+        for: 1m
+        labels: { severity: critical, condition: guest_reload_unfinished }
+        annotations:
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest is off, because its reload was interrupted or could not restore it"
+          description: "Run `guest reload` again at its host. That restores the guest, or says what is in the way."
+          runbook: docs/operate/monitoring.md#alerts
       - alert: GuestPausesAgain
         expr: |-
           max by (job, site, condition, subject, pool, directory) (tidemark_condition{condition="guest_pauses_again"})

@@ -68,7 +68,12 @@ type WatchOptions struct {
 
 // duties are made once, so what they remember outlasts a restart of libvirt.
 func (o WatchOptions) duties() []duty {
-	return []duty{(&repeater{hook: *localHook(), log: o.Log}).round, newResumer(o.Log).round, (&errorWatch{log: o.Log}).round}
+	return []duty{
+		(&repeater{hook: *localHook(), log: o.Log}).round,
+		newResumer(o.Log).round,
+		(&errorWatch{log: o.Log}).round,
+		(&reloadWatch{now: time.Now}).round,
+	}
 }
 
 type watcher struct {

@@ -91,21 +91,22 @@ const (
 
 // The conditions of guests and recovery plans.
 const (
-	DrillFailed          Name = "drill_failed"
-	DrillOverdue         Name = "drill_overdue"
-	DrillLeftovers       Name = "drill_leftovers"
-	GuestDiskUnprotected Name = "guest_disk_unprotected"
-	GuestUnprotected     Name = "guest_unprotected"
-	GuestRunsTwice       Name = "guest_runs_twice"
-	GuestPaused          Name = "guest_paused"
-	GuestNotResumed      Name = "guest_not_resumed"
-	GuestNotStarted      Name = "guest_not_started"
-	GuestPausesAgain     Name = "guest_pauses_again"
-	GuestIOErrors        Name = "guest_io_errors"
-	GuestAwaitsSite      Name = "guest_awaits_site"
-	GuestAwaitsPeers     Name = "guest_awaits_peers"
-	GuestUnclaimed       Name = "guest_unclaimed"
-	GuestUnwatched       Name = "guest_unwatched"
+	DrillFailed           Name = "drill_failed"
+	DrillOverdue          Name = "drill_overdue"
+	DrillLeftovers        Name = "drill_leftovers"
+	GuestDiskUnprotected  Name = "guest_disk_unprotected"
+	GuestUnprotected      Name = "guest_unprotected"
+	GuestRunsTwice        Name = "guest_runs_twice"
+	GuestPaused           Name = "guest_paused"
+	GuestNotResumed       Name = "guest_not_resumed"
+	GuestNotStarted       Name = "guest_not_started"
+	GuestPausesAgain      Name = "guest_pauses_again"
+	GuestIOErrors         Name = "guest_io_errors"
+	GuestAwaitsSite       Name = "guest_awaits_site"
+	GuestAwaitsPeers      Name = "guest_awaits_peers"
+	GuestReloadUnfinished Name = "guest_reload_unfinished"
+	GuestUnclaimed        Name = "guest_unclaimed"
+	GuestUnwatched        Name = "guest_unwatched"
 )
 
 // The conditions that a site cannot report. See [Condition.ShownAs] for what it reports instead.
@@ -462,6 +463,10 @@ func hypervisorRows() []Condition {
 		Name: GuestNotStarted, Rank: Broken, From: Hosts, Alert: "GuestNotStarted", For: time.Minute,
 		Summary: "the start of a guest has failed, as for lack of a new generation ID, and is not tried again",
 		Do:      "Run `guest start` at its host. That starts the guest, or says what is in the way.",
+	}, {
+		Name: GuestReloadUnfinished, Rank: Broken, From: Hosts, Alert: "GuestReloadUnfinished", For: time.Minute,
+		Summary: "a guest is off, because its reload was interrupted or could not restore it",
+		Do:      "Run `guest reload` again at its host. That restores the guest, or says what is in the way.",
 	}, {
 		Name: GuestPausesAgain, Rank: Broken, From: Hosts, Alert: "GuestPausesAgain",
 		Summary: "a guest pauses again as soon as it is resumed",

@@ -61,6 +61,10 @@ func (g guestAt) advice(kind condition.Name) (message, do string) {
 			"has failed to start, and stays off",
 			"start it, or learn what is in the way, " + there + "`" + hints.Words("guest", "start", g.directory) + "`" + cancelStart,
 		},
+		condition.GuestReloadUnfinished: { // likewise
+			"is off, because its reload has not finished",
+			"restore it, or learn what is in the way, " + there + "`" + hints.Words("guest", "reload", "--", g.domain) + "`",
+		},
 		condition.GuestAwaitsPeers: { // status would offer a whole command for pasting, and this one needs thought
 			"starts once the other sites have answered",
 			"repair the link" + Or + "if it runs nowhere else, " + there + "`" + hints.Words("guest", "start", g.directory) + "`" + cancelStart,
