@@ -24,12 +24,16 @@ protect_with() {
 
 main_pid() { on "$1" "systemctl show --value --property MainPID $2"; }
 
-# upgrade HOST leaves what apt has printed in $work/screen.
+# install_upgrade HOST leaves what apt has printed in $work/screen.
+install_upgrade() {
+	cp "$package" "$work/$1/srv/new.deb"
+	on "$1" 'DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=a apt-get install -qy -o Dpkg::Use-Pty=0 /srv/new.deb' | tee "$work/screen"
+}
+
 upgrade() {
 	local gateway site
 	gateway=$(main_pid "$1" tidemark-gateway) site=$(main_pid "$1" "tidemark-site@$1")
-	cp "$package" "$work/$1/srv/new.deb"
-	on "$1" 'DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=a apt-get install -qy -o Dpkg::Use-Pty=0 /srv/new.deb' | tee "$work/screen"
+	install_upgrade "$1"
 	[[ $(main_pid "$1" "tidemark-site@$1") != "$site" ]] || fail "needrestart has not restarted the site at $1"
 	[[ $(main_pid "$1" tidemark-gateway) == "$gateway" ]] || fail "the upgrade has restarted the gateway at $1"
 }
@@ -92,11 +96,23 @@ reports_no_errors_of() {
 	on east "test ! -e /run/libvirt/tidemark/\$(virsh domuuid $1 | xargs).errors"
 }
 
+# A restarted gateway of 0.5.0 forgets an exposed guest, and enters its site's process. The upgrade must then spare that site.
+upgrade_west_under_a_forgotten_guest() {
+	local site
+	new_empty_guest west idle ''
+	on west 'tidemark pool create own; tidemark guest protect idle own/idle; systemctl restart tidemark-gateway'
+	eventually prints west 'systemctl show --value --property StatusText tidemark-gateway' '^in the site'
+	site=$(main_pid west tidemark-site@west)
+	install_upgrade west
+	[[ $(main_pid west tidemark-site@west) == "$site" ]] || fail 'needrestart has restarted the site under an exposed guest'
+	on west "tidemark guest reload --all; systemctl try-restart 'tidemark-*.service'"
+}
+
 # Both guests are exposed at the upgrade, and only db is reloaded. Leaves web with holes in its records.
 stage_advised_restart() {
 	local host clear='rm /run/libvirt/tidemark/*.errors'
 	protect_with $RELEASE_0_5
-	without_reboot upgrade west
+	without_reboot upgrade_west_under_a_forgotten_guest
 	without_reboot upgrade east
 	[[ $(sed -n '/are exposed/,/try-restart/p' "$work/screen" | grep -cxE '  (web|db)') == 2 ]] || fail 'the advice does not name the guests first'
 	without_reboot on east 'tidemark guest reload db'
