@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -32,6 +33,10 @@ type breakable struct {
 }
 
 func (b *breakable) rule(op vfstest.Op) error {
+	// The scrubber stores its record in the background, and outlives a failure that was meant for the directory.
+	if strings.HasPrefix(filepath.Base(op.Name), "scrub") {
+		return nil
+	}
 	if kind, _ := b.kind.Load().(vfstest.OpKind); op.Kind != kind || b.left.Add(-1) < 0 {
 		return nil
 	}
