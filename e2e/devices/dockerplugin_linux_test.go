@@ -279,9 +279,9 @@ func (h *volumeHost) bind(folder string) (target string) {
 	return target
 }
 
+// It is not parallel: other tests make mount namespaces, whose copy of its container's mount would keep the volume in use.
 func TestDockerPluginKeepsAVolumeForItsUsers(t *testing.T) {
 	tier.Medium(t)
-	t.Parallel()
 	v := startVolumes(t)
 	h := startVolumeHost(v, "a")
 	h.startPlugin(h.path("plugin.sock"))
