@@ -33,8 +33,7 @@ type breakable struct {
 }
 
 func (b *breakable) rule(op vfstest.Op) error {
-	// The scrubber stores its record in the background, and outlives a failure that was meant for the directory.
-	if strings.HasPrefix(filepath.Base(op.Name), "scrub") {
+	if !belongsToOpening(op) {
 		return nil
 	}
 	if kind, _ := b.kind.Load().(vfstest.OpKind); op.Kind != kind || b.left.Add(-1) < 0 {
@@ -42,6 +41,16 @@ func (b *breakable) rule(op vfstest.Op) error {
 	}
 	b.hits.Add(1)
 	return errBroken
+}
+
+// belongsToOpening reports whether a failure of op makes a directory fail. The node and the scrubber store their records
+// in the background, and would swallow a failure that was meant for the directory.
+func belongsToOpening(op vfstest.Op) bool {
+	if op.Kind == vfstest.OpWrite {
+		return filepath.Base(filepath.Dir(op.Name)) == "layers"
+	}
+	name := filepath.Base(op.Name)
+	return !strings.HasPrefix(name, "scrub") && !strings.HasPrefix(name, presenceFile)
 }
 
 func (b *breakable) fail(kind vfstest.OpKind, times int64) {
