@@ -1,6 +1,8 @@
 package api
 
 import (
+	"time"
+
 	"tidemark/events"
 	"tidemark/internal/proto/rpc"
 )
@@ -313,6 +315,13 @@ type Lag struct {
 	// Capped is set while the missing entries wait for the bandwidth cap of the peer that sends them.
 	Capped bool `json:"capped,omitempty"`
 }
+
+// SilenceGrace is how long the primary may be silent before a [Lag] reports it. The primary reports every second, and
+// each relaying site adds up to a second.
+const SilenceGrace = 3500 * time.Millisecond
+
+// Replaying is the [Status.State] of a replica that follows its source.
+const Replaying = "replaying"
 
 // Follower is a copy that reads the directory's journal.
 type Follower struct {

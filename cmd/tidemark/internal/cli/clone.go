@@ -128,9 +128,13 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 	if err != nil {
 		return d, err
 	}
+	lacking := s.AwaitReceived(ctx, d, at.Time, c.timeout/4)
 	found, vault, err := findMoment(ctx, c, s, d, at)
 	if err != nil {
 		return d, err
+	}
+	if lacking != nil && vault.Number == 0 { // a retained point need not be the last change before the time
+		return d, lacking
 	}
 	for d.Node == "" && vault.Number == 0 && wait.Sleep(ctx, admin.RetryDelay) { // the host answers before policy has recorded it
 		if d, err = s.Resolve(ctx, source); err != nil {

@@ -10,10 +10,6 @@ import (
 	"tidemark/services/replayer/internal/config"
 )
 
-// silenceGrace is how long the primary may be silent before the status reports it. The primary reports every second,
-// and each relaying site adds up to a second.
-const silenceGrace = 3500 * time.Millisecond
-
 // lagSample is one sample of the positions of a copy and its primary, which it follows directly or through relays.
 type lagSample struct {
 	known    bool           // a head of the primary is known
@@ -31,7 +27,7 @@ type lagSample struct {
 func (v lagSample) lag(now time.Time) api.Lag {
 	var l api.Lag
 	quiet := max(0, now.Sub(v.seenAt))
-	if quiet > silenceGrace {
+	if quiet > api.SilenceGrace {
 		l.SilentFor = quiet.Seconds()
 	}
 	if !v.known || v.applied.Position >= v.head.Position {

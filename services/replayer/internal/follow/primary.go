@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 )
 
@@ -112,7 +113,7 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 		o.Through = append(o.Through, state.sourceHead.Origin.Through...)
 	}
 	o.Margin = max(state.lastSeen().Sub(state.lastContact()), time.Millisecond)
-	if o.Age <= silenceGrace { // heartbeats will keep this head current, long after an earlier contact has ceased to matter
+	if o.Age <= api.SilenceGrace { // heartbeats will keep this head current, long after an earlier contact has ceased to matter
 		o.Margin = max(o.Margin, state.contact.margin+state.linkDelay())
 	}
 	if state.head != nil {
@@ -454,7 +455,7 @@ func (p *primaryState) confirmedFor() time.Duration {
 	if !p.keptCurrent() {
 		return 0
 	}
-	if h := p.sourceHead; h != nil && h.Origin != nil && (h.Origin.At == 0 || h.Origin.Age > silenceGrace) {
+	if h := p.sourceHead; h != nil && h.Origin != nil && (h.Origin.At == 0 || h.Origin.Age > api.SilenceGrace) {
 		return 0 // the relay is alive, but does not hear the primary
 	}
 	return max(0, p.feed.LastSeen().Sub(p.sourceHeadAt))

@@ -21,7 +21,7 @@ const (
 	Stopped      State = "stopped" // searching for a source, or stopped on request
 	Syncing      State = "syncing"
 	Resyncing    State = "resync" // filling, or waiting to fill, a staging copy that replaces this one
-	Replaying    State = "replaying"
+	Replaying    State = api.Replaying
 	Errored      State = "error"
 	SplitBrain   State = "split_brain"
 	Disconnected State = "disconnected" // the source no longer has or retains the messages that this copy needs
