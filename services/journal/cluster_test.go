@@ -466,6 +466,9 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	if !bytes.Equal(read(t, dev, 0, 4096), acknowledged) || !bytes.Equal(r.content("disk0")[:4096], acknowledged) {
 		t.Error("what was acknowledged is not read")
 	}
+	other, overlapping := open(t, r.s, "vms/prod/disk0"), make(chan error, 1)
+	go func() { overlapping <- second(other.Extents(t.Context(), 0, 8192)) }()
+	demandNoQuorum(t, "an earlier write to this range", other.ReadAt(t.Context(), make([]byte, 2), 4095), <-overlapping)
 
 	link.Heal()
 	sitetest.Eventually(t, "the log answers", func() bool { return !od.writer.Blocked() })

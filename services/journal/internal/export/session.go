@@ -88,6 +88,9 @@ func (s *Session) Continue(ctx context.Context, old *Session) error {
 // ReadAt implements [nbd.Device]. It fails once the image is quarantined, because the image then lacks writes that were
 // acknowledged to this session.
 func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	if err := s.writer.AwaitDecided(ctx, s.image.ID(), off, uint64(len(p))); err != nil {
+		return err
+	}
 	if err := s.View.ReadAt(ctx, p, off); err != nil {
 		return err
 	}
@@ -95,6 +98,14 @@ func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 		return cmp.Or(s.checkIntact(), d.CheckRead(off, uint64(len(p))))
 	}
 	return s.checkIntact()
+}
+
+// Extents implements [nbd.Device]. Like a read, it must not call a range zero in which a write may still appear.
+func (s *Session) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	if err := s.writer.AwaitDecided(ctx, s.image.ID(), off, length); err != nil {
+		return nil, err
+	}
+	return s.View.Extents(ctx, off, length)
 }
 
 // acquireRight returns when the session may write. Only the goroutine that submits the session's changes calls it.

@@ -42,7 +42,8 @@
 //     Then its changes and all queued ones fail with ENOSPC, their positions are free again, and the writer continues.
 //   - The append is not answered: package bus checks whether the log has the batch. With a single server, Run fails
 //     after Timeouts.Append. A replicated log is waited for. After Timeouts.Quorum, new changes are refused, and placed
-//     ones fail with an error which says that they may still take effect.
+//     ones fail with an error which says that they may still take effect. Reads of their ranges wait, and then fail
+//     too (undecided.go).
 //   - The masters lack a quorum: changes wait, and are refused after Timeouts.Quorum. A flush concerns only
 //     acknowledged changes, so it does not wait at the quorum gate.
 package writer

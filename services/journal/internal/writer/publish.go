@@ -207,6 +207,7 @@ func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
 // of an operation once it is safe.
 func (w *Writer) complete(b *openBatch) {
 	w.unreserve(b.reserved, b.growth)
+	w.undecided.drop(b.undecided)
 	var durable []func(error)
 	for _, c := range b.completions {
 		if c.durable {
@@ -400,6 +401,9 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	lost := append([]*openBatch{inFlight}, w.queue...)
 	w.queue = nil
 	w.mu.Unlock()
+	for _, b := range lost {
+		w.undecided.drop(b.undecided)
+	}
 	w.failBatches(err, lost)
 	// Once all logged entries are applied, the store has the version of every object.
 	err = w.applier.Drain(ctx)
@@ -440,5 +444,6 @@ func (w *Writer) fail(err error, inFlight *openBatch) {
 	w.publisher = publisherNone
 	w.changed.Broadcast()
 	w.mu.Unlock()
+	w.undecided.fail(err)
 	w.failBatches(err, lost)
 }

@@ -198,7 +198,12 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 		w.pending[objectKey{c.Image.ID(), first + uint64(i)}] = version
 	}
 	w.marker.changed, done.isChange = true, true
-	w.place(e, size, done).growth += c.growth
+	b := w.place(e, size, done)
+	b.growth += c.growth
+	if w.gate.replicated {
+		w.undecided.add(c)
+		b.undecided++
+	}
 }
 
 // Removed reports whether an image is no longer in the store.

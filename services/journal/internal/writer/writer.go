@@ -42,6 +42,7 @@ type Writer struct {
 	load         *job.Load
 	background   background
 	gate         quorumGate
+	undecided    undecided
 	latch        *Latch
 	onFull       func(why error)
 	fullTimeout  atomic.Int64 // a time.Duration; see SetFullTimeout
@@ -101,6 +102,7 @@ type openBatch struct {
 	completions []completion
 	reserved    int             // bytes reserved with [applier.Applier.Reserve]
 	growth      int             // bytes reserved with [applier.Applier.AddGrowth]
+	undecided   int             // how many of its changes [undecided] has
 	forced      bool            // send it as soon as no message is in flight
 	opened      time.Time       // when the first entry arrived; set only if messages are delayed
 	published   *events.Instant // if not nil, receives the message's time before the completions run
