@@ -22,10 +22,40 @@ func SynchronousText(primary string) string {
 	return "every flushed write is here, unless synchronous mirroring was changed at site " + primary + " since it was last heard"
 }
 
-// BetterCopy returns the peer's copy that a forced promotion would pass over: a primary, or else the
-// replica that has the most, if that is more than here. It is zero if there is none. If the only peer is the lost
-// primary, it is not waited for.
-func (c *Client) BetterCopy(ctx context.Context, d api.Directory) (api.PeerCopy, error) {
+// NotCovered says why a loss may be greater than its figures.
+type NotCovered struct {
+	// Clocks is set if the period rests on the time of day, so that a wrong clock can make it too short.
+	Clocks bool `json:"wrong_clocks,omitempty"`
+	// Sites are the third sites that are primary, or have not answered. What they wrote after a promotion is not counted.
+	Sites []string `json:"sites,omitempty"`
+}
+
+// IsZero reports whether the figures are an upper bound.
+func (n NotCovered) IsZero() bool { return !n.Clocks && len(n.Sites) == 0 }
+
+// Texts explains it, with one text for each reason.
+func (n NotCovered) Texts() (texts []string) {
+	if n.Clocks {
+		texts = append(texts, "the period of lost writes is computed from the time of day, and may be too short if a clock was wrong")
+	}
+	for _, site := range n.Sites {
+		texts = append(texts, "if site "+site+" has been promoted, its writes are lost too, and are not counted")
+	}
+	return texts
+}
+
+// OtherCopies is what the peers of a site answer before it is promoted by force.
+type OtherCopies struct {
+	// Better is the copy that the promotion would pass over: a primary, or else the replica that has the most, if that is
+	// more than here. It is zero if there is none.
+	Better api.PeerCopy
+	// MayWrite are the peers that are primary, or have not answered.
+	MayWrite []string
+}
+
+// AskPeers asks the peers about their copies of a directory. If the only peer is the lost primary, it is not waited for.
+// MayWrite is set even with an error, if the peers are known.
+func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCopies, _ error) {
 	status := func() (api.Status, error) {
 		ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 		defer cancel()
@@ -33,25 +63,31 @@ func (c *Client) BetterCopy(ctx context.Context, d api.Directory) (api.PeerCopy,
 	}
 	here, err := status()
 	if err != nil || here.Stream == "" { // there is no position to compare
-		return api.PeerCopy{}, err
+		return others, err
 	}
 	peers, err := api.PeerList.Call(ctx, c, api.Pool{Pool: d.Pool})
 	peers = slices.DeleteFunc(peers, func(p api.Peer) bool { return p.URL == "" || p.SameSite })
 	if len(peers) == 0 || len(peers) == 1 && cmp.Or(here.Primary, here.LastPrimary, peers[0].Site) == peers[0].Site {
-		return api.PeerCopy{}, err
+		return others, err
 	}
 	copies, err := api.MirrorPeers.Call(ctx, c, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+	for _, p := range peers {
+		there, answered := lists.Find(copies, func(there api.PeerCopy) bool { return there.Site == p.Site })
+		if !answered || there.Error != "" || there.TakesWrites() {
+			others.MayWrite = append(others.MayWrite, p.Site)
+		}
+	}
 	if err != nil {
-		return api.PeerCopy{}, err
+		return others, err
 	}
 	if here, err = status(); err != nil { // it may have caught up meanwhile
-		return api.PeerCopy{}, err
+		return others, err
 	}
-	best := bestCopy(copies, here.Position)
-	if r := here.Replaced; best.Site == "" && r != nil && r.MoreAt != nil { // the positions of diverged histories may not show it
-		best, _ = lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == r.MoreAt.Site })
+	others.Better = bestCopy(copies, here.Position)
+	if r := here.Replaced; others.Better.Site == "" && r != nil && r.MoreAt != nil { // the positions of diverged histories may not show it
+		others.Better, _ = lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == r.MoreAt.Site })
 	}
-	return best, nil
+	return others, nil
 }
 
 func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
@@ -69,8 +105,12 @@ func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 	return best
 }
 
-// With adds what the result of [Client.BetterCopy] shows about a copy that ends at here, and returns l.
-func (l *Loss) With(better api.PeerCopy, here events.Mark) *Loss {
+// With adds what the result of [Client.AskPeers] shows about a copy that ends at here, and returns l.
+func (l *Loss) With(others OtherCopies, here events.Mark) *Loss {
+	if l.Site != "" { // else no figure is stated
+		l.NotCovered.Sites = slices.DeleteFunc(slices.Clone(others.MayWrite), func(site string) bool { return site == l.Site })
+	}
+	better := others.Better
 	if there := better.Position; better.IsPassive() && !there.Same(here) {
 		l.MoreAt, l.Synchronous = better.Site, false
 		l.Entries = max(l.Entries, there.Entries-min(here.Entries, there.Entries))

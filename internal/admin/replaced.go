@@ -99,5 +99,5 @@ func (c *Client) overrule(ctx context.Context, d api.Directory) error {
 
 // overruledLoss returns what a replaced primary lacks: all that the other site has written since its promotion.
 func overruledLoss(by string, since time.Duration) *Loss {
-	return &Loss{Site: by, AtRisk: max(0, since.Seconds()), ByClocks: true}
+	return &Loss{Site: by, AtRisk: max(0, since.Seconds()), ByClocks: true, NotCovered: NotCovered{Clocks: true}}
 }

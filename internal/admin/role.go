@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/events"
@@ -65,6 +66,8 @@ type Loss struct {
 	AtRisk float64 `json:"seconds_at_risk,omitempty"`
 	// ByClocks is set if the site could not measure those times, as after a restart, so that they rest on the time of day.
 	ByClocks bool `json:"by_clocks,omitempty"`
+	// NotCovered says what the figures cannot include.
+	NotCovered NotCovered `json:"not_covered,omitzero"`
 	// Known is false if the last contact with a primary is not known, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
@@ -79,13 +82,14 @@ type Loss struct {
 
 // String describes the loss for the operator.
 func (l Loss) String() string {
+	texts := []string{l.extent()}
 	switch {
 	case l.MoreAt != "":
-		return l.extent() + "; " + MoreAtText(l.MoreAt)
+		texts = append(texts, MoreAtText(l.MoreAt))
 	case l.Synchronous:
-		return l.extent() + "; " + SynchronousText(l.Site)
+		texts = append(texts, SynchronousText(l.Site))
 	}
-	return l.extent()
+	return strings.Join(append(texts, l.NotCovered.Texts()...), "; ")
 }
 
 func (l Loss) extent() string {
@@ -128,6 +132,7 @@ func LossOf(s api.Status, read time.Time) *Loss {
 	return &Loss{
 		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds, Heard: heard, AtRisk: ahead.Seconds + ahead.Idle + heard,
 		Site: ahead.Site, Known: true, Synchronous: ahead.Synchronous, ByClocks: !ahead.Measured,
+		NotCovered: NotCovered{Clocks: !ahead.Measured},
 	}
 }
 
@@ -143,9 +148,9 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	resolveCtx, cancelResolve := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	d, err := c.Resolve(resolveCtx, name)
 	cancelResolve()
-	var better api.PeerCopy
+	var others OtherCopies
 	if err == nil && (d.Role == events.Slave || c.Replacement(ctx, d) != nil) {
-		better, _ = c.BetterCopy(ctx, d) // the loss is an upper bound without it
+		others, _ = c.AskPeers(ctx, d) // after an error, the loss names the peers that it does not cover
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
@@ -159,7 +164,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 		return &Loss{Doubtful: true}
 	}
 	if status := c.primaryStatus(ctx, d); status.Replaced != nil {
-		return LossOf(status, time.Now()).With(better, status.Position)
+		return LossOf(status, time.Now()).With(others, status.Position)
 	}
 	if d.Role != events.Slave {
 		return nil
@@ -168,7 +173,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil || status.Ahead == nil || status.Unpromotable {
 		return &Loss{Doubtful: true}
 	}
-	return LossOf(status, time.Now()).With(better, status.Position)
+	return LossOf(status, time.Now()).With(others, status.Position)
 }
 
 // NoSuccessor begins the note of [Client.DemotionImpact] on a directory that no other site could promote.

@@ -22,8 +22,12 @@ func (m *Move) assessLosses(ctx context.Context) {
 			switch {
 			case t.step != Force:
 				t.assessed = m.lossOf(ctx, t.pair, t.step)
-			case t.here.open() && (!t.there.takesWrites() || t.peer.client == nil):
-				t.better, errs[i] = m.Here.BetterCopy(ctx, t.here.Directory)
+			case !t.here.open():
+			case t.there.takesWrites() && t.peer.client != nil: // which shows the better copy already
+				others, _ := m.Here.AskPeers(ctx, t.here.Directory)
+				t.others.MayWrite = others.MayWrite
+			default:
+				t.others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
 				t.askedPeers = errs[i] == nil && len(m.peers) > 1
 			}
 			return nil
@@ -40,7 +44,7 @@ func (m *Move) assessLosses(ctx context.Context) {
 // leavesPrimary reports whether a forced promotion leaves another site taking writes. Without that site's context, only
 // its answer to this site shows that it is replaced.
 func (t *task) leavesPrimary() bool {
-	return t.better.TakesWrites() || !t.askedPeers && t.there.takesWrites()
+	return t.others.Better.TakesWrites() || !t.askedPeers && t.there.takesWrites()
 }
 
 func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }

@@ -183,10 +183,10 @@ func (t *task) danger(discard bool) string {
 	switch {
 	case discard && t.resyncs():
 		return t.discardDanger()
-	case t.step == Force && t.better.IsPassive():
-		return admin.MoreAtText(t.better.Site)
+	case t.step == Force && t.others.Better.IsPassive():
+		return admin.MoreAtText(t.others.Better.Site)
 	case t.step == Force && t.leavesPrimary():
-		return "site " + cmp.Or(t.better.Site, t.peer.Site) + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
+		return "site " + cmp.Or(t.others.Better.Site, t.peer.Site) + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
 	case t.step == Overrule:
 		return "what guests wrote at site " + t.peer.Site + " leaves their disks, and stays only in conflict images there"
 	case t.resyncs() && sides != nil && writtenAfter(sides) != api.WrittenNo:
@@ -200,8 +200,12 @@ func (m *Move) noteSettings(t *task) {
 		return
 	}
 	name, site := t.name.String(), t.peer.Site
-	if lost := t.expectedLoss(); lost.Synchronous {
+	lost := t.expectedLoss()
+	if lost.Synchronous {
 		m.notes.Add(name, admin.SynchronousText(lost.Site), "")
+	}
+	for _, text := range lost.NotCovered.Texts() {
+		m.notes.Add(name, text, "")
 	}
 	if t.here.Delay > 0 {
 		m.notes.Add(name, "a delayed replica applies all that it holds back when it is promoted", "")

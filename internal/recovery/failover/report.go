@@ -230,7 +230,7 @@ func (m *Move) report(planned bool) Report {
 func (t *task) expectedLoss() *admin.Loss {
 	switch t.step {
 	case Force:
-		return admin.LossOf(t.here.status, t.here.readAt).With(t.better, t.here.status.Position)
+		return admin.LossOf(t.here.status, t.here.readAt).With(t.others, t.here.status.Position)
 	case Yield, Resync, Overrule:
 		return cmp.Or(t.assessed, givenUp(t.pair, t.step))
 	default:

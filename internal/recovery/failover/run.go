@@ -88,9 +88,9 @@ type task struct {
 	unrecorded    bool // promoted by force, by a release that does not record it
 	degraded      bool // by a change of its setting
 	lost          *admin.Loss
-	assessed      *admin.Loss  // what the plan expects a resync to give up
-	better        api.PeerCopy // that a forced promotion passes over
-	// askedPeers is set if better rests on the answers of all peers.
+	assessed      *admin.Loss       // what the plan expects a resync to give up
+	others        admin.OtherCopies // that a forced promotion passes over
+	// askedPeers is set if others.Better rests on the answers of all peers.
 	askedPeers bool
 	tight      bool                // the plan has found that its old and its new copy do not fit side by side
 	expected   []api.ClientSummary // the gateways that used it at the other site

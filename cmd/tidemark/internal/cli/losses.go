@@ -47,8 +47,8 @@ func promotionLoss(ctx context.Context, in invocation, d api.Directory) (string,
 	}
 	primary, err := in.answeringPrimary(ctx, d, status, false)
 	if primary == "" {
-		if better, _ := in.site.BetterCopy(ctx, d); better.IsPassive() { // err says if the peers cannot be asked
-			return admin.MoreAtText(better.Site), nil
+		if others, _ := in.site.AskPeers(ctx, d); others.Better.IsPassive() { // err says if the peers cannot be asked
+			return admin.MoreAtText(others.Better.Site), nil
 		}
 		return "", err
 	}
