@@ -9,7 +9,8 @@
 //   - One goroutine runs at a time, until it blocks. So the simulator's own state needs no locks.
 //   - The seed makes every random choice: of the scheduler, of select, of maps, and of math/rand and crypto/rand.
 //
-// The program runs in Linux namespaces of its own, without a network. Each disk is a tmpfs there.
+// The program runs in Linux namespaces of its own, without a network. Each disk is a tmpfs there. The kernel
+// sees each system call first, and so knows what a power cut may take from a [Disk].
 package kernel
 
 import (
@@ -40,12 +41,20 @@ func Isolate(cmd *exec.Cmd) {
 	}
 }
 
+// Kernel knows the disks and the open files of all hosts.
+type Kernel struct {
+	disks map[uint64]*Disk // by device
+	files map[int]*openFile
+	// inside is set while the kernel makes system calls of its own. It must not block meanwhile.
+	inside bool
+}
+
 // Run calls main in simulated time, and ends the program with its result. It returns only if it cannot begin.
-func Run(seed uint64, main func() (exitCode int)) error {
+func Run(seed uint64, main func(*Kernel) (exitCode int)) error {
 	if os.Getpid() != 1 {
 		return fmt.Errorf("%s has no namespaces of its own: start it with `go run ./e2e/sim`", os.Args[0])
 	}
-	if _, err := NewDisk(Root); err != nil {
+	if err := mount(Root, 0, diskBytes); err != nil {
 		return err
 	}
 	if err := os.Chdir(Root); err != nil {
@@ -58,9 +67,11 @@ func Run(seed uint64, main func() (exitCode int)) error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	runtime.MemProfileRate = 0
 	runtime.GC()
-	return simulate(seed, descriptors{}.afterSyscall, func() {
+	k := &Kernel{disks: map[uint64]*Disk{}, files: map[int]*openFile{}}
+	return simulate(seed, k.intercept, func() {
 		go collectGarbage()
-		os.Exit(main())
+		go k.writeBack()
+		os.Exit(main(k))
 	})
 }
 

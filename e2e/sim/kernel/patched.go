@@ -9,12 +9,15 @@ import (
 	"syscall"
 )
 
-type scheduled = runtime.SimProcess
+type (
+	scheduled = runtime.SimProcess
+	call      = syscall.SimCall
+)
 
 func current() *scheduled { return runtime.SimCurrent() }
 
-func simulate(seed uint64, afterSyscall func(trap, argument, result uintptr), main func()) error {
-	syscall.SimAfter = afterSyscall
+func simulate(seed uint64, intercept func(call) (uintptr, syscall.Errno), main func()) error {
+	syscall.SimSyscall = intercept
 	net.SimDial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		return Current().sockets.Dial(ctx, network, address)
 	}

@@ -2,20 +2,23 @@ package kernel
 
 import (
 	"context"
-	"math/rand/v2"
 	"net"
 	"syscall"
 	"time"
 )
-
-// syncDelayMax bounds how long a sync takes. Without a delay, no fault could fall between a write and its sync.
-const syncDelayMax = time.Millisecond
 
 // Clock is a host's wall clock, as its distance from the bubble's.
 type Clock int64
 
 // Move steps the clock.
 func (c *Clock) Move(by time.Duration) { *c += Clock(by) }
+
+// Machine is what the processes of one host share, besides its disk and address.
+type Machine struct {
+	Clock Clock
+	// Private has the absolute paths at which each host has a file or a folder of its own, and where that really is.
+	Private map[string]string
+}
 
 // Sockets is a process's access to the network.
 type Sockets interface {
@@ -28,14 +31,15 @@ type Sockets interface {
 // Process is a goroutine with all that it starts and opens.
 type Process struct {
 	scheduled scheduled
+	machine   *Machine
 	sockets   Sockets
 	files     map[int]bool // the open descriptors
 }
 
 // NewProcess returns a process without goroutines.
-func NewProcess(clock *Clock, sockets Sockets) *Process {
-	p := &Process{sockets: sockets, files: map[int]bool{}}
-	p.scheduled.Owner, p.scheduled.Clock = p, (*int64)(clock)
+func NewProcess(machine *Machine, sockets Sockets) *Process {
+	p := &Process{machine: machine, sockets: sockets, files: map[int]bool{}}
+	p.scheduled.Owner, p.scheduled.Clock = p, (*int64)(&machine.Clock)
 	return p
 }
 
@@ -71,22 +75,3 @@ func (p *Process) Kill() {
 
 // OpenFiles counts the files that the process has open.
 func (p *Process) OpenFiles() int { return len(p.files) }
-
-// descriptors has the process of each open file.
-type descriptors map[int]*Process
-
-func (d descriptors) afterSyscall(trap, argument, result uintptr) {
-	switch trap {
-	case syscall.SYS_OPENAT:
-		if p := Current(); p != nil {
-			d[int(result)], p.files[int(result)] = p, true
-		}
-	case syscall.SYS_CLOSE:
-		if p := d[int(argument)]; p != nil {
-			delete(p.files, int(argument))
-			delete(d, int(argument))
-		}
-	case syscall.SYS_FSYNC, syscall.SYS_FDATASYNC:
-		time.Sleep(rand.N(syncDelayMax))
-	}
-}

@@ -31,7 +31,7 @@ type conn struct {
 
 	inbox          []segment
 	inboxBytes     int
-	closed         bool
+	closed, broken bool
 	reader, writer waiter
 }
 
@@ -72,21 +72,36 @@ func (c *conn) usable(w *waiter) error {
 	switch {
 	case c.closed:
 		return net.ErrClosed
+	case c.broken:
+		return syscall.ECONNRESET
 	case !w.deadline.IsZero() && time.Until(w.deadline) <= 0:
 		return os.ErrDeadlineExceeded
 	}
 	return nil
 }
 
+// cut reports whether bytes are held back.
+func (c *conn) cut() bool {
+	off := c.owner.network.off
+	return c.link.Cut || c.owner.host != c.peer.owner.host && (off[c.owner.host] || off[c.peer.owner.host])
+}
+
+// reset makes all calls fail, and drops what has not been read.
+func (c *conn) reset() {
+	c.broken, c.inbox = true, nil
+	c.reader.wake()
+	c.writer.wake()
+}
+
 func (c *conn) arrived() bool {
-	return len(c.inbox) > 0 && !c.link.Cut && time.Until(c.inbox[0].arrives) <= 0
+	return len(c.inbox) > 0 && !c.cut() && time.Until(c.inbox[0].arrives) <= 0
 }
 
 func (c *conn) Read(p []byte) (n int, err error) {
 	c.owner.network.mu.Lock()
 	defer c.owner.network.mu.Unlock()
 	for c.usable(&c.reader) == nil && !c.arrived() {
-		if len(c.inbox) > 0 && !c.link.Cut {
+		if len(c.inbox) > 0 && !c.cut() {
 			c.reader.await(c.inbox[0].arrives)
 		} else {
 			c.reader.await(time.Time{})
@@ -118,7 +133,7 @@ func (c *conn) Write(p []byte) (int, error) {
 		switch err := c.usable(&c.writer); {
 		case err != nil:
 			return 0, opError("write", c.peer.address, err)
-		case c.peer.closed && c.peer.inboxBytes > 0 && !c.link.Cut: // the first write to a closed end succeeds
+		case c.peer.closed && c.peer.inboxBytes > 0 && !c.cut(): // the first write to a closed end succeeds
 			return 0, opError("write", c.peer.address, syscall.EPIPE)
 		case len(p) == 0:
 			return 0, nil

@@ -1,7 +1,8 @@
 // Package network connects simulated hosts in memory. Each host has an address, a loopback and unix sockets.
 //
 // A connection behaves like one of TCP: it keeps the order of bytes, and blocks a writer whose reader lags. A cut link
-// holds bytes back until it is restored. Unlike TCP, a connection never times out by itself.
+// holds bytes back until it is restored, and so does a host without power. Unlike TCP, a connection never times out by
+// itself.
 package network
 
 import (
@@ -42,6 +43,7 @@ type Network struct {
 	links     map[[2]netip.Addr]*Link
 	listeners []*listener
 	conns     []*conn
+	off       map[netip.Addr]bool // the hosts without power
 	ports     int
 	traffic   map[[2]netip.Addr]uint64 // by sender and receiver
 }
@@ -57,6 +59,47 @@ func (n *Network) SetLink(a, b netip.Addr, to Link) {
 		c.reader.wake()
 		c.writer.wake()
 	}
+}
+
+// PowerOff makes a host silent. Other hosts do not learn that its connections have ended.
+func (n *Network) PowerOff(host netip.Addr) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.off == nil {
+		n.off = map[netip.Addr]bool{}
+	}
+	n.off[host] = true
+}
+
+// PowerOn undoes [Network.PowerOff], if that was called. The host then resets its connections from before.
+func (n *Network) PowerOn(host netip.Addr) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.off[host] {
+		return
+	}
+	delete(n.off, host)
+	for _, c := range n.conns {
+		if c.peer.owner.host == host && c.owner.host != host {
+			c.reset()
+		}
+	}
+}
+
+// Reset breaks the connections between two hosts, as a firewall does that has forgotten them.
+func (n *Network) Reset(a, b netip.Addr) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, c := range n.conns {
+		if c.link == n.link(a, b) && a != b {
+			c.reset()
+		}
+	}
+}
+
+// silent reports whether no packet passes between two hosts.
+func (n *Network) silent(a, b netip.Addr) bool {
+	return a != b && (n.link(a, b).Cut || n.off[a] || n.off[b])
 }
 
 // Traffic counts the bytes that hosts have sent to other hosts.
@@ -166,9 +209,9 @@ func (s *Sockets) Dial(ctx context.Context, network, address string) (net.Conn, 
 	}
 	for range connectRetries {
 		s.network.mu.Lock()
-		link := *s.network.link(s.host, host)
+		link, silent := *s.network.link(s.host, host), s.network.silent(s.host, host)
 		s.network.mu.Unlock()
-		if !link.Cut && wait.Sleep(ctx, 2*link.delay()) {
+		if !silent && wait.Sleep(ctx, 2*link.delay()) {
 			if c, err := s.connect(host, to); c != nil || err != nil {
 				return c, err
 			}
@@ -180,11 +223,14 @@ func (s *Sockets) Dial(ctx context.Context, network, address string) (net.Conn, 
 	return nil, opError("dial", to, syscall.ETIMEDOUT)
 }
 
-// connect returns neither a connection nor an error if the listener's queue is full.
+// connect returns neither a connection nor an error if the listener's queue is full, or its host has just lost power.
 func (s *Sockets) connect(host netip.Addr, to net.Addr) (net.Conn, error) {
 	n := s.network
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if n.off[host] && host != s.host {
+		return nil, nil
+	}
 	l := n.listenerAt(host, to)
 	if l == nil || s.closed {
 		return nil, opError("dial", to, os.NewSyscallError("connect", syscall.ECONNREFUSED))

@@ -79,3 +79,30 @@ func TestEachHostHasItsLoopback(t *testing.T) {
 		wantError(t, err, nil)
 	})
 }
+
+func TestHostWithoutPowerIsSilentUntilItResetsItsConnections(t *testing.T) {
+	connected(t, func(t *testing.T, n *Network, process *Sockets, client, _ net.Conn) {
+		n.PowerOff(west)
+		process.Close()
+		client.SetReadDeadline(time.Now().Add(time.Hour))
+		_, err := client.Read(make([]byte, 1))
+		wantError(t, err, os.ErrDeadlineExceeded)
+		_, err = n.SocketsAt(east).Dial(t.Context(), "tcp", west.String()+":80")
+		wantError(t, err, syscall.ETIMEDOUT)
+
+		n.PowerOn(west)
+		_, err = client.Read(make([]byte, 1))
+		wantError(t, err, syscall.ECONNRESET)
+	})
+}
+
+func TestResetBreaksBothEnds(t *testing.T) {
+	connected(t, func(t *testing.T, n *Network, _ *Sockets, client, server net.Conn) {
+		io.WriteString(client, "lost")
+		n.Reset(east, west)
+		_, err := server.Read(make([]byte, 1))
+		wantError(t, err, syscall.ECONNRESET)
+		_, err = io.WriteString(client, "more")
+		wantError(t, err, syscall.ECONNRESET)
+	})
+}

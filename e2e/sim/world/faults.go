@@ -15,6 +15,7 @@ type faults struct {
 	active      map[string]func() error // what ends each
 	changed     time.Time
 	clocksMoved bool
+	wrongClocks []*WrongClock
 	disksFilled bool
 	objectsLost bool
 }
@@ -52,6 +53,27 @@ func (w *World) HealthySince(t time.Time) bool {
 // ClocksMoved reports whether any clock has ever been wrong.
 func (w *World) ClocksMoved() bool { return w.faults.clocksMoved }
 
+// WrongClock is a period, in true time, in which the clock of a node was wrong. To is zero while it still is.
+type WrongClock struct {
+	From, To time.Time
+	Offset   time.Duration
+}
+
+// WrongClocks returns all such periods.
+func (w *World) WrongClocks() []*WrongClock { return w.faults.wrongClocks }
+
+// Slowed reports whether a host is frozen, or its syncs or one of its links take long.
+func (w *World) Slowed(h *Host) bool {
+	return h.frozen || len(h.badLinks) > 0 || h.Disk.Syncs.Delay > 0
+}
+
+// Hindered reports whether a host is slowed, or cannot write to its disk.
+func (w *World) Hindered(h *Host) bool { return w.Slowed(h) || w.cannotWrite(h) }
+
+func (w *World) cannotWrite(h *Host) bool {
+	return h.Disk.Syncs.Fail || w.faults.active["full "+h.Name] != nil
+}
+
 // DisksFilled reports whether any disk has ever been filled.
 func (w *World) DisksFilled() bool { return w.faults.disksFilled }
 
@@ -85,7 +107,7 @@ func (w *World) Freeze(h *Host) error {
 		h.frozen = true
 		p.kernel.Freeze()
 		w.begin("frozen "+h.Name, func() error {
-			h.frozen = false
+			h.frozen, h.steadySince = false, w.Now()
 			p.kernel.Thaw()
 			return nil
 		})
@@ -102,7 +124,10 @@ func (w *World) Fill(h *Host, free uint64) error {
 		return err
 	}
 	w.faults.disksFilled = true
-	w.begin("full "+h.Name, h.Disk.Free)
+	w.begin("full "+h.Name, func() error {
+		h.steadySince = w.Now()
+		return h.Disk.Free()
+	})
 	return h.Disk.Fill(free)
 }
 
@@ -138,6 +163,13 @@ func (w *World) SetLink(a, b *Host, to network.Link) error {
 	return nil
 }
 
+// ResetLink breaks the connections between two hosts. New ones work.
+func (w *World) ResetLink(a, b *Host) error {
+	w.network.Reset(a.address, b.address)
+	w.faults.changed = w.Now()
+	return nil
+}
+
 // RunningNodes returns the nodes that run, the best connected first. One that is cut off answers with its last state.
 func (s *Site) RunningNodes() []*Host {
 	nodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(h *Host) bool { return !h.Up() })
@@ -155,9 +187,17 @@ func (w *World) SetClock(h *Host, offset time.Duration) error {
 	if err := w.end("clock " + h.Name); err != nil || offset == 0 {
 		return err
 	}
-	h.clock.Move(offset)
+	h.machine.Clock.Move(offset)
 	w.faults.clocksMoved = true
-	w.begin("clock "+h.Name, func() error { h.clock.Move(-offset); return nil })
+	wrong := &WrongClock{From: w.Now(), Offset: offset}
+	if h.serviceArgs != nil && !h.IsGateway() {
+		w.faults.wrongClocks = append(w.faults.wrongClocks, wrong)
+	}
+	w.begin("clock "+h.Name, func() error {
+		h.machine.Clock.Move(-offset)
+		wrong.To = w.Now()
+		return nil
+	})
 	return nil
 }
 
@@ -168,9 +208,9 @@ func (w *World) Skip(d time.Duration) (err error) {
 		err = errors.Join(err, w.Stop(h))
 	}
 	w.skipped += d
-	w.clock.Move(d)
+	w.outside.Clock.Move(d)
 	for _, h := range w.Hosts {
-		h.clock.Move(d)
+		h.machine.Clock.Move(d)
 	}
 	for _, h := range running {
 		err = errors.Join(err, w.Start(h))

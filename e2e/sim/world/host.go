@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,23 +31,35 @@ const (
 // Host is a machine with an address, a clock, a disk, and at most one service: a node or a gateway.
 type Host struct {
 	Name string
-	Disk kernel.Disk
+	Disk *kernel.Disk
 
-	address   netip.Addr
-	clock     kernel.Clock
-	trueClock *kernel.Clock
-	network   *network.Network
+	address netip.Addr
+	machine kernel.Machine
+	outside *kernel.Machine
+	network *network.Network
 
 	serviceArgs []string
 	service     *Process // nil while it is meant to be down
 	frozen      bool
+	steadySince time.Time      // the service has run since then, and its disk has not changed
 	badLinks    map[*Host]bool // cut or slow
 }
 
-func (h *Host) data() string { return filepath.Join(string(h.Disk), "data") }
+func (h *Host) data() string { return filepath.Join(h.Disk.Folder, "data") }
 
 // Up reports whether the host's service runs, and is not frozen.
 func (h *Host) Up() bool { return h.service != nil && !h.service.Ended() && !h.frozen }
+
+// Flag returns the value of a flag of the host's service, or "".
+func (h *Host) Flag(name string) string {
+	if i := slices.Index(h.serviceArgs, name); i >= 0 && i+1 < len(h.serviceArgs) {
+		return h.serviceArgs[i+1]
+	}
+	return ""
+}
+
+// IsGateway reports whether the host's service is a gateway.
+func (h *Host) IsGateway() bool { return len(h.serviceArgs) > 0 && h.serviceArgs[0] == "gateway" }
 
 // OpenFiles counts the files that the host's service has open.
 func (h *Host) OpenFiles() int {
@@ -58,8 +71,9 @@ func (h *Host) OpenFiles() int {
 
 // start starts a host's service, and starts it again whenever it ends by itself.
 func (w *World) start(h *Host) {
+	w.network.PowerOn(h.address)
 	p := h.spawn(h.serviceArgs, serviceLog{w.Timeline, h.Name})
-	h.service, h.frozen = p, false
+	h.service, h.frozen, h.steadySince = p, false, w.Now()
 	go func() {
 		<-p.ended
 		w.Logf(h.Name, "exit code %d", p.Code)
@@ -76,7 +90,7 @@ func (w *World) start(h *Host) {
 // Dial opens an NBD export as a program on this host does.
 func (h *Host) Dial(ctx context.Context, address, export string) (*nbdclient.Conn, error) {
 	defer kernel.Current().Enter()
-	kernel.NewProcess(h.trueClock, h.network.SocketsAt(h.address)).Enter()
+	kernel.NewProcess(h.outside, h.network.SocketsAt(h.address)).Enter()
 	return nbdclient.Dial(ctx, "tcp", address, export)
 }
 
@@ -102,7 +116,7 @@ func (h *Host) spawn(args []string, stderr io.Writer) *Process {
 	sockets := h.network.SocketsAt(h.address)
 	p := &Process{
 		Args: args, terminate: cancel, ended: make(chan struct{}),
-		kernel: kernel.NewProcess(&h.clock, sockets),
+		kernel: kernel.NewProcess(&h.machine, sockets),
 	}
 	isCommand := stderr == nil
 	if isCommand {

@@ -45,8 +45,9 @@ type World struct {
 	// OnExit is called when a service ends by itself.
 	OnExit func(h *Host, code int)
 
+	kernel  *kernel.Kernel
 	network network.Network
-	clock   kernel.Clock // the true time
+	outside kernel.Machine // of the checker, with the true time
 	faults  faults
 }
 
@@ -57,10 +58,10 @@ type Site struct {
 }
 
 // New returns a world without sites. It makes the calling goroutine a process that has the true time.
-func New(timeline io.Writer) (w *World, err error) {
-	w = &World{faults: faults{active: map[string]func() error{}}}
-	w.clock.Move(time.Until(time.Date(2027, time.January, 4, 0, 0, 0, 0, time.UTC)))
-	kernel.NewProcess(&w.clock, nil).Enter()
+func New(k *kernel.Kernel, timeline io.Writer) (w *World, err error) {
+	w = &World{kernel: k, faults: faults{active: map[string]func() error{}}}
+	w.outside.Clock.Move(time.Until(time.Date(2027, time.January, 4, 0, 0, 0, 0, time.UTC)))
+	kernel.NewProcess(&w.outside, nil).Enter()
 	w.Timeline = &Timeline{out: timeline, began: time.Now()}
 	// All NATS servers of a program share one ticker, which must not die with the first of them.
 	ats.Register()
@@ -77,7 +78,7 @@ func (w *World) addRepository() error {
 	if err != nil {
 		return err
 	}
-	url := "file://" + string(h.Disk)
+	url := "file://" + h.Disk.Folder
 	folder, err := bucket.Open(bucket.Config{URL: url})
 	if err != nil {
 		return err
@@ -92,14 +93,17 @@ func (w *World) addHost(name string) (*Host, error) {
 	if _, err := w.Find(name); err == nil {
 		return nil, fmt.Errorf("there already is a host or a site %q", name)
 	}
-	disk, err := kernel.NewDisk(filepath.Join(kernel.Root, name))
+	disk, err := w.kernel.NewDisk(filepath.Join(kernel.Root, name))
+	if err != nil {
+		return nil, err
+	}
 	h := &Host{
 		badLinks: map[*Host]bool{},
 		Name:     name, Disk: disk, address: netip.AddrFrom4([4]byte{192, 0, 2, byte(len(w.Hosts) + 1)}),
-		clock: w.clock, trueClock: &w.clock, network: &w.network,
+		machine: kernel.Machine{Clock: w.outside.Clock, Private: map[string]string{}}, outside: &w.outside, network: &w.network,
 	}
 	w.Hosts = append(w.Hosts, h)
-	return h, err
+	return h, h.newBootID()
 }
 
 // AddSite starts a site whose nodes are NAME1, NAME2 and so on, with further flags for `serve`.
