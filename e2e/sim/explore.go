@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	faultStep   = regexp.MustCompile(`(?m)^(kill|stop|freeze|cut|slow|fill|unmount|interrupt|clock \S+ [+-])`)
+	faultStep   = regexp.MustCompile(`(?m)^(kill|powercut|stop|freeze|cut|slow|reset|syncs \S+ [^w]|fill|unmount|interrupt|clock \S+ [+-])`)
 	commandStep = regexp.MustCompile(`(?m)^try `)
 )
 

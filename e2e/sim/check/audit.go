@@ -22,6 +22,8 @@ const (
 	tolerance = 2 * time.Second
 	// silenceTolerance is how long a site may take to notice that another is silent.
 	silenceTolerance = 8 * time.Second
+	// takeOverTolerance is for how long a former owner of a replica may serve old data once it reaches the others again.
+	takeOverTolerance = 5 * time.Second
 	// backupsPerAudit bounds the backups of a list that one audit reads, the newest first.
 	backupsPerAudit = 24
 	backupNBD       = "127.0.0.1:10810"
@@ -40,6 +42,10 @@ func (c *Checker) Audit() {
 		}
 		for _, row := range st.Directories {
 			c.auditExpiry(st, row)
+			c.auditTrim(s, row)
+			if len(st.Causes) == 0 {
+				c.auditSchedules(st, row)
+			}
 			for _, im := range c.imagesIn(row.Directory) {
 				if len(st.Causes) == 0 && row.Transition == "" { // which status notes as not protected
 					c.auditReplicaAge(st, row, im)
@@ -74,6 +80,9 @@ func (c *Checker) auditCopies(s *world.Site, im *image) {
 		if content, err := read(node, world.NBD, im.name); err == nil {
 			served = true
 			c.demandKnown(im, content, "the copy at "+node.Name)
+			if other, err := readPartner(im, node, world.NBD, ""); err == nil && !im.directory.contested {
+				c.demandNotOlder(im.partner, other, im, content, "the copy at "+node.Name)
+			}
 		}
 	}
 	if !served {
@@ -87,7 +96,11 @@ func (c *Checker) auditCopies(s *world.Site, im *image) {
 			if im.origin != nil && im.origin.Had(content, model.Span{}) {
 				of = im.origin
 			}
-			c.demandMoment(of, content, c.spanOf(of, snapshot.Snapshot), wrongMoment, snapshot.Name+" at "+s.Name)
+			c.demandMoment(of, content, c.momentOf(of, snapshot.Snapshot), wrongMoment, snapshot.Name+" at "+s.Name)
+			c.demandMoment(of, content, c.around(snapshot.Created.Time()), wrongMoment, "by its listed time, "+snapshot.Name+" at "+s.Name)
+			if snapshot.Group && of == im {
+				c.demandOneMoment(im, content, s.RunningNodes(), world.NBD, "@"+snapshot.Snapshot)
+			}
 		}
 	}
 }
@@ -113,8 +126,9 @@ func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image) {
 		// While there is a fault, a site may have no way to learn of another primary.
 		mayNotKnow := im.directory.contested && !c.calmSince(st.asked)
 		age := st.ageOf(im, content)
-		for _, node := range at.RunningNodes() { // during a fault, the first node may not know yet that another has taken over
-			if age > seconds(lag)+silenceTolerance && len(at.Nodes) > 1 && !c.calmSince(st.asked) {
+		nodes := at.RunningNodes()
+		for _, node := range nodes {
+			if age > seconds(lag)+silenceTolerance && len(nodes) > 1 && c.mayServeOldData(nodes[0], st.asked) {
 				if other, err := read(node, world.NBD, im.name); err == nil {
 					age = min(age, st.ageOf(im, other))
 				}
@@ -136,10 +150,15 @@ func (c *Checker) auditReplicaAge(st status, row overview.Row, im *image) {
 	}
 }
 
+// mayServeOldData reports whether a node of a cluster cannot keep its copy current, or may not have learned of a take-over.
+func (c *Checker) mayServeOldData(node *world.Host, since time.Time) bool {
+	return c.world.Hindered(node) || !c.world.UnchangedSince(since.Add(-takeOverTolerance))
+}
+
 func (c *Checker) auditBackupAge(st status, row overview.Row, im *image) {
 	demand := func(id string, stated float64) {
 		content, err := c.readBackup(im, id)
-		mayBeOfAnotherHistory := im.directory.widened(model.Span{From: st.asked.Add(-seconds(stated))}) == model.Span{}
+		mayBeOfAnotherHistory := im.directory.contestedSince(st.asked.Add(-seconds(stated)))
 		if err != nil || mayBeOfAnotherHistory { // auditBackups reports one that cannot be read
 			return
 		}
@@ -199,8 +218,9 @@ func (c *Checker) auditBackups(s *world.Site, args ...string) {
 	for _, b := range backups[max(0, len(backups)-backupsPerAudit):] {
 		for _, im := range c.imagesIn(b.Directory) {
 			content, err := c.readBackup(im, b.ID)
-			if err == nil && c.afterGap(b) {
-				c.demandMoment(im, content, c.around(b.Time.Time()), wrongMoment, "moment "+b.ID+", after a gap,")
+			if err == nil {
+				c.demandMoment(im, content, c.around(b.Time.Time()), wrongMoment, "by its listed time, "+im.name+" in backup "+b.ID)
+				c.demandOneMoment(im, content, []*world.Host{c.world.Operator}, backupNBD, "@"+b.ID)
 			}
 			listed := slices.ContainsFunc(b.Images, func(i api.BackupImage) bool { return slices.Contains(i.Names, path.Base(im.name)) })
 			// A list has no images for a moment, so only the error tells whether it should have this one.
@@ -247,7 +267,8 @@ func (c *Checker) follows(b, old api.Backup) bool {
 	if b.Base == "" || b.State != "complete" || b.Directory != old.Directory || b.Position.Tag() != old.Position.Tag() || b.Position <= old.Position {
 		return false
 	}
-	return b.Base == old.Base || b.Time > old.Time && c.directory(b.Directory).widened(c.around(old.Time.Time())) != model.Span{}
+	ordered := !c.world.ClocksMoved() && !c.directory(b.Directory).contestedSince(old.Time.Time().Add(-tolerance))
+	return b.Base == old.Base || (b.Time > old.Time && ordered)
 }
 
 // AwaitCopy waits until a site serves an image with every write that is acknowledged now.

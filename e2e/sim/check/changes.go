@@ -35,7 +35,7 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 	case cmd.is("image resize") && cmd.has("--allow-shrink"):
 		size, _ := quantity.ParseSize(cmd.flag("--size")) // the command fails too
 		im := c.image(second)
-		before := im.During(im.directory.widened(model.Span{From: cmd.began}))
+		before := im.during(moment{{From: cmd.began}})
 		add(second, lists.Map(before, func(old model.Content) model.Content { return old.Resized(size) })...)
 	case cmd.is("snap rollback"):
 		name, snapshot, _ := strings.Cut(second, "@")
@@ -52,7 +52,7 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 			if clone != im {
 				clone.origin = im
 			}
-			add(clone.name, c.contentsAt(im, cmd.flag("--at"))...)
+			add(clone.name, im.during(c.momentOfClone(cmd, im))...)
 		}
 	case cmd.is("restore"):
 		for _, im := range c.imagesIn(first) {
@@ -65,34 +65,18 @@ func (c *Checker) changesOf(cmd *command) (changes []change) {
 	case cmd.is("backup restore") && cmd.has("--at"):
 		for _, im := range c.imagesIn(second) {
 			pool, rest, _ := strings.Cut(im.name, "/")
-			span := model.Span{To: c.spanOf(im, cmd.flag("--at")).To}
+			at := c.momentOf(im, cmd.flag("--at")).upTo()
 			if cmd.flag("--at") == "latest" {
-				span.From = im.directory.backedUp
+				at = moment{{From: im.directory.backedUp}}
 			}
-			add(path.Join(cmp.Or(cmd.word(3), pool), rest), im.During(im.directory.widened(span))...)
+			add(path.Join(cmp.Or(cmd.word(3), pool), rest), im.during(at)...)
 		}
 	}
 	return changes
 }
 
-func (c *Checker) contentsAt(im *image, moment string) []model.Content {
-	return im.During(im.directory.widened(c.spanOf(im, moment)))
-}
-
-// spanOf returns when a snapshot or a mark was made, or the period around a time. It returns all times for other moments.
-func (c *Checker) spanOf(im *image, moment string) model.Span {
-	if at, err := time.Parse(time.RFC3339, moment); err == nil {
-		return c.around(at)
-	}
-	return cmp.Or(c.moments[im.name+"@"+moment], c.moments[im.directory.name+"@"+moment])
-}
-
-// around returns the period that a time by a node's clock stands for.
-func (c *Checker) around(at time.Time) model.Span {
-	if c.world.ClocksMoved() {
-		return model.Span{}
-	}
-	return model.Span{From: at.Add(-tolerance), To: at.Add(tolerance), OnlyFlushed: true}
+func (c *Checker) contentsAt(im *image, name string) []model.Content {
+	return im.during(c.momentOf(im, name))
 }
 
 // expectChanges updates the model. A command that fails may still have had its effect.
@@ -105,7 +89,7 @@ func (c *Checker) expectChanges(cmd *command) func() {
 	for _, ch := range changes {
 		c.noteSite(cmd, ch.directory)
 		ch.directory.changes++
-		ch.guest.shrinking = ch.guest.shrinking || cmd.is("image resize")
+		ch.guest.rebooting = ch.guest.rebooting || cmd.is("image resize")
 		offered[ch.image] = ch.Offer(c.world.Now(), ch.contents...)
 	}
 	return func() {
@@ -118,7 +102,7 @@ func (c *Checker) expectChanges(cmd *command) func() {
 			ch.Offer(c.world.Now(), ch.contents...)
 			switch {
 			case ch.directory.contested:
-				ch.excused = c.stamp
+				ch.excuses = append(ch.excuses, excuse{upTo: c.stamp})
 			case cmd.Code == 0 && len(c.running) == 1 && !cmd.mayOnlyStartAJob():
 				c.demandChanged(cmd, ch)
 			}
@@ -143,10 +127,10 @@ func (cmd *command) mayOnlyStartAJob() bool {
 func (c *Checker) noteSite(cmd *command, d *directory) {
 	if d.home != nil && d.home != cmd.site && cmd.is("image create", "clone", "backup restore") {
 		if is, _ := isPrimary(cmd.site, d.name); !is {
-			d.contested = true
+			d.contest(time.Time{})
 		}
 	}
-	d.home = cmp.Or(d.home, cmd.site)
+	d.home, d.owners[cmd.site] = cmp.Or(d.home, cmd.site), true
 }
 
 // demandChanged checks the result of a command that has exited with 0.
@@ -159,10 +143,10 @@ func (c *Checker) demandChanged(cmd *command, ch change) {
 	}
 	now := c.world.Now()
 	ch.Confirm(now, ch.contents...)
-	ch.Flush(now)
+	ch.Flush(now, now)
 	content, err := readAt(cmd.site, ch.name)
 	if err == nil {
-		c.demandMoment(ch.image, content, model.Span{From: now.Add(1)}, notDone, "after "+cmd.String()+", "+ch.name)
+		c.demandMoment(ch.image, content, moment{{From: now.Add(1)}}, notDone, "after "+cmd.String()+", "+ch.name)
 	} else if c.undisturbed(cmd) && !slices.Contains(ch.contents, model.Absent()) {
 		c.fail(notDone, "after %s, %s cannot be read: %v", cmd, ch.name, err)
 	}
@@ -212,7 +196,7 @@ func (c *Checker) expectMoment(cmd *command) func() {
 		for _, im := range c.imagesIn(scope) {
 			export := im.name + "@" + snapshot
 			if content, err := readAt(cmd.site, export); err == nil {
-				c.demandMoment(im, content, c.moments[name], wrongMoment, export)
+				c.demandMoment(im, content, moment{c.moments[name]}, wrongMoment, export)
 			} else if scope == im.name && c.undisturbed(cmd) {
 				c.fail(notDone, "after %s, the snapshot cannot be read: %v", cmd, err)
 			}

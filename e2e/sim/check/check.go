@@ -2,7 +2,7 @@
 //
 //   - Safe: every copy, snapshot and backup is a state that the image has had. No acknowledged write is gone, unless a
 //     forced promotion has stated its loss or a conflict image has it.
-//   - Honest: what status says of replicas and backups is true, and so are stated losses, dry runs and exit code 0.
+//   - Honest: what status says of replicas, schedules and backups is true, and so are stated losses, dry runs and exit code 0.
 //   - Live: when the faults end, the advice of status leads every site to OK, with all replicas and schedules at work.
 //   - Flat: a site that does the same work for hours does not grow.
 //
@@ -13,7 +13,7 @@
 //
 // After a forced promotion, or when a name is used at a second site, a directory can have two histories. It is then
 // contested until [Checker.Recover] has seen all sites agree. Meanwhile a guest that opens an image may find any state
-// that the image has had, and the checker notes which writes it must find in a conflict image.
+// since that of the promoted copy, and the checker notes which writes it must find in a conflict image.
 package check
 
 import (
@@ -33,10 +33,13 @@ import (
 // shortened.
 const (
 	unknownState  = "safe/state"
+	wrongOrder    = "safe/order"
+	earlyTrim     = "safe/trim"
 	lostWrite     = "safe/loss"
 	wrongMoment   = "safe/moment"
 	staleReplica  = "honest/replica"
 	staleBackup   = "honest/backup"
+	staleSchedule = "honest/schedule"
 	understated   = "honest/loss"
 	wrongDryRun   = "honest/dry-run"
 	notDone       = "honest/exit"
@@ -72,25 +75,34 @@ type image struct {
 	*model.History
 	name      string
 	directory *directory
-	guest     guest
+	guest     *guest
+	// partner is the other disk of its guest, if it has had one. The two have one order of writes.
+	partner *image
+	flushes int // how often a guest has flushed a write
+	// cachedBy has the gateways whose cache may hold its writes.
+	cachedBy map[*world.Host]bool
 	// origin is set in a cloned directory, which has the earlier snapshots of that image.
 	origin *image
 	// missing are acknowledged writes that a guest has not found again.
 	missing []model.Stamp
-	// excused is the newest write that may be lost.
-	excused model.Stamp
+	excuses []excuse
 }
 
 type directory struct {
 	name string
 	// home is the site at which it was last created or promoted.
-	home      *world.Site
+	home *world.Site
+	// owners are the sites at which it may be primary.
+	owners    map[*world.Site]bool
 	contested bool
+	// contests are the periods whose changes one of its histories may lack. The last is open while it is contested.
+	contests   []model.Span
+	retainedAt map[*world.Site]bool
 	// forced is when the last forced promotion ended, and agreed when the last contest did.
 	forced, agreed time.Time
 	forcedBy       *world.Site
-	// reconfigured is when its mirroring was last set.
-	reconfigured time.Time
+	// reconfigured is when its mirroring was last set, and moved when its role last was.
+	reconfigured, moved time.Time
 	// backedUp is when the operator began its last successful backup.
 	backedUp time.Time
 	// changes counts the running commands that change its images.
@@ -116,14 +128,14 @@ func (c *Checker) fail(rule, format string, args ...any) {
 }
 
 func (c *Checker) directory(name string) *directory {
-	c.directories[name] = cmp.Or(c.directories[name], &directory{name: name})
+	c.directories[name] = cmp.Or(c.directories[name], &directory{name: name, owners: map[*world.Site]bool{}, retainedAt: map[*world.Site]bool{}})
 	return c.directories[name]
 }
 
 func (c *Checker) image(name string) *image {
 	im, found := lists.Find(c.images, func(im *image) bool { return im.name == name })
 	if !found {
-		im = &image{History: model.NewHistory(), name: name, directory: c.directory(path.Dir(name))}
+		im = &image{History: model.NewHistory(), name: name, directory: c.directory(path.Dir(name)), guest: new(guest), cachedBy: map[*world.Host]bool{}}
 		c.images = append(c.images, im)
 	}
 	return im
@@ -149,22 +161,6 @@ func (c *Checker) demandKnown(im *image, content model.Content, what string) {
 	}
 }
 
-// demandMoment checks that a copy is a state that the image had in a period.
-func (c *Checker) demandMoment(im *image, content model.Content, span model.Span, rule, what string) {
-	c.demandKnown(im, content, what)
-	if span = im.directory.widened(span); !im.Had(content, span) {
-		c.fail(rule, "%s has %s, but must have %s", what, content, describe(im.During(span)))
-	}
-}
-
-// widened returns all times in place of a period in which the directory may have had another history than its guests.
-func (d *directory) widened(s model.Span) model.Span {
-	if d.contested || s.From.Before(d.agreed) {
-		return model.Span{}
-	}
-	return s
-}
-
 // observe records what a guest has found when it opened an image.
 func (c *Checker) observe(im *image, content model.Content) {
 	c.demandKnown(im, content, "the guest's disk")
@@ -172,6 +168,7 @@ func (c *Checker) observe(im *image, content model.Content) {
 		if !im.directory.contested {
 			c.fail(lostWrite, "the guest of %s finds %s, but must find %s", im.name, content, describe(im.Current()))
 		}
+		c.demandMoment(im, content, moment{{From: c.world.Now()}}, lostWrite, "the guest's disk")
 		im.missing = append(im.missing, im.Lacking(content)...)
 	}
 	im.missing = slices.DeleteFunc(im.missing, func(s model.Stamp) bool { return slices.Contains(content[:], s) })

@@ -76,8 +76,8 @@ func (c *Checker) Measure() error {
 }
 
 // streamBytes returns the size of the NATS streams on a disk whose names match a constant pattern.
-func streamBytes(d kernel.Disk, pattern string) (bytes uint64) {
-	files, _ := filepath.Glob(filepath.Join(string(d), "data/nats/jetstream/*/streams", pattern, "msgs/*"))
+func streamBytes(d *kernel.Disk, pattern string) (bytes uint64) {
+	files, _ := filepath.Glob(filepath.Join(d.Folder, "data/nats/jetstream/*/streams", pattern, "msgs/*"))
 	for _, file := range files {
 		if info, err := os.Stat(file); err == nil {
 			bytes += uint64(info.Size())

@@ -1,12 +1,18 @@
 package check
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strings"
 	"time"
 
+	"tidemark/e2e/sim/model"
 	"tidemark/e2e/sim/world"
+	"tidemark/internal/admin"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/proto/api"
 )
 
@@ -19,9 +25,8 @@ type outcome struct {
 	Directory, Result string
 	Lost              struct {
 		Known, Synchronous bool
-		AtRisk             float64 `json:"seconds_at_risk"`
-		ByClocks           bool    `json:"by_clocks"`
-		Site               string
+		AtRisk             float64          `json:"seconds_at_risk"`
+		NotCovered         admin.NotCovered `json:"not_covered"`
 	}
 }
 
@@ -34,15 +39,31 @@ func (c *Checker) expectMove(cmd *command) func() {
 	case cmd.is("mirror promote"):
 		images = c.imagesIn(cmd.word(2))
 	case cmd.is("mirror set"):
+		for _, im := range c.imagesIn(cmd.word(2)) {
+			im.directory.retainedAt[cmd.site] = im.directory.retainedAt[cmd.site] || cmd.flag("--retain") != ""
+		}
 		return func() { c.directory(cmd.word(2)).reconfigured = c.world.Now() }
 	default:
 		return nil
 	}
+	for _, im := range images {
+		im.directory.owners[cmd.site] = true
+	}
 	forced := cmd.has("--force")
+	copies, wasContested := map[*image]model.Content{}, map[string]bool{}
+	for _, im := range images {
+		wasContested[im.directory.name] = im.directory.contested
+	}
 	if forced {
 		c.dropUnmirroredSchedules(cmd.site)
+		copies = c.readCopies(cmd.site, images)
+		cmd.began = c.world.Now()
 		for _, im := range images {
-			im.directory.contested = true
+			content, found := copies[im]
+			if !found {
+				content = model.Absent()
+			}
+			im.directory.contest(cmp.Or(im.FirstReplaced(content), cmd.began))
 			im.directory.changes++ // a guest that rebooted now would hide the loss
 		}
 	}
@@ -54,26 +75,66 @@ func (c *Checker) expectMove(cmd *command) func() {
 		}
 		for _, o := range report.Directories {
 			c.demandMoved(cmd, o)
+			c.demandUnknowable(cmd, o, wasContested[o.Directory])
 		}
 		for _, im := range images {
-			if cmd.Code == 0 {
+			if im.directory.moved = c.world.Now(); cmd.Code == 0 {
 				im.directory.home = cmd.site
 			}
 			if cmd.has("--discard") && strings.Contains(cmd.Stderr.String(), "only this site has") {
-				im.excused = c.stamp
+				im.excuses = append(im.excuses, excuse{upTo: c.stamp})
 			}
 			if !forced {
 				continue
 			}
 			im.directory.changes--
-			spared := slices.ContainsFunc(report.Directories, func(o outcome) bool {
-				return o.Directory == im.directory.name && slices.Contains([]string{"already_primary", "skipped", "blocked"}, o.Result)
-			})
-			if !spared {
-				im.directory.forced, im.directory.forcedBy, im.excused = c.world.Now(), cmd.site, c.stamp
+			o, _ := lists.Find(report.Directories, func(o outcome) bool { return o.Directory == im.directory.name })
+			if !slices.Contains([]string{"already_primary", "skipped", "blocked"}, o.Result) {
+				im.directory.forced, im.directory.forcedBy = c.world.Now(), cmd.site
+				im.excuses = append(im.excuses, c.excuseOf(cmd, o, im, copies[im]))
 			}
 		}
 	}
+}
+
+// readCopies returns what a site serves of some images.
+func (c *Checker) readCopies(s *world.Site, images []*image) map[*image]model.Content {
+	copies := map[*image]model.Content{}
+	for _, im := range images {
+		content, err := readAt(s, im.name)
+		if errors.Is(err, context.DeadlineExceeded) { // the others would take as long
+			break
+		}
+		if err == nil {
+			c.demandKnown(im, content, "the copy at "+s.Name)
+			copies[im] = content
+		}
+	}
+	return copies
+}
+
+// excuse lets the writes up to one be lost, except for some.
+type excuse struct {
+	upTo model.Stamp
+	kept []model.Stamp
+}
+
+func (e excuse) covers(s model.Stamp) bool { return s <= e.upTo && !slices.Contains(e.kept, s) }
+
+// excuseOf returns what a forced promotion may lose: what its copy lacked, and was not flushed before its stated loss began.
+func (c *Checker) excuseOf(cmd *command, o outcome, im *image, promoted model.Content) excuse {
+	e := excuse{upTo: c.stamp, kept: promoted[:]}
+	if o.Result != "forced" || !o.Lost.Known || !o.Lost.NotCovered.IsZero() {
+		return e
+	}
+	began := cmd.began.Add(-seconds(o.Lost.AtRisk) - lossTolerance)
+	then := im.during(moment{{From: began, To: began, OnlyFlushed: true}})
+	for i := range promoted {
+		if len(then) > 0 && !slices.ContainsFunc(then, func(other model.Content) bool { return other[i] != then[0][i] }) {
+			e.kept = append(e.kept, then[0][i])
+		}
+	}
+	return e
 }
 
 func (c *Checker) demandMoved(cmd *command, o outcome) {
@@ -95,18 +156,40 @@ func (c *Checker) demandMoved(cmd *command, o outcome) {
 		if o.Lost.Synchronous && !first.IsZero() && first.Before(cmd.began) && im.directory.reconfigured.Before(cmd.began.Add(-stated)) {
 			c.fail(understated, "%s says that no flushed write is lost, but %s lacks one", cmd, im.name)
 		}
-		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+lossTolerance && !c.cannotKnowLoss(cmd.site, im.directory, o) {
+		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+lossTolerance && !c.saysWhyNot(im.directory, o) {
 			c.fail(understated, "%s states a loss of %s, but %s lacks the writes of %s",
 				cmd, stated.Round(time.Millisecond), im.name, lost.Round(time.Millisecond))
 		}
 	}
 }
 
-// cannotKnowLoss reports whether one of the two limits in the manual applies: the period rests on clocks that have been
-// wrong, or a third site was promoted by force. A site that has learned of that promotion names the third site.
-func (c *Checker) cannotKnowLoss(at *world.Site, d *directory, o outcome) bool {
-	third := d.forced.After(d.agreed) && d.forcedBy != at && o.Lost.Site != "" && d.forcedBy.Name != o.Lost.Site
-	return third || o.Lost.ByClocks && c.world.ClocksMoved()
+// saysWhyNot reports whether a loss says what it does not cover, and that has happened.
+func (c *Checker) saysWhyNot(d *directory, o outcome) bool {
+	third := d.forced.After(d.agreed) && slices.Contains(o.Lost.NotCovered.Sites, d.forcedBy.Name)
+	return third || (o.Lost.NotCovered.Clocks && c.world.ClocksMoved())
+}
+
+// demandUnknowable checks that a loss doubts its figures only where the site could not have known better.
+func (c *Checker) demandUnknowable(cmd *command, o outcome, wasContested bool) {
+	if o.Result != "forced" || wasContested {
+		return
+	}
+	for _, name := range o.Lost.NotCovered.Sites {
+		if third := c.world.Site(name); c.answers(third, cmd.began) && c.answers(cmd.site, cmd.began) && c.directory(o.Directory).home != third {
+			c.fail(understated, "%s says that its loss does not cover %s, which it could have asked", cmd, name)
+		}
+	}
+	period := c.world.Now().Sub(cmd.began) + seconds(o.Lost.AtRisk) + aftermath
+	undisturbed := len(cmd.site.Nodes) == 1 && c.world.Steady(cmd.site.Nodes[0], period) && c.directory(o.Directory).moved.Before(c.world.Now().Add(-period))
+	if o.Lost.NotCovered.Clocks && undisturbed && !c.world.ClocksMoved() {
+		c.fail(understated, "%s says that its loss rests on the clocks, although the site has run since the last contact", cmd)
+	}
+}
+
+// answers reports whether nothing has kept a site from answering since shortly before a time.
+func (c *Checker) answers(s *world.Site, since time.Time) bool {
+	unable := func(h *world.Host) bool { return !h.Up() || c.world.Hindered(h) }
+	return c.world.UnchangedSince(since.Add(-silenceTolerance)) && !slices.ContainsFunc(s.Nodes, unable)
 }
 
 // readConflictImages notes the writes that a site's conflict images have saved.
@@ -134,13 +217,11 @@ func (c *Checker) endContests() {
 	}
 	for _, im := range c.images {
 		for _, stamp := range im.missing {
-			if stamp > im.excused && !c.saved[stamp] {
+			if !c.saved[stamp] && !slices.ContainsFunc(im.excuses, func(e excuse) bool { return e.covers(stamp) }) {
 				c.fail(lostWrite, "write #%d to %s is gone: no conflict image had it, and no command stated its loss", stamp, im.name)
 			}
 		}
 		im.missing = nil
-		if d := im.directory; d.contested {
-			d.contested, d.agreed = false, c.world.Now()
-		}
+		im.directory.agree(c.world.Now())
 	}
 }

@@ -127,14 +127,15 @@ func read(h *world.Host, address, export string) (model.Content, error) {
 	return readContent(ctx, disk)
 }
 
-func readContent(ctx context.Context, disk *nbdclient.Conn) (model.Content, error) {
-	data := make([]byte, sectorsOf(disk)*model.SectorBytes)
-	err := disk.ReadAt(ctx, data, 0)
-	return model.Decode(data), err
-}
-
-func sectorsOf(disk *nbdclient.Conn) int {
-	return int(min(disk.Size()/model.SectorBytes, model.Sectors))
+func readContent(ctx context.Context, disk *nbdclient.Conn) (content model.Content, err error) {
+	for _, area := range model.Areas(disk.Size()) {
+		data := make([]byte, area.Bytes())
+		if err := disk.ReadAt(ctx, data, area.Offset()); err != nil {
+			return content, err
+		}
+		content = content.WithData(area, data)
+	}
+	return content, nil
 }
 
 func disconnect(disk *nbdclient.Conn) {

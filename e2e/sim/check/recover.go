@@ -46,6 +46,7 @@ func (c *Checker) Recover() error {
 		}
 		if problem == nil {
 			c.endContests()
+			c.noteOwners(sites)
 			c.Audit()
 			return nil
 		}
@@ -137,12 +138,15 @@ func locate(sites []status, im *image) (primary overview.Row, exists bool, err e
 }
 
 func (c *Checker) writeOnce(im *image) error {
-	g := &im.guest
+	g := im.guest
 	if !g.wanted {
 		defer c.StopGuest(im.name)
 	}
 	usual := g.pace
 	defer func() { g.pace = cmp.Or(usual, g.pace) }()
-	c.StartGuest(im.name, g.hosts, 10*time.Millisecond)
+	if !slices.Contains(g.images, im) {
+		g.images = append(g.images, im)
+	}
+	c.run(g, g.hosts, 10*time.Millisecond)
 	return c.AwaitWrites(im.name, roundPause+3*usual)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/e2e/sim/world"
+	"tidemark/events"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/proto/api"
@@ -19,6 +20,7 @@ type wish struct {
 	schedule string
 	every    time.Duration
 	backup   bool
+	made     time.Time
 }
 
 // expectWish records what the operator asks for or gives up. Pasted advice gives nothing up.
@@ -39,7 +41,7 @@ func (c *Checker) expectWish(cmd *command) func() {
 			c.wishes = append(c.wishes, wish{scope: scope, site: cmd.site})
 		case cmd.is("schedule create") && every > 0 && !contested:
 			if is, _ := isPrimary(cmd.site, scope); is {
-				c.wishes = append(c.wishes, wish{scope: scope, schedule: name, every: every, backup: cmd.has("--backup")})
+				c.wishes = append(c.wishes, wish{scope: scope, schedule: name, every: every, backup: cmd.has("--backup"), made: c.world.Now()})
 			}
 		}
 	}
@@ -74,12 +76,45 @@ func (c *Checker) unmetWish(im *image, primary overview.Row, since time.Time) er
 			}
 			continue
 		}
-		s, _ := lists.Find(primary.Schedules, func(s api.Schedule) bool { return s.Name == w.schedule })
-		recent := func(t time.Time) bool { return c.world.Now().Sub(t).Abs() < 2*w.every+tolerance }
-		if !recent(s.LastTaken.Time()) || w.backup && (s.LastBackup == nil || !recent(s.LastBackup.Time.Time())) {
+		if !w.hasRunWithin(2*w.every+tolerance, primary, c.world.Now()) {
 			return fmt.Errorf("%s: every site says OK, but schedule %s of %s has no recent snapshot or backup",
 				stuckSchedule, w.schedule, primary.Directory)
 		}
 	}
 	return nil
+}
+
+// hasRunWithin reports whether a primary lists a snapshot of a schedule, and a backup if it is to make them, from a period
+// around a time.
+func (w wish) hasRunWithin(period time.Duration, primary overview.Row, now time.Time) bool {
+	s, _ := lists.Find(primary.Schedules, func(s api.Schedule) bool { return s.Name == w.schedule })
+	recent := func(t events.Instant) bool { return now.Sub(t.Time()).Abs() < period }
+	backedUp := s.LastBackup != nil && recent(s.LastBackup.Time)
+	return recent(s.LastTaken) && (backedUp || !w.backup)
+}
+
+// auditSchedules checks a primary that says OK. A schedule that fails shows at once, but one that is only slow may take an hour.
+func (c *Checker) auditSchedules(st status, row overview.Row) {
+	d := c.directory(row.Directory)
+	for _, w := range c.wishes {
+		if w.schedule == "" || row.Role != events.Master || !inScope(row.Directory, w.scope) {
+			continue
+		}
+		period := 2*w.every + silenceTolerance
+		if !c.world.UnchangedSince(st.asked.Add(-period)) || slices.ContainsFunc(c.world.Hosts, c.world.Slowed) {
+			period += time.Hour
+		}
+		since := st.asked.Add(-period)
+		if w.made.After(since) || d.moved.After(since) || d.contested || c.wasEmpty(d.name, since) || c.clockWasWrong(since) {
+			continue
+		}
+		if !w.hasRunWithin(period, row, st.asked) {
+			c.fail(staleSchedule, "%s says OK, but schedule %s of %s has made no snapshot or backup for %s", st.site.Name, w.schedule, d.name, period)
+		}
+	}
+}
+
+// clockWasWrong reports whether a node's clock has been wrong since a time.
+func (c *Checker) clockWasWrong(since time.Time) bool {
+	return slices.ContainsFunc(c.world.WrongClocks(), func(w *world.WrongClock) bool { return w.To.IsZero() || w.To.After(since) })
 }

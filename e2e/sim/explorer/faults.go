@@ -1,17 +1,24 @@
 package explorer
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 func faults() []action {
 	return []action{
 		{60, onHosts("kill", "start")},
 		{50, (*generator).crash},
+		{70, (*generator).cutPower},
+		{10, (*generator).blackOut},
 		{30, onHosts("stop", "start")},
 		{40, onHosts("freeze", "thaw")},
 		{30, onHosts("cut", "heal")},
 		{50, onLink("cut", "")},
 		{30, onLink("slow", " 20ms", " 200ms", " 1s")},
+		{30, (*generator).reset},
 		{20, (*generator).fill},
+		{25, (*generator).hinderSyncs},
 		{20, func(g *generator, _ *directory) { g.begin("unmount offsite", "mount offsite") }},
 		{30, (*generator).moveClock},
 	}
@@ -52,6 +59,43 @@ func (g *generator) crash(*directory) {
 	victim := g.victim()
 	g.add("kill %s", victim)
 	g.add("start %s", victim)
+}
+
+// cutPower strikes a host or a site, often the primary, and sometimes the gateway with it.
+func (g *generator) cutPower(*directory) {
+	victims := []string{pick(g, g.victim(), g.primary)}
+	if g.chance(35) && victims[0] != "hv" {
+		victims = append(victims, "hv")
+	}
+	g.add("powercut %s", strings.Join(victims, " "))
+	g.startSoonOrLater(victims)
+}
+
+// blackOut strikes all hosts. Only then does the repository lose power, because nodes would otherwise write to it again.
+func (g *generator) blackOut(*directory) {
+	victims := append([]string{"hv"}, g.sites...)
+	g.add("powercut offsite %s", strings.Join(victims, " "))
+	g.startSoonOrLater(victims)
+}
+
+func (g *generator) startSoonOrLater(victims []string) {
+	for _, victim := range victims {
+		if g.chance(70) {
+			g.add("start %s", victim)
+		} else {
+			g.undo = append(g.undo, "start "+victim)
+		}
+	}
+}
+
+func (g *generator) reset(*directory) {
+	from := pick(g, g.hosts...)
+	g.add("reset %s%s", from, pick(g, "", " "+g.other(g.hosts, from)))
+}
+
+func (g *generator) hinderSyncs(*directory) {
+	victim := pick(g, g.victim(), g.victim(), "offsite")
+	g.begin("syncs "+victim+pick(g, " 20ms", " 200ms", " 1s", " fail"), "syncs "+victim+" work")
 }
 
 func (g *generator) fill(*directory) {

@@ -33,9 +33,10 @@ type generator struct {
 	names              int
 }
 
-// directory has one image, which one guest uses.
+// directory has the images of one guest.
 type directory struct {
 	name, image string
+	second      string   // a large image beside it, or ""
 	via         string   // the guest's gateway, or "primary"
 	snapshots   []string // of the image
 	moments     []string // values for --at
@@ -53,10 +54,14 @@ func Generate(seed uint64) string {
 	g := &generator{random: rand.New(rand.NewPCG(seed, 0))}
 	g.faults, g.operations = g.some(faults()), g.some(operations())
 	g.add("seed %d", seed)
-	g.setUp()
+	g.setUp(seed)
 	for range phases {
 		g.add("")
-		for range actionsPerPhase {
+		burstAt := g.random.IntN(actionsPerPhase)
+		for i := range actionsPerPhase {
+			if i == burstAt {
+				g.burst()
+			}
 			g.act()
 		}
 		g.recover()
@@ -87,16 +92,21 @@ func (g *generator) some(all []action) (chosen []action) {
 	return chosen
 }
 
-func (g *generator) setUp() {
+func (g *generator) setUp(seed uint64) {
 	g.sites = []string{"east", "west", "north"}[:pick(g, 2, 2, 3)]
 	g.primary = g.sites[0]
+	cluster := ""
+	if seed%3 == 0 { // only one, because it costs as much CPU time as five single nodes
+		cluster = pick(g, g.primary, pick(g, g.sites...))
+	}
+	journals := "--journal-max-bytes 64MiB" + pick(g, "", "", " --journal-lag-bytes 24MiB")
 	for _, site := range g.sites {
 		g.hosts = append(g.hosts, site+"1")
-		if g.chance(6) { // a cluster costs as much CPU time as five single nodes
-			g.add("cluster %s", site)
+		if site == cluster {
+			g.add("cluster %s %s", site, journals)
 			g.hosts = append(g.hosts, site+"2", site+"3")
 		} else {
-			g.add("site %s", site)
+			g.add("site %s %s", site, journals)
 		}
 	}
 	g.add("gateway hv%s", pick(g, "", "", " --cache writeback"))
@@ -112,6 +122,9 @@ func (g *generator) setUp() {
 	}
 	for _, name := range []string{"db", "web", "mail"}[:pick(g, 1, 2, 2, 3)] {
 		d := &directory{name: pool + "/" + name, image: pool + "/" + name + "/disk", via: pick(g, "hv", "hv", "primary")}
+		if len(g.directories) == 0 {
+			d.second = d.name + "/data"
+		}
 		g.directories = append(g.directories, d)
 		g.createAt(g.primary, d)
 	}
@@ -134,6 +147,17 @@ func (g *generator) act() {
 	if g.chance(25) {
 		g.add("audit")
 	}
+}
+
+// burst writes enough for a journal to be trimmed by the second time. Sometimes a replica is away meanwhile, and falls
+// beyond the lag limit.
+func (g *generator) burst() {
+	if g.chance(35) {
+		replica := g.other(g.sites, g.primary)
+		g.begin("cut "+g.primary+" "+replica, "heal "+g.primary+" "+replica)
+		defer g.add("wait %s\naudit", pick(g, "8s", "25s"))
+	}
+	g.add("burst %s %s", g.directories[0].second, pick(g, "20MiB", "20MiB", "40MiB", "70MiB"))
 }
 
 func (g *generator) pause() {

@@ -3,6 +3,9 @@ package explorer
 import (
 	"fmt"
 	"slices"
+	"strings"
+
+	"tidemark/e2e/sim/model"
 )
 
 func operations() []action {
@@ -18,6 +21,7 @@ func operations() []action {
 		{35, (*generator).rollBack},
 		{25, (*generator).cloneSnapshot},
 		{25, (*generator).cloneDirectory},
+		{15, (*generator).cloneRetained},
 		{35, (*generator).restore},
 		{40, (*generator).schedule},
 		{25, (*generator).backUp},
@@ -34,11 +38,14 @@ func operations() []action {
 
 func (g *generator) createAt(site string, d *directory) {
 	g.add("try %s: image create %s --size %s --object-size %s", site, d.image, pick(g, "128KiB", "256KiB"), pick(g, "4KiB", "4KiB", "64KiB", "4MiB"))
+	if d.second != "" {
+		g.add("try %s: image create %s --size %d --object-size %s", site, d.second, model.LargeImageBytes, pick(g, "128KiB", "4MiB"))
+	}
 	g.boot(d)
 }
 
 func (g *generator) boot(d *directory) {
-	g.add("guest %s %s %s", d.image, d.via, pick(g, "300ms", "1s", "2s"))
+	g.add("guest %s %s %s", strings.TrimSuffix(d.image+","+d.second, ","), d.via, pick(g, "300ms", "1s", "2s"))
 }
 
 func (g *generator) shutDown(d *directory) { g.add("shutdown %s", d.image) }
@@ -85,6 +92,9 @@ func (g *generator) replaceDirectory(d *directory) {
 		g.add("try replica: mirror set %s %s", d.name, pick(g, "--keep-removed 1h", "--retain 2m"))
 	}
 	g.removeImage(d)
+	if d.second != "" {
+		g.add("try primary: image remove %s --with-snapshots", d.second)
+	}
 	g.command("primary", "dir remove %s", d.name)
 	d.moments = nil
 	g.pause()
@@ -164,8 +174,22 @@ func (g *generator) cloneDirectory(d *directory) {
 	g.command(pick(g, "primary", "replica"), "clone %s --at %s %s", d.name, g.someMoment(d), g.newName(pool+"/copy"))
 }
 
+// cloneRetained clones a point that a replica has retained.
+func (g *generator) cloneRetained(d *directory) {
+	name := g.newName("moment")
+	g.add("try replica: mirror set %s --retain %s", d.name, pick(g, "1m", "2m"))
+	g.add("wait 12s")
+	g.add("now %s", name)
+	g.pause()
+	g.command("replica", "clone %s --at ${%s} %s", d.name, name, g.newName(pool+"/copy"))
+}
+
 func (g *generator) restore(d *directory) {
-	g.offline(d, "restore %s --at %s%s", d.name, g.someMoment(d), pick(g, "", " --bandwidth 16KiB", " --bandwidth 4KiB"))
+	pace := pick(g, "", " --bandwidth 16KiB", " --bandwidth 4KiB")
+	if d.second != "" {
+		pace = strings.Replace(pace, "KiB", "MiB", 1)
+	}
+	g.offline(d, "restore %s --at %s%s", d.name, g.someMoment(d), pace)
 }
 
 func (g *generator) schedule(d *directory) {
@@ -194,7 +218,7 @@ func (g *generator) setMirror(d *directory) {
 	if g.chance(50) {
 		g.command("primary", "mirror set %s %s", d.name, pick(g, "--synchronous", "--synchronous --when-away degrade", "--synchronous=false"))
 	} else {
-		g.command("replica", "mirror set %s %s", d.name, pick(g, "--retain 2m", "--keep-removed 1m", "--auto-resync", "--bandwidth 256KiB"))
+		g.command("replica", "mirror set %s %s", d.name, pick(g, "--retain 2m", "--keep-removed 1m", "--auto-resync", "--bandwidth 1MiB"))
 	}
 }
 

@@ -10,66 +10,121 @@ import (
 	"slices"
 )
 
-// The model covers the first Sectors sectors of an image.
+// The model covers two areas of an image, in cells that a guest writes whole. The small cells are the first 256 KiB. Only
+// an image of LargeImageBytes has the large ones, which are for writes that take several messages.
 const (
-	SectorBytes = 512
-	Sectors     = 512
+	SectorBytes     = 512
+	SmallCells      = 512
+	LargeCells      = 16
+	LargeCellBytes  = 64 << 10
+	LargeImageBytes = largeOffset + LargeCells*LargeCellBytes
+
+	largeOffset = 128 << 20
 )
 
-// Stamp is the number of the write that a sector holds. No two writes have the same, and zero stands for zeroes.
+// Range is some adjacent cells of one area.
+type Range struct{ First, Count int }
+
+// Areas returns the cells that an image of a size has.
+func Areas(size uint64) []Range {
+	areas := []Range{{0, int(min(size/SectorBytes, SmallCells))}}
+	if size >= LargeImageBytes {
+		areas = append(areas, Range{SmallCells, LargeCells})
+	}
+	return areas
+}
+
+func (r Range) cellBytes() int {
+	if r.First < SmallCells {
+		return SectorBytes
+	}
+	return LargeCellBytes
+}
+
+// Offset returns where the range begins in an image.
+func (r Range) Offset() uint64 {
+	if r.First < SmallCells {
+		return uint64(r.First) * SectorBytes
+	}
+	return largeOffset + uint64(r.First-SmallCells)*LargeCellBytes
+}
+
+// Bytes returns the length of the range.
+func (r Range) Bytes() int { return r.Count * r.cellBytes() }
+
+// Overlaps reports whether two ranges have a cell in common.
+func (r Range) Overlaps(other Range) bool {
+	return r.First < other.First+other.Count && other.First < r.First+r.Count
+}
+
+// Stamp is the number of the write that a cell holds. No two writes have the same, and zero stands for zeroes.
 type Stamp uint32
 
 const (
-	garbage Stamp = math.MaxUint32 - iota // what no guest has written to this sector
+	garbage Stamp = math.MaxUint32 - iota // what no guest has written to this cell
 	noImage
 )
 
-// Content is the state of an image. Sectors beyond its size are zero.
-type Content [Sectors]Stamp
+// Content is the state of an image. Cells beyond its size are zero.
+type Content [SmallCells + LargeCells]Stamp
 
 // Absent is the content of a name that no image has.
 func Absent() Content { return Content{noImage} }
 
-// Encode returns the data of some sectors.
-func (c Content) Encode(first, count int) (data []byte) {
-	for i := first; i < first+count; i++ {
-		var word uint64
-		if c[i] != 0 {
-			word = uint64(c[i])<<32 | uint64(i)
+// wordOf returns what each eight bytes of a sector have: a stamp, and the sector's number in the image.
+func wordOf(s Stamp, sector uint64) uint64 {
+	if s == 0 {
+		return 0
+	}
+	return uint64(s)<<32 | sector
+}
+
+// Encode returns the data of a write.
+func Encode(r Range, s Stamp) []byte {
+	data := make([]byte, r.Bytes())
+	for at := 0; at < len(data); at += SectorBytes {
+		sector := data[at:][:SectorBytes]
+		binary.BigEndian.PutUint64(sector, wordOf(s, (r.Offset()+uint64(at))/SectorBytes))
+		for filled := 8; filled < SectorBytes; filled *= 2 {
+			copy(sector[filled:], sector[:filled])
 		}
-		data = append(data, bytes.Repeat(binary.BigEndian.AppendUint64(nil, word), SectorBytes/8)...)
 	}
 	return data
 }
 
-// Decode returns the content of an image that begins with data.
-func Decode(data []byte) (c Content) {
-	for i := range len(data) / SectorBytes {
-		sector := data[i*SectorBytes:][:SectorBytes]
+// WithData returns the content that has this data in a range.
+func (c Content) WithData(r Range, data []byte) Content {
+	for at := 0; at < len(data); at += SectorBytes {
+		sector, cell := data[at:][:SectorBytes], &c[r.First+at/r.cellBytes()]
 		word := binary.BigEndian.Uint64(sector)
-		c[i] = Stamp(word >> 32)
-		if word != 0 && (c[i] == 0 || uint32(word) != uint32(i)) || !bytes.Equal(sector[8:], sector[:SectorBytes-8]) {
-			c[i] = garbage
+		if at%r.cellBytes() == 0 {
+			*cell = Stamp(word >> 32)
+		}
+		uniform := bytes.Equal(sector[8:], sector[:SectorBytes-8])
+		if !uniform || word != wordOf(*cell, (r.Offset()+uint64(at))/SectorBytes) {
+			*cell = garbage
 		}
 	}
 	return c
 }
 
 // With returns the content after a write.
-func (c Content) With(first, count int, s Stamp) Content {
-	for i := range count {
-		c[first+i] = s
+func (c Content) With(r Range, s Stamp) Content {
+	for i := range r.Count {
+		c[r.First+i] = s
 	}
 	return c
 }
 
 // Resized returns the content after a resize.
-func (c Content) Resized(size uint64) Content {
-	clear(c[min(size/SectorBytes, Sectors):])
-	return c
+func (c Content) Resized(size uint64) (resized Content) {
+	for _, r := range Areas(size) {
+		copy(resized[r.First:], c[r.First:][:r.Count])
+	}
+	return resized
 }
 
-// Runs lists all stamps, each with the sector at which it begins.
+// Runs lists all stamps, each with the cell at which it begins.
 func (c Content) Runs() (text string) {
 	for i, s := range c {
 		if i == 0 || s != c[i-1] {
@@ -86,7 +141,7 @@ func (c Content) String() string {
 	case noImage:
 		return "no image"
 	case garbage:
-		return fmt.Sprintf("garbage in sector %d", slices.Index(c[:], garbage))
+		return fmt.Sprintf("garbage in cell %d", slices.Index(c[:], garbage))
 	default:
 		return fmt.Sprintf("writes up to #%d", newest)
 	}

@@ -59,12 +59,21 @@ func (h *History) Confirm(now time.Time, contents ...Content) {
 	h.current = slices.DeleteFunc(h.current, func(v *version) bool { return !v.replaced.IsZero() })
 }
 
-// Flush records that the primary has all confirmed changes.
-func (h *History) Flush(now time.Time) {
-	for _, v := range h.unflushed {
-		v.outdated = now
+// Flush records that the primary now has all changes that were confirmed up to a time.
+func (h *History) Flush(upTo, now time.Time) {
+	for len(h.unflushed) > 0 && !h.unflushed[0].replaced.After(upTo) {
+		h.unflushed[0].outdated, h.unflushed = now, h.unflushed[1:]
 	}
-	h.unflushed = nil
+}
+
+// Unflushed returns the contents that were replaced since a time, by changes that are not flushed.
+func (h *History) Unflushed(since time.Time) (contents []Content) {
+	for _, v := range h.unflushed {
+		if !v.replaced.Before(since) {
+			contents = append(contents, v.content)
+		}
+	}
+	return contents
 }
 
 // Len counts the contents that the history holds.
@@ -85,12 +94,17 @@ type Span struct {
 	OnlyFlushed bool
 }
 
+// Overlaps reports whether two periods have a time in common.
+func (s Span) Overlaps(other Span) bool {
+	return (s.To.IsZero() || !s.To.Before(other.From)) && (other.To.IsZero() || !other.To.Before(s.From))
+}
+
 func (s Span) has(v *version) bool {
 	end := v.replaced
 	if s.OnlyFlushed {
 		end = v.outdated
 	}
-	return (end.IsZero() || !end.Before(s.From)) && (s.To.IsZero() || !v.offered.After(s.To))
+	return s.Overlaps(Span{From: v.offered, To: end})
 }
 
 // During returns the contents that the image may have had in a period.
@@ -106,6 +120,32 @@ func (h *History) During(s Span) (contents []Content) {
 // Had reports whether the image may have had a content in a period.
 func (h *History) Had(c Content, s Span) bool {
 	return slices.ContainsFunc(h.versions, func(v *version) bool { return s.has(v) && v.content == c })
+}
+
+// Lifetime returns when the image may first have had a content, and when it last had. It leaves the end open for a
+// content that is current.
+func (h *History) Lifetime(c Content) (s Span) {
+	found := false
+	for _, v := range h.versions {
+		if v.content != c {
+			continue
+		}
+		if !found {
+			s.From, found = v.offered, true
+		}
+		s.To = v.replaced
+	}
+	return s
+}
+
+// FirstReplaced returns when a content was replaced for the first time, or zero.
+func (h *History) FirstReplaced(c Content) time.Time {
+	for _, v := range h.versions {
+		if v.content == c {
+			return v.replaced
+		}
+	}
+	return time.Time{}
 }
 
 // AbsentTogether reports whether there may have been a moment since a time at which none of the images existed.

@@ -7,15 +7,23 @@ import (
 )
 
 func TestDecodeNoticesTornAndMisplacedSectors(t *testing.T) {
-	c := Content{7, 7, 0, 9}
-	data := c.Encode(0, 4)
-	if got := Decode(data); got != c {
+	data := slices.Concat(Encode(Range{0, 2}, 7), Encode(Range{2, 1}, 0), Encode(Range{3, 1}, 9))
+	if got := (Content{}).WithData(Range{0, 4}, data); got != (Content{7, 7, 0, 9}) {
 		t.Fatalf("decoded %d", got[:4])
 	}
 	copy(data, data[SectorBytes:2*SectorBytes])
 	clear(data[len(data)-100:])
-	if got := Decode(data); got != (Content{garbage, 7, 0, garbage}) {
+	if got := (Content{}).WithData(Range{0, 4}, data); got != (Content{garbage, 7, 0, garbage}) {
 		t.Errorf("decoded %d", got[:4])
+	}
+}
+
+func TestLargeCellWithTwoWritesIsGarbage(t *testing.T) {
+	r := Range{SmallCells + 1, 2}
+	data := Encode(r, 7)
+	copy(data[:SectorBytes], Encode(r, 8))
+	if got := (Content{}).WithData(r, data); !slices.Equal(got[SmallCells:][:4], []Stamp{0, garbage, 7, 0}) {
+		t.Errorf("decoded %d", got[SmallCells:])
 	}
 }
 
@@ -40,10 +48,10 @@ func TestHistory(t *testing.T) {
 	first, second, cached, unanswered := Content{1}, Content{1, 2}, Content{1, 2, 3}, Content{1, 4, 3}
 	h := NewHistory()
 	h.Confirm(at(10), first)
-	h.Flush(at(10))
+	h.Flush(at(10), at(10))
 	h.Confirm(at(20), second)
-	h.Flush(at(25))
-	h.Confirm(at(30), cached)
+	h.Confirm(at(24), cached)
+	h.Flush(at(23), at(25))
 	h.Offer(at(40), unanswered)
 
 	for span, want := range map[Span][]Content{
@@ -64,6 +72,9 @@ func TestHistory(t *testing.T) {
 		if got := h.FirstMissed(c.content, c.after); !got.Equal(c.want) {
 			t.Errorf("a copy with %v has lacked changes since %v, want %v", c.content, got, c.want)
 		}
+	}
+	if got := h.Unflushed(at(24)); !slices.Equal(got, []Content{second}) || h.Unflushed(at(25)) != nil {
+		t.Errorf("a power cut may bring back %v", got)
 	}
 	if got := h.Lacking(first); !slices.Equal(got, []Stamp{3}) { // write 2 may have been overwritten
 		t.Errorf("lacking %d", got)

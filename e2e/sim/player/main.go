@@ -22,7 +22,7 @@ func main() {
 	}
 	scenario, err := script.Parse(string(text))
 	if err == nil {
-		err = kernel.Run(scenario.Seed, func() int { play(scenario); return 0 })
+		err = kernel.Run(scenario.Seed, func(k *kernel.Kernel) int { play(k, scenario); return 0 })
 	}
 	fail(0, "player: "+err.Error())
 }
@@ -43,8 +43,8 @@ type player struct {
 	background []func() error // each waits for a command
 }
 
-func play(scenario script.Scenario) {
-	w, err := world.New(os.Stdout)
+func play(k *kernel.Kernel, scenario script.Scenario) {
+	w, err := world.New(k, os.Stdout)
 	if err != nil {
 		fail(0, "player: "+err.Error())
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/e2e/sim/check"
+	"tidemark/e2e/sim/kernel"
 	"tidemark/e2e/sim/network"
 	"tidemark/e2e/sim/world"
 	"tidemark/internal/base/quantity"
@@ -30,7 +31,8 @@ func (p *player) kinds() []kind {
 		{"received KIND [COUNT]", p.received},
 		{"move SITE", func(a []string) error { return w.Move(a[0]) }},
 
-		{"guest IMAGE HOSTS [PACE]", p.guest},
+		{"guest IMAGE[,IMAGE] HOSTS [PACE]", p.guest},
+		{"burst IMAGE SIZE", p.burst},
 		{"writes IMAGE", func(a []string) error { return unmet(c.AwaitWrites(a[0], check.StepTimeout)) }},
 		{"shutdown IMAGE", func(a []string) error { c.StopGuest(a[0]); return nil }},
 		{"write IMAGE HOSTS", p.write},
@@ -47,17 +49,20 @@ func (p *player) kinds() []kind {
 		{"! STEP...", p.not},
 
 		{"kill HOSTS", p.each(w.Kill)},
+		{"powercut HOSTS [HOSTS...]", p.cutPower},
 		{"stop HOSTS", p.each(w.Stop)},
 		{"start HOSTS", p.each(w.Start)},
 		{"freeze HOSTS", p.each(w.Freeze)},
 		{"thaw HOSTS", p.each(w.Thaw)},
 		{"fill HOSTS [FREE]", p.fill},
 		{"free HOSTS", p.each(w.Free)},
+		{"syncs HOSTS HOW", p.syncs},
 		{"unmount HOSTS", p.each(w.Unmount)},
 		{"mount HOSTS", p.each(w.Mount)},
 		{"lose FOLDER NUMBER", func(a []string) error { return w.LoseObject(a[0], a[1]) }},
 		{"cut HOSTS [HOSTS]", func(a []string) error { return p.setLinks(a, network.Link{Cut: true}) }},
 		{"heal HOSTS [HOSTS]", func(a []string) error { return p.setLinks(a, network.Link{}) }},
+		{"reset HOSTS [HOSTS]", func(a []string) error { return p.eachLink(a, w.ResetLink) }},
 		{"slow HOSTS [HOSTS] DELAY", timed(func(a []string, d time.Duration) error { return p.setLinks(a, network.Link{Delay: d}) })},
 		{"clock HOSTS OFFSET", timed(p.clock)},
 
@@ -82,7 +87,7 @@ func (p *player) do(words []string) error {
 		if usage[0] != words[0] {
 			continue
 		}
-		if len(words) < len(usage)-strings.Count(k.usage, "[") || len(words) > len(usage) && !strings.Contains(k.usage, "...") {
+		if len(words) < len(usage)-strings.Count(k.usage, " [") || len(words) > len(usage) && !strings.Contains(k.usage, "...") {
 			return errors.New("usage: " + k.usage)
 		}
 		return k.do(words[1:])
@@ -162,8 +167,34 @@ func (p *player) fill(args []string) (err error) {
 	return p.each(func(h *world.Host) error { return p.world.Fill(h, free) })(args)
 }
 
-// setLinks changes the links between two sets of hosts. The second is by default the rest of the world.
+func (p *player) cutPower(args []string) error {
+	var all []*world.Host
+	for _, name := range args {
+		hosts, err := p.world.Find(name)
+		if err != nil {
+			return err
+		}
+		all = append(all, hosts...)
+	}
+	return p.checker.CutPower(all)
+}
+
+func (p *player) syncs(args []string) (err error) {
+	to := kernel.Syncs{Fail: args[1] == "fail"}
+	if !to.Fail && args[1] != "work" {
+		if to.Delay, err = quantity.ParseDuration(args[1]); err != nil {
+			return err
+		}
+	}
+	return p.each(func(h *world.Host) error { return p.world.SetSyncs(h, to) })(args)
+}
+
 func (p *player) setLinks(args []string, to network.Link) error {
+	return p.eachLink(args, func(a, b *world.Host) error { return p.world.SetLink(a, b, to) })
+}
+
+// eachLink calls do for the links between two sets of hosts. The second is by default the rest of the world.
+func (p *player) eachLink(args []string, do func(a, b *world.Host) error) error {
 	these, err := p.world.Find(args[0])
 	those := p.world.Hosts
 	if err == nil && len(args) > 1 {
@@ -172,7 +203,7 @@ func (p *player) setLinks(args []string, to network.Link) error {
 	for _, a := range these {
 		for _, b := range those {
 			if !slices.Contains(these, b) {
-				err = errors.Join(err, p.world.SetLink(a, b, to))
+				err = errors.Join(err, do(a, b))
 			}
 		}
 	}
@@ -189,10 +220,16 @@ func (p *player) guest(args []string) error {
 			hosts, err = p.world.Find(args[1])
 		}
 		if err == nil {
-			p.checker.StartGuest(args[0], hosts, max(pace, time.Millisecond))
+			p.checker.StartGuest(strings.Split(args[0], ","), hosts, max(pace, time.Millisecond))
 		}
 		return err
 	})(args)
+}
+
+func (p *player) burst(args []string) error {
+	bytes, err := quantity.ParseSize(args[1])
+	p.checker.Burst(args[0], int(bytes))
+	return err
 }
 
 func (p *player) write(args []string) error {
