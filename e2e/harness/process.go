@@ -218,7 +218,7 @@ func CheckLog(t testing.TB, name, file string, revoked ...string) {
 			t.Errorf("%s: %s", filepath.Base(file), line)
 		}
 	}
-	for _, bad := range []string{"WARNING: DATA RACE", "panic: ", "fatal error: ", "impossible transition"} {
+	for _, bad := range []string{"WARNING: DATA RACE", "panic: ", "fatal error: ", "impossible transition", sitetest.BrokenInvariant} {
 		if at := bytes.Index(text, []byte(bad)); at >= 0 {
 			t.Errorf("%s says %q:\n%s", filepath.Base(file), bad, text[at:min(len(text), at+logShown)])
 		}

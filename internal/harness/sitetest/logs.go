@@ -15,6 +15,19 @@ const LogsVariable = "TIDEMARK_TEST_LOGS"
 // logShown is how many bytes of a log's end a failed test prints.
 const logShown = 6 << 10
 
+// BrokenInvariant is in every log line and error that reports one.
+const BrokenInvariant = "broken invariant"
+
+// checkInvariants fails the test if a log reports a broken invariant.
+func checkInvariants(t testing.TB, log string) {
+	for line := range strings.Lines(log) {
+		if strings.Contains(line, BrokenInvariant) {
+			t.Errorf("a log says: %s", line)
+			return
+		}
+	}
+}
+
 // KeepLog saves the log of a process if the test has failed, and prints the file's name and the log's end.
 // Harnesses call it in a cleanup.
 func KeepLog(t testing.TB, process, log string) {
@@ -42,10 +55,13 @@ type Log struct {
 	text strings.Builder
 }
 
-// NewLog returns a log that is kept if the test fails.
+// NewLog returns a log that is kept if the test fails. A broken invariant in it fails the test.
 func NewLog(t testing.TB, process string) *Log {
 	l := &Log{}
-	t.Cleanup(func() { KeepLog(t, process, l.String()) })
+	t.Cleanup(func() {
+		checkInvariants(t, l.String())
+		KeepLog(t, process, l.String())
+	})
 	return l
 }
 

@@ -35,3 +35,26 @@ func TestOnlyFailedTestsKeepLogs(t *testing.T) {
 		t.Errorf("the output lacks the file's name or the log's end: %s", out)
 	}
 }
+
+// watchedTest counts errors instead of failing.
+type watchedTest struct {
+	testing.TB
+	errors int
+}
+
+func (w *watchedTest) Errorf(string, ...any) { w.errors++ }
+func (*watchedTest) Logf(string, ...any)     {}
+
+func TestBrokenInvariantFailsTheTest(t *testing.T) {
+	for line, want := range map[string]int{"all is well\n": 0, "error=\"broken invariant: two owners\"\n": 2} {
+		w := &watchedTest{}
+		t.Run("logs", func(t *testing.T) {
+			w.TB = t
+			_, _ = fmt.Fprint(NewLog(w, "east"), line)
+			_, _ = fmt.Fprint(testWriter{w}, line)
+		})
+		if w.errors != want {
+			t.Errorf("%q gives %d errors, want %d", line, w.errors, want)
+		}
+	}
+}

@@ -67,11 +67,12 @@ func StartIn(t testing.TB, name, dir string) *Site {
 	return &Site{Bus: b, Node: node, Server: server, Log: log}
 }
 
-// testWriter sends a log to the test's own.
+// testWriter sends a log to the test's own. A broken invariant fails the test.
 type testWriter struct{ t testing.TB }
 
 func (w testWriter) Write(p []byte) (int, error) {
 	w.t.Logf("%s", p)
+	checkInvariants(w.t, string(p))
 	return len(p), nil
 }
 
