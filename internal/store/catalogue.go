@@ -118,6 +118,30 @@ func (cat *catalogue) dropUnreferenced(layers ...*layer) {
 	}
 }
 
+// checkReferences refuses what reads do not notice while the files are open: writes to a layer that should be closed, and
+// the deletion of one that is in use. A checkpoint would make either permanent. applying is held.
+func (cat *catalogue) checkReferences() error {
+	closed := cat.snapshotted()
+	for _, l := range cat.layers.byID {
+		closed[l.parent] = true
+	}
+	for _, img := range cat.images {
+		if closed[img.active] {
+			return fault.New(fault.Internal, "broken invariant: image %d writes to layer %d, which a snapshot or another layer shows", img.id, img.active.id)
+		}
+	}
+	if len(cat.layers.dropped) == 0 {
+		return nil
+	}
+	refs := cat.references()
+	for _, l := range cat.layers.dropped {
+		if refs[l] > 0 {
+			return fault.New(fault.Internal, "broken invariant: layer %d is to be deleted, but is still referenced", l.id)
+		}
+	}
+	return nil
+}
+
 // layerSet is a set of layers that includes their ancestors.
 type layerSet map[*layer]bool
 

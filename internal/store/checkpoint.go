@@ -137,6 +137,8 @@ func (st *Store) checkCommittable() error {
 		return fault.New(fault.Internal, "broken invariant: checkpoint %v lacks %d planned changes", applied, len(st.plan.spans))
 	case applied < committed && !st.core.metaDirty: // a rewind, a first sync and a fork set metaDirty
 		return fault.New(fault.Internal, "broken invariant: checkpoint %v precedes the last one, %v", applied, committed)
+	case st.core.metaDirty:
+		return st.catalogue.checkReferences()
 	}
 	return nil
 }
