@@ -298,6 +298,9 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 		return fmt.Errorf("checkpoint: %w", err)
 	}
 	a.mu.Lock()
+	if safe := a.marks.Safe.Position; safe != 0 && mark.Position > safe { // a first sync moves an empty store before Rebase
+		a.cfg.Logger.Error("broken invariant: a checkpoint is ahead of what is safe", "checkpoint", mark.Position.String(), "safe", safe.String())
+	}
 	if a.marks.Committed != mark {
 		a.marks.Committed = mark
 		if a.marks.Applied.Position < mark.Position { // the store has applied it, and finishApplied is yet to run

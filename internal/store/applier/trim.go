@@ -70,29 +70,35 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	}
 	first, end := t.landmarks.narrow(state.First, state.Last+1, unneeded)
 	if hasHistory {
-		return t.trimHistory(ctx, state, unneeded)
+		return t.trimHistory(ctx, state, committed, unneeded)
 	}
 	if step == trimStep && first > state.First { // a landmark is near the cut, and no writer needs the last megabytes
 		if seq, ends, ok := t.log.FirstOfBlock(first); ok && seq > state.First && unneeded(seq, ends) {
-			return t.cut(ctx, seq, ends.Bytes)
+			return t.cut(ctx, seq, ends, committed)
 		}
 	}
 	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
 	if err != nil || cut.previous.Bytes < t.bytes+step {
 		return err
 	}
-	if cut.previous.Position > limit {
-		return fault.New(fault.Internal, "broken invariant: a trim would reach %v, but the log is needed after %v", cut.previous.Position, limit)
-	}
-	return t.cut(ctx, cut.seq, cut.previous.Bytes)
+	return t.cut(ctx, cut.seq, cut.previous, committed)
 }
 
-// cut trims a log without history below a sequence, at which the history has about the given bytes.
-func (t *trimmer) cut(ctx context.Context, below, bytes uint64) error {
-	if err := t.log.Trim(ctx, below); err != nil {
+// drop deletes the messages below a sequence, none of which ends after reach. Every kind of trim uses it, so that none
+// deletes what a follower or this store's replay needs.
+func (t *trimmer) drop(ctx context.Context, below uint64, reach, committed events.Mark) error {
+	if needed := min(t.needed, committed.Position); reach.Position > needed {
+		return fault.New(fault.Internal, "broken invariant: a trim would reach %v, but the log is needed after %v", reach.Position, needed)
+	}
+	return t.log.Trim(ctx, below)
+}
+
+// cut is drop for a log without history. reach is at most one message after the last that it deletes.
+func (t *trimmer) cut(ctx context.Context, below uint64, reach, committed events.Mark) error {
+	if err := t.drop(ctx, below, reach, committed); err != nil {
 		return err
 	}
-	t.bytes = bytes
+	t.bytes = reach.Bytes
 	return t.log.Keep(ctx, 0, 0) // release any space still granted for history
 }
 
@@ -157,7 +163,7 @@ func (t *trimmer) historyEstimated() bool { return t.log.Kept() > 0 && t.log.Kep
 //
 // Messages that have become history remain history even if a returning follower needs them. They are then not trimmed,
 // but still do not count towards the log's limit, so they never make writers wait.
-func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) error {
+func (t *trimmer) trimHistory(ctx context.Context, state bus.State, committed events.Mark, unneeded func(uint64, events.Mark) bool) error {
 	if state.Last < state.First {
 		return t.log.Keep(ctx, 0, 0)
 	}
@@ -195,7 +201,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 	_, limit := t.log.Size()
 	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (t.needed == 0 || limit > 0 && state.Bytes-historyBytes > limit)
 	if cut.seq > state.First {
-		if err := t.log.Trim(ctx, cut.seq); err != nil {
+		if err := t.drop(ctx, cut.seq, cut.previous, committed); err != nil {
 			return err
 		}
 	}
