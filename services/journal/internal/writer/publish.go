@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"testing"
 	"time"
 
 	"tidemark/events"
@@ -289,7 +290,18 @@ func (w *Writer) Applied(m events.JournalMessage) {
 	buf := w.logged[0].buffer
 	w.logged[0] = sealedBatch{}
 	w.logged = w.logged[1:]
+	if testing.Testing() { // it hashes every write once more
+		w.checkUnchanged(b, buf)
+	}
 	w.buffers.put(buf)
+}
+
+// checkUnchanged reports a message whose buffer has changed since it was sealed. The store has read that buffer, so this
+// copy would differ from the journal and from every other copy, with valid checksums.
+func (w *Writer) checkUnchanged(b *events.Batch, buffer []byte) {
+	if now, err := events.DecodeBatch(buffer); err != nil || !now.End.Same(b.End) {
+		w.logger.Error("broken invariant: a message has changed before it was applied", "position", b.End.Position.String())
+	}
 }
 
 // dropPending removes an applied entry's versions from pending, unless they were replaced. The caller holds w.mu.

@@ -194,7 +194,11 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 		}
 	}
 	first, _ := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
-	for i := range e.Before {
+	for i, before := range e.Before {
+		if before >= version { // a store skips an entry whose version an object has, and a first sync relies on their growth
+			w.logger.Error("broken invariant: an object's version does not grow", "image", c.Image.Name(), "object", first+uint64(i),
+				"from", before.String(), "to", version.String())
+		}
 		w.pending[objectKey{c.Image.ID(), first + uint64(i)}] = version
 	}
 	w.marker.changed, done.isChange = true, true

@@ -44,6 +44,7 @@ type Writer struct {
 	gate         quorumGate
 	undecided    undecided
 	latch        *Latch
+	logger       *slog.Logger
 	onFull       func(why error)
 	fullTimeout  atomic.Int64 // a time.Duration; see SetFullTimeout
 	// maxEntry is the highest entry number in a tag.
@@ -154,8 +155,8 @@ func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
 		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
 		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull, disks: cfg.Disks, load: cfg.Load,
-		expendable: cfg.Expendable,
-		tag:        claim.Position.Tag(), end: endState{mark: claim}, next: 1, latch: cfg.Latch,
+		expendable: cfg.Expendable, logger: cfg.Logger,
+		tag: claim.Position.Tag(), end: endState{mark: claim}, next: 1, latch: cfg.Latch,
 		now:       time.Now,
 		spaceGate: spaceGate{blocked: make(chan struct{}, 1)},
 		gate:      quorumGate{timeouts: cfg.Timeouts, logger: cfg.Logger, replicated: cfg.Replicated},
