@@ -51,6 +51,9 @@ func (l *link) handleFrame(frame []byte) error {
 			return clientproto.ErrMalformed
 		}
 		l.recordPosition(d)
+		if oldest := l.requests[0]; oldest != r && oldest.number() <= l.committed { // the front log may now overwrite it
+			l.logBroken("a request without an outcome counts as safe", oldest)
+		}
 		l.finish(r, d.Outcome, d.Position)
 		return nil
 	case clientproto.KindFailed:

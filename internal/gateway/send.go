@@ -110,12 +110,26 @@ func (l *link) pump() {
 	l.cacheWaiting(crowdedDelay)
 	l.sendRequests()
 	if recall := l.cache.recall; recall != nil && l.cache.pending.count == 0 {
+		l.checkDelivered()
 		l.conn.Put((&clientproto.Call{ID: *recall, Verb: clientproto.Returned}).Append)
 		l.cache.recall = nil
 	}
 	l.advance()
 	l.sendCalls()
 	l.conn.Flush(alone)
+}
+
+// checkDelivered reports a cached write that the owner lacks although the leases are being returned. The snapshot or
+// demotion that waits for them would miss it.
+func (l *link) checkDelivered() {
+	if i := slices.IndexFunc(l.requests, func(r *request) bool { return r.cached && !r.retired }); i >= 0 {
+		l.logBroken("a lease is returned before a cached write is delivered", l.requests[i])
+	}
+}
+
+// logBroken logs a broken invariant that concerns a request.
+func (l *link) logBroken(what string, r *request) {
+	l.logger.Error("broken invariant: "+what, "directory", l.state.Directory.String(), "request", r.number())
 }
 
 // sendRequests sends queued requests in order, until the stage, a barrier, flow control or a pause stops it.
@@ -125,6 +139,9 @@ func (l *link) sendRequests() {
 		switch {
 		case r.retired:
 		case r.abandoned:
+			if r.cached || r.replay {
+				l.logBroken("an acknowledged request is dropped without an outcome", r)
+			}
 			l.retire(r)
 		case !r.replay && l.stage != serving, l.barrierInFlight, r.isBarrier() && l.inFlight.count > 0,
 			l.inFlight.count >= clienttable.OutcomesMax || l.inFlight.bytes >= memory.Cap(inFlightBytesMax, l.budget.InFlight):
