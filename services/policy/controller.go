@@ -170,6 +170,10 @@ func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 		if d.Fact == nil {
 			continue
 		}
+		if err := planned.CheckDecided(d.Fact); err != nil {
+			c.log.Error("a decision is not published", "directory", id, "rule", d.Rule, "error", err)
+			continue
+		}
 		planned.Anticipate(d.Fact)
 		c.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
 		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })

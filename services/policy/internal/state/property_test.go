@@ -69,6 +69,9 @@ func (m *model) decide(t *rapid.T, id events.DirectoryID) bool {
 	if again := Decide(m.state, id, m.now, fmt.Sprintf("op-%d", m.ops)); !reflect.DeepEqual(d, again) {
 		t.Fatalf("two decisions: %+v and %+v", d, again)
 	}
+	if err := m.state.CheckDecided(d.Fact); err != nil {
+		t.Fatalf("%+v: %v", d, err)
+	}
 	switch f := d.Fact.(type) {
 	case nil:
 		return false

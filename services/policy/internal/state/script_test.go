@@ -37,6 +37,9 @@ func (s *script) step(row string) events.Fact {
 	if d.Rule != row {
 		s.t.Fatalf("the table says %q, want %q", d.Rule, row)
 	}
+	if err := s.state.CheckDecided(d.Fact); err != nil {
+		s.t.Fatal(err)
+	}
 	if d.Fact != nil {
 		s.fold(d.Fact)
 	}

@@ -1,0 +1,44 @@
+package state
+
+import (
+	"fmt"
+
+	"tidemark/events"
+)
+
+// CheckDecided returns an error if a fact that [Decide] has derived from the state would give a seat or a node's folder
+// two hosts, or reuse an epoch. The order of the tables' rows rules that out, whatever the streams contain.
+func (s *State) CheckDecided(fact events.Fact) error {
+	switch f := fact.(type) {
+	case *events.AcquireRequested:
+		return newView(s, f.Directory, f.At, "").checkAcquire(f.Assignment)
+	case *events.DirectoryMapped:
+		return s.checkEpoch(f)
+	case *events.CopyMapped:
+		return s.checkEpoch((*events.DirectoryMapped)(f))
+	}
+	return nil
+}
+
+func (s *State) checkEpoch(f *events.DirectoryMapped) error {
+	if d := s.Directories[f.Directory]; d != nil && f.Epoch <= max(d.Mapping.epoch(), s.Epochs[d.Name]) {
+		return fmt.Errorf("broken invariant: node %s would get epoch %d, which is not new", f.Node, f.Epoch)
+	}
+	return nil
+}
+
+func (v *view) checkAcquire(a events.Assignment) error {
+	seat, other := &v.owner, v.copySeat(a.Node)
+	if a.Copy {
+		seat, other = other, seat
+	}
+	for o, h := range seat.occupancy.Hosts {
+		if o != occupantOf(a) && (seat.alive(o) || seat.lacksFence(h)) {
+			return fmt.Errorf("broken invariant: node %s would acquire a seat that node %s may hold in epoch %d", a.Node, o.Node, h.Assignment.Epoch)
+		}
+	}
+	if other.occupies(a.Node) {
+		return fmt.Errorf("broken invariant: node %s would hold two seats", a.Node)
+	}
+	return nil
+}
