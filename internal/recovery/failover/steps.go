@@ -13,6 +13,10 @@ import (
 
 // take sends the requests of a directory's step. taken is false if the directory turns out to need another.
 func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
+	if err := m.checkStep(t); err != nil {
+		t.attempts = attemptsMax // every round would decide the same
+		return false, err
+	}
 	request, cancel := context.WithTimeout(ctx, m.requestTimeout())
 	defer cancel()
 	switch t.step {
@@ -53,6 +57,29 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	}
 	t.demoted = true
 	return true, m.promote(ctx, t)
+}
+
+// checkStep refuses a step that makes a second primary or gives up data, unless the operator has allowed that. The sites
+// cannot tell: they see only an operator's requests.
+func (g Goal) checkStep(t *task) error {
+	var what string
+	switch {
+	case t.step == Force && !g.Force:
+		what = "be promoted by force without --force"
+	case t.step == Promote && t.there.takesWrites():
+		what = "be promoted while the other site takes writes"
+	case t.step == Overrule && (!g.Back || g.Keep != g.site):
+		what = "lose its history at the other site without --keep"
+	case t.resyncs() && !g.Back:
+		what = "lose its history here in a fail-over"
+	case t.resyncs() && g.Discard && !g.announced[t.name]:
+		what = "be discarded although the plan did not say so"
+	case t.emptiesFirst() && !g.Discard:
+		what = "be emptied without --discard"
+	default:
+		return nil
+	}
+	return fault.New(fault.Internal, "broken invariant: %s would %s", t.name, what)
 }
 
 // reread returns the present state of a directory. That of a round may be minutes old when its turn comes.
