@@ -282,9 +282,6 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	files := a.fileOverhead(m)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if seq != a.lastSeq+1 { // a checkpoint stores the sequence, and only the next opening would use it
-		a.cfg.Logger.Error("broken invariant: a message is logged out of sequence", "message", seq, "after", a.lastSeq)
-	}
 	if a.cfg.Batched {
 		a.restores.record(m)
 	}

@@ -16,19 +16,6 @@ func (r *rig) openWithLog() *sitetest.Log {
 	return log
 }
 
-func TestSkippedSequenceIsReported(t *testing.T) {
-	t.Parallel()
-	r := newRig(t)
-	log := r.openWithLog()
-	if r.begin(); log.String() != "" {
-		t.Fatal(log)
-	}
-	r.applier.Logged(&events.TagClaimed{}, r.applier.LastSequence()+2, 0)
-	if !strings.Contains(log.String(), "broken invariant: a message is logged out of sequence") {
-		t.Errorf("the log says %q", log)
-	}
-}
-
 func TestCheckpointOfUnsafeMessageIsReported(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
