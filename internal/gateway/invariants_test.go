@@ -38,7 +38,7 @@ func TestBrokenInvariantsAreLogged(t *testing.T) {
 			l.enqueue(r)
 			l.cache.pending.add(r, 1)
 		}
-		if breakIt(l); !strings.Contains(log.String(), "broken invariant: "+want) || strings.Count(log.String(), "\n") != 1 {
+		if breakIt(l); !strings.Contains(log.String(), `"broken invariant" what="`+want) || strings.Count(log.String(), "\n") != 1 {
 			t.Errorf("the log says %q, want %q", log.String(), want)
 		}
 	}

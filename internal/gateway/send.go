@@ -129,7 +129,7 @@ func (l *link) checkDelivered() {
 
 // logBroken logs a broken invariant that concerns a request.
 func (l *link) logBroken(what string, r *request) {
-	l.logger.Error("broken invariant: "+what, "directory", l.state.Directory.String(), "request", r.number())
+	l.logger.Error("broken invariant", "what", what, "directory", l.state.Directory.String(), "request", r.number())
 }
 
 // sendRequests sends queued requests in order, until the stage, a barrier, flow control or a pause stops it.
