@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
@@ -189,17 +190,19 @@ func (w *Writer) failUndecided(inFlight *openBatch) {
 // the session's reads. All sessions share one queue, in order of arrival, because a client that abandons a session
 // resends its changes on another one and continues from there. The NBD server bounds the queue's length.
 type parkedQueue struct {
-	nonEmpty atomic.Bool // some changes are not submitted yet, and no later one may overtake them
+	nonEmpty  atomic.Bool // some changes are not submitted yet, and no later one may overtake them
+	undecided undecided
 
 	mu      sync.Mutex
 	submits []func()
 }
 
-// Park calls submit in another goroutine, after all functions that were parked before it.
-func (w *Writer) Park(submit func()) {
+// Park calls submit in another goroutine, after all functions that were parked before it. submit changes a range of an image.
+func (w *Writer) Park(image events.ImageID, offset, length uint64, submit func()) {
 	p := &w.gate.parked
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.undecided.add(span{image, offset, length})
 	p.submits = append(p.submits, submit)
 	if !p.nonEmpty.Swap(true) {
 		go p.run()
@@ -209,6 +212,7 @@ func (w *Writer) Park(submit func()) {
 func (p *parkedQueue) run() {
 	for submit := p.next(); submit != nil; submit = p.next() {
 		submit()
+		p.undecided.drop(1)
 	}
 }
 

@@ -12,26 +12,27 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// undecided has the changes that are placed in a replicated log, but neither logged nor definitely refused. Such a change
+// undecided has changes that wait for a quorum, before or after they are placed in a replicated log. Such a change
 // can outlast its request and its session. A client that had read the old data meanwhile would see it appear later.
 type undecided struct {
 	decided wait.Signal
 
 	mu      sync.Mutex
-	changes []placedChange // oldest first
-	dropped uint64         // how many were before them
-	failure error          // why the rest will never be decided by this writer
+	changes []span // oldest first
+	dropped uint64 // how many were before them
+	failure error  // why the rest will never be decided by this writer
 }
 
-type placedChange struct {
+// span is a range of an image.
+type span struct {
 	image          events.ImageID
 	offset, length uint64
 }
 
-func (u *undecided) add(c *Change) {
+func (u *undecided) add(s span) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.changes = append(u.changes, placedChange{c.Image.ID(), c.Offset, c.Length})
+	u.changes = append(u.changes, s)
 }
 
 // drop forgets the oldest changes, which readers now see or never will.
@@ -54,11 +55,11 @@ func (u *undecided) fail(err error) {
 }
 
 // lastIn returns the number of the last change that overlaps a range, counted from 1, or zero.
-func (u *undecided) lastIn(image events.ImageID, offset, length uint64) uint64 {
+func (u *undecided) lastIn(s span) uint64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for i, c := range slices.Backward(u.changes) {
-		if c.image == image && c.offset < offset+length && offset < c.offset+c.length {
+		if c.image == s.image && c.offset < s.offset+s.length && s.offset < c.offset+c.length {
 			return u.dropped + uint64(i) + 1
 		}
 	}
@@ -76,21 +77,35 @@ func (u *undecided) isDecided(number uint64) (bool, error) {
 
 var errUndecidedRead = fault.New(fault.NoQuorum, "%w; an earlier write to this range may still take effect when it is back", bus.ErrNoQuorum)
 
-// AwaitDecided returns nil once no change that is placed by now can still alter a range unseen. It fails after
-// Timeouts.Quorum.
+// AwaitDecided returns nil once no change that has arrived by now can still alter a range unseen. It shares the deadline of
+// the changes, because a waiting read occupies a worker that other reads need.
 func (w *Writer) AwaitDecided(ctx context.Context, image events.ImageID, offset, length uint64) error {
-	if !w.gate.replicated {
+	g, s := &w.gate, span{image, offset, length}
+	if g.parked.nonEmpty.Load() {
+		if err := g.await(ctx, &g.parked.undecided, s); err != nil {
+			return err
+		}
+	}
+	if !g.replicated {
 		return nil
 	}
-	number := w.undecided.lastIn(image, offset, length)
+	return g.await(ctx, &w.undecided, s)
+}
+
+func (g *quorumGate) await(ctx context.Context, u *undecided, s span) error {
+	number := u.lastIn(s)
 	if number == 0 {
 		return nil
 	}
-	timeout := time.NewTimer(w.gate.timeouts.Quorum)
+	left := g.timeouts.Quorum
+	if outage := g.log.Load(); outage != nil {
+		left -= time.Since(outage.Since)
+	}
+	timeout := time.NewTimer(left)
 	defer timeout.Stop()
 	for {
-		changed := w.undecided.decided.Watch()
-		if decided, err := w.undecided.isDecided(number); decided || err != nil {
+		changed := u.decided.Watch()
+		if decided, err := u.isDecided(number); decided || err != nil {
 			return err
 		}
 		select {
