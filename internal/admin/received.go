@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -11,26 +12,26 @@ import (
 )
 
 // AwaitReceived waits until a replica has every change that its primary made up to a time. If the primary is silent, or
-// the timeout passes first, it returns an error that says how far the replica has come. It leaves all other obstacles to
-// [Client.FindMoment], which explains them.
+// the timeout passes first, it returns an error that says how far the replica has come. An error of [Client.FindMoment]
+// explains any other obstacle better.
 func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events.Instant, timeout time.Duration) error {
 	if when == 0 || d.Role == events.Master {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var lacking error
+	lacking := fault.New(fault.NotReady, "the replica of %s here does not say which changes it has; repeat the command", d.Name)
 	for {
 		s, err := api.DirectoryStatus.Call(ctx, c.HostUnlessStalled(d), api.Nothing{})
 		if err != nil {
 			return lacking
 		}
-		until := receivedUntil(s, laterClock(s, time.Now()))
-		if when <= until {
+		until := receivedUntil(s, cmp.Or(s.Now, events.InstantOf(time.Now())).Time())
+		if when <= until || s.Ended != nil { // after the removal, its primary has made no change
 			return nil
 		}
-		lacking = fault.New(fault.NotFound, "the replica of %s here may lack the changes after %s; `--at now` takes the newest state that it has",
-			d.Name, until.Time().Local().Format(time.RFC3339))
+		lacking = fault.New(fault.NotFound, "the replica of %s here may lack the changes after %s; `--at %v` takes the newest state that it has",
+			d.Name, until.Time().Local().Format(time.RFC3339Nano), s.Position.Position)
 		if s.Lag.SilentFor > 0 || !wait.Sleep(ctx, RetryDelay) {
 			return lacking
 		}
@@ -39,14 +40,16 @@ func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events
 
 // receivedUntil returns the time up to which a replica's journal has all changes of its primary.
 func receivedUntil(s api.Status, now time.Time) events.Instant {
-	silence := s.Lag.Seconds
-	if s.Lag.Entries > 0 {
-		// A delayed replica receives what it does not apply yet. One that is halted does not say for how long.
-		hasAll := s.Position.Entries >= s.Applied.Entries+s.Lag.Entries
-		if !hasAll || s.State != api.Replaying {
-			return s.Position.Time
-		}
+	var silence float64
+	switch {
+	case s.Position.Entries < s.Applied.Entries+s.Lag.Entries: // a delayed replica receives what it does not apply yet
+		return s.Position.Time
+	case s.Lag.Entries == 0 && s.Lag.Seconds > 0: // a paused one reports its silence only here
+		silence = s.Lag.Seconds
+	case s.Lag.SilentFor > 0 || s.State == api.Replaying:
 		silence = s.Lag.SilentFor
+	default:
+		return s.Position.Time
 	}
 	heard := now.Add(-max(time.Duration(silence*float64(time.Second)), api.SilenceGrace))
 	return max(s.Position.Time, events.InstantOf(heard))

@@ -21,11 +21,12 @@ func TestReceivedUntil(t *testing.T) {
 		want     time.Duration
 	}{
 		{"an idle primary is heard", api.Replaying, applied, api.Lag{}, api.SilenceGrace},
-		{"the primary is silent", api.Replaying, applied, api.Lag{Seconds: 60, SilentFor: 60}, time.Minute},
+		{"it has no head yet", "connecting", applied, api.Lag{}, time.Hour},
+		{"the primary is silent", "stalled", applied, api.Lag{Seconds: 60, SilentFor: 60}, time.Minute},
 		{"paused", "stopped", applied, api.Lag{Seconds: 60}, time.Minute},
 		{"entries are on their way", api.Replaying, logged, api.Lag{Entries: 6, Seconds: 3600}, 10 * time.Minute},
 		{"delayed", api.Replaying, logged, api.Lag{Entries: 5, Seconds: 3600}, api.SilenceGrace},
-		{"delayed and cut off", api.Replaying, logged, api.Lag{Entries: 5, Seconds: 3600, SilentFor: 60}, time.Minute},
+		{"delayed and cut off", "stalled", logged, api.Lag{Entries: 5, Seconds: 3600, SilentFor: 60}, time.Minute},
 		{"delayed and paused", "stopped", logged, api.Lag{Entries: 5, Seconds: 3600}, 10 * time.Minute},
 	} {
 		s := api.Status{State: c.state, Applied: applied, Position: c.position, Lag: c.lag}
