@@ -61,25 +61,26 @@ func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCop
 		defer cancel()
 		return api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 	}
+	peers, err := api.PeerList.Call(ctx, c, api.Pool{Pool: d.Pool})
+	peers = slices.DeleteFunc(peers, func(p api.Peer) bool { return p.URL == "" || p.SameSite })
+	if len(peers) == 0 {
+		return others, err
+	}
+	others.MayWrite = lists.Map(peers, func(p api.Peer) string { return p.Site })
 	here, err := status()
 	if err != nil || here.Stream == "" { // there is no position to compare
 		return others, err
 	}
-	peers, err := api.PeerList.Call(ctx, c, api.Pool{Pool: d.Pool})
-	peers = slices.DeleteFunc(peers, func(p api.Peer) bool { return p.URL == "" || p.SameSite })
-	if len(peers) == 0 || len(peers) == 1 && cmp.Or(here.Primary, here.LastPrimary, peers[0].Site) == peers[0].Site {
-		return others, err
+	if len(peers) == 1 && cmp.Or(here.Primary, here.LastPrimary, peers[0].Site) == peers[0].Site {
+		return OtherCopies{}, nil
 	}
 	copies, err := api.MirrorPeers.Call(ctx, c, events.DirectoryName{Pool: d.Pool, Path: d.Path})
-	for _, p := range peers {
-		there, answered := lists.Find(copies, func(there api.PeerCopy) bool { return there.Site == p.Site })
-		if !answered || there.Error != "" || there.TakesWrites() {
-			others.MayWrite = append(others.MayWrite, p.Site)
-		}
-	}
 	if err != nil {
 		return others, err
 	}
+	others.MayWrite = slices.DeleteFunc(others.MayWrite, func(site string) bool {
+		return slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Site == site && p.Error == "" && !p.TakesWrites() })
+	})
 	if here, err = status(); err != nil { // it may have caught up meanwhile
 		return others, err
 	}

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/internal/admin"
+	"tidemark/internal/base/lists"
 )
 
 // assessLosses asks the other sites what they have of the changes that the move would give up.
@@ -24,7 +25,8 @@ func (m *Move) assessLosses(ctx context.Context) {
 				t.assessed = m.lossOf(ctx, t.pair, t.step)
 			case !t.here.open():
 			case t.there.takesWrites() && t.peer.client != nil: // which shows the better copy already
-				others, _ := m.Here.AskPeers(ctx, t.here.Directory)
+				var others admin.OtherCopies
+				others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
 				t.others.MayWrite = others.MayWrite
 			default:
 				t.others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
@@ -36,6 +38,7 @@ func (m *Move) assessLosses(ctx context.Context) {
 	_ = group.Wait() // none returns an error
 	for i, t := range tasks {
 		if errs[i] != nil && len(m.peers) > 1 {
+			t.others.MayWrite = lists.Map(m.peers, func(p *peer) string { return p.Site })
 			m.notes.Add(t.name.String(), "whether another site has more is not known; a smaller scope leaves more time to ask", "")
 		}
 	}
