@@ -56,6 +56,9 @@ func (s *survey) assess(final bool) *assessment {
 			a.checkStoppable(g)
 			a.checkActive(g)
 		}
+		if s.Force && g.arrived && len(g.users) > 0 && g.record.Permit.Token != "" {
+			a.problem(g, "it will not be started, because %s has its disks open: if you know that it is off, use `guest start --force`", strings.Join(g.users, ", "))
+		}
 		if g.momentErr != nil && (final || s.Action != Failback) {
 			a.unsafe.Add(g.name.String(), "it cannot go back to that moment: "+g.momentErr.Error(), "")
 		}

@@ -202,6 +202,9 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 			return err
 		}
 	}
+	if s.Force && g.arrived && len(g.active()) == 0 {
+		g.users, _ = s.storage.users(ctx, g.here, g.record) // the start asks again, and nothing may hold up a forced move
+	}
 	if i, runs := g.activeHere(); runs && g.source.site.Client != s.Here.Client {
 		g.survivor = i.host.hostname(ctx) == g.record.Permit.Host
 	}
