@@ -71,7 +71,7 @@ func (row Row) guestWarnings() (found []Warning) {
 	if g.Unwatched {
 		found = append(found, row.warning(condition.GuestUnwatched,
 			"check that host and its libvirt, and there run `systemctl enable --now tidemark-guest-watch` and read that unit's log"+Or+
-				"if the host is gone, run `guest start` at another, or `guest retire --force`",
+				"if the guest is off or the host is gone, run `guest start` at a hypervisor, or `guest retire --force`",
 			"host %s does not report on its guest, which may be off, paused or unprotected", g.Host))
 	}
 	if row.contents != nil { // a node of release 0.4.0 sends only this
