@@ -284,6 +284,10 @@ func newServer(srv *server.Server, cfg Config, own *keys.Key, auth *authenticato
 	return s
 }
 
+// closedClientsMax bounds the closed connections that the server remembers for its monitor. Each command leaves one, and
+// the default of 10,000 takes about 8 MiB.
+const closedClientsMax = 256
+
 // options builds the server's options. The accounts go through the server's configuration parser, because accounts that
 // are built by hand lose JetStream when the server restarts.
 func options(cfg Config, own *keys.Key) (*server.Options, error) {
@@ -307,6 +311,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	opts.JetStream, opts.StoreDir = !cfg.noJetStream, cfg.Dir
 	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
 	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, int64(memory.Cap(maxPending, cfg.Outbound)), cfg.connections()
+	opts.MaxClosedClients = closedClientsMax
 	opts.SyncInterval, opts.SyncAlways = lazySyncInterval, cfg.Sync == SyncAlways
 	if cfg.Sync == SyncNever {
 		opts.SyncInterval = relaxedSyncInterval
