@@ -28,7 +28,7 @@ const usage = `usage: go run ./e2e/sim COMMAND [FLAGS] [FILE...]
   explore         play random scenarios, and shorten the first that fails
   show            print the explorer's scenario for --seed
   shorten FILE    leave out the steps that a failure does not need
-  bugs [FILE...]  put old bugs back, and explore until each is found; by default those in e2e/sim/bugs
+  bugs [FILE...]  put bugs in, and demand that each is found; by default those in e2e/sim/bugs
 
 `
 

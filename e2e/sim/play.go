@@ -34,6 +34,9 @@ type player string
 // build builds a player, with the changes in a patch file unless that is "".
 func (s *simulator) build(ctx context.Context, patch string) (player, error) {
 	files, err := overlay.OfGo(ctx)
+	if err == nil {
+		err = files.AddTidemark(s.root)
+	}
 	if err != nil {
 		return "", err
 	}

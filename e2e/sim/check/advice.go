@@ -10,6 +10,7 @@ import (
 
 	"tidemark/e2e/sim/script"
 	"tidemark/e2e/sim/world"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
 
@@ -26,6 +27,15 @@ func (c *Checker) followAdvice(st status) {
 	// A full disk can damage a NATS store. After its repair, the advice is to check the disk and delete the old files.
 	if _, folder, found := strings.Cut(cause.Message, "repaired from the others; the old files are in "); found && c.world.DisksFilled() {
 		c.world.Logf("operator", "deletes %s: %v", folder, os.RemoveAll(folder))
+		return
+	}
+	if cause.Condition == condition.GuestUnwatched { // all watchers run, so the guest is off
+		for _, name := range cause.Directories {
+			c.Start(c.Primary(name), []string{"guest", "start", name})()
+		}
+		return
+	}
+	if c.pasteVirsh(cause.Advice + " " + cause.Command) {
 		return
 	}
 	_, line := hints.FirstLine(cause.Command)

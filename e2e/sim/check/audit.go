@@ -56,6 +56,7 @@ func (c *Checker) Audit() {
 				c.auditCopies(s, im)
 			}
 		}
+		c.auditMachines(st)
 		answering = s
 	}
 	if hasBackups && answering != nil {

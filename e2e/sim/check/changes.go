@@ -127,7 +127,7 @@ func (cmd *command) mayOnlyStartAJob() bool {
 func (c *Checker) noteSite(cmd *command, d *directory) {
 	if d.home != nil && d.home != cmd.site && cmd.is("image create", "clone", "backup restore") {
 		if is, _ := isPrimary(cmd.site, d.name); !is {
-			d.contest(time.Time{})
+			d.contest(time.Time{}, c.stamp)
 		}
 	}
 	d.home, d.owners[cmd.site] = cmp.Or(d.home, cmd.site), true

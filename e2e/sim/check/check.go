@@ -43,6 +43,8 @@ const (
 	understated   = "honest/loss"
 	wrongDryRun   = "honest/dry-run"
 	notDone       = "honest/exit"
+	runsTwice     = "guest/twice"
+	unreported    = "guest/unreported"
 	stuck         = "live/" // and the condition
 	badAdvice     = "live/advice"
 	stuckGuest    = "live/guest"
@@ -61,8 +63,9 @@ type Checker struct {
 	stamp       model.Stamp           // of the newest write
 	moments     map[string]model.Span // of snapshots and marks, as IMAGE@NAME or DIRECTORY@NAME
 	readBackups map[string]bool       // by ID
-	saved       map[model.Stamp]bool  // the writes that a conflict image has had
+	saved       map[model.Stamp]bool  // the writes that a conflict image has had, or that a twin has overwritten
 	wishes      []wish
+	machines    []machine
 	promises    []promise
 	dryRun      *command // the last command, if it was a dry run that passed
 	running     []*command
@@ -96,7 +99,9 @@ type directory struct {
 	owners    map[*world.Site]bool
 	contested bool
 	// contests are the periods whose changes one of its histories may lack. The last is open while it is contested.
-	contests   []model.Span
+	contests []model.Span
+	// lastCommon is the newest write before its last contest.
+	lastCommon model.Stamp
 	retainedAt map[*world.Site]bool
 	// forced is when the last forced promotion ended, and agreed when the last contest did.
 	forced, agreed time.Time
@@ -115,6 +120,7 @@ func New(w *world.World, report func(finding string)) *Checker {
 		world: w, report: report, saved: map[model.Stamp]bool{},
 		directories: map[string]*directory{}, moments: map[string]model.Span{}, readBackups: map[string]bool{},
 	}
+	w.OnBoot = c.bootMachine
 	w.OnExit = func(h *world.Host, code int) {
 		if c.calmSince(w.Now()) {
 			c.fail("crash", "%s exits with %d, without any fault; the timeline has its last words", h.Name, code)

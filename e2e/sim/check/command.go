@@ -81,7 +81,11 @@ func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Pr
 	if cmd.endsPromises() {
 		c.promises = nil
 	}
-	cmd.Process = c.world.Operator.Start(append([]string{"--context", site.Name, "--no-progress"}, words...)...)
+	at := c.world.Operator
+	if site.Hypervisor.On() && (cmd.is("guest", "plan") || cmd.has("--plan")) {
+		at = site.Nodes[0]
+	}
+	cmd.Process = at.Start(append([]string{"--context", site.Name, "--no-progress"}, words...)...)
 	c.running = append(c.running, cmd)
 	checked := make(chan struct{})
 	go func() {
@@ -125,10 +129,14 @@ func (c *Checker) expectDryRun(cmd *command) func() {
 	c.dryRun = nil
 	return func() {
 		needsOperator := strings.Contains(cmd.Stdout.String(), "you have to run a command there") // which no scenario does
-		if cmd.Code == 0 && cmd.has("--dry-run") && alone && !needsOperator {
+		hasProblems := strings.Contains(cmd.Stdout.String(), `"problems": [`+"\n")                // which stop no forced move
+		if cmd.Code == 0 && cmd.has("--dry-run") && alone && !needsOperator && !hasProblems {
 			c.dryRun = cmd
 		}
 		if dry == nil || cmd.Code == 0 || cmd.Code == world.Killed || !c.world.UnchangedSince(dry.began) {
+			return
+		}
+		if slices.ContainsFunc(c.world.Hosts, func(h *world.Host) bool { return h.Disk.Syncs.Fail }) { // only a write shows that
 			return
 		}
 		if strings.Replace(dry.String(), " --dry-run", "", 1) == cmd.String() {

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -20,6 +19,8 @@ import (
 const (
 	// trafficPeriod is for how long a measurement counts the traffic.
 	trafficPeriod = 5 * time.Minute
+	// blockBytes is the most that NATS stores in one file of a stream, and frees at once.
+	blockBytes = 8 << 20
 )
 
 // sample has the figures of one measurement, always in the same order.
@@ -47,12 +48,12 @@ func (c *Checker) Measure() error {
 	}
 	large := memory.HeapAlloc - small
 	for _, im := range c.images { // the model keeps all
-		small -= uint64(im.Len() * binary.Size(model.Content{}))
+		small -= uint64(im.Len() * model.VersionBytes)
 	}
 	s := sample{
 		{"goroutines", uint64(runtime.NumGoroutine()), 10},
-		{"memory in small objects", small, 12 << 20}, // each NATS server keeps its last 10,000 closed connections
-		{"memory in large buffers", large, 16 << 20},
+		{"memory in small objects", small, 1 << 20},
+		{"memory in large buffers", large, 2 * blockBytes}, // NATS caches the blocks that are being read
 		{"log lines", c.world.ServiceLines, 10},
 		{"bytes of idle traffic", c.world.Traffic() - before, 64 << 10},
 	}
@@ -62,13 +63,16 @@ func (c *Checker) Measure() error {
 		if err != nil {
 			return err
 		}
-		journals, events := streamBytes(h.Disk, "JOURNAL_*"), streamBytes(h.Disk, "LIFECYCLE")
+		journals := streamBytes(h.Disk, "JOURNAL_*")
+		events, positions := streamBytes(h.Disk, "LIFECYCLE"), streamBytes(h.Disk, "POSITIONS")
 		s = append(s,
 			figure{"files at " + h.Name, files, 20 + files/3},
 			figure{"open files at " + h.Name, uint64(h.OpenFiles()), 5},
-			figure{"bytes of journals at " + h.Name, journals, 16 << 20},           // the step in which a journal is trimmed
-			figure{"bytes of events at " + h.Name, events, 64 << 20},               // what the stream keeps
-			figure{"other bytes at " + h.Name, bytes - journals - events, 8 << 20}, // NATS frees whole blocks
+			figure{"bytes of journals at " + h.Name, journals, blockBytes},
+			// These two are far from their bounds after a day, so only their pace is limited.
+			figure{"bytes of events at " + h.Name, events, 1 << 20},
+			figure{"bytes of positions at " + h.Name, positions, 3 << 20},
+			figure{"other bytes at " + h.Name, bytes - journals - events - positions, 512 << 10},
 		)
 	}
 	c.samples = append(c.samples, s)
@@ -86,7 +90,8 @@ func streamBytes(d *kernel.Disk, pattern string) (bytes uint64) {
 	return bytes
 }
 
-// DemandFlat checks that no figure stays higher in the last third of the samples than it ever was in the first third.
+// DemandFlat checks that each figure has levelled off: its median in the last third of the samples is no higher than its
+// earlier peak. So neither one dip nor one spike decides.
 func (c *Checker) DemandFlat() error {
 	third := len(c.samples) / 3
 	if third == 0 || len(c.samples[0]) != len(c.samples[len(c.samples)-1]) {
@@ -99,7 +104,7 @@ func (c *Checker) DemandFlat() error {
 			values = append(values, s[i].value)
 		}
 		c.world.Logf("checker", "%s: %d", f.name, values)
-		early, late := slices.Max(values[:third]), slices.Min(values[len(values)-third:])
+		early, late := slices.Max(values[:len(values)-third]), median(values[len(values)-third:])
 		if late > early+f.allowance {
 			grown = append(grown, fmt.Sprintf("%s from %d to %d", f.name, early, late))
 		}
@@ -109,6 +114,11 @@ func (c *Checker) DemandFlat() error {
 		c.fail(growth, "%s", strings.Join(grown, ", "))
 	}
 	return nil
+}
+
+func median(values []uint64) uint64 {
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[len(sorted)/2] + sorted[(len(sorted)-1)/2]) / 2
 }
 
 // logUsage adds all goroutines, a profile of the heap and the large files to the timeline, as far as it can.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"tidemark/e2e/sim/libvirt"
 	"tidemark/e2e/sim/model"
 	"tidemark/e2e/sim/world"
 	"tidemark/internal/base/lists"
@@ -25,6 +26,7 @@ type guest struct {
 	images []*image
 	hosts  []*world.Host // through which it opens them; nil for all nodes
 	pace   time.Duration // the mean pause between requests
+	vm     *libvirt.VM   // in which it runs, or nil if it connects by itself
 	burst  int           // the bytes that it still has to write without a pause
 
 	wanted, running bool
@@ -35,12 +37,23 @@ type guest struct {
 	lastError error   // also of an attempt to open an image
 }
 
+// device is an NBD connection, or the drive of a virtual machine.
+type device interface {
+	Size() uint64
+	ReadAt(ctx context.Context, p []byte, off uint64) error
+	WriteAt(ctx context.Context, p []byte, off uint64, fua bool) error
+	Zero(ctx context.Context, off, length uint64, fua bool) error
+	Trim(ctx context.Context, off, length uint64, fua bool) error
+	Flush(ctx context.Context) error
+}
+
 // disk is an image that a guest has open.
 type disk struct {
 	*image
-	conn    *nbdclient.Conn
+	conn    device
 	host    *world.Host
 	content model.Content // before the requests that are in flight
+	flushed model.Content // the last that was flushed
 	written bool          // since the last flush
 }
 
@@ -49,12 +62,20 @@ func (c *Checker) StartGuest(names []string, hosts []*world.Host, pace time.Dura
 	images := lists.Map(names, c.image)
 	g := images[0].guest
 	g.rebooting = g.rebooting || !slices.Equal(g.images, images)
-	g.images = images
-	if first, last := images[0], images[len(images)-1]; first != last {
-		last.guest, first.partner, last.partner = g, last, first
-	}
+	c.attach(g, images)
 	c.run(g, hosts, pace)
 }
+
+func (c *Checker) attach(g *guest, images []*image) {
+	first, last := images[0], images[len(images)-1]
+	g.images, first.guest, last.guest = images, g, g
+	if first != last {
+		first.partner, last.partner = last, first
+	}
+}
+
+// goesOn reports whether the guest has not been told to shut down.
+func (g *guest) goesOn() bool { return g.wanted && (g.vm == nil || !g.vm.Stopping()) }
 
 func (c *Checker) run(g *guest, hosts []*world.Host, pace time.Duration) {
 	g.hosts, g.pace, g.wanted, g.ioError = hosts, pace, true, nil
@@ -64,7 +85,7 @@ func (c *Checker) run(g *guest, hosts []*world.Host, pace time.Duration) {
 	}
 	g.running = true
 	go func() {
-		for g.wanted {
+		for g.goesOn() {
 			if err := c.boot(g); err != nil {
 				if g.lastError == nil || err.Error() != g.lastError.Error() {
 					c.world.Logf("guest", "%s: %v", g.images[0].name, err)
@@ -73,7 +94,9 @@ func (c *Checker) run(g *guest, hosts []*world.Host, pace time.Duration) {
 				time.Sleep(rebootDelay)
 			}
 		}
-		g.running = false
+		if g.running = false; g.vm != nil {
+			g.vm.PowerOff()
+		}
 	}()
 }
 
@@ -95,7 +118,7 @@ func (c *Checker) AwaitWrites(name string, timeout time.Duration) error {
 	im := c.image(name)
 	g, before := im.guest, im.flushes
 	err := Await(timeout, func() error {
-		if g.ioError == nil && (im.flushes < before+2 || g.bursting()) {
+		if g = im.guest; g.ioError == nil && (im.flushes < before+2 || g.bursting()) {
 			return fmt.Errorf("the guest of %s does not write: %s", name, g.obstacle())
 		}
 		return nil
@@ -114,6 +137,8 @@ func (g *guest) obstacle() string {
 	switch {
 	case !g.running:
 		return "it is not running"
+	case g.vm != nil && !g.vm.Running():
+		return "it is paused"
 	case g.lastError != nil:
 		return g.lastError.Error()
 	}
@@ -124,7 +149,11 @@ func (g *guest) obstacle() string {
 func (c *Checker) boot(g *guest) error {
 	defer func() {
 		for _, d := range g.disks {
-			disconnect(d.conn)
+			if conn, own := d.conn.(*nbdclient.Conn); own {
+				disconnect(conn)
+			} else if d.directory.contested { // its twin's writes may hide its own from the model
+				d.demandKept()
+			}
 		}
 		g.disks = nil
 	}()
@@ -140,15 +169,30 @@ func (c *Checker) boot(g *guest) error {
 		g.lastError = nil
 		err = c.work(g)
 	}
-	if g.ioError == nil {
+	if g.ioError == nil && !errors.Is(err, libvirt.ErrPoweredOff) {
 		g.ioError = err
 	}
 	return err
 }
 
+// demandKept notes the writes that a disk has flushed during a contest, so that its end looks for them.
+func (d *disk) demandKept() {
+	for i, s := range d.flushed {
+		if s > d.directory.lastCommon && s == d.content[i] && !slices.Contains(d.missing, s) {
+			d.missing = append(d.missing, s)
+		}
+	}
+}
+
 // openDisks opens a guest's images at one host. It leaves out those that may have been removed, unless all were.
 func (c *Checker) openDisks(g *guest) (err error) {
 	hosts := g.hosts
+	if g.vm != nil {
+		for i, drive := range g.vm.Drives {
+			g.disks = append(g.disks, &disk{image: g.images[i], conn: drive, host: hosts[0]})
+		}
+		return nil
+	}
 	if hosts == nil {
 		for _, s := range c.homeFirst(g.images[0].directory) {
 			hosts = append(hosts, s.Nodes...)

@@ -32,8 +32,9 @@ func (d *directory) widened(s model.Span) model.Span {
 }
 
 // contest records that the directory may have a second history, which lacks the changes since a time.
-func (d *directory) contest(since time.Time) {
+func (d *directory) contest(since time.Time, newest model.Stamp) {
 	if !d.contested {
+		d.lastCommon = newest
 		d.contested, d.contests = true, append(d.contests, model.Span{From: since})
 	}
 	if last := &d.contests[len(d.contests)-1]; since.Before(last.From) {

@@ -34,6 +34,8 @@ type outcome struct {
 func (c *Checker) expectMove(cmd *command) func() {
 	var images []*image
 	switch {
+	case cmd.is("failover", "failback") && cmd.has("--plan"):
+		images = c.imagesIn(cmp.Or(cmd.flag("--only"), world.PlanScope))
 	case cmd.is("failover", "failback"):
 		images = c.imagesIn(cmd.word(1))
 	case cmd.is("mirror promote"):
@@ -63,7 +65,7 @@ func (c *Checker) expectMove(cmd *command) func() {
 			if !found {
 				content = model.Absent()
 			}
-			im.directory.contest(cmp.Or(im.FirstReplaced(content), cmd.began))
+			im.directory.contest(cmp.Or(im.FirstReplaced(content), cmd.began), c.stamp)
 			im.directory.changes++ // a guest that rebooted now would hide the loss
 		}
 	}
@@ -217,7 +219,8 @@ func (c *Checker) endContests() {
 	}
 	for _, im := range c.images {
 		for _, stamp := range im.missing {
-			if !c.saved[stamp] && !slices.ContainsFunc(im.excuses, func(e excuse) bool { return e.covers(stamp) }) {
+			kept := c.saved[stamp] || slices.ContainsFunc(im.Current(), func(now model.Content) bool { return slices.Contains(now[:], stamp) })
+			if !kept && !slices.ContainsFunc(im.excuses, func(e excuse) bool { return e.covers(stamp) }) {
 				c.fail(lostWrite, "write #%d to %s is gone: no conflict image had it, and no command stated its loss", stamp, im.name)
 			}
 		}

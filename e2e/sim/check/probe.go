@@ -51,15 +51,20 @@ type status struct {
 
 	site  *world.Site
 	asked time.Time
+	// monotonic is asked with a reading of the clock that all hosts share.
+	monotonic time.Time
 }
 
 func (c *Checker) status(s *world.Site) (status, error) {
-	asked := c.world.Now()
+	asked, monotonic := c.world.Now(), time.Now()
 	st, err := query[status](s, "status")
-	st.site, st.asked = s, asked
+	st.site, st.asked, st.monotonic = s, asked, monotonic
 	st.Causes = slices.DeleteFunc(st.Causes, func(cause overview.Cause) bool { return cause.Severity == "info" })
 	return st, err
 }
+
+// since returns how long before the status a host's clock showed a time. It uses only the monotonic reading.
+func (s status) since(t time.Time) time.Duration { return s.monotonic.Sub(t) }
 
 func (s status) row(directory string) (overview.Row, bool) {
 	return lists.Find(s.Directories, func(r overview.Row) bool { return r.Directory == directory })
@@ -127,7 +132,7 @@ func read(h *world.Host, address, export string) (model.Content, error) {
 	return readContent(ctx, disk)
 }
 
-func readContent(ctx context.Context, disk *nbdclient.Conn) (content model.Content, err error) {
+func readContent(ctx context.Context, disk device) (content model.Content, err error) {
 	for _, area := range model.Areas(disk.Size()) {
 		data := make([]byte, area.Bytes())
 		if err := disk.ReadAt(ctx, data, area.Offset()); err != nil {

@@ -139,6 +139,9 @@ func locate(sites []status, im *image) (primary overview.Row, exists bool, err e
 
 func (c *Checker) writeOnce(im *image) error {
 	g := im.guest
+	if g.vm != nil {
+		return c.awaitMachine(im)
+	}
 	if !g.wanted {
 		defer c.StopGuest(im.name)
 	}

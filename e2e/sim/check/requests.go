@@ -39,9 +39,9 @@ func (r *request) changes() bool { return r.kind != reading && r.kind != flushin
 
 // work makes random requests until the guest is shut down.
 func (c *Checker) work(g *guest) error {
-	for g.wanted && !g.rebooting {
+	for resumes := g.resumes(); g.goesOn() && !g.rebooting; {
 		for range 1 + rand.N(4) {
-			if g.wanted && !g.bursting() && rand.N(3) > 0 {
+			if g.goesOn() && !g.bursting() && rand.N(3) > 0 {
 				time.Sleep(rand.N(3 * g.pace))
 			}
 			if g.rebooting {
@@ -51,9 +51,11 @@ func (c *Checker) work(g *guest) error {
 				return err
 			}
 		}
+		resumed := resumes != g.resumes() // its disks must still have what it has written
+		resumes = g.resumes()
 		for _, d := range g.disks {
 			var batch []*request
-			if rand.N(4) == 0 {
+			if resumed || rand.N(4) == 0 {
 				for _, area := range model.Areas(d.conn.Size()) {
 					batch = append(batch, &request{disk: d, kind: reading, cells: area})
 				}
@@ -70,6 +72,13 @@ func (c *Checker) work(g *guest) error {
 		c.world.Logf("guest", "%s: shuts down with %s", d.name, d.content)
 	}
 	return nil
+}
+
+func (g *guest) resumes() int {
+	if g.vm == nil {
+		return 0
+	}
+	return g.vm.Resumes
 }
 
 // randomBatch returns a change, and sometimes other requests to be in flight with it.
@@ -100,9 +109,6 @@ func (c *Checker) randomRequest(g *guest, kinds ...requestKind) *request {
 	if r.isLarge() && (g.burst > 0 || rand.N(8) == 0) {
 		count := 1 + rand.N(model.LargeCells)
 		r.cells = model.Range{First: model.SmallCells + rand.N(1+model.LargeCells-count), Count: count}
-		if r.kind == writing {
-			g.burst -= r.cells.Bytes()
-		}
 		return r
 	}
 	cells := model.Areas(r.conn.Size())[0].Count
@@ -135,6 +141,9 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 				r.Confirm(now, r.outcomes(batch)...)
 				r.written = true
 			}
+			if r.kind == writing {
+				g.burst -= r.cells.Bytes()
+			}
 			if r.fua {
 				c.noteFlush(g, r.disk, now)
 			} else if r.kind == flushing {
@@ -144,7 +153,16 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 	}
 	inFlight.Wait()
 	for _, d := range g.disks {
+		before := d.content
 		d.content = d.outcomes(batch)[0]
+		for _, s := range before {
+			if d.directory.contested && g.vm != nil && !slices.Contains(d.content[:], s) {
+				c.saved[s] = true // a guest that runs twice may overwrite what its twin lacks
+			}
+		}
+		if !d.written && err == nil {
+			d.flushed = d.content
+		}
 	}
 	return err
 }

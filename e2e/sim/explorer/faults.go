@@ -2,6 +2,7 @@ package explorer
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -39,9 +40,20 @@ func (g *generator) victim() string {
 	return pick(g, g.hosts...)
 }
 
+// service returns a victim, or one of the other services of a host.
+func (g *generator) service() string {
+	if len(g.units) > 0 && g.chance(60) {
+		return pick(g, g.units...)
+	}
+	return g.victim()
+}
+
 func onHosts(fault, undo string) func(*generator, *directory) {
 	return func(g *generator, _ *directory) {
 		victim := g.victim()
+		if fault != "cut" {
+			victim = g.service()
+		}
 		g.begin(fault+" "+victim, undo+" "+victim)
 	}
 }
@@ -56,7 +68,7 @@ func onLink(fault string, suffixes ...string) func(*generator, *directory) {
 }
 
 func (g *generator) crash(*directory) {
-	victim := g.victim()
+	victim := g.service()
 	g.add("kill %s", victim)
 	g.add("start %s", victim)
 }
@@ -64,8 +76,8 @@ func (g *generator) crash(*directory) {
 // cutPower strikes a host or a site, often the primary, and sometimes the gateway with it.
 func (g *generator) cutPower(*directory) {
 	victims := []string{pick(g, g.victim(), g.primary)}
-	if g.chance(35) && victims[0] != "hv" {
-		victims = append(victims, "hv")
+	if g.chance(35) && !slices.Contains(g.gateways, victims[0]) {
+		victims = append(victims, g.gateways...)
 	}
 	g.add("powercut %s", strings.Join(victims, " "))
 	g.startSoonOrLater(victims)
@@ -73,7 +85,7 @@ func (g *generator) cutPower(*directory) {
 
 // blackOut strikes all hosts. Only then does the repository lose power, because nodes would otherwise write to it again.
 func (g *generator) blackOut(*directory) {
-	victims := append([]string{"hv"}, g.sites...)
+	victims := slices.Concat(g.gateways, g.sites)
 	g.add("powercut offsite %s", strings.Join(victims, " "))
 	g.startSoonOrLater(victims)
 }

@@ -3,8 +3,9 @@
 // It writes a whole scenario before that is played, so a scenario of the explorer is like any other. It only guesses what
 // the earlier steps will have done. Commands may therefore fail, and the checks go by what really happens.
 //
-// Each seed uses a random part of the faults and operations. That brings rare ones together more often than an even mix
-// does, and a defect in one feature does not end every run.
+// A third of the seeds has a cluster, and another third two hypervisors. Each seed uses a random part of the faults and
+// operations. That brings rare ones together more often than an even mix does, and a defect in one feature does not
+// end every run.
 package explorer
 
 import (
@@ -27,6 +28,8 @@ type generator struct {
 
 	faults, operations []action // of this seed
 	sites, hosts       []string
+	gateways           []string // that have a host of their own
+	units              []string // the other services of the hosts
 	directories        []*directory
 	primary            string   // the site to which the pool was last moved
 	undo               []string // the steps that end the present faults
@@ -42,6 +45,8 @@ type directory struct {
 	moments     []string // values for --at
 }
 
+func (d *directory) disks() string { return strings.TrimSuffix(d.image+","+d.second, ",") }
+
 // action is something that happens to a directory, or to the whole world.
 type action struct {
 	// percent is the share of the seeds that use it.
@@ -52,9 +57,14 @@ type action struct {
 // Generate returns the scenario of a seed.
 func Generate(seed uint64) string {
 	g := &generator{random: rand.New(rand.NewPCG(seed, 0))}
-	g.faults, g.operations = g.some(faults()), g.some(operations())
 	g.add("seed %d", seed)
-	g.setUp(seed)
+	if g.faults = g.some(faults()); seed%3 == 1 {
+		g.operations = g.some(guestOperations())
+		g.setUpHypervisors()
+	} else {
+		g.operations = g.some(operations())
+		g.setUp(seed%3 == 0)
+	}
 	for range phases {
 		g.add("")
 		burstAt := g.random.IntN(actionsPerPhase)
@@ -92,11 +102,11 @@ func (g *generator) some(all []action) (chosen []action) {
 	return chosen
 }
 
-func (g *generator) setUp(seed uint64) {
+func (g *generator) setUp(withCluster bool) {
 	g.sites = []string{"east", "west", "north"}[:pick(g, 2, 2, 3)]
 	g.primary = g.sites[0]
 	cluster := ""
-	if seed%3 == 0 { // only one, because it costs as much CPU time as five single nodes
+	if withCluster { // only one, because it costs as much CPU time as five single nodes
 		cluster = pick(g, g.primary, pick(g, g.sites...))
 	}
 	journals := "--journal-max-bytes 64MiB" + pick(g, "", "", " --journal-lag-bytes 24MiB")
@@ -110,16 +120,8 @@ func (g *generator) setUp(seed uint64) {
 		}
 	}
 	g.add("gateway hv%s", pick(g, "", "", " --cache writeback"))
-	g.hosts = append(g.hosts, "hv")
-	g.add("%s: pool create %s", g.primary, pool)
-	for i, site := range g.sites {
-		for _, peer := range g.sites[i+1:] {
-			g.add("pair %s %s %s", pool, site, peer)
-		}
-	}
-	for _, site := range g.sites {
-		g.add("%s: mirror add %s/...", site, pool)
-	}
+	g.hosts, g.gateways = append(g.hosts, "hv"), []string{"hv"}
+	g.mirror()
 	for _, name := range []string{"db", "web", "mail"}[:pick(g, 1, 2, 2, 3)] {
 		d := &directory{name: pool + "/" + name, image: pool + "/" + name + "/disk", via: pick(g, "hv", "hv", "primary")}
 		if len(g.directories) == 0 {
@@ -129,6 +131,19 @@ func (g *generator) setUp(seed uint64) {
 		g.createAt(g.primary, d)
 	}
 	g.add("wait 10s")
+}
+
+// mirror makes the pool, and lets every site follow every other.
+func (g *generator) mirror() {
+	g.add("%s: pool create %s", g.primary, pool)
+	for i, site := range g.sites {
+		for _, peer := range g.sites[i+1:] {
+			g.add("pair %s %s %s", pool, site, peer)
+		}
+	}
+	for _, site := range g.sites {
+		g.add("%s: mirror add %s/...", site, pool)
+	}
 }
 
 func (g *generator) act() {

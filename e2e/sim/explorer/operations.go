@@ -45,7 +45,7 @@ func (g *generator) createAt(site string, d *directory) {
 }
 
 func (g *generator) boot(d *directory) {
-	g.add("guest %s %s %s", strings.TrimSuffix(d.image+","+d.second, ","), d.via, pick(g, "300ms", "1s", "2s"))
+	g.add("guest %s %s %s", d.disks(), d.via, pick(g, "300ms", "1s", "2s"))
 }
 
 func (g *generator) shutDown(d *directory) { g.add("shutdown %s", d.image) }

@@ -45,6 +45,8 @@ func Isolate(cmd *exec.Cmd) {
 type Kernel struct {
 	disks map[uint64]*Disk // by device
 	files map[int]*openFile
+	// exited says of each process whether it has ended, by its ID from firstID on.
+	exited []bool
 	// inside is set while the kernel makes system calls of its own. It must not block meanwhile.
 	inside bool
 }

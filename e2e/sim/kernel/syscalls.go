@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -16,6 +17,7 @@ type openFile struct {
 	disk    *Disk // nil for the files of no host
 	inode   uint64
 	flags   int
+	private bool // see [Machine.Private]
 }
 
 // enter marks the following system calls as the kernel's own, until leave is called.
@@ -36,8 +38,11 @@ func (k *Kernel) intercept(c call) (uintptr, syscall.Errno) {
 		return 0, syscall.ENOSYS
 	case unix.SYS_COPY_FILE_RANGE: // the caller then reads and writes
 		return 0, syscall.EXDEV
+	case unix.SYS_KILL, unix.SYS_GETSOCKOPT, unix.SYS_UNAME:
+		return k.identify(&c)
 	case unix.SYS_CLOSE:
 		if file != nil {
+			file.stamp(fd)
 			delete(file.process.files, fd)
 			delete(k.files, fd)
 		}
@@ -57,6 +62,35 @@ func (k *Kernel) intercept(c call) (uintptr, syscall.Errno) {
 		return k.callWithPaths(&c, p)
 	}
 	return c.Do()
+}
+
+// identify answers the calls about other processes, and about the host's name.
+func (k *Kernel) identify(c *call) (uintptr, syscall.Errno) {
+	id := int(c.Args[0])
+	switch {
+	case c.Trap == unix.SYS_KILL && id >= firstID:
+		if k.exited[id-firstID] {
+			return 0, syscall.ESRCH
+		}
+		return 0, 0
+	case c.Trap == unix.SYS_GETSOCKOPT && id >= firstID:
+		*(*syscall.Ucred)(c.Pointer(3)) = syscall.Ucred{Pid: int32(id)}
+		return 0, 0
+	}
+	result, err := c.Do()
+	if p := Current(); c.Trap == unix.SYS_UNAME && p != nil && p.machine.Name != "" {
+		copy((*unix.Utsname)(c.Pointer(0)).Nodename[:], p.machine.Name+"\x00")
+	}
+	return result, err
+}
+
+// stamp gives a file that a host may have written that host's time. Only the hook and the watcher ask for it.
+func (f *openFile) stamp(fd int) {
+	if f.private && f.flags&unix.O_ACCMODE != unix.O_RDONLY {
+		now := unix.NsecToTimespec(time.Now().UnixNano())
+		defer f.process.kernel.enter()()
+		must(unix.UtimesNano(descriptorPath(fd), []unix.Timespec{now, now}))
+	}
 }
 
 // change makes a call that changes the content of a file.
@@ -137,12 +171,23 @@ func resolve(c *call, i int, m *Machine) string {
 	return filepath.Clean(path)
 }
 
+// isPrivate reports whether a real path is that of one of the host's own files.
+func (m *Machine) isPrivate(path string) bool {
+	for _, own := range m.Private {
+		if contains(own, path) {
+			return true
+		}
+	}
+	return false
+}
+
 func (k *Kernel) callWithPaths(c *call, p *Process) (uintptr, syscall.Errno) {
 	defer k.enter()()
 	var source, path string
 	for _, i := range pathArguments(c.Trap) {
 		source, path = path, resolve(c, i, p.machine)
 	}
+	private := p.machine.isPrivate(path)
 	done := k.beforeNameChange(c, nameChange{path: path, source: source})
 	result, err := c.Do()
 	if err != 0 {
@@ -153,7 +198,7 @@ func (k *Kernel) callWithPaths(c *call, p *Process) (uintptr, syscall.Errno) {
 		var stat syscall.Stat_t
 		fd := int(result)
 		must(syscall.Fstat(fd, &stat))
-		k.files[fd] = &openFile{process: p, disk: k.disks[stat.Dev], inode: stat.Ino, flags: int(c.Args[2])}
+		k.files[fd] = &openFile{process: p, disk: k.disks[stat.Dev], inode: stat.Ino, flags: int(c.Args[2]), private: private}
 		p.files[fd] = true
 	}
 	return result, 0

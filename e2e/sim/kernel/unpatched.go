@@ -4,6 +4,7 @@ package kernel
 
 import (
 	"errors"
+	"net"
 	"syscall"
 	"unsafe"
 )
@@ -30,6 +31,9 @@ func (*call) Pointer(int) unsafe.Pointer   { return nil }
 func (*call) SetPath(int, string)          {}
 
 func current() *scheduled { return nil }
+
+// WrapUnix gives a simulated connection the type of a unix socket.
+func WrapUnix(c net.Conn) net.Conn { return c }
 
 func simulate(uint64, func(call) (uintptr, syscall.Errno), func()) error {
 	return errors.New("this program was built without the overlay: start it with `go run ./e2e/sim`")

@@ -22,6 +22,9 @@ type version struct {
 	offered, replaced, outdated time.Time
 }
 
+// VersionBytes is the memory that a history takes for each content: the size class of a version, and a pointer to it.
+const VersionBytes = 2304 + 8
+
 // NewHistory returns the history of a name that has never had an image.
 func NewHistory() *History {
 	h := new(History)

@@ -2,7 +2,6 @@ package network
 
 import (
 	"bytes"
-	"errors"
 	"io"
 	"net"
 	"net/netip"
@@ -31,6 +30,7 @@ type conn struct {
 
 	inbox          []segment
 	inboxBytes     int
+	control        []byte // that comes with the next read
 	closed, broken bool
 	reader, writer waiter
 }
@@ -190,31 +190,4 @@ func (c *conn) setDeadline(t time.Time, of ...*waiter) error {
 		w.wake()
 	}
 	return nil
-}
-
-func (c *conn) public() net.Conn {
-	if c.address.Network() == "unix" {
-		return unixConn{c}
-	}
-	return c
-}
-
-// unixConn lets a program ask the kernel for the user at the other end.
-type unixConn struct{ *conn }
-
-func (unixConn) SyscallConn() (syscall.RawConn, error) { return idleSocket{}, nil }
-
-// idleSocket is a real socket that carries no data.
-type idleSocket struct{}
-
-func (idleSocket) Read(func(uintptr) bool) error  { return errors.ErrUnsupported }
-func (idleSocket) Write(func(uintptr) bool) error { return errors.ErrUnsupported }
-
-func (idleSocket) Control(f func(fd uintptr)) error {
-	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
-	if err != nil {
-		return err
-	}
-	f(uintptr(pair[0]))
-	return errors.Join(syscall.Close(pair[0]), syscall.Close(pair[1]))
 }

@@ -39,6 +39,9 @@ type Link struct {
 
 // Network is a set of hosts that all have links to each other. The zero value is ready for use.
 type Network struct {
+	// WrapUnix, if set, gets each connection of a unix socket before a process does.
+	WrapUnix func(net.Conn) net.Conn
+
 	mu        sync.Mutex
 	links     map[[2]netip.Addr]*Link
 	listeners []*listener
@@ -152,6 +155,9 @@ func (n *Network) listenerAt(host netip.Addr, address net.Addr) *listener {
 
 // Sockets are the listeners and connections of one process.
 type Sockets struct {
+	// Descriptor is what the other end of a unix socket gets for its system calls, to learn of this process.
+	Descriptor uintptr
+
 	network *Network
 	host    netip.Addr
 	closed  bool
@@ -196,7 +202,7 @@ func (s *Sockets) Listen(network, address string) (net.Listener, error) {
 	if err != nil {
 		return nil, opError("listen", at, err)
 	}
-	l := &listener{owner: s, address: at, queue: make(chan *conn, backlog)}
+	l := &listener{owner: s, address: at, queue: make(chan *conn, backlog), closed: make(chan struct{})}
 	n.listeners = append(n.listeners, l)
 	return l, nil
 }
@@ -258,7 +264,11 @@ func (s *Sockets) Close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s.closed = true
-	n.listeners = slices.DeleteFunc(n.listeners, func(l *listener) bool { return l.owner == s })
+	for _, l := range slices.Clone(n.listeners) {
+		if l.owner == s {
+			l.close()
+		}
+	}
 	for _, c := range slices.Clone(n.conns) {
 		if c.owner == s {
 			c.close()
@@ -269,35 +279,49 @@ func (s *Sockets) Close() {
 type listener struct {
 	owner   *Sockets
 	address net.Addr
-	queue   chan *conn
+	queue   chan *conn // shared by the listeners of one socket
+	closed  chan struct{}
+
+	file      os.FileInfo // that stands for the socket, or nil
+	inherited bool
 }
 
 func (l *listener) Addr() net.Addr { return l.address }
 
 func (l *listener) Accept() (net.Conn, error) {
-	if c, open := <-l.queue; open {
-		return c.public(), nil
+	if !wait.Fired(l.closed) {
+		select {
+		case c := <-l.queue:
+			c.owner = l.owner
+			return c.public(), nil
+		case <-l.closed:
+		}
 	}
 	return nil, opError("accept", l.address, net.ErrClosed)
 }
 
 func (l *listener) Close() error {
-	n := l.owner.network
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	i := slices.Index(n.listeners, l)
-	if i < 0 {
+	l.owner.network.mu.Lock()
+	defer l.owner.network.mu.Unlock()
+	if wait.Fired(l.closed) {
 		return opError("close", l.address, net.ErrClosed)
 	}
-	n.listeners = slices.Delete(n.listeners, i, i+1)
-	close(l.queue)
-	for c := range l.queue {
-		c.close()
-	}
-	if unix, ok := l.address.(*net.UnixAddr); ok {
+	l.close()
+	if unix, ok := l.address.(*net.UnixAddr); ok && !l.inherited {
 		_ = os.Remove(unix.Name) // an abstract socket has no file
 	}
 	return nil
+}
+
+// close ends the waiting connections too, unless another listener has the socket.
+func (l *listener) close() {
+	n := l.owner.network
+	n.listeners = slices.DeleteFunc(n.listeners, func(other *listener) bool { return other == l })
+	close(l.closed)
+	shared := slices.ContainsFunc(n.listeners, func(other *listener) bool { return other.queue == l.queue })
+	for !shared && len(l.queue) > 0 {
+		(<-l.queue).close()
+	}
 }
 
 func opError(op string, at net.Addr, err error) error {

@@ -6,6 +6,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"encoding/json"
@@ -26,6 +27,9 @@ const goRelease = "go1.26"
 
 //go:embed go.txtar
 var goPatch []byte
+
+//go:embed tidemark.txtar
+var tidemarkPatch []byte
 
 // Files has the new content of source files, by their paths.
 type Files map[string]string
@@ -52,6 +56,9 @@ func ofGo(installed, root string) (Files, error) {
 	return files, nil
 }
 
+// AddTidemark adds the simulator's changes to the checkout at root.
+func (f Files) AddTidemark(root string) error { return f.Apply(root, tidemarkPatch) }
+
 // Apply adds the changes of a patch, whose paths are relative to root.
 func (f Files) Apply(root string, patch []byte) error {
 	for _, file := range txtar.Parse(patch).Files {
@@ -65,7 +72,7 @@ func (f Files) Apply(root string, patch []byte) error {
 		if err != nil {
 			return err
 		}
-		text := string(source)
+		text := cmp.Or(f[path], string(source))
 		for hunk := range strings.SplitSeq(strings.TrimRight(hunks, "\n"), "\n@@") {
 			before, after := sides(hunk)
 			switch first := strings.Index(text, before); {

@@ -41,7 +41,7 @@ func (p *player) site(name string, args []string) (*world.Site, error) {
 	return s, nil
 }
 
-// command runs "SITE: WORDS" or a step io, in the background if the last word is "&".
+// command runs "SITE: WORDS" or a step io or virsh, in the background if the last word is "&".
 func (p *player) command(words []string, wantExit int) error {
 	inBackground := words[len(words)-1] == "&"
 	if inBackground {
@@ -67,6 +67,9 @@ func (p *player) command(words []string, wantExit int) error {
 func (p *player) start(words []string) (wait func() *world.Process, err error) {
 	if len(words) > 0 && words[0] == "io" {
 		return p.startClient(words)
+	}
+	if len(words) > 0 && words[0] == "virsh" {
+		return p.startVirsh(words)
 	}
 	if len(words) < 2 || !strings.HasSuffix(words[0], ":") {
 		return nil, errors.New("a command begins with its site, as in `east: status`")

@@ -26,6 +26,7 @@ func (p *player) kinds() []kind {
 		{"site NAME [FLAG...]", func(a []string) error { return w.AddSite(a[0], 1, a[1:]) }},
 		{"cluster NAME [FLAG...]", func(a []string) error { return w.AddSite(a[0], 3, a[1:]) }},
 		{"gateway NAME [FLAG...]", func(a []string) error { return w.AddGateway(a[0], a[1:]) }},
+		{"hypervisor SITE [VERSION]", p.addHypervisor},
 		{"pair POOL SITE SITE", p.pair},
 		{"inbox", p.addInbox},
 		{"received KIND [COUNT]", p.received},
@@ -37,6 +38,8 @@ func (p *player) kinds() []kind {
 		{"shutdown IMAGE", func(a []string) error { c.StopGuest(a[0]); return nil }},
 		{"write IMAGE HOSTS", p.write},
 		{"has SITE IMAGE", p.has},
+		{"domain SITE NAME IMAGE[,IMAGE]", p.define},
+		{virshUsage, func(a []string) error { return p.command(append([]string{"virsh"}, a...), 0) }},
 		{ioUsage, func(a []string) error { return p.command(append([]string{"io"}, a...), 0) }},
 
 		{"try COMMAND...", func(a []string) error { return p.command(a, anyExit) }},
@@ -50,6 +53,7 @@ func (p *player) kinds() []kind {
 
 		{"kill HOSTS", p.each(w.Kill)},
 		{"powercut HOSTS [HOSTS...]", p.cutPower},
+		{"reboot SITE", p.each(w.Reboot)},
 		{"stop HOSTS", p.each(w.Stop)},
 		{"start HOSTS", p.each(w.Start)},
 		{"freeze HOSTS", p.each(w.Freeze)},

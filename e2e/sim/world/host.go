@@ -12,7 +12,6 @@ import (
 
 	"tidemark/cmd/tidemark/inprocess"
 	"tidemark/e2e/sim/kernel"
-	"tidemark/e2e/sim/network"
 	"tidemark/internal/nbd/nbdclient"
 )
 
@@ -34,9 +33,11 @@ type Host struct {
 	Disk *kernel.Disk
 
 	address netip.Addr
-	machine kernel.Machine
-	outside *kernel.Machine
-	network *network.Network
+	machine *kernel.Machine
+	world   *World
+	// hypervisor is set at the node of a site that has one.
+	hypervisor *Hypervisor
+	commands   []*Process // that may still run
 
 	serviceArgs []string
 	service     *Process // nil while it is meant to be down
@@ -72,7 +73,10 @@ func (h *Host) OpenFiles() int {
 // start starts a host's service, and starts it again whenever it ends by itself.
 func (w *World) start(h *Host) {
 	w.network.PowerOn(h.address)
-	p := h.spawn(h.serviceArgs, serviceLog{w.Timeline, h.Name})
+	if h.hypervisor != nil && !h.hypervisor.On() {
+		h.hypervisor.boot()
+	}
+	p := h.spawn(h.serviceArgs, "", serviceLog{w.Timeline, h.Name})
 	h.service, h.frozen, h.steadySince = p, false, w.Now()
 	go func() {
 		<-p.ended
@@ -89,16 +93,14 @@ func (w *World) start(h *Host) {
 
 // Dial opens an NBD export as a program on this host does.
 func (h *Host) Dial(ctx context.Context, address, export string) (*nbdclient.Conn, error) {
-	defer kernel.Current().Enter()
-	kernel.NewProcess(h.outside, h.network.SocketsAt(h.address)).Enter()
-	return nbdclient.Dial(ctx, "tcp", address, export)
+	return h.newProcess(h.world.outside).dial(ctx, "tcp", address, export)
 }
 
 // Run runs a command line of tidemark to its end.
 func (h *Host) Run(args ...string) *Process { return h.Start(args...).Wait() }
 
 // Start starts a command line of tidemark.
-func (h *Host) Start(args ...string) *Process { return h.spawn(args, nil) }
+func (h *Host) Start(args ...string) *Process { return h.spawn(args, "", nil) }
 
 // Process is one run of tidemark.
 type Process struct {
@@ -111,25 +113,22 @@ type Process struct {
 	ended     chan struct{}
 }
 
-func (h *Host) spawn(args []string, stderr io.Writer) *Process {
+func (h *Host) spawn(args []string, input string, stderr io.Writer) *Process {
 	ctx, cancel := context.WithCancel(context.Background())
-	sockets := h.network.SocketsAt(h.address)
-	p := &Process{
-		Args: args, terminate: cancel, ended: make(chan struct{}),
-		kernel: kernel.NewProcess(&h.machine, sockets),
-	}
+	p := &Process{Args: args, terminate: cancel, ended: make(chan struct{}), kernel: h.newProcess(h.machine).Process}
 	isCommand := stderr == nil
 	if isCommand {
 		stderr = &p.Stderr
+		h.commands = append(slices.DeleteFunc(h.commands, (*Process).Ended), p)
 	}
 	go func() {
 		p.kernel.Enter()
 		time.Sleep(time.Microsecond) // the scheduler now notices if the process is dead already
-		code := inprocess.Run(ctx, args, strings.NewReader(""), &p.Stdout, stderr)
+		code := inprocess.Run(ctx, args, strings.NewReader(input), &p.Stdout, stderr)
 		cancel()
 		p.end(code)
 		if isCommand {
-			sockets.Close()
+			p.kernel.Exit()
 			time.Sleep(exitDelay)
 		}
 		p.kernel.Kill()

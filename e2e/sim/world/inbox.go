@@ -32,7 +32,7 @@ func (w *World) AddInbox() (*Inbox, error) {
 	address, sockets := h.address.String(), w.network.SocketsAt(h.address)
 	in := &Inbox{NotifyURL: "smtp://" + address + "?to=ops@example.org", HeartbeatURL: "http://" + address, timeline: w.Timeline}
 	defer kernel.Current().Enter()
-	kernel.NewProcess(h.outside, sockets).Enter()
+	w.kernel.NewProcess(w.outside, sockets).Enter()
 	mails, err := sockets.Listen("tcp", address+":25")
 	if err != nil {
 		return nil, err

@@ -18,6 +18,10 @@ func (w *World) CutPower(hosts []*Host) (err error) {
 		if h.serviceArgs != nil {
 			w.network.PowerOff(h.address)
 		}
+		h.hypervisor.powerOff()
+		for _, p := range h.commands {
+			p.Kill()
+		}
 		err = errors.Join(err, w.Kill(h), w.Mount(h))
 	}
 	w.faults.changed = w.Now()

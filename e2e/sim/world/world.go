@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server/ats"
 
 	"tidemark/e2e/sim/kernel"
+	"tidemark/e2e/sim/libvirt"
 	"tidemark/e2e/sim/network"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/feature/backup/repo"
@@ -44,24 +45,30 @@ type World struct {
 	Hosts    []*Host
 	// OnExit is called when a service ends by itself.
 	OnExit func(h *Host, code int)
+	// OnBoot is called when a virtual machine has started.
+	OnBoot func(*Hypervisor, *libvirt.VM)
 
 	kernel  *kernel.Kernel
 	network network.Network
-	outside kernel.Machine // of the checker, with the true time
+	outside *kernel.Machine // has the true time
+	self    *kernel.Process // that plays the scenario
+	units   []*Host         // that share the machine of another
 	faults  faults
 }
 
 // Site is one node or a cluster.
 type Site struct {
-	Name  string
-	Nodes []*Host
+	Name       string
+	Nodes      []*Host
+	Hypervisor *Hypervisor // may be nil
 }
 
 // New returns a world without sites. It makes the calling goroutine a process that has the true time.
 func New(k *kernel.Kernel, timeline io.Writer) (w *World, err error) {
-	w = &World{kernel: k, faults: faults{active: map[string]func() error{}}}
+	w = &World{kernel: k, outside: new(kernel.Machine), faults: faults{active: map[string]func() error{}}}
 	w.outside.Clock.Move(time.Until(time.Date(2027, time.January, 4, 0, 0, 0, 0, time.UTC)))
-	kernel.NewProcess(&w.outside, nil).Enter()
+	w.network.WrapUnix, w.self = kernel.WrapUnix, k.NewProcess(w.outside, nil)
+	w.self.Enter()
 	w.Timeline = &Timeline{out: timeline, began: time.Now()}
 	// All NATS servers of a program share one ticker, which must not die with the first of them.
 	ats.Register()
@@ -100,7 +107,7 @@ func (w *World) addHost(name string) (*Host, error) {
 	h := &Host{
 		badLinks: map[*Host]bool{},
 		Name:     name, Disk: disk, address: netip.AddrFrom4([4]byte{192, 0, 2, byte(len(w.Hosts) + 1)}),
-		machine: kernel.Machine{Clock: w.outside.Clock, Private: map[string]string{}}, outside: &w.outside, network: &w.network,
+		machine: &kernel.Machine{Clock: w.outside.Clock, Private: map[string]string{}}, world: w,
 	}
 	w.Hosts = append(w.Hosts, h)
 	return h, h.newBootID()
@@ -181,8 +188,8 @@ func (w *World) Find(name string) ([]*Host, error) {
 	if s := w.Site(name); s != nil {
 		return s.Nodes, nil
 	}
-	if i := slices.IndexFunc(w.Hosts, func(h *Host) bool { return h.Name == name }); i >= 0 {
-		return w.Hosts[i : i+1], nil
+	if h, found := lists.Find(slices.Concat(w.Hosts, w.units), func(h *Host) bool { return h.Name == name }); found {
+		return []*Host{h}, nil
 	}
 	return nil, fmt.Errorf("there is no host or site %q", name)
 }
