@@ -195,10 +195,12 @@ func (c *Checker) expectMoment(cmd *command) func() {
 		scope, snapshot, _ := strings.Cut(name, "@")
 		for _, im := range c.imagesIn(scope) {
 			export := im.name + "@" + snapshot
+			exists := !im.directory.contested && !im.Had(model.Absent(), model.Span{From: cmd.began})
+			covered := scope == im.name || (cmd.is("snap create") && scope == im.directory.name && exists)
 			if content, err := readAt(cmd.site, export); err == nil {
 				c.demandMoment(im, content, moment{c.moments[name]}, wrongMoment, export)
-			} else if scope == im.name && c.undisturbed(cmd) {
-				c.fail(notDone, "after %s, the snapshot cannot be read: %v", cmd, err)
+			} else if covered && c.undisturbed(cmd) {
+				c.fail(notDone, "after %s, %s cannot be read: %v", cmd, export, err)
 			}
 		}
 	}

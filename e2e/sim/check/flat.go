@@ -19,6 +19,8 @@ import (
 const (
 	// trafficPeriod is for how long a measurement counts the traffic.
 	trafficPeriod = 5 * time.Minute
+	// A figure with an allowance of at least fillingBytesMin is one of memory or space. Those take hours to level off.
+	fillingBytesMin = 512 << 10
 	// blockBytes is the most that NATS stores in one file of a stream, and frees at once.
 	blockBytes = 8 << 20
 )
@@ -72,7 +74,7 @@ func (c *Checker) Measure() error {
 			// These two are far from their bounds after a day, so only their pace is limited.
 			figure{"bytes of events at " + h.Name, events, 1 << 20},
 			figure{"bytes of positions at " + h.Name, positions, 3 << 20},
-			figure{"other bytes at " + h.Name, bytes - journals - events - positions, 512 << 10},
+			figure{"other bytes at " + h.Name, bytes - journals - events - positions, fillingBytesMin},
 		)
 	}
 	c.samples = append(c.samples, s)
@@ -91,7 +93,7 @@ func streamBytes(d *kernel.Disk, pattern string) (bytes uint64) {
 }
 
 // DemandFlat checks that each figure has levelled off: its median in the last third of the samples is no higher than its
-// earlier peak. So neither one dip nor one spike decides.
+// peak in the first third or, for memory and space, in the first two. So neither one dip nor one spike decides.
 func (c *Checker) DemandFlat() error {
 	third := len(c.samples) / 3
 	if third == 0 || len(c.samples[0]) != len(c.samples[len(c.samples)-1]) {
@@ -104,7 +106,10 @@ func (c *Checker) DemandFlat() error {
 			values = append(values, s[i].value)
 		}
 		c.world.Logf("checker", "%s: %d", f.name, values)
-		early, late := slices.Max(values[:len(values)-third]), median(values[len(values)-third:])
+		early, late := slices.Max(values[:third]), median(values[len(values)-third:])
+		if f.allowance >= fillingBytesMin {
+			early = slices.Max(values[:len(values)-third])
+		}
 		if late > early+f.allowance {
 			grown = append(grown, fmt.Sprintf("%s from %d to %d", f.name, early, late))
 		}

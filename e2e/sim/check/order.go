@@ -22,7 +22,7 @@ func readPartner(im *image, h *world.Host, address, suffix string) (model.Conten
 func (c *Checker) demandNotOlder(im *image, content model.Content, other *image, otherContent model.Content, what string) {
 	c.demandKnown(im, content, what)
 	c.demandKnown(other, otherContent, what)
-	if end := im.Lifetime(content).To; !end.IsZero() && end.Before(other.Lifetime(otherContent).From) {
+	if !im.Lasted(content, other.FirstOffered(otherContent)) {
 		c.fail(wrongOrder, "in %s, %s has %s, but %s has only %s", what, other.name, otherContent, im.name, content)
 	}
 }
@@ -30,7 +30,7 @@ func (c *Checker) demandNotOlder(im *image, content model.Content, other *image,
 // demandOneMoment checks that a snapshot or a backup of a directory has both disks of a guest as they were at one time.
 // Each image is audited, so it checks only one direction.
 func (c *Checker) demandOneMoment(im *image, content model.Content, hosts []*world.Host, address, suffix string) {
-	if len(hosts) == 0 || im.directory.contestedSince(im.Lifetime(content).From) {
+	if len(hosts) == 0 || im.directory.contestedSince(im.FirstOffered(content)) {
 		return
 	}
 	if other, err := readPartner(im, hosts[0], address, suffix); err == nil {

@@ -33,7 +33,7 @@ func (c *Checker) CutPower(hosts []*world.Host) error {
 	time.Sleep(time.Microsecond) // guests take the last answers
 	for _, im := range c.images {
 		for _, h := range hosts {
-			im.Offer(c.world.Now(), c.mayReturn(im, h, since[h])...)
+			im.Revive(c.world.Now(), c.mayReturn(im, h, since[h])...)
 		}
 	}
 	return err

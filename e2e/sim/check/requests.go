@@ -156,7 +156,7 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 		before := d.content
 		d.content = d.outcomes(batch)[0]
 		for _, s := range before {
-			if d.directory.contested && g.vm != nil && !slices.Contains(d.content[:], s) {
+			if err == nil && d.directory.contested && g.vm != nil && !slices.Contains(d.content[:], s) {
 				c.saved[s] = true // a guest that runs twice may overwrite what its twin lacks
 			}
 		}

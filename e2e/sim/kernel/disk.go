@@ -97,12 +97,13 @@ func (d *Disk) CutPower() (lost []string, err error) {
 		defer func() { err = errors.Join(err, d.Fill(s.Bfree*uint64(s.Bsize))) }()
 	}
 	keptPercent := []int{0, 0, 50, 90}[rand.N(4)]
-	return d.undo(func() bool { return rand.N(100) < keptPercent })
+	names := len(d.names.changes) // the file system's journal commits them in order, whatever becomes of the pages
+	return d.undo([]int{0, names, rand.N(names + 1)}[rand.N(3)], func() bool { return rand.N(100) < keptPercent })
 }
 
-// undo undoes the unsynced changes for which kept returns false.
-func (d *Disk) undo(kept func() bool) (lost []string, err error) {
-	if lost, err = d.names.undo(d.Folder, kept, d.pages.move); err != nil {
+// undo undoes all but the oldest unsynced changes of names, and those of content for which kept returns false.
+func (d *Disk) undo(namesKept int, kept func() bool) (lost []string, err error) {
+	if lost, err = d.names.undo(d.Folder, namesKept, d.pages.move); err != nil {
 		return lost, err
 	}
 	lostPages, err := d.pages.undo(d.Folder, kept)

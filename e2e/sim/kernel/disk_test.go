@@ -118,7 +118,7 @@ func TestPowerCutTakesWhatIsNotSynced(t *testing.T) {
 			b.write("a", "old")
 			b.sync("a")
 			c.do(b)
-			_, err = b.undo(func() bool { return false })
+			_, err = b.undo(0, func() bool { return false })
 			b.must(err)
 			got := map[string]string{}
 			b.must(eachFile(folder, func(path string, _ uint64) error {

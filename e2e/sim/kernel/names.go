@@ -111,16 +111,11 @@ func (d *dirtyNames) age() {
 	}
 }
 
-// undo calls moved for each file that returns under another inode.
-func (d *dirtyNames) undo(folder string, kept func() bool, moved func(from, to uint64)) (lost []string, err error) {
+// undo leaves the oldest changes, and calls moved for each file that returns under another inode.
+func (d *dirtyNames) undo(folder string, kept int, moved func(from, to uint64)) (lost []string, err error) {
 	defer func() { *d = dirtyNames{} }()
-	for range len(d.changes) { // the file system's journal commits them in order
-		if kept() {
-			d.changes = d.changes[1:]
-		}
-	}
 	returned := map[uint64]uint64{}
-	for _, c := range slices.Backward(d.changes) {
+	for _, c := range slices.Backward(d.changes[kept:]) {
 		if c.renames {
 			lost, err = append(lost, c.path+": its renaming from "+c.source), os.Rename(c.path, c.source)
 		} else if c.old == nil {

@@ -20,6 +20,7 @@ type History struct {
 type version struct {
 	content                     Content
 	offered, replaced, outdated time.Time
+	revived                     bool // by a power cut
 }
 
 // VersionBytes is the memory that a history takes for each content: the size class of a version, and a pointer to it.
@@ -42,6 +43,14 @@ func (h *History) Offer(now time.Time, contents ...Content) (added []Content) {
 		}
 	}
 	return added
+}
+
+// Revive is [History.Offer] for the earlier contents that a power cut may bring back.
+func (h *History) Revive(now time.Time, contents ...Content) {
+	added := h.Offer(now, contents...)
+	for _, v := range h.current[len(h.current)-len(added):] {
+		v.revived = true
+	}
 }
 
 // Withdraw takes back the offers of a change that was refused.
@@ -125,20 +134,23 @@ func (h *History) Had(c Content, s Span) bool {
 	return slices.ContainsFunc(h.versions, func(v *version) bool { return s.has(v) && v.content == c })
 }
 
-// Lifetime returns when the image may first have had a content, and when it last had. It leaves the end open for a
-// content that is current.
-func (h *History) Lifetime(c Content) (s Span) {
-	found := false
+// FirstOffered returns when the image may first have had a content.
+func (h *History) FirstOffered(c Content) time.Time {
 	for _, v := range h.versions {
-		if v.content != c {
-			continue
+		if v.content == c {
+			return v.offered
 		}
-		if !found {
-			s.From, found = v.offered, true
-		}
-		s.To = v.replaced
 	}
-	return s
+	return time.Time{}
+}
+
+// Lasted reports whether the image may still have had a content at a time, or later. A later power cut does not count: that
+// takes the other images of the directory back too.
+func (h *History) Lasted(c Content, until time.Time) bool {
+	return slices.ContainsFunc(h.versions, func(v *version) bool {
+		laterCut := v.revived && v.offered.After(until)
+		return !laterCut && Span{From: until}.has(v) && v.content == c
+	})
 }
 
 // FirstReplaced returns when a content was replaced for the first time, or zero.

@@ -80,3 +80,13 @@ func TestHistory(t *testing.T) {
 		t.Errorf("lacking %d", got)
 	}
 }
+
+func TestPowerCutDoesNotExcuseOneDiskAlone(t *testing.T) {
+	h := NewHistory()
+	h.Confirm(at(10), Content{1})
+	h.Confirm(at(20), Content{2})
+	h.Revive(at(40), Content{1})
+	if !h.Lasted(Content{1}, at(15)) || h.Lasted(Content{1}, at(30)) || !h.Lasted(Content{1}, at(50)) {
+		t.Error("the first content fits another disk's write only before second 20, or after the cut")
+	}
+}
