@@ -35,6 +35,7 @@ func TestMain(m *testing.M) {
 		runSanity(os.Args[1], os.Args[2], os.Args[3], os.Args[4])
 		return
 	}
+	sitetest.HideMounts()
 	os.Exit(sitetest.WithoutContexts(func() int {
 		folder, err := os.MkdirTemp("", "tidemark-csi-")
 		defer os.RemoveAll(folder)

@@ -6,6 +6,10 @@ import (
 	"testing"
 
 	"tidemark/e2e/harness"
+	"tidemark/internal/harness/sitetest"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+func TestMain(m *testing.M) {
+	sitetest.HideMounts()
+	harness.Main(m)
+}
