@@ -141,7 +141,7 @@ func (d *Daemon) Define(text string) (*Domain, error) {
 	return dom, dom.writeFiles()
 }
 
-// publish sends an event, and reports whether anybody listens.
+// publish sends an event, and reports whether a client listens.
 func (d *Daemon) publish(event any) (heard bool) {
 	for _, s := range d.subscribers {
 		if !s.gone && len(s.events) < eventsMax {

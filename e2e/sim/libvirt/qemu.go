@@ -61,7 +61,7 @@ type Drive struct {
 	vm             *VM
 	target, alias  string
 	socket, policy string
-	patience       time.Duration // for which requests wait for a new connection
+	reconnectDelay time.Duration // for which requests wait for a new connection
 	size           uint64
 	conn           *nbdclient.Conn // nil while it reconnects
 	broken         time.Time
@@ -98,7 +98,7 @@ func (vm *VM) launch(p Process) (err error) {
 			Export: source.Name, vm: vm, target: disk.Target.Dev, alias: disk.Alias.Name, socket: source.Hosts[0].Socket, policy: disk.Driver.ErrorPolicy,
 		}
 		if source.Reconnect != nil {
-			k.patience, _ = time.ParseDuration(source.Reconnect.Delay + "s") // without a number, requests do not wait
+			k.reconnectDelay, _ = time.ParseDuration(source.Reconnect.Delay + "s") // without a number, requests do not wait
 		}
 		if k.conn, err = p.Dial(ctx, k.socket, k.Export); err != nil {
 			return failure(libvirt.ErrInternalError, "internal error: process exited while connecting to monitor: %v", err)
@@ -227,7 +227,7 @@ func (k *Drive) try(request func(*nbdclient.Conn) error) error {
 			select {
 			case <-changed:
 				continue
-			case <-time.After(k.patience - time.Since(k.broken)):
+			case <-time.After(k.reconnectDelay - time.Since(k.broken)):
 				return fmt.Errorf("%w: the disk is not connected", wire.EIO)
 			}
 		}
