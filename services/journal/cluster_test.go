@@ -463,10 +463,10 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	if s, err := r.d.status(t.Context()); err != nil || s.State != "no_quorum" {
 		t.Errorf("status: %s, %v", s.State, err)
 	}
-	if !bytes.Equal(read(t, dev, 0, 4096), acknowledged) || !bytes.Equal(r.content("disk0")[:4096], acknowledged) {
+	other, overlapping := open(t, r.s, "vms/prod/disk0"), make(chan error, 1)
+	if !bytes.Equal(read(t, dev, 0, 4096), acknowledged) || !bytes.Equal(read(t, other, 0, 4096), acknowledged) {
 		t.Error("what was acknowledged is not read")
 	}
-	other, overlapping := open(t, r.s, "vms/prod/disk0"), make(chan error, 1)
 	go func() { overlapping <- second(other.Extents(t.Context(), 0, 8192)) }()
 	demandNoQuorum(t, "an earlier write to this range", other.ReadAt(t.Context(), make([]byte, 2), 4095), <-overlapping)
 

@@ -85,10 +85,14 @@ func (s *Session) Continue(ctx context.Context, old *Session) error {
 	return s.acquireRight(ctx)
 }
 
+func (s *Session) access(im *store.Image, off, length uint64) writer.Access {
+	return writer.Access{Image: im.ID(), Offset: off, Length: length, Session: s}
+}
+
 // ReadAt implements [nbd.Device]. It fails once the image is quarantined, because the image then lacks writes that were
 // acknowledged to this session.
 func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	if err := s.writer.AwaitDecided(ctx, s.image.Shown().ID(), off, uint64(len(p))); err != nil {
+	if err := s.writer.AwaitDecided(ctx, s.access(s.image.Shown(), off, uint64(len(p)))); err != nil {
 		return err
 	}
 	if err := s.View.ReadAt(ctx, p, off); err != nil {
@@ -102,7 +106,7 @@ func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 
 // Extents implements [nbd.Device]. Like a read, it must not call a range zero in which a write may still appear.
 func (s *Session) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
-	if err := s.writer.AwaitDecided(ctx, s.image.Shown().ID(), off, length); err != nil {
+	if err := s.writer.AwaitDecided(ctx, s.access(s.image.Shown(), off, length)); err != nil {
 		return nil, err
 	}
 	return s.View.Extents(ctx, off, length)
@@ -173,7 +177,7 @@ func (s *Session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 	defer s.endChange()
 	if s.writer.MustPark() {
 		kept := bytes.Clone(p)
-		s.writer.Park(s.image.ID(), off, uint64(len(p)), func() { s.write(ctx, kept, off, fua, done) })
+		s.writer.Park(s.access(s.image, off, uint64(len(p))), func() { s.write(ctx, kept, off, fua, done) })
 		return
 	}
 	s.write(ctx, p, off, fua, done)
@@ -199,7 +203,7 @@ func (s *Session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 	}
 	defer s.endChange()
 	if s.writer.MustPark() {
-		s.writer.Park(s.image.ID(), z.Offset, z.Length, func() { s.zero(ctx, z, done) })
+		s.writer.Park(s.access(s.image, z.Offset, z.Length), func() { s.zero(ctx, z, done) })
 		return
 	}
 	s.zero(ctx, z, done)

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
@@ -197,12 +196,12 @@ type parkedQueue struct {
 	submits []func()
 }
 
-// Park calls submit in another goroutine, after all functions that were parked before it. submit changes a range of an image.
-func (w *Writer) Park(image events.ImageID, offset, length uint64, submit func()) {
+// Park calls submit in another goroutine, after all functions that were parked before it.
+func (w *Writer) Park(change Access, submit func()) {
 	p := &w.gate.parked
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.undecided.add(span{image, offset, length})
+	p.undecided.add(change)
 	p.submits = append(p.submits, submit)
 	if !p.nonEmpty.Swap(true) {
 		go p.run()

@@ -205,7 +205,7 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 	b := w.place(e, size, done)
 	b.growth += c.growth
 	if w.gate.replicated {
-		w.undecided.add(span{c.Image.ID(), c.Offset, c.Length})
+		w.undecided.add(Access{Image: c.Image.ID(), Offset: c.Offset, Length: c.Length})
 		b.undecided++
 	}
 }

@@ -18,21 +18,30 @@ type undecided struct {
 	decided wait.Signal
 
 	mu      sync.Mutex
-	changes []span // oldest first
-	dropped uint64 // how many were before them
-	failure error  // why the rest will never be decided by this writer
+	changes []Access // oldest first
+	dropped uint64   // how many were before them
+	failure error    // why the rest will never be decided by this writer
 }
 
-// span is a range of an image.
-type span struct {
-	image          events.ImageID
-	offset, length uint64
+// Access is the range of an image that a request reads or changes.
+type Access struct {
+	Image          events.ImageID
+	Offset, Length uint64
+	// Session identifies the client's session. It is nil for a placed change, whose request can fail before it is decided.
+	Session any
 }
 
-func (u *undecided) add(s span) {
+// waitsFor reports whether a read must wait for a change. A session that has a parked change still awaits its answer, so
+// it expects either the old data or the new.
+func (a Access) waitsFor(change Access) bool {
+	overlaps := change.Offset < a.Offset+a.Length && a.Offset < change.Offset+change.Length
+	return overlaps && change.Image == a.Image && change.Session != a.Session
+}
+
+func (u *undecided) add(change Access) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.changes = append(u.changes, s)
+	u.changes = append(u.changes, change)
 }
 
 // drop forgets the oldest changes, which readers now see or never will.
@@ -54,12 +63,12 @@ func (u *undecided) fail(err error) {
 	u.decided.Notify()
 }
 
-// lastIn returns the number of the last change that overlaps a range, counted from 1, or zero.
-func (u *undecided) lastIn(s span) uint64 {
+// lastBefore returns the number of the last change that a read must wait for, counted from 1, or zero.
+func (u *undecided) lastBefore(read Access) uint64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for i, c := range slices.Backward(u.changes) {
-		if c.image == s.image && c.offset < s.offset+s.length && s.offset < c.offset+c.length {
+		if read.waitsFor(c) {
 			return u.dropped + uint64(i) + 1
 		}
 	}
@@ -79,21 +88,21 @@ var errUndecidedRead = fault.New(fault.NoQuorum, "%w; an earlier write to this r
 
 // AwaitDecided returns nil once no change that has arrived by now can still alter a range unseen. It shares the deadline of
 // the changes, because a waiting read occupies a worker that other reads need.
-func (w *Writer) AwaitDecided(ctx context.Context, image events.ImageID, offset, length uint64) error {
-	g, s := &w.gate, span{image, offset, length}
+func (w *Writer) AwaitDecided(ctx context.Context, read Access) error {
+	g := &w.gate
 	if g.parked.nonEmpty.Load() {
-		if err := g.await(ctx, &g.parked.undecided, s); err != nil {
+		if err := g.await(ctx, &g.parked.undecided, read); err != nil {
 			return err
 		}
 	}
 	if !g.replicated {
 		return nil
 	}
-	return g.await(ctx, &w.undecided, s)
+	return g.await(ctx, &w.undecided, read)
 }
 
-func (g *quorumGate) await(ctx context.Context, u *undecided, s span) error {
-	number := u.lastIn(s)
+func (g *quorumGate) await(ctx context.Context, u *undecided, read Access) error {
+	number := u.lastBefore(read)
 	if number == 0 {
 		return nil
 	}
