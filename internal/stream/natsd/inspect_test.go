@@ -155,15 +155,57 @@ func TestGroupInMemoryHasLostNoFiles(t *testing.T) {
 	}
 }
 
+// folderAfterKill returns a copy of a running member's folder.
+func folderAfterKill(t *testing.T, m *Member) string {
+	t.Helper()
+	dir := t.TempDir()
+	until(t, "its folder is copied", func(context.Context) error { // a temporary file may vanish meanwhile
+		m.recordLogEnds()
+		return errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(m.cfg.Dir)))
+	})
+	return dir
+}
+
+// A block has four messages of about 8,000 bytes, and the snapshot ends at message 6.
+func TestPowerCutExplainsOnlyHolesAfterTheSnapshot(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	m, _ := usedMember(t)
+	losePage := func(record []byte) { clear(record[1000:][:4096]) }
+	flipBit := func(record []byte) { record[1000] ^= 1 }
+	for name, c := range map[string]struct {
+		message     int
+		change      func(record []byte)
+		alarm, lost bool
+	}{
+		"a hole in the last synced message": {message: 6, change: losePage, alarm: true, lost: true},
+		"a hole in the next message":        {message: 7, change: losePage},
+		"a hole at the start of a block":    {message: 9, change: losePage},
+		"a bit after the snapshot":          {message: 9, change: flipBit, alarm: true},
+	} {
+		dir := folderAfterKill(t, m)
+		block := filepath.Join(jsfile.StreamFolder(dir, inspectedStream), "msgs", fmt.Sprint(1+(c.message-1)/4, ".blk"))
+		content := must(os.ReadFile(block))(t)
+		record := content
+		for range (c.message - 1) % 4 {
+			record = record[firstRecordBytes(record):]
+		}
+		c.change(record)
+		if err := errors.Join(os.WriteFile(block, content, 0o600), config(dir).store().Check()); err != nil {
+			t.Fatal(err)
+		}
+		found := must(inspectStore(config(dir), true))(t)
+		if alarm := len(jsfile.DamagedCopies(dir)) > 0; alarm != c.alarm || found.Any() != c.lost {
+			t.Errorf("%s: alarm: %t, %+v", name, alarm, found.LostRecords)
+		}
+	}
+}
+
 func TestInspectionFindsLostRecords(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
 	m, _ := usedMember(t)
-	original := t.TempDir()
-	until(t, "its folder is copied, as a kill leaves it", func(context.Context) error { // a temporary file may vanish meanwhile
-		m.recordLogEnds()
-		return errors.Join(os.RemoveAll(original), os.CopyFS(original, os.DirFS(m.cfg.Dir)))
-	})
+	original := folderAfterKill(t, m)
 	change := func(f func([]byte) []byte) func(string) error {
 		return func(file string) error { return os.WriteFile(file, f(must(os.ReadFile(file))(t)), 0o600) }
 	}

@@ -61,7 +61,7 @@ func writeLogEnds(dir string, ends jsfile.LogEnds) error {
 
 // inspectStore checks a member's store, and finds the records that it has lost.
 func inspectStore(cfg Config, thorough bool) (jsfile.Inspection, error) {
-	return cfg.store().Inspect(readLogEnds(cfg.Dir), decodeStreamState, thorough)
+	return cfg.store().Inspect(readLogEnds(cfg.Dir), thorough)
 }
 
 func decodeStreamState(snapshot []byte) (jsfile.StreamState, bool) {

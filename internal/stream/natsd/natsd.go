@@ -165,7 +165,7 @@ func (cfg Config) store() jsfile.Store {
 	if cfg.Fsync == nil {
 		cfg.Fsync = (*os.File).Sync
 	}
-	return jsfile.Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.Fsync}
+	return jsfile.Store{Dir: cfg.Dir, Log: cfg.Log, Fsync: cfg.Fsync, Decode: decodeStreamState}
 }
 
 func (cfg Config) fs() vfs.FS { return cmp.Or(cfg.FS, vfs.OS()) }

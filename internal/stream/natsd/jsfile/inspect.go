@@ -48,12 +48,12 @@ type StateDecoder func([]byte) (StreamState, bool)
 // Inspect is [Store.Check] for a member, and also finds the records that its store has lost. The server would
 // drop what follows them, or skip them, and vote as if it had never had them. recorded is how far the logs are known
 // to have reached. With thorough, every block is read.
-func (s Store) Inspect(recorded LogEnds, decode StateDecoder, thorough bool) (Inspection, error) {
+func (s Store) Inspect(recorded LogEnds, thorough bool) (Inspection, error) {
 	streams := streamSpans{}
 	if err := (&storeCheck{Store: s, thorough: thorough, onBlock: streams.add}).run(); err != nil {
 		return Inspection{}, err
 	}
-	found, err := inspectLogs(s.Dir, streams, recorded, decode)
+	found, err := inspectLogs(s.Dir, streams, recorded, s.Decode)
 	return found, refuseStore(err)
 }
 
@@ -258,6 +258,20 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 			l.damaged("%s lacks the messages from %d to %d", folder, from, to)
 		}
 	}
+}
+
+// replaysAfter reports whether a Raft log has all of a stream's messages after a sequence. A member syncs a stream's blocks
+// only for a snapshot, so a power cut can leave holes anywhere among those messages.
+func (s Store) replaysAfter(stream string, sequence uint64) (bool, error) {
+	folders, err := RaftLogs(s.Dir)
+	if err != nil || folders[stream] == "" {
+		return false, err
+	}
+	log, err := scanRaftLog(folders[stream], s.Decode)
+	if err != nil || log.damage != "" || log.first == 0 {
+		return false, err
+	}
+	return max(sequence+1, log.first) > log.snapshotted, nil
 }
 
 // deletedIn counts the messages of a range that the snapshot lists as deleted.

@@ -35,9 +35,10 @@ const (
 
 // Store is the files of one server. Its methods, but for those that sync, require that JetStream does not run.
 type Store struct {
-	Dir   string // the folder that the server is given
-	Log   *slog.Logger
-	Fsync func(*os.File) error // syncs an open file or folder
+	Dir    string // the folder that the server is given
+	Log    *slog.Logger
+	Fsync  func(*os.File) error // syncs an open file or folder
+	Decode StateDecoder         // is needed to check a store that has Raft logs
 }
 
 // StoreFolder has all that a server keeps in dir.

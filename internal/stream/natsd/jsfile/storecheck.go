@@ -166,6 +166,7 @@ func (c *storeCheck) checkBlocks(dir string) error {
 	}
 	isRaftLog := filepath.Dir(filepath.Dir(dir)) != StreamsFolder(c.Dir)
 	var cut *badBlock // a Raft log's first bad block: the server drops all later ones too
+	var held uint64   // the last valid message so far
 	for _, n := range numbers {
 		content, err := c.read(files.path(n))
 		if err != nil {
@@ -174,10 +175,18 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		bad := badBlock{stream: name, number: n}
 		if cut != nil {
 			bad.torn = cut.torn
-		} else if bad.valid = validBytes(name, n, content); bad.valid < len(content) {
+		} else {
+			bad.valid = validBytes(name, n, content)
+			held = max(held, lastSequence(content[:bad.valid]))
+		}
+		if cut == nil && bad.valid < len(content) && looksTorn(content, bad.valid) {
 			// A purge rewrites the first block of a control stream without a sync. No reader needs that block.
 			purged := n == numbers[0] && slices.Contains(events.CompactedStreams(), name)
-			bad.torn = (n >= unsynced || purged) && looksTorn(content, bad.valid)
+			if n >= unsynced || purged {
+				bad.torn = true
+			} else if bad.torn, err = c.replaysAfter(name, held); err != nil {
+				return err
+			}
 		}
 		if c.onBlock != nil && !isRaftLog {
 			c.onBlock(checkedBlock{bad, content, indexed})

@@ -86,6 +86,16 @@ func records(valid []byte) iter.Seq[[]byte] {
 
 func recordSequence(record []byte) uint64 { return binary.LittleEndian.Uint64(record[4:]) }
 
+// lastSequence returns that of the last message among valid records; zero if there is none.
+func lastSequence(valid []byte) (last uint64) {
+	for record := range records(valid) {
+		if sequence := recordSequence(record); sequence&recordTombstone == 0 {
+			last = sequence &^ recordUnused
+		}
+	}
+	return last
+}
+
 // looksTorn reports whether an interrupted write explains the invalid record at an offset: the block ends in it, or
 // one of its sectors was never written.
 func looksTorn(block []byte, offset int) bool {
