@@ -28,6 +28,15 @@ func (k *knownStreams) add(stream string) {
 	k.missingSince[stream] = time.Time{}
 }
 
+// confirm ends the doubt about a stream that has answered.
+func (k *knownStreams) confirm(stream string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.missingSince[stream].IsZero() {
+		k.missingSince[stream] = time.Time{}
+	}
+}
+
 func (k *knownStreams) forget(stream string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -59,6 +59,13 @@ func TestRequestsOutlastAReturningMember(t *testing.T) {
 	_, err = b.State(t.Context(), "LOG")
 	must(err)
 
+	b.elections.known.doubt("LOG", time.Now().Add(-time.Hour))
+	must(b.retryUntilSettled(t.Context(), "LOG", func(context.Context) error { return nil }))
+	member.denials = 1
+	if _, err := b.State(t.Context(), "LOG"); err != nil {
+		t.Errorf("a denial is believed at once, although the stream has answered since the last one: %v", err)
+	}
+
 	term := b.term("LOG")
 	must(member.DeleteStream(t.Context(), "LOG"))
 	<-term.Done()

@@ -67,6 +67,9 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 		}
 		bounded, done := context.WithTimeout(during, limit)
 		err := try(bounded)
+		if err == nil {
+			b.elections.known.confirm(stream)
+		}
 		again := err != nil && unsettled(err) ||
 			errors.Is(err, jetstream.ErrStreamNotFound) && b.elections.known.doubt(stream, time.Now())
 		if again && bounded.Err() == nil {
