@@ -68,7 +68,7 @@ type Loss struct {
 	ByClocks bool `json:"by_clocks,omitempty"`
 	// NotCovered says what the figures cannot include.
 	NotCovered NotCovered `json:"not_covered,omitzero"`
-	// Known is false if the last contact with a primary is not known, or no host here answered.
+	// Known is false if the last contact with a primary or the peers are not known, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
 	// Synchronous is set if no flushed write is among them, unless the mirroring was changed after the last contact.
@@ -150,7 +150,11 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	cancelResolve()
 	var others OtherCopies
 	if err == nil && (d.Role == events.Slave || c.Replacement(ctx, d) != nil) {
-		others, _ = c.AskPeers(ctx, d) // after an error, the loss names the peers that it does not cover
+		var askErr error
+		others, askErr = c.AskPeers(ctx, d)
+		if askErr != nil && len(others.MayWrite) == 0 { // the loss could not name the peers that it does not cover
+			return &Loss{}
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
