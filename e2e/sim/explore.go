@@ -18,7 +18,7 @@ import (
 
 var (
 	faultStep   = regexp.MustCompile(`(?m)^(kill|powercut|reboot|stop|freeze|cut|slow|reset|syncs \S+ [^w]|fill|unmount|interrupt|clock \S+ [+-])`)
-	commandStep = regexp.MustCompile(`(?m)^try `)
+	commandStep = regexp.MustCompile(`(?m)^try (\S+:|virsh) `)
 )
 
 // tally sums up an exploration.

@@ -29,6 +29,10 @@ func (c *Checker) followAdvice(st status) {
 		c.world.Logf("operator", "deletes %s: %v", folder, os.RemoveAll(folder))
 		return
 	}
+	isOff := []condition.Name{condition.GuestUnwatched, condition.GuestNotStarted, condition.GuestAwaitsSite, condition.GuestAwaitsPeers}
+	if slices.Contains(isOff, cause.Condition) && slices.ContainsFunc(cause.Directories, c.startsByItself) {
+		return
+	}
 	if cause.Condition == condition.GuestUnwatched { // all watchers run, so the guest is off
 		for _, name := range cause.Directories {
 			c.Start(c.Primary(name), []string{"guest", "start", name})()

@@ -57,6 +57,9 @@ func (c *Checker) Audit() {
 			}
 		}
 		c.auditMachines(st)
+		c.auditSides(st)
+		c.auditFaults(st)
+		c.auditTable(st)
 		answering = s
 	}
 	if hasBackups && answering != nil {

@@ -109,6 +109,7 @@ func (c *Checker) expectChanges(cmd *command) func() {
 		}
 		for _, ch := range changes {
 			ch.directory.changes--
+			ch.directory.changed = c.world.Now()
 		}
 		if cmd.is("image resize", "image create") && cmd.Code == 0 && c.undisturbed(cmd) {
 			size, _ := quantity.ParseSize(cmd.flag("--size"))

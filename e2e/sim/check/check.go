@@ -41,6 +41,9 @@ const (
 	staleBackup   = "honest/backup"
 	staleSchedule = "honest/schedule"
 	understated   = "honest/loss"
+	wrongTable    = "honest/table"
+	hiddenFault   = "honest/fault"
+	wrongSide     = "honest/side"
 	wrongDryRun   = "honest/dry-run"
 	notDone       = "honest/exit"
 	runsTwice     = "guest/twice"
@@ -71,6 +74,8 @@ type Checker struct {
 	running     []*command
 	samples     []sample
 	recovering  bool
+
+	contestedWrites map[model.Stamp]write
 }
 
 // image is a name that an image has or had.
@@ -93,6 +98,8 @@ type image struct {
 
 type directory struct {
 	name string
+	// domain is the name of the virtual machine that has used it, if any.
+	domain string
 	// home is the site at which it was last created or promoted.
 	home *world.Site
 	// owners are the sites at which it may be primary.
@@ -110,6 +117,8 @@ type directory struct {
 	reconfigured, moved time.Time
 	// backedUp is when the operator began its last successful backup.
 	backedUp time.Time
+	// changed is when the last command ended that changes its images.
+	changed time.Time
 	// changes counts the running commands that change its images.
 	changes int
 }
@@ -117,7 +126,7 @@ type directory struct {
 // New returns a checker that passes its findings to report.
 func New(w *world.World, report func(finding string)) *Checker {
 	c := &Checker{
-		world: w, report: report, saved: map[model.Stamp]bool{},
+		world: w, report: report, saved: map[model.Stamp]bool{}, contestedWrites: map[model.Stamp]write{},
 		directories: map[string]*directory{}, moments: map[string]model.Span{}, readBackups: map[string]bool{},
 	}
 	w.OnBoot = c.bootMachine

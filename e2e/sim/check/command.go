@@ -76,7 +76,8 @@ func (c *Checker) Start(site *world.Site, words []string) (wait func() *world.Pr
 	cmd := &command{site: site, words: words, began: c.world.Now()}
 	checks := []func(){c.expectDryRun(cmd), c.expectLatest(cmd)}
 	if !cmd.has("--dry-run") {
-		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectBackup(cmd), c.expectMove(cmd), c.expectWish(cmd))
+		checks = append(checks, c.expectChanges(cmd), c.expectMoment(cmd), c.expectBackup(cmd), c.expectWish(cmd),
+			c.expectGuests(cmd), c.expectMove(cmd), c.expectGivenUp(cmd))
 	}
 	if cmd.endsPromises() {
 		c.promises = nil

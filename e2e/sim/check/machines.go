@@ -1,6 +1,7 @@
 package check
 
 import (
+	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"regexp"
@@ -10,6 +11,7 @@ import (
 	"tidemark/e2e/sim/libvirt"
 	"tidemark/e2e/sim/world"
 	"tidemark/internal/base/lists"
+	"tidemark/internal/recovery/plan"
 	"tidemark/internal/status/condition"
 	"tidemark/internal/status/overview"
 )
@@ -36,7 +38,7 @@ type machine struct {
 
 // bootMachine runs a guest on the drives of a virtual machine, until that is to stop.
 func (c *Checker) bootMachine(at *world.Hypervisor, vm *libvirt.VM) {
-	g := &guest{vm: vm, hosts: []*world.Host{at.Gateway}}
+	g := &guest{vm: vm, started: c.world.Now(), hosts: []*world.Host{at.Gateway}}
 	c.attach(g, lists.Map(vm.Drives, func(k *libvirt.Drive) *image { return c.image(k.Export) }))
 	c.machines = slices.DeleteFunc(c.machines, func(m machine) bool { return !m.Active() })
 	for _, other := range c.machines {
@@ -44,9 +46,59 @@ func (c *Checker) bootMachine(at *world.Hypervisor, vm *libvirt.VM) {
 			c.fail(runsTwice, "%s starts at %s while it runs at %s, without a forced fail-over", vm.Name(), at.Site.Name, other.at.Site.Name)
 		}
 	}
+	g.images[0].directory.domain = vm.Name()
 	c.machines = append(c.machines, machine{vm, at, g})
 	c.world.Logf("guest", "%s boots at %s", vm.Name(), at.Site.Name)
 	c.run(g, g.hosts, machinePace)
+}
+
+// demandNoTwin checks what a virtual machine finds at its boot. A forced fail-over lets a guest run twice only on two
+// histories: a host that sees the writes of the new host has also seen its permit.
+func (c *Checker) demandNoTwin(g *guest, d *disk) {
+	if g.vm == nil || !g.started.After(d.directory.moved) {
+		return
+	}
+	for _, twin := range c.machines {
+		if twin.guest == g || !twin.Running() || twin.at.Site != d.directory.forcedBy {
+			continue
+		}
+		for _, stamp := range d.content {
+			if w := c.contestedWrites[stamp]; w.by == twin.guest && w.To.Before(g.started) {
+				c.fail(runsTwice, "%s starts at %s, on the disks on which it runs at %s", twin.Name(), d.host.Name, twin.at.Site.Name)
+			}
+		}
+	}
+}
+
+// expectGuests checks that each guest runs where the result of a plan says so.
+func (c *Checker) expectGuests(cmd *command) func() {
+	return func() {
+		var report struct{ Guests []plan.Result }
+		if !cmd.has("--plan") || json.Unmarshal([]byte(cmd.Stdout.String()), &report) != nil {
+			return
+		}
+		wasOff := func(hv *world.Hypervisor) bool { return !hv.On() || hv.Booted.After(cmd.began) }
+		if slices.ContainsFunc(c.world.Hypervisors(), wasOff) && !c.world.UnchangedSince(cmd.began) {
+			return // the guest may have ended with its host
+		}
+		for _, g := range report.Guests {
+			stayed := g.State == plan.Stayed
+			runs := slices.ContainsFunc(c.machines, func(m machine) bool {
+				return m.Active() && m.Name() == g.Domain && (stayed || m.at.Site == cmd.site)
+			})
+			if !runs && (stayed || g.State == plan.Running) {
+				c.fail(notDone, "%s calls %s %s, but it is off", cmd, g.Guest, g.State)
+			}
+		}
+	}
+}
+
+// startsByItself reports whether a host has promised to repeat the start of a directory's guest, and nothing has ended that
+// promise. The operator then leaves the guest alone.
+func (c *Checker) startsByItself(directory string) bool {
+	d := c.directory(directory)
+	hv := d.home.Hypervisor
+	return hv.On() && hv.Deferred(d.domain) && !d.contested && d.moved.Before(hv.Booted)
 }
 
 // auditMachines checks that a site reports what has happened to the guests of its host.
@@ -85,6 +137,9 @@ func (c *Checker) isWatched(m machine, now time.Time) bool {
 // awaitMachine is [Checker.writeOnce] for an image of a virtual machine. If that is off, the operator starts it.
 func (c *Checker) awaitMachine(im *image) error {
 	m, active := lists.Find(c.machines, func(m machine) bool { return m.Active() && slices.Contains(m.guest.images, im) })
+	if !active && c.startsByItself(im.directory.name) {
+		return fmt.Errorf("the host of %s has not repeated its start", im.name)
+	}
 	if !active {
 		p := c.Start(c.Primary(im.directory.name), []string{"guest", "start", im.directory.name})()
 		return fmt.Errorf("the guest of %s was off: %w", im.name, p.Err())

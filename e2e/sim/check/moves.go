@@ -25,6 +25,8 @@ type outcome struct {
 	Directory, Result string
 	Lost              struct {
 		Known, Synchronous bool
+		Site               string
+		Bytes              int
 		AtRisk             float64          `json:"seconds_at_risk"`
 		NotCovered         admin.NotCovered `json:"not_covered"`
 	}

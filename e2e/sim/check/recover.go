@@ -72,6 +72,7 @@ func (c *Checker) survey() (sites []status, problems error) {
 			continue
 		}
 		sites = append(sites, st)
+		c.auditSides(st)
 		for _, row := range st.Directories {
 			c.endOwnFaults(s, row)
 		}

@@ -42,7 +42,7 @@ func (c *Checker) work(g *guest) error {
 	for resumes := g.resumes(); g.goesOn() && !g.rebooting; {
 		for range 1 + rand.N(4) {
 			if g.goesOn() && !g.bursting() && rand.N(3) > 0 {
-				time.Sleep(rand.N(3 * g.pace))
+				g.pause()
 			}
 			if g.rebooting {
 				return nil
@@ -102,7 +102,7 @@ func (c *Checker) randomRequest(g *guest, kinds ...requestKind) *request {
 	if r.kind == flushing {
 		return r
 	}
-	if r.kind == writing {
+	if r.kind == writing && rand.N(16) > 0 { // the others write zeroes as data
 		c.stamp++
 		r.stamp = c.stamp
 	}
@@ -116,7 +116,11 @@ func (c *Checker) randomRequest(g *guest, kinds ...requestKind) *request {
 	if rand.N(4) > 0 {
 		first &^= 7 // most writes begin at a page
 	}
-	r.cells = model.Range{First: first, Count: min(1<<min(rand.N(8), rand.N(8)), cells-first)}
+	count := 1 << rand.N(8)
+	if r.stamp != 0 { // writes are mostly small, but only whole blocks become holes
+		count = min(count, 1<<rand.N(8))
+	}
+	r.cells = model.Range{First: first, Count: min(count, cells-first)}
 	return r
 }
 
@@ -143,6 +147,9 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 			}
 			if r.kind == writing {
 				g.burst -= r.cells.Bytes()
+			}
+			if r.stamp != 0 && r.directory.contested {
+				c.contestedWrites[r.stamp] = write{g, model.Span{From: issued, To: now}}
 			}
 			if r.fua {
 				c.noteFlush(g, r.disk, now)
@@ -228,6 +235,9 @@ func (r *request) progress() []int {
 // noteFlush records that a flush of a disk has covered the writes that were answered up to a time. It covers those to the
 // guest's other disk too, unless a cache has answered them.
 func (c *Checker) noteFlush(g *guest, flushed *disk, upTo time.Time) {
+	if g.rush != nil {
+		g.rush.countFlush()
+	}
 	for _, d := range g.disks {
 		if d != flushed && (caches(d.host) || d.directory != flushed.directory) {
 			continue

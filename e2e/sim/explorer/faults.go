@@ -27,6 +27,9 @@ func faults() []action {
 
 func (g *generator) fault(d *directory) { pick(g, g.faults...).write(g, d) }
 
+// rush gives the next step a busy guest, and a disk with many recent changes.
+func (g *generator) rush(d *directory) { g.add("try rush %s %d", d.image, 5+g.random.IntN(25)) }
+
 func (g *generator) begin(fault, undo string) {
 	g.add("%s", fault)
 	g.undo = append(g.undo, undo)

@@ -154,6 +154,9 @@ func (g *generator) act() {
 		g.add("%s", g.undo[i])
 		g.undo = slices.Delete(g.undo, i, i+1)
 	case g.chance(30):
+		if g.chance(40) {
+			g.rush(d)
+		}
 		g.fault(d)
 	default:
 		pick(g, g.operations...).write(g, d)

@@ -13,7 +13,9 @@ func guestOperations() []action {
 		{60, func(g *generator, _ *directory) { g.add("reboot %s", pick(g, g.sites...)) }},
 		{60, (*generator).restartUnits},
 		{40, (*generator).useVirsh},
+		{30, (*generator).startTooEarly},
 		{60, (*generator).moveByPlan},
+		{25, (*generator).interruptMove},
 		{50, (*generator).loseHost},
 		{30, (*generator).rollBackUnderAGuest},
 		{25, (*generator).snapshot},
@@ -67,6 +69,24 @@ func (g *generator) useVirsh(d *directory) {
 	for _, site := range []string{g.other(g.sites, g.primary), g.primary} {
 		g.add("try virsh %s start %s", site, path.Base(d.name))
 	}
+}
+
+// startTooEarly starts a guest while its site or its gateway is away.
+func (g *generator) startTooEarly(d *directory) {
+	away := g.primary + pick(g, "", "-gateway")
+	g.add("try virsh %s destroy %s", g.primary, path.Base(d.name))
+	g.begin("stop "+away, "start "+away)
+	g.add("try virsh %s start %s", g.primary, path.Base(d.name))
+	g.add("wait %s", pick(g, "10s", "90s"))
+}
+
+// interruptMove lets the destination fail while the guests shut down.
+func (g *generator) interruptMove(*directory) {
+	to := g.other(g.sites, g.primary)
+	g.add("try %s: failover --plan %s -o json &", to, world.Plan)
+	g.add("wait %dms", 50+g.random.IntN(1500))
+	g.begin(pick(g, "kill ", "stop ")+to, "start "+to)
+	g.add("join")
 }
 
 func (g *generator) moveByPlan(*directory) {

@@ -18,6 +18,7 @@ func operations() []action {
 		{35, (*generator).resize},
 		{40, (*generator).snapshot},
 		{30, (*generator).removeSnapshot},
+		{20, (*generator).mergeLayers},
 		{35, (*generator).rollBack},
 		{25, (*generator).cloneSnapshot},
 		{25, (*generator).cloneDirectory},
@@ -25,6 +26,7 @@ func operations() []action {
 		{35, (*generator).restore},
 		{40, (*generator).schedule},
 		{25, (*generator).backUp},
+		{15, (*generator).interruptBackups},
 		{15, (*generator).loseObject},
 		{25, (*generator).pauseReplica},
 		{25, (*generator).setMirror},
@@ -138,6 +140,16 @@ func (g *generator) removeSnapshot(d *directory) {
 	g.command("primary", "snap remove %s@%s", d.image, name)
 }
 
+// mergeLayers removes a snapshot from a chain whose layers hide parts of each other.
+func (g *generator) mergeLayers(d *directory) {
+	for range 2 {
+		g.snapshot(d)
+		g.rush(d)
+	}
+	g.removeSnapshot(d)
+	g.add("wait 6s\naudit")
+}
+
 func (g *generator) rollBack(d *directory) {
 	g.offline(d, "snap rollback %s@%s", d.image, g.someSnapshot(d))
 }
@@ -158,6 +170,7 @@ func (g *generator) someMoment(d *directory) string {
 	}
 	if len(d.moments) == 0 || g.chance(50) {
 		name := g.newName("moment")
+		g.rush(d)
 		if g.chance(50) {
 			g.command("primary", "mark %s %s", d.name, name)
 		} else {
@@ -207,6 +220,14 @@ func (g *generator) backUp(d *directory) {
 	if g.chance(40) {
 		g.rehearsed(pick(g, g.sites...), "backup restore %s %s --at latest --repo offsite --wait", d.name, g.newName("rescue"))
 	}
+}
+
+// interruptBackups lets the repository fail under a continuous backup, and reads the moments after that.
+func (g *generator) interruptBackups(d *directory) {
+	g.add("try primary: schedule create %s often --replace --every 1m --keep-last 2 --backup offsite --continuous 5s", d.name)
+	g.add("wait 12s")
+	g.add(pick(g, "fill offsite\n%s\nfree offsite", "syncs offsite fail\n%s\nsyncs offsite work"), "wait 12s")
+	g.add("wait 12s\naudit")
 }
 
 func (g *generator) pauseReplica(d *directory) {
@@ -304,7 +325,7 @@ func (g *generator) failBack(site string, d *directory) {
 		g.begin("kill "+node, "start "+node)
 	}
 	if g.meanwhile(d); g.chance(70) {
-		g.rehearsed(site, "failback %s -o json%s", pool, pick(g, "", "", " --discard"))
+		g.rehearsed(site, "failback %s -o json%s", pool, pick(g, "", "", " --discard", " --keep "+site, " --keep "+other))
 		return
 	}
 	if g.chance(60) {

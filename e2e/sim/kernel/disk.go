@@ -74,6 +74,13 @@ func (d *Disk) Fill(free uint64) error {
 	return mount(d.Folder, syscall.MS_REMOUNT, max(1, used+free)) // a size of zero has no limit
 }
 
+// Exhausted reports whether no byte is free.
+func (d *Disk) Exhausted() bool {
+	var s syscall.Statfs_t
+	must(syscall.Statfs(d.Folder, &s))
+	return s.Bfree == 0
+}
+
 // Free undoes [Disk.Fill].
 func (d *Disk) Free() error {
 	d.full = false

@@ -59,6 +59,8 @@ type subscriber struct {
 // Domain is a definition, a virtual machine, or both.
 type Domain struct {
 	Autostart bool
+	// Deferred is set if the hook has refused the last start since the boot with the promise to repeat it.
+	Deferred bool
 
 	daemon     *Daemon
 	config     *libvirtxml.Domain
@@ -90,6 +92,7 @@ func (d *Daemon) CutPower() {
 			dom.vm.exit()
 		}
 		dom.vm, dom.job = nil, new(sync.Mutex)
+		dom.Deferred = false
 		return !dom.persistent
 	})
 	d.subscribers, d.lastID = nil, 0
@@ -222,6 +225,7 @@ func (dom *Domain) start(paused bool) error {
 	vm := newVM(dom, liveCopy(dom.config, d.lastID))
 	dom.vm = vm
 	err := dom.hook(vm, "prepare", "begin", "-")
+	dom.Deferred = err != nil && strings.Contains(err.Error(), "cannot start yet")
 	if err == nil {
 		err = errors.Join(vm.launch(d.Host.NewProcess()), dom.writeFiles())
 	}

@@ -124,6 +124,16 @@ func (c Content) Resized(size uint64) (resized Content) {
 	return resized
 }
 
+// BytesNewerThan counts the bytes for which another content has only an earlier write. Zeroes have no age, and do not count.
+func (c Content) BytesNewerThan(other Content) (count int) {
+	for i, s := range c {
+		if other[i] != 0 && other[i] < s {
+			count += Range{i, 1}.Bytes()
+		}
+	}
+	return count
+}
+
 // Runs lists all stamps, each with the cell at which it begins.
 func (c Content) Runs() (text string) {
 	for i, s := range c {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -34,6 +35,7 @@ func (p *player) kinds() []kind {
 
 		{"guest IMAGE[,IMAGE] HOSTS [PACE]", p.guest},
 		{"burst IMAGE SIZE", p.burst},
+		{"rush IMAGE FLUSHES", p.rush},
 		{"writes IMAGE", func(a []string) error { return unmet(c.AwaitWrites(a[0], check.StepTimeout)) }},
 		{"shutdown IMAGE", func(a []string) error { c.StopGuest(a[0]); return nil }},
 		{"write IMAGE HOSTS", p.write},
@@ -42,7 +44,7 @@ func (p *player) kinds() []kind {
 		{virshUsage, func(a []string) error { return p.command(append([]string{"virsh"}, a...), 0) }},
 		{ioUsage, func(a []string) error { return p.command(append([]string{"io"}, a...), 0) }},
 
-		{"try COMMAND...", func(a []string) error { return p.command(a, anyExit) }},
+		{"try COMMAND...", p.try},
 		{"exits CODE COMMAND...", p.exits},
 		{"until PATTERN COMMAND...", p.until},
 		{"stdout PATTERN", func(a []string) error { return p.match(a[0], p.last.Stdout.String()) }},
@@ -119,6 +121,17 @@ func (p *player) not(words []string) error {
 		return fmt.Errorf("`%s` holds", strings.Join(words, " "))
 	}
 	return err
+}
+
+// try runs a command or a rush, which may fail.
+func (p *player) try(words []string) error {
+	if words[0] != "rush" {
+		return p.command(words, anyExit)
+	}
+	if err := p.do(words); !errors.As(err, new(unmetError)) {
+		return err
+	}
+	return nil
 }
 
 // timed parses the last word of a step as a duration, which may have a sign.
@@ -234,6 +247,14 @@ func (p *player) burst(args []string) error {
 	bytes, err := quantity.ParseSize(args[1])
 	p.checker.Burst(args[0], int(bytes))
 	return err
+}
+
+func (p *player) rush(args []string) error {
+	flushes, err := strconv.Atoi(args[1])
+	if err != nil || flushes < 1 {
+		return fmt.Errorf("%q is no number of flushes", args[1])
+	}
+	return unmet(p.checker.Rush(args[0], flushes))
 }
 
 func (p *player) write(args []string) error {

@@ -35,6 +35,7 @@ const (
 type Hypervisor struct {
 	Site             *Site
 	Gateway, Watcher *Host
+	Booted           time.Time
 
 	world    *World
 	node     *Host
@@ -132,6 +133,7 @@ func (hv *Hypervisor) On() bool { return hv != nil && hv.libvirtd != nil }
 // boot starts all but the site, with an empty /run. Like systemd, it starts libvirt once the gateway is ready.
 func (hv *Hypervisor) boot() {
 	w := hv.world
+	hv.Booted = w.Now()
 	run := filepath.Join(kernel.Root, hv.node.Name+".run."+uuid.NewString())
 	hv.node.machine.Private["/run"] = run
 	if err := os.MkdirAll(filepath.Join(run, strings.TrimPrefix(filepath.Dir(device.GatewayDefault), "/run")), 0o700); err != nil {
@@ -215,6 +217,12 @@ func (hv *Hypervisor) Define(name string, images []string) error {
 		}
 		return err
 	})
+}
+
+// Deferred reports whether the host has promised to repeat the start of a domain.
+func (hv *Hypervisor) Deferred(name string) bool {
+	dom, err := hv.daemon.Domain(name)
+	return err == nil && dom.Deferred
 }
 
 // Virsh does what `virsh VERB DOMAIN` does.
