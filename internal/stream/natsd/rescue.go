@@ -114,18 +114,18 @@ func (r *Rescue) fill(ctx context.Context) error {
 		return err
 	}
 	streams = slices.DeleteFunc(streams, func(name string) bool { return name == growthStream })
+	logs, err := jsfile.RaftLogs(r.cfg.Dir)
+	if err != nil {
+		return err
+	}
 	for _, name := range streams {
 		to := jsfile.StreamFolder(r.Draft.Dir, name)
 		if err := jsfile.LinkStream(jsfile.StreamFolder(r.cfg.Dir, name), to); err != nil {
 			return err
 		}
-		if err := errors.Join(jsfile.UnshareInvalid(to), jsfile.EditConfig(to, makeSingle)); err != nil {
+		if err := errors.Join(jsfile.CutAtHole(to, logs[name], decodeStreamState), jsfile.UnshareInvalid(to), jsfile.EditConfig(to, makeSingle)); err != nil {
 			return err
 		}
-	}
-	logs, err := jsfile.RaftLogs(r.cfg.Dir)
-	if err != nil {
-		return err
 	}
 	s, err := Alone(r.Draft)
 	if err != nil {

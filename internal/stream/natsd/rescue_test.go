@@ -89,6 +89,35 @@ func demandRescued(t *testing.T, cfg Config) {
 	}
 }
 
+// A single server keeps the blocks after a hole, so the stream would seem to need nothing from its Raft log.
+func TestRescueFillsTheHolesOfAPowerCut(t *testing.T) {
+	tier.Medium(t)
+	t.Parallel()
+	m, _ := usedMember(t)
+	for name, change := range map[string]func(block []byte) []byte{
+		"a page is lost":       func(b []byte) []byte { clear(b[12<<10 : 16<<10]); return b },
+		"the block ends early": func(b []byte) []byte { return b[:firstRecordBytes(b)] },
+		"the block is empty":   func([]byte) []byte { return nil },
+	} {
+		cfg := config(folderAfterKill(t, m))
+		file := filepath.Join(jsfile.StreamFolder(cfg.Dir, inspectedStream), "msgs", "3.blk")
+		block := change(must(os.ReadFile(file))(t))
+		if err := os.WriteFile(file, block, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		r := must(BeginRescue(t.Context(), cfg))(t)
+		s := must(Alone(r.Draft))(t)
+		state := must(must(connectLocal(s))(t).js.Stream(t.Context(), inspectedStream))(t).CachedInfo().State
+		s.Stop()
+		if state.FirstSeq > 2 || state.LastSeq != 14 || state.NumDeleted > 0 || len(r.Incomplete) > 0 {
+			t.Errorf("%s: %+v; incomplete: %v", name, state, r.Incomplete)
+		}
+		if !bytes.Equal(must(os.ReadFile(file))(t), block) {
+			t.Errorf("%s: the member's store has changed", name)
+		}
+	}
+}
+
 // interruptedFS lets an atomic write fail before its rename, or after it.
 type interruptedFS struct {
 	vfs.FS

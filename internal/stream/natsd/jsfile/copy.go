@@ -13,6 +13,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
 )
 
 // LinkStream duplicates a stream's folder. It hard-links the files that never change in place, and copies the others.
@@ -61,11 +62,60 @@ func UnshareInvalid(folder string) error {
 		if valid == len(block) {
 			return nil
 		}
-		if err := os.Remove(file); err != nil {
-			return err
-		}
-		return os.WriteFile(file, block, 0o600)
+		return unshare(file, block)
 	})
+}
+
+func unshare(file string, content []byte) error {
+	if err := os.Remove(file); err != nil {
+		return err
+	}
+	return os.WriteFile(file, content, 0o600)
+}
+
+// CutAtHole makes the duplicate of a member's stream end before the first hole that its Raft log can fill. A single server
+// would keep the later blocks, and take the missing messages for deleted. logFolder is empty if there is no log.
+func CutAtHole(folder, logFolder string, decode StateDecoder) error {
+	if logFolder == "" {
+		return nil
+	}
+	log, err := scanRaftLog(logFolder, decode)
+	if err != nil {
+		return err
+	}
+	name, spans := filepath.Base(folder), streamSpans{}
+	err = eachBlock(folder, func(_ string, block []byte, valid int) error {
+		spans.add(checkedBlock{badBlock: badBlock{stream: name, valid: valid}, content: block})
+		return nil
+	})
+	stream := spans[name]
+	if err != nil || stream == nil {
+		return err
+	}
+	if log.first == 0 || log.last < stream.last { // the log could not replace the later blocks
+		return nil
+	}
+	for _, g := range stream.gaps {
+		if g.from > log.snapshotted && g.to >= log.first {
+			return cutAfter(folder, g.from-1)
+		}
+	}
+	return nil
+}
+
+// cutAfter removes a stream's blocks after the one that ends with a message, and the index that lists them.
+func cutAfter(folder string, last uint64) error {
+	reached := last == 0
+	err := eachBlock(folder, func(file string, block []byte, valid int) error {
+		if reached {
+			return os.Remove(file)
+		}
+		if reached = lastSequence(block[:valid]) >= last; reached {
+			return unshare(file, block[:valid]) // the server will append to it
+		}
+		return nil
+	})
+	return errors.Join(err, vfs.IgnoreMissing(os.Remove(filepath.Join(folder, blocksFolder, indexFile))))
 }
 
 // EditConfig rewrites the configuration in a stream's folder, without a sync. C is the server's FileStreamInfo.
