@@ -208,7 +208,7 @@ func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
 // of an operation once it is safe.
 func (w *Writer) complete(b *openBatch) {
 	w.unreserve(b.reserved, b.growth)
-	w.undecided.drop(b.undecided)
+	w.decide(b)
 	var durable []func(error)
 	for _, c := range b.completions {
 		if c.durable {
@@ -413,6 +413,8 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	lost := append([]*openBatch{inFlight}, w.queue...)
 	w.queue = nil
 	w.mu.Unlock()
+	w.undecided.drop(w.end.unseen)
+	w.end.unseen = 0
 	for _, b := range lost {
 		w.undecided.drop(b.undecided)
 	}

@@ -84,6 +84,19 @@ func (u *undecided) isDecided(number uint64) (bool, error) {
 	return false, u.failure
 }
 
+// decide lets reads pass the changes of a logged batch. Readers see a run only after its last part, so its earlier parts
+// stay undecided until then.
+func (w *Writer) decide(b *openBatch) {
+	if !w.gate.replicated { // after a direct publish, the next publisher may have w.end already
+		return
+	}
+	w.end.unseen += b.undecided
+	if !w.end.inRun {
+		w.undecided.drop(w.end.unseen)
+		w.end.unseen = 0
+	}
+}
+
 var errUndecidedRead = fault.New(fault.NoQuorum, "%w; an earlier write to this range may still take effect when it is back", bus.ErrNoQuorum)
 
 // AwaitDecided returns nil once no change that has arrived by now can still alter a range unseen. It shares the deadline of

@@ -86,6 +86,8 @@ type endState struct {
 	mark      events.Mark
 	inRun     bool
 	fullSince time.Time
+	// unseen counts the changes in [undecided] that are logged, but hidden from readers until their run is complete.
+	unseen int
 }
 
 type objectKey struct {
