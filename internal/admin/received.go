@@ -27,12 +27,12 @@ func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events
 			return lacking
 		}
 		until := receivedUntil(s, cmp.Or(s.Now, events.InstantOf(time.Now())).Time())
-		if when <= until || s.Ended != nil { // after the removal, its primary has made no change
+		if when <= until {
 			return nil
 		}
 		lacking = fault.New(fault.NotFound, "the replica of %s here may lack the changes after %s; `--at %v` takes the newest state that it has",
 			d.Name, until.Time().Local().Format(time.RFC3339Nano), s.Position.Position)
-		if s.Lag.SilentFor > 0 || !wait.Sleep(ctx, RetryDelay) {
+		if s.Lag.SilentFor > 0 || s.Ended != nil || !wait.Sleep(ctx, RetryDelay) {
 			return lacking
 		}
 	}
@@ -42,6 +42,8 @@ func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events
 func receivedUntil(s api.Status, now time.Time) events.Instant {
 	var silence float64
 	switch {
+	case s.Ended != nil: // its primary may have made more changes before the removal
+		return s.Position.Time
 	case s.Position.Entries < s.Applied.Entries+s.Lag.Entries: // a delayed replica receives what it does not apply yet
 		return s.Position.Time
 	case s.Lag.Entries == 0 && s.Lag.Seconds > 0: // a paused one reports its silence only here
