@@ -131,7 +131,8 @@ func (c *Checker) expectDryRun(cmd *command) func() {
 	return func() {
 		needsOperator := strings.Contains(cmd.Stdout.String(), "you have to run a command there") // which no scenario does
 		hasProblems := strings.Contains(cmd.Stdout.String(), `"problems": [`+"\n")                // which stop no forced move
-		if cmd.Code == 0 && cmd.has("--dry-run") && alone && !needsOperator && !hasProblems {
+		foreseesFailure := hasProblems || strings.Contains(cmd.Stdout.String(), "will not come up")
+		if cmd.Code == 0 && cmd.has("--dry-run") && alone && !needsOperator && !foreseesFailure {
 			c.dryRun = cmd
 		}
 		if dry == nil || cmd.Code == 0 || cmd.Code == world.Killed || !c.world.UnchangedSince(dry.began) {

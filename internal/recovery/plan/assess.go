@@ -56,6 +56,9 @@ func (s *survey) assess(final bool) *assessment {
 			a.checkStoppable(g)
 			a.checkActive(g)
 		}
+		if i, active := g.activeHere(); active && i.Paused && g.arrived && s.moves() {
+			a.Warnings.Add(g.name.String(), "it is paused here, and will not come up if an error of a disk has paused it: see `status`", "")
+		}
 		if s.Force && g.arrived && len(g.users) > 0 && g.record.Permit.Token != "" {
 			a.problem(g, "it will not be started, because %s has its disks open: if you know that it is off, use `guest start --force`", strings.Join(g.users, ", "))
 		}
