@@ -57,6 +57,9 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 	if last := s.CachedInfo().State.LastSeq; below > max(last, 1) {
 		return fmt.Errorf("purge stream %s below %d: it ends at %d: %w", stream, below, last, ErrRolledBack)
 	}
+	if err := b.checkPurgeSpace(); err != nil && below >= 2 {
+		return fmt.Errorf("purge stream %s: %w", stream, err)
+	}
 	bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if err := s.Purge(bounded, purgeOptions(subject, below)...); err != nil {

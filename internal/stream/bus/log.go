@@ -456,7 +456,25 @@ const TrimSlack = 16 << 20
 
 // Trim drops all messages below a sequence. The caller has checked that no consumer needs them, and that they lie
 // [TrimSlack] before its own checkpoint.
+//
+// On a full disk it first drops whole block files, which writes nothing. It returns [ErrFull] if that leaves no space to
+// drop the rest.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
+	if l.bus.checkPurgeSpace() == nil {
+		return l.trim(ctx, below)
+	}
+	if first, _, ok := l.FirstOfBlock(below); ok {
+		if err := l.trim(ctx, first); err != nil || first == below {
+			return err
+		}
+	}
+	if err := l.bus.checkPurgeSpace(); err != nil {
+		return fmt.Errorf("trim %s: %w", l.name, err)
+	}
+	return l.trim(ctx, below)
+}
+
+func (l *Log) trim(ctx context.Context, below uint64) error {
 	held := l.held.Load()
 	if err := l.purge(ctx, below); err != nil {
 		return fmt.Errorf("trim %s: %w", l.name, err)

@@ -74,6 +74,17 @@ func asErrFull(err error) error {
 // checkLogSpace returns [ErrFull] while a log's disk has no space at all. It keeps a full disk from freezing streams.
 func (b *Bus) checkLogSpace() error { return b.space.CheckLog(diskspace.Recovery) }
 
+// checkPurgeSpace returns [ErrFull] if a single server in this process has no space for a purge. The server writes a
+// record for each message that it drops from a block, and deadlocks if the disk takes only a part of them. The disks of
+// other servers are not known here.
+func (b *Bus) checkPurgeSpace() error {
+	if _, embedded := b.syncer.(pinner); !embedded || b.clustered() {
+		return nil
+	}
+	b.space.Freed() // measures again
+	return b.checkLogSpace()
+}
+
 const (
 	// spaceQueryTimeout bounds the request for a server's free space, which blocks the caller.
 	spaceQueryTimeout = 500 * time.Millisecond

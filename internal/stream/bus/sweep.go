@@ -15,6 +15,9 @@ import (
 // Sweep drops the messages that match a filter below a sequence, which is above 1. It is for records that do no harm if
 // a power cut brings them back, so it syncs nothing. The server rewrites no block for it.
 func (b *Bus) Sweep(ctx context.Context, stream, filter string, below uint64) error {
+	if err := b.checkPurgeSpace(); err != nil {
+		return fmt.Errorf("purge %s: %w", filter, err)
+	}
 	s, err := b.js.Stream(ctx, stream)
 	if err == nil {
 		err = s.Purge(ctx, jetstream.WithPurgeSubject(filter), jetstream.WithPurgeSequence(below))
