@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	faultStep   = regexp.MustCompile(`(?m)^(kill|powercut|reboot|stop|freeze|cut|slow|reset|syncs \S+ [^w]|fill|unmount|interrupt|clock \S+ [+-])`)
+	faultStep   = regexp.MustCompile(`(?m)^(kill|powercut|reboot|restart|stop|freeze|cut|slow|reset|syncs \S+ [^w]|fill|unmount|interrupt|clock \S+ [+-])`)
 	commandStep = regexp.MustCompile(`(?m)^try (\S+:|virsh) `)
 )
 

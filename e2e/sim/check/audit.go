@@ -40,6 +40,7 @@ func (c *Checker) Audit() {
 		if err != nil {
 			continue
 		}
+		c.auditFaults(st)
 		for _, row := range st.Directories {
 			c.auditExpiry(st, row)
 			c.auditTrim(s, row)
@@ -58,7 +59,6 @@ func (c *Checker) Audit() {
 		}
 		c.auditMachines(st)
 		c.auditSides(st)
-		c.auditFaults(st)
 		c.auditTable(st)
 		answering = s
 	}

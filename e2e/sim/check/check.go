@@ -74,6 +74,7 @@ type Checker struct {
 	running     []*command
 	samples     []sample
 	recovering  bool
+	rushes      int // that have ended
 
 	contestedWrites map[model.Stamp]write
 }

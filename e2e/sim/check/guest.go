@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -18,8 +17,6 @@ import (
 const (
 	rebootDelay     = 3 * time.Second
 	shutdownTimeout = 10 * time.Second
-	rushPace        = 500 * time.Microsecond
-	rushTimeout     = 15 * time.Second
 	// StepTimeout is how long a step waits for what a scenario expects.
 	StepTimeout = 3 * time.Minute
 )
@@ -116,42 +113,6 @@ func (c *Checker) StopGuest(name string) {
 
 // Burst makes the guest of an image write so many bytes without a pause, as soon as it has a large image open.
 func (c *Checker) Burst(name string, bytes int) { c.image(name).guest.burst = bytes }
-
-// rush is a period in which a guest hardly pauses.
-type rush struct {
-	flushes int // that it still has to make
-	done    chan struct{}
-}
-
-// Rush lets the guest of an image work at full speed, and returns just when the last of so many flushes is answered. A fault
-// then meets requests in flight, and the newest promise. It returns an error if the guest does not get that far.
-func (c *Checker) Rush(name string, flushes int) error {
-	g := c.image(name).guest
-	g.rush = &rush{flushes, make(chan struct{})}
-	defer func() { g.rush = nil }()
-	if g.running {
-		select {
-		case <-g.rush.done:
-			return nil
-		case <-time.After(rushTimeout):
-		}
-	}
-	return fmt.Errorf("the guest of %s does not write: %s", name, g.obstacle())
-}
-
-func (r *rush) countFlush() {
-	if r.flushes--; r.flushes == 0 {
-		close(r.done)
-	}
-}
-
-func (g *guest) pause() {
-	pace := g.pace
-	if g.rush != nil {
-		pace = rushPace
-	}
-	time.Sleep(rand.N(3 * pace))
-}
 
 // AwaitWrites waits until a guest has ended its burst, and has written to an image and flushed it again. It fails if the
 // guest has had an I/O error.

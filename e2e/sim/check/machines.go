@@ -81,6 +81,9 @@ func (c *Checker) expectGuests(cmd *command) func() {
 		if slices.ContainsFunc(c.world.Hypervisors(), wasOff) && !c.world.UnchangedSince(cmd.began) {
 			return // the guest may have ended with its host
 		}
+		if cmd.Code == 0 && !cmd.has("--force") && !cmd.has("--only") && cmd.word(1) == "" {
+			c.demandAllGuests(cmd, report.Guests)
+		}
 		for _, g := range report.Guests {
 			stayed := g.State == plan.Stayed
 			runs := slices.ContainsFunc(c.machines, func(m machine) bool {
@@ -89,6 +92,15 @@ func (c *Checker) expectGuests(cmd *command) func() {
 			if !runs && (stayed || g.State == plan.Running) {
 				c.fail(notDone, "%s calls %s %s, but it is off", cmd, g.Guest, g.State)
 			}
+		}
+	}
+}
+
+func (c *Checker) demandAllGuests(cmd *command, reported []plan.Result) {
+	for _, im := range c.imagesIn(world.PlanScope) {
+		d := im.directory
+		if d.domain != "" && !slices.ContainsFunc(reported, func(g plan.Result) bool { return g.Guest == d.name }) {
+			c.fail(notDone, "%s leaves the guest of %s out", cmd, d.name)
 		}
 	}
 }
@@ -131,7 +143,7 @@ func (c *Checker) auditMachines(st status) {
 
 // isWatched reports whether a machine's watcher has had the time to report on it.
 func (c *Checker) isWatched(m machine, now time.Time) bool {
-	return m.at.Watcher.Up() && c.world.UnchangedSince(now.Add(-reportTolerance))
+	return m.at.Watched() && c.world.UnchangedSince(now.Add(-reportTolerance))
 }
 
 // awaitMachine is [Checker.writeOnce] for an image of a virtual machine. If that is off, the operator starts it.

@@ -160,17 +160,17 @@ func (c *Checker) demandMoved(cmd *command, o outcome) {
 		if o.Lost.Synchronous && !first.IsZero() && first.Before(cmd.began) && im.directory.reconfigured.Before(cmd.began.Add(-stated)) {
 			c.fail(understated, "%s says that no flushed write is lost, but %s lacks one", cmd, im.name)
 		}
-		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+lossTolerance && !c.saysWhyNot(im.directory, o) {
+		if lost := cmd.began.Sub(first); !first.IsZero() && lost > stated+lossTolerance && !c.saysWhyNot(im.directory, o, first) {
 			c.fail(understated, "%s states a loss of %s, but %s lacks the writes of %s",
 				cmd, stated.Round(time.Millisecond), im.name, lost.Round(time.Millisecond))
 		}
 	}
 }
 
-// saysWhyNot reports whether a loss says what it does not cover, and that has happened.
-func (c *Checker) saysWhyNot(d *directory, o outcome) bool {
+// saysWhyNot reports whether a loss says what it does not cover, and that has happened since the loss began.
+func (c *Checker) saysWhyNot(d *directory, o outcome, began time.Time) bool {
 	third := d.forced.After(d.agreed) && slices.Contains(o.Lost.NotCovered.Sites, d.forcedBy.Name)
-	return third || (o.Lost.NotCovered.Clocks && c.world.ClocksMoved())
+	return third || (o.Lost.NotCovered.Clocks && c.clockWasWrong(began.Add(-silenceTolerance)))
 }
 
 // demandUnknowable checks that a loss doubts its figures only where the site could not have known better.
@@ -185,7 +185,7 @@ func (c *Checker) demandUnknowable(cmd *command, o outcome, wasContested bool) {
 	}
 	period := c.world.Now().Sub(cmd.began) + seconds(o.Lost.AtRisk) + aftermath
 	undisturbed := len(cmd.site.Nodes) == 1 && c.world.Steady(cmd.site.Nodes[0], period) && c.directory(o.Directory).moved.Before(c.world.Now().Add(-period))
-	if o.Lost.NotCovered.Clocks && undisturbed && !c.world.ClocksMoved() {
+	if o.Lost.NotCovered.Clocks && undisturbed && !c.clockWasWrong(c.world.Now().Add(-period)) {
 		c.fail(understated, "%s says that its loss rests on the clocks, although the site has run since the last contact", cmd)
 	}
 }

@@ -59,6 +59,7 @@ func (c *Checker) Recover() error {
 			c.followAdvice(troubled[rand.N(len(troubled))])
 		}
 	}
+	c.logUsage() // a deadlock shows only in the stacks
 	c.report(problem.Error())
 	return nil
 }

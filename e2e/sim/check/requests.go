@@ -50,6 +50,9 @@ func (c *Checker) work(g *guest) error {
 			if err := c.issue(g, c.randomBatch(g)); err != nil {
 				return err
 			}
+			if err := c.endRush(g); err != nil {
+				return err
+			}
 		}
 		resumed := resumes != g.resumes() // its disks must still have what it has written
 		resumes = g.resumes()
@@ -236,7 +239,7 @@ func (r *request) progress() []int {
 // guest's other disk too, unless a cache has answered them.
 func (c *Checker) noteFlush(g *guest, flushed *disk, upTo time.Time) {
 	if g.rush != nil {
-		g.rush.countFlush()
+		g.rush.flushes--
 	}
 	for _, d := range g.disks {
 		if d != flushed && (caches(d.host) || d.directory != flushed.directory) {

@@ -26,7 +26,7 @@ func (c *Checker) auditSides(st status) {
 		if split.Keep == split.Peer {
 			kept, givenUp = givenUp, kept
 		}
-		if !c.answers(kept, st.asked) || !c.answers(givenUp, st.asked) || c.world.ClocksMoved() {
+		if !c.answers(kept, st.asked) || !c.answers(givenUp, st.asked) || c.clockWasWrong(c.directory(row.Directory).agreed) {
 			continue
 		}
 		for _, im := range c.imagesIn(row.Directory) {

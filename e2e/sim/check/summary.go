@@ -109,7 +109,7 @@ func (c *Checker) snapshotAges(st status, row overview.Row) []float64 {
 		case err != nil: // the site lacks the image, or does not answer
 		case len(times) == 0:
 			return nil
-		case !c.world.ClocksMoved():
+		case len(c.around(slices.Max(times).Time())) == 1 && !c.clockWasWrong(st.asked): // no wrong clock has stamped or read it
 			worst = max(worst, st.asked.Sub(slices.Max(times).Time()))
 		}
 	}

@@ -12,6 +12,9 @@ func guestOperations() []action {
 	return []action{
 		{60, func(g *generator, _ *directory) { g.add("reboot %s", pick(g, g.sites...)) }},
 		{60, (*generator).restartUnits},
+		{25, func(g *generator, _ *directory) {
+			g.add("restart-libvirt %s %s", pick(g, g.sites...), pick(g, "1s", "15s"))
+		}},
 		{40, (*generator).useVirsh},
 		{30, (*generator).startTooEarly},
 		{60, (*generator).moveByPlan},

@@ -226,7 +226,7 @@ func (g *generator) backUp(d *directory) {
 func (g *generator) interruptBackups(d *directory) {
 	g.add("try primary: schedule create %s often --replace --every 1m --keep-last 2 --backup offsite --continuous 5s", d.name)
 	g.add("wait 12s")
-	g.add(pick(g, "fill offsite\n%s\nfree offsite", "syncs offsite fail\n%s\nsyncs offsite work"), "wait 12s")
+	g.add(pick(g, "fill offsite\n%s\nfree offsite", "syncs offsite fail\n%s\nsyncs offsite work"), "wait 20s\naudit")
 	g.add("wait 12s\naudit")
 }
 
@@ -272,6 +272,9 @@ func (g *generator) loseSite(d *directory) {
 	lost := g.primary
 	g.primary = g.other(g.sites, lost)
 	link := lost + " " + g.primary
+	if g.chance(25) {
+		g.add("try primary: mirror set %s --synchronous\nwait 5s", d.name)
+	}
 	if g.chance(60) { // so that the replica lacks writes
 		g.begin("cut "+link, "heal "+link)
 		g.pause()

@@ -13,6 +13,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"time"
 
 	"github.com/digitalocean/go-libvirt"
 )
@@ -71,6 +72,11 @@ func (d *Daemon) serve(l net.Listener) error {
 		if err != nil {
 			return err
 		}
+		if time.Now().Before(d.AwayUntil) {
+			_ = conn.Close() // it has not been used
+			continue
+		}
+		d.clients = append(d.clients, conn)
 		go func() {
 			defer conn.Close()
 			eachRequest(conn, func(number uint64, r *request) {
@@ -81,6 +87,15 @@ func (d *Daemon) serve(l net.Listener) error {
 			})
 		}()
 	}
+}
+
+// Restart breaks the connections of all clients, and admits none for a while. Virtual machines go on.
+func (d *Daemon) Restart(takes time.Duration) {
+	d.AwayUntil = time.Now().Add(takes)
+	for _, conn := range d.clients {
+		_ = conn.Close() // most have ended
+	}
+	d.clients = nil
 }
 
 // call runs a function in the daemon's process.

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/digitalocean/go-libvirt"
 	"github.com/google/uuid"
@@ -45,9 +46,12 @@ type Daemon struct {
 	Name    string
 	Version uint64 // 9_000_000 for 9.0.0
 	Host    Host
+	// AwayUntil is when its last restart ends.
+	AwayUntil time.Time
 
 	domains     []*Domain
 	lastID      int
+	clients     []net.Conn
 	subscribers []*subscriber
 }
 
@@ -96,6 +100,7 @@ func (d *Daemon) CutPower() {
 		return !dom.persistent
 	})
 	d.subscribers, d.lastID = nil, 0
+	d.clients = nil
 }
 
 // Active returns the domains that have a virtual machine.

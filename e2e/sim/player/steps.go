@@ -56,6 +56,7 @@ func (p *player) kinds() []kind {
 		{"kill HOSTS", p.each(w.Kill)},
 		{"powercut HOSTS [HOSTS...]", p.cutPower},
 		{"reboot SITE", p.each(w.Reboot)},
+		{"restart-libvirt SITE TIME", timed(p.restartLibvirt)},
 		{"stop HOSTS", p.each(w.Stop)},
 		{"start HOSTS", p.each(w.Start)},
 		{"freeze HOSTS", p.each(w.Freeze)},
@@ -172,6 +173,10 @@ func (p *player) wait(d time.Duration) {
 
 func (p *player) clock(args []string, offset time.Duration) error {
 	return p.each(func(h *world.Host) error { return p.world.SetClock(h, offset) })(args)
+}
+
+func (p *player) restartLibvirt(args []string, takes time.Duration) error {
+	return p.each(func(h *world.Host) error { return p.world.RestartLibvirt(h, takes) })(args)
 }
 
 func (p *player) fill(args []string) (err error) {

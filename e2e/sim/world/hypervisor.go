@@ -189,6 +189,19 @@ func (w *World) Reboot(h *Host) error {
 	return errors.Join(err, h.newBootID(), w.Start(h))
 }
 
+// RestartLibvirt takes a hypervisor's libvirtd away for a while. It does not wait for its return.
+func (w *World) RestartLibvirt(h *Host, takes time.Duration) error {
+	if hv := h.hypervisor; hv.On() {
+		hv.daemon.Restart(takes)
+		w.faults.changed = w.Now()
+		time.AfterFunc(takes, func() { w.faults.changed = w.Now() })
+	}
+	return nil
+}
+
+// Watched reports whether the watcher runs, and can reach libvirt.
+func (hv *Hypervisor) Watched() bool { return hv.Watcher.Up() && time.Now().After(hv.daemon.AwayUntil) }
+
 // inDaemon runs a function in libvirt's process, and returns early if the host loses power.
 func (hv *Hypervisor) inDaemon(do func() error) error {
 	libvirtd, done := hv.libvirtd, make(chan error, 1)

@@ -1,0 +1,65 @@
+package check
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"tidemark/e2e/sim/model"
+)
+
+const (
+	rushPace    = 500 * time.Microsecond
+	rushTimeout = 15 * time.Second
+)
+
+// rush is a period in which a guest hardly pauses.
+type rush struct {
+	flushes int // that it still has to make
+	done    chan struct{}
+}
+
+// Rush lets the guest of an image work at full speed for so many flushes. It returns just when one more flush or FUA request
+// is answered, so that a fault can test that promise. It returns an error if the guest does not get that far.
+func (c *Checker) Rush(name string, flushes int) error {
+	g := c.image(name).guest
+	g.rush = &rush{flushes, make(chan struct{})}
+	defer func() { g.rush = nil }()
+	if g.running {
+		select {
+		case <-g.rush.done:
+			return nil
+		case <-time.After(rushTimeout):
+		}
+	}
+	return fmt.Errorf("the guest of %s does not write: %s", name, g.obstacle())
+}
+
+// endRush makes the last request of a rush, if that is due. The kinds take turns, because each has its own way to the disk.
+func (c *Checker) endRush(g *guest) error {
+	rush := g.rush
+	if rush == nil || rush.flushes > 0 {
+		return nil
+	}
+	kinds := []requestKind{writing, flushing, writing, zeroing, writing, discarding}
+	c.rushes++
+	last := c.randomRequest(g, kinds[c.rushes%len(kinds)])
+	last.fua = last.changes()
+	if last.fua && last.isLarge() && c.rushes%4 == 0 {
+		last.cells = model.Range{First: model.SmallCells, Count: model.LargeCells}
+	}
+	if err := c.issue(g, []*request{last}); err != nil {
+		return err
+	}
+	close(rush.done)
+	time.Sleep(time.Microsecond) // the next step comes first
+	return nil
+}
+
+func (g *guest) pause() {
+	pace := g.pace
+	if g.rush != nil {
+		pace = rushPace
+	}
+	time.Sleep(rand.N(3 * pace))
+}
