@@ -2,12 +2,15 @@ package applier
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"sync"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/stream/bus"
 )
@@ -18,6 +21,10 @@ const trimStep = 16 << 20
 
 // trimStepUrgent is trimStep while a writer waits for space in the log.
 const trimStepUrgent = 1 << 20
+
+// trimRetryDelay is the time between two trims on a disk that stays full. Waiting writers ask for one many times a second,
+// and each search for the cut reads messages.
+const trimRetryDelay = 10 * time.Second
 
 // trimmer drops the oldest messages of the log. The messages themselves are the only index, so it finds the cut by
 // bisection between the nearest landmarks. Where it can, it cuts at the start of a block file, which needs no search.
@@ -30,6 +37,8 @@ type trimmer struct {
 	// needed is what the followers needed at the last check, and retention the history that was wanted then.
 	needed    events.Position
 	retention retention
+	// refused is when a full disk last prevented a trim.
+	refused time.Time
 
 	landmarks landmarks
 }
@@ -51,6 +60,9 @@ func (t *trimmer) settled(committed events.Mark) bool {
 // bytes, or a whole block file.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
 	if t.below == nil {
+		return nil
+	}
+	if time.Since(t.refused) < trimRetryDelay && t.log.CheckSpace(diskspace.Recovery, 0) != nil {
 		return nil
 	}
 	before := t.retention
@@ -89,6 +101,16 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 func (t *trimmer) drop(ctx context.Context, below uint64, reach, committed events.Mark) error {
 	if needed := min(t.needed, committed.Position); reach.Position > needed {
 		return fault.New(fault.Internal, "broken invariant: a trim would reach %v, but the log is needed after %v", reach.Position, needed)
+	}
+	err := t.log.Trim(ctx, below)
+	if !errors.Is(err, bus.ErrFull) {
+		return err
+	}
+	t.refused = time.Now()
+	if first, _, ok := t.log.FirstOfBlock(below); ok { // the whole blocks may make room for the rest
+		if err := t.log.Trim(ctx, first); err != nil {
+			return err
+		}
 	}
 	return t.log.Trim(ctx, below)
 }

@@ -457,24 +457,13 @@ const TrimSlack = 16 << 20
 // Trim drops all messages below a sequence. The caller has checked that no consumer needs them, and that they lie
 // [TrimSlack] before its own checkpoint.
 //
-// On a full disk it first drops whole block files, which writes nothing. It returns [ErrFull] if that leaves no space to
-// drop the rest.
+// On a full disk it returns [ErrFull] and drops nothing, unless the sequence begins a block: that trim only deletes files.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
-	if l.bus.checkPurgeSpace() == nil {
-		return l.trim(ctx, below)
-	}
-	if first, _, ok := l.FirstOfBlock(below); ok {
-		if err := l.trim(ctx, first); err != nil || first == below {
-			return err
+	if err := l.bus.checkPurgeSpace(); err != nil {
+		if first, _, _ := l.FirstOfBlock(below); first != below {
+			return fmt.Errorf("trim %s: %w", l.name, err)
 		}
 	}
-	if err := l.bus.checkPurgeSpace(); err != nil {
-		return fmt.Errorf("trim %s: %w", l.name, err)
-	}
-	return l.trim(ctx, below)
-}
-
-func (l *Log) trim(ctx context.Context, below uint64) error {
 	held := l.held.Load()
 	if err := l.purge(ctx, below); err != nil {
 		return fmt.Errorf("trim %s: %w", l.name, err)
