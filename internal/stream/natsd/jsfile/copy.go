@@ -92,7 +92,7 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	if err != nil || stream == nil {
 		return err
 	}
-	if log.first == 0 || log.last < stream.last { // the log could not replace the later blocks
+	if log.first == 0 || log.shifted || log.last < stream.last { // the log could not replace the later blocks
 		return nil
 	}
 	for _, g := range stream.gaps {

@@ -121,6 +121,8 @@ type raftLog struct {
 	// snapshotted is the last message that the log cannot replay.
 	snapshotted uint64
 	deleted     []iter.Seq[uint64] // before that message
+	// shifted is set if the proposals are not numbered like the messages, because the server also counts those that failed.
+	shifted bool
 }
 
 // damaged records the log's first damage.
@@ -217,6 +219,7 @@ func (l *raftLog) propose(p Proposal) error {
 	if p.After == 0 {
 		l.first = max(l.first, 1)
 	}
+	l.shifted = l.shifted || p.After != l.last
 	l.last = max(l.last, p.After+1)
 	return nil
 }

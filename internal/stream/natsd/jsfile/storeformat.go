@@ -89,9 +89,7 @@ func recordSequence(record []byte) uint64 { return binary.LittleEndian.Uint64(re
 // lastSequence returns that of the last message among valid records; zero if there is none.
 func lastSequence(valid []byte) (last uint64) {
 	for record := range records(valid) {
-		if sequence := recordSequence(record); sequence&recordTombstone == 0 {
-			last = sequence &^ recordUnused
-		}
+		last = max(last, recordSequence(record)&^recordUnused) // a purged stream keeps its end in a tombstone
 	}
 	return last
 }
