@@ -62,7 +62,7 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if t.below == nil {
 		return nil
 	}
-	if time.Since(t.refused) < trimRetryDelay && t.log.CheckSpace(diskspace.Recovery, 0) != nil {
+	if time.Since(t.refused) < trimRetryDelay && errors.Is(t.log.CheckSpace(diskspace.Recovery, 0), bus.ErrFull) {
 		return nil
 	}
 	before := t.retention
