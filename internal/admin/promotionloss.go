@@ -26,7 +26,7 @@ func SynchronousText(primary string) string {
 type NotCovered struct {
 	// Clocks is set if the period rests on the time of day, so that a wrong clock can make it too short.
 	Clocks bool `json:"wrong_clocks,omitempty"`
-	// Sites are the third sites that are primary, or have not answered. What they wrote after a promotion is not counted.
+	// Sites are the third sites that are primary, or have not answered. What they wrote as a second primary is not counted.
 	Sites []string `json:"sites,omitempty"`
 }
 
@@ -39,7 +39,7 @@ func (n NotCovered) Texts() (texts []string) {
 		texts = append(texts, "the period of lost writes is computed from the time of day, and may be too short if a clock was wrong")
 	}
 	for _, site := range n.Sites {
-		texts = append(texts, "if site "+site+" has been promoted, its writes are lost too, and are not counted")
+		texts = append(texts, "if site "+site+" is primary too, its writes are lost too, and are not counted")
 	}
 	return texts
 }
