@@ -64,7 +64,9 @@ func (c *Checker) expectMove(cmd *command) func() {
 		cmd.began = c.world.Now()
 		for _, im := range images {
 			content, found := copies[im]
-			if !found {
+			if found {
+				im.guest.notePromotion(im, content, cmd.began)
+			} else {
 				content = model.Absent()
 			}
 			im.directory.contest(cmp.Or(im.FirstReplaced(content), cmd.began), c.stamp)
@@ -169,7 +171,8 @@ func (c *Checker) demandMoved(cmd *command, o outcome) {
 
 // saysWhyNot reports whether a loss says what it does not cover, and that has happened since the loss began.
 func (c *Checker) saysWhyNot(d *directory, o outcome, began time.Time) bool {
-	third := d.forced.After(d.agreed) && slices.Contains(o.Lost.NotCovered.Sites, d.forcedBy.Name)
+	mayBePrimary := func(name string) bool { return d.owners[c.world.Site(name)] }
+	third := d.forced.After(d.agreed) && slices.ContainsFunc(o.Lost.NotCovered.Sites, mayBePrimary)
 	return third || (o.Lost.NotCovered.Clocks && c.clockWasWrong(began.Add(-silenceTolerance)))
 }
 

@@ -132,6 +132,7 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 	time.Sleep(time.Microsecond) // the model orders requests by their times
 	issued := c.world.Now()
 	for _, d := range g.disks {
+		d.batch = batch
 		if slices.ContainsFunc(batch, func(r *request) bool { return r.disk == d && r.changes() }) {
 			d.Offer(issued, d.outcomes(batch)...)
 		}
@@ -147,6 +148,7 @@ func (c *Checker) issue(g *guest, batch []*request) (err error) {
 			if r.answered = true; r.changes() {
 				r.Confirm(now, r.outcomes(batch)...)
 				r.written = true
+				r.changed = true
 			}
 			if r.kind == writing {
 				g.burst -= r.cells.Bytes()
@@ -203,7 +205,7 @@ func (c *Checker) send(g *guest, r *request) error {
 
 // outcomes returns the contents that a disk may have while the requests of a batch are not all answered.
 func (d *disk) outcomes(batch []*request) []model.Content {
-	contents := []model.Content{d.content}
+	contents := append([]model.Content{d.content}, d.promoted...)
 	for _, r := range batch {
 		if r.disk != d || !r.changes() {
 			continue

@@ -38,7 +38,7 @@ func (c *Checker) Rush(name string, flushes int) error {
 // endRush makes the last request of a rush, if that is due. The kinds take turns, because each has its own way to the disk.
 func (c *Checker) endRush(g *guest) error {
 	rush := g.rush
-	if rush == nil || rush.flushes > 0 {
+	if rush == nil || rush.flushes > 0 || g.rebooting {
 		return nil
 	}
 	kinds := []requestKind{writing, flushing, writing, zeroing, writing, discarding}
