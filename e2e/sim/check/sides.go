@@ -8,7 +8,7 @@ import (
 	"tidemark/e2e/sim/world"
 )
 
-// write says who has made a write, and from when until when it was in flight.
+// write is the guest that has made a write, and the period in which that was in flight.
 type write struct {
 	by *guest
 	model.Span
