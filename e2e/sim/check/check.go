@@ -57,6 +57,7 @@ const (
 	stuckGuest    = "live/guest"
 	stuckReplica  = "live/replica"
 	stuckSchedule = "live/schedule"
+	unshared      = "live/share"
 	growth        = "flat/growth"
 )
 

@@ -85,6 +85,9 @@ func Generate(seed uint64) string {
 		}
 		g.recover()
 	}
+	if g.chance(30) {
+		g.shareLink()
+	}
 	return strings.Join(g.lines, "\n") + "\n"
 }
 
@@ -185,6 +188,37 @@ func (g *generator) burst() {
 		defer g.add("wait %s\naudit", pick(g, "8s", "25s"))
 	}
 	g.add("burst %s %s", g.directories[0].second, pick(g, "20MiB", "20MiB", "40MiB", "70MiB"))
+}
+
+// shareLink lets two directories fill the link between two sites, perhaps beside a sync, while a third writes little. They
+// are new, so no setting of an earlier operation delays them.
+func (g *generator) shareLink() {
+	from, to, tree := g.primary, g.other(g.sites, g.primary), pool+"/share"
+	via := from + "1"
+	if len(g.gateways) > 0 {
+		via = g.gateways[0]
+	}
+	g.add("")
+	for _, name := range []string{"light", "heavy1", "heavy2", "copied"} {
+		g.add("%s: image create %s/%s/disk --size 32MiB\nhas %s %[2]s/%[3]s/disk", from, tree, name, to)
+	}
+	g.add("%s: mirror remove %s/copied\nio %[2]s/copied/disk %s 'noise 1MiB 4MiB'\nwait 5s", to, tree, via)
+	if g.chance(50) {
+		g.add("%s: mirror set %s/light --synchronous\nwait 5s", from, tree)
+	}
+	if g.chance(50) {
+		g.add("slow %s %s 25ms\n%[2]s: mirror peer set %[3]s %[1]s --bandwidth 16Mbit", from, to, pool)
+	} else {
+		g.add("narrow %s %s 16Mbit 25ms", from, to)
+	}
+	g.add("wait 5s\ntrickle %s/light %s %s 40KiB 15s", tree, via, to)
+	for n := 1; n <= 2; n++ {
+		g.add("io %s/heavy%d/disk %s 'noise 1MiB 16MiB' &", tree, n, via)
+	}
+	if g.chance(50) {
+		g.add("%s: mirror add %s/copied", to, tree)
+	}
+	g.add("join\naudit")
 }
 
 func (g *generator) pause() {

@@ -15,6 +15,9 @@ import (
 // windowBytes is how much a writer may send that the other end has not read.
 const windowBytes = 4 << 20
 
+// packetBytes is how much of a write arrives at a time over a [Line].
+const packetBytes = 16 << 10
+
 // segment is one write on its way. One without data is the end of the stream.
 type segment struct {
 	arrives time.Time
@@ -146,9 +149,12 @@ func (c *conn) Write(p []byte) (int, error) {
 }
 
 func (c *conn) send(data []byte) {
+	for ; c.link.Line != nil && len(data) > packetBytes; data = data[packetBytes:] {
+		c.send(data[:packetBytes])
+	}
 	arrives := time.Now()
 	if c.owner.host != c.peer.owner.host {
-		arrives = arrives.Add(c.link.delay())
+		arrives = c.link.Line.pass(c.owner.host, len(data)).Add(c.link.delay())
 		c.owner.network.traffic[[2]netip.Addr{c.owner.host, c.peer.owner.host}] += uint64(len(data))
 	}
 	c.peer.inbox = append(c.peer.inbox, segment{arrives, data})

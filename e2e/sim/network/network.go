@@ -35,6 +35,32 @@ const (
 type Link struct {
 	Cut   bool
 	Delay time.Duration // in each direction
+	Line  *Line         // nil: the rate has no limit
+}
+
+// Line limits the rate of the links between two sets of hosts. All their connections share one queue in each direction,
+// which drops nothing.
+type Line struct {
+	Rate float64      // bytes per second
+	Near []netip.Addr // the hosts at one end
+	idle [2]time.Time // when each queue will be empty
+}
+
+// pass queues bytes from a host, and returns when the last of them has been sent.
+func (l *Line) pass(from netip.Addr, bytes int) time.Time {
+	now := time.Now()
+	if l == nil {
+		return now
+	}
+	idle := &l.idle[0]
+	if slices.Contains(l.Near, from) {
+		idle = &l.idle[1]
+	}
+	if idle.Before(now) {
+		*idle = now
+	}
+	*idle = idle.Add(time.Duration(float64(bytes) / l.Rate * float64(time.Second)))
+	return *idle
 }
 
 // Network is a set of hosts that all have links to each other. The zero value is ready for use.

@@ -38,6 +38,7 @@ func (p *player) kinds() []kind {
 		{"guest IMAGE[,IMAGE] HOSTS [PACE]", p.guest},
 		{"burst IMAGE SIZE", p.burst},
 		{"rush IMAGE FLUSHES", p.rush},
+		{"trickle SCOPE HOST SITE RATE TIME", timed(p.trickle)},
 		{"writes IMAGE", func(a []string) error { return unmet(c.AwaitWrites(a[0], check.StepTimeout)) }},
 		{"shutdown IMAGE", func(a []string) error { c.StopGuest(a[0]); return nil }},
 		{"write IMAGE HOSTS", p.write},
@@ -73,6 +74,7 @@ func (p *player) kinds() []kind {
 		{"heal HOSTS [HOSTS]", func(a []string) error { return p.setLinks(a, network.Link{}) }},
 		{"reset HOSTS [HOSTS]", func(a []string) error { return p.eachLink(a, w.ResetLink) }},
 		{"slow HOSTS [HOSTS] DELAY", timed(func(a []string, d time.Duration) error { return p.setLinks(a, network.Link{Delay: d}) })},
+		{"narrow HOSTS HOSTS RATE DELAY", timed(p.narrow)},
 		{"clock HOSTS OFFSET", timed(p.clock)},
 
 		{"wait TIME", timed(func(_ []string, d time.Duration) error { p.wait(d); return nil })},

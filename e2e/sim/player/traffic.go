@@ -7,6 +7,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"tidemark/e2e/sim/check"
+	"tidemark/e2e/sim/network"
+	"tidemark/e2e/sim/world"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/nbd/nbdclient"
 )
@@ -29,6 +32,28 @@ func (p *player) rate(args []string, d time.Duration) error {
 		return unmet(errors.New(found))
 	}
 	p.world.Logf("player", "%s", found)
+	return nil
+}
+
+// narrow puts one line with a rate and a delay between two sets of hosts.
+func (p *player) narrow(args []string, delay time.Duration) error {
+	near, errNear := p.world.Find(args[0])
+	rate, errRate := quantity.ParseRate(args[2])
+	if err := errors.Join(errNear, errRate); err != nil {
+		return err
+	}
+	return p.setLinks(args[:2], network.Link{Delay: delay, Line: world.NewLine(near, rate)})
+}
+
+// trickle starts light writers in the background, whose writes must soon reach a site.
+func (p *player) trickle(args []string, d time.Duration) error {
+	hosts, errHosts := p.world.Find(args[1])
+	site, errSite := p.site(args[2], nil)
+	rate, errRate := quantity.ParseRate(args[3])
+	if err := errors.Join(errHosts, errSite, errRate); err != nil {
+		return err
+	}
+	p.background = append(p.background, p.checker.Trickle(args[0], check.Trickle{From: hosts[0], To: site, Rate: rate, For: d}))
 	return nil
 }
 

@@ -3,10 +3,12 @@ package world
 import (
 	"errors"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
 	"tidemark/e2e/sim/network"
+	"tidemark/internal/base/lists"
 )
 
 // faults are those in effect. Beginning one twice, or ending one that has not begun, does nothing. So any step can be
@@ -161,6 +163,11 @@ func (w *World) SetLink(a, b *Host, to network.Link) error {
 		return nil
 	})
 	return nil
+}
+
+// NewLine returns a line that has some hosts at one end.
+func NewLine(near []*Host, rate uint64) *network.Line {
+	return &network.Line{Rate: float64(rate), Near: lists.Map(near, func(h *Host) netip.Addr { return h.address })}
 }
 
 // ResetLink breaks the connections between two hosts. New ones work.
