@@ -21,24 +21,38 @@ type FeedFrame struct {
 	// Waited is set if flow control delayed the frame: with a larger window it would have been sent earlier.
 	Waited bool
 	Items  []byte // consecutive results of [FeedItem.Append]
+	// Shared is set by a source that shares its frames among the feeds by bytes. Up to release 0.5.0, sources send whole
+	// messages in turn.
+	Shared bool
+	// Queued is how many feeds had more to send after this frame. It is sent only with Shared.
+	Queued uint32
 }
 
 // Encode returns the message.
 func (f FeedFrame) Encode() []byte {
-	b := make([]byte, 0, len(f.Items)+32)
-	b = appendArray(b, feedFrameFields)
+	b := make([]byte, 0, len(f.Items)+40)
+	if f.Shared {
+		b = appendArray(b, feedFrameFields+1)
+	} else {
+		b = appendArray(b, feedFrameFields)
+	}
 	b = append(b, FormatVersion)
 	b = appendString(b, feedFrameKind)
 	b = appendUint(b, f.At)
 	b = appendUint(b, uint64(f.Size))
 	b = appendBool(b, f.Waited)
-	return appendBin(b, f.Items)
+	b = appendBin(b, f.Items)
+	if f.Shared {
+		b = appendUint(b, uint64(f.Queued))
+	}
+	return b
 }
 
 // DecodeFeedFrame reads what Encode writes; the result aliases msg.
 func DecodeFeedFrame(msg []byte) (FeedFrame, error) {
 	r := &reader{b: msg}
-	if n := r.array(); r.err == nil && n < feedFrameFields {
+	fields := r.array()
+	if r.err == nil && fields < feedFrameFields {
 		r.fail("a frame has too few fields")
 	}
 	if v := r.uint(); r.err == nil && v != FormatVersion {
@@ -48,6 +62,9 @@ func DecodeFeedFrame(msg []byte) (FeedFrame, error) {
 		r.fail("this is no frame of a feed")
 	}
 	f := FeedFrame{At: r.uint(), Size: uint32(r.limited(FeedBytesMax, "the size of a frame")), Waited: r.bool(), Items: r.bin()}
+	if f.Shared = fields > feedFrameFields; f.Shared {
+		f.Queued = r.uint32("the number of queued feeds")
+	}
 	if r.err == nil && len(f.Items) > FeedBytesMax {
 		r.fail("a frame is too large")
 	}

@@ -23,8 +23,14 @@ func slowPair(t *testing.T) (east, west *harness.Site, line *faultlink.Link) {
 // slowPairOf is slowPair where east runs a program of its own.
 func slowPairOf(t *testing.T, binary string) (east, west *harness.Site, line *faultlink.Link) {
 	t.Helper()
+	return slowPairOfBoth(t, binary, "")
+}
+
+// slowPairOfBoth is slowPair with a program for each site.
+func slowPairOfBoth(t *testing.T, eastBinary, westBinary string) (east, west *harness.Site, line *faultlink.Link) {
+	t.Helper()
 	east, west = harness.NewSite(t, "east"), harness.NewSite(t, "west")
-	east.Binary = binary
+	east.Binary, west.Binary = eastBinary, westBinary
 	line, err := faultlink.Listen(east.NATS, faultlink.Speed{})
 	if err != nil {
 		t.Fatal(err)

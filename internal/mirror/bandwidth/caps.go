@@ -6,6 +6,7 @@
 package bandwidth
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -17,12 +18,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 )
 
 const (
-	// syncShare is the part of a cap that feeds cannot take from syncs.
-	syncShare = 0.25
+	// SyncShare is the part of a cap, or of a link, that feeds cannot take from syncs.
+	SyncShare = 0.25
 	// interval is how often a node measures its use, and reportLifetime how long the others believe its report.
 	interval       = 250 * time.Millisecond
 	reportLifetime = 2 * time.Second
@@ -41,27 +43,39 @@ type report struct {
 	Node string `json:"node"`
 	Peer string `json:"peer"` // its UUID
 	Used rates  `json:"used"`
-	at   time.Time
+	// Queued is how many of its feeds have more to send. Release 0.5.0 does not say.
+	Queued int64 `json:"queued,omitempty"`
+	at     time.Time
 }
 
+// demand is what a lane uses, and for how many shares it counts.
+type demand struct{ used, shares float64 }
+
+func (r report) feeds() demand { return demand{r.Used.Feeds, float64(max(r.Queued, 1))} }
+func (r report) syncs() demand { return demand{r.Used.Syncs, 1} }
+
 // allot returns what a node may use of a cap, given what it and the other nodes use.
-func allot(limit float64, own rates, others []report) rates {
-	all := own
-	var feeds, syncs []float64
+func allot(limit float64, own report, others []report) rates {
+	all := own.Used
 	for _, r := range others {
-		feeds, syncs = append(feeds, r.Used.Feeds), append(syncs, r.Used.Syncs)
 		all = rates{all.Feeds + r.Used.Feeds, all.Syncs + r.Used.Syncs}
 	}
 	return rates{
-		Feeds: fairShare(limit-min(all.Syncs, limit*syncShare), feeds),
-		Syncs: fairShare(limit-min(all.Feeds, limit*(1-syncShare)), syncs),
+		Feeds: fairShare(limit-min(all.Syncs, limit*SyncShare), own.feeds(), lists.Map(others, report.feeds)),
+		Syncs: fairShare(limit-min(all.Feeds, limit*(1-SyncShare)), own.syncs(), lists.Map(others, report.syncs)),
 	}
 }
 
-// fairShare returns what is left of total if each of the others gets what it uses, but no more than the result.
-func fairShare(total float64, others []float64) float64 {
-	for i, used := range slices.Sorted(slices.Values(others)) {
-		total -= min(used, total/float64(len(others)-i+1))
+// fairShare returns what is left of total if each of the others gets what it uses, but no more for a share than own does.
+func fairShare(total float64, own demand, others []demand) float64 {
+	shares := own.shares
+	for _, other := range others {
+		shares += other.shares
+	}
+	slices.SortFunc(others, func(a, b demand) int { return cmp.Compare(a.used/a.shares, b.used/b.shares) })
+	for _, other := range others {
+		total -= min(other.used, total*other.shares/shares)
+		shares -= other.shares
 	}
 	return total
 }
@@ -156,11 +170,12 @@ func (c *Caps) adjust() (reports []report, capped bool) {
 	for peer, p := range c.peers {
 		p.used = rates{p.feeds.measure(p.used.Feeds), p.syncs.measure(p.used.Syncs)}
 		maps.DeleteFunc(p.others, func(_ string, r report) bool { return time.Since(r.at) > reportLifetime })
-		allowed := allot(float64(limits[peer]), p.used, slices.Collect(maps.Values(p.others)))
+		own := report{Node: c.node, Peer: peer, Used: p.used, Queued: p.feeds.queued.Load()}
+		allowed := allot(float64(limits[peer]), own, slices.Collect(maps.Values(p.others)))
 		p.feeds.setRate(allowed.Feeds)
 		p.syncs.setRate(allowed.Syncs)
 		if p.used.Feeds+p.used.Syncs > idleRate {
-			reports = append(reports, report{Node: c.node, Peer: peer, Used: p.used})
+			reports = append(reports, own)
 		}
 	}
 	return reports, len(limits) > 0

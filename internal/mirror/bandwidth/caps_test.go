@@ -35,6 +35,15 @@ func TestShares(t *testing.T) {
 	}
 }
 
+// A node with three busy directories gets three times as much as a node with one.
+func TestNodesShareByTheirFeeds(t *testing.T) {
+	one, three := report{Used: rates{Feeds: 100}, Queued: 1}, report{Used: rates{Feeds: 100}, Queued: 3}
+	light := report{Used: rates{Feeds: 20}}
+	if a, b := allot(120, one, []report{three, light}), allot(120, three, []report{light, one}); a.Feeds != 25 || b.Feeds != 75 {
+		t.Errorf("they get %v and %v", a.Feeds, b.Feeds)
+	}
+}
+
 func shares(ctx context.Context, demand []float64) (percent []float64) {
 	const limit, part, seconds = 1 << 20, 32 << 10, 60
 	ctx, cancel := context.WithTimeout(ctx, seconds*time.Second)

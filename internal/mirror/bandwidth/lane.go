@@ -3,6 +3,7 @@ package bandwidth
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/internal/base/wait"
@@ -21,6 +22,8 @@ type Lane struct {
 	filledAt time.Time
 	credit   float64 // drawn from the tokens, and not yet taken by a caller
 	drawn    float64 // since the last call of measure
+
+	queued atomic.Int64 // see SetQueued
 }
 
 // NewLane returns a lane with a rate.
@@ -40,6 +43,13 @@ func (l *Lane) setRate(rate float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.rate = rate
+}
+
+// SetQueued records how many feeds wait for the lane. The nodes of a site divide the cap in proportion to that.
+func (l *Lane) SetQueued(feeds int) {
+	if l != nil {
+		l.queued.Store(int64(feeds))
+	}
 }
 
 // Take waits until n more bytes are allowed.

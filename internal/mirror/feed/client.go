@@ -58,6 +58,9 @@ type sourceState struct {
 	lastSeen                time.Time // when the last frame arrived; zero: none has
 	since                   time.Time // when it was first sent a request
 	ackedAt                 time.Time
+	// shared and queued are those of the last frame.
+	shared bool
+	queued int
 	throttle
 }
 
@@ -165,11 +168,12 @@ func (c *Client) receive(msg *nats.Msg) {
 	if !lost {
 		c.charge(src, len(msg.Data))
 		src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
+		src.shared, src.queued = frame.Shared, int(frame.Queued)
+		c.lane.SetQueued(c.queuedBeside(nil))
 	}
 	c.mu.Unlock()
-	if frame.Waited && c.window.Left()/2 < c.cappedWindow() { // otherwise it has waited for the cap, not for the link
-		c.window.markFull()
-	}
+	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow() // and not for the cap
+	c.window.recordFrame(len(msg.Data), waitedForLink)
 	if lost {
 		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
 		return
@@ -192,7 +196,7 @@ func (c *Client) receive(msg *nats.Msg) {
 		return
 	}
 	c.mu.Lock()
-	src.dateHeads(frame, before, roomLeft, c.lane.Rate() > 0)
+	src.dateHeads(frame, before, roomLeft)
 	c.mu.Unlock()
 	if len(strays) == 0 {
 		c.sendPace(src, nil)
@@ -272,12 +276,10 @@ func (c *Client) drop(f *Feed) {
 func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	c.pacing.Lock() // so that the last message about a feed has its current state
 	defer c.pacing.Unlock()
-	left := c.window.Left()
 	c.mu.Lock()
-	capped := c.cappedWindow()
-	window := min(left/int64(max(c.busy(), 1)), capped)
+	window := min(c.shareOf(src, c.window.Left()), c.cappedWindowOf(src))
 	taken, urgent := src.taken(window)
-	if addFeeds == nil && !urgent && taken-src.acked < min(left, capped, src.window)/4 && time.Since(src.ackedAt) < paceInterval {
+	if addFeeds == nil && !urgent && taken-src.acked < min(window, src.window)/4 && time.Since(src.ackedAt) < paceInterval {
 		c.mu.Unlock()
 		return
 	}
@@ -294,10 +296,23 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	_ = c.nc.Publish(src.pace, data) // fails only with the connection
 }
 
-// busy counts the sources that are currently sending data. It is called under the lock.
-func (c *Client) busy() (n int) {
+// shareOf returns a source's part of a window. Each feed that has more to send gets the same, whichever process sends it.
+// It is called under the lock.
+func (c *Client) shareOf(src *sourceState, window int64) int64 {
+	own := max(src.queued, 1)
+	share := float64(own) / float64(own+c.queuedBeside(src))
+	return max(int64(share*float64(window)), 2*frameMin)
+}
+
+// queuedBeside counts the feeds that have more to send, at all sources but one, which may be nil. A busy source that does
+// not say counts as one feed. It is called under the lock.
+func (c *Client) queuedBeside(except *sourceState) (n int) {
 	for _, src := range c.sources {
-		if time.Since(src.lastSeen) < paceInterval && src.received > src.acked {
+		switch {
+		case src == except || time.Since(src.lastSeen) >= paceInterval:
+		case src.shared:
+			n += src.queued
+		case src.received > src.acked:
 			n++
 		}
 	}

@@ -16,6 +16,9 @@
 // because it was slow, and the received part of a message is not resent after the link was lost. If one directory's
 // follower is slow, only its feed is paused. A peer's cap delays the acknowledgements (throttle.go).
 //
+// The link is shared by bytes (docs/internals/adr/0067-a-link-is-shared-by-bytes.md). A sender interleaves the pieces of its
+// feeds (queue.go). The follower divides the window among senders, syncs and requests (share.go).
+//
 // Frames are compressed where that raises the throughput (compress.go). A follower stores each message byte for byte as
 // the source has it.
 //

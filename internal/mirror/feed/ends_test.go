@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
 )
 
 // TestFeedsEndWithTheirHolder: when a process releases a directory, the feed of a follower that has everything ends at
@@ -73,16 +75,15 @@ func TestFeedEnds(t *testing.T) {
 // but never before the rest of its own message.
 func TestFeedEndsBesideABacklog(t *testing.T) {
 	t.Parallel()
-	for ended, told := range map[uint32]bool{1: false, 2: true} {
-		one := &feed{id: 1}
-		l := &sender{ends: []ending{{one, nil}}}
-		if ended != 1 {
-			l.ends[0].feed = &feed{id: ended}
+	busy, idle := &feed{id: 1}, &feed{id: 2}
+	l := &sender{ends: []ending{{busy, nil}, {idle, nil}}}
+	l.queue.push(&busy.backlog, bus.Message{Data: []byte("rest")}, 0)
+	for _, ended := range []*feed{idle, busy} {
+		want := events.FeedItem{Feed: ended.id, Kind: events.FeedEnd}.Append(nil)
+		if got := l.appendControl(nil, frameMin); !bytes.Equal(got, want) {
+			t.Errorf("the items are %x, want only the end of feed %d", got, ended.id)
 		}
-		l.out.rest = piece{feed: one}
-		if got := len(l.appendControl(nil, frameMin)) > 0; got != told {
-			t.Errorf("feed %d has ended inside a message of feed 1: it is told: %t", ended, got)
-		}
+		l.queue.appendPieces(nil, frameMin)
 	}
 }
 

@@ -52,7 +52,7 @@ type Head struct {
 	*events.HeadAdvanced
 	Last uint64    // the sequence of the journal's last message then
 	At   time.Time // when the head arrived
-	// HeldSince is since when a cap may have held the head back; zero if it has not.
+	// HeldSince is since when a busy source may have held the head back; zero if it has not.
 	HeldSince time.Time
 }
 
@@ -211,7 +211,7 @@ func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 func (f *Feed) LastSeen() time.Time { return f.client.lastSeen(f) }
 
 // Delay returns for how long the last frame may have been on its way. The last round trip alone would miss that a link has
-// become slower since. It includes the time for which a cap may have held back a head.
+// become slower since. It includes the time for which a busy source may have held back a head.
 func (f *Feed) Delay() time.Duration {
 	delivered := f.client.window.DeliveredUntil()
 	if delivered.IsZero() {

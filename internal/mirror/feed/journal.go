@@ -102,7 +102,8 @@ type feed struct {
 	follower        string // SITE.NODE
 	site            string // its UUID
 	carriesMessages bool   // it carries the journal's messages; otherwise heads
-	large           bool   // the last message had more than fetchBytes; only its reader uses this
+	heavy           bool   // it had more than its last turn allowed; only its reader uses this
+	backlog         backlog
 
 	mu         sync.Mutex
 	next       uint64 // the sequence that is read next
@@ -111,8 +112,8 @@ type feed struct {
 	headQueued bool // its head is queued to be sent
 	paused     bool // the follower's buffer is full
 	ended      bool
-	// unwanted is set if the follower has ended the feed: its unsent data is dropped. After any other end that data is
-	// sent first.
+	// unwanted is set if the follower has ended the feed: its backlog and its head are dropped. After any other end they
+	// are sent first.
 	unwanted bool
 }
 
@@ -141,6 +142,7 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	}
 	reply.Pace = snd.paceSub.Subject
 	f := &feed{sender: snd, journal: j, id: r.Feed, follower: r.Follower, site: r.Site, carriesMessages: r.Journal, next: reply.Sequence}
+	f.backlog.feed = f.id
 	if r.Sequence == reply.Sequence {
 		f.offset = r.Offset
 	}

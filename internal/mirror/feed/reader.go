@@ -23,34 +23,25 @@ const (
 	readQuantum     = 1 << 20
 	// readYieldInterval is how often an idle reader checks whether another has begun to wait for its slot.
 	readYieldInterval = 100 * time.Millisecond
-	// While all slots are taken, a feed that lacks at most fetchMessages fetches them one by one, until it meets one of more
-	// than fetchBytes. At most fetchersMax feeds do so at a time.
-	fetchMessages, fetchBytes, fetchersMax = 16, 64 << 10, 16
+	// While all slots are taken, a light feed fetches its messages one by one, up to fetchBytes in a turn. The queue sends
+	// those first, so the turn is short. At most fetchersMax feeds fetch at a time.
+	fetchBytes  = creditBytes
+	fetchersMax = 16
 )
 
-// readers limits the journal readers of one sender.
+// readers limits the journal readers of one sender. A reader keeps its slot until its backlog is sent, so this also
+// bounds the queue, and the incomplete messages at the follower.
 type readers struct {
-	slots   chan struct{}
-	waiting *atomic.Int32
-	// fetchers has the slots of [feed.fetch]. It is nil under a memory limit, which allows for no further reads.
-	fetchers chan struct{}
-	// pieces passes the readers' messages to the sender one by one, the longest-waiting reader first.
-	pieces chan piece
+	slots    chan struct{}
+	waiting  *atomic.Int32
+	fetchers chan struct{} // the slots of [feed.fetch]
 }
 
 func newReaders(budget int) readers {
-	r := readers{slots: make(chan struct{}, memory.Cap(readersMax, budget)), waiting: new(atomic.Int32), pieces: make(chan piece)}
-	if budget == 0 {
-		r.fetchers = make(chan struct{}, fetchersMax)
+	return readers{
+		slots: make(chan struct{}, memory.Cap(readersMax, budget)), waiting: new(atomic.Int32),
+		fetchers: make(chan struct{}, memory.Cap(fetchersMax, budget)),
 	}
-	return r
-}
-
-// piece is the unsent rest of a message.
-type piece struct {
-	feed    *feed
-	message bus.Message
-	offset  int
 }
 
 // errYield ends a reader without ending its feed.
@@ -128,13 +119,18 @@ func (f *feed) read(ctx context.Context) {
 func (f *feed) follow(ctx context.Context, end func()) error {
 	all := f.sender.readers
 	return all.withSlot(ctx, func() error {
+		defer f.awaitSent()
 		idle := all.newIdleTimer(end)
 		defer idle.Stop()
-		handed := 0
+		handed := 0 // while others wait
+		f.heavy = false
 		return f.journal.log.FollowBurst(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
 			defer idle.restart()
-			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
+			if all.waiting.Load() > 0 {
+				handed += len(m.Data)
+			}
+			if f.heavy = handed > readQuantum; f.heavy {
 				return errYield
 			}
 			return f.handOver(f.sender.ctx, m)
@@ -142,12 +138,12 @@ func (f *feed) follow(ctx context.Context, end func()) error {
 	})
 }
 
-// fetch passes on a few small messages without a consumer, if no slot is free, and reports whether it got any. Otherwise
-// more lightly written journals than slots would create and delete a consumer for each write. JetStream serves those
-// requests before the queries that every command and change of role needs.
+// fetch passes on a light feed's messages without a consumer, if no slot is free, and reports whether it got any. Otherwise
+// the feed would wait for the backlogs of heavy ones. And more lightly written journals than slots would create and delete
+// a consumer for each write; JetStream serves those requests before the queries that every command and change of role needs.
 func (f *feed) fetch(ctx context.Context) (got bool) {
 	all, next, last := f.sender.readers, f.nextSequence(), f.journal.lastSequence()
-	if all.fetchers == nil || len(all.slots) < cap(all.slots) || f.large || last >= next+fetchMessages {
+	if len(all.slots) < cap(all.slots) || f.heavy {
 		return false
 	}
 	select {
@@ -156,11 +152,16 @@ func (f *feed) fetch(ctx context.Context) (got bool) {
 	case <-ctx.Done():
 		return false
 	}
-	for ; next <= last && !f.large; next++ {
+	defer f.awaitSent()
+	for fetched := 0; next <= last; next++ {
 		request, cancel := context.WithTimeout(ctx, readIdleTimeout)
 		m, err := f.journal.log.Get(request, next)
 		// A consumer tells why a message is missing, and notices if a closed journal's stream has been replaced.
 		if cancel(); err != nil || !f.journal.isOpen() {
+			break
+		}
+		fetched += len(m.Data)
+		if f.heavy = fetched > fetchBytes; f.heavy {
 			break
 		}
 		if got = true; f.handOver(ctx, m) != nil {
@@ -176,7 +177,7 @@ func (f *feed) nextSequence() uint64 {
 	return f.next
 }
 
-// handOver passes a message to the sender, and waits until the sender takes it. It returns errYield if the feed is
+// handOver queues a message for the sender, and waits while the feed's backlog is full. It returns errYield if the feed is
 // paused, ended or done.
 func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	f.mu.Lock()
@@ -185,20 +186,21 @@ func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	if enough {
 		return errYield
 	}
-	f.large = len(m.Data) > fetchBytes
 	if offset >= len(m.Data) { // the follower's part belongs to another message
 		offset = 0
 	}
-	select {
-	case f.sender.readers.pieces <- piece{f, m, offset}:
-		f.mu.Lock()
-		f.next, f.offset = m.Sequence+1, 0
-		f.mu.Unlock()
-		if f.done() {
-			return errYield
-		}
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
+	f.sender.queue.push(&f.backlog, m, offset)
+	f.sender.signal()
+	f.mu.Lock()
+	f.next, f.offset = m.Sequence+1, 0
+	f.mu.Unlock()
+	if f.done() {
+		return errYield
 	}
+	return f.sender.queue.await(ctx, &f.backlog, backlogMax)
+}
+
+// awaitSent waits until the feed's backlog is empty.
+func (f *feed) awaitSent() {
+	_ = f.sender.queue.await(f.sender.ctx, &f.backlog, 0) // fails only when the sender ends
 }

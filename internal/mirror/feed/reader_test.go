@@ -55,9 +55,11 @@ func TestLightJournalNeedsNoSlot(t *testing.T) {
 		j.write(text(4 << 10))
 		j.demand(f, len(j.written)-2)
 	}
+	for range 100 {
+		j.write(noise(100))
+	}
+	j.demand(f, len(j.written)-100)
 	// A journal that turns out to be busy goes on with a reader.
-	j.write(noise(128 << 10))
-	j.demand(f, len(j.written)-1)
 	j.write(noise(128 << 10))
 	sitetest.Eventually(t, "a wait for a slot", func() bool { return all.waiting.Load() == 1 })
 	<-all.slots

@@ -36,6 +36,7 @@ type sender struct {
 	ctx     context.Context    //nolint:containedctx // the lifetime of the sender, which spans requests
 	cancel  context.CancelFunc
 	readers readers
+	queue   queue
 	running sync.WaitGroup
 	out     outbox // used only by run
 
@@ -49,7 +50,7 @@ type sender struct {
 	window  int64
 	rate    float64
 	seenAt  time.Time     // when the follower's last pace message arrived
-	wake    chan struct{} // signalled when the fields above change
+	wake    chan struct{} // signalled when the fields above change, or the queue gets a message
 }
 
 // ensureSender returns the sender for a follower's subject, and starts it at the first request.
@@ -114,6 +115,9 @@ func (s *sender) end(f *feed, why *fault.Error) {
 	was := f.ended
 	f.ended, f.unwanted = true, why == nil
 	f.mu.Unlock()
+	if why == nil {
+		s.queue.drop(&f.backlog)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.feeds[f.id] == f {
@@ -220,7 +224,6 @@ const (
 // outbox is a sender's state between frames.
 type outbox struct {
 	packer *packer
-	rest   piece // the unsent part of the current message; none if its feed is nil
 	// busy is set if the last frame had to wait. headBudget is how many bytes of heads may then accompany the data.
 	busy       bool
 	headBudget int
@@ -231,16 +234,19 @@ func (s *sender) run() {
 	defer s.close()
 	buf := make([]byte, 0, events.FeedBytesMax)
 	for s.ctx.Err() == nil {
-		items := s.gather(buf[:0])
-		waited := len(items) > 0 && s.awaitWindow()
+		waited := s.awaitItems() && s.awaitWindow()
 		if s.ctx.Err() != nil {
 			return
 		}
+		size := s.frameSize() // the items are chosen only now, so that a write that came meanwhile can go first
+		items := s.queue.appendPieces(s.appendControl(buf[:0], size), size)
 		s.mu.Lock()
 		rate, sent := s.rate, s.sent
 		s.mu.Unlock()
 		frame := s.out.packer.pack(items, rate)
 		frame.At, frame.Waited = uint64(sent), waited
+		frame.Shared = true
+		frame.Queued = uint32(s.queue.feeds()) + uint32(s.readers.waiting.Load())
 		data := frame.Encode()
 		if err := s.server.nc.PublishMsg(&nats.Msg{Subject: s.to, Reply: s.paceSub.Subject, Data: data}); err != nil {
 			s.server.log.Debug("a feed ends", "error", err)
@@ -272,38 +278,27 @@ func (s *sender) close() {
 	}
 }
 
-// gather waits for the items of the next frame, and returns as many as are ready and fit; none if a heartbeat is due
-// first.
-func (s *sender) gather(b []byte) []byte {
-	size, heartbeat := s.frameSize(), wait.Tick(heartbeatInterval)
-	b = s.appendControl(b, size)
-	for s.ctx.Err() == nil && size-len(b) > pieceMin {
-		if s.out.rest.feed != nil {
-			b = s.out.appendPiece(b, size)
-			continue
-		}
-		select {
-		case s.out.rest = <-s.readers.pieces:
-			continue
-		default:
-		}
-		if len(b) > 0 {
-			return b
+// awaitItems waits until there is something to send. It returns false if a heartbeat is due first.
+func (s *sender) awaitItems() bool {
+	for heartbeat := wait.Tick(heartbeatInterval); s.ctx.Err() == nil; {
+		if s.queue.feeds() > 0 {
+			return true
 		}
 		s.out.busy = false
-		if b = s.appendControl(b, size); len(b) > 0 {
-			return b
+		s.mu.Lock()
+		hasControl := len(s.ends)+len(s.heads) > 0
+		s.mu.Unlock()
+		if hasControl {
+			return true
 		}
 		select {
-		case s.out.rest = <-s.readers.pieces:
 		case <-s.wake:
-			b = s.appendControl(b, size)
 		case <-heartbeat:
-			return b
+			return false
 		case <-s.ctx.Done():
 		}
 	}
-	return b
+	return false
 }
 
 func (s *sender) frameSize() int {
@@ -312,39 +307,17 @@ func (s *sender) frameSize() int {
 	return int(min(max(s.window/8, frameMin), frameMax))
 }
 
-// appendPiece appends as much of o.rest as fits into the frame, or drops it if the follower has ended its feed.
-func (o *outbox) appendPiece(b []byte, size int) []byte {
-	p := &o.rest
-	p.feed.mu.Lock()
-	unwanted := p.feed.unwanted
-	p.feed.mu.Unlock()
-	data := p.message.Data
-	if unwanted {
-		o.rest = piece{}
-		return b
-	}
-	n := min(len(data)-p.offset, size-len(b)-events.FeedItemBytes)
-	b = events.FeedItem{
-		Feed: p.feed.id, Kind: events.FeedPiece, Sequence: p.message.Sequence,
-		Size: uint32(len(data)), Offset: uint32(p.offset), Data: data[p.offset : p.offset+n],
-	}.Append(b)
-	if p.offset += n; p.offset == len(data) {
-		o.rest = piece{}
-	}
-	return b
-}
-
 // appendControl appends the ends of feeds, and as many heads as the budget allows.
 func (s *sender) appendControl(b []byte, size int) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for len(s.ends) > 0 && len(b) < size {
-		end := s.ends[0]
-		if s.out.rest.feed == end.feed || end.feed.isHeadQueued() {
-			break // first send the rest of its message, or its last head
+	s.ends = slices.DeleteFunc(s.ends, func(end ending) bool {
+		if len(b) >= size || s.queue.holds(&end.feed.backlog) || end.feed.isHeadQueued() {
+			return false // a feed's end follows its last message and its last head
 		}
-		b, s.ends = events.FeedItem{Feed: end.feed.id, Kind: events.FeedEnd, Data: end.why}.Append(b), s.ends[1:]
-	}
+		b = events.FeedItem{Feed: end.feed.id, Kind: events.FeedEnd, Data: end.why}.Append(b)
+		return true
+	})
 	for len(s.heads) > 0 && len(b) < size && (!s.out.busy || s.out.headBudget > 0) {
 		f := s.heads[0]
 		s.heads = s.heads[1:]

@@ -22,8 +22,8 @@ func TestPulseOfALineThatIsWoken(t *testing.T) {
 		l := &sender{ctx: sluggish{t.Context()}, wake: make(chan struct{}, 1)}
 		l.signal()
 		began := time.Now()
-		if items := l.gather(nil); len(items) > 0 || time.Since(began) >= 2*heartbeatInterval {
-			t.Errorf("%d bytes after %s", len(items), time.Since(began))
+		if has := l.awaitItems(); has || time.Since(began) >= 2*heartbeatInterval {
+			t.Errorf("items: %t, after %s", has, time.Since(began))
 		}
 	})
 }

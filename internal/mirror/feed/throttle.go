@@ -29,6 +29,16 @@ func (c *Client) cappedWindow() int64 {
 	return int64(min(max(rate*(0.25+1.5*c.window.Trip().Seconds()), windowMin), windowMax))
 }
 
+// cappedWindowOf returns a source's part of [Client.cappedWindow]. A source that sends whole messages in turn gets all of
+// it. It is called under the lock.
+func (c *Client) cappedWindowOf(src *sourceState) int64 {
+	window := c.cappedWindow()
+	if !src.shared || window == math.MaxInt64 {
+		return window
+	}
+	return c.shareOf(src, window)
+}
+
 // charge counts a frame of n bytes against the cap. It is called under the lock.
 func (c *Client) charge(src *sourceState, n int) {
 	if c.lane.Rate() == 0 {
@@ -44,11 +54,12 @@ func (c *Client) charge(src *sourceState, n int) {
 }
 
 // pay acknowledges a source's bytes as the lane allows them, until none are pending. Each step lets several frames pass,
-// because a source sends all its heads only after a frame that has not waited.
+// because a source sends all its heads only after a frame that has not waited. Sources take their steps in turn, so the
+// sizes of the steps divide the lane.
 func (c *Client) pay(src *sourceState) {
 	for more := true; more; {
 		c.mu.Lock()
-		n := min(src.pending, c.cappedWindow()/3)
+		n := min(src.pending, c.cappedWindowOf(src)/3)
 		c.mu.Unlock()
 		_ = c.lane.Take(context.Background(), n) // fails only with its context
 		c.mu.Lock()
@@ -75,34 +86,60 @@ func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
 
 // dateHeads takes a delivered frame, and the arrival of the one before. roomLeft means that heads have not filled it.
 // See [sender.appendControl] for the heads that a source holds back.
-func (s *sourceState) dateHeads(frame events.FeedFrame, before time.Time, roomLeft, capped bool) {
+func (s *sourceState) dateHeads(frame events.FeedFrame, before time.Time, roomLeft bool) {
 	switch complete := roomLeft && !s.waited; {
-	case !capped, before.IsZero(), complete && !frame.Waited:
+	case before.IsZero(), complete && (frame.Shared || !frame.Waited):
 		s.headsAt = s.lastSeen
-	case complete: // it was gathered before it waited
+	case complete: // up to release 0.5.0, a source gathers a frame before it waits
 		s.headsAt = before
 	}
-	if s.waited = frame.Waited; s.waited && capped {
+	if s.waited = frame.Waited; s.waited {
 		s.waitedAt = s.lastSeen
 	}
 }
 
 // Throttled reports whether the feed's source has more to send than the cap allows.
-func (f *Feed) Throttled() bool {
+func (f *Feed) Throttled() bool { return f.client.lane.Rate() > 0 && f.sourceWaits() }
+
+// sourceWaits reports whether the feed's source has more to send than the cap or the link allows.
+func (f *Feed) sourceWaits() bool {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
 	return f.source != nil && time.Since(f.source.waitedAt) < sourceTimeout
 }
 
+// MayWaitForOthers reports whether the feed can be silent only because other feeds have their turn. That lasts long under
+// a low cap, and if more feeds have a backlog than their source has readers.
+func (f *Feed) MayWaitForOthers() bool {
+	if f.Throttled() {
+		return true
+	}
+	f.client.mu.Lock()
+	defer f.client.mu.Unlock()
+	return f.source != nil && f.source.queued > 1
+}
+
+// HoldsBack reports whether the cap delays so many bytes of the feed's journal for long. At a source that shares by bytes it
+// does so only if they exceed a second of the feed's share. At any other, even a few wait for the other feeds' messages.
+func (f *Feed) HoldsBack(bytes uint64) bool {
+	if !f.Throttled() {
+		return false
+	}
+	c := f.client
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !f.source.shared || float64(bytes) > c.lane.Rate()/float64(c.queuedBeside(nil)+1)
+}
+
 // heldSince returns [Head.HeldSince] for a head that is being delivered.
 func (f *Feed) heldSince() time.Time {
-	if !f.Throttled() {
+	if !f.sourceWaits() {
 		return time.Time{}
 	}
 	return f.LastSeen().Add(-f.headDelay())
 }
 
-// headDelay returns for how long before the last frame the cap may have held back a head.
+// headDelay returns for how long before the last frame a busy source may have held back a head.
 func (f *Feed) headDelay() time.Duration {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()

@@ -5,9 +5,10 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/mirror/bandwidth"
 )
 
-// Under a cap a frame does not prove that no head has changed, so a stated loss must reach further back.
+// From a busy source a frame does not prove that no head has changed, so a stated loss must reach further back.
 func TestHeadDelay(t *testing.T) {
 	src := &sourceState{}
 	f := &Feed{client: &Client{}, source: src}
@@ -17,7 +18,7 @@ func TestHeadDelay(t *testing.T) {
 	}{{false, true, 0}, {true, true, 1}, {true, true, 2}, {false, true, 3}, {false, false, 4}, {false, true, 0}} {
 		before := src.lastSeen
 		src.lastSeen = time.Unix(int64(i), 0)
-		src.dateHeads(events.FeedFrame{Waited: c.waited}, before, c.roomLeft, true)
+		src.dateHeads(events.FeedFrame{Waited: c.waited}, before, c.roomLeft)
 		if got := f.headDelay().Seconds(); got != c.seconds {
 			t.Errorf("frame %d: %v s, want %v", i, got, c.seconds)
 		}
@@ -32,5 +33,18 @@ func TestQuietSourceGetsOneFrame(t *testing.T) {
 	src.lastSeen = time.Now().Add(-heartbeatInterval)
 	if taken, urgent := src.taken(100); taken != 901 || !urgent {
 		t.Errorf("a quiet source: %d, %v", taken, urgent)
+	}
+}
+
+// Under a cap, a few bytes wait long only at a source that sends whole messages in turn.
+func TestCapHoldsBack(t *testing.T) {
+	now := time.Now().Add(time.Hour) // however slow this machine is
+	src := &sourceState{queued: 3, lastSeen: now, throttle: throttle{waitedAt: now}}
+	f := &Feed{client: &Client{lane: bandwidth.NewLane(4000), sources: map[string]*sourceState{"": src}}, source: src}
+	if !f.HoldsBack(1) {
+		t.Error("an earlier release is believed to share by bytes")
+	}
+	if src.shared = true; f.HoldsBack(1000) || !f.HoldsBack(1001) {
+		t.Error("the bound is not a second of an equal share")
 	}
 }

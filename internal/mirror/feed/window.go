@@ -1,8 +1,7 @@
 package feed
 
 import (
-	"context"
-	"slices"
+	"math"
 	"sync"
 	"time"
 
@@ -18,18 +17,29 @@ const (
 	windowMax     = 16 << 20
 )
 
-// targetQueueDelay is how long data may queue in front of a link: more makes nothing faster, and every request slower.
-const targetQueueDelay = 150 * time.Millisecond
-
-// minTripRetention is how long the shortest round trip stays valid, because a link's path may change. Under constant
-// load every trip includes queueing, so it is then measured again during a lull, with 1/lullPart of the window.
+// A window that fills the link grows by the geometric mean of its size and windowStep, and shrinks by up to windowDecay
+// of its size. More would make it oscillate, because each sample shows the effect of the previous size.
 const (
-	minTripRetention = time.Minute
-	lullPart         = 4
+	windowStep  = 1 << 10
+	windowDecay = 0.25
+)
+
+// targetQueueDelay is how long data may queue in front of a link: more makes nothing faster, and every request slower.
+const targetQueueDelay = 100 * time.Millisecond
+
+// A link's path may change, so its shortest round trip is measured again in a lull, with 1/lullPart of the window. A lull
+// begins with each lullInterval of the wall clock. So all nodes at both ends of a link have it together: one that measured
+// another's queue would then add as much again, and starve the other. It lasts lullMin, and at least lullSamples.
+const (
+	lullInterval = time.Minute
+	lullMin      = time.Second
+	lullSamples  = 2
+	lullPart     = 4
 )
 
 // Sample is the measurement of a link between two probes.
 type Sample struct {
+	At    time.Time     // when the probe returned
 	Trip  time.Duration // round trip of a probe, queued after all data in flight
 	Least time.Duration // the shortest recent trip; set by the window
 	Bytes int64         // received
@@ -40,35 +50,52 @@ type Sample struct {
 // rate is the received bytes per second.
 func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Millisecond).Seconds() }
 
-// nextLimit returns the next size of the window. It doubles while the window is full and data hardly queues, and falls
+// nextLimit returns the next size of the window. It grows while the window is full and data hardly queues, and falls
 // back to the link's capacity when data queues for long.
 func nextLimit(limit int64, s Sample) int64 {
 	queue := s.Trip - s.Least
 	tolerated := targetQueueDelay + s.Least/2
+	fitting := int64(s.rate() * (s.Least + tolerated).Seconds())
 	switch {
-	case s.Full && queue < tolerated:
+	case s.Full && queue < tolerated/8:
 		limit *= 2
+	case s.Full && queue < tolerated:
+		// A sample shows the queue of the previous size. To double again could make a synchronous flush wait for a second.
+		limit = min(2*limit, max(limit, fitting*3/2))
 	case queue > 2*tolerated:
-		limit = max(limit/2, int64(s.rate()*(s.Least+tolerated).Seconds()))
+		limit = max(limit/2, fitting)
+	case s.Full:
+		// Other nodes may use the same link, and see the same queue. It shrinks all windows by the same part, and small ones
+		// grow by a larger part. So they settle at one size.
+		excess := float64(queue-tolerated) / float64(tolerated)
+		limit += int64(math.Sqrt(float64(limit)*windowStep) - float64(limit)*excess*windowDecay)
 	}
 	return min(max(limit, windowMin), windowMax)
 }
 
-// Window bounds the bytes in flight over a link, for all requests and feeds together.
+// Window bounds the bytes in flight over a link, for all requests, syncs and feeds together (share.go).
 type Window struct {
 	mu             sync.Mutex
 	limit          int64
 	limitMax       int64       // upper bound of limit
-	taken          int64       // by Take and TryTake
 	full           bool        // since the last sample
 	fills          wait.Signal // notified when it becomes full
 	rate           float64
 	trip           time.Duration // of the last sample
 	deliveredUntil time.Time     // all that was sent over the link before this time has arrived
-	minTrip        time.Duration // the shortest trip; age is the time since it was measured
-	age            time.Duration
-	lull           int             // samples left in a lull; they do not adjust the limit
-	waiters        []chan struct{} // in order; the first is signalled when there may be capacity
+	minTrip        time.Duration // the shortest trip since the last lull began
+	lull           lull
+
+	requests, syncs reservations
+	feeds           feedLoad
+}
+
+// lull is the state of the last or present lull.
+type lull struct {
+	due     time.Time     // by the wall clock
+	samples int           // so far; zero when it is over
+	minTrip time.Duration // among those
+	ended   bool          // the next sample still shows its traffic
 }
 
 // NewWindow returns a window for a link of which nothing is known.
@@ -88,30 +115,45 @@ func (w *Window) Fit(s Sample) {
 	defer w.mu.Unlock()
 	s.Full, w.full = w.full, false
 	w.trip, w.deliveredUntil = s.Trip, time.Now().Add(-s.Trip)
-	defer w.wakeFirst()
-	w.age += s.Over
-	if w.lull > 0 {
-		if w.lull--; w.lull == 1 { // the previous probe queued after earlier data, and the next sees too little traffic
-			w.minTrip, w.age = s.Trip, 0
-		}
+	w.feeds.sample(s)
+	defer w.wake()
+	if w.lull.samples > 0 {
+		w.continueLull(s)
+		return
+	}
+	if w.lull.ended {
+		w.lull.ended = false
 		return
 	}
 	if s.Full { // otherwise the received bytes do not show the link's capacity
 		w.rate = s.rate()
 	}
 	if w.minTrip == 0 || s.Trip < w.minTrip {
-		w.minTrip, w.age = s.Trip, 0
-	}
-	if w.age > minTripRetention {
-		w.lull = 3
+		w.minTrip = s.Trip
 	}
 	s.Least = w.minTrip
 	w.limit = min(nextLimit(w.limit, s), w.limitMax)
+	if due := s.At.Truncate(lullInterval); w.lull.due.IsZero() {
+		w.lull.due = due
+	} else if !due.Equal(w.lull.due) {
+		w.lull = lull{due: due, samples: 1, minTrip: s.Trip}
+	}
+}
+
+// continueLull takes a sample during a lull, which does not adjust the limit. It is called under the lock.
+func (w *Window) continueLull(s Sample) {
+	w.lull.minTrip = min(w.lull.minTrip, s.Trip)
+	if w.lull.samples < lullSamples || s.At.Sub(w.lull.due).Abs() < lullMin {
+		w.lull.samples++
+		return
+	}
+	w.minTrip = w.lull.minTrip
+	w.lull = lull{due: w.lull.due, ended: true}
 }
 
 // capacity is how many bytes may be in flight now. It is called under the lock.
 func (w *Window) capacity() int64 {
-	if w.lull > 1 {
+	if w.lull.samples > 0 {
 		return w.limit / lullPart
 	}
 	return w.limit
@@ -128,8 +170,8 @@ func (w *Window) Filled() <-chan struct{} {
 	return filled
 }
 
-// markFullLocked is markFull for a caller that holds w.mu.
-func (w *Window) markFullLocked() {
+// markFull records that the window has limited the sending. The caller holds w.mu.
+func (w *Window) markFull() {
 	w.full = true
 	w.fills.Notify()
 }
@@ -160,74 +202,4 @@ func (w *Window) DeliveredUntil() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deliveredUntil
-}
-
-// Left returns how many bytes may be in flight besides those taken. It is never less than windowMin/2.
-func (w *Window) Left() int64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return max(w.capacity()-w.taken, windowMin/2)
-}
-
-// Take waits until n more bytes may be in flight, and reserves them until Give. A request larger than the window is
-// admitted when nothing else is taken. Waiters are served in order: otherwise callers that fetch piece after piece
-// would retake all that they give back, and starve the small requests.
-func (w *Window) Take(ctx context.Context, n int64) error {
-	me := make(chan struct{}, 1)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.waiters = append(w.waiters, me)
-	defer func() {
-		w.waiters = slices.DeleteFunc(w.waiters, func(c chan struct{}) bool { return c == me })
-		w.wakeFirst()
-	}()
-	for ctx.Err() == nil {
-		if w.waiters[0] == me && w.fits(n) {
-			w.taken += n
-			return nil
-		}
-		w.markFullLocked()
-		w.mu.Unlock()
-		wait.Receive(ctx, me)
-		w.mu.Lock()
-	}
-	return ctx.Err()
-}
-
-// TryTake is Take without waiting. It returns false if there is no capacity now, or others wait for it.
-func (w *Window) TryTake(n int64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.waiters) > 0 || !w.fits(n) {
-		w.markFullLocked()
-		return false
-	}
-	w.taken += n
-	return true
-}
-
-// fits reports whether n more bytes may be taken now. The caller holds w.mu.
-func (w *Window) fits(n int64) bool { return w.taken == 0 || w.taken+n <= w.capacity() }
-
-// Give releases n bytes that have arrived, or never will.
-func (w *Window) Give(n int64) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.taken -= n
-	w.wakeFirst()
-}
-
-// markFull records that a source has used up its window.
-func (w *Window) markFull() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.markFullLocked()
-}
-
-// wakeFirst wakes the first waiter. It is called under the lock.
-func (w *Window) wakeFirst() {
-	if len(w.waiters) == 0 {
-		return
-	}
-	wait.Wake(w.waiters[0])
 }

@@ -1,9 +1,7 @@
 package feed
 
 import (
-	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -57,8 +55,8 @@ func TestWindowStaysFitted(t *testing.T) {
 			trip := delay + queue
 			over := trip + 20*time.Millisecond
 			under = float64(w.Left())
-			w.markFull()
-			w.Fit(Sample{Trip: trip, Bytes: int64(min(under/trip.Seconds(), rate) * over.Seconds()), Over: over})
+			w.recordFrame(0, true)
+			w.Fit(Sample{At: time.Unix(1e9, 0).Add(busy + over), Trip: trip, Bytes: int64(min(under/trip.Seconds(), rate) * over.Seconds()), Over: over})
 			busy += over
 			if bearable := 4*(targetQueueDelay+delay) + time.Duration(windowMin/rate*float64(time.Second)); busy%time.Hour > 10*time.Minute && queue > bearable {
 				t.Fatalf("%.0f bytes per second: after %s what is sent waits for %s", rate, busy.Round(time.Second), queue)
@@ -68,60 +66,6 @@ func TestWindowStaysFitted(t *testing.T) {
 			t.Errorf("%.0f bytes per second: %d bytes are under way, %.0f keep it busy", rate, w.Limit(), needed)
 		}
 	}
-}
-
-func TestWindowIsSharedAndGivenBack(t *testing.T) {
-	t.Parallel()
-	w := NewWindow()
-	if err := w.Take(t.Context(), windowInitial/2); err != nil {
-		t.Fatal(err)
-	}
-	if !w.TryTake(windowInitial/2) || w.TryTake(1) {
-		t.Error("not just what the window has")
-	}
-	if left := w.Left(); left != windowMin/2 {
-		t.Errorf("%d bytes are left for feeds beside a full window", left)
-	}
-	took := make(chan error, 1)
-	go func() { took <- w.Take(context.Background(), 2*windowMax) }() // goes alone
-	w.Give(windowInitial / 2)
-	select {
-	case <-took:
-		t.Error("more than the window has is let go beside others")
-	default:
-	}
-	w.Give(windowInitial / 2)
-	if err := <-took; err != nil {
-		t.Error(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := w.Take(ctx, 1); err == nil {
-		t.Error("who has ended is let go")
-	}
-}
-
-// A caller that fetches piece after piece takes no capacity that another has waited for.
-func TestWindowServesWaitersInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := NewWindow()
-		for range 100 {
-			if err := w.Take(t.Context(), windowInitial); err != nil {
-				t.Fatal(err)
-			}
-			took := make(chan error, 1)
-			go func() { took <- w.Take(context.Background(), 1) }()
-			synctest.Wait()
-			w.Give(windowInitial)
-			if w.TryTake(windowInitial) {
-				t.Fatal("the next piece is let go first")
-			}
-			if err := <-took; err != nil {
-				t.Fatal(err)
-			}
-			w.Give(1)
-		}
-	})
 }
 
 func TestCompressionThatPays(t *testing.T) {
@@ -139,6 +83,24 @@ func TestCompressionThatPays(t *testing.T) {
 	} {
 		if worthCompressing(c.ratio, c.speed, c.rate) != c.pays {
 			t.Errorf("%+v", c)
+		}
+	}
+}
+
+// Two nodes that fill one link come to share it, however unequally they begin.
+func TestWindowsConverge(t *testing.T) {
+	t.Parallel()
+	const delay = 50 * time.Millisecond
+	for _, rate := range []float64{2e6, 12.5e6} {
+		limits := [2]int64{windowMin, int64(rate / 4)}
+		for range 200 {
+			trip := max(delay, time.Duration(float64(limits[0]+limits[1])/rate*float64(time.Second)))
+			for i, limit := range limits {
+				limits[i] = nextLimit(limit, Sample{Trip: trip, Least: delay, Bytes: limit, Over: trip, Full: true})
+			}
+		}
+		if limits[0] < limits[1]*3/4 {
+			t.Errorf("at %.0f bytes per second the windows are %d", rate, limits)
 		}
 	}
 }

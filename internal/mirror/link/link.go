@@ -101,11 +101,11 @@ func (k *Link) AcquireSlot(ctx context.Context) (slot context.Context, done func
 	case <-ctx.Done():
 		return ctx, func() {}, ctx.Err()
 	}
-	if err := k.Window.Take(ctx, requestBytes); err != nil {
+	if err := k.Window.TakeRequest(ctx, requestBytes); err != nil {
 		<-k.requests
 		return ctx, func() {}, err
 	}
-	end := sync.OnceFunc(func() { k.Window.Give(requestBytes); <-k.requests })
+	end := sync.OnceFunc(func() { k.Window.GiveRequest(requestBytes); <-k.requests })
 	late := time.AfterFunc(slotTimeout+2*k.Window.Trip(), end)
 	return context.WithValue(ctx, slotKey{}, k), func() { late.Stop(); end() }, nil
 }
@@ -285,7 +285,7 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 		least += least / 256 // a link's path may change
 		now, bytes := time.Now(), w.traffic.bytes.Load()
 		if adapt {
-			window.Fit(feed.Sample{Trip: trip, Bytes: bytes - before, Over: now.Sub(since)})
+			window.Fit(feed.Sample{At: now, Trip: trip, Bytes: bytes - before, Over: now.Sub(since)})
 		}
 		before, since = bytes, now
 		if err := w.awaitNextProbe(ctx, window, adapt, trip); err != nil {

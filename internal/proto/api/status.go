@@ -254,7 +254,8 @@ type Status struct {
 	Safe       events.Mark      `json:"safe"`
 	Applied    events.Mark      `json:"applied"`
 	Committed  events.Mark      `json:"committed"`
-	Lag        Lag              `json:"lag"` // at a follower: relative to the primary
+	Lag        Lag              `json:"lag"`                     // at a follower: relative to the primary
+	Arrived    uint64           `json:"bytes_arrived,omitempty"` // of Lag.Bytes, also as parts of messages
 	Followers  []Follower       `json:"clients"`
 	Durability string           `json:"durability"`
 	Progress   *rpc.Progress    `json:"progress,omitempty"` // of a first sync or resync

@@ -457,7 +457,7 @@ func (g Goal) decideSwitch(p *pair) decision {
 	if p.here.Delay > 0 { // what it holds back on purpose is here already
 		missing, seconds = s.Ahead.Bytes, s.Ahead.Seconds
 	}
-	if s.Lag.Capped && missing > 0 && seconds > lagSecondsMax { // even a few bytes may wait for those of other directories
+	if s.Lag.Capped && missing > 0 && seconds > lagSecondsMax { // under a cap, far less than lagBytesMax can take long
 		return because(Wait, "its replica lags under the peer's cap, which `mirror peer set --bandwidth` raises")
 	}
 	if missing > lagBytesMax && seconds > lagSecondsMax {

@@ -104,6 +104,8 @@ type task struct {
 	steps    []Step
 	copied   uint64
 	leastLag uint64
+	// leastUnsent is the same for the lag that has not arrived. Over a shared link, one message can take minutes.
+	leastUnsent uint64
 }
 
 func (t *task) failed() bool { return t.step != Done && t.attempts >= attemptsMax }
@@ -298,12 +300,23 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 	}
 	s := &p.here.status
 	if s.Progress != nil && s.Progress.Bytes+s.Progress.Objects != t.copied {
-		t.copied, t.leastLag, progress = s.Progress.Bytes+s.Progress.Objects, 0, true
+		t.copied, progress = s.Progress.Bytes+s.Progress.Objects, true
+		t.leastLag, t.leastUnsent = 0, 0
 	}
-	if lag := s.Lag.Bytes; (d.step == Wait || d.step == Promote) && lag > 0 && (t.leastLag == 0 || lag < t.leastLag) {
-		t.leastLag, progress = lag, true
+	if d.step == Wait || d.step == Promote {
+		progress = lower(&t.leastLag, s.Lag.Bytes) || progress
+		progress = lower(&t.leastUnsent, s.Lag.Bytes-min(s.Arrived, s.Lag.Bytes)) || progress
 	}
 	return progress
+}
+
+// lower keeps the least of some numbers of bytes, and reports whether this one is the least so far. It ignores zero.
+func lower(least *uint64, bytes uint64) bool {
+	if bytes == 0 || (*least != 0 && bytes >= *least) {
+		return false
+	}
+	*least = bytes
+	return true
 }
 
 func (m *Move) count(match func(*task) bool) int { return lists.Count(m.tasks, match) }

@@ -108,10 +108,12 @@ func (st *Status) describe() api.Status {
 			s.State = string(Syncing)
 		}
 	}
+	received := st.receivedBytes()
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	h = st.Primary.snapshot()
 	s.Lag = st.catchUp.annotate(st.lag(&h, applied, tag, time.Now()), time.Now())
+	s.Arrived = min(received-min(applied.Bytes, received), s.Lag.Bytes)
 	s.Ahead, s.Successor = new(sourceAhead(&h, &st.blockage, own.promotable(full != nil), tag, resyncDue)), h.successor(tag)
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
@@ -196,7 +198,7 @@ func (st *Status) idle() bool {
 // as silent. The caller holds mu.
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
-	l.Capped = l.Entries > 0 && st.journalFeed != nil && st.journalFeed.Throttled()
+	l.Capped = l.Entries > 0 && st.journalFeed != nil && st.journalFeed.HoldsBack(l.Bytes)
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	if h.divergedAt != 0 { // the positions of two histories do not compare
 		l.Seconds = max(l.Seconds, h.now(now).Sub(h.divergedAt.Time()).Seconds())

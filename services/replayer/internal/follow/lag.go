@@ -125,7 +125,7 @@ func (st *Status) RunAlarms(ctx context.Context) {
 	for poller, interval, idle := st.dir.Wakeup.Poller(), alarmInterval, false; poller.Next(ctx, interval, idle); {
 		now := time.Now()
 		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
-		if sample := st.sampleProgress(); sample != lastSample || idle || s.lag.Entries == 0 || st.IsHalted() || st.awaitsCap() {
+		if sample := st.sampleProgress(); sample != lastSample || idle || s.lag.Entries == 0 || st.IsHalted() || st.awaitsTurn() {
 			lastSample, progressedAt = sample, now
 		}
 		if ctx.Err() != nil { // a hung disk delayed the sample, and another node reports by now
@@ -168,14 +168,14 @@ func (st *Status) sampleProgress() progressSample {
 	return p
 }
 
-// awaitsCap reports whether the copy only waits for its turn under the peer's cap. That is no stall, although the large
-// messages of many other directories can make it long.
-func (st *Status) awaitsCap() bool {
+// awaitsTurn reports whether the copy only waits for its turn on the link, or under the peer's cap. That is no stall,
+// although many other directories can make it long.
+func (st *Status) awaitsTurn() bool {
 	if src := st.Primary.snapshot().source; src != nil && src.throttled.Load() > 0 && st.Progress(time.Now()) != nil {
 		return true
 	}
-	own := st.Copy()
-	return st.feedThrottled() && own != nil && own.awaitsSource()
+	own, journal := st.Copy(), st.currentFeed()
+	return journal != nil && journal.MayWaitForOthers() && own != nil && own.awaitsSource()
 }
 
 // Stalled reports whether the stall alarm is raised.

@@ -365,17 +365,18 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 	}
 	parts, err := kind.Open(api.ToHost(s.Link.Bulk.Conn(), s.Directory), request)
 	if err != nil {
-		window.Give(size)
+		window.Give(size, 0)
 		return object, err
 	}
-	defer func() { parts.Close(); window.Give(size * int64(parts.Pending())) }()
+	defer func() { parts.Close(); window.Give(size*int64(parts.Pending()), 0) }()
 	for next := uint32(0); ; next++ {
 		part, err := nextPart(ctx, parts, s.partTimeout())
-		window.Give(size)
-		switch {
-		case err != nil:
+		if err != nil {
+			window.Give(size, 0)
 			return object, err
-		case store.LayerID(part.Layer) != id.layer || part.Index != id.index || part.Part != next:
+		}
+		window.Give(size, int64(len(part.Data)))
+		if store.LayerID(part.Layer) != id.layer || part.Index != id.index || part.Part != next {
 			return object, fault.New(fault.Corrupt, "the source sent part %d of object %d of layer %d instead", part.Part, part.Index, part.Layer)
 		}
 		if next == 0 {

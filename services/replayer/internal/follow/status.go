@@ -251,10 +251,14 @@ func (st *Status) receivedBytes() uint64 {
 
 // feedThrottled reports whether the peer's cap holds back the journal.
 func (st *Status) feedThrottled() bool {
-	st.mu.Lock()
-	journal := st.journalFeed
-	st.mu.Unlock()
+	journal := st.currentFeed()
 	return journal != nil && journal.Throttled()
+}
+
+func (st *Status) currentFeed() *feed.Feed {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.journalFeed
 }
 
 // setDuplicated records whether the source sees another running copy under this node's name, and publishes each change.

@@ -1,0 +1,162 @@
+package feed
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/bandwidth"
+)
+
+// How a [Window] is shared:
+//
+//   - Requests are small, and a caller waits for each. They wait only for each other.
+//   - Feeds get what requests and syncs have not reserved, and at least half. They reserve nothing, because the source
+//     decides when to send.
+//   - Syncs get what the feeds do not use. While the feeds want more than they get, syncs are paid by the byte, so that
+//     they get their share whatever the sizes of their objects.
+
+// reservations are the bytes in flight of one kind, and the callers that wait for more.
+type reservations struct {
+	bytes   int64
+	waiters []chan struct{} // in order; the first is signalled when there may be capacity
+}
+
+// feedLoad is what the feeds use of a window.
+type feedLoad struct {
+	received int64 // since the last sample
+	inFlight int64 // on average, during the last sample
+	// waited is set if a frame has waited for the window since the last sample, and waitedBefore if one did during it.
+	waited, waitedBefore bool
+	// owed is how many bytes syncs may still take for what the feeds have received. It is negative if they took more.
+	owed int64
+}
+
+func (l *feedLoad) sample(s Sample) {
+	feeds := Sample{Bytes: l.received, Over: s.Over}
+	*l = feedLoad{inFlight: int64(feeds.rate() * s.Trip.Seconds()), waitedBefore: l.waited, owed: l.owed}
+}
+
+// recordFrame records that a frame has arrived, and whether it has waited for the window.
+func (w *Window) recordFrame(bytes int, waited bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if waited {
+		w.feeds.waited = true
+		w.markFull()
+	}
+	w.feeds.received += int64(bytes)
+	w.addOwed(int64(float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare)))
+	w.wake()
+}
+
+// addOwed changes what syncs are owed. Neither side saves up for longer than a round trip. The caller holds w.mu.
+func (w *Window) addOwed(bytes int64) {
+	most := int64(float64(w.limit) * bandwidth.SyncShare)
+	w.feeds.owed = min(max(w.feeds.owed+bytes, -most), most)
+}
+
+// Left returns how many bytes of feeds may be in flight. It is never less than windowMin/2.
+func (w *Window) Left() int64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return max(w.capacity()-w.requests.bytes-w.syncs.bytes, w.capacity()/2, windowMin/2)
+}
+
+// TakeRequest waits until a request of n bytes may be in flight, and reserves them until GiveRequest.
+func (w *Window) TakeRequest(ctx context.Context, n int64) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	err := w.awaitTurn(ctx, &w.requests, func() bool { return w.requests.bytes == 0 || w.requests.bytes+n <= w.capacity() })
+	if err == nil {
+		w.requests.bytes += n
+	}
+	return err
+}
+
+// GiveRequest releases the bytes of a request.
+func (w *Window) GiveRequest(n int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.requests.bytes -= n
+	w.wake()
+}
+
+// Take waits until n more bytes of a sync may be in flight, and reserves them until Give.
+func (w *Window) Take(ctx context.Context, n int64) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	err := w.awaitTurn(ctx, &w.syncs, func() bool { return w.syncFits(n) })
+	if err == nil {
+		w.reserveSync(n)
+	}
+	return err
+}
+
+// TryTake is Take without waiting. It returns false if there is no capacity now, or others wait for it.
+func (w *Window) TryTake(n int64) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.syncs.waiters) > 0 || !w.syncFits(n) {
+		w.markFull()
+		return false
+	}
+	w.reserveSync(n)
+	return true
+}
+
+// Give releases bytes that a sync has reserved, of which so many have arrived.
+func (w *Window) Give(reserved, arrived int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.syncs.bytes -= reserved
+	w.addOwed(reserved - arrived)
+	w.wake()
+}
+
+// syncFits reports whether a sync may reserve n more bytes now. One part always fits, even if it is larger than the
+// window. The caller holds w.mu.
+func (w *Window) syncFits(n int64) bool {
+	free := w.capacity() - w.requests.bytes - w.syncs.bytes
+	switch {
+	case w.syncs.bytes == 0:
+		return true
+	case w.feeds.owed > 0:
+		return n <= free
+	case w.feeds.waited || w.feeds.waitedBefore:
+		return false
+	}
+	return n <= free-w.feeds.inFlight
+}
+
+func (w *Window) reserveSync(n int64) {
+	w.syncs.bytes += n
+	w.addOwed(-n)
+}
+
+// awaitTurn waits until the caller is the first of its kind, and fits. Otherwise callers that fetch part after part would
+// retake all that they give back. The caller holds w.mu, which is released meanwhile.
+func (w *Window) awaitTurn(ctx context.Context, r *reservations, fits func() bool) error {
+	me := make(chan struct{}, 1)
+	r.waiters = append(r.waiters, me)
+	defer func() {
+		r.waiters = slices.DeleteFunc(r.waiters, func(c chan struct{}) bool { return c == me })
+		w.wake()
+	}()
+	for ctx.Err() == nil && (r.waiters[0] != me || !fits()) {
+		w.markFull()
+		w.mu.Unlock()
+		wait.Receive(ctx, me)
+		w.mu.Lock()
+	}
+	return ctx.Err()
+}
+
+// wake wakes the first waiter of each kind. The caller holds w.mu.
+func (w *Window) wake() {
+	for _, r := range [...]*reservations{&w.requests, &w.syncs} {
+		if len(r.waiters) > 0 {
+			wait.Wake(r.waiters[0])
+		}
+	}
+}
