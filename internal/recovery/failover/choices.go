@@ -77,7 +77,7 @@ func (m *Move) offerChoices(r *Report) {
 	for _, g := range overview.SplitsOf(splits) {
 		for _, o := range g.Options() {
 			chosen := lists.Map(o.Splits, func(d overview.Mirror) *task { return tasks[d.Directory] })
-			text := "keep the history of " + o.Keep + "; this gives up " + o.GivesUp() + ", and keeps that as conflict images"
+			text := "keep the history of " + o.Keep + "; this gives up " + o.GivesUp()
 			offers = append(offers, Remark{Text: text, Names: o.Splits.Directories()}.With(m.keep(o.Keep, chosen)))
 		}
 	}

@@ -18,15 +18,23 @@ type Remark struct {
 	Lines []hints.Line `json:"-"`
 }
 
-// namesShown bounds the names in the text of a remark.
-const namesShown = 3
+const (
+	// namesShown bounds the names in the text of a remark.
+	namesShown = 3
+	// lineLength is what a screen of 120 columns has left for a remark in a list.
+	lineLength = 118
+)
 
 // String returns the remark without its commands.
 func (r Remark) String() string {
 	if len(r.Names) == 0 {
 		return r.Text
 	}
-	return fmt.Sprintf("%s: %s", overview.Some(r.Names, namesShown), r.Text)
+	text := fmt.Sprintf("%s: %s", overview.Some(r.Names, namesShown), r.Text)
+	if len(r.Names) > namesShown && len(text) > lineLength { // the names are only examples anyway
+		return fmt.Sprintf("%s: %s", overview.Some(r.Names, 1), r.Text)
+	}
+	return text
 }
 
 // With returns the remark with other commands.

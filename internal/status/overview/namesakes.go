@@ -96,7 +96,11 @@ func (g Splits) NamesakeChoices(scopes func(directories []string) []string) (all
 		if o.Splits.all(func(m Mirror) bool { return m.keepsNewer(o.Keep) }) {
 			purpose = "keep the newer one, at " + o.Keep
 		}
-		purpose = "for " + Some(o.Splits.Directories(), namesShown) + ", " + purpose
+		shown := namesShown
+		if len(o.Splits) > namesShown { // one example leaves room for the rest of the line
+			shown = 1
+		}
+		purpose = "for " + Some(o.Splits.Directories(), shown) + ", " + purpose
 		all = append(all, hints.Remedy{Purpose: purpose, Steps: append(steps, resync), GivesUp: o.GivesUp()})
 	}
 	return all

@@ -139,15 +139,26 @@ func (g Splits) Choices(all []Mirror) hints.Advice {
 			}
 		}
 	}
-	var advised, others hints.Advice
+	var advised, sparing, others hints.Advice
 	for _, c := range choices {
-		if c.advised {
+		switch {
+		case c.advised:
 			advised = append(advised, c.remedy(all))
-		} else {
+		case c.sparesUse():
+			sparing = append(sparing, c.remedy(all))
+		default:
 			others = append(others, c.remedy(all))
 		}
 	}
-	return append(advised, others...)
+	return slices.Concat(advised, sparing, others)
+}
+
+// sparesUse reports whether the choice gives up no side that is in use.
+func (c sharedChoice) sparesUse() bool {
+	return c.splits.all(func(m Mirror) bool {
+		_, givenUp := SidesFor(m.Split, c.Keep)
+		return !givenUp.InUse()
+	})
 }
 
 // withPath returns a step that ends with a directory, for another path in the same pool.

@@ -230,13 +230,18 @@ func outcomeRows(t *term.Table, r failover.Report) {
 	if slices.ContainsFunc(r.Directories, wasReplayed) {
 		t.Message("LOST does not apply to the gateways that have followed: they have sent their writes again")
 	}
-	for _, splits := range r.Comparisons(false) {
-		t.Gap()
-		sideRows(t, splitTitle, splits)
+	below := len(listed) > 0
+	for _, title := range []string{splitTitle, namesakeTitle} {
+		for _, splits := range r.Comparisons(title == namesakeTitle) {
+			if below {
+				t.Gap()
+			}
+			below = true
+			sideRows(t, title, splits)
+		}
 	}
-	for _, namesakes := range r.Comparisons(true) {
-		t.Gap()
-		sideRows(t, namesakeTitle, namesakes)
+	if slices.ContainsFunc(r.Directories, func(d failover.Outcome) bool { return d.Sides != nil && !d.Namesake }) {
+		t.Message("what a choice gives up stays in conflict images")
 	}
 	for _, line := range (admin.Carry{Schedules: r.Schedules}).Lines() {
 		t.Line("added " + line)

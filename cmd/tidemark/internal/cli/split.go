@@ -146,13 +146,16 @@ func mirrorRows(t *term.Table, states []overview.Mirror) {
 			t.Line(choice.String())
 		}
 	}
-	namesakeRows(t, states)
+	namesakeRows(t, states, len(listed) > 0 || compact)
 }
 
-// namesakeRows compares the primaries that have a namesake with it, and offers the choices.
-func namesakeRows(t *term.Table, states []overview.Mirror) {
-	for _, namesakes := range overview.NamesakesOf(states) {
-		t.Gap()
+// namesakeRows compares the primaries that have a namesake with it, and offers the choices. below is set if a table
+// comes before them.
+func namesakeRows(t *term.Table, states []overview.Mirror, below bool) {
+	for i, namesakes := range overview.NamesakesOf(states) {
+		if i > 0 || below {
+			t.Gap()
+		}
 		sideRows(t, namesakeTitle, namesakes)
 		advice := "no single command is advised"
 		if keep := namesakes.Keep(); keep != "" {
@@ -163,30 +166,5 @@ func namesakeRows(t *term.Table, states []overview.Mirror) {
 			choice.Purpose, choice.Effect = "", choice.Purpose
 			t.Line(choice.String())
 		}
-	}
-}
-
-// The titles of the tables that compare two sides.
-const (
-	splitTitle    = "SPLIT BRAIN"
-	namesakeTitle = "SAME NAME"
-)
-
-// sideRows compares two sides, in one row for each directory.
-func sideRows(t *term.Table, title string, splits overview.Splits) {
-	first, forAll := splits[0].Split, splits.Keep()
-	t.Row(title, "USED AT "+first.Ours.Site, "LAST WRITE UTC", "DIFFERS", "USED AT "+first.Theirs.Site, "LAST WRITE UTC", "DIFFERS", "KEEP")
-	for _, m := range splits {
-		cells := []any{m.Directory}
-		for _, side := range []api.SplitSide{m.Split.Ours, m.Split.Theirs} {
-			written, differs := "", quantity.Size(side.Bytes)
-			if side.Unmeasured {
-				written, differs = "unknown", "unknown"
-			} else if side.Writes.Until != 0 {
-				written = lastWrite(side.Writes, "01-02 15:04:05")
-			}
-			cells = append(cells, overview.UsersText(side), written, differs)
-		}
-		t.Row(append(cells, cmp.Or(forAll, m.Split.Keep, "?"))...)
 	}
 }

@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/lists"
+	"tidemark/internal/base/quantity"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// The titles of the tables that compare two sides.
+const (
+	splitTitle    = "SPLIT BRAIN"
+	namesakeTitle = "SAME NAME"
+)
+
+const (
+	// sideRowsMax is how many rows leave room for the choices on a screen of 24 lines.
+	sideRowsMax = 6
+	// sharedRowMin is the fewest directories that share a row.
+	sharedRowMin = 3
+	// A side stands out if outlierFactor times as much differs as in the median, and more than outlierBytesMin.
+	outlierFactor   = 10
+	outlierBytesMin = 256 << 10
+)
+
+// sideRows compares two sides. Directories that are alike share a row if one for each would not fit on a screen.
+func sideRows(t *term.Table, title string, splits overview.Splits) {
+	first, forAll := splits[0].Split, splits.Keep()
+	t.Row(title, "USED AT "+first.Ours.Site, "LAST WRITE UTC", "DIFFERS", "USED AT "+first.Theirs.Site, "LAST WRITE UTC", "DIFFERS", "KEEP")
+	rows := sharedRows(splits)
+	for _, row := range rows {
+		cells := []any{overview.Some(row.Directories(), 1)}
+		for _, sides := range sidesOf(row) {
+			cells = append(cells, sideCells(sides)...)
+		}
+		t.Row(append(cells, cmp.Or(forAll, row[0].Split.Keep, "?"))...)
+	}
+	shared := slices.DeleteFunc(rows, func(row overview.Splits) bool { return len(row) == 1 })
+	if len(shared) > 0 {
+		t.Message("a row for several directories has their latest write and their sum; the mirror status of one has its own")
+	}
+	for _, row := range shared {
+		if len(shared) > 1 || isUsed(row) { // otherwise it has all that no other row names
+			t.Message("one row: " + strings.Join(memberTexts(row), ", "))
+		}
+	}
+}
+
+// sharedRows divides directories into rows. Those in use share one only if the table is still too long otherwise.
+func sharedRows(splits overview.Splits) []overview.Splits {
+	rows := slices.Collect(slices.Chunk(splits, 1))
+	for _, used := range []bool{false, true} {
+		if len(rows) <= sideRowsMax {
+			break
+		}
+		for _, alike := range alikeSplits(splits) {
+			if len(alike) >= sharedRowMin && isUsed(alike) == used {
+				names := alike.Directories()
+				rows = slices.DeleteFunc(rows, func(row overview.Splits) bool { return slices.Contains(names, row[0].Directory) })
+				rows = append(rows, alike)
+			}
+		}
+	}
+	return rows
+}
+
+// alikeSplits groups the directories that agree in all that decides a choice, and omits those that stand out by size.
+func alikeSplits(splits overview.Splits) (groups []overview.Splits) {
+	type traits struct{ inUse, usersKnown, unmeasured, changed, written, wroteLast bool }
+	type kind struct {
+		ours, theirs traits
+		keep         string
+	}
+	traitsOf := func(s, other api.SplitSide) traits {
+		return traits{s.InUse(), s.UsersKnown, s.Unmeasured, s.Entries > 0, s.Writes.Until != 0, s.Writes.Until > other.Writes.Until}
+	}
+	at := map[kind]int{}
+	for _, m := range splits {
+		s := m.Split
+		k := kind{traitsOf(s.Ours, s.Theirs), traitsOf(s.Theirs, s.Ours), s.Keep}
+		if _, known := at[k]; !known {
+			at[k] = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[at[k]] = append(groups[at[k]], m)
+	}
+	return lists.Map(groups, withoutOutliers)
+}
+
+func withoutOutliers(alike overview.Splits) overview.Splits {
+	limit := func(sides []api.SplitSide) uint64 {
+		sizes := lists.Map(sides, func(s api.SplitSide) uint64 { return s.Bytes })
+		slices.Sort(sizes)
+		return max(outlierFactor*sizes[len(sizes)/2], outlierBytesMin)
+	}
+	sides := sidesOf(alike)
+	ours, theirs := limit(sides[0]), limit(sides[1])
+	return slices.DeleteFunc(alike, func(m overview.Mirror) bool { return m.Split.Ours.Bytes > ours || m.Split.Theirs.Bytes > theirs })
+}
+
+// sidesOf returns this site's sides of some directories, and the other site's.
+func sidesOf(row overview.Splits) [2][]api.SplitSide {
+	return [2][]api.SplitSide{
+		lists.Map(row, func(m overview.Mirror) api.SplitSide { return m.Split.Ours }),
+		lists.Map(row, func(m overview.Mirror) api.SplitSide { return m.Split.Theirs }),
+	}
+}
+
+func isUsed(row overview.Splits) bool {
+	return row[0].Split.Ours.InUse() || row[0].Split.Theirs.InUse()
+}
+
+func haveSameUsers(sides []api.SplitSide) bool {
+	return len(slices.Compact(lists.Map(sides, overview.UsersText))) == 1
+}
+
+// sideCells returns the users, the last write and the difference of one site's sides in a row.
+func sideCells(sides []api.SplitSide) []any {
+	users := "see below"
+	if haveSameUsers(sides) {
+		users = overview.UsersText(sides[0])
+	}
+	if sides[0].Unmeasured {
+		return []any{users, "unknown", "unknown"}
+	}
+	var bytes uint64
+	for _, side := range sides {
+		bytes += side.Bytes
+	}
+	written := ""
+	if last := slices.MaxFunc(sides, func(a, b api.SplitSide) int { return cmp.Compare(a.Writes.Until, b.Writes.Until) }); last.Writes.Until != 0 {
+		written = lastWrite(last.Writes, "01-02 15:04:05")
+	}
+	return []any{users, written, quantity.Size(bytes)}
+}
+
+// memberTexts names the directories of a row, with the users that the row cannot show.
+func memberTexts(row overview.Splits) []string {
+	texts := row.Directories()
+	for _, sides := range sidesOf(row) {
+		if haveSameUsers(sides) {
+			continue
+		}
+		for i, side := range sides {
+			texts[i] += fmt.Sprintf(" (%s at %s)", overview.UsersText(side), side.Site)
+		}
+	}
+	return texts
+}
