@@ -225,6 +225,8 @@ func TestPeerThatOnlyReceives(t *testing.T) {
 	if c := east.contact(); c.State != api.ReceivesOnly || c.Error != "" || c.URL != "" {
 		t.Errorf("west at east: %+v", c)
 	}
+	west.restart(nowhere(t))
+	east.awaitContact("west's hello is dated", func(c api.Contact) bool { return c.LastHello != 0 })
 }
 
 // ended returns the peers that have ended their peering with the site.

@@ -190,6 +190,8 @@ type Reach struct {
 	// BackError is why the peer, by its own report, cannot reach this site. BackURL is the address that it tried.
 	BackError string `json:"back_error,omitempty"`
 	BackURL   string `json:"back_url,omitempty"`
+	// LastHello is when a peer that only receives has last sent a hello to the node that answers.
+	LastHello events.Instant `json:"last_hello,omitempty"`
 }
 
 // EndedPeer is a site that has ended its peering for a pool.

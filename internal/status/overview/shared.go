@@ -191,13 +191,20 @@ func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now t
 	return a
 }
 
-// reachAgeMax bounds for how long a lost site counts as reachable: it gets a hello about once a minute.
-const reachAgeMax = 2 * time.Minute
+const (
+	// reachAgeMax bounds for how long a lost site counts as reachable: it gets a hello about once a minute.
+	reachAgeMax = 2 * time.Minute
+	// helloIntervalMax exceeds the time between two hellos of a site that runs.
+	helloIntervalMax = 90 * time.Second
+)
 
-// hasAnswered reports whether a site has answered its last hello, and that hello was later than since.
+// hasAnswered reports whether a site has answered its last hello, and that hello was later than since. A site that only
+// receives gets none, so its own hellos count.
 func hasAnswered(contacts api.Contacts, site string, since events.Instant, now time.Time) bool {
 	return now.Sub(since.Time()) > reachAgeMax && slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
-		return p.Site == site && p.State == api.Reachable && p.Error == ""
+		answers := p.State == api.Reachable && p.Error == ""
+		sendsHellos := p.LastHello != 0 && now.Sub(p.LastHello.Time()) < helloIntervalMax
+		return p.Site == site && (answers || sendsHellos)
 	})
 }
 

@@ -131,6 +131,8 @@ func TestSiteThatAnswersIsNotCalledUnheard(t *testing.T) {
 		{20, api.Reach{State: api.Reachable}, "has not been heard"}, // it may have died since its last hello
 		{600, api.Reach{State: api.Reachable, Error: "timeout"}, "has not been heard"},
 		{600, api.Reach{State: api.ReceivesOnly}, "has not been heard"},
+		{600, api.Reach{State: api.ReceivesOnly, LastHello: events.InstantOf(time.Now())}, "answers, but its replica does not follow vms/a"},
+		{600, api.Reach{State: api.ReceivesOnly, LastHello: events.InstantOf(time.Now().Add(-5 * time.Minute))}, "has not been heard"},
 	} {
 		rows := []Row{primaryWith("vms/a", api.Replica{Site: "west", State: api.ReplicaSilent, Lag: api.Lag{SilentFor: c.silentFor}})}
 		got := SharedWarnings(rows, Map{}, api.Contacts{Peers: []api.Contact{{Site: "west", Reach: c.reach}}}, time.Now())

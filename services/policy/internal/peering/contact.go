@@ -25,6 +25,10 @@ import (
 // site.
 const reverseCheckDelay = 5 * time.Second
 
+// unreachedDelayMax bounds the delay between attempts to reach a peer. Until one succeeds, status calls the peer
+// unreachable, and a paused replica calls it unheard.
+const unreachedDelayMax = 5 * time.Second
+
 // contact is the known reachability of a peer, in both directions.
 type contact struct {
 	api.Reach
@@ -39,6 +43,7 @@ type contact struct {
 	keyDisputed int
 	// answering is set while this site answers the peer's hello with a hello of its own.
 	answering    bool
+	lastHello    events.Instant         // from the peer
 	announced    map[string]api.Address // the address that each node of the peer last announced
 	addressError string                 // why the newly announced address is not used
 }
@@ -73,7 +78,7 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 	}
 	c.Error = peers.Cause(err)
 	c.tries++
-	return retryDelay(c.tries, to.Hello)
+	return retryDelay(c.tries, min(to.Hello, unreachedDelayMax))
 }
 
 // retryDelay returns the delay after a number of failed attempts.
@@ -198,8 +203,9 @@ func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 			Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly},
 			SiteKeyRefused: p.PairingKeyOnly && m.node.Auth,
 		}
-		if p.URL != "" {
-			known := m.contacts.get(p)
+		if known := m.contacts.get(p); p.URL == "" {
+			c.LastHello = known.lastHello
+		} else {
 			c.Reach = known.Reach
 			c.Error, c.BackURL = cmp.Or(c.Error, known.addressError), redact.URL(c.BackURL)
 		}

@@ -91,7 +91,10 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	if err != nil {
 		return reply, err
 	}
-	m.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // the sender supports hellos
+	m.contacts.update(known, func(c *contact) {
+		c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} // the sender supports hellos
+		c.lastHello = statelog.Now()
+	})
 	reply.Address = m.ownAddress()
 	if peers.Proves(signed, api.SharedHello.At(signed.Pool).Subject(), known.Key) { // also where NATS requires no keys yet
 		m.admitOffered(ctx, known, hello)
