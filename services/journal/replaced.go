@@ -286,7 +286,7 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	case seen != nil && seen.By == own.Site:
 		s.Replaces = seen
 	case refusal == nil:
-		s.Replaces = d.unansweredReplacement(od.Store.Tags())
+		s.Replaces, s.ForcedOver = d.unansweredPromotion(od.Store.Tags())
 	}
 	s.Unchallenged = s.Replaceable && refusal == nil && od.isUnchallenged()
 }
@@ -329,9 +329,9 @@ func (d *directory) addThirdSites(r *api.Replacement) {
 	}
 }
 
-// unansweredReplacement returns the last promotion, without sides, if it has replaced a site that has neither followed
-// since nor answered this process. Otherwise it returns nil.
-func (d *directory) unansweredReplacement(tags []events.TagClaimed) *api.Replacement {
+// unansweredPromotion describes the last promotion, if it was forced over a site that has neither followed since nor
+// answered this process: as a replacement without sides, or by the name of that site if it has recorded no fail-over.
+func (d *directory) unansweredPromotion(tags []events.TagClaimed) (_ *api.Replacement, forcedOver string) {
 	for _, t := range slices.Backward(tags) {
 		if !isPromotion(t.Reason) {
 			continue
@@ -340,10 +340,14 @@ func (d *directory) unansweredReplacement(tags []events.TagClaimed) *api.Replace
 		followed := func(f events.PositionCommitted) bool {
 			return f.Site == peer.Peer && f.Mark.Position >= t.Mark.Position
 		}
-		if !t.Note().Replaces || peer.Direction != events.ReceiveAndSend || d.peerCopies.compared(peer.Peer) || slices.ContainsFunc(d.followers.Others(d.dir.ID), followed) {
+		forced := t.Note().Replaces || t.Reason == events.TagForced
+		if !forced || peer.Direction != events.ReceiveAndSend || d.peerCopies.compared(peer.Peer) || slices.ContainsFunc(d.followers.Others(d.dir.ID), followed) {
 			break
 		}
-		return &api.Replacement{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool, By: d.deps.Node.Site.Name, Tag: t.Tag, At: t.Mark.Time}
+		if !t.Note().Replaces {
+			return nil, peer.Site
+		}
+		return &api.Replacement{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool, By: d.deps.Node.Site.Name, Tag: t.Tag, At: t.Mark.Time}, ""
 	}
-	return nil
+	return nil, ""
 }

@@ -268,6 +268,8 @@ type Status struct {
 	// Replaced is set at a replaced primary, and Replaces at the primary that sees one. Neither counts as a Split.
 	Replaced *Replacement `json:"replaced,omitempty"`
 	Replaces *Replacement `json:"replaces,omitempty"`
+	// ForcedOver is the site over which `mirror promote --force` has promoted this primary, until that site answers.
+	ForcedOver string `json:"forced_over,omitempty"`
 	// Successor is set at a replica that has the history of a former primary.
 	Successor *events.Successor `json:"successor,omitempty"`
 	// Replaceable is set at a primary that has taken no write since its site started.

@@ -143,7 +143,9 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 		return inTurn(takeWritesAgain, lists.Map(g.Map.exactly(followed, sparesNone), overrule))
 	case c.Condition == condition.ReplicaUnheard:
 		site = c.Warnings[0].Subject.Name
-		advice, moved = whenBack, only(func(r *Row) bool { return r.lostSite == site })
+		if len(only(func(r *Row) bool { return r.lostSite == site })) > 0 {
+			advice, moved = whenBack, only(func(r *Row) bool { return r.wasTakenFrom(site) })
+		}
 	case c.Condition == condition.ReplicaStalled && isSite(c.Warnings[0]):
 		verb, flags, moved = "failover", []string{"--force", "--dry-run"}, only((*Row).canTakeOver)
 		advice = "check the site and the link; if it is gone, see what a fail-over loses, then omit --dry-run"

@@ -72,6 +72,8 @@ type Mirror struct {
 
 	// lostSite is the site that a forced fail-over has replaced, while it is away. It may still take writes, so Replaces is nil.
 	lostSite string
+	// forcedOver is as in [api.Status].
+	forcedOver string
 	// primaryState is the state of a primary at its host, or "" if no host reports it as primary.
 	primaryState string
 	diagnosis    *hints.Diagnosis // of Error
@@ -190,7 +192,7 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
 		Conflicts: s.Conflicts, Replaced: s.Replaced, Replaces: s.Replaces, Broken: s.Broken, Successor: s.Successor,
-		Hindrance: s.Hindrance,
+		Hindrance: s.Hindrance, forcedOver: s.ForcedOver,
 	}
 	if s.Split != nil { // a host up to release 0.5.0 advises without knowing the users
 		m.Split = SparingUse(*s.Split)

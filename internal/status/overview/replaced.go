@@ -111,12 +111,15 @@ func (m Mirror) hasReplaced(site string) bool {
 	return m.lostSite != "" && m.lostSite == site || m.Replaces != nil && m.Replaces.Site == site
 }
 
+// wasTakenFrom reports whether this primary was promoted by force over a site that is away since.
+func (m Mirror) wasTakenFrom(site string) bool { return m.lostSite == site || m.forcedOver == site }
+
 // whenBack leads up to the fail-back to a lost site.
 const whenBack = "if it never returns, pair a new site; when it is back, fail back"
 
 // lostSiteWarning reports a site that is away since a forced fail-over.
 func lostSiteWarning(site string, rows []Row, m Map) Warning {
-	lost := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return r.lostSite != site })
+	lost := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return !r.wasTakenFrom(site) })
 	back := m.commandsAt(site, lost, "failback")
 	names := lists.Map(lost, func(r Row) string { return r.Directory })
 	if len(m.exactly(names, sparesNone)) > 1 && len(names) <= listedMax {
