@@ -44,6 +44,8 @@ func (p *pair) namesakeSite() *peer {
 		return nil
 	case p.recreated != nil:
 		return p.recreated
+	case p.here.takesWrites() && p.there.status.State == stateResync: // that site may be giving its directory up
+		return nil
 	case reported, unrelated(&p.here, &p.there) && !p.there.drill():
 		return p.peer
 	}

@@ -311,7 +311,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 	switch {
 	case former.Direction != events.ReceiveAndSend:
 		left.Add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Here("mirror", "peer", "list", m.Scope.Pool))
-	case former == t.peer && (t.there.drill() || unrelated(&t.here, &t.there)):
+	case former == t.peer && (t.there.drill() || (unrelated(&t.here, &t.there) && t.there.status.State != stateResync)):
 		left.Add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name; see both", t.details())
 	case t.there.primary() && !t.replacedThere():
 		target := t.targetThere()

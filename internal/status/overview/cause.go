@@ -257,8 +257,11 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 		}
 	}
 	for name, row := range g.rows {
-		if cutOff[row.Pool()] && row.Missing() || c.Condition == condition.NodeSilent && first.Subject == Named(row.mappedTo) ||
-			c.Condition == condition.QuorumLost && first.Directory == "" {
+		needsChoice := c.Condition == condition.PrimaryReplaced && len(row.Namesakes) > 0 // no fail-back ends a namesake
+		awaitsPeer := cutOff[row.Pool()] && row.Missing() && !needsChoice
+		awaitsNode := c.Condition == condition.NodeSilent && first.Subject == Named(row.mappedTo)
+		awaitsQuorum := c.Condition == condition.QuorumLost && first.Directory == ""
+		if awaitsPeer || awaitsNode || awaitsQuorum {
 			reach[name] = true
 		}
 	}

@@ -146,3 +146,14 @@ func (m Map) namesakeHint(site string, rows, all []Row) hints.Advice {
 	namesakes := Splits(lists.Map(rows, func(row Row) Mirror { return row.namesakeAt(m.Site.Name, m.placeOf(site, pool)) }))
 	return append(do, namesakes.NamesakeChoices(func(names []string) []string { return m.exactly(names, sharedWith(site, all)) })...)
 }
+
+// someNamesakes names those of some rows that have a namesake, unless all have. The advice is then for the others.
+func someNamesakes(rows []Row) string {
+	taken := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return len(r.Namesakes) == 0 })
+	if len(taken) == 0 || len(taken) == len(rows) {
+		return ""
+	}
+	site := taken[0].Namesakes[0]
+	taken = slices.DeleteFunc(taken, func(r Row) bool { return !slices.Contains(r.Namesakes, site) })
+	return "; site " + site + " has an unrelated directory in place of " + directoryNames(taken)
+}

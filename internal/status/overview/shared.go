@@ -140,7 +140,7 @@ func (c sharedCause) warning(rows, all []Row, m Map, contacts api.Contacts, now 
 		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), quantity.Seconds(worst.Seconds), LagText(worst)),
 			hints.Do("check the link to "+site.String()+", and its disk"))
 	default:
-		return Warn(c.condition(), Subject{OfPool, c.of}, "mirrored, but no replica follows "+directoryNames(rows), m.replicaHint(c.of, rows, all))
+		return Warn(c.condition(), Subject{OfPool, c.of}, "mirrored, but no replica follows "+directoryNames(rows)+someNamesakes(rows), m.replicaHint(c.of, rows, all))
 	}
 }
 
