@@ -65,6 +65,9 @@ type entry struct {
 	Earlier  []aspect `json:"earlier,omitempty"`
 	Headline string   `json:"headline,omitempty"`
 
+	// Gone is when an open cause was last found, once it is provably absent. So the wait for its end outlasts a restart.
+	Gone time.Time `json:"gone,omitzero"`
+
 	Began   time.Time `json:"began"`
 	Ended   time.Time `json:"ended,omitzero"`
 	Returns int       `json:"returns,omitempty"`
@@ -84,10 +87,13 @@ func (e entry) mayHold(a overview.Assessment, spread []string) bool {
 	if e.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "" { // it is not being called
 		return true
 	}
-	return slices.ContainsFunc(a.Warnings, func(w overview.Warning) bool { return keyOf(w) == e.key }) ||
-		slices.ContainsFunc(slices.Concat(e.Directories, spread), func(name string) bool {
-			return !a.Covers(overview.Recorded(e.Condition, cmp.Or(name, e.Subject), "", "").In(name, ""))
-		})
+	return e.isAmong(a.Warnings) || slices.ContainsFunc(slices.Concat(e.Directories, spread), func(name string) bool {
+		return !a.Covers(overview.Recorded(e.Condition, cmp.Or(name, e.Subject), "", "").In(name, ""))
+	})
+}
+
+func (e entry) isAmong(warnings []overview.Warning) bool {
+	return slices.ContainsFunc(warnings, func(w overview.Warning) bool { return keyOf(w) == e.key })
 }
 
 func (r record) isNewerThan(other record) bool {
@@ -118,29 +124,45 @@ func (r record) isDue(now time.Time) bool {
 // advance returns the record with the beginnings and ends that are due.
 func (r record) advance(v *view) (_ record, changed bool) {
 	r.Entries = slices.Clone(r.Entries)
-	completed := r.completeAspects(v)
+	completed, dated := r.completeAspects(v), r.dateAbsences(v)
 	begins := slices.ContainsFunc(v.findings, func(f finding) bool { return v.isSettled(f) && r.isNews(f, v) })
 	if begins {
 		r = r.withFindings(v)
 	}
 	// The causes of one outage end some seconds apart, and their ends are to share a message.
 	endsSoon := func(e entry) bool {
-		left := endDelay(e.Returns) - v.absent[e.key]
+		left := endDelay(e.Returns) - v.absence(e)
 		return e.isOpen() && v.absent[e.key] > 0 && left > beginMargin && left < endDelay(0)
 	}
 	var grace time.Duration
 	if slices.ContainsFunc(r.Entries, endsSoon) || slices.ContainsFunc(v.findings, func(f finding) bool { return !r.isOpen(f.key) }) {
 		grace = aftermathTimeout
 	}
-	ends := slices.ContainsFunc(r.Entries, func(e entry) bool { return e.isOpen() && v.absent[e.key] >= endDelay(e.Returns)+grace })
+	ends := slices.ContainsFunc(r.Entries, func(e entry) bool { return e.isOpen() && v.absence(e) >= endDelay(e.Returns)+grace })
 	// An end that is nearly due shares the message.
 	for i, e := range r.Entries {
-		if absent := v.absent[e.key]; (begins || ends) && e.isOpen() && absent >= endDelay(e.Returns)-beginMargin {
+		if absent := v.absence(e); (begins || ends) && e.isOpen() && absent >= endDelay(e.Returns)-beginMargin {
 			r.Entries[i].Ended, r.Entries[i].Unsent = v.at.Add(-absent), true
 		}
 	}
 	r.Entries = r.retained(v.at)
-	return r, begins || ends || completed
+	return r, begins || ends || completed || dated
+}
+
+// dateAbsences sets [entry.Gone], and clears it if the cause has returned.
+func (r record) dateAbsences(v *view) (changed bool) {
+	for i, e := range r.Entries {
+		switch {
+		case !e.isOpen():
+		case e.Gone.IsZero() && v.absent[e.key] > 0:
+			r.Entries[i].Gone = v.at.Add(-v.absent[e.key])
+			changed = true
+		case !e.Gone.IsZero() && v.seen[e.key].After(e.Gone):
+			r.Entries[i].Gone = time.Time{}
+			changed = true
+		}
+	}
+	return changed
 }
 
 // completeAspects gives the open entries of an earlier release the present aspects, so that an upgrade repeats no message.

@@ -134,6 +134,28 @@ func TestCausesThatEndWithinAMinuteShareAMessage(t *testing.T) {
 	f.expect("CRITICAL", "OK: ended.*ENDED.*ENDED")
 }
 
+func TestRestartsNeitherDelayNorMisdateAnEnd(t *testing.T) {
+	f := newSite(t, "n1")
+	for range 2 { // the second end waits for 15 minutes
+		f.pass(2 * time.Minute)
+		f.pass(2*time.Minute, unheard())
+	}
+	f.expect("CRITICAL", "OK: ended", "CRITICAL")
+	f.pass(10 * time.Minute)
+	f.pass(time.Minute, unheard())
+	ended := f.now
+	for range 3 {
+		f.expect()
+		f.pass(5 * time.Minute)
+		f.restart("n1")
+		f.blind = true
+		f.pass(10 * time.Second)
+		f.blind = false
+	}
+	f.pass(time.Minute)
+	f.expect("ENDED at " + stamp(ended))
+}
+
 func TestAFlappingCauseDoesNotFlood(t *testing.T) {
 	for _, period := range []time.Duration{time.Minute, 5 * time.Minute, time.Hour} {
 		f := newSite(t, "n1")

@@ -116,7 +116,7 @@ func (f finding) directories() (names []string) {
 	return slices.Compact(names)
 }
 
-// view is what one notifier has seen for one receiver. Its durations do not depend on the wall clock.
+// view is what one notifier has seen for one receiver. The durations that it counts do not depend on the wall clock.
 type view struct {
 	receiver string // its name
 
@@ -135,6 +135,8 @@ type view struct {
 	absent map[key]time.Duration
 	// spread has the directories in which each open entry was last found.
 	spread map[key][]string
+	// seen has when each entry was last found, perhaps as the consequence of another cause.
+	seen map[key]time.Time
 }
 
 // observe records an assessment.
@@ -169,7 +171,28 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 		}
 	}
 	v.held, v.unbroken, v.absent, v.spread = held, unbroken, absent, spread
-	v.lasted = lasted
+	v.lasted, v.seen = lasted, v.seenAfter(a, entries)
+}
+
+func (v *view) seenAfter(a overview.Assessment, entries []entry) map[key]time.Time {
+	seen := map[key]time.Time{}
+	for _, e := range entries {
+		seen[e.key] = v.seen[e.key]
+		if e.isAmong(a.Warnings) {
+			seen[e.key] = a.At
+		}
+	}
+	return seen
+}
+
+// absence returns for how long an open entry has not held. The time before a restart counts only once this notifier has
+// enough evidence of its own.
+func (v *view) absence(e entry) time.Duration {
+	own := v.absent[e.key]
+	if e.Gone.IsZero() || own < endDelay(0)-beginMargin {
+		return own
+	}
+	return max(own, v.at.Sub(e.Gone))
 }
 
 // find sets the findings. The receiver learns of its own failure from the summary. The error of a heartbeat that is held
