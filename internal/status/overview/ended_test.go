@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/lists"
@@ -61,5 +62,22 @@ func TestFailbackAdviceWaitsForASiteThatIsAway(t *testing.T) {
 		if !strings.Contains(c.Advice, "when it is back") {
 			t.Error(c.Advice, c.Command)
 		}
+	}
+}
+
+func TestEndedReplicaAgesNoSnapshotOrBackup(t *testing.T) {
+	now := time.Now()
+	s := twenty(func(i int, s *api.Status) {
+		age := time.Minute
+		if i == 0 {
+			s.Role, s.State, s.Ended = events.Slave, Stopped, &events.DirectoryEnd{Site: "west", Kept: true}
+			age = 90 * 24 * time.Hour
+		}
+		s.Contents = &api.Contents{Images: 1, Snapshots: 1, LastSnapshot: events.InstantOf(now.Add(-age))}
+		s.Backups = []api.LastBackup{{ID: "b", AgeSeconds: age.Seconds()}}
+	})
+	s.At = now
+	if p := s.Protection()[0]; CoverageText(p.Snapshot) != "60s" || CoverageText(p.Backup) != "60s" {
+		t.Errorf("%+v", p)
 	}
 }

@@ -86,7 +86,7 @@ func (row Row) Protection(now time.Time) api.Protection {
 	switch {
 	case c == nil:
 		return p
-	case c.Images == 0:
+	case c.Images == 0, row.hasEnded(): // nothing changes that could need a newer snapshot or backup
 		p.Snapshot, p.Backup = api.Coverage{}, api.Coverage{}
 		return p
 	case c.Snapshots == 0 || c.WithoutSnapshot > 0:
