@@ -13,12 +13,14 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/host/followers"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/detour"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
 )
@@ -176,8 +178,8 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	detour.Settle(round, conn)
 	list, err := sharedDirectories(round, conn, s.peer)
 	var found datedHindrance
-	if err != nil && <-ping == nil { // a site without a quorum takes longer than a round to say so
-		found = datedHindrance{api.Hindrance{Kind: api.HindranceUnhosted}, asked}
+	if err != nil && <-ping == nil {
+		found = datedHindrance{api.Hindrance{Kind: hindranceOfListing(err)}, asked}
 	}
 	for _, d := range s.directories {
 		d.peerCopies.setSilent(s.peer.Peer, err != nil)
@@ -212,6 +214,17 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 		})
 	}
 	return group.Wait()
+}
+
+// hindranceOfListing returns what a failed listing shows of a site whose NATS server answers.
+func hindranceOfListing(err error) api.HindranceKind {
+	switch code := fault.CodeOf(err); {
+	case code == fault.NoQuorum:
+		return api.HindranceNoQuorum
+	case rpc.IsNoResponder(err), code == fault.Timeout: // a site without a quorum may take longer than a round to say so
+		return api.HindranceUnhosted
+	}
+	return api.HindranceUnexplained
 }
 
 // compareWithPeer compares the directory's history with that of a peer's copy, and records the result in peerCopies.

@@ -1,14 +1,18 @@
 package journal
 
 import (
+	"context"
 	"errors"
 	"testing"
+
+	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/vfs/vfstest"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
 	"tidemark/internal/stream/bus"
@@ -49,6 +53,20 @@ func TestWhatIsASplitBrain(t *testing.T) {
 	} {
 		if got := isSplitBrain(c.relation, c.primary, "s", "p"); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
+		}
+	}
+}
+
+func TestOnlyAListingWithoutAnAnswerIsBlamedOnServices(t *testing.T) {
+	t.Parallel()
+	for err, want := range map[error]api.HindranceKind{
+		nats.ErrNoResponders:                      api.HindranceUnhosted,
+		context.DeadlineExceeded:                  api.HindranceUnhosted,
+		fault.New(fault.NoQuorum, "no quorum"):    api.HindranceNoQuorum,
+		fault.New(fault.NotFound, "no such pool"): api.HindranceUnexplained,
+	} {
+		if got := hindranceOfListing(err); got != want {
+			t.Errorf("%v: %s", err, got)
 		}
 	}
 }
