@@ -230,7 +230,7 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.Successor != nil:
 		return row.successorWarning(), true
 	case row.Error != "":
-		return row.warning(row.errorCondition(), row.errorHintOr(hints.Do("remove the cause that it names", hints.Here("mirror", "status", row.Directory))), "%s: %s", row.ShownState(), row.Error), true
+		return row.warning(row.errorCondition(), row.errorHintOr(hints.Do("remove the cause that it names")), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it is not where it should be yet: %s", MappingName(row.Mapping)), true
 	case row.primaryState != "" && !row.isOpen():

@@ -115,7 +115,7 @@ func TestAttention(t *testing.T) {
 		},
 		"paused, and broken": {
 			with(line("stopped", "the disk is broken"), func(l *Row) { l.Role, l.Paused = events.Slave, true }),
-			[]want{{1, "paused: the disk is broken", "remove the cause that it names: tidemark mirror status vms/a"}},
+			[]want{{1, "paused: the disk is broken", "remove the cause that it names"}},
 		},
 		"a first sync in the line": {
 			with(line("stopped", ""), func(l *Row) { l.Role, l.Place, l.Lag.Seconds = events.Slave, 7, 600 }),
