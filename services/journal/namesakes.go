@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"tidemark/events"
 	"tidemark/internal/base/redact"
 	"tidemark/internal/host"
@@ -18,6 +20,40 @@ type namesake struct {
 	site  string
 	order api.Order
 	sides *api.Namesake // nil if a host has not answered
+	scans [2]sideScan   // of the directory here, and of the one there
+}
+
+// rescanInterval is the least time between two scans of a namesake's objects. Its guests' writes wait during a scan.
+const rescanInterval = time.Minute
+
+// sideScan is the last result of [api.WholeSide] for a directory.
+type sideScan struct {
+	directory events.DirectoryID
+	side      api.SplitSide
+	at        time.Time
+}
+
+// read returns a directory's side, whose users are always current. It scans again only if the history has gone on, and
+// the last scan is old.
+func (s *sideScan) read(ctx context.Context, conn *nats.Conn, id events.DirectoryID, site, caller string) (api.SplitSide, error) {
+	if s.directory == id {
+		side, err := api.WholeSideAfter(ctx, api.ToHost(conn, id), caller, s.side)
+		if err != nil || side.End == s.side.End || time.Since(s.at) < rescanInterval {
+			return side, err
+		}
+	}
+	side, err := api.WholeSide(ctx, api.ToHost(conn, id), site, caller)
+	if err == nil {
+		*s = sideScan{id, side, time.Now()}
+	}
+	return side, err
+}
+
+// compareWithNamesake records how the directory, whose history is ours, compares with a peer's unrelated one.
+func (d *directory) compareWithNamesake(ctx context.Context, at host.RemoteCopy, ours string) {
+	n := namesake{site: at.Peer.Site, order: d.orderOfNamesake(ctx, at, ours), scans: d.peerCopies.scansWith(at.Peer.Peer)}
+	n.sides = d.sidesOfNamesake(ctx, at, &n.scans)
+	d.peerCopies.setNamesake(at.Peer, n)
 }
 
 // orderOfNamesake asks both sites whether they have removed the other's directory. ours is the history of the one here.
@@ -36,9 +72,9 @@ func (d *directory) orderOfNamesake(ctx context.Context, at host.RemoteCopy, our
 }
 
 // sidesOfNamesake asks both hosts what an operator needs to choose between their directories. It returns nil if one fails.
-func (d *directory) sidesOfNamesake(ctx context.Context, at host.RemoteCopy) *api.Namesake {
-	ours, oursErr := api.WholeSide(ctx, api.ToHost(d.deps.Bus.Conn(), d.dir.ID), d.deps.Node.Site.Name, at.Self)
-	theirs, theirsErr := api.WholeSide(ctx, api.ToHost(at.Conn, at.Directory), at.Peer.Site, at.Self)
+func (d *directory) sidesOfNamesake(ctx context.Context, at host.RemoteCopy, scans *[2]sideScan) *api.Namesake {
+	ours, oursErr := scans[0].read(ctx, d.deps.Bus.Conn(), d.dir.ID, d.deps.Node.Site.Name, at.Self)
+	theirs, theirsErr := scans[1].read(ctx, at.Conn, at.Directory, at.Peer.Site, at.Self)
 	if oursErr != nil || theirsErr != nil {
 		return nil
 	}
@@ -46,14 +82,20 @@ func (d *directory) sidesOfNamesake(ctx context.Context, at host.RemoteCopy) *ap
 	return &api.Namesake{PeerAddress: there, Ours: ours, Theirs: theirs}
 }
 
-func (p *peerCopies) setNamesake(peer events.PeerAdded, order api.Order, sides *api.Namesake) {
+func (p *peerCopies) scansWith(peer string) [2]sideScan {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.namesakes[peer.Peer].order != order {
+	return p.namesakes[peer].scans
+}
+
+func (p *peerCopies) setNamesake(peer events.PeerAdded, n namesake) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.namesakes[peer.Peer].order != n.order {
 		p.dir.Wakeup.Notify() // heads name a newer namesake
 	}
 	delete(p.copies, peer.Peer)
-	p.noCopy[peer.Peer], p.namesakes[peer.Peer] = time.Now(), namesake{peer.Site, order, sides}
+	p.noCopy[peer.Peer], p.namesakes[peer.Peer] = time.Now(), n
 }
 
 // withNamesakes adds the sites that have an unrelated directory of this name.

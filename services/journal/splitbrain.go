@@ -259,7 +259,7 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
 	if divergence.Relation.Kind == lineage.OtherDirectory {
-		d.peerCopies.setNamesake(at.Peer, d.orderOfNamesake(ctx, at, od.Store.Identity().History), d.sidesOfNamesake(ctx, at))
+		d.compareWithNamesake(ctx, at, od.Store.Identity().History)
 	} else {
 		d.peerCopies.setHasCopy(at.Peer, true)
 	}

@@ -443,13 +443,14 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 	}
 	first := max(0, len(tags)-tagsPerPage)
 	reply.Tags, reply.More = tags[first:], first > 0
-	if r.Changed {
+	scans := r.Changed && r.Since != api.AfterAll
+	if scans {
 		reply.Objects = s.Store.ChangedSince(r.Since)
 	}
 	if r.Changed && s.Users != nil {
 		reply.Users, reply.UsersKnown = s.Users()
 	}
-	if r.Changed && s.journal != nil {
+	if scans && s.journal != nil {
 		reply.Writes = host.WritesSince(ctx, s.Store, s.journal, r.Since)
 	}
 	return reply, nil

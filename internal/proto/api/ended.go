@@ -53,11 +53,30 @@ type Namesake struct {
 // WholeSide describes a site's copy as one side of a [Namesake], in which all its data differ. caller is as in
 // [HistoryRequest].Site.
 func WholeSide(ctx context.Context, host Target, site, caller string) (SplitSide, error) {
+	return wholeSide(ctx, host, site, HistoryRequest{Site: caller, Below: 1, Changed: true})
+}
+
+// WholeSideAfter is [WholeSide] without the host's scan of all its objects. It takes what only that finds from an earlier
+// result. If the history has gone on since, the last write is a bound.
+func WholeSideAfter(ctx context.Context, host Target, caller string, scanned SplitSide) (SplitSide, error) {
+	side, err := wholeSide(ctx, host, scanned.Site, HistoryRequest{Site: caller, Below: 1, Changed: true, Since: AfterAll})
+	bound := side.Writes
+	side.Objects, side.Writes = scanned.Objects, scanned.Writes
+	if side.End != scanned.End {
+		side.Writes.Until, side.Writes.UntilIsBound = bound.Until, true
+	}
+	return side, err
+}
+
+func wholeSide(ctx context.Context, host Target, site string, r HistoryRequest) (SplitSide, error) {
 	status, err := DirectoryStatus.Call(ctx, host, Nothing{})
 	if err != nil {
 		return SplitSide{}, err
 	}
-	h, err := HistoryRead.Call(ctx, host, HistoryRequest{Site: caller, Below: 1, Changed: true})
+	h, err := HistoryRead.Call(ctx, host, r)
+	if r.Since == AfterAll {
+		h.Writes.Until = h.End.Time
+	}
 	side := SplitSide{
 		Site: site, Primary: status.Role == events.Master, Replaced: status.Replaced != nil, Tags: []SplitTag{},
 		End: h.End.Position, Entries: h.End.Entries, Bytes: h.End.Bytes, Objects: h.Objects, Writes: h.Writes,

@@ -81,6 +81,9 @@ type HistoryRequest struct {
 	Since   events.Position `json:"since"`
 }
 
+// AfterAll, as [HistoryRequest].Since, asks only for the users. It saves the host a scan of all its objects.
+const AfterAll = ^events.Position(0)
+
 // History is the history of a host's copy, taken between two messages.
 type History struct {
 	History string              `json:"history"` // tells this directory from others of its name
