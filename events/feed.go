@@ -9,6 +9,8 @@ const (
 	feedFrameKind   = "feed"
 	feedFrameFields = 6
 	feedItemFields  = 6
+	// sharedFrameFields is for a frame with [FeedFrame.Shared]. Earlier releases ignore the further fields.
+	sharedFrameFields = 8
 )
 
 // FeedFrame is one message of a feed. A feed carries the journals of all directories that one process follows at
@@ -24,15 +26,17 @@ type FeedFrame struct {
 	// Shared is set by a source that shares its frames among the feeds by bytes. Up to release 0.5.0, sources send whole
 	// messages in turn.
 	Shared bool
-	// Queued is how many feeds had more to send after this frame. It is sent only with Shared.
-	Queued uint32
+	// Queued is how many feeds had more to send after this frame. Crowded is set if some of them wait for a reader, and so
+	// get no pieces. Both are sent only with Shared.
+	Queued  uint32
+	Crowded bool
 }
 
 // Encode returns the message.
 func (f FeedFrame) Encode() []byte {
 	b := make([]byte, 0, len(f.Items)+40)
 	if f.Shared {
-		b = appendArray(b, feedFrameFields+1)
+		b = appendArray(b, sharedFrameFields)
 	} else {
 		b = appendArray(b, feedFrameFields)
 	}
@@ -44,6 +48,7 @@ func (f FeedFrame) Encode() []byte {
 	b = appendBin(b, f.Items)
 	if f.Shared {
 		b = appendUint(b, uint64(f.Queued))
+		b = appendBool(b, f.Crowded)
 	}
 	return b
 }
@@ -62,8 +67,9 @@ func DecodeFeedFrame(msg []byte) (FeedFrame, error) {
 		r.fail("this is no frame of a feed")
 	}
 	f := FeedFrame{At: r.uint(), Size: uint32(r.limited(FeedBytesMax, "the size of a frame")), Waited: r.bool(), Items: r.bin()}
-	if f.Shared = fields > feedFrameFields; f.Shared {
+	if f.Shared = fields >= sharedFrameFields; f.Shared {
 		f.Queued = r.uint32("the number of queued feeds")
+		f.Crowded = r.bool()
 	}
 	if r.err == nil && len(f.Items) > FeedBytesMax {
 		r.fail("a frame is too large")

@@ -41,6 +41,7 @@ type fixture struct {
 func decodeFact(msg []byte) (any, error)    { return Unmarshal(msg) }
 func decodeJournal(msg []byte) (any, error) { return DecodeJournal(msg) }
 func decodePart(msg []byte) (any, error)    { return DecodeObjectPart(msg) }
+func decodeFrame(msg []byte) (any, error)   { return DecodeFeedFrame(msg) }
 
 func decodeFeed(msg []byte) (any, error) {
 	f, err := DecodeFeedFrame(msg)
@@ -132,6 +133,7 @@ func fixtures() []fixture {
 		fixture{"object_same", func(*testing.T) []byte { return same.Encode() }, decodePart, &same},
 		fixture{"object_checked", func(*testing.T) []byte { return checked.Encode() }, decodePart, &checked},
 		fixture{"feed", func(*testing.T) []byte { return sampleFrame().Encode() }, decodeFeed, sampleItems()},
+		fixture{"feed_shared", func(*testing.T) []byte { return sharedFrame().Encode() }, decodeFrame, sharedFrame()},
 	)
 }
 
@@ -243,6 +245,7 @@ func TestGoldenIsComplete(t *testing.T) {
 		"object_same":                 true,
 		"object_checked":              true,
 		"feed":                        true,
+		"feed_shared":                 true,
 		"part":                        true,
 		"peer_added_key":              true,
 		"acquire_copy":                true,

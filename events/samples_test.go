@@ -265,3 +265,9 @@ func sampleFrame() FeedFrame {
 	}
 	return f
 }
+
+func sharedFrame() FeedFrame {
+	f := sampleFrame()
+	f.Shared, f.Queued, f.Crowded = true, 300, true
+	return f
+}

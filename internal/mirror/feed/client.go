@@ -58,9 +58,9 @@ type sourceState struct {
 	lastSeen                time.Time // when the last frame arrived; zero: none has
 	since                   time.Time // when it was first sent a request
 	ackedAt                 time.Time
-	// shared and queued are those of the last frame.
-	shared bool
-	queued int
+	// shared, queued and crowded are those of the last frame.
+	shared, crowded bool
+	queued          int
 	throttle
 }
 
@@ -126,6 +126,9 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	c.feeds[f.id] = f
 	c.mu.Unlock()
 	r.To, r.Feed, r.Window = c.sub.Subject, f.id, min(c.window.Left(), c.cappedWindow())
+	if c.BufferBudget > 0 {
+		r.Readers = max(c.BufferBudget/events.MessageBytesMax, 2)
+	}
 	r.Sequence, r.Offset = part.Sequence, uint32(len(part.Data))
 	reply, err := send(ctx, r)
 	if err == nil && reply.Relation == api.FeedContinues {
@@ -168,12 +171,14 @@ func (c *Client) receive(msg *nats.Msg) {
 	if !lost {
 		c.charge(src, len(msg.Data))
 		src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
-		src.shared, src.queued = frame.Shared, int(frame.Queued)
-		c.lane.SetQueued(c.queuedBeside(nil))
+		src.shared, src.crowded = frame.Shared, frame.Crowded
+		src.queued = int(min(uint64(frame.Queued), uint64(len(c.feeds))))
 	}
+	queued := c.queuedBeside(nil)
 	c.mu.Unlock()
+	c.lane.SetQueued(queued)
 	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow() // and not for the cap
-	c.window.recordFrame(len(msg.Data), waitedForLink)
+	c.window.recordFrame(len(msg.Data), waitedForLink, queued > 0)
 	if lost {
 		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
 		return
@@ -301,7 +306,11 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 func (c *Client) shareOf(src *sourceState, window int64) int64 {
 	own := max(src.queued, 1)
 	share := float64(own) / float64(own+c.queuedBeside(src))
-	return max(int64(share*float64(window)), 2*frameMin)
+	least := int64(2 * frameMin)
+	if src.shared && src.queued == 0 { // so that a light write needs only one round trip
+		least = min(window, creditBytes)
+	}
+	return max(int64(share*float64(window)), least)
 }
 
 // queuedBeside counts the feeds that have more to send, at all sources but one, which may be nil. A busy source that does

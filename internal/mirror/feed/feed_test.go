@@ -364,7 +364,7 @@ func TestLinkBecomesSlow(t *testing.T) {
 	t.Cleanup(line.Close)
 	window := NewWindow()
 	for window.Limit() < 4<<20 {
-		window.recordFrame(0, true)
+		window.recordFrame(0, true, true)
 		window.Fit(Sample{})
 	}
 	j := s.journal("slower")

@@ -102,7 +102,7 @@ type feed struct {
 	follower        string // SITE.NODE
 	site            string // its UUID
 	carriesMessages bool   // it carries the journal's messages; otherwise heads
-	heavy           bool   // it had more than its last turn allowed; only its reader uses this
+	heavy           bool   // it had more than it may fetch, and needs a slot; only its reader uses this
 	backlog         backlog
 
 	mu         sync.Mutex

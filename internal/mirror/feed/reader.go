@@ -130,7 +130,7 @@ func (f *feed) follow(ctx context.Context, end func()) error {
 			if all.waiting.Load() > 0 {
 				handed += len(m.Data)
 			}
-			if f.heavy = handed > readQuantum; f.heavy {
+			if handed > readQuantum {
 				return errYield
 			}
 			return f.handOver(f.sender.ctx, m)

@@ -38,6 +38,21 @@ func TestWhenAnIdleReaderEnds(t *testing.T) {
 	}
 }
 
+// Each reader can leave an incomplete message at the follower.
+func TestFollowersMemoryBoundsTheReaders(t *testing.T) {
+	t.Parallel()
+	s := newSource(t)
+	c := client(t, s.site.Server.URL(), NewWindow())
+	c.BufferBudget = 5 << 20
+	j := s.journal("small")
+	j.mustFollow(c, j.mark, Part{})
+	s.server.mu.Lock()
+	defer s.server.mu.Unlock()
+	if slots := cap(s.server.senders[c.sub.Subject].readers.slots); slots != 5 {
+		t.Errorf("%d readers", slots)
+	}
+}
+
 func TestLightJournalNeedsNoSlot(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)

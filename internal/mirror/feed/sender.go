@@ -65,7 +65,7 @@ func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 		return nil, err
 	}
 	snd := &sender{
-		server: s, to: r.To, out: outbox{packer: packer}, readers: newReaders(s.Memory.Budget().Readers),
+		server: s, to: r.To, out: outbox{packer: packer}, readers: newReaders(s.readersFor(r)),
 		feeds: map[uint32]*feed{}, window: s.usable(r.Window), allowed: s.usable(r.Window),
 		seenAt: time.Now(), wake: make(chan struct{}, 1),
 	}
@@ -78,6 +78,14 @@ func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 	snd.running.Go(snd.run)
 	snd.running.Go(snd.watch)
 	return snd, nil
+}
+
+// readersFor returns the bound that the memory of this process and of a follower set for the readers, or zero.
+func (s *Server) readersFor(r api.FeedRequest) int {
+	if r.Readers <= 0 {
+		return s.Memory.Budget().Readers
+	}
+	return memory.Cap(r.Readers, s.Memory.Budget().Readers)
 }
 
 // usable returns how much of a follower's window a sender uses. The NATS server queues what is in flight.
@@ -166,6 +174,11 @@ func (s *sender) onPace(msg *nats.Msg) {
 			}
 		}
 	}
+	for _, end := range s.ends { // it may still have a backlog
+		if slices.Contains(pace.End, end.feed.id) {
+			ended = append(ended, end.feed)
+		}
+	}
 	s.mu.Unlock()
 	for _, f := range paused {
 		f.setPaused(true)
@@ -205,6 +218,7 @@ func (s *sender) watch() {
 		}
 		for _, f := range feeds {
 			if err := f.journal.admit(f.site); err != nil {
+				s.queue.drop(&f.backlog)
 				s.end(f, fault.New(fault.CodeOf(err), "%w", err))
 			}
 		}
@@ -245,15 +259,17 @@ func (s *sender) run() {
 		s.mu.Unlock()
 		frame := s.out.packer.pack(items, rate)
 		frame.At, frame.Waited = uint64(sent), waited
+		unread := int(s.readers.waiting.Load())
 		frame.Shared = true
-		frame.Queued = uint32(s.queue.feeds()) + uint32(s.readers.waiting.Load())
+		frame.Queued = uint32(s.queue.feeds() + unread)
+		frame.Crowded = unread > 0
 		data := frame.Encode()
 		if err := s.server.nc.PublishMsg(&nats.Msg{Subject: s.to, Reply: s.paceSub.Subject, Data: data}); err != nil {
 			s.server.log.Debug("a feed ends", "error", err)
 			return
 		}
 		s.out.busy = waited
-		s.out.headBudget = min(s.out.headBudget+len(data)/headShare, frameMin)
+		s.out.headBudget = min(max(s.out.headBudget, -frameMin)+len(data)/headShare, frameMin)
 		s.mu.Lock()
 		s.sent += int64(len(data))
 		s.mu.Unlock()

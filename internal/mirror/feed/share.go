@@ -37,13 +37,16 @@ func (l *feedLoad) sample(s Sample) {
 	*l = feedLoad{inFlight: int64(feeds.rate() * s.Trip.Seconds()), waitedBefore: l.waited, owed: l.owed}
 }
 
-// recordFrame records that a frame has arrived, and whether it has waited for the window.
-func (w *Window) recordFrame(bytes int, waited bool) {
+// recordFrame records that a frame has arrived, whether it has waited for the window, and whether any feed has more.
+func (w *Window) recordFrame(bytes int, waited, more bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if waited {
 		w.feeds.waited = true
 		w.markFull()
+	}
+	if !more { // after a short burst, syncs need not wait for two samples
+		w.feeds.waited, w.feeds.waitedBefore = false, false
 	}
 	w.feeds.received += int64(bytes)
 	w.addOwed(int64(float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare)))

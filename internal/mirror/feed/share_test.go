@@ -94,7 +94,7 @@ func TestSyncsGetTheirShare(t *testing.T) {
 				w.Give(part, filled)
 				synced += filled
 			} else {
-				w.recordFrame(frame, true)
+				w.recordFrame(frame, true, true)
 				fed += frame
 				frames--
 			}
@@ -103,6 +103,18 @@ func TestSyncsGetTheirShare(t *testing.T) {
 		if share := float64(synced) / float64(synced+fed); math.Abs(share-0.25) > 0.01 {
 			t.Errorf("with %d bytes in a part, syncs get %.2f", filled, share)
 		}
+	}
+}
+
+func TestSyncsGoOnAfterABurst(t *testing.T) {
+	t.Parallel()
+	w := NewWindow()
+	w.recordFrame(1, true, true)
+	if !w.TryTake(windowInitial/8) || w.TryTake(windowInitial/8) {
+		t.Error("beside a backlog, a sync does not get just one part")
+	}
+	if w.recordFrame(1, false, false); !w.TryTake(windowInitial / 2) {
+		t.Error("the sync waits although no feed has more")
 	}
 }
 

@@ -59,7 +59,7 @@ func (c *Client) charge(src *sourceState, n int) {
 func (c *Client) pay(src *sourceState) {
 	for more := true; more; {
 		c.mu.Lock()
-		n := min(src.pending, c.cappedWindowOf(src)/3)
+		n := min(src.pending, max(c.cappedWindowOf(src)/3, 2*frameMin))
 		c.mu.Unlock()
 		_ = c.lane.Take(context.Background(), n) // fails only with its context
 		c.mu.Lock()
@@ -111,12 +111,12 @@ func (f *Feed) sourceWaits() bool {
 // MayWaitForOthers reports whether the feed can be silent only because other feeds have their turn. That lasts long under
 // a low cap, and if more feeds have a backlog than their source has readers.
 func (f *Feed) MayWaitForOthers() bool {
-	if f.Throttled() {
-		return true
+	if !f.sourceWaits() {
+		return false
 	}
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
-	return f.source != nil && f.source.queued > 1
+	return f.client.lane.Rate() > 0 || f.source.crowded
 }
 
 // HoldsBack reports whether the cap delays so many bytes of the feed's journal for long. At a source that shares by bytes it

@@ -48,3 +48,17 @@ func TestCapHoldsBack(t *testing.T) {
 		t.Error("the bound is not a second of an equal share")
 	}
 }
+
+// On a link without a cap, the backlogs of others explain a silent feed only if feeds wait for readers, and the link is full.
+func TestSilenceThatOthersExplain(t *testing.T) {
+	now := time.Now().Add(time.Hour) // however slow this machine is
+	for src, want := range map[*sourceState]bool{
+		{queued: 9, crowded: true, throttle: throttle{waitedAt: now}}: true,
+		{queued: 9, throttle: throttle{waitedAt: now}}:                false,
+		{queued: 9, crowded: true}:                                    false,
+	} {
+		if f := (&Feed{client: new(Client), source: src}); f.MayWaitForOthers() != want {
+			t.Errorf("%+v: want %t", src, want)
+		}
+	}
+}

@@ -37,6 +37,10 @@ const (
 	lullPart     = 4
 )
 
+// A window that has shrunk to 1/collapsePart of its size without ending the queue has a lull at once. The queue is probably
+// that of other traffic, and the window would otherwise stay small for up to a minute.
+const collapsePart = 6
+
 // Sample is the measurement of a link between two probes.
 type Sample struct {
 	At    time.Time     // when the probe returned
@@ -84,6 +88,7 @@ type Window struct {
 	trip           time.Duration // of the last sample
 	deliveredUntil time.Time     // all that was sent over the link before this time has arrived
 	minTrip        time.Duration // the shortest trip since the last lull began
+	peak           int64         // the largest limit that was full since then
 	lull           lull
 
 	requests, syncs reservations
@@ -127,15 +132,17 @@ func (w *Window) Fit(s Sample) {
 	}
 	if s.Full { // otherwise the received bytes do not show the link's capacity
 		w.rate = s.rate()
+		w.peak = max(w.peak, w.limit)
 	}
 	if w.minTrip == 0 || s.Trip < w.minTrip {
 		w.minTrip = s.Trip
 	}
 	s.Least = w.minTrip
 	w.limit = min(nextLimit(w.limit, s), w.limitMax)
-	if due := s.At.Truncate(lullInterval); w.lull.due.IsZero() {
-		w.lull.due = due
-	} else if !due.Equal(w.lull.due) {
+	due := s.At.Truncate(lullInterval)
+	isDue := !w.lull.due.IsZero() && !due.Equal(w.lull.due)
+	collapsed := s.Full && w.limit <= w.peak/collapsePart
+	if w.lull.due = due; isDue || collapsed {
 		w.lull = lull{due: due, samples: 1, minTrip: s.Trip}
 	}
 }
@@ -148,6 +155,7 @@ func (w *Window) continueLull(s Sample) {
 		return
 	}
 	w.minTrip = w.lull.minTrip
+	w.peak = 0
 	w.lull = lull{due: w.lull.due, ended: true}
 }
 

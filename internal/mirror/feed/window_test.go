@@ -55,7 +55,7 @@ func TestWindowStaysFitted(t *testing.T) {
 			trip := delay + queue
 			over := trip + 20*time.Millisecond
 			under = float64(w.Left())
-			w.recordFrame(0, true)
+			w.recordFrame(0, true, true)
 			w.Fit(Sample{At: time.Unix(1e9, 0).Add(busy + over), Trip: trip, Bytes: int64(min(under/trip.Seconds(), rate) * over.Seconds()), Over: over})
 			busy += over
 			if bearable := 4*(targetQueueDelay+delay) + time.Duration(windowMin/rate*float64(time.Second)); busy%time.Hour > 10*time.Minute && queue > bearable {
@@ -102,5 +102,27 @@ func TestWindowsConverge(t *testing.T) {
 		if limits[0] < limits[1]*3/4 {
 			t.Errorf("at %.0f bytes per second the windows are %d", rate, limits)
 		}
+	}
+}
+
+// Other traffic, such as a site of release 0.5.0 that fills the way back, adds a queue that no smaller window shortens.
+func TestWindowRecoversFromAForeignQueue(t *testing.T) {
+	t.Parallel()
+	const rate, delay, foreign = 12.5e6, 50 * time.Millisecond, 300 * time.Millisecond
+	w, began := NewWindow(), time.Unix(6e8, 0) // a whole minute
+	var carried float64
+	for busy := time.Duration(0); busy < 20*time.Second; {
+		inFlight, trip := float64(w.Left()), delay
+		if busy > 10*time.Second {
+			trip += foreign
+		}
+		trip = max(trip, time.Duration(inFlight/rate*float64(time.Second)))
+		busy += trip
+		carried = inFlight / trip.Seconds()
+		w.recordFrame(0, true, true)
+		w.Fit(Sample{At: began.Add(busy), Trip: trip, Bytes: int64(inFlight), Over: trip})
+	}
+	if carried < 0.9*rate {
+		t.Errorf("the link carries %.0f bytes per second", carried)
 	}
 }

@@ -18,6 +18,8 @@ type FeedRequest struct {
 	Feed     uint32 `json:"feed"`   // identifies this feed in frames
 	// Window is how many bytes may be in flight over all feeds, until the follower changes it.
 	Window int64 `json:"window"`
+	// Readers is how many messages may be incomplete at the follower, if its memory is limited. The first request sets it.
+	Readers int `json:"readers,omitempty"`
 	// Journal requests the journal after Mark. Otherwise the feed carries only heads.
 	Journal bool        `json:"journal,omitempty"`
 	Mark    events.Mark `json:"mark,omitzero"`
