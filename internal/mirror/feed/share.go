@@ -28,13 +28,13 @@ type feedLoad struct {
 	inFlight int64 // on average, during the last sample
 	// waited is set if a frame has waited for the window since the last sample, and waitedBefore if one did during it.
 	waited, waitedBefore bool
-	// owed is how many bytes syncs may still take for what the feeds have received. It is negative if they took more.
-	owed int64
+	// credit is how many bytes syncs may still take for what the feeds have received. It is negative if they took more.
+	credit int64
 }
 
 func (l *feedLoad) sample(s Sample) {
 	feeds := Sample{Bytes: l.received, Over: s.Over}
-	*l = feedLoad{inFlight: int64(feeds.rate() * s.Trip.Seconds()), waitedBefore: l.waited, owed: l.owed}
+	*l = feedLoad{inFlight: int64(feeds.rate() * s.Trip.Seconds()), waitedBefore: l.waited, credit: l.credit}
 }
 
 // recordFrame records that a frame has arrived, whether it has waited for the window, and whether any feed has more.
@@ -49,14 +49,14 @@ func (w *Window) recordFrame(bytes int, waited, more bool) {
 		w.feeds.waited, w.feeds.waitedBefore = false, false
 	}
 	w.feeds.received += int64(bytes)
-	w.addOwed(int64(float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare)))
+	w.addCredit(int64(float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare)))
 	w.wake()
 }
 
-// addOwed changes what syncs are owed. Neither side saves up for longer than a round trip. The caller holds w.mu.
-func (w *Window) addOwed(bytes int64) {
+// addCredit changes the credit of the syncs. Neither side saves up for longer than a round trip. The caller holds w.mu.
+func (w *Window) addCredit(bytes int64) {
 	most := int64(float64(w.limit) * bandwidth.SyncShare)
-	w.feeds.owed = min(max(w.feeds.owed+bytes, -most), most)
+	w.feeds.credit = min(max(w.feeds.credit+bytes, -most), most)
 }
 
 // Left returns how many bytes of feeds may be in flight. It is never less than windowMin/2.
@@ -113,7 +113,7 @@ func (w *Window) Give(reserved, arrived int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.syncs.bytes -= reserved
-	w.addOwed(reserved - arrived)
+	w.addCredit(reserved - arrived)
 	w.wake()
 }
 
@@ -124,7 +124,7 @@ func (w *Window) syncFits(n int64) bool {
 	switch {
 	case w.syncs.bytes == 0:
 		return true
-	case w.feeds.owed > 0:
+	case w.feeds.credit > 0:
 		return n <= free
 	case w.feeds.waited || w.feeds.waitedBefore:
 		return false
@@ -134,7 +134,7 @@ func (w *Window) syncFits(n int64) bool {
 
 func (w *Window) reserveSync(n int64) {
 	w.syncs.bytes += n
-	w.addOwed(-n)
+	w.addCredit(-n)
 }
 
 // awaitTurn waits until the caller is the first of its kind, and fits. Otherwise callers that fetch part after part would
