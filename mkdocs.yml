@@ -106,6 +106,7 @@ nav:
       - internals/guarantees.md
       - internals/architecture.md
       - internals/adr/README.md
+      - internals/nats.md
       - internals/performance.md
       - internals/ci.md
       - internals/releasing.md
