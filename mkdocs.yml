@@ -68,6 +68,7 @@ nav:
       - operate/capacity.md
       - operate/sites.md
       - operate/upgrades.md
+      - operate/upgrades-from-old-releases.md
       - operate/security.md
       - operate/access.md
   - Reference:
