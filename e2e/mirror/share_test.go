@@ -14,6 +14,7 @@ import (
 	"tidemark/e2e/harness"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/faultlink"
+	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/harness/sitetest/tier"
 )
 
@@ -139,11 +140,17 @@ func writeLightly(ctx context.Context, t *testing.T, east, west *harness.Site, i
 //
 //	TIDEMARK_NUMBERS=5 go test -tags medium -run TestFastLinkNumbers -v ./e2e/mirror
 func TestFastLinkNumbers(t *testing.T) {
+	sitetest.ProductionTimeouts(t) // as the release has
 	const directories, each = 4, 128 << 20
 	rounds, data := harness.NumbersRounds(t), harness.Fresh(t, 16<<20)
 	var catchUp [2]func() float64
 	for i, program := range []string{"", harness.FifthRelease.Program(t)} {
-		east, west, _ := slowPairOfBoth(t, program, program)
+		east, west := harness.NewSite(t, "east"), harness.NewSite(t, "west")
+		for _, site := range []*harness.Site{east, west} {
+			site.Binary = program
+			site.Start()
+		}
+		harness.Peers(t, "vms", east, west)
 		dirs := followed(t, east, west, directories)
 		catchUp[i] = func() float64 {
 			west.Must("mirror", "pause", "vms/...")
