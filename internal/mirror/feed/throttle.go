@@ -119,16 +119,24 @@ func (f *Feed) MayWaitForOthers() bool {
 	return f.client.lane.Rate() > 0 || f.source.crowded
 }
 
-// HoldsBack reports whether the cap delays so many bytes of the feed's journal for long. At a source that shares by bytes it
-// does so only if they exceed a second of the feed's share. At any other, even a few wait for the other feeds' messages.
-func (f *Feed) HoldsBack(bytes uint64) bool {
-	if !f.Throttled() {
-		return false
-	}
-	c := f.client
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return !f.source.shared || float64(bytes) > c.lane.Rate()/float64(c.queuedBeside(nil)+1)
+// CapHoldsBack reports whether the cap delays so many bytes of the feed's journal for long. At a source that does not share
+// by bytes, even a few wait for the other feeds' messages.
+func (f *Feed) CapHoldsBack(bytes uint64) bool {
+	shared, exceeds := f.exceedsShare(bytes, f.client.lane.Rate())
+	return f.Throttled() && (!shared || exceeds)
+}
+
+// LinkHoldsBack is CapHoldsBack for a full link without a cap. It is false at a source that does not share by bytes.
+func (f *Feed) LinkHoldsBack(bytes uint64) bool {
+	shared, exceeds := f.exceedsShare(bytes, f.client.window.Rate())
+	return f.client.lane.Rate() == 0 && f.sourceWaits() && shared && exceeds
+}
+
+// exceedsShare reports whether the source shares by bytes, and whether bytes exceed a second of the feed's share of a rate.
+func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
+	f.client.mu.Lock()
+	defer f.client.mu.Unlock()
+	return f.source != nil && f.source.shared, float64(bytes) > rate/float64(f.client.queuedBeside(nil)+1)
 }
 
 // heldSince returns [Head.HeldSince] for a head that is being delivered.

@@ -41,10 +41,10 @@ func TestCapHoldsBack(t *testing.T) {
 	now := time.Now().Add(time.Hour) // however slow this machine is
 	src := &sourceState{queued: 3, lastSeen: now, throttle: throttle{waitedAt: now}}
 	f := &Feed{client: &Client{lane: bandwidth.NewLane(4000), sources: map[string]*sourceState{"": src}}, source: src}
-	if !f.HoldsBack(1) {
+	if !f.CapHoldsBack(1) {
 		t.Error("an earlier release is believed to share by bytes")
 	}
-	if src.shared = true; f.HoldsBack(1000) || !f.HoldsBack(1001) {
+	if src.shared = true; f.CapHoldsBack(1000) || !f.CapHoldsBack(1001) {
 		t.Error("the bound is not a second of an equal share")
 	}
 }

@@ -347,6 +347,8 @@ type Lag struct {
 	Left float64 `json:"seconds_left,omitempty"`
 	// Capped is set while the missing entries wait for the bandwidth cap of the peer that sends them.
 	Capped bool `json:"capped,omitempty"`
+	// LinkFull is set while they need over a second of this directory's share of a full link without a cap.
+	LinkFull bool `json:"link_full,omitempty"`
 }
 
 // SilenceGrace is how long the primary may be silent before a [Lag] reports it. The primary reports every second, and

@@ -457,10 +457,12 @@ func (g Goal) decideSwitch(p *pair) decision {
 	if p.here.Delay > 0 { // what it holds back on purpose is here already
 		missing, seconds = s.Ahead.Bytes, s.Ahead.Seconds
 	}
-	if s.Lag.Capped && missing > 0 && seconds > lagSecondsMax { // under a cap, far less than lagBytesMax can take long
+	switch late := missing > 0 && seconds > lagSecondsMax; { // over a slow link, far less than lagBytesMax takes long
+	case late && s.Lag.Capped:
 		return because(Wait, "its replica lags under the peer's cap, which `mirror peer set --bandwidth` raises")
-	}
-	if missing > lagBytesMax && seconds > lagSecondsMax {
+	case late && s.Lag.LinkFull:
+		return because(Wait, "its replica lags, because the link is full")
+	case late && missing > lagBytesMax:
 		return because(Wait, "its replica lags")
 	}
 	return decision{step: Switch}

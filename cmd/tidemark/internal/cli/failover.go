@@ -283,6 +283,9 @@ func moveLossText(d failover.Outcome) string {
 		return "no flushed write"
 	case l.Heard > 0 && l.Entries == 0:
 		return "any writes of the last " + quantity.Seconds(l.Heard)
+	case l.Heard > 0 && l.AtRisk-l.Seconds-l.Heard >= 1: // a backlog: the two periods do not add up to the age of the copy
+		return fmt.Sprintf("%s written within %s, up to %s ago, and any writes of the last %s",
+			quantity.Size(l.Bytes), quantity.Seconds(max(l.Seconds, 1)), quantity.Seconds(l.AtRisk), quantity.Seconds(l.Heard))
 	case l.Heard > 0 && l.Seconds >= 1:
 		return fmt.Sprintf("%s written within %s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Seconds), quantity.Seconds(l.Heard))
 	case l.Heard > 0:

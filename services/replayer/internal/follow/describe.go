@@ -198,7 +198,10 @@ func (st *Status) idle() bool {
 // as silent. The caller holds mu.
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
-	l.Capped = l.Entries > 0 && st.journalFeed != nil && st.journalFeed.HoldsBack(l.Bytes)
+	if l.Entries > 0 && st.journalFeed != nil {
+		l.Capped = st.journalFeed.CapHoldsBack(l.Bytes)
+		l.LinkFull = st.journalFeed.LinkHoldsBack(l.Bytes)
+	}
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	if h.divergedAt != 0 { // the positions of two histories do not compare
 		l.Seconds = max(l.Seconds, h.now(now).Sub(h.divergedAt.Time()).Seconds())
