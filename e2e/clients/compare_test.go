@@ -44,8 +44,9 @@ func TestBenchCompareInEveryState(t *testing.T) {
 		{"directories", "", "tidemark/qemu-nbd/nbdkit qemu-nbd nbdkit"},
 		{"journal-limit", "--build=" + harness.Program, "tidemark/tidemark-baseline tidemark-2/tidemark/tidemark-2-baseline tidemark-baseline tidemark-2-baseline"},
 		{"snapshots-write", "--rounds=2", "tidemark/tidemark-baseline tidemark-baseline"},
-		{"guest-flushed-1", "", "tidemark/qcow2/qemu-nbd tidemark-gateway/qcow2/qemu-nbd/tidemark tidemark-in-site/qcow2/qemu-nbd/tidemark qcow2 qemu-nbd"},
-		{"replica", "", "tidemark+lag"},
+		{"guest-flushed-1", "", "tidemark/qcow2/qemu-nbd tidemark-gateway/qcow2/qemu-nbd/tidemark tidemark-in-site/qcow2/qemu-nbd/tidemark " +
+			"tidemark-mirrored/qcow2/qemu-nbd/tidemark-in-site+replica qcow2 qemu-nbd"},
+		{"replica", "", "tidemark+lag+replica"},
 		{"masters-gateway", "--with=--durability=relaxed", "tidemark/tidemark-baseline tidemark-baseline -tidemark-2"},
 		{"gateway-write-32", "--rounds=2", "tidemark tidemark-gateway/tidemark"}, // the owner writes after the gateway too
 		{"gateway-read-32", "--build=" + harness.Program, "tidemark tidemark-gateway/tidemark tidemark-2/tidemark tidemark-2-gateway/tidemark-gateway/tidemark-2"},
@@ -101,6 +102,8 @@ func compareColumns(t *testing.T, dir string, flags ...string) string {
 		Ratios []struct{ To string }
 		P999   struct{ Median float64 }  `json:"p999_milliseconds"`
 		Lag    *struct{ Median float64 } `json:"lag_p99_milliseconds"`
+		// ReplicaCPU includes the replica's checkpoint, so even a short run has some.
+		ReplicaCPU float64 `json:"replica_cpu_microseconds_per_request"`
 	}
 	var got struct {
 		Rows []struct {
@@ -120,6 +123,9 @@ func compareColumns(t *testing.T, dir string, flags ...string) string {
 		}
 		if s.Lag != nil {
 			column += "+lag"
+		}
+		if s.ReplicaCPU > 0 {
+			column += "+replica"
 		}
 		if columns = append(columns, column); s.Rate <= 0 || s.P999.Median <= 0 && len(got.Rows[0].Fio) > 0 {
 			t.Errorf("%s has no rate or no latency: %+v", s.Server, s)

@@ -171,7 +171,10 @@ replica shows each write: that is the lag. Its runs last 2.5 times --duration.
 
 The rows "guest-*" show what a protected guest gets. 'qemu-img bench' drives a local
 qcow2 file, qemu-nbd, and one node with a history: at its own socket, through a
-gateway, and through a gateway in the site's process, as the KVM guide sets it up.
+gateway, and through a gateway in the site's process. The column "mirrored" is what
+the KVM guide sets up: that last path, with keys and TLS, and a replica that follows
+at a second site. The replica shares this machine's CPUs and disk, so the command
+says how much of the CPUs it took.
 
 The rows "gateway-*" and "ceph-*" drive an image at its owner, and another through a
 gateway with the default cache. "ceph-*" compare three masters with Ceph, if

@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -54,8 +55,8 @@ type Server struct {
 	CephFolder string
 	// File is set in place of Images for [FileName].
 	File string
-	// PIDs are all its processes, and GatewayPIDs the gateways among them.
-	PIDs, GatewayPIDs []int
+	// PIDs are all its processes. GatewayPIDs are the gateways among them, and ReplicaPIDs the nodes of a second site.
+	PIDs, GatewayPIDs, ReplicaPIDs []int
 	// Against names the servers with which this one is compared.
 	Against []string
 	// Baseline is set for a server that runs only to be compared with: see [State.HasBaseline].
@@ -187,13 +188,16 @@ func rotated(servers []Server, round int) []Server {
 // measure runs a load on a server, and then lets the server settle.
 func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err error) {
 	processor, gateway, written := processorTime(s.PIDs), processorTime(s.GatewayPIDs), bytesWritten(p.Folder)
+	replica, began := processorTime(s.ReplicaPIDs), time.Now()
 	err = p.step(ctx, s, func(ctx context.Context) (err error) {
 		got, err = p.drive(ctx, s, load)
+		got.replicaShare = shareOfCPUs(processorTime(s.ReplicaPIDs)-replica, time.Since(began), runtime.NumCPU())
 		got.processor += processorTime(s.PIDs) - processor
 		got.gatewayProcessor = processorTime(s.GatewayPIDs) - gateway
 		return err
 	})
 	got.settledProcessor += processorTime(s.PIDs) - processor
+	got.replicaProcessor = processorTime(s.ReplicaPIDs) - replica
 	got.written = bytesWritten(p.Folder) - written
 	return got, err
 }

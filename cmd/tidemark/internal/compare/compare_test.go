@@ -111,6 +111,16 @@ func TestTailsAndDiskBytes(t *testing.T) {
 	}
 }
 
+func TestTheReplicasPartOfTheCPUs(t *testing.T) {
+	round := func(used time.Duration) sample {
+		return sample{requests: 1000, perSecond: 1, replicaProcessor: 2 * used, replicaShare: shareOfCPUs(used, 2*time.Second, 4)}
+	}
+	f := figuresOf(Load{block: smallBlock}, []sample{round(time.Second), round(4 * time.Second), round(2 * time.Second)})
+	if f.ReplicaShare != 0.25 || f.ReplicaProcessor != 4000 {
+		t.Errorf("the replica has %v of the CPUs and %v us for a request, want 0.25 and 4000", f.ReplicaShare, f.ReplicaProcessor)
+	}
+}
+
 func TestLoadsShareServersOfTheirStateAndSize(t *testing.T) {
 	loads, _ := Choose([]string{"rand*-32", "seq*", "snapshots-*", "masters-direct"})
 	var got []int

@@ -38,6 +38,10 @@ type Figures struct {
 	SettledProcessor float64 `json:"settled_cpu_microseconds_per_request"`
 	// GatewayProcessor is the gateway's part of Processor.
 	GatewayProcessor float64 `json:"gateway_cpu_microseconds_per_request,omitzero"`
+	// ReplicaProcessor is the replica's part of SettledProcessor, so it includes catching up. ReplicaShare is the part of
+	// all CPUs that the replica took while the client ran.
+	ReplicaProcessor float64 `json:"replica_cpu_microseconds_per_request,omitzero"`
+	ReplicaShare     float64 `json:"replica_share_of_cpus,omitzero"`
 	// Flushes is what fio really sent: with several requests in flight it repeats a flush until one is answered.
 	Flushes float64 `json:"flushes_per_request"`
 	// Disk is what the disk wrote, including settling, for each byte that fio wrote.
@@ -66,6 +70,8 @@ type sample struct {
 	p99, p999, longest           time.Duration
 	processor, settledProcessor  time.Duration
 	gatewayProcessor             time.Duration
+	replicaProcessor             time.Duration
+	replicaShare                 float64
 	written                      uint64          // by the disk, in bytes
 	lags                         []time.Duration // in ascending order
 }
@@ -115,6 +121,8 @@ func figuresOf(load Load, rounds []sample) Figures {
 		Processor:        perRequest(func(s sample) float64 { return float64(s.processor.Microseconds()) }),
 		SettledProcessor: perRequest(func(s sample) float64 { return float64(s.settledProcessor.Microseconds()) }),
 		GatewayProcessor: perRequest(func(s sample) float64 { return float64(s.gatewayProcessor.Microseconds()) }),
+		ReplicaProcessor: perRequest(func(s sample) float64 { return float64(s.replicaProcessor.Microseconds()) }),
+		ReplicaShare:     median(each(func(s sample) float64 { return s.replicaShare })),
 		Flushes:          perRequest(func(s sample) float64 { return s.flushes }),
 		Lag:              milliseconds(func(s sample) time.Duration { return quantile(s.lags, 0.5) }),
 		LagP99:           milliseconds(func(s sample) time.Duration { return quantile(s.lags, 0.99) }),

@@ -22,6 +22,11 @@ func processorTime(pids []int) (used time.Duration) {
 	return used
 }
 
+// shareOfCPUs returns which part of a machine's CPUs was busy, if processes used some time while another time elapsed.
+func shareOfCPUs(used, elapsed time.Duration, cpus int) float64 {
+	return used.Seconds() / elapsed.Seconds() / float64(cpus)
+}
+
 func parseStat(stat string) time.Duration {
 	const user, system = 11, 12 // counted from the field after the name, which may contain anything
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])

@@ -99,8 +99,11 @@ func (b *testbed) columns(loads []compare.Load) []Column {
 	}
 	if hasGuest(loads) {
 		for _, p := range b.products {
-			if p.Name = inSiteName(p.Name); p.Build == "" {
-				columns = append(columns, p)
+			if p.Build == "" {
+				inSite, mirrored := p, p
+				inSite.Name = inSiteName(p.Name)
+				mirrored.Name = mirroredName(p.Name)
+				columns = append(columns, inSite, mirrored)
 			}
 		}
 		columns = append(columns, Column{Name: compare.FileName, Version: b.qemuImg.Version, Flags: []string{}})
@@ -145,6 +148,9 @@ func (r Comparison) Table(t *term.Table) {
 	r.byServer(t, "OF THAT, THE GATEWAY", func(_ compare.Row, f compare.Figures) string {
 		return unlessZero(f.GatewayProcessor, "%.1f us", f.GatewayProcessor)
 	})
+	r.byServer(t, "THE REPLICA'S CPU", func(_ compare.Row, f compare.Figures) string {
+		return unlessZero(f.ReplicaProcessor, "%.0f%% of all, %.1f us per request", 100*f.ReplicaShare, f.ReplicaProcessor)
+	})
 	r.byServer(t, "DISK BYTES PER BYTE", func(_ compare.Row, f compare.Figures) string { return unlessZero(f.Disk, "%.1f", f.Disk) })
 	r.describe(t)
 }
@@ -157,6 +163,7 @@ func (r Comparison) describe(t *term.Table) {
 	}
 	if slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) > 0 }) {
 		t.Line("tidemark is the node's own socket, -gateway a gateway in its own process, and -in-site one in the site's process.")
+		t.Line("-mirrored is like -in-site, and a replica follows at a second site, on the same CPUs and disk.")
 	}
 	driver := r.Fio
 	if !slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) == 0 }) {

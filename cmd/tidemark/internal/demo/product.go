@@ -20,10 +20,12 @@ import (
 	"tidemark/cmd/tidemark/internal/server"
 	"tidemark/events"
 	"tidemark/internal/admin"
+	"tidemark/internal/auth/certificate"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/daemon/insite"
+	"tidemark/internal/harness/freeport"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/proto/api"
 )
@@ -53,9 +55,14 @@ type product struct {
 
 // node is a process of `tidemark serve`.
 type node struct {
-	name, socket, nats string
-	process            *child
+	name, socket, nats, data string
+	process                  *child
 }
+
+// key returns the file of a role's built-in key, and authority that of the site's certificate authority.
+func (n *node) key(role string) string { return filepath.Join(n.data, role+".nk") }
+
+func (n *node) authority() string { return filepath.Join(n.data, certificate.AuthorityFile) }
 
 // startProduct starts a column's Tidemark in a state, with empty images. With both paths, a second server is the
 // same site through a gateway. For a guest, a third has the gateway in the site's process.
@@ -63,6 +70,9 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 	var inSite string
 	if column.Build == "" && state.Guest { // another build may lack the flags
 		inSite = filepath.Join(b.data(), inSiteName(column.Name))
+		if state.Replica {
+			inSite = filepath.Join(b.data(), column.Name)
+		}
 		if len(insite.Socket(inSite)) > server.UnixPathMax {
 			return nil, fault.New(fault.Usage, "the rows guest-* need a --dir with a shorter path, for a gateway's socket")
 		}
@@ -95,6 +105,22 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 	return []compare.Server{p.server, second, third}, err
 }
 
+// startMirrored starts what the KVM guide sets up: a site with its gateway in its process, and a second site that follows.
+// The sites are its own, because keys and TLS would change what the other servers of the column measure.
+func (b *testbed) startMirrored(ctx context.Context, column Column, state compare.State) (compare.Server, error) {
+	column.Name = mirroredName(column.Name)
+	state.Replica = true
+	state.BothPaths = false
+	servers, err := b.startProduct(ctx, column, state)
+	if err != nil {
+		return compare.Server{}, err
+	}
+	return servers[0], nil
+}
+
+// mirrorsGuest reports whether the product is that of [testbed.startMirrored].
+func (p *product) mirrorsGuest() bool { return p.state.Guest && p.state.Replica }
+
 // startPath starts a gateway with the default cache. Its image is in the same directory, and so has the same owner
 // and journal. It cannot be the same image: fio hangs up without closing it, and the gateway then remains its writer.
 func (p *product) startPath(ctx context.Context, name, image string, flags ...string) (compare.Server, error) {
@@ -110,7 +136,7 @@ func (p *product) startPath(ctx context.Context, name, image string, flags ...st
 }
 
 func (p *product) start(ctx context.Context) (err error) {
-	if p.nodes, p.site, err = p.startSite(ctx, "bench", max(p.state.Masters, 1)); err != nil {
+	if p.nodes, p.site, err = p.startSite(ctx, "bench", max(p.state.Masters, 1), p.hostGatewayFlags()...); err != nil {
 		return err
 	}
 	if err := p.createImages(ctx, demoImage(0)); err != nil {
@@ -122,6 +148,9 @@ func (p *product) start(ctx context.Context) (err error) {
 	}
 	if err == nil && p.state.Gateway {
 		socket, err = p.startGateway(ctx, "--cache", "writeback")
+	}
+	if err == nil && p.mirrorsGuest() {
+		socket, err = p.startGateway(ctx, "--in-site", "--data", p.inSite, "--creds", p.nodes[0].key("gateway"), "--nats-ca", p.nodes[0].authority())
 	}
 	if err == nil && p.state.Guest {
 		err = api.PastSet.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), api.PastSetRequest{Keep: new(time.Hour)})
@@ -153,7 +182,7 @@ func (p *product) export(socket string) {
 }
 
 // startSite starts a site with an empty pool, and returns its nodes and a client.
-func (p *product) startSite(ctx context.Context, name string, size int) ([]node, *admin.Client, error) {
+func (p *product) startSite(ctx context.Context, name string, size int, more ...string) ([]node, *admin.Client, error) {
 	nodes, flags := make([]node, size), make([][]string, size)
 	var err error
 	if size > 1 {
@@ -161,11 +190,19 @@ func (p *product) startSite(ctx context.Context, name string, size int) ([]node,
 			return nil, nil, err
 		}
 	}
+	if p.mirrorsGuest() { // it brings keys and TLS
+		address, err := freeport.Reserve(ctx)
+		if err != nil {
+			return nil, nil, err
+		}
+		more = append(more, "--listen", address)
+	}
 	for i := range nodes {
 		n := &nodes[i]
 		n.name = fmt.Sprintf("%s-%d", name, i+1)
 		n.process, n.socket, err = p.bed.launch(&p.server, p.column.Build, func(socket, data string) []string {
-			return slices.Concat([]string{"serve", "--nats-listen", "127.0.0.1:0", "--http", "", "--log-level", "warn"}, p.serveFlags(), flags[i],
+			n.data = data
+			return slices.Concat([]string{"serve", "--nats-listen", "127.0.0.1:0", "--http", "", "--log-level", "warn"}, p.serveFlags(), flags[i], more,
 				[]string{"--data", data, "--site", name, "--node", n.name, "--nbd", server.UnixPrefix + socket})
 		})
 		if err != nil {
@@ -177,7 +214,12 @@ func (p *product) startSite(ctx context.Context, name string, size int) ([]node,
 			return nil, nil, err
 		}
 	}
-	site := newClient(nodes[0].nats)
+	config := clientConfig(nodes[0].nats)
+	if p.mirrorsGuest() {
+		config.Creds = nodes[0].key("operator")
+		config.CA = nodes[0].authority()
+	}
+	site := admin.New(config)
 	p.bed.clients = append(p.bed.clients, site)
 	if err := api.PoolCreate.Do(ctx, site, api.Pool{Pool: comparePool}); err != nil {
 		return nil, nil, fmt.Errorf("create the pool: %w", err)
@@ -194,10 +236,15 @@ func (p *product) serveFlags() []string {
 	if limit != 0 {
 		flags = append(flags, "--journal-max-bytes", strconv.FormatUint(limit, 10))
 	}
-	if p.inSite != "" {
-		flags = append(flags, "--host-gateway", p.inSite)
-	}
 	return flags
+}
+
+// hostGatewayFlags returns the flags with which the first site takes its gateway into its process.
+func (p *product) hostGatewayFlags() []string {
+	if p.inSite == "" {
+		return nil
+	}
+	return []string{"--host-gateway", p.inSite}
 }
 
 func (n *node) awaitReady(ctx context.Context) error {
@@ -249,11 +296,14 @@ func (p *product) startGateway(ctx context.Context, flags ...string) (string, er
 	return socket, nil
 }
 
-// startReplica starts a second site, and returns when it follows the directory, to which it adds the image of a probe.
+// startReplica starts a second site, and returns when it follows the directory. Unless that is a guest's, it adds the
+// image of a probe.
 func (p *product) startReplica(ctx context.Context) error {
 	image := events.ImageName{DirectoryName: p.images[0].DirectoryName, Image: "probe"}
-	if _, err := p.site.CreateImage(ctx, image, compare.ProbeBytes, 0); err != nil {
-		return fmt.Errorf("create image %s: %w", image, err)
+	if !p.state.Guest {
+		if _, err := p.site.CreateImage(ctx, image, compare.ProbeBytes, 0); err != nil {
+			return fmt.Errorf("create image %s: %w", image, err)
+		}
 	}
 	nodes, replica, err := p.startSite(ctx, "replica", 1)
 	if err == nil {
@@ -262,9 +312,12 @@ func (p *product) startReplica(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("replica: %w", err)
 	}
-	p.server.Probe = &compare.Probe{
-		Primary: compare.Export{Socket: p.nodes[0].socket, Name: image.String()},
-		Replica: compare.Export{Socket: nodes[0].socket, Name: image.String()},
+	p.server.ReplicaPIDs = []int{nodes[0].process.process.Pid}
+	if !p.state.Guest {
+		p.server.Probe = &compare.Probe{
+			Primary: compare.Export{Socket: p.nodes[0].socket, Name: image.String()},
+			Replica: compare.Export{Socket: nodes[0].socket, Name: image.String()},
+		}
 	}
 	for {
 		states, err := replica.MirrorStates(ctx, []string{image.DirectoryName.String()})

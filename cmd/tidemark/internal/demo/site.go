@@ -227,6 +227,8 @@ func (c *child) stop() error {
 	}
 }
 
-func newClient(url string) *admin.Client {
-	return admin.New(admin.Config{URL: url, Timeouts: program.DefaultTimeouts(), ReadState: policy.ReadSiteState})
+func newClient(url string) *admin.Client { return admin.New(clientConfig(url)) }
+
+func clientConfig(url string) admin.Config {
+	return admin.Config{URL: url, Timeouts: program.DefaultTimeouts(), ReadState: policy.ReadSiteState}
 }

@@ -83,8 +83,9 @@ func (b *testbed) filesOf(state compare.State) (images, journals int) {
 	if state.BothPaths {
 		images *= 2
 	}
-	if state.Guest { // a third path, the layers of restore points, and two files; a history lets the journal fill
-		images, journals = 2*(images+products)+2, journals*guestJournalBytes/compareJournalBytes
+	if state.Guest { // a third path, two mirrored sites, the layers of restore points, and two files; a history lets a journal fill
+		images = 2*(images+3*products) + 2
+		journals = (journals + 2*products) * guestJournalBytes / compareJournalBytes
 	}
 	if state.Snapshots > 0 { // their layers, and the one above them
 		images += 2 * products
@@ -194,10 +195,15 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	}
 	servers[0].Against = against
 	for g := 1; g < len(servers); g++ { // a gateway is compared with its own site, and with the first product's gateway
-		servers[g].Against = append(slices.Clone(against), p.Name)
-		if i := slices.Index(against, b.products[0].Name); i >= 0 {
-			servers[g].Against[i] += strings.TrimPrefix(servers[g].Name, p.Name)
+		servers[g].Against = append(b.sameColumn(against, p, servers[g]), p.Name)
+	}
+	if state.Guest && p.Build == "" {
+		mirrored, err := b.startMirrored(ctx, p, state)
+		if err != nil {
+			return nil, fmt.Errorf("with a replica: %w", err)
 		}
+		mirrored.Against = append(b.sameColumn(against, p, mirrored), inSiteName(p.Name))
+		servers = append(servers, mirrored)
 	}
 	if !state.HasBaseline() {
 		return servers, nil
@@ -211,11 +217,22 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	return append(servers, baseline...), nil
 }
 
+// sameColumn returns against for the server s of the product p: the first product's like server replaces that product.
+func (b *testbed) sameColumn(against []string, p Column, s compare.Server) []string {
+	against = slices.Clone(against)
+	if i := slices.Index(against, b.products[0].Name); i >= 0 {
+		against[i] += strings.TrimPrefix(s.Name, p.Name)
+	}
+	return against
+}
+
 func baselineName(product string) string { return product + "-baseline" }
 
 func gatewayName(product string) string { return product + "-gateway" }
 
 func inSiteName(product string) string { return product + "-in-site" }
+
+func mirroredName(product string) string { return product + "-mirrored" }
 
 func (b *testbed) leaveOut(p Column, reason string) {
 	if !slices.ContainsFunc(b.leftOut, func(m compare.Missing) bool { return m.Name == p.Name }) {
