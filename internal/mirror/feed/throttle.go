@@ -133,10 +133,12 @@ func (f *Feed) LinkHoldsBack(bytes uint64) bool {
 }
 
 // exceedsShare reports whether the source shares by bytes, and whether bytes exceed a second of the feed's share of a rate.
+// A rate of zero is unknown.
 func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
-	return f.source != nil && f.source.shared, float64(bytes) > rate/float64(f.client.queuedBeside(nil)+1)
+	share := rate / float64(max(f.client.queuedBeside(nil), 1))
+	return f.source != nil && f.source.shared, share > 0 && float64(bytes) > share
 }
 
 // heldSince returns [Head.HeldSince] for a head that is being delivered.

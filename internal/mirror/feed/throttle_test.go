@@ -39,7 +39,7 @@ func TestQuietSourceGetsOneFrame(t *testing.T) {
 // Under a cap, a few bytes wait long only at a source that sends whole messages in turn.
 func TestCapHoldsBack(t *testing.T) {
 	now := time.Now().Add(time.Hour) // however slow this machine is
-	src := &sourceState{queued: 3, lastSeen: now, throttle: throttle{waitedAt: now}}
+	src := &sourceState{queued: 4, lastSeen: now, throttle: throttle{waitedAt: now}}
 	f := &Feed{client: &Client{lane: bandwidth.NewLane(4000), sources: map[string]*sourceState{"": src}}, source: src}
 	if !f.CapHoldsBack(1) {
 		t.Error("an earlier release is believed to share by bytes")

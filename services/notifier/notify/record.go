@@ -65,7 +65,7 @@ type entry struct {
 	Earlier  []aspect `json:"earlier,omitempty"`
 	Headline string   `json:"headline,omitempty"`
 
-	// Gone is when an open cause was last found, once it is provably absent. So the wait for its end outlasts a restart.
+	// Gone is since when an open cause is provably absent. So the wait for its end outlasts a restart.
 	Gone time.Time `json:"gone,omitzero"`
 
 	Began   time.Time `json:"began"`

@@ -114,6 +114,10 @@ func (st *Status) describe() api.Status {
 	h = st.Primary.snapshot()
 	s.Lag = st.catchUp.annotate(st.lag(&h, applied, tag, time.Now()), time.Now())
 	s.Arrived = min(received-min(applied.Bytes, received), s.Lag.Bytes)
+	if s.Lag.Entries > 0 && st.journalFeed != nil { // what waits here, for a delay or the disk, does not wait for the link
+		s.Lag.Capped = st.journalFeed.CapHoldsBack(s.Lag.Bytes - s.Arrived)
+		s.Lag.LinkFull = st.journalFeed.LinkHoldsBack(s.Lag.Bytes - s.Arrived)
+	}
 	s.Ahead, s.Successor = new(sourceAhead(&h, &st.blockage, own.promotable(full != nil), tag, resyncDue)), h.successor(tag)
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
@@ -198,10 +202,6 @@ func (st *Status) idle() bool {
 // as silent. The caller holds mu.
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
-	if l.Entries > 0 && st.journalFeed != nil {
-		l.Capped = st.journalFeed.CapHoldsBack(l.Bytes)
-		l.LinkFull = st.journalFeed.LinkHoldsBack(l.Bytes)
-	}
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	if h.divergedAt != 0 { // the positions of two histories do not compare
 		l.Seconds = max(l.Seconds, h.now(now).Sub(h.divergedAt.Time()).Seconds())
