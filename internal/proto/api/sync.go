@@ -83,7 +83,7 @@ type HistoryRequest struct {
 	Since   events.Position `json:"since"`
 }
 
-// AfterAll, as [HistoryRequest].Since, asks only for the users. It saves the host a scan of all its objects.
+// AfterAll is the [HistoryRequest].Since that asks only for the users. It saves the host a scan of all its objects.
 const AfterAll = ^events.Position(0)
 
 // History is the history of a host's copy, taken between two messages.
