@@ -78,12 +78,12 @@ func (f *DirectoryMeasured) Subject() string {
 // SyncStanding is a directory's status in the site's queue of first syncs and resyncs.
 type SyncStanding string
 
-// The statuses in the queue. Directories that claim a slot precede those that wait for one. Each group is in the order
-// of publication.
+// The statuses in the queue. Directories with a ticket for a slot precede those that wait for a ticket. Each group is in
+// the order of publication.
 const (
 	SyncWaits  SyncStanding = "waits"
-	SyncClaims SyncStanding = "claims"
-	SyncLeft   SyncStanding = "left" // it no longer needs a slot
+	SyncClaims SyncStanding = "claims" // it has taken a ticket
+	SyncLeft   SyncStanding = "left"   // it no longer needs a slot
 )
 
 // SyncQueued records a directory's status in the site's queue of first syncs and resyncs, of which only a limited

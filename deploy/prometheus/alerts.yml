@@ -1027,7 +1027,7 @@ groups:
         for: 5m
         labels: { severity: warning, condition: guest_unclaimed }
         annotations:
-          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest runs, but would not be resumed after a pause, because its gateway has no claim on one of its disks"
+          summary: "{{ $labels.subject }} at {{ $labels.site }}: a guest runs, but would not be resumed after a pause, because its gateway has no tether on one of its disks"
           description: "Shut the guest down, and start it again. It must use a gateway in the PID namespace of its qemu."
           runbook: docs/operate/monitoring.md#alerts
       - alert: GuestUnwatched

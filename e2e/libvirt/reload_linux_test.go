@@ -15,7 +15,7 @@ import (
 	"tidemark/e2e/harness"
 )
 
-// watchedHost has its gateway and its watcher among its own processes, so that the gateway can claim its guests' disks.
+// watchedHost has its gateway and its watcher among its own processes, so that the gateway can tether its guests' disks.
 type watchedHost struct {
 	*libvirtHost
 	site   *harness.Site

@@ -69,8 +69,8 @@ type Server struct {
 	running  sync.WaitGroup
 	released wait.Signal
 
-	mu      sync.Mutex
-	claimed map[string]bool // the images of the freezes that are not yet thawed
+	mu    sync.Mutex
+	taken map[string]bool // the images of the freezes that are not yet thawed
 }
 
 // detachedLog never waits, because the log may be on a frozen file system, and the thaw would wait with it.
@@ -106,7 +106,7 @@ func Open(cfg Config) (_ *Server, err error) {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
 	cfg.Log = slog.New(detachedLog{cfg.Log.Handler(), make(chan struct{}, linesMax)})
-	s := &Server{cfg: cfg, claimed: map[string]bool{}}
+	s := &Server{cfg: cfg, taken: map[string]bool{}}
 	if s.lock, err = vfs.OS().Lock(filepath.Join(cfg.State, "lock")); errors.Is(err, vfs.ErrLocked) {
 		return nil, fault.New(fault.Busy, "another freezer runs on %s", cfg.State)
 	}
@@ -151,7 +151,7 @@ func (s *Server) thawLeft(ctx context.Context) error {
 			continue
 		}
 		s.cfg.Log.Warn("a freeze from before the start is thawed", "images", f.Images)
-		s.tryClaim(f.Images)
+		s.tryTake(f.Images)
 		s.running.Go(func() { s.thaw(ctx, f, func(error) {}) })
 	}
 	return err
@@ -198,14 +198,14 @@ func (s *Server) serve(ctx context.Context, conn net.Conn) {
 	})
 }
 
-// begin validates a request, claims its images, and records it.
+// begin validates a request, takes its images, and records it.
 func (s *Server) begin(ctx context.Context, r request) (*freeze, error) {
 	if err := r.check(); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Turn)
 	defer cancel()
-	for released := s.released.Watch(); !s.tryClaim(r.Images); released = s.released.Watch() {
+	for released := s.released.Watch(); !s.tryTake(r.Images); released = s.released.Watch() {
 		if !wait.Receive(ctx, released) {
 			return nil, errors.New("an earlier freeze of the images is not yet thawed: the log of the freezer says why")
 		}
@@ -217,15 +217,15 @@ func (s *Server) begin(ctx context.Context, r request) (*freeze, error) {
 	return f, err
 }
 
-// tryClaim claims images, unless another freeze has one of them.
-func (s *Server) tryClaim(images []string) bool {
+// tryTake takes images, unless another freeze has one of them.
+func (s *Server) tryTake(images []string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.ContainsFunc(images, func(image string) bool { return s.claimed[image] }) {
+	if slices.ContainsFunc(images, func(image string) bool { return s.taken[image] }) {
 		return false
 	}
 	for _, image := range images {
-		s.claimed[image] = true
+		s.taken[image] = true
 	}
 	return true
 }
@@ -234,7 +234,7 @@ func (s *Server) release(images []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, image := range images {
-		delete(s.claimed, image)
+		delete(s.taken, image)
 	}
 	s.released.Notify()
 }

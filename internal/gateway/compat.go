@@ -48,10 +48,10 @@ func (l *link) probeByAttach(ctx context.Context, at *route, name events.Directo
 	return reply, err
 }
 
-// inheritsClaim reports whether an image is as a guest has left it that started under a gateway of release 0.4.0, and
+// inheritsTether reports whether an image is as a guest has left it that started under a gateway of release 0.4.0, and
 // whether that guest writes to it. found is the image's version at that start. Either nothing has changed since, or the
 // owner has confirmed the right to write that the earlier gateway had, and no session has used it since.
-func (l *link) inheritsClaim(h *hold, now clientproto.Opened, found string) (proven, writes bool) {
+func (l *link) inheritsTether(h *hold, now clientproto.Opened, found string) (proven, writes bool) {
 	image := deviceproto.Reply{Identity: l.identityOf(h), Content: *now.Content}
 	if h.restored && h.mode >= events.Writing && l.mappedWriter(h) == nil {
 		return strings.HasPrefix(found, image.Identity.UUID()), true

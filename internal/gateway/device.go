@@ -80,15 +80,15 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	case deviceproto.Peers:
 		reply.Awaited, err = c.awaitedPeers(ctx, name)
 		return nil, err
-	case deviceproto.Claim:
-		return nil, c.claim(ctx, name, req)
+	case deviceproto.Tether:
+		return nil, c.tether(ctx, name, req)
 	case deviceproto.Vouch:
 		*reply, err = c.vouch(ctx, name, req.Process)
 		return nil, err
-	case deviceproto.Claimed:
-		return nil, c.withClaim(name, func(m *mapping) bool { return m.Process == req.Process }, func(*link, *mapping) {})
+	case deviceproto.Tethered:
+		return nil, c.withTether(name, func(m *mapping) bool { return m.Process == req.Process }, func(*link, *mapping) {})
 	case deviceproto.Arrive:
-		return nil, c.withClaim(name, func(m *mapping) bool { return m.ID == req.ID }, (*link).admitDestinations)
+		return nil, c.withTether(name, func(m *mapping) bool { return m.ID == req.ID }, (*link).admitDestinations)
 	case deviceproto.Unmap:
 		if f := req.Failed; f != nil {
 			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})
@@ -269,14 +269,14 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 // checkNoWriter returns an error if a guest or a device of this gateway writes to an image, and whether that may end
 // soon. It ends the mapping of a helper that has been away for helperAwayTimeout.
 func (l *link) checkNoWriter(h *hold, name string) (mayPass bool, err error) {
-	if m := l.mappedWriter(h); m != nil && !m.isClaim() && m.session == nil && time.Since(m.since) > helperAwayTimeout {
+	if m := l.mappedWriter(h); m != nil && !m.isTether() && m.session == nil && time.Since(m.since) > helperAwayTimeout {
 		l.failMapping(m, "the image was mapped again while its helper was away")
 		m.unneeded = true
 	}
 	l.releaseMappings(nil)
 	switch m := l.mappedWriter(h); {
-	case m != nil && m.isClaim():
-		return true, m.errClaimed(name)
+	case m != nil && m.isTether():
+		return true, m.errTethered(name)
 	case m != nil:
 		return m.session == nil || m.Ended != "", l.errMapped(name)
 	case h.writers > 0 || l.isReserved(h) || h.hasGuest() && h.lowering == 0:

@@ -49,7 +49,7 @@
 //   - A gateway reserves the right to write for a guest whose connection has broken, even across its own restart.
 //   - A block device has a mapping (mapping.go), which keeps its hold until it is unmapped. Its helper resumes that
 //     mapping by id, never the image by name (device.go). A mapping that has ended never continues.
-//   - A protected guest has a claim on each disk (claim.go): a mapping that lasts as long as its process.
+//   - A protected guest has a tether on each disk (tether.go): a mapping that lasts as long as its process.
 //   - A mapping that names its image's UUID gets no other image. A name that means two open images is not frozen, and
 //     one that has passed from a reserved image to another is not served to guests (namesakes.go).
 package gateway

@@ -41,8 +41,8 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 			return nil
 		}
 		name, users := l.state.Directory.Join(h.Name), slices.Sorted(maps.Keys(h.guests))
-		// A claim's process is among the users already.
-		if slices.ContainsFunc(l.state.Mapped, func(m *mapping) bool { return m.hold == h && !m.ReadOnly && !m.isClaim() }) {
+		// A tether's process is among the users already.
+		if slices.ContainsFunc(l.state.Mapped, func(m *mapping) bool { return m.hold == h && !m.ReadOnly && !m.isTether() }) {
 			if !h.shared { // only the device can write
 				images = append(images, name)
 				continue

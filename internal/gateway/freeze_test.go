@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-func TestFreezeTakesNoClaimForADevice(t *testing.T) {
+func TestFreezeTakesNoTetherForADevice(t *testing.T) {
 	t.Parallel()
 	for process, want := range map[int]bool{7: true, 0: false} {
 		h := &hold{shared: true, guests: map[string]int{"process 7": 1}}

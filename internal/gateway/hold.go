@@ -37,7 +37,7 @@ func (h *hold) hasMode(mode events.HoldMode) bool {
 func (l *link) change(r *request) {
 	h := r.hold
 	switch {
-	case h.acquiring || !h.hasMode(l.writeMode()) || l.uncomparedClaim(r) != nil:
+	case h.acquiring || !h.hasMode(l.writeMode()) || l.uncomparedTether(r) != nil:
 		if h.parked = append(h.parked, r); !h.acquiring {
 			h.acquiring = true
 			go l.acquire(h)
@@ -45,7 +45,7 @@ func (l *link) change(r *request) {
 	case r.entry.Event == nil:
 		l.answer(&r.waiter, nil)
 	default:
-		l.recordClaimedWrite(r)
+		l.recordTetheredWrite(r)
 		l.write(r)
 	}
 }
@@ -69,7 +69,7 @@ func (l *link) acquire(h *hold) {
 		})
 	}
 	if err == nil {
-		err = l.compareClaims(ctx, h)
+		err = l.compareTethers(ctx, h)
 	}
 	l.mu.Lock()
 	defer l.unlock()
@@ -262,7 +262,7 @@ func (l *link) recordLoss(image events.ImageID, at events.Position, why string) 
 	if l.losses == nil {
 		return
 	}
-	l.failClaims(image, why)
+	l.failTethers(image, why)
 	if err := l.losses.Record(loss.Image{History: l.state.History, ID: image}, at, why); err != nil {
 		l.logger.Error("a restart would forget a loss", "directory", l.state.Directory.String(), "error", err)
 	}

@@ -442,7 +442,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 // Close implements [nbd.Device]. If ctx ends first, the link continues to deliver the acknowledged writes.
 func (i *Image) Close(ctx context.Context) (err error) {
 	if nbd.Disconnected(ctx) {
-		i.giveUpClaim()
+		i.giveUpTether()
 	}
 	if i.end(false) {
 		err = i.link.flush(ctx, i.hold)

@@ -34,8 +34,8 @@ type mapping struct {
 	BaseIsBound bool   `json:"base_is_bound,omitempty"`
 	Ended       string `json:"ended,omitempty"` // why it cannot continue
 	HoldFailed  bool   `json:"hold_failed,omitempty"`
-	Process     int    `json:"process,omitempty"` // set in a claim; see claim.go
-	// Destinations are the processes to which the guest of a claim may be migrating.
+	Process     int    `json:"process,omitempty"` // set in a tether; see tether.go
+	// Destinations are the processes to which the guest of a tether may be migrating.
 	Destinations []int `json:"destinations,omitempty"`
 
 	hold    *hold
@@ -63,7 +63,7 @@ func (m *mapping) err() error {
 func (m *mapping) watchesContent() bool { return m.ReadOnly && !m.Shared && m.Image.Snapshot == 0 }
 
 func (l *link) findMapping(id string) *mapping {
-	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.isClaim() && !m.unneeded })
+	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.isTether() && !m.unneeded })
 	return found
 }
 
@@ -97,7 +97,7 @@ func (l *link) restoreMappings() {
 		}
 		l.attachMapping(m, h)
 	}
-	l.expireClaims()
+	l.expireTethers()
 }
 
 // endMapping makes a device fail from now on. The mapping keeps its hold until [link.releaseMappings].
@@ -119,7 +119,7 @@ func (l *link) endMapping(m *mapping, why string) {
 func (l *link) failMapping(m *mapping, why string) {
 	switch image := l.state.Directory.Join(m.Image.Name); {
 	case m.Ended != "":
-	case m.isClaim():
+	case m.isTether():
 		l.logger.Error("a guest will not be resumed", "image", image, "why", why)
 	default:
 		l.logger.Error("a device returns errors until it is unmapped", "image", image, "why", why)
@@ -130,7 +130,7 @@ func (l *link) failMapping(m *mapping, why string) {
 // failMappings fails the mappings of a hold, or only those of writable devices.
 func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 	for _, m := range l.state.Mapped {
-		if m.hold == h && (!m.ReadOnly && !m.isClaim() || !onlyWritable) {
+		if m.hold == h && (!m.ReadOnly && !m.isTether() || !onlyWritable) {
 			m.HoldFailed = h.err != nil
 			l.failMapping(m, why)
 		}
@@ -184,7 +184,7 @@ func (l *link) checkRead(m *mapping, versions []events.Position) error {
 // expireMappings ends the mappings whose helper has been away for the link's timeout, and releases those that have
 // ended. It counts only time in which a helper could have resumed.
 func (l *link) expireMappings(now time.Time) {
-	l.expireClaims()
+	l.expireTethers()
 	for _, m := range l.state.Mapped {
 		switch away := now.Sub(m.since); {
 		case l.stage != serving:
@@ -192,7 +192,7 @@ func (l *link) expireMappings(now time.Time) {
 		case away < helperAwayTimeout:
 		case m.Ended != "":
 			m.unneeded = true
-		case m.session == nil && !m.isClaim() && away > l.timeout:
+		case m.session == nil && !m.isTether() && away > l.timeout:
 			l.failMapping(m, "its helper was away for too long")
 		}
 	}

@@ -64,7 +64,7 @@ func (i *Image) checkNoGuestExpectsAnother(name string) error {
 	l := i.link
 	l.mu.Lock()
 	defer l.unlock()
-	if m := l.findClaim(func(m *mapping) bool { return m.Process == i.process && m.Image.Name == name }); m != nil && i.hold.Snapshot == 0 && m.hold != i.hold {
+	if m := l.findTether(func(m *mapping) bool { return m.Process == i.process && m.Image.Name == name }); m != nil && i.hold.Snapshot == 0 && m.hold != i.hold {
 		return fault.New(fault.Busy, "%s is another image now than this guest knows: rename image %s back", i.info.Name, l.identityOf(m.hold).UUID())
 	}
 	for _, r := range l.reserved {

@@ -275,8 +275,8 @@ func (l *link) failHold(h *hold, why string) {
 	h.err = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.err)
 	// A reservation alone is no loss: its guest may be gone for good. A device remembers its failure itself.
-	claimed := l.findClaim(func(m *mapping) bool { return m.hold == h }) != nil
-	if guests := h.refs - h.mappings; (claimed || guests > 1 || guests == 1 && !l.isReserved(h)) && h.Snapshot == 0 {
+	tethered := l.findTether(func(m *mapping) bool { return m.hold == h }) != nil
+	if guests := h.refs - h.mappings; (tethered || guests > 1 || guests == 1 && !l.isReserved(h)) && h.Snapshot == 0 {
 		l.recordLoss(h.Image, l.state.Seen, why)
 		if l.isReserved(h) {
 			l.endReservation(h.Image)

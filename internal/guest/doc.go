@@ -36,8 +36,8 @@
 //
 // # Pauses
 //
-// A disk's error pauses its guest (policy.go). The watcher resumes it (resume.go) only while the gateway has the claims
-// that were made when the guest had its disks (claims.go). Tidemark's error policy is noted in the domain's
+// A disk's error pauses its guest (policy.go). The watcher resumes it (resume.go) only while the gateway has the tethers
+// that were made when the guest had its disks (tethers.go). Tidemark's error policy is noted in the domain's
 // <metadata>, and is left out of the record. A running guest gets it by a save and a restore (reload.go). After a resume
 // or a reload, the guest's agent sets its clock (clock.go).
 //

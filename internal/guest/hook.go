@@ -264,7 +264,7 @@ func (h *hook) started(ctx context.Context) error {
 		}
 	}
 	return h.admit(ctx, h.timeout, func(ctx context.Context, _ record.Device, _ record.Record) error {
-		h.claimDisks(ctx)
+		h.tetherDisks(ctx)
 		return h.settle(ctx)
 	})
 }

@@ -53,12 +53,12 @@ func dropMarkers(ctx context.Context, at files, uuid string) error {
 	return vfs.IgnoreMissing(err)
 }
 
-// forget removes the markers, the claims and the permits of a guest whose protection has ended.
+// forget removes the markers, the tethers and the permits of a guest whose protection has ended.
 func (h Host) forget(ctx context.Context, uuid string) error {
 	if err := dropMarkers(ctx, h.Conn.Files(), uuid); err != nil {
 		return err
 	}
-	for _, file := range []string{claimsFile(uuid), errorsFile(uuid)} {
+	for _, file := range []string{tethersFile(uuid), errorsFile(uuid)} {
 		_ = h.Conn.Files().Remove(ctx, file) // if it exists and stays, the next boot removes it
 	}
 	_ = dropBaselines(ctx, h.Conn.Files(), uuid) // likewise

@@ -300,21 +300,21 @@ func TestReloadRefusesALoss(t *testing.T) {
 func TestReloadAsksTheGateway(t *testing.T) {
 	t.Parallel()
 	live, _ := parseDomain(webXML())
-	claimed := claims{Disks: map[string]string{live.Disks[0].key(): ""}}
+	tethered := tethers{Disks: map[string]string{live.Disks[0].key(): ""}}
 	for name, c := range map[string]struct {
-		claims       claims
+		tethers      tethers
 		awaited      []string
 		peers, vouch error
 		want         fault.Code
 	}{
-		"all is well":       {claims: claimed},
+		"all is well":       {tethers: tethered},
 		"it is down":        {peers: syscall.ECONNREFUSED, want: fault.NotReady},
 		"only root may ask": {peers: fs.ErrPermission},
 		"peers are awaited": {awaited: []string{"west"}, want: fault.NotReady},
-		"the claim ended":   {claims: claimed, vouch: never("evicted"), want: fault.Busy},
-		"no claim yet":      {vouch: never("unknown")},
+		"the tether ended":  {tethers: tethered, vouch: never("evicted"), want: fault.Busy},
+		"no tether yet":     {vouch: never("unknown")},
 	} {
-		err := refuseAtGateway(live, c.claims, "", func(req deviceproto.Request) (deviceproto.Reply, error) {
+		err := refuseAtGateway(live, c.tethers, "", func(req deviceproto.Request) (deviceproto.Reply, error) {
 			if req.Verb == deviceproto.Vouch {
 				return deviceproto.Reply{}, c.vouch
 			}

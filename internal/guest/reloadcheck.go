@@ -195,11 +195,11 @@ func (d domain) refuseLoss(why string) error {
 
 // checkAtGateway asks what only the guest's host and gateway know.
 func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
-	noted, err := g.readOptional(ctx, claimsFile(live.UUID))
+	noted, err := g.readOptional(ctx, tethersFile(live.UUID))
 	if err != nil {
 		return err
 	}
-	var c claims
+	var c tethers
 	_ = json.Unmarshal([]byte(noted), &c) // a note that cannot be read proves nothing
 	if c.Never != "" {
 		return live.refuseLoss(c.Never)
@@ -217,8 +217,8 @@ func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	})
 }
 
-// refuseAtGateway fails if the gateway serves no primary, awaits other sites, or has ended a claim of the guest.
-func refuseAtGateway(live domain, c claims, settings string, ask func(deviceproto.Request) (deviceproto.Reply, error)) error {
+// refuseAtGateway fails if the gateway serves no primary, awaits other sites, or has ended a tether of the guest.
+func refuseAtGateway(live domain, c tethers, settings string, ask func(deviceproto.Request) (deviceproto.Reply, error)) error {
 	directory := live.label().Directory
 	reply, err := ask(deviceproto.Request{Verb: deviceproto.Peers, Image: directory + "/" + record.ImageName})
 	switch {

@@ -14,7 +14,7 @@ import (
 const (
 	// reloadNote exists from before a reload saves a guest until the guest's next start.
 	reloadNote = "reload"
-	// smallFileBytesMax bounds a host's settings, and its note of a guest's claims.
+	// smallFileBytesMax bounds a host's settings, and its note of a guest's tethers.
 	smallFileBytesMax = 1 << 20
 )
 

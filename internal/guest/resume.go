@@ -32,8 +32,8 @@ const (
 	// steadyAfter is how long a guest must run before its pause counts as over. Only a resume shows whether a full disk
 	// has room again, and the condition must not end with each.
 	steadyAfter = 3 * time.Second
-	// claimInterval is the pause between looks at the claims of a running guest.
-	claimInterval = 5 * time.Second
+	// tetherInterval is the pause between looks at the tethers of a running guest.
+	tetherInterval = 5 * time.Second
 	// permitTimeout limits the reading of a record.
 	permitTimeout = 10 * time.Second
 )
@@ -62,15 +62,15 @@ type resumer struct {
 type guestRun struct {
 	id      int32
 	trouble atomic.Pointer[Trouble]
-	// unclaimed says why the running guest would not be resumed after a pause.
-	unclaimed atomic.Pointer[Trouble]
+	// untethered says why the running guest would not be resumed after a pause.
+	untethered atomic.Pointer[Trouble]
 
-	busy      sync.Mutex // held while the guest is looked at; guards the rest
-	checked   string     // the live XML at the last look at its claims
-	nextClaim time.Time
-	lastError string
-	tries     tries
-	clock     guestClock
+	busy       sync.Mutex // held while the guest is looked at; guards the rest
+	checked    string     // the live XML at the last look at its tethers
+	nextTether time.Time
+	lastError  string
+	tries      tries
+	clock      guestClock
 }
 
 // settle forgets the last pause of a guest that has stayed free of errors.
@@ -123,7 +123,7 @@ func (r *resumer) round(ctx context.Context, _ Host, domains []watched) (all []T
 			run = &guestRun{id: d.handle.Run()}
 		}
 		runs[d.UUID] = run
-		if t := cmp.Or(run.trouble.Load(), run.unclaimed.Load()); t != nil {
+		if t := cmp.Or(run.trouble.Load(), run.untethered.Load()); t != nil {
 			all = append(all, d.trouble(t.Kind, t.Detail))
 		}
 		if run.busy.TryLock() {
@@ -158,31 +158,31 @@ func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {
 	}
 }
 
-// maintainRunning completes the claims of a guest, and notes if it would not be resumed.
+// maintainRunning completes the tethers of a guest, and notes if it would not be resumed.
 func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pausable, d domain) error {
 	run.settle()
-	if run.checked == d.text && time.Now().Before(run.nextClaim) {
+	if run.checked == d.text && time.Now().Before(run.nextTether) {
 		return nil
 	}
-	run.checked, run.nextClaim = d.text, time.Now().Add(claimInterval)
-	c, failure := r.files.claims(d)
+	run.checked, run.nextTether = d.text, time.Now().Add(tetherInterval)
+	c, failure := r.files.tethers(d)
 	if failure == nil && c.Never == "" { // a guest that was given up and resumed by hand is still not trusted
-		failure = r.claimMissing(ctx, handle, d, c)
-		c, _ = r.files.claims(d) // only what is stored counts, and an error leaves no disk noted
+		failure = r.tetherMissing(ctx, handle, d, c)
+		c, _ = r.files.tethers(d) // only what is stored counts, and an error leaves no disk noted
 	}
-	switch err := r.checkClaims(ctx, d, c); {
+	switch err := r.checkTethers(ctx, d, c); {
 	case err == nil:
-		run.unclaimed.Store(nil)
+		run.untethered.Store(nil)
 	case fault.CodeOf(err) == deviceproto.Ended:
-		if state, _ := handle.State(ctx); state == hypervisor.Running { // a guest that stops gives its claims up
-			run.unclaimed.Store(&Trouble{Kind: condition.GuestUnclaimed, Detail: err.Error()})
+		if state, _ := handle.State(ctx); state == hypervisor.Running { // a guest that stops gives its tethers up
+			run.untethered.Store(&Trouble{Kind: condition.GuestUnclaimed, Detail: err.Error()})
 		}
 	}
 	return failure
 }
 
-// checkClaims fails with [deviceproto.Ended] if a running guest would never be resumed. Any other error decides nothing.
-func (r *resumer) checkClaims(ctx context.Context, d domain, c claims) (undecided error) {
+// checkTethers fails with [deviceproto.Ended] if a running guest would never be resumed. Any other error decides nothing.
+func (r *resumer) checkTethers(ctx context.Context, d domain, c tethers) (undecided error) {
 	if !slices.ContainsFunc(d.ownDisks(), domainDisk.mayPause) {
 		return nil
 	}
@@ -193,11 +193,11 @@ func (r *resumer) checkClaims(ctx context.Context, d domain, c claims) (undecide
 		switch found, noted := c.Disks[k.key()]; {
 		case k.Source.Dev != "", found != "":
 		case !noted:
-			return never("its gateway has not claimed %s", k.image())
+			return never("its gateway has not tethered %s", k.image())
 		default:
-			_, err := r.ask(ctx, d.label().Gateway, deviceproto.Request{Verb: deviceproto.Claimed, ID: d.UUID, Image: k.image(), Process: c.Process})
+			_, err := r.ask(ctx, d.label().Gateway, deviceproto.Request{Verb: deviceproto.Tethered, ID: d.UUID, Image: k.image(), Process: c.Process})
 			if fault.CodeOf(err) == deviceproto.Ended {
-				return never("its claim on %s has ended", k.image())
+				return never("its tether on %s has ended", k.image())
 			}
 			undecided = cmp.Or(undecided, err)
 		}
@@ -210,10 +210,10 @@ func (k domainDisk) mayPause() bool {
 	return k.Driver.ErrorPolicy != policyReport && k.Driver.ErrorPolicy != "ignore"
 }
 
-// claimMissing claims the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
-func (r *resumer) claimMissing(ctx context.Context, handle pausable, d domain, c claims) error {
+// tetherMissing tethers the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
+func (r *resumer) tetherMissing(ctx context.Context, handle pausable, d domain, c tethers) error {
 	before := maps.Clone(c.Disks)
-	failure := c.claimAll(ctx, r.ask, d)
+	failure := c.tetherAll(ctx, r.ask, d)
 	if maps.Equal(before, c.Disks) {
 		return failure
 	}
@@ -221,7 +221,7 @@ func (r *resumer) claimMissing(ctx context.Context, handle pausable, d domain, c
 	if state, err := handle.State(ctx); state != hypervisor.Running {
 		return err
 	}
-	return errors.Join(failure, r.files.storeClaims(d.UUID, c))
+	return errors.Join(failure, r.files.storeTethers(d.UUID, c))
 }
 
 // maintainPaused resumes a guest, or notes why it does not.
@@ -241,7 +241,7 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 		run.trouble.Store(nil)
 		return err
 	}
-	c, err := r.files.claims(d)
+	c, err := r.files.tethers(d)
 	if err != nil {
 		return err
 	}
@@ -259,7 +259,7 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 	case fault.CodeOf(err) == deviceproto.Ended:
 		c.Never = err.Error()
 		report(condition.GuestNotResumed, c.Never)
-		return r.files.storeClaims(d.UUID, c)
+		return r.files.storeTethers(d.UUID, c)
 	case err != nil:
 		report(condition.GuestPaused, err.Error())
 		return nil
@@ -283,7 +283,7 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 func never(format string, args ...any) error { return fault.New(deviceproto.Ended, format, args...) }
 
 // checkDisks succeeds if all disks are served, and are as the guest has left them. It returns the reply for the failed one.
-func (r *resumer) checkDisks(ctx context.Context, d domain, c claims, failed domainDisk) (ofFailed deviceproto.Reply, _ error) {
+func (r *resumer) checkDisks(ctx context.Context, d domain, c tethers, failed domainDisk) (ofFailed deviceproto.Reply, _ error) {
 	if d.Metadata.Move.Stage == "switching" { // the guest must not write until its definition is durable
 		return ofFailed, errors.New("a move of one of its disks has not finished")
 	}
@@ -303,7 +303,7 @@ func (r *resumer) checkDisks(ctx context.Context, d domain, c claims, failed dom
 	return ofFailed, nil
 }
 
-func (r *resumer) checkDisk(ctx context.Context, d domain, c claims, k domainDisk) (reply deviceproto.Reply, err error) {
+func (r *resumer) checkDisk(ctx context.Context, d domain, c tethers, k domainDisk) (reply deviceproto.Reply, err error) {
 	req := deviceproto.Request{Verb: deviceproto.Vouch, ID: d.UUID, Image: k.image(), Process: c.Process}
 	switch found, noted := c.Disks[k.key()]; {
 	case k.Source.Dev != "":
@@ -311,8 +311,8 @@ func (r *resumer) checkDisk(ctx context.Context, d domain, c claims, k domainDis
 	case !noted:
 		err = never("the gateway was not keeping it for the guest when that paused")
 	case found != "":
-		if err = c.claim(ctx, r.ask, d, k); err == nil {
-			err = r.files.storeClaims(d.UUID, c)
+		if err = c.tether(ctx, r.ask, d, k); err == nil {
+			err = r.files.storeTethers(d.UUID, c)
 		}
 	}
 	if err != nil {

@@ -93,7 +93,7 @@ func TestWhichPausedGuestsAreResumed(t *testing.T) {
 		"no site":              {func(g *pausingGuest) { g.refusal = context.DeadlineExceeded }, 0, condition.GuestPaused},
 		"an earlier gateway":   {func(g *pausingGuest) { g.refusal = fault.New(fault.Usage, "upgrade it") }, 0, condition.GuestPaused},
 		"the permit has moved": {func(g *pausingGuest) { g.other.takeOver() }, 0, condition.GuestNotResumed},
-		"claimed too late":     {func(g *pausingGuest) { g.boot("8", hypervisor.Paused) }, 0, condition.GuestNotResumed},
+		"tethered too late":    {func(g *pausingGuest) { g.boot("8", hypervisor.Paused) }, 0, condition.GuestNotResumed},
 		"a device":             {func(g *pausingGuest) { g.full = true; g.onDevice(device.Connected) }, rounds, condition.GuestPaused},
 		"a failed device":      {func(g *pausingGuest) { g.onDevice(device.Failed) }, 0, condition.GuestNotResumed},
 		"a disk is switched": {func(g *pausingGuest) {
@@ -133,18 +133,18 @@ func TestRunningGuestThatWouldNotBeResumedIsReported(t *testing.T) {
 		want         bool
 	}{
 		{"it cannot pause", policyReport, never("unknown process"), false},
-		{"the claim is refused", policyStop, never("unknown process"), true},
-		{"the claim gets no answer", policyStop, context.DeadlineExceeded, true},
-		{"the claim is made", policyStop, nil, false},
+		{"the tether is refused", policyStop, never("unknown process"), true},
+		{"the tether gets no answer", policyStop, context.DeadlineExceeded, true},
+		{"the tether is made", policyStop, nil, false},
 		{"the gateway restarts", policyStop, context.DeadlineExceeded, false},
-		{"the claim has ended", policyStop, never("another writer"), true},
+		{"the tether has ended", policyStop, never("another writer"), true},
 		{"the gateway restarts again", policyStop, context.DeadlineExceeded, true},
 	} {
 		d, err := parseDomain(strings.Replace(g.xml, "<disk>", "<disk><driver error_policy='"+step.policy+"'/>", 1))
 		g.must(err)
-		g.refusal, run.nextClaim = step.refusal, time.Time{}
+		g.refusal, run.nextTether = step.refusal, time.Time{}
 		err = g.resumer().maintainRunning(t.Context(), &run, g, d)
-		if got := run.unclaimed.Load(); (got != nil) != step.want {
+		if got := run.untethered.Load(); (got != nil) != step.want {
 			t.Errorf("%s: %+v (%v)", step.name, got, err)
 		}
 	}
@@ -166,11 +166,11 @@ func TestGivenUpGuestBootsButIsNotRestored(t *testing.T) {
 	t.Parallel()
 	h, _ := twoHookHosts(t)
 	h.must(h.call("prepare started"))
-	h.must(h.files.storeClaims(webUUID, claims{Disks: map[string]string{}, Never: "evicted"}))
+	h.must(h.files.storeTethers(webUUID, tethers{Disks: map[string]string{}, Never: "evicted"}))
 	h.image.losses = map[string]int{"vda": 1}
 	h.refuses(fault.Busy, "release restore")
 	h.must(h.call("prepare started"))
-	if c := h.files.lastClaims(webUUID); h.image.losses["vda"] != 0 || c.Never != "" {
-		t.Errorf("after a boot: losses %v, claims %+v", h.image.losses, c)
+	if c := h.files.lastTethers(webUUID); h.image.losses["vda"] != 0 || c.Never != "" {
+		t.Errorf("after a boot: losses %v, tethers %+v", h.image.losses, c)
 	}
 }

@@ -39,7 +39,7 @@ func (h Host) AwaitResumes(ctx context.Context) error {
 }
 
 func (d watched) awaitsResume(ctx context.Context) bool {
-	if d.state != hypervisor.Paused || localFiles("").lastClaims(d.UUID).Never != "" {
+	if d.state != hypervisor.Paused || localFiles("").lastTethers(d.UUID).Never != "" {
 		return false
 	}
 	target, err := d.handle.FailedDisk(ctx)

@@ -36,8 +36,8 @@ func (s *Service) emitRejected(ctx context.Context, r Request, n uint, why error
 	}
 }
 
-// claimSeats returns the seats that have a request and no delivering goroutine, and marks them as being delivered.
-func (s *Service) claimSeats() []events.SeatID {
+// takeSeats returns the seats that have a request and no delivering goroutine, and marks them as being delivered.
+func (s *Service) takeSeats() []events.SeatID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var need []events.SeatID
@@ -210,7 +210,7 @@ func (s *Service) dispatch(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for {
-		for _, seat := range s.claimSeats() {
+		for _, seat := range s.takeSeats() {
 			running.Go(func() { s.deliverSeat(ctx, seat) })
 		}
 		if !wait.Receive(ctx, s.work) {

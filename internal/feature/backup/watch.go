@@ -24,7 +24,7 @@ const (
 // watch keeps current what the process knows of the repository, until ctx ends. Each service of a process calls it.
 func (r *Repository) watch(ctx context.Context) {
 	for wait.Sleep(ctx, damageInterval) {
-		if r.present.claimRefresh(time.Now()) || len(r.unrestorable()) > 0 {
+		if r.present.takeRefresh(time.Now()) || len(r.unrestorable()) > 0 {
 			r.refresh(ctx)
 		} else if r.gone.Load() { // the schedules try again only after minutes
 			_, _ = r.open(ctx)
@@ -102,8 +102,8 @@ func (p *presence) noteShipped(at time.Time) {
 	p.shipped = at
 }
 
-// claimRefresh reports whether a refresh is due, to one caller only.
-func (p *presence) claimRefresh(now time.Time) bool {
+// takeRefresh reports whether a refresh is due, to one caller only.
+func (p *presence) takeRefresh(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	due := now.Sub(p.asked) >= watchInterval

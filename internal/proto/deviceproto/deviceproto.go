@@ -30,16 +30,17 @@ const (
 	Inspect Verb = "inspect"
 	// Peers returns what the primary of an image awaits, and needs no mapping. A gateway of release 0.4.0 refuses it.
 	Peers Verb = "peers"
-	// Claim keeps an image open for a process that has an NBD session on it, until that process closes it or ends. The ID
+	// Tether keeps an image open for a process that has an NBD session on it, until that process closes it or ends. The ID
 	// is the guest's. A gateway of release 0.4.0 refuses it.
-	Claim Verb = "claim"
-	// Vouch succeeds if a claimed image is served, and is as its process has left it. It fails with [Ended] if that can
+	// Releases have fixed the spelling of this verb and of [Tethered].
+	Tether Verb = "claim"
+	// Vouch succeeds if a tethered image is served, and is as its process has left it. It fails with [Ended] if that can
 	// never be known again. Without a process it asks only whether a mapped image is served.
 	Vouch Verb = "vouch"
-	// Claimed fails with [Ended] unless a process has a claim on an image. It does not ask the site.
-	Claimed Verb = "claimed"
-	// Arrive announces a live migration of the guest with that ID. If its source has a claim on the image at this gateway,
-	// the processes that have the image open now may write to it, which ends that claim.
+	// Tethered fails with [Ended] unless a process has a tether on an image. It does not ask the site.
+	Tethered Verb = "claimed"
+	// Arrive announces a live migration of the guest with that ID. If its source has a tether on the image at this gateway,
+	// the processes that have the image open now may write to it, which ends that tether.
 	Arrive Verb = "arrive"
 	// Separate keeps a gateway out of its site's process until its next start. While the gateway is leaving, the request
 	// fails with NotReady, or its connection ends. A gateway that never runs there refuses it.
@@ -65,9 +66,9 @@ type Request struct {
 	// Failed is set in the Unmap of a device that has returned errors since its mapping ended. A loss of that image then
 	// counts as reported.
 	Failed *Identity `json:"failed,omitempty"`
-	// Process is the guest's, in a Claim, a Claimed or a Vouch.
+	// Process is the guest's, in a Tether, a Tethered or a Vouch.
 	Process int `json:"process,omitempty"`
-	// Found is set in a Claim that a gateway of release 0.4.0 had refused. It is the [Reply.Version] of that moment.
+	// Found is set in a Tether that a gateway of release 0.4.0 had refused. It is the [Reply.Version] of that moment.
 	Found string `json:"found,omitempty"`
 	// Guest names the guest that needs a Separate.
 	Guest string `json:"guest,omitempty"`

@@ -489,7 +489,7 @@ func hypervisorRows() []Condition {
 		Do:      "Repair the link. If you know that the guest runs nowhere else, use `guest start`.",
 	}, {
 		Name: GuestUnclaimed, Rank: Lagging, From: Hosts, Alert: "GuestUnclaimed", For: 5 * time.Minute,
-		Summary: "a guest runs, but would not be resumed after a pause, because its gateway has no claim on one of its disks",
+		Summary: "a guest runs, but would not be resumed after a pause, because its gateway has no tether on one of its disks",
 		Do:      "Shut the guest down, and start it again. It must use a gateway in the PID namespace of its qemu.",
 	}, {
 		Name: GuestUnwatched, Rank: Lagging, From: Hosts, Alert: "GuestUnwatched", For: 5 * time.Minute,

@@ -21,28 +21,28 @@ import (
 // that their hosts publish in POSITIONS. All nodes read them in the same order, so they agree on which directories have
 // a slot without further communication.
 //
-//	claimed a slot      waiting
+//	with a ticket       waiting
 //	1 2 3 4 5 ┊ 6   │   7 8 9 …
 //	 syncing  ┊ next
 //
-// A waiting directory claims a slot when it nears the head of the queue. Its sync starts once every node can read the
-// claim and fewer than the limit of claims precede it. That number can only fall, so the limit is never exceeded and no
-// running sync is preempted. A partly copied directory claims a slot at once, because its source retains its journal
+// A waiting directory takes a ticket when it nears the head of the queue. Its sync starts once every node can read the
+// ticket and fewer than the limit of tickets precede it. That number can only fall, so the limit is never exceeded and no
+// running sync is preempted. A partly copied directory takes a ticket at once, because its source retains its journal
 // for it.
 type Queue struct {
 	positionsLoaded, limitLoaded latch
 
 	mu      sync.Mutex
 	entries map[events.DirectoryID]entry
-	// claims and waiting are the queued directories, in the order of their records.
-	claims, waiting []item
-	limit           int
-	waiters         map[events.DirectoryID]chan struct{} // closed when the place of a local directory may have changed
+	// tickets and waiting are the queued directories, in the order of their records.
+	tickets, waiting []item
+	limit            int
+	waiters          map[events.DirectoryID]chan struct{} // closed when the place of a local directory may have changed
 }
 
-// claimFactor multiplies the limit to give the number of directories that may claim a slot, so that the next sync
+// ticketFactor multiplies the limit to give the number of directories that may take a ticket, so that the next sync
 // starts as soon as one ends.
-const claimFactor = 2
+const ticketFactor = 2
 
 // latch is closed when a stream has been read to its end.
 type latch struct {
@@ -159,20 +159,20 @@ func (q *Queue) setEntry(id events.DirectoryID, to entry) {
 // list returns the list for entries in the state s. The caller holds mu.
 func (q *Queue) list(s events.SyncStanding) *[]item {
 	if s == events.SyncClaims {
-		return &q.claims
+		return &q.tickets
 	}
 	return &q.waiting
 }
 
 func bySequence(s item, sequence uint64) int { return cmp.Compare(s.sequence, sequence) }
 
-// wakeFront wakes the directories that are near enough to the head to claim a slot. The caller holds mu.
+// wakeFront wakes the directories that are near enough to the head to take a ticket. The caller holds mu.
 func (q *Queue) wakeFront() {
-	for i := range min(claimFactor*q.limit, len(q.claims)+len(q.waiting)) {
-		if i < len(q.claims) {
-			q.wake(q.claims[i].directory)
+	for i := range min(ticketFactor*q.limit, len(q.tickets)+len(q.waiting)) {
+		if i < len(q.tickets) {
+			q.wake(q.tickets[i].directory)
 		} else {
-			q.wake(q.waiting[i-len(q.claims)].directory)
+			q.wake(q.waiting[i-len(q.tickets)].directory)
 		}
 	}
 }
@@ -190,7 +190,7 @@ func (q *Queue) countBefore(id events.DirectoryID) int {
 	e := q.entries[id]
 	i, _ := slices.BinarySearchFunc(*q.list(e.state), e.sequence, bySequence)
 	if e.state != events.SyncClaims {
-		i += len(q.claims)
+		i += len(q.tickets)
 	}
 	return i
 }
@@ -206,7 +206,7 @@ func (q *Queue) Ahead(id events.DirectoryID) int {
 func (q *Queue) Len() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.claims) + len(q.waiting)
+	return len(q.tickets) + len(q.waiting)
 }
 
 // watchEntry returns a directory's entry, how many precede it, and a channel that is closed when either may have
@@ -230,7 +230,7 @@ func (q *Queue) currentLimit() int {
 // errSuperseded ends the wait of a host that has a successor. Otherwise each would overwrite the other's records.
 var errSuperseded = errors.New("another node hosts the directory now")
 
-// Join adds a directory to the queue, and returns when it has a slot. A partlyCopied directory claims a slot at once.
+// Join adds a directory to the queue, and returns when it has a slot. A partlyCopied directory takes a ticket at once.
 // The caller must call Leave, even after an error.
 func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partlyCopied bool) error {
 	for _, k := range []*latch{&q.positionsLoaded, &q.limitLoaded} {
@@ -253,7 +253,7 @@ func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partl
 			published, err = q.publish(ctx, b, f)
 		case e.state == events.SyncClaims && before < limit:
 			return nil
-		case e.state == events.SyncWaits && before < claimFactor*limit:
+		case e.state == events.SyncWaits && before < ticketFactor*limit:
 			f.Standing = events.SyncClaims
 			published, err = q.publish(ctx, b, f)
 		default:

@@ -20,13 +20,13 @@ func joins(id events.DirectoryID, state events.SyncStanding) *events.SyncQueued 
 
 // order returns the directories that stand in a line.
 func (q *Queue) order() (all []events.DirectoryID) {
-	for _, s := range slices.Concat(q.claims, q.waiting) {
+	for _, s := range slices.Concat(q.tickets, q.waiting) {
 		all = append(all, s.directory)
 	}
 	return all
 }
 
-// Claims precede waiting directories, each in the order of their records. A directory that has left, is fenced or is
+// Tickets precede waiting directories, each in the order of their records. A directory that has left, is fenced or is
 // forgotten blocks no other, and a late record changes nothing.
 func TestLine(t *testing.T) {
 	q := New()
@@ -132,7 +132,7 @@ func TestWordOnItsWayIsTakenBack(t *testing.T) {
 		}
 		return at.state
 	}
-	sitetest.Eventually(t, "it has claimed a turn", func() bool { return last() == events.SyncClaims })
+	sitetest.Eventually(t, "it has taken a ticket", func() bool { return last() == events.SyncClaims })
 	cancel()
 	if err := <-joined; err == nil {
 		t.Fatal("it has a turn")
@@ -157,7 +157,7 @@ func TestFormerHolderLeavesTheLineToTheNewOne(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for i := range claimFactor * events.FirstSyncsDefault {
+	for i := range ticketFactor * events.FirstSyncsDefault {
 		say(joins(events.DirectoryID(fmt.Sprintf("%016x", i)), events.SyncClaims))
 	}
 	joined := make(chan error, 1)

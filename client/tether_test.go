@@ -107,7 +107,7 @@ func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
 			s := withImage(t)
 			h := s.host("h", gateway.Config{})
 			guest := h.dial()
-			h.wantAnswer(deviceproto.Claim, "", "")
+			h.wantAnswer(deviceproto.Tether, "", "")
 			if !c.idle {
 				must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
 			}
@@ -121,22 +121,22 @@ func TestGatewayVouchesOnlyForAnUnchangedImage(t *testing.T) {
 	}
 }
 
-func TestClaimLastsFromASessionToItsCleanEnd(t *testing.T) {
+func TestTetherLastsFromASessionToItsCleanEnd(t *testing.T) {
 	t.Parallel()
 	s := withImage(t)
 	h := s.host("h", gateway.Config{})
-	h.wantAnswer(deviceproto.Claim, "", deviceproto.Ended)
+	h.wantAnswer(deviceproto.Tether, "", deviceproto.Ended)
 	guest := h.dial()
 	must(t, guest.WriteAt(s.ctx, []byte("a"), 0, true))
-	h.wantAnswer(deviceproto.Claim, "", "")
-	h.wantAnswer(deviceproto.Claimed, "", "")
+	h.wantAnswer(deviceproto.Tether, "", "")
+	h.wantAnswer(deviceproto.Tethered, "", "")
 	must(t, guest.Close(s.ctx))
 	h.awaitLeft()
-	h.wantAnswer(deviceproto.Claimed, "", deviceproto.Ended)
+	h.wantAnswer(deviceproto.Tethered, "", deviceproto.Ended)
 	h.wantAnswer(deviceproto.Vouch, "", deviceproto.Ended)
 }
 
-func TestClaimIsInheritedFromAnEarlierGateway(t *testing.T) {
+func TestTetherIsInheritedFromAnEarlierGateway(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -155,13 +155,13 @@ func TestClaimIsInheritedFromAnEarlierGateway(t *testing.T) {
 			found := h.askAsGuest(deviceproto.Inspect, "").Version()
 			c.event(s, h)
 			h.restart()
-			h.wantAnswer(deviceproto.Claim, found, c.want)
+			h.wantAnswer(deviceproto.Tether, found, c.want)
 			h.wantAnswer(deviceproto.Vouch, "", c.want)
 		})
 	}
 }
 
-// The parent process stands for the source, and gets its claim by inheritance.
+// The parent process stands for the source, and gets its tether by inheritance.
 func TestGuestMigratesWithinOneGateway(t *testing.T) {
 	tier.Medium(t)
 	t.Parallel()
@@ -176,7 +176,7 @@ func TestGuestMigratesWithinOneGateway(t *testing.T) {
 	}
 	h.connect().put(0, 'a')
 	h.restart()
-	source(deviceproto.Claim, "")
+	source(deviceproto.Tether, "")
 	h.wantAnswer(deviceproto.Arrive, "", "")
 	if h.dial().WriteAt(s.ctx, []byte("b"), 0, true) == nil {
 		t.Fatal("a process writes that came after the announcement")
@@ -186,7 +186,7 @@ func TestGuestMigratesWithinOneGateway(t *testing.T) {
 	source(deviceproto.Vouch, "")
 	h.writeAsGuest()
 	source(deviceproto.Vouch, deviceproto.Ended)
-	h.wantAnswer(deviceproto.Claim, "", "")
+	h.wantAnswer(deviceproto.Tether, "", "")
 	h.restart()
 	h.wantAnswer(deviceproto.Vouch, "", "")
 }

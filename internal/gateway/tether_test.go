@@ -8,8 +8,8 @@ import (
 	"tidemark/internal/loss"
 )
 
-// An operator can clear the loss, so only the end of the claim keeps the guest from being resumed.
-func TestLossEndsTheClaimsOnItsImage(t *testing.T) {
+// An operator can clear the loss, so only the end of the tether keeps the guest from being resumed.
+func TestLossEndsTheTethersOnItsImage(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
 	losses, err := loss.Open(vfs.OS(), t.TempDir(), log)
@@ -22,6 +22,6 @@ func TestLossEndsTheClaimsOnItsImage(t *testing.T) {
 	l.losses, l.logger, l.state.Mapped = losses, log, []*mapping{lost, other}
 	l.recordLoss(lost.Image.Image, 1, "a write was refused")
 	if lost.err() == nil || other.err() != nil {
-		t.Errorf("the claim on the image has the error %v, and another %v", lost.err(), other.err())
+		t.Errorf("the tether on the image has the error %v, and another %v", lost.err(), other.err())
 	}
 }

@@ -1,11 +1,11 @@
 package gateway
 
-// A claim is a mapping that has a guest's process in place of a helper. The process keeps its ordinary NBD sessions, and
-// the claim keeps the image open between them, for as long as the process exists.
+// A tether is a mapping that has a guest's process in place of a helper. The process keeps its ordinary NBD sessions, and
+// the tether keeps the image open between them, for as long as the process exists.
 //
-// A claim is read-only until the process writes, and the content's version shows any change. From then on it keeps the
+// A tether is read-only until the process writes, and the content's version shows any change. From then on it keeps the
 // right to write. It ends with its hold, at a loss and at another process's write, and nothing revives it. So while a
-// gateway has the claim, the image is as the process has left it.
+// gateway has the tether, the image is as the process has left it.
 
 import (
 	"cmp"
@@ -26,21 +26,21 @@ import (
 
 const reasonOtherWriter = "another client has changed it"
 
-var errNotClaimed = fault.New(deviceproto.Ended, "the gateway could not keep it for the guest, as after an eviction or a loss")
+var errNotTethered = fault.New(deviceproto.Ended, "the gateway could not keep it for the guest, as after an eviction or a loss")
 
 // isAlive also works for the process of another user, which /proc may hide.
 func isAlive(process int) bool { return !errors.Is(syscall.Kill(process, 0), syscall.ESRCH) }
 
-func (m *mapping) isClaim() bool { return m.Process != 0 }
+func (m *mapping) isTether() bool { return m.Process != 0 }
 
-// findClaim returns a claim that has not ended, or nil.
-func (l *link) findClaim(match func(*mapping) bool) *mapping {
-	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.isClaim() && m.Ended == "" && match(m) })
+// findTether returns a tether that has not ended, or nil.
+func (l *link) findTether(match func(*mapping) bool) *mapping {
+	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.isTether() && m.Ended == "" && match(m) })
 	return found
 }
 
-func (l *link) claimOf(h *hold, process int) *mapping {
-	return l.findClaim(func(m *mapping) bool { return m.hold == h && m.Process == process })
+func (l *link) tetherOf(h *hold, process int) *mapping {
+	return l.findTether(func(m *mapping) bool { return m.hold == h && m.Process == process })
 }
 
 // sessionOf returns a session that a process has on the hold, or nil.
@@ -60,14 +60,14 @@ func (l *link) hasSession(process int, image string) bool {
 	return false
 }
 
-// claim is [deviceproto.Claim].
-func (c *Client) claim(ctx context.Context, name events.ImageName, req deviceproto.Request) error {
+// tether is [deviceproto.Tether].
+func (c *Client) tether(ctx context.Context, name events.ImageName, req deviceproto.Request) error {
 	if req.Process <= 0 || name.Snapshot != "" {
-		return fault.New(fault.Usage, "a claim needs a process and an image")
+		return fault.New(fault.Usage, "a tether needs a process and an image")
 	}
 	// An open adds to the journal, and a watcher keeps asking.
 	if l, err := c.mappedLink(name.DirectoryName); req.Found == "" && (err != nil || !l.hasSession(req.Process, name.Image)) {
-		return errNotClaimed
+		return errNotTethered
 	}
 	d, err := c.Directory(ctx, name.DirectoryName)
 	if err != nil {
@@ -84,29 +84,29 @@ func (c *Client) claim(ctx context.Context, name events.ImageName, req devicepro
 		return err
 	}
 	opened.Name = name.Image // of its names, the one by which the process reconnects
-	return d.link.beginClaim(image.hold, opened, req)
+	return d.link.beginTether(image.hold, opened, req)
 }
 
-func (l *link) beginClaim(h *hold, opened clientproto.Opened, req deviceproto.Request) error {
+func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.Request) error {
 	l.mu.Lock()
 	defer l.unlock()
-	if err := l.refusal(h, time.Now()); err != nil || l.claimOf(h, req.Process) != nil {
+	if err := l.refusal(h, time.Now()); err != nil || l.tetherOf(h, req.Process) != nil {
 		return err
 	}
 	if l.losses.Has(loss.Image{History: l.state.History, ID: h.Image}) || opened.Content == nil || h.handedOverAt != 0 {
-		return errNotClaimed
+		return errNotTethered
 	}
 	session := h.sessionOf(req.Process)
 	proven, writes := session != nil, session != nil && session.wrote && h.mode >= events.Writing
 	if req.Found != "" && !writes {
-		proven, writes = l.inheritsClaim(h, opened, req.Found)
+		proven, writes = l.inheritsTether(h, opened, req.Found)
 	}
 	if !proven {
-		return errNotClaimed
+		return errNotTethered
 	}
 	// The id of the guest's former process may have passed to another program.
-	if former := l.findClaim(func(m *mapping) bool { return m.hold == h && m.ID == req.ID }); former != nil {
-		l.endClaim(former)
+	if former := l.findTether(func(m *mapping) bool { return m.hold == h && m.ID == req.ID }); former != nil {
+		l.endTether(former)
 	}
 	m := &mapping{ID: req.ID, Boot: l.boot, Process: req.Process, Image: opened.Description, Shared: opened.Shared, ReadOnly: !writes}
 	l.adoptContent(m, *opened.Content)
@@ -117,25 +117,25 @@ func (l *link) beginClaim(h *hold, opened clientproto.Opened, req deviceproto.Re
 	return nil
 }
 
-// withClaim calls f, under the link's lock, with a claim on an image.
-func (c *Client) withClaim(name events.ImageName, match func(*mapping) bool, f func(*link, *mapping)) error {
+// withTether calls f, under the link's lock, with a tether on an image.
+func (c *Client) withTether(name events.ImageName, match func(*mapping) bool, f func(*link, *mapping)) error {
 	l, err := c.mappedLink(name.DirectoryName)
 	if errors.Is(err, errNotMapped) {
-		return errNotClaimed
+		return errNotTethered
 	} else if err != nil {
 		return err
 	}
 	l.mu.Lock()
 	defer l.unlock()
-	m := l.findClaim(func(m *mapping) bool { return m.Image.Name == name.Image && match(m) })
+	m := l.findTether(func(m *mapping) bool { return m.Image.Name == name.Image && match(m) })
 	if m == nil {
-		return errNotClaimed
+		return errNotTethered
 	}
 	f(l, m)
 	return nil
 }
 
-// admitDestinations is [deviceproto.Arrive]. The destination writes before the source has ended. Until then the claim
+// admitDestinations is [deviceproto.Arrive]. The destination writes before the source has ended. Until then the tether
 // stays, because the migration may fail.
 func (l *link) admitDestinations(m *mapping) {
 	m.Destinations = lists.Map(m.hold.local, func(i *Image) int { return i.process })
@@ -147,14 +147,14 @@ func (l *link) admitDestinations(m *mapping) {
 func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) (reply deviceproto.Reply, _ error) {
 	l, err := c.mappedLink(name.DirectoryName)
 	if errors.Is(err, errNotMapped) {
-		return reply, errNotClaimed
+		return reply, errNotTethered
 	} else if err != nil {
 		return reply, err
 	}
 	// This also waits until the owner has room for the cached writes.
 	named, err := (&Directory{link: l}).Lookup(ctx, name.Image, "")
 	l.mu.Lock()
-	m := l.findClaim(func(m *mapping) bool { return m.Process == process && m.Image.Name == name.Image })
+	m := l.findTether(func(m *mapping) bool { return m.Process == process && m.Image.Name == name.Image })
 	reply.Setbacks = fmt.Sprint(l.hello.Incarnation, " ", l.setbacks)
 	reply.Detached = m != nil && m.hold.sessionOf(process) == nil
 	l.unlock()
@@ -162,15 +162,15 @@ func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) 
 	case process == 0:
 		return reply, err
 	case m == nil:
-		return reply, errNotClaimed
+		return reply, errNotTethered
 	case err != nil:
 		return reply, err
 	}
-	return reply, l.verifyClaim(ctx, m, named)
+	return reply, l.verifyTether(ctx, m, named)
 }
 
-// verifyClaim has the owner confirm a claim's hold. It compares the content unless the right to write has kept others out.
-func (l *link) verifyClaim(ctx context.Context, m *mapping, named clientproto.Description) error {
+// verifyTether has the owner confirm a tether's hold. It compares the content unless the right to write has kept others out.
+func (l *link) verifyTether(ctx context.Context, m *mapping, named clientproto.Description) error {
 	h := m.hold
 	l.mu.Lock()
 	req := clientproto.LookupRequest{Content: m.ReadOnly || h.handedOverAt != 0}
@@ -199,33 +199,33 @@ func (i *Image) checkNoOtherWriter() error {
 	for _, m := range i.link.state.Mapped {
 		switch {
 		case m.hold != i.hold || m.ReadOnly || i.hold.shared || i.mapping != nil:
-		case !m.isClaim() && !i.writer:
+		case !m.isTether() && !i.writer:
 			return i.link.errMapped(i.info.Name)
-		case m.isClaim() && m.Ended == "" && m.Process != i.process && !slices.Contains(m.Destinations, i.process) && isAlive(m.Process):
-			return m.errClaimed(i.info.Name)
+		case m.isTether() && m.Ended == "" && m.Process != i.process && !slices.Contains(m.Destinations, i.process) && isAlive(m.Process):
+			return m.errTethered(i.info.Name)
 		}
 	}
 	return nil
 }
 
-func (m *mapping) errClaimed(name string) error {
+func (m *mapping) errTethered(name string) error {
 	return fault.New(fault.Busy, "image %s is a disk of the guest with process %d at this gateway: shut that down first", name, m.Process)
 }
 
-// uncomparedClaim returns the claim whose first write is r, if another client may have changed the image before. Otherwise
+// uncomparedTether returns the tether whose first write is r, if another client may have changed the image before. Otherwise
 // it returns nil.
-func (l *link) uncomparedClaim(r *request) *mapping {
-	if m := l.claimOf(r.hold, r.process); m != nil && m.watchesContent() && r.entry.Event != nil {
+func (l *link) uncomparedTether(r *request) *mapping {
+	if m := l.tetherOf(r.hold, r.process); m != nil && m.watchesContent() && r.entry.Event != nil {
 		return m
 	}
 	return nil
 }
 
-// compareClaims lets the claims of parked first writes keep the right to write, or ends them if the content has changed.
+// compareTethers lets the tethers of parked first writes keep the right to write, or ends them if the content has changed.
 // The write would hide that change. The link has the right by now, so no other change can come in between.
-func (l *link) compareClaims(ctx context.Context, h *hold) error {
+func (l *link) compareTethers(ctx context.Context, h *hold) error {
 	l.mu.Lock()
-	due := h.hasMode(l.writeMode()) && slices.ContainsFunc(h.parked, func(r *request) bool { return l.uncomparedClaim(r) != nil })
+	due := h.hasMode(l.writeMode()) && slices.ContainsFunc(h.parked, func(r *request) bool { return l.uncomparedTether(r) != nil })
 	l.unlock()
 	if !due {
 		return nil
@@ -237,7 +237,7 @@ func (l *link) compareClaims(ctx context.Context, h *hold) error {
 	l.mu.Lock()
 	defer l.unlock()
 	for _, r := range h.parked {
-		switch m := l.uncomparedClaim(r); {
+		switch m := l.uncomparedTether(r); {
 		case m == nil:
 		case opened.Content == nil || *opened.Content != m.Base:
 			l.failMapping(m, reasonOtherWriter)
@@ -250,11 +250,11 @@ func (l *link) compareClaims(ctx context.Context, h *hold) error {
 	return nil
 }
 
-// recordClaimedWrite updates the claims on an image before a write leaves. The writer's own keeps the right to write, and
+// recordTetheredWrite updates the tethers on an image before a write leaves. The writer's own keeps the right to write, and
 // any other ends.
-func (l *link) recordClaimedWrite(r *request) {
+func (l *link) recordTetheredWrite(r *request) {
 	for _, m := range l.state.Mapped {
-		if m.hold != r.hold || !m.isClaim() || m.Ended != "" {
+		if m.hold != r.hold || !m.isTether() || m.Ended != "" {
 			continue
 		}
 		switch own := m.Process == r.process; {
@@ -264,7 +264,7 @@ func (l *link) recordClaimedWrite(r *request) {
 		case own, r.hold.shared:
 			continue
 		case slices.Contains(m.Destinations, r.process), !isAlive(m.Process):
-			l.endClaim(m)
+			l.endTether(m)
 		default:
 			l.failMapping(m, reasonOtherWriter)
 		}
@@ -272,38 +272,38 @@ func (l *link) recordClaimedWrite(r *request) {
 	}
 }
 
-// endClaim ends a claim that its process no longer needs.
-func (l *link) endClaim(m *mapping) {
+// endTether ends a tether that its process no longer needs.
+func (l *link) endTether(m *mapping) {
 	l.endMapping(m, "its guest has left it")
 	m.unneeded = true
 }
 
-// giveUpClaim ends the claim of a process that has closed the image on purpose.
-func (i *Image) giveUpClaim() {
+// giveUpTether ends the tether of a process that has closed the image on purpose.
+func (i *Image) giveUpTether() {
 	l := i.link
 	l.mu.Lock()
 	defer l.unlock()
-	if m := l.claimOf(i.hold, i.process); m != nil {
-		l.endClaim(m)
+	if m := l.tetherOf(i.hold, i.process); m != nil {
+		l.endTether(m)
 		l.commit()
 		l.releaseMappings(nil)
 	}
 }
 
-// expireClaims ends the claims of processes that have died.
-func (l *link) expireClaims() {
+// expireTethers ends the tethers of processes that have died.
+func (l *link) expireTethers() {
 	for _, m := range l.state.Mapped {
-		if m.isClaim() && m.Ended == "" && m.hold.sessionOf(m.Process) == nil && !isAlive(m.Process) {
+		if m.isTether() && m.Ended == "" && m.hold.sessionOf(m.Process) == nil && !isAlive(m.Process) {
 			m.hold.abandoned = m.hold.abandoned || !m.ReadOnly && m.hold.writers == 0
-			l.endClaim(m)
+			l.endTether(m)
 		}
 	}
 }
 
-// failClaims ends the claims on an image that has a loss.
-func (l *link) failClaims(image events.ImageID, why string) {
+// failTethers ends the tethers on an image that has a loss.
+func (l *link) failTethers(image events.ImageID, why string) {
 	for _, m := range l.state.Mapped {
-		if m.isClaim() && m.Image.Image == image {
+		if m.isTether() && m.Image.Image == image {
 			l.failMapping(m, why)
 		}
 	}

@@ -29,18 +29,18 @@ func askGateway(ctx context.Context, socket string, req deviceproto.Request) (de
 	return device.Ask(ctx, socket, req)
 }
 
-// claims is what a host notes about the disks of one qemu process. A disk is claimed only once, and at a moment when the
-// guest has it: a later claim would vouch for whatever has happened in between.
-type claims struct {
+// tethers is what a host notes about the disks of one qemu process. A disk is tethered only once, and at a moment when the
+// guest has it: a later tether would vouch for whatever has happened in between.
+type tethers struct {
 	Process int `json:"process"`
-	// Disks has the claimed disks, by [domainDisk.key]. The value is empty, unless the gateway was of release 0.4.0: then
+	// Disks has the tethered disks, by [domainDisk.key]. The value is empty, unless the gateway was of release 0.4.0: then
 	// it is [deviceproto.Request.Found], for that gateway's successor.
 	Disks map[string]string `json:"disks"`
 	// Never is why the paused guest is never resumed.
 	Never string `json:"never,omitempty"`
 }
 
-func claimsFile(uuid string) string { return path.Join(runFolder, uuid+".claims") }
+func tethersFile(uuid string) string { return path.Join(runFolder, uuid+".claims") }
 
 // key differs for a disk that was detached and attached again.
 func (k domainDisk) key() string { return k.Target.Dev + " " + k.Source.Index }
@@ -60,41 +60,41 @@ func (d domain) ownDisks() (all []domainDisk) {
 	return all
 }
 
-// lastClaims returns those of a domain's present or last process. A note that cannot be read proves nothing.
-func (root localFiles) lastClaims(uuid string) (c claims) {
-	if text, err := os.ReadFile(root.path(claimsFile(uuid))); err != nil || json.Unmarshal(text, &c) != nil || c.Disks == nil {
-		return claims{}
+// lastTethers returns those of a domain's present or last process. A note that cannot be read proves nothing.
+func (root localFiles) lastTethers(uuid string) (c tethers) {
+	if text, err := os.ReadFile(root.path(tethersFile(uuid))); err != nil || json.Unmarshal(text, &c) != nil || c.Disks == nil {
+		return tethers{}
 	}
 	return c
 }
 
-// claims returns those of a domain's present process.
-func (root localFiles) claims(d domain) (claims, error) {
+// tethers returns those of a domain's present process.
+func (root localFiles) tethers(d domain) (tethers, error) {
 	text, err := os.ReadFile(root.path("/run/libvirt/qemu/" + d.Name + ".pid"))
 	if err != nil {
-		return claims{}, err
+		return tethers{}, err
 	}
 	process, err := strconv.Atoi(strings.TrimSpace(string(text)))
-	if c := root.lastClaims(d.UUID); c.Process == process {
+	if c := root.lastTethers(d.UUID); c.Process == process {
 		return c, err
 	}
-	return claims{Process: process, Disks: map[string]string{}}, err
+	return tethers{Process: process, Disks: map[string]string{}}, err
 }
 
-func (root localFiles) storeClaims(uuid string, c claims) error {
+func (root localFiles) storeTethers(uuid string, c tethers) error {
 	text, _ := json.Marshal(c) // plain data always encode
-	return root.write(claimsFile(uuid), text)
+	return root.write(tethersFile(uuid), text)
 }
 
-// lacks reports whether a disk needs a claim. A device has its mapping instead.
-func (c claims) lacks(k domainDisk) bool {
+// lacks reports whether a disk needs a tether. A device has its mapping instead.
+func (c tethers) lacks(k domainDisk) bool {
 	found, noted := c.Disks[k.key()]
 	return k.Source.Dev == "" && (!noted || found != "")
 }
 
-// claim adds a disk to c.
-func (c claims) claim(ctx context.Context, ask askFunc, d domain, k domainDisk) error {
-	req := deviceproto.Request{Verb: deviceproto.Claim, ID: d.UUID, Image: k.image(), Process: c.Process, Found: c.Disks[k.key()]}
+// tether adds a disk to c.
+func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk) error {
+	req := deviceproto.Request{Verb: deviceproto.Tether, ID: d.UUID, Image: k.image(), Process: c.Process, Found: c.Disks[k.key()]}
 	_, err := ask(ctx, d.label().Gateway, req)
 	switch {
 	case err == nil:
@@ -112,34 +112,34 @@ func (c claims) claim(ctx context.Context, ask askFunc, d domain, k domainDisk) 
 	return err
 }
 
-// claimAll adds the disks that c lacks, and goes on after a failure.
-func (c claims) claimAll(ctx context.Context, ask askFunc, d domain) (failures error) {
+// tetherAll adds the disks that c lacks, and goes on after a failure.
+func (c tethers) tetherAll(ctx context.Context, ask askFunc, d domain) (failures error) {
 	for _, k := range d.ownDisks() {
 		if !c.lacks(k) {
 			continue
 		}
-		if err := c.claim(ctx, ask, d, k); err != nil {
+		if err := c.tether(ctx, ask, d, k); err != nil {
 			failures = errors.Join(failures, fmt.Errorf("%s: %w", k.image(), err))
 		}
 	}
 	return failures
 }
 
-// claimDisks claims the disks of a guest that has just started, so that it can be resumed even if the watcher is not
-// running now. A failure must not end the guest: the watcher claims what is missing.
-func (h *hook) claimDisks(ctx context.Context) {
+// tetherDisks tethers the disks of a guest that has just started, so that it can be resumed even if the watcher is not
+// running now. A failure must not end the guest: the watcher tethers what is missing.
+func (h *hook) tetherDisks(ctx context.Context) {
 	if !h.permits.watched || !h.domain.label().resumable() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	if c, err := h.files.claims(h.domain); err == nil {
-		_ = c.claimAll(ctx, askGateway, h.domain) // see above
-		_ = h.files.storeClaims(h.domain.UUID, c) // likewise
+	if c, err := h.files.tethers(h.domain); err == nil {
+		_ = c.tetherAll(ctx, askGateway, h.domain) // see above
+		_ = h.files.storeTethers(h.domain.UUID, c) // likewise
 	}
 }
 
-// announceArrival lets a guest that migrates here write, even if its source has claimed the disks at the same gateway.
+// announceArrival lets a guest that migrates here write, even if its source has tethered the disks at the same gateway.
 func (h *hook) announceArrival(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -150,11 +150,11 @@ func (h *hook) announceArrival(ctx context.Context) {
 }
 
 // givenUp reports whether the watcher has refused to resume the domain's last process, and has said so.
-func (h *hook) givenUp() bool { return h.files.lastClaims(h.domain.UUID).Never != "" }
+func (h *hook) givenUp() bool { return h.files.lastTethers(h.domain.UUID).Never != "" }
 
 // forgetRun removes the notes about a domain's last process.
 func (h *hook) forgetRun(ctx context.Context) error {
-	if err := vfs.IgnoreMissing(os.Remove(h.files.path(claimsFile(h.domain.UUID)))); err != nil {
+	if err := vfs.IgnoreMissing(os.Remove(h.files.path(tethersFile(h.domain.UUID)))); err != nil {
 		return err
 	}
 	return h.resetErrors(ctx)
