@@ -16,7 +16,6 @@ linters:
     - errorlint
     - exhaustive
     - forbidigo
-    - funlen
     - gochecknoglobals
     - gochecknoinits
     - gochecksumtype
@@ -77,10 +76,6 @@ linters:
           msg: tests take random numbers from seeded.Rand
         - pattern: ^rapid\.Check$
           msg: use seeded.Check
-    funlen:
-      lines: 70
-      statements: -1
-      ignore-comments: true
     interfacebloat:
       max: 6
     nolintlint:
@@ -124,9 +119,9 @@ linters:
   exclusions:
     presets: [std-error-handling]
     rules:
-      # A scenario reads top to bottom, and a table of cases is a variable.
+      # A table of cases is a variable.
       - path: _test\.go|^e2e/harness/
-        linters: [funlen, gochecknoglobals, errcheck, exhaustive]
+        linters: [gochecknoglobals, errcheck, exhaustive]
       - path: _test\.go
         text: file-length-limit|receiver-naming
         linters: [revive]

@@ -15,7 +15,7 @@
 //
 // # Budgets
 //
-// A file has at most 900 lines and a function 70, without its comments.
+// A file has at most 900 lines. A function has no budget, because one makes authors pack its lines.
 //
 // # Words
 //
