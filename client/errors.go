@@ -81,7 +81,7 @@ func (e *codedError) Is(target error) bool {
 		return target == fs.ErrClosed
 	}
 	code := fault.CodeOf(e.error)
-	return code == fault.ReadOnly && target == fs.ErrPermission || target == map[fault.Code]error{
+	return (code == fault.ReadOnly && target == fs.ErrPermission) || target == map[fault.Code]error{
 		fault.Usage: fs.ErrInvalid, fault.NotFound: fs.ErrNotExist, fault.Exists: fs.ErrExist, fault.Denied: fs.ErrPermission,
 		fault.Busy: ErrBusy, fault.ReadOnly: ErrReadOnly, fault.NotPrimary: ErrNotPrimary, fault.NotReady: ErrNotReady,
 		fault.SplitBrain: ErrSplitBrain, fault.VersionMismatch: ErrEvicted, fault.Fenced: ErrFenced, fault.NoSpace: ErrNoSpace,

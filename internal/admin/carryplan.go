@@ -197,7 +197,7 @@ func (f carryFacts) decideSettings(p *Carry) {
 		if other.WhenAway != "" && d.WhenAway == "" {
 			synchronous[other.WhenAway] = append(synchronous[other.WhenAway], d.Name)
 		}
-		if found && (d.Retain > 0 && other.Retain <= 0 || d.Delay > 0 && other.Delay == 0 || d.KeepRemoved > 0 && other.KeepRemoved == 0) {
+		if found && ((d.Retain > 0 && other.Retain <= 0) || (d.Delay > 0 && other.Delay == 0) || (d.KeepRemoved > 0 && other.KeepRemoved == 0)) {
 			retaining = append(retaining, d.Name)
 		}
 	}

@@ -94,7 +94,7 @@ func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCop
 func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 	for _, p := range copies {
 		// A later position with fewer entries belongs to a newer primary. With as many, it is only a claim.
-		more := p.Position.Entries > here.Entries || p.Position.Position > here.Position && p.Position.Entries < here.Entries
+		more := p.Position.Entries > here.Entries || (p.Position.Position > here.Position && p.Position.Entries < here.Entries)
 		switch {
 		case p.TakesWrites():
 			return p

@@ -124,9 +124,9 @@ func formerNames(chosen api.BackupsChosen, present string) map[string]bool {
 	names := map[string]bool{}
 	for _, s := range chosen.Schedules {
 		made := func(b api.ChosenBackup) bool {
-			return (s.Tree != "" || s.Directory == b.Directory) && (b.Schedule == s.Name || b.Base != "" && b.Label == s.Name)
+			return (s.Tree != "" || s.Directory == b.Directory) && (b.Schedule == s.Name || (b.Base != "" && b.Label == s.Name))
 		}
-		if name := s.Backup.Repo; name == present || name != "" && slices.ContainsFunc(chosen.Backups, made) {
+		if name := s.Backup.Repo; name == present || (name != "" && slices.ContainsFunc(chosen.Backups, made)) {
 			names[name] = true
 		}
 	}

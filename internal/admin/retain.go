@@ -89,7 +89,7 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 		}
 		return api.ResolvedPoint{Time: found.Time, Position: found.Position}, api.VaultID{}, err
 	}
-	if at == (api.PointInTime{}) || time.Until(at.Time.Time()) > time.Minute && at.Time.Time().Sub(c.Now(ctx)) > time.Minute {
+	if at == (api.PointInTime{}) || (time.Until(at.Time.Time()) > time.Minute && at.Time.Time().Sub(c.Now(ctx)) > time.Minute) {
 		return inHistory()
 	}
 	if d.Retain == 0 && d.Role == events.Master { // this site writes the history, so that is asked first
@@ -136,7 +136,7 @@ func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events
 	var first *api.RetainedPoint
 	var positions []events.Position
 	for i, p := range points {
-		if p.Position == at.Position || at.Mark != "" && p.Mark == at.Mark {
+		if p.Position == at.Position || (at.Mark != "" && p.Mark == at.Mark) {
 			first, positions = cmp.Or(first, &points[i]), append(positions, p.Position)
 		}
 	}

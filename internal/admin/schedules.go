@@ -95,7 +95,7 @@ func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.Directory
 		all, _, err := c.Schedules(ctx, Scope{DirectoryName: directory})
 		has := findSchedule(all, name, true)
 		own := has.Name != "" && has.Tree == ""
-		if err != nil || want == nil && !own || want != nil && own && has.ScheduleSettings == *want || !wait.Sleep(ctx, RetryDelay) {
+		if err != nil || (want == nil && !own) || (want != nil && own && has.ScheduleSettings == *want) || !wait.Sleep(ctx, RetryDelay) {
 			return
 		}
 	}
@@ -150,7 +150,7 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 	case !tree.Yields(has):
 		return true, "the schedule of that name of " + cmp.Or(has.Tree, "the directory itself") + " prevails"
 	}
-	return has.Overdue || has.Tree == tree.String() && has.ScheduleSettings == *want, has.Error
+	return has.Overdue || (has.Tree == tree.String() && has.ScheduleSettings == *want), has.Error
 }
 
 // CallTree sends a request about a schedule to the directories of a tree that selects accepts, given their role and their
@@ -167,7 +167,7 @@ func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string,
 	for _, a := range CallHosts(ctx, c, dirs, api.DirectoryStatus) {
 		all, err := schedulesOf(a)
 		primary := a.Directory.Role == events.Master
-		if err != nil && primary || selects(findSchedule(all, name, !primary), a.Directory.Role) {
+		if (err != nil && primary) || selects(findSchedule(all, name, !primary), a.Directory.Role) {
 			answers = append(answers, Answer[api.ScheduleResult]{Directory: a.Directory, Err: err})
 		}
 	}
@@ -187,5 +187,5 @@ func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string,
 // Yields reports whether a directory's schedule, which may be zero, gives way to one of the same name of the tree. A
 // directory's own does not, nor that of a nearer tree.
 func (s Scope) Yields(has api.Schedule) bool {
-	return has.Name == "" || has.Tree != "" && len(has.Tree) <= len(s.String())
+	return has.Name == "" || (has.Tree != "" && len(has.Tree) <= len(s.String()))
 }

@@ -106,7 +106,7 @@ func (h *helper) start(ctx, wanted context.Context) error {
 	reply, conn, err := askUntil(wanted, r, deviceproto.Map, func(err error) bool {
 		code := fault.CodeOf(err)
 		isMissing := errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EINVAL)
-		return isMissing || code != fault.NotReady && code != fault.Timeout
+		return isMissing || (code != fault.NotReady && code != fault.Timeout)
 	})
 	if err != nil {
 		return err

@@ -89,7 +89,7 @@ func best(all []*record) *record {
 // named returns the device that a name stands for: its path, its link or its image. Of an image's several devices it
 // takes the only one of the given gateway.
 func named(all []*record, name, gateway string) (*record, error) {
-	found := filter(all, func(r *record) bool { return name == r.Image || name != "" && (name == r.Path || name == r.Link) })
+	found := filter(all, func(r *record) bool { return name == r.Image || (name != "" && (name == r.Path || name == r.Link)) })
 	if own := filter(found, func(r *record) bool { return r.Gateway == gateway }); len(own) == 1 {
 		found = own
 	}

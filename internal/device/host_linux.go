@@ -192,7 +192,7 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	defer cancel()
 	began := time.Now()
 	_, _, err = askUntil(releasing, r, deviceproto.Unmap, func(err error) bool {
-		return fault.CodeOf(err) != fault.NotReady || errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout
+		return fault.CodeOf(err) != fault.NotReady || (errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout)
 	})
 	const mayLack = "the device has failed, so the image may lack some of its writes"
 	switch {

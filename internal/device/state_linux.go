@@ -25,7 +25,7 @@ const pollInterval = 5 * time.Millisecond
 // poll reports whether done has become true before ctx ended or the timeout passed. Zero is no timeout.
 func poll(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	for began := time.Now(); !done(); {
-		if timeout > 0 && time.Since(began) > timeout || !wait.Sleep(ctx, pollInterval) {
+		if (timeout > 0 && time.Since(began) > timeout) || !wait.Sleep(ctx, pollInterval) {
 			return false
 		}
 	}

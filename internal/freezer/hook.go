@@ -52,7 +52,7 @@ func checkOwner(path string) error {
 	if err != nil {
 		return err
 	}
-	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || stat.Uid != 0 && int(stat.Uid) != os.Geteuid() || info.Mode()&0o022 != 0 {
+	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || (stat.Uid != 0 && int(stat.Uid) != os.Geteuid()) || info.Mode()&0o022 != 0 {
 		return fmt.Errorf("other users can change %s: give it to root, and run chmod go-w on it", path)
 	}
 	return nil

@@ -303,7 +303,7 @@ func (l *link) loadReplays(reply api.AttachReply) error {
 func (l *link) disconnected(err error) time.Duration {
 	l.mu.Lock()
 	defer l.unlock()
-	if l.stage == leaving || l.log == nil && l.users == 0 {
+	if l.stage == leaving || (l.log == nil && l.users == 0) {
 		l.stage = leaving
 		l.stop(errLeft)
 		return 0

@@ -19,7 +19,7 @@ import (
 // owner of release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link
 // would give up its front log.
 func doubtSplitBrain(ctx context.Context, nc *nats.Conn, err error) error {
-	if fault.CodeOf(err) != fault.SplitBrain || nc.ConnectedClusterName() == "" && nc.IsConnected() {
+	if fault.CodeOf(err) != fault.SplitBrain || (nc.ConnectedClusterName() == "" && nc.IsConnected()) {
 		return err
 	}
 	if why := api.ProbeQuorum(ctx, nc); why != nil {

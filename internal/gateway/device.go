@@ -57,7 +57,7 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 		*reply = c.locate()
 		return nil, nil //nolint:nilnil // it begins no session
 	}
-	if err != nil || req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers || len(req.ID) > deviceproto.IDMax {
+	if err != nil || (req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers) || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
 	name, err := events.ParseImage(req.Image)
@@ -279,7 +279,7 @@ func (l *link) checkNoWriter(h *hold, name string) (mayPass bool, err error) {
 		return true, m.errTethered(name)
 	case m != nil:
 		return m.session == nil || m.Ended != "", l.errMapped(name)
-	case h.writers > 0 || l.isReserved(h) || h.hasGuest() && h.lowering == 0:
+	case h.writers > 0 || l.isReserved(h) || (h.hasGuest() && h.lowering == 0):
 		return true, fault.New(fault.Busy, "image %s is being written by a guest of this gateway (%s): end that first or, if the guest is gone, run `%s`",
 			name, l.hello.Name, hints.Command("client", "clear", name))
 	}
@@ -396,7 +396,7 @@ func (s *deviceSession) lookUp(ctx context.Context, isNew bool) (clientproto.Ope
 func (s *deviceSession) watch(ctx context.Context) {
 	defer s.hangUp()
 	for wait.Sleep(ctx, describeInterval) {
-		if now, err := s.describe(ctx, false); err == nil && now != s.reply || fault.CodeOf(err) == deviceproto.Ended {
+		if now, err := s.describe(ctx, false); (err == nil && now != s.reply) || fault.CodeOf(err) == deviceproto.Ended {
 			return
 		}
 	}

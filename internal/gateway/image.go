@@ -422,7 +422,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 		i.closed, i.broken = true, broken
 		l.sessions--
 		h.local = slices.DeleteFunc(h.local, func(other *Image) bool { return other == i })
-		h.abandoned = h.abandoned || broken && i.wrote
+		h.abandoned = h.abandoned || (broken && i.wrote)
 		if h.guests[i.user] > 1 {
 			h.guests[i.user]--
 		} else {

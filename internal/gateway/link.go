@@ -213,7 +213,7 @@ func (cs *calls) prioritize() {
 func (cs *calls) mustGoFirst(number uint64) bool {
 	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
 		switch {
-		case !c.priority || c.after >= number || c.hold != nil && c.hold.err != nil:
+		case !c.priority || c.after >= number || (c.hold != nil && c.hold.err != nil):
 			return false
 		case c.ID == 0: // waiting helps an unsent call only if it can get a slot
 			return cs.inFlight < clientproto.CallsMax
@@ -298,7 +298,7 @@ func (l *link) cancel(err error, chosen func(*waiter) bool) {
 // cancelRequests is like cancel, but leaves the calls alone, so it is safe while an answer is being handled.
 func (l *link) cancelRequests(err error, chosen func(*waiter) bool) {
 	for _, r := range l.requests {
-		r.abandoned = l.failChosen(&r.waiter, err, chosen) && !r.endsHold() && !r.lowers || r.abandoned
+		r.abandoned = (l.failChosen(&r.waiter, err, chosen) && !r.endsHold() && !r.lowers) || r.abandoned
 	}
 	for _, h := range l.holds {
 		h.parked = slices.DeleteFunc(h.parked, func(r *request) bool { return l.failChosen(&r.waiter, err, chosen) })

@@ -130,7 +130,7 @@ func (l *link) failMapping(m *mapping, why string) {
 // failMappings fails the mappings of a hold, or only those of writable devices.
 func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 	for _, m := range l.state.Mapped {
-		if m.hold == h && (!m.ReadOnly && !m.isTether() || !onlyWritable) {
+		if m.hold == h && ((!m.ReadOnly && !m.isTether()) || !onlyWritable) {
 			m.HoldFailed = h.err != nil
 			l.failMapping(m, why)
 		}

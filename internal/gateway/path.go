@@ -160,7 +160,7 @@ func (l *link) watchOwner(ctx context.Context, at route, ended <-chan struct{}) 
 		l.mu.Lock()
 		name, now := l.state.Directory, l.oldest()
 		l.unlock()
-		doubt := now.request != nil && now.request == before.request || now.call != nil && now.call == before.call
+		doubt := (now.request != nil && now.request == before.request) || (now.call != nil && now.call == before.call)
 		if before = now; !doubt && time.Since(probed) >= idleProbeInterval {
 			probed, doubt = time.Now(), !p.reaches(ctx, name, at.id)
 		}

@@ -109,7 +109,7 @@ func (l *link) finish(r *request, o clienttable.Outcome, position events.Positio
 		l.handleRefused(r)
 	case r.replay && creates && l.state.recordCreated(created.Image, o.Made, r.number()):
 		l.save()
-	case r.cached || r.replay && e.Version == 0 && o.Version != 0: // later requests may name that version
+	case r.cached || (r.replay && e.Version == 0 && o.Version != 0): // later requests may name that version
 		l.log.addOutcome(o)
 	case !r.replay:
 		if e.Version, e.Before = o.Version, o.Before; creates {
@@ -218,10 +218,10 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	if a.Err == nil && c.done != nil && c.onAnswer != nil {
 		a.Err = c.onAnswer(a)
 	}
-	if clientproto.IsTransient(a.Err) || a.Err != nil && c.Verb == clientproto.Recovered {
+	if clientproto.IsTransient(a.Err) || (a.Err != nil && c.Verb == clientproto.Recovered) {
 		return a.Err
 	}
-	if c.Verb != clientproto.Recovered && len(l.requests) == 0 || l.cache.paused() {
+	if (c.Verb != clientproto.Recovered && len(l.requests) == 0) || l.cache.paused() {
 		l.endOutage()
 	}
 	l.calls.all, l.calls.inFlight = slices.Delete(l.calls.all, i, i+1), l.calls.inFlight-1
@@ -276,7 +276,7 @@ func (l *link) failHold(h *hold, why string) {
 	l.logger.Error("an image is in error", "error", h.err)
 	// A reservation alone is no loss: its guest may be gone for good. A device remembers its failure itself.
 	tethered := l.findTether(func(m *mapping) bool { return m.hold == h }) != nil
-	if guests := h.refs - h.mappings; (tethered || guests > 1 || guests == 1 && !l.isReserved(h)) && h.Snapshot == 0 {
+	if guests := h.refs - h.mappings; (tethered || guests > 1 || (guests == 1 && !l.isReserved(h))) && h.Snapshot == 0 {
 		l.recordLoss(h.Image, l.state.Seen, why)
 		if l.isReserved(h) {
 			l.endReservation(h.Image)

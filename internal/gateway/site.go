@@ -159,7 +159,7 @@ func lonePrimary(all []candidate) int {
 	codes := lists.Map(all, func(c candidate) fault.Code { return fault.CodeOf(c.err) })
 	primary := slices.Index(codes, fault.SplitBrain)
 	for i, code := range codes {
-		if i != primary && code != fault.NotPrimary && code != fault.NotFound || !slices.Contains(codes, fault.NotPrimary) {
+		if (i != primary && code != fault.NotPrimary && code != fault.NotFound) || !slices.Contains(codes, fault.NotPrimary) {
 			return -1
 		}
 	}
@@ -185,7 +185,7 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	}
 	// The owner validates a log's state, unless a power cut has rolled that state back.
 	logIsCurrent := hasLog && served[req.State.History].Promotion <= req.State.Promotion
-	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0 && l.wanted.UUID == "") {
+	if len(l.sites) == 1 && (logIsCurrent || (len(served) == 0 && l.wanted.UUID == "")) {
 		return make([]candidate, 1), nil
 	}
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {

@@ -180,7 +180,7 @@ func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState,
 	before, file := all[s.History], env.historiesFile(name)
 	written := positions{}
 	maps.Copy(written, before.Written)
-	if err := update(written); err != nil || before.Seen == s.Seen && maps.Equal(written, before.Written) {
+	if err := update(written); err != nil || (before.Seen == s.Seen && maps.Equal(written, before.Written)) {
 		return err
 	}
 	all[s.History] = history{api.AttachState{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}, written}

@@ -294,7 +294,7 @@ func (i *Image) giveUpTether() {
 func (l *link) expireTethers() {
 	for _, m := range l.state.Mapped {
 		if m.isTether() && m.Ended == "" && m.hold.sessionOf(m.Process) == nil && !isAlive(m.Process) {
-			m.hold.abandoned = m.hold.abandoned || !m.ReadOnly && m.hold.writers == 0
+			m.hold.abandoned = m.hold.abandoned || (!m.ReadOnly && m.hold.writers == 0)
 			l.endTether(m)
 		}
 	}

@@ -160,7 +160,7 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 	if err == nil && d.belongsTo(name) {
 		err = host.removeLabel(ctx, d.handle)
 	}
-	if err != nil || d.protected() && !d.belongsTo(name) { // then the marker and the permits are those of another directory
+	if err != nil || (d.protected() && !d.belongsTo(name)) { // then the marker and the permits are those of another directory
 		return err
 	}
 	return host.forget(ctx, r.UUID)

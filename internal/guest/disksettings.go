@@ -69,7 +69,7 @@ func OwnDriver(text, target string) (_ libvirtxml.DomainDiskDriver, known bool, 
 // ran keeps discard_no_unref in its saved or migrating state, and libvirt refuses that setting for a raw disk.
 func (c HookCall) Amended() string {
 	d, err := parseDomain(c.XML)
-	if err != nil || c.Operation != "restore" && c.Operation != "migrate" {
+	if err != nil || (c.Operation != "restore" && c.Operation != "migrate") {
 		return ""
 	}
 	text := d.editDisks("driver", func(k domainDisk, tag string) string {

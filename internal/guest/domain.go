@@ -182,7 +182,7 @@ func (d domain) sharesDisks() bool {
 // none of the guest's data, and is left out, as is a skipped disk.
 func (d domain) disks(l Label) (all []record.Disk) {
 	for _, disk := range d.Disks {
-		if image := disk.Source.imageIn(l); image != "" || !disk.removable() && !d.skips(disk) {
+		if image := disk.Source.imageIn(l); image != "" || (!disk.removable() && !d.skips(disk)) {
 			all = append(all, record.Disk{Target: disk.Target.Dev, Image: image})
 		}
 	}
@@ -204,7 +204,7 @@ func (s source) imageIn(l Label) string {
 		s.Name = strings.TrimSuffix(s.Name, "@"+l.Backup)
 	}
 	name, found := s.export()
-	if !found || name.DirectoryName.String() != l.Directory || s.Protocol == "nbd" && s.Host.Socket != l.Gateway {
+	if !found || name.DirectoryName.String() != l.Directory || (s.Protocol == "nbd" && s.Host.Socket != l.Gateway) {
 		return ""
 	}
 	return name.Image

@@ -54,7 +54,7 @@ func checkLeftovers(ctx context.Context, at files, stored *definition.Definition
 // newestFirmware returns the state that the record should have: the host's, unless that is stale. ran is set if the
 // guest runs at the host, or has until now.
 func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, ran bool) (f record.Firmware, err error) {
-	if current := p.basedOn(r) || ran && p.used(r.Permit); !current {
+	if current := p.basedOn(r) || (ran && p.used(r.Permit)); !current {
 		return r.Firmware, nil
 	}
 	if f.NVRAM, err = readSteady(ctx, p.files, d.nvramFile(), r.Firmware.NVRAM); err != nil {

@@ -122,9 +122,9 @@ func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain)
 
 // renews reports whether a start renews the generation ID. It does unless the guest is known not to have gone back.
 func (s *starter) renews() bool {
-	return !s.atHome() || !s.active() && slices.ContainsFunc(s.local.generationDisks(), func(k domainDisk) bool {
+	return !s.atHome() || (!s.active() && slices.ContainsFunc(s.local.generationDisks(), func(k domainDisk) bool {
 		return !s.permits.stayedOn(k.image(), s.dir.timeline(s.local.domain, k))
-	})
+	}))
 }
 
 // withGeneration empties an ID that is to be renewed. libvirt then makes one when it defines the domain.

@@ -121,7 +121,7 @@ func (h *hook) stage() stage {
 		return settled
 	}
 	text, err := os.ReadFile(file)
-	if err != nil || stage(text) == announced && time.Since(info.ModTime()) > announcementTimeout {
+	if err != nil || (stage(text) == announced && time.Since(info.ModTime()) > announcementTimeout) {
 		return starting
 	}
 	return stage(text)
@@ -192,7 +192,7 @@ func (h *hook) prepare(ctx context.Context) error {
 			if err := h.domain.refuseReplacements(replaced); err != nil && next == starting {
 				return err
 			}
-			if !h.permits.used(r.Permit) || (h.givenUp() || h.commanded()) && next == starting {
+			if !h.permits.used(r.Permit) || ((h.givenUp() || h.commanded()) && next == starting) {
 				if err := h.acceptLosses(ctx); err != nil {
 					return err
 				}
@@ -237,7 +237,7 @@ func (h *hook) install(f record.Firmware, replace bool) error {
 		return err
 	}
 	for file, data := range map[string][]byte{h.domain.nvramFile(): f.NVRAM, h.domain.tpmFile(): f.TPM} {
-		if file == "" || len(data) == 0 || !replace && h.files.exists(file) {
+		if file == "" || len(data) == 0 || (!replace && h.files.exists(file)) {
 			continue
 		}
 		if err := h.files.write(file, data); err != nil {

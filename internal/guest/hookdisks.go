@@ -68,7 +68,7 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 // mapWorking maps an image, and replaces a device that has failed.
 func mapWorking(ctx context.Context, m device.Mapper, image string) error {
 	d, err := m.Map(ctx, device.Request{Image: image})
-	if err != nil || d.State != device.Failed && d.State != device.Dead {
+	if err != nil || (d.State != device.Failed && d.State != device.Dead) {
 		return err
 	}
 	if err = m.Unmap(ctx, image); err == nil {

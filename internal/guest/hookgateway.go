@@ -41,7 +41,7 @@ func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 		if err == nil {
 			return conn, nil
 		}
-		if refusal, ok := errors.AsType[*nbdclient.RefusedError](err); ok && refusal.Reply != wire.RepErrShutdown || !wait.Sleep(ctx, dialInterval) {
+		if refusal, ok := errors.AsType[*nbdclient.RefusedError](err); (ok && refusal.Reply != wire.RepErrShutdown) || !wait.Sleep(ctx, dialInterval) {
 			return nil, err
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // caches, and would corrupt any other content.
 func (h *hook) noteDisks(ctx context.Context, reason string) error {
 	l, file := h.domain.label(), h.permits.noteFile(disksNote)
-	if reason != "saved" && reason != "-" || l.Backup != "" || h.files.exists(file) {
+	if (reason != "saved" && reason != "-") || l.Backup != "" || h.files.exists(file) {
 		return nil
 	}
 	versions := map[string]string{}

@@ -62,7 +62,7 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 // cannotTell reports whether a server does not know the question: a gateway of release 0.4.0, or a site's own NBD socket.
 func cannotTell(err error) bool {
 	refusal, refused := errors.AsType[*nbdclient.RefusedError](err)
-	return fault.CodeOf(err) == fault.Usage || refused && refusal.Reply == wire.RepErrUnsup
+	return fault.CodeOf(err) == fault.Usage || (refused && refusal.Reply == wire.RepErrUnsup)
 }
 
 // awaitPeers waits, until ctx ends, while the guest's site should hear from others first. It keeps h.peerWait current.

@@ -37,7 +37,7 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	}
 	// A release removes the label and then the marker, and may have done both since d was read.
 	now, err := describe(ctx, d.handle, hypervisor.Inactive)
-	if now.protected() || err != nil && !errors.Is(err, hypervisor.ErrNotFound) {
+	if now.protected() || (err != nil && !errors.Is(err, hypervisor.ErrNotFound)) {
 		return err
 	}
 	return dropMarkers(ctx, at, d.UUID)

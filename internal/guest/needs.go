@@ -125,7 +125,7 @@ func (d neededDevice) file() string {
 func (has supplies) networkOf(card neededDevice) (hypervisor.Network, libvirtxml.NetworkPortGroup) {
 	network, _ := lists.Find(has.networks, func(n hypervisor.Network) bool { return n.Name == card.Source.Network })
 	group, _ := lists.Find(network.PortGroups, func(g libvirtxml.NetworkPortGroup) bool {
-		return g.Name == card.Source.PortGroup || card.Source.PortGroup == "" && g.Default == "yes"
+		return g.Name == card.Source.PortGroup || (card.Source.PortGroup == "" && g.Default == "yes")
 	})
 	return network, group
 }

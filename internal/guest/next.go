@@ -47,7 +47,7 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 
 // keepsDefinition reports whether the host's definition has the right disks and networks, and needs no filter.
 func (s *starter) keepsDefinition() bool {
-	return s.atHome() && (s.active() || len(s.options.Networks) == 0 && s.label() == s.local.label())
+	return s.atHome() && (s.active() || (len(s.options.Networks) == 0 && s.label() == s.local.label()))
 }
 
 // newest returns the record with the guest's current definition.

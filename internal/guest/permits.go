@@ -148,7 +148,7 @@ func (p *permits) store(ctx context.Context, to record.Device, old, next record.
 		}
 	}
 	used := p.used(next.Permit)
-	if err := record.Write(ctx, to, next); err != nil || used && !p.basedOn(next) { // the last base must stay
+	if err := record.Write(ctx, to, next); err != nil || (used && !p.basedOn(next)) { // the last base must stay
 		return err
 	}
 	return p.dropOthers(ctx, next)

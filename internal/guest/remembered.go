@@ -96,7 +96,7 @@ func passing(err error) bool {
 func (h *hook) repeatable() bool {
 	d, stage := h.domain, h.stage()
 	return !d.label().Drill && h.files.exists(path.Join(definitionFolder, d.Name+".xml")) &&
-		(stage == starting || stage == restoring && h.files.exists(path.Join(saveFolder, d.Name+".save")))
+		(stage == starting || (stage == restoring && h.files.exists(path.Join(saveFolder, d.Name+".save"))))
 }
 
 // startTimeout returns how long a start waits for the gateway, the site and its peers.

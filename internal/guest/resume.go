@@ -371,7 +371,7 @@ func (r *resumer) checkPermit(ctx context.Context, d domain) error {
 	switch {
 	case err != nil:
 		return err
-	case stored.UUID != d.UUID || !p.holds(stored.Permit) && !p.holds(stored.Incoming):
+	case stored.UUID != d.UUID || (!p.holds(stored.Permit) && !p.holds(stored.Incoming)):
 		return never("this host no longer has its permit")
 	case stored.Incoming.Token != "":
 		return errors.New("its migration has not ended")

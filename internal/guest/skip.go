@@ -88,7 +88,7 @@ func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 // SetSkips replaces the skips of a protected domain: first in its label, and then in its record.
 func SetSkips(ctx context.Context, site Site, host Host, handle *hypervisor.Domain, name events.DirectoryName, all []record.Skip) error {
 	d, err := describe(ctx, handle, hypervisor.Inactive)
-	if err != nil || len(all) == 0 && d.Metadata.Label.Skipped == "" {
+	if err != nil || (len(all) == 0 && d.Metadata.Label.Skipped == "") {
 		return err
 	}
 	l := d.notedLabel(d.label())

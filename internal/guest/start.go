@@ -194,7 +194,7 @@ func (s *starter) identify(ctx context.Context) (err error) {
 
 func (s *starter) chooseIdentity() error {
 	r, o, result := s.stored, s.options, &s.result
-	s.isCopy = r.Directory != s.dir.name.String() && !o.KeepIdentity || o.Drill
+	s.isCopy = (r.Directory != s.dir.name.String() && !o.KeepIdentity) || o.Drill
 	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, o.Own.name(), r.Name), r.UUID, r.Unprotected()
 	if s.isCopy {
 		result.Name = cmp.Or(o.Name, o.Own.name(), path.Base(s.dir.Name))

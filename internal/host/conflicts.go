@@ -429,7 +429,7 @@ func (d *Directory) RemoveSpare(keep string) error {
 	folders, err := store.RefusedFolders(d.Service.FS, d.Folder())
 	for _, folder := range folders {
 		marker, readErr := readMarker(d.Service.FS, folder)
-		if errors.Is(readErr, fs.ErrNotExist) || readErr == nil && len(marker.Images) == 0 { // only trash, which other copies have too
+		if errors.Is(readErr, fs.ErrNotExist) || (readErr == nil && len(marker.Images) == 0) { // only trash, which other copies have too
 			err = errors.Join(err, d.Service.FS.RemoveAll(folder))
 		}
 	}

@@ -24,7 +24,7 @@ func (g *journalGrowth) observe(all []api.ReportedStatus) uint64 {
 	for i := range all {
 		s := &all[i]
 		mark := s.Position
-		if mark.Bytes == 0 || s.Role != events.Master && s.State != overview.Replaying && s.Outage == nil && !s.Paused {
+		if mark.Bytes == 0 || (s.Role != events.Master && s.State != overview.Replaying && s.Outage == nil && !s.Paused) {
 			continue
 		}
 		switch last, known := g.marks[s.ID]; {

@@ -100,7 +100,7 @@ func (j Jobs) Describe(job store.Job) api.Job {
 		}
 	}
 	out.Cur, out.End = done, done+max(left, 1) // Cur == End would suggest that the job is ready
-	if out.Ready || !job.Open() && job.Ending != events.JobCancelled && job.Ending != events.JobFailed {
+	if out.Ready || (!job.Open() && job.Ending != events.JobCancelled && job.Ending != events.JobFailed) {
 		out.End = max(done, job.Intent.Bytes)
 		out.Cur = out.End
 	}

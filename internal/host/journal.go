@@ -204,7 +204,7 @@ func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest
 	if exists {
 		err = s.Bus.Drop(ctx, stream, subject)
 	}
-	if err == nil && !exists || errors.Is(err, bus.ErrNotFound) {
+	if (err == nil && !exists) || errors.Is(err, bus.ErrNotFound) {
 		return api.Nothing{}, fault.New(fault.NotFound, "no journal %q of %s is kept", r.Kept, r.DirectoryName)
 	}
 	return api.Nothing{}, err

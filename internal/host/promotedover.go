@@ -98,7 +98,7 @@ func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration)
 // hasImpossibleTime reports whether a side has a time from before the split, or from the future. A zero is not known.
 func hasImpossibleTime(s api.SplitSide, split, now events.Instant) bool {
 	impossible := func(at events.Instant) bool {
-		return at != 0 && (split != 0 && split.Sub(at) > clockSlack || now != 0 && at.Sub(now) > clockSlack)
+		return at != 0 && ((split != 0 && split.Sub(at) > clockSlack) || (now != 0 && at.Sub(now) > clockSlack))
 	}
 	return impossible(s.Promoted) || impossible(s.Writes.Until)
 }

@@ -81,7 +81,7 @@ func lastPromotion(tags []events.TagClaimed) events.Instant {
 // preferredSide returns the side of a split brain that is offered first, and why. It is not sure if that side may lack
 // the writes that are wanted. The result does not depend on the order of the sides, so both sites give the same advice.
 func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure bool) {
-	if b.Promoted > a.Promoted || b.Promoted == a.Promoted && (b.Writes.Until > a.Writes.Until || b.Writes.Until == a.Writes.Until && b.Site < a.Site) {
+	if b.Promoted > a.Promoted || (b.Promoted == a.Promoted && (b.Writes.Until > a.Writes.Until || (b.Writes.Until == a.Writes.Until && b.Site < a.Site))) {
 		a, b = b, a
 	}
 	inUse := func(x, y *api.SplitSide) bool { return x.Primary && !y.Primary && x.Writes.Until >= y.Writes.Until }

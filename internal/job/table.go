@@ -98,7 +98,7 @@ func (t Table) find(ctx context.Context, r api.JobRequest) (row, error) {
 	if err != nil {
 		return row{}, err
 	}
-	all = slices.DeleteFunc(all, func(j row) bool { return r.ID != "" && j.ID != r.ID || r == api.JobRequest{} && j.Image != "" })
+	all = slices.DeleteFunc(all, func(j row) bool { return (r.ID != "" && j.ID != r.ID) || (r == api.JobRequest{} && j.Image != "") })
 	if len(all) == 0 {
 		name := t.Name.String()
 		if r.Image != "" {

@@ -92,7 +92,7 @@ func (h *handshake) answerMetaContext(ctx context.Context, opt wire.Option, data
 		case set && queries[c.name]:
 			chosen = append(chosen, c.name)
 			id = uint32(len(chosen))
-		case set || !listed(c.name, queries) || c.unlisted && !queries[c.name]:
+		case set || !listed(c.name, queries) || (c.unlisted && !queries[c.name]):
 			continue
 		}
 		h.reply(opt, wire.RepMetaContext, append(binary.BigEndian.AppendUint32(nil, id), c.name...))
@@ -107,7 +107,7 @@ func (h *handshake) answerMetaContext(ctx context.Context, opt wire.Option, data
 // dirty bitmaps. An empty list of queries matches every context.
 func listed(name string, queries map[string]bool) bool {
 	namespace, _, _ := strings.Cut(name, ":")
-	return len(queries) == 0 || queries[name] || queries[namespace+":"] || queries[wire.DirtyBitmap] && isBitmap(name)
+	return len(queries) == 0 || queries[name] || queries[namespace+":"] || (queries[wire.DirtyBitmap] && isBitmap(name))
 }
 
 // parseQueries reads the export's name and the queries.

@@ -180,7 +180,7 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 	if s.ending.Load() && refused == nil {
 		refused = wire.ESHUTDOWN
 	}
-	r.atDevice = refused == nil && (r.Command == wire.CmdFlush || r.Length > 0 && r.Command != wire.CmdCache)
+	r.atDevice = refused == nil && (r.Command == wire.CmdFlush || (r.Length > 0 && r.Command != wire.CmdCache))
 	if refused == nil && (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) {
 		r.weight = int(r.Length)
 		r.memory = memoryFor(r.weight)

@@ -117,7 +117,7 @@ func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []b
 			at := off + uint64(i)*store.BlockSize
 			unproven := check.State == store.BlockUnproven && !check.Provisional
 			// A node serves an unproven block that fails its checksum, but it is damaged, or has a part of a lost write.
-			if n := min(store.BlockSize, x.Size-at); check.State == store.BlockBad || unproven && check.Sum.Valid() {
+			if n := min(store.BlockSize, x.Size-at); check.State == store.BlockBad || (unproven && check.Sum.Valid()) {
 				x.bad.add(at, n)
 			} else if unproven {
 				x.unchecked += n

@@ -200,7 +200,7 @@ func (f *Folder) find(directory events.DirectoryName, only string) (*source, err
 // checkOutput refuses all but a regular file outside the folder. It compares files instead of names, because of links
 // and bind mounts.
 func (f *Folder) checkOutput(name string) error {
-	if info, err := os.Lstat(name); name == "-" || err == nil && !info.Mode().IsRegular() {
+	if info, err := os.Lstat(name); name == "-" || (err == nil && !info.Mode().IsRegular()) {
 		return fault.New(fault.Usage, "%s is no regular file: name a new file, and not a folder, a link, a device or a pipe", name)
 	}
 	var own []fs.FileInfo

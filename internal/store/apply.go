@@ -174,7 +174,7 @@ func (st *Store) finishMessage(end events.Mark, betweenRuns bool) error {
 	st.progress.processed = end.Position
 	caughtUp := was && !st.progress.catchingUp()
 	hasWaiters := betweenRuns && st.waiters.waiting.Load() > 0
-	if caughtUp || hasWaiters || betweenRuns && len(st.plan.spans) >= plannedMax {
+	if caughtUp || hasWaiters || (betweenRuns && len(st.plan.spans) >= plannedMax) {
 		if err := st.executePlan(); err != nil {
 			return err
 		}

@@ -423,7 +423,7 @@ func (img *ImageRecord) check(names map[string]bool) error {
 		names[name] = true
 	}
 	for i, feature := range img.Features {
-		if !slices.Contains(events.Features(), feature) || i > 0 && feature <= img.Features[i-1] {
+		if !slices.Contains(events.Features(), feature) || (i > 0 && feature <= img.Features[i-1]) {
 			return corrupt("image %d has the feature %.40q", img.ID, feature)
 		}
 	}

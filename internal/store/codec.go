@@ -44,7 +44,7 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 	if !record.HasTrailer(value, uint64(len(body)), recordSeed(bucket, key)) {
 		return nil, corrupt("record %x of %s in the metadata has a wrong checksum", key, bucket)
 	}
-	if body[0] != recordVersion && (string(key) != keyIdentity || body[0] != formatVersion && body[0] != frontLogFormat) {
+	if body[0] != recordVersion && (string(key) != keyIdentity || (body[0] != formatVersion && body[0] != frontLogFormat)) {
 		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d to %d",
 			key, bucket, body[0], recordVersion, formatVersion)
 	}

@@ -261,7 +261,7 @@ const emptyMergesMax = 128
 
 // movesNothing reports whether the work is a merge that only drops an empty layer.
 func (w work) movesNothing() bool {
-	return w.lower != nil && (!w.lower.objects.any() || w.lower.used > 0 && !w.upper.objects.any())
+	return w.lower != nil && (!w.lower.objects.any() || (w.lower.used > 0 && !w.upper.objects.any()))
 }
 
 // emptyMerges returns the lowest of the due merges that move nothing, from the bottom up. applying is held.

@@ -127,7 +127,7 @@ func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 // there are too many.
 func withFinding(found []finding, f finding) []finding {
 	last := len(found) - 1
-	if last < 0 || (found[last].since != 0 || found[last].ioError != f.ioError) && len(found) < findingsMax {
+	if last < 0 || ((found[last].since != 0 || found[last].ioError != f.ioError) && len(found) < findingsMax) {
 		return append(found, f)
 	}
 	found[last].blocks, found[last].since = found[last].blocks.Union(f.blocks), 0

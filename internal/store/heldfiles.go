@@ -236,7 +236,7 @@ func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) 
 // may be another layer's, or an operator's only backup.
 func (h *HeldFiles) vacate(path string) error {
 	name, folder := filepath.Base(path), filepath.Join(h.dir, layersFolder)
-	if there, err := h.fs.Exists(path); err != nil || !there || name != metaName && filepath.Dir(path) != folder {
+	if there, err := h.fs.Exists(path); err != nil || !there || (name != metaName && filepath.Dir(path) != folder) {
 		return err
 	}
 	if linked, _ := h.fs.Linked(path); linked { // it has another name

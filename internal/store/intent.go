@@ -129,7 +129,7 @@ func (cat *catalogue) applyIntent(intent events.Event, at stamp, before []events
 	image, changesExisting := imageOfIntent(intent)
 	for i, want := range before {
 		// An image that the intent creates must not exist, whatever version the entry expects.
-		if have[i] != want || !changesExisting && have[i] != 0 && !isSnapshots(intent) {
+		if have[i] != want || (!changesExisting && have[i] != 0 && !isSnapshots(intent)) {
 			return &MismatchError{Position: at.position, Image: imageAt(intent, i, image), Record: true, Want: want, Have: have[i]}
 		}
 	}
@@ -496,9 +496,9 @@ func (cat *catalogue) checkRestored(e events.ImageRestored) error {
 	}
 	img, parent := cat.images[e.Image], cat.snapshots[e.Parent]
 	switch {
-	case e.Image == 0 || e.Image >= cat.nextImage || img != nil && img.objectSize != e.ObjectSize:
+	case e.Image == 0 || e.Image >= cat.nextImage || (img != nil && img.objectSize != e.ObjectSize):
 		return fault.New(fault.NotFound, "there never was such an image %d: %w", e.Image, ErrNotFound)
-	case len(e.Names) == 0 || len(e.Names) > NamesMax || e.Overlap%BlockSize != 0 || e.Overlap > blockEnd(e.Size) || e.Layer == 0 && e.Overlap != 0:
+	case len(e.Names) == 0 || len(e.Names) > NamesMax || e.Overlap%BlockSize != 0 || e.Overlap > blockEnd(e.Size) || (e.Layer == 0 && e.Overlap != 0):
 		return fault.New(fault.Usage, "image %d cannot have %d names and show %d bytes of layer %d", e.Image, len(e.Names), e.Overlap, e.Layer)
 	case e.Parent != 0 && (parent == nil || !parent.protected || parent.image == img):
 		return fault.New(fault.NotFound, "image %d cannot be a clone of snapshot %d: %w", e.Image, e.Parent, ErrNotFound)

@@ -168,7 +168,7 @@ func (js *Jobs) adopt(all []Job) error {
 // put stores a job's new state, and drops jobs that concluded long ago.
 func (js *Jobs) put(j Job, now events.Instant) {
 	all := slices.DeleteFunc(slices.Clone(js.all), func(o Job) bool {
-		return o.ID() == j.ID() || !o.Open() && now.Sub(o.Concluded.Time) > events.JobsKept
+		return o.ID() == j.ID() || (!o.Open() && now.Sub(o.Concluded.Time) > events.JobsKept)
 	})
 	if i := slices.IndexFunc(all, func(o Job) bool { return !o.Open() }); i >= 0 && len(all) >= jobsMax {
 		all = slices.Delete(all, i, i+1)

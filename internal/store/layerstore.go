@@ -555,7 +555,7 @@ func fileNumber(name string) uint32 {
 		digits, rest, _ = strings.Cut(name, checksumSuffix)
 	}
 	number, err := strconv.ParseUint(digits, 10, 32)
-	if err != nil || rest != "" && rest[0] != '.' {
+	if err != nil || (rest != "" && rest[0] != '.') {
 		return 0
 	}
 	return uint32(number)

@@ -128,7 +128,7 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, error) {
 	block := from / BlockSize
 	holder, _ := l.holder(index, block, block+1)
-	if holder == nil || from%BlockSize == 0 && index*l.objectSize+to >= l.size { // all of the image's last block changes
+	if holder == nil || (from%BlockSize == 0 && index*l.objectSize+to >= l.size) { // all of the image's last block changes
 		clear(p)
 		return BlockCheck{State: BlockHole}, nil
 	}

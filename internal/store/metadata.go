@@ -244,7 +244,7 @@ func each(tx *bbolt.Tx, bucket string, keySize int, count uint64, f func(key []b
 	var last []byte
 	found := uint64(0)
 	err := tx.Bucket([]byte(bucket)).ForEach(func(key, value []byte) error {
-		if len(key) != keySize || last != nil && bytes.Compare(last, key) >= 0 {
+		if len(key) != keySize || (last != nil && bytes.Compare(last, key) >= 0) {
 			return corrupt("the keys of %s in the metadata are damaged at %x", bucket, key)
 		}
 		last = key
@@ -601,7 +601,7 @@ func (p *pageFile) page(number uint64) error {
 func (p *pageFile) elements(number uint64, content []byte) error {
 	flags := binary.LittleEndian.Uint16(content[8:])
 	count := uint64(binary.LittleEndian.Uint16(content[10:]))
-	if flags != pageBranch && flags != pageLeaf || pageHeader*(count+1) > uint64(len(content)) {
+	if (flags != pageBranch && flags != pageLeaf) || pageHeader*(count+1) > uint64(len(content)) {
 		return corrupt("page %d of the metadata has no elements where they should be", number)
 	}
 	for i := range count {

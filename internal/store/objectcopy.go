@@ -55,7 +55,7 @@ func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden 
 	}
 	blocks, hidden = copiedBitmap(c.Blocks, full), copiedBitmap(c.Hidden, full)
 	if blocks == nil || hidden == nil || !c.wellFormed() || blocks.intersects(hidden) ||
-		c.Version == 0 && blocks.count+hidden.count > 0 || max(c.Version, c.AtLeast) > c.AtMost {
+		(c.Version == 0 && blocks.count+hidden.count > 0) || max(c.Version, c.AtLeast) > c.AtMost {
 		return nil, nil, c.errContradicts()
 	}
 	return blocks, hidden, nil
@@ -195,7 +195,7 @@ func digestOf(block []byte) Digest {
 // allZero reports whether p holds zeroes only: every byte equals the one before it, and
 // the first is zero.
 func allZero(p []byte) bool {
-	return len(p) == 0 || p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1])
+	return len(p) == 0 || (p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1]))
 }
 
 // ContentDigest identifies an object's content by the digests of its blocks; that of an

@@ -48,7 +48,7 @@ func (o *Offer) Validate() error {
 			withData++
 		}
 	}
-	if !valid || len(o.Data) != 0 && len(o.Data) != withData*BlockSize {
+	if !valid || (len(o.Data) != 0 && len(o.Data) != withData*BlockSize) {
 		return corrupt("an offer of %d blocks of %s contradicts itself", count, layerObjectName(o.Layer, o.Index))
 	}
 	return nil

@@ -331,7 +331,7 @@ func requireStore(fsys vfs.FS, dir string) error {
 // removed, or an empty one.
 func wipe(fsys vfs.FS, dir string) error {
 	names, err := fsys.ReadDir(dir)
-	if err != nil || len(names) == 1 && names[0] == lockName {
+	if err != nil || (len(names) == 1 && names[0] == lockName) {
 		return err
 	}
 	if err := markRemoved(fsys, dir); err != nil {

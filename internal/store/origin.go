@@ -45,7 +45,7 @@ const creationEntries = 2
 // earlier one has filled. All releases keep the position at which a first sync has ended, and none writes to the lock file.
 func (in *Integrity) inferredOrigin() *Origin {
 	p := in.progress
-	if p.reach == 0 || p.forkedAt() == 0 && p.entriesUpTo(p.reach) <= creationEntries {
+	if p.reach == 0 || (p.forkedAt() == 0 && p.entriesUpTo(p.reach) <= creationEntries) {
 		return &Origin{}
 	}
 	o := &Origin{Copied: p.reach, From: p.onlyOwnerUpTo(p.reach)}

@@ -62,7 +62,7 @@ func (s *Snapshot) CheckContent() error {
 	s.catalogue.core.mu.RLock()
 	a := s.image.quarantine
 	s.catalogue.core.mu.RUnlock()
-	if a == nil || !a.Absent && s.position < a.From {
+	if a == nil || (!a.Absent && s.position < a.From) {
 		return nil
 	}
 	return fault.New(fault.NotReady, "snapshot %q has no content here: its image lacks what was written from %v on: %w: %s", s.Name(), a.From, ErrQuarantined, a.Cause)
@@ -199,7 +199,7 @@ type failedWrite struct {
 // and last the last one planned. applying is held.
 func (f *failedFiles) tolerateWriteError(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
-	if !errors.Is(cause, syscall.EIO) || before.count >= failuresTolerated && entry <= before.until {
+	if !errors.Is(cause, syscall.EIO) || (before.count >= failuresTolerated && entry <= before.until) {
 		return false
 	}
 	f.failedWrite = &failedWrite{number, last, cause}

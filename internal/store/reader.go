@@ -68,7 +68,7 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 				}
 				return nil
 			})
-			if found && !yield(index, bytes) || next == index {
+			if (found && !yield(index, bytes)) || next == index {
 				return
 			}
 			index = next

@@ -78,15 +78,15 @@ func decideRepair(c repairCase, t Trust) repairAction {
 	if matches && (!lags || t.LastResort) {
 		return takeBlock
 	}
-	usable := c.state == BlockGood || c.state == BlockUnproven && t.Unproven && c.unproven
+	usable := c.state == BlockGood || (c.state == BlockUnproven && t.Unproven && c.unproven)
 	// After a loss of journal entries, one version may stand for different bytes, but these are ours.
-	same := c.exact || c.common && c.state == BlockGood && c.sum == c.actual
+	same := c.exact || (c.common && c.state == BlockGood && c.sum == c.actual)
 	switch {
-	case lags && (matches || usable && same):
+	case lags && (matches || (usable && same)):
 		return awaitTheirs
 	case c.ahead && c.state == BlockHole: // a discard is on its way here, and ends the damage
 		return awaitOurs
-	case !usable || t.Guarded && c.sum != c.actual:
+	case !usable || (t.Guarded && c.sum != c.actual):
 		return refuseBlock
 	case c.ahead:
 		return awaitOurs
@@ -387,7 +387,7 @@ func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error
 
 // overrule is [Integrity.Overrule] without the wait and the sync. The object is locked.
 func (r *repair) overrule(l *layer, offer *Offer) error {
-	if l.id != offer.Layer || l.owner != offer.Owner || offer.Index < l.objects.count && l.version(offer.Index) != offer.Version {
+	if l.id != offer.Layer || l.owner != offer.Owner || (offer.Index < l.objects.count && l.version(offer.Index) != offer.Version) {
 		return ErrChanged
 	}
 	d, err := r.in.newDraft(l, offer.Index, append(BlockSet{}, offer.Blocks...), ReadData)

@@ -141,7 +141,7 @@ func (p *RestorePoints) adopt(retention events.HistoryConfigured, points []*Rest
 		active[img.active] = true
 	}
 	for i, point := range points {
-		if point == nil || i > 0 && point.Position <= points[i-1].Position {
+		if point == nil || (i > 0 && point.Position <= points[i-1].Position) {
 			return corrupt("the restore points are out of order")
 		}
 		for _, id := range point.layers() {

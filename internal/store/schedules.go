@@ -68,7 +68,7 @@ func (t ScheduleTable) holder(id events.SnapshotID) (int, bool) {
 // valid reports whether the table is sorted and bounded as its methods expect, and names only snapshots that exist.
 func (t ScheduleTable) valid(snapshots map[events.SnapshotID]*Snapshot) bool {
 	for i, s := range t.Schedules {
-		if i >= events.SchedulesMax || i > 0 && s.Name <= t.Schedules[i-1].Name {
+		if i >= events.SchedulesMax || (i > 0 && s.Name <= t.Schedules[i-1].Name) {
 			return false
 		}
 	}

@@ -163,7 +163,7 @@ func (in *Integrity) lacksChecksums() (lacks bool) {
 			continue
 		}
 		l.objects.each(0, func(index uint64, o *object) bool {
-			lacks = lacks || o.unproven != nil && t.shownIntact(storedObject{l, index}).Intersect(o.unproven.blockSet()) != nil
+			lacks = lacks || (o.unproven != nil && t.shownIntact(storedObject{l, index}).Intersect(o.unproven.blockSet()) != nil)
 			return !lacks
 		})
 	}

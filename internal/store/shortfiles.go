@@ -45,7 +45,7 @@ type lostBlocks struct {
 
 // blocksBeyondEnd returns the lost blocks of a layer that has unproven blocks, or may get some in its recovery.
 func (l *layer) blocksBeyondEnd() (lost []lostBlocks, _ error) {
-	if l.used == 0 || l.unproven == 0 && !l.interrupted.Load() {
+	if l.used == 0 || (l.unproven == 0 && !l.interrupted.Load()) {
 		return nil, nil
 	}
 	gaps, err := l.file.Gaps()

@@ -47,7 +47,7 @@ func (c *change) valid() bool {
 	if c.length == 0 || c.offset+c.length < c.offset {
 		return false
 	}
-	return c.kind != repeating || len(c.data) > 0 && c.length%uint64(len(c.data)) == 0
+	return c.kind != repeating || (len(c.data) > 0 && c.length%uint64(len(c.data)) == 0)
 }
 
 // span is the part of a change that lies in one object.

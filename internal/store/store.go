@@ -609,7 +609,7 @@ func (st *Store) CheckIntact() error {
 func (st *Store) CheckReplaces(old *Store) error {
 	for _, a := range st.QuarantinedImages() {
 		img, there := old.Image(a.ID)
-		if there && (img.Quarantine() == nil || a.Absent && img.CheckContent() == nil) {
+		if there && (img.Quarantine() == nil || (a.Absent && img.CheckContent() == nil)) {
 			return fault.New(fault.NotReady, "image %s cannot be rebuilt here, so the copy that has it stays: %s", a.Name, a.Cause)
 		}
 	}

@@ -146,7 +146,7 @@ func (s *SyncStart) check() (*records, error) {
 		return nil, fmt.Errorf("the source: %w", err)
 	}
 	for i, t := range s.Tags {
-		if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) || i > 0 && t.Tag <= s.Tags[i-1].Tag {
+		if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) || (i > 0 && t.Tag <= s.Tags[i-1].Tag) {
 			return nil, corrupt("tag %d of the source is damaged", t.Tag)
 		}
 	}
@@ -164,12 +164,12 @@ func (s *SyncStart) check() (*records, error) {
 // checkUnfinished rejects operations and jobs that a source cannot have had at a position.
 func checkUnfinished(unfinished []Operation, jobs []Job, at events.Position) error {
 	for i, o := range unfinished {
-		if o.Intent == nil || o.Started > at || i > 0 && o.Started <= unfinished[i-1].Started {
+		if o.Intent == nil || o.Started > at || (i > 0 && o.Started <= unfinished[i-1].Started) {
 			return corrupt("operation %v of the source contradicts others", o.Started)
 		}
 	}
 	for i, j := range jobs {
-		if j.ID() > at || i > 0 && j.ID() <= jobs[i-1].ID() || !j.Open() && j.Ending == "" {
+		if j.ID() > at || (i > 0 && j.ID() <= jobs[i-1].ID()) || (!j.Open() && j.Ending == "") {
 			return corrupt("job %v of the source contradicts others", j.ID())
 		}
 	}
@@ -428,7 +428,7 @@ func checkListing(data []byte, maxTokens int) error {
 		switch {
 		case depth <= 1:
 			listed = 0
-		case depth == 3 && opens || depth == 2 && delim == 0: // a new element of the list
+		case (depth == 3 && opens) || (depth == 2 && delim == 0): // a new element of the list
 			if listed++; listed > listedMax {
 				return corrupt("another site's listing is larger than any directory: more than %d of a kind", listedMax)
 			}

@@ -51,7 +51,7 @@ func (tr *Trash) StopRetaining() error { return tr.set(tr.Retention(), true) }
 // set durably changes the settings. It does nothing if they are unchanged, or if the retention stays zero.
 func (tr *Trash) set(retention time.Duration, stopped bool) error {
 	tr.core.mu.RLock()
-	same := tr.retention == retention && tr.stopped == stopped || tr.retention == 0 && retention == 0
+	same := (tr.retention == retention && tr.stopped == stopped) || (tr.retention == 0 && retention == 0)
 	tr.core.mu.RUnlock()
 	if same {
 		return nil

@@ -118,7 +118,7 @@ func (t *holderTree) addHolders(cat *catalogue) {
 // visit calls f with each holder that shows some of blocks, which l stores or shows, and with those blocks. It goes on
 // above a holder only if f returns true.
 func (t *holderTree) visit(l *layer, index uint64, blocks BlockSet, f func(h holder, blocks BlockSet) (above bool)) {
-	if h, held := t.holders[l]; blocks == nil || held && !f(h, blocks) {
+	if h, held := t.holders[l]; blocks == nil || (held && !f(h, blocks)) {
 		return
 	}
 	for _, child := range t.children[l] {

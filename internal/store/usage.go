@@ -290,7 +290,7 @@ func (c *layoutCopy) blocksAfterMerges(tree *layerTree, dropped map[*layerCopy]i
 	}
 	tree.prune(referenced)
 	for _, top := range tree.layers {
-		if top.shared || merges(top) || top.children == 0 && !referenced(top) {
+		if top.shared || merges(top) || (top.children == 0 && !referenced(top)) {
 			continue
 		}
 		bottom := top

@@ -338,7 +338,7 @@ func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	intent := v.store.operations.intentOf(e)
 	removes, loses := v.weigh(intent)
 	// An attack often begins with removals. While there are credits to spare, the writes up to there are saved too.
-	wanted := loses || removes && len(v.Written) > 0 && v.Credits > creditsMax/2
+	wanted := loses || (removes && len(v.Written) > 0 && v.Credits > creditsMax/2)
 	if removal, ok := intent.(events.SnapshotRemoved); ok && v.store.catalogue.schedules.table.Has(removal.Snapshot) {
 		wanted = wanted && v.Credits > creditsReserved
 	}

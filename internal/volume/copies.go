@@ -73,7 +73,7 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 
 func (d directory) countMasters(ctx context.Context) (masterCount, error) {
 	now, err := api.DirectoryResolve.Call(ctx, policy(d.nc), d.name)
-	if fault.CodeOf(err) == fault.NotFound || err == nil && now.ID != d.id {
+	if fault.CodeOf(err) == fault.NotFound || (err == nil && now.ID != d.id) {
 		err = fault.New(fault.NotFound, "directory %s %w", d.name, errRemoved)
 	}
 	return countMasters(now.Cluster), err

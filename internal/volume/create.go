@@ -283,7 +283,7 @@ func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, a
 		case reply.Job != nil:
 			err = d.awaitJob(ctx, *reply.Job)
 		}
-		if err == nil && !wait.Sleep(ctx, pollInterval) || ctx.Err() != nil {
+		if (err == nil && !wait.Sleep(ctx, pollInterval)) || ctx.Err() != nil {
 			err = fault.New(fault.Timeout, "%s is still being copied to %s: repeat the request to wait for it", c.From, c.id)
 		}
 		if err != nil {

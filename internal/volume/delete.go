@@ -293,7 +293,7 @@ func (d directory) removeIfEmpty(ctx context.Context, withHistory bool) error {
 		return nil
 	}
 	history, err := api.PastInfo.Call(ctx, d, api.Nothing{})
-	if err != nil || len(history.Marks) > 0 || history.KeepSeconds > 0 && !withHistory {
+	if err != nil || len(history.Marks) > 0 || (history.KeepSeconds > 0 && !withHistory) {
 		return err
 	}
 	err = api.DirectoryRemove.Do(ctx, policy(d.nc), api.Removal{DirectoryName: d.name})

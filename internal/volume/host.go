@@ -223,7 +223,7 @@ func (h Host) confirm(ctx context.Context, id ID, m Mount, o MountOptions) error
 
 // tryGrowing is [growMounted] for a mount that is of use even if it does not grow.
 func (h Host) tryGrowing(id ID, m Mount, device string) {
-	if m.ReadOnly || m.FileSystem == Ext4 && !canGrowMountedExt4() {
+	if m.ReadOnly || (m.FileSystem == Ext4 && !canGrowMountedExt4()) {
 		return
 	}
 	if err := growMounted(m, device); err != nil {
@@ -353,7 +353,7 @@ func (v found) hasNoData(ctx context.Context) (bool, error) {
 // growUnmounted grows an ext4 before it is mounted for writing, if that is the only way. That is not journaled, so a
 // snapshot guards it. The snapshot of an interrupted attempt serves the next, and goes before the volume is written again.
 func (h Host) growUnmounted(ctx context.Context, v found, c content, path string) error {
-	needed := c.needsJournal || c.undersized && !canGrowMountedExt4()
+	needed := c.needsJournal || (c.undersized && !canGrowMountedExt4())
 	if !needed && v.image.Snapshots == 0 {
 		return nil
 	}

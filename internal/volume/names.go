@@ -122,7 +122,7 @@ func OwnID(pool, name string) (ID, bool) {
 // splitPath returns the folder and the name of a directory for volumes, and empty strings for any other directory.
 func splitPath(path string) (folder, name string) {
 	folder, name, _ = strings.Cut(strings.TrimPrefix(path, "/"), "/")
-	if folder != ownFolder && folder != groupFolder || !shortName.MatchString(name) {
+	if (folder != ownFolder && folder != groupFolder) || !shortName.MatchString(name) {
 		return "", ""
 	}
 	return folder, name

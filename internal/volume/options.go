@@ -199,7 +199,7 @@ func SizeMin(fileSystem string) uint64 {
 }
 
 func checkFits(fileSystem string, size uint64) error {
-	if fileSystem == XFS && size < xfsBytesMin || fileSystem == Ext4 && size < ext4BytesMin {
+	if (fileSystem == XFS && size < xfsBytesMin) || (fileSystem == Ext4 && size < ext4BytesMin) {
 		return fault.New(fault.Usage, "%w: %s needs at least %d MiB", ErrSize, fileSystem, SizeMin(fileSystem)>>20)
 	}
 	return nil

@@ -57,7 +57,7 @@ func (c creation) settingsFor(ctx context.Context, d directory) (Options, error)
 	if err != nil {
 		return o, err
 	}
-	if used, err := d.hasVolume(ctx, inState(c.target.Image, creating)); err != nil || owned && !used {
+	if used, err := d.hasVolume(ctx, inState(c.target.Image, creating)); err != nil || (owned && !used) {
 		return o, err
 	}
 	masters, err := d.countMasters(ctx)

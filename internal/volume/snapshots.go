@@ -79,7 +79,7 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 	}
 	for _, image := range images {
 		base, state := stateOf(image.Image)
-		if image.Snapshots == 0 || state == creating || only != "" && base != only || nameIn(d.name, base) == "" {
+		if image.Snapshots == 0 || state == creating || (only != "" && base != only) || nameIn(d.name, base) == "" {
 			continue
 		}
 		v, err := d.describe(ctx, image)

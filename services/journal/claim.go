@@ -67,7 +67,7 @@ func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRe
 func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	name, self := od.Dir.Name, od.res.deps.Node.Site
 	promoting := isPromotion(reason)
-	if !od.Store.Consistent() || promoting && !od.Store.Complete() {
+	if !od.Store.Consistent() || (promoting && !od.Store.Complete()) {
 		return errIncomplete()
 	}
 	tag := od.Store.Tag()

@@ -92,7 +92,7 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		s.BeginWriting = func() func(bool) {
 			unclosed := od.res.unclosed
 			end := unclosed.Begin(image.ID())
-			return func(closed bool) { end(closed || s.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID())) }
+			return func(closed bool) { end(closed || (s.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID()))) }
 		}
 	}
 	if !replaced {

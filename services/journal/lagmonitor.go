@@ -101,7 +101,7 @@ func (c *lagMonitor) settled() bool {
 	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
 		!slices.ContainsFunc(c.Dir.Service.Followers.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
 			_, second := applier.OriginalName(f.Client)
-			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
+			return second || (f.State != events.ClientDisconnected && f.Mark.Position < head)
 		})
 }
 
@@ -438,7 +438,7 @@ type copyLag struct {
 // blocksWriters reports whether waiting for the copy any longer would make writers wait. The limits for replicas do not
 // apply: no write may ever wait for a copy.
 func (c copyLag) blocksWriters() bool {
-	return c.bytes > cmp.Or(c.bound/2, copyLagBytes) || c.diskFull && c.bytes > 0
+	return c.bytes > cmp.Or(c.bound/2, copyLagBytes) || (c.diskFull && c.bytes > 0)
 }
 
 const (

@@ -476,7 +476,7 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 		}
 		err = s.move(ctx, image, r.Enabled, progress)
 		// Discard the main store's data of local images. After a failed move, also drop a partial local copy.
-		if s.discardMirroredData(ctx) != nil || err != nil && s.align(ctx) != nil {
+		if s.discardMirroredData(ctx) != nil || (err != nil && s.align(ctx) != nil) {
 			wait.Wake(s.needsRepair)
 		}
 		return err

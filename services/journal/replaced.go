@@ -193,7 +193,7 @@ func (od *openDirectory) replacedHandlers() []rpc.Handler {
 	alsoRefused := []api.Spec{api.ClientAttach.Spec, api.BackupCreate.Spec, api.BackupRestore.Spec, api.ScheduleCreate.Spec, api.ScheduleRun.Spec, api.JobControl.Spec}
 	served := []api.Spec{api.ClientList.Spec, api.MirrorOverrule.Spec}
 	for _, request := range api.All() {
-		if request.Has(api.PrimaryOnly) && !slices.Contains(served, request) || slices.Contains(alsoRefused, request) {
+		if (request.Has(api.PrimaryOnly) && !slices.Contains(served, request)) || slices.Contains(alsoRefused, request) {
 			refuse := api.Retyped[any, any](request).Handle(id, func(context.Context, any) (any, error) { return nil, refusal })
 			handlers = append(slices.DeleteFunc(handlers, func(h rpc.Handler) bool { return h.Subject == refuse.Subject }), refuse)
 		}
@@ -306,7 +306,7 @@ func (od *openDirectory) isUnchallenged() bool {
 func (od *openDirectory) isFollowedBy(successor string) bool {
 	d := od.res
 	return d.peerCopies.replacement("") == nil && !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), func(p events.PeerAdded) bool {
-		return !d.peerCopies.compared(p.Peer) || d.peerCopies.isSilent(p.Peer) || p.Site == successor && !od.siteIsCurrent(p.Peer)
+		return !d.peerCopies.compared(p.Peer) || d.peerCopies.isSilent(p.Peer) || (p.Site == successor && !od.siteIsCurrent(p.Peer))
 	})
 }
 
@@ -323,7 +323,7 @@ func (d *directory) addThirdSites(r *api.Replacement) {
 		case theirs.Primary && !theirs.Replaced && theirs.Promoted != 0:
 			r.By, r.Sides, r.Silent, r.MoreAt = peer.Site, seen.Sides, false, nil
 			return
-		case theirs.Entries > most && (!theirs.Primary || theirs.Replaced && theirs.End > seen.Sides.Ours.End):
+		case theirs.Entries > most && (!theirs.Primary || (theirs.Replaced && theirs.End > seen.Sides.Ours.End)):
 			most, r.MoreAt = theirs.Entries, &api.PeerAddress{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool}
 		}
 	}

@@ -144,7 +144,7 @@ type commitRequest struct {
 // also asked every commitRequestInterval.
 func (r commitRequest) isDue(last commitRequest, held, limit uint64) bool {
 	return limit > 0 && (min(held, r.logged-last.logged) >= applier.CheckpointBytesWithin(limit) ||
-		held >= limit/2 && r.at.Sub(last.at) >= commitRequestInterval)
+		(held >= limit/2 && r.at.Sub(last.at) >= commitRequestInterval))
 }
 
 // takeCommitRequest reports whether a head should ask followers to commit, and if so records that. Only amendHead calls

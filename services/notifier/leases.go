@@ -132,7 +132,7 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 	// A recreated POSITIONS restarts its sequences at one, so they prove nothing. The lease has also ended if another
 	// incarnation keeps renewing it while this one has been silent for the long silence, since no read is that stale.
 	hasSuccessor := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
-	t.ended = t.ended || hasSuccessor && now.Sub(t.lastSeen) > l.silence
+	t.ended = t.ended || (hasSuccessor && now.Sub(t.lastSeen) > l.silence)
 	if t.since.IsZero() || record != t.record {
 		t.record, t.since = record, now
 	}

@@ -52,7 +52,7 @@ func NewDetector(silence time.Duration, now time.Time) *Detector {
 func (d *Detector) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	k := Key{h.Node, h.Service}
 	_, tracked := d.heartbeats[k]
-	if s.Instances[k].isFormer(h.Incarnation) || !tracked && len(d.heartbeats) >= instancesMax {
+	if s.Instances[k].isFormer(h.Incarnation) || (!tracked && len(d.heartbeats) >= instancesMax) {
 		return
 	}
 	seen := lastHeartbeat{incarnation: h.Incarnation, at: now, leaving: h.Leaving, traits: h.Traits}

@@ -220,7 +220,7 @@ func (s *Service) directory(dir *host.Directory) *follow.Directory {
 // stopOutdated stops a follower that predates the resync request or the name in r, or that was fenced.
 func (s *Service) stopOutdated(r *events.AcquireRequested) {
 	f := s.followers.Get(r.Directory)
-	if f == nil || f.Dir.Resync.Number >= r.Resync && f.Dir.Name.Path == r.Path && !f.Dir.Token.Revoked() {
+	if f == nil || (f.Dir.Resync.Number >= r.Resync && f.Dir.Name.Path == r.Path && !f.Dir.Token.Revoked()) {
 		return
 	}
 	s.followers.Stop(f)

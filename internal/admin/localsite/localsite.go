@@ -169,7 +169,7 @@ func readKey(path string, announcer uint32) (*keys.Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || !info.Mode().IsRegular() || announcer != 0 && announcer != stat.Uid {
+	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || !info.Mode().IsRegular() || (announcer != 0 && announcer != stat.Uid) {
 		return nil, fmt.Errorf("a process of user %d names the key %s, which is no file of that user", announcer, path)
 	}
 	text, err := textfile.Read(f, bytesMax)

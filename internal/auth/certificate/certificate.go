@@ -211,7 +211,7 @@ func (r *reloader) check(now time.Time) {
 		r.log.Info("the certificate was renewed", "expires", r.Validity().Until)
 	}
 	problem, refused := r.Validity().Problem(now)
-	if problem == "" || problem == r.logged && now.Sub(r.loggedAt) < warnInterval {
+	if problem == "" || (problem == r.logged && now.Sub(r.loggedAt) < warnInterval) {
 		return
 	}
 	r.logged, r.loggedAt = problem, now

@@ -29,7 +29,7 @@ func (l Level) worseThan(other Level) bool {
 	case NearlyFull(l.Free, l.Reserve) != NearlyFull(other.Free, other.Reserve):
 		return NearlyFull(l.Free, l.Reserve)
 	case l.FullIn != other.FullIn:
-		return other.FullIn == 0 || l.FullIn != 0 && l.FullIn < other.FullIn
+		return other.FullIn == 0 || (l.FullIn != 0 && l.FullIn < other.FullIn)
 	}
 	return l.room() < other.room()
 }

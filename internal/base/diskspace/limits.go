@@ -126,7 +126,7 @@ func (l Limit) admits(u Use, since load) bool {
 	case Bytes, Inodes:
 		return l.store(since).Admits(u)
 	case FileSize: // only an image's file is too large if the journals fit, so a directory can still open
-		return l.Free >= l.Total || u >= Admitted && l.Free >= FileSizeMin
+		return l.Free >= l.Total || (u >= Admitted && l.Free >= FileSizeMin)
 	}
 	return true
 }

@@ -105,7 +105,7 @@ func canCreateFile(folder string) bool {
 // over files that fit under the limit, but nothing can be written to the far end of a file that grew under a higher
 // limit.
 func (f *folderLimits) largestFile(limit uint64) uint64 {
-	if !f.images || limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval) {
+	if !f.images || (limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval)) {
 		return f.largest
 	}
 	f.largest, f.limitAtScan, f.scannedAt = 0, limit, time.Now()

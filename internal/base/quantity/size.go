@@ -65,7 +65,7 @@ var errSizeForm = errors.New("write it like 512, 64KiB, 1.5GiB or 10G")
 func parseDecimal(number string) (*big.Rat, error) {
 	const digitsMax = 20
 	whole, fraction, hasFraction := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
-	if whole == "" || hasFraction && fraction == "" || len(number) > digitsMax || strings.Trim(whole+fraction, "0123456789") != "" {
+	if whole == "" || (hasFraction && fraction == "") || len(number) > digitsMax || strings.Trim(whole+fraction, "0123456789") != "" {
 		return nil, errSizeForm
 	}
 	if len(fraction) == 3 && strings.Trim(whole, "0") != "" {

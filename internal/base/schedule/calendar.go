@@ -169,7 +169,7 @@ func (c Calendar) latest(now time.Time) time.Time {
 // no time runs twice. Otherwise a clock is or was wrong, and waiting could take years: the schedule starts again from now.
 func (c Calendar) Upcoming(done, now time.Time) time.Time {
 	next := c.Next(done)
-	if !next.After(now) || done.Sub(now) > skewMax && c.Next(now).Before(done) || c.Next(c.Next(now)).Before(done) {
+	if !next.After(now) || (done.Sub(now) > skewMax && c.Next(now).Before(done)) || c.Next(c.Next(now)).Before(done) {
 		return c.latest(now)
 	}
 	return next

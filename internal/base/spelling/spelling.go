@@ -12,7 +12,7 @@ func Nearest(word string, candidates []string) string {
 	for _, candidate := range candidates {
 		n := edits(word, candidate)
 		if n > min(editsMax, (len(word)+1)/3) {
-			if min(len(word), len(candidate)) < partMin || !strings.Contains(candidate, word) && !strings.HasPrefix(word, candidate) {
+			if min(len(word), len(candidate)) < partMin || (!strings.Contains(candidate, word) && !strings.HasPrefix(word, candidate)) {
 				continue
 			}
 			n = editsMax + 1 // an abbreviation or a longer form ranks after every typing error

@@ -40,7 +40,7 @@ func (lineEnds) Transform(dst, src []byte, atEOF bool) (written, read int, err e
 		n := copy(dst[written:], src[read:read+plain])
 		written, read = written+n, read+n
 		switch {
-		case n < plain || written == len(dst) && read < len(src):
+		case n < plain || (written == len(dst) && read < len(src)):
 			return written, read, transform.ErrShortDst
 		case read == len(src):
 			return written, read, nil

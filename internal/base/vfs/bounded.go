@@ -147,7 +147,7 @@ func (b *Bounded) nextVictim() *boundedFile {
 	for step := range 3 * len(b.open) {
 		b.hand = (b.hand + 1) % len(b.open)
 		f := b.open[b.hand]
-		if f.failed.Load() != nil || f.used.Swap(false) || f.unsynced() && step < 2*len(b.open) {
+		if f.failed.Load() != nil || f.used.Swap(false) || (f.unsynced() && step < 2*len(b.open)) {
 			continue
 		}
 		if f.mu.TryLock() { // skip files in use: otherwise one slow reader would make the same file come up each time

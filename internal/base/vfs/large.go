@@ -407,7 +407,7 @@ func CheckLarge(fsys FS, dir string, size uint64) error {
 		return nil
 	}
 	span, err := probeSizeMax(f)
-	if errors.Is(err, ErrTooLarge) || err == nil && size > uint64(span)*largeFilesMax {
+	if errors.Is(err, ErrTooLarge) || (err == nil && size > uint64(span)*largeFilesMax) {
 		return fmt.Errorf("%w: %d bytes in %s, and %d such files hold less than %d bytes", ErrTooLarge, span, dir, largeFilesMax, size)
 	}
 	return nil

@@ -26,7 +26,7 @@ func Detached(name string, open any) bool {
 		return false
 	}
 	named, err := os.Stat(name)
-	return isAbsent(err) || err == nil && !os.SameFile(held, named)
+	return isAbsent(err) || (err == nil && !os.SameFile(held, named))
 }
 
 func isAbsent(err error) bool {
@@ -102,7 +102,7 @@ func (f *boundedFile) detachedFrom(name string) bool {
 		return Detached(name, f.descriptor())
 	}
 	named, err := os.Stat(name)
-	return isAbsent(err) || err == nil && f.id.differs(fileID{statOf(named).Dev, statOf(named).Ino})
+	return isAbsent(err) || (err == nil && f.id.differs(fileID{statOf(named).Dev, statOf(named).Ino}))
 }
 
 // fileID identifies a file of the operating system, whatever its names. It is zero for any other.

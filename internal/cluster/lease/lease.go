@@ -70,7 +70,7 @@ func (l *Lease) GoodAt(now time.Time) bool {
 func (l *Lease) Renewed(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if start := l.start.Load(); l.over || start != nil && sent.Before(*start) {
+	if start := l.start.Load(); l.over || (start != nil && sent.Before(*start)) {
 		return
 	}
 	l.start.Store(&sent)

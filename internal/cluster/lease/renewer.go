@@ -57,7 +57,7 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Ren
 	since, reported := time.Now(), false
 	for {
 		record, err := Read(ctx, cfg.Bus, cfg.Node, cfg.Service)
-		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || cfg.Former != "" && record.Incarnation == cfg.Former
+		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || (cfg.Former != "" && record.Incarnation == cfg.Former)
 		if err == nil && record != seen {
 			if !vacant && !reported && record.Incarnation == seen.Incarnation {
 				reported = true

@@ -59,7 +59,7 @@ func readHome(dir string) (storedHome, error) {
 		return storedHome{}, fmt.Errorf("read which site the data folder belongs to: %w", err)
 	}
 	var h storedHome
-	if err := json.Unmarshal(text, &h); err != nil || h.Site == "" || h.Checksum != 0 && h != h.stored() {
+	if err := json.Unmarshal(text, &h); err != nil || h.Site == "" || (h.Checksum != 0 && h != h.stored()) {
 		return storedHome{}, fault.New(fault.Corrupt, "%s does not say which site the data folder belongs to: remove it, and it is recreated", filepath.Join(dir, homeFile))
 	}
 	return h, nil

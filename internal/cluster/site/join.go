@@ -81,7 +81,7 @@ func (e Evidence) Demand(store string, has func(stream string) (bool, error)) er
 			missing = append(missing, s)
 		}
 	}
-	if len(missing) == 0 || !later && !e.Founded() {
+	if len(missing) == 0 || (!later && !e.Founded()) {
 		return nil
 	}
 	return e.lostDataError("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))

@@ -35,7 +35,7 @@ type sinceRelease struct {
 func (s sinceRelease) due() bool {
 	postponed := min(max(time.Duration(s.scan/scanPerMinute)*time.Minute, postponeMin), postponeMax)
 	grown := s.inUse >= s.left+max(s.left/growthPart, growthMin)
-	return s.freed || s.passed >= postponed || grown && s.passed >= postponed/soonerFactor
+	return s.freed || s.passed >= postponed || (grown && s.passed >= postponed/soonerFactor)
 }
 
 // idler decides on the collections of an idle process.

@@ -200,7 +200,7 @@ func (s *survey) planCopies(p *Plan) {
 // directoriesNeedRepair reports whether DIRECTORIES must be rebuilt.
 func (s *survey) directoriesNeedRepair() bool {
 	rem := s.streams[events.StreamDirectories]
-	return rem.damaged || rem.absent || len(rem.messages) == 0 && len(s.known()) > 0
+	return rem.damaged || rem.absent || (len(rem.messages) == 0 && len(s.known()) > 0)
 }
 
 // poolsNeedRepair reports whether POOLS must be rebuilt.
@@ -225,7 +225,7 @@ func (p *Plan) addLost(format string, args ...any) {
 func (s *survey) planAutomatic(p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	for _, stream := range events.SiteStreams() {
 		rem := s.streams[stream.Name]
-		if !rem.damaged && !rem.absent || len(NeedOperator([]string{rem.Name})) > 0 {
+		if (!rem.damaged && !rem.absent) || len(NeedOperator([]string{rem.Name})) > 0 {
 			continue
 		}
 		var r rebuiltStream
@@ -277,7 +277,7 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 		switch {
 		case d != nil && d.forgotten:
 			continue
-		case d == nil && (e.tag == nil && !e.owned || taken[e.name]):
+		case d == nil && ((e.tag == nil && !e.owned) || taken[e.name]):
 			p.addLost("directory %s (%s): nothing but its name is left, or another one has that", e.name, id)
 			continue
 		case d == nil && role == events.Master:

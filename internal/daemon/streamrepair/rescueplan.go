@@ -173,7 +173,7 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 	r.noteDoubts(local)
 	r.moveCopyAway = local.unusable && (r.Source == FromJournal || r.Source == FromNothing)
 	for _, f := range c.followers[d.id] {
-		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || r.Source != FromNothing && f.Mark.Entries <= local.end.Entries {
+		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || (r.Source != FromNothing && f.Mark.Entries <= local.end.Entries) {
 			continue
 		}
 		switch r.Missing = true; {

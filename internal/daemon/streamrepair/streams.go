@@ -231,7 +231,7 @@ func examine(ctx context.Context, b *bus.Bus, s events.Stream) (rem remnant, err
 		} else {
 			rem, err = scan(ctx, b, s, func(bus.Message) {})
 		}
-		if err != nil || !rem.damaged || try == scansMax || !s.LastPerSubject && rem.snapshotAt == 0 {
+		if err != nil || !rem.damaged || try == scansMax || (!s.LastPerSubject && rem.snapshotAt == 0) {
 			return rem, ignoreMissing(err)
 		}
 	}

@@ -279,14 +279,14 @@ func (s *survey) compacted() bool {
 	raised := rem.compacted
 	rem.facts(func(fact events.Fact) {
 		f, ok := fact.(*events.SiteNumbered)
-		raised = raised || ok && f.Compacted
+		raised = raised || (ok && f.Compacted)
 	})
 	return raised
 }
 
 // role returns the role of this site's copy of a directory, according to the last tag found.
 func (e *evidence) role(site string) events.Role {
-	if e.tag == nil && e.owned || e.tag != nil && e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.secondCopy {
+	if (e.tag == nil && e.owned) || (e.tag != nil && e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.secondCopy) {
 		return events.Master
 	}
 	return events.Slave
@@ -326,7 +326,7 @@ func (s *survey) markSecondCopies() {
 	}
 	directories := s.directories()
 	for _, e := range s.known() {
-		original := e.owned || directories[e.id] != nil && directories[e.id].role == events.Master
+		original := e.owned || (directories[e.id] != nil && directories[e.id].role == events.Master)
 		e.secondCopy = !original && (copyPools[e.name.Pool] || slices.ContainsFunc(byPath[e.name.Path], e.isTwin))
 	}
 }
@@ -334,5 +334,5 @@ func (s *survey) markSecondCopies() {
 // isTwin reports whether other, a directory of the same path, is in another pool and has the same history.
 func (e *evidence) isTwin(other *evidence) bool {
 	sameTag := e.tag != nil && other.tag != nil && e.tag.Mark.Same(other.tag.Mark)
-	return e.name.Pool != other.name.Pool && (sameTag || e.history != "" && e.history == cmp.Or(other.history, string(other.id)))
+	return e.name.Pool != other.name.Pool && (sameTag || (e.history != "" && e.history == cmp.Or(other.history, string(other.id))))
 }

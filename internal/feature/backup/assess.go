@@ -92,7 +92,7 @@ func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.
 	if newest.ID == "" && noneSince != 0 {
 		from = noneSince.Time()
 	}
-	if newest.ID == "" && noneSince == 0 || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
+	if (newest.ID == "" && noneSince == 0) || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
 		from = l.since
 	}
 	return now.After(l.calendar.Deadline(from, least))

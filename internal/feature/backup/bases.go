@@ -137,7 +137,7 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 	}
 	// Another copy may have had wrong bytes. Its base is trusted only while nothing can be shipped, and passes on its source.
 	to, previous := s.to, s.previous
-	if s.repairedSince(previous) || s.branch != nil && previous.Continuous.Source != s.source() {
+	if s.repairedSince(previous) || (s.branch != nil && previous.Continuous.Source != s.source()) {
 		previous = repo.Backup{}
 	}
 	s.update(func(p *progress) { p.makesBase = true })

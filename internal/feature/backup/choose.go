@@ -68,7 +68,7 @@ func (s *selection) warnf(format string, args ...any) {
 }
 
 func (s *selection) covers(directory string) bool {
-	return directory == s.Scope.String() || s.Tree && strings.HasPrefix(directory, strings.TrimSuffix(s.Scope.String(), "/")+"/")
+	return directory == s.Scope.String() || (s.Tree && strings.HasPrefix(directory, strings.TrimSuffix(s.Scope.String(), "/")+"/"))
 }
 
 // damageOf returns why a backup or a moment cannot be restored whole. A lost segment only ends the moments of its base.

@@ -45,7 +45,7 @@ func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
 }
 
 func (p Plan) auditDue(last, now time.Time, active bool) bool {
-	return now.Sub(last) >= idleInterval || active && now.Sub(last) >= min(p.keep(), auditInterval)
+	return now.Sub(last) >= idleInterval || (active && now.Sub(last) >= min(p.keep(), auditInterval))
 }
 
 func (p Plan) headCheckDue(last, now time.Time) bool {

@@ -62,7 +62,7 @@ type moment struct {
 // newerThan reports whether a snapshot is newer than that of a backup. A new primary may have a lower tag than one that
 // was lost, and a clock may be wrong, so across tags it is enough if either says so.
 func (m moment) newerThan(old moment) bool {
-	return m.Position > old.Position || m.Position.Tag() != old.Position.Tag() && m.Time > old.Time
+	return m.Position > old.Position || (m.Position.Tag() != old.Position.Tag() && m.Time > old.Time)
 }
 
 // newest returns the newest snapshot that a plan can back up. It is zero if there is none.

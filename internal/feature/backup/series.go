@@ -395,7 +395,7 @@ func (e jobError) Unwrap() error { return e.error }
 func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) error {
 	ids, err := expired(all, p.Settings, s.takeInventory(p).all(), repository.damaged())
 	ids = slices.DeleteFunc(ids, repository.pinned)
-	if now, _ := s.opened.plan(p.Name); err != nil || now != p || len(ids) == 0 && !s.unpruned {
+	if now, _ := s.opened.plan(p.Name); err != nil || now != p || (len(ids) == 0 && !s.unpruned) {
 		return err
 	}
 	opened, err := repository.open(ctx)
@@ -430,7 +430,7 @@ func (s *series) record(g goal, err error, first bool) {
 	first = first || s.failure == nil
 	s.tried = true
 	s.late, s.failure, s.overdue = time.Time{}, err, err != nil && !errors.Is(err, errRemoval)
-	if !s.overdue && s.requested == g.Due || errors.Is(err, job.ErrCancelled) {
+	if (!s.overdue && s.requested == g.Due) || errors.Is(err, job.ErrCancelled) {
 		s.requested = 0
 	}
 	s.mu.Unlock()

@@ -214,10 +214,10 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 			return s.to.explain(err)
 		}
 	}
-	if b := s.branch; b == nil || s.baseFailures > 0 || s.repairedSince(b.tip.Base) || active && err == nil && s.plan.outgrown(b.tip, now) {
+	if b := s.branch; b == nil || s.baseFailures > 0 || s.repairedSince(b.tip.Base) || (active && err == nil && s.plan.outgrown(b.tip, now)) {
 		s.startBase(ctx, now)
 	}
-	if s.auditing == nil && (s.auditWanted.Swap(false) || s.plan.auditDue(s.audited, now, active) || !s.auditRetry.IsZero() && now.After(s.auditRetry)) {
+	if s.auditing == nil && (s.auditWanted.Swap(false) || s.plan.auditDue(s.audited, now, active) || (!s.auditRetry.IsZero() && now.After(s.auditRetry))) {
 		s.startAudit(ctx, now)
 	}
 	return s.to.explain(err)
@@ -241,7 +241,7 @@ func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 // connect opens the repository. It asks the storage only at first, after a failure, and when the repository's file changes.
 func (s *shipper) connect(ctx context.Context) error {
 	repository, err := s.repository(s.plan.repo())
-	if err != nil || !s.failed && repository.isOpenAs(s.to.repo) {
+	if err != nil || (!s.failed && repository.isOpenAs(s.to.repo)) {
 		return err
 	}
 	opened, err := repository.open(ctx)

@@ -75,7 +75,7 @@ func (s *series) runVerifications(ctx context.Context) {
 		p, _ := s.opened.plan(s.name)
 		s.mu.Lock()
 		shipper := s.opened.shippers[s.name]
-		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || shipper != nil && shipper.progress.base != "")
+		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || (shipper != nil && shipper.progress.base != ""))
 		s.mu.Unlock()
 		readable := s.cfg.Repositories.watchReadable(p.repo())
 		var tick <-chan time.Time
@@ -178,7 +178,7 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	var ids []string
 	for _, l := range all {
 		own := l.Scheduled.Series == s.seriesOf(s.opened, p) || s.ownsBase(s.opened, p, l.Backup)
-		if l.State == repo.Complete && own || l.State == repo.Unreadable && !repository.present.lacks(l.ID) || l.IsLostBase() {
+		if (l.State == repo.Complete && own) || (l.State == repo.Unreadable && !repository.present.lacks(l.ID)) || l.IsLostBase() {
 			ids = append(ids, l.ID)
 		}
 	}

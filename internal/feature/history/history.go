@@ -257,7 +257,7 @@ func (hm *Manager) Check(ctx context.Context, record Record) error {
 		hm.latest.Store(nil)
 	}
 	hm.updateAlarm(r)
-	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() || hm.Frozen != nil && hm.Frozen() {
+	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() || (hm.Frozen != nil && hm.Frozen()) {
 		return nil
 	}
 	if record == nil {
@@ -402,12 +402,12 @@ func (r retention) pointDue() bool {
 	switch {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true
-	case r.retainsGarbage && (age >= r.keep.Keep/pointParts || age >= pointIntervalMin && r.bytes() >= r.capacity()):
+	case r.retainsGarbage && (age >= r.keep.Keep/pointParts || (age >= pointIntervalMin && r.bytes() >= r.capacity())):
 		return true // the newest point is never dropped, and there may be no further write
 	case bytes <= bookkeepingBytes:
 		return false
 	}
-	return bytes >= max(r.capacity()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || age >= pointIntervalMin && bytes >= pointBytes
+	return bytes >= max(r.capacity()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || (age >= pointIntervalMin && bytes >= pointBytes)
 }
 
 // excessPoints returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink

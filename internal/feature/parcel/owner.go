@@ -147,7 +147,7 @@ func (g guard) Register(ctx context.Context, f events.PositionCommitted) error {
 	o, dir := g.owner, g.owner.cfg.Copy.Dir
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.committing || f.Site != dir.Service.Node.Site.UUID && o.receiver.silence() < peerDelay && o.isUnused() {
+	if o.committing || (f.Site != dir.Service.Node.Site.UUID && o.receiver.silence() < peerDelay && o.isUnused()) {
 		return fault.New(fault.NotReady, "the first images of %s are being imported or restored: it can be copied when one is whole", dir.Name)
 	}
 	return g.Followers.Register(ctx, f)

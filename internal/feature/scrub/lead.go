@@ -186,7 +186,7 @@ func (l *leader) conduct(ctx context.Context, j jobRecord) {
 			if _, known := lastPresent[r.Name()]; !known || !r.absent() {
 				lastPresent[r.Name()] = time.Now()
 			}
-			awaited = awaited || !r.finished(j.Round) && time.Since(lastPresent[r.Name()]) < absentTimeout
+			awaited = awaited || (!r.finished(j.Round) && time.Since(lastPresent[r.Name()]) < absentTimeout)
 		}
 		if !awaited && ctx.Err() == nil {
 			l.changeIf(h, concluded(h, reports, now()))

@@ -127,7 +127,7 @@ func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool
 	keep := func(field, value string) string {
 		values, listed := r.fields[field]
 		_, required := r.fields[field+"!"]
-		if value == "" || required || listed && accepts(values, value) {
+		if value == "" || required || (listed && accepts(values, value)) {
 			return value
 		}
 		if _, ignored := r.fields["-"+field]; !ignored {
@@ -148,7 +148,7 @@ func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool
 		switch {
 		case c != nil && c.ignored:
 			return true
-		case c == nil || seen[child.name] && !c.repeats || !c.complete(child):
+		case c == nil || (seen[child.name] && !c.repeats) || !c.complete(child):
 			omitted.add(path + describe(child))
 			lost = true
 			return true

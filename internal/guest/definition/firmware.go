@@ -46,7 +46,7 @@ func storedFirmware(root *element) firmware {
 	case f.x86:
 		// If libvirt chose and did not record its choice, take the secure build where it can run: it suits all variables.
 		canBeSecure := strings.Contains(system.child("type").get("machine"), "q35") && root.child("features").child("smm").get("state") != "off"
-		f.secure = yesNo(loader.get("secure") == "yes" || canBeSecure && (isSecure(f.loader) || f.loader == "" && loader.get("secure") == ""))
+		f.secure = yesNo(loader.get("secure") == "yes" || (canBeSecure && (isSecure(f.loader) || (f.loader == "" && loader.get("secure") == ""))))
 	case isSecure(f.loader):
 		f.secure = "yes"
 	}
@@ -77,7 +77,7 @@ func unstoredState(root *element) string {
 		}
 	}
 	loader, nvram := root.child("os").child("loader"), root.child("os").child("nvram")
-	if cmp.Or(nvram.get("type"), "file") != "file" || loader.get("type") == "pflash" && loader.get("readonly") == "no" && nvram == nil {
+	if cmp.Or(nvram.get("type"), "file") != "file" || (loader.get("type") == "pflash" && loader.get("readonly") == "no" && nvram == nil) {
 		return "its UEFI variables are not in a file of their own: give it an <nvram> of the type file"
 	}
 	return ""
@@ -192,8 +192,8 @@ func (f firmware) fits(loaderBytes, variablesBytes uint64) bool {
 func (f firmware) choose(o Options, size uint64, format string) (string, error) {
 	inOrder := slices.Concat(Loaders(o.Capabilities), slices.Sorted(maps.Keys(o.Loaders)))
 	fitting := slices.DeleteFunc(inOrder, func(loader string) bool {
-		unsuited := f.secure != "" && yesNo(isSecure(loader)) != f.secure || nameHas(loader, "sev", "tdx", ".cc.", "snakeoil")
-		return !f.fits(o.Loaders[loader], size) || unsuited && loader != f.loader
+		unsuited := (f.secure != "" && yesNo(isSecure(loader)) != f.secure) || nameHas(loader, "sev", "tdx", ".cc.", "snakeoil")
+		return !f.fits(o.Loaders[loader], size) || (unsuited && loader != f.loader)
 	})
 	if len(fitting) == 0 {
 		return "", fault.New(fault.NotFound, "this host has no UEFI firmware for the guest's %d bytes of variables (secure boot: %s): "+

@@ -180,7 +180,7 @@ func (d *Domain) stop(ctx context.Context, request func(libvirt.Domain) error) e
 		if failure == nil {
 			return nil
 		}
-		if active, err := d.conn.rpc.DomainIsActive(d.ref); libvirt.IsNotFound(err) || err == nil && active == 0 {
+		if active, err := d.conn.rpc.DomainIsActive(d.ref); libvirt.IsNotFound(err) || (err == nil && active == 0) {
 			return nil
 		}
 		return failure

@@ -15,7 +15,7 @@ func (d *Domain) FailedDisk(ctx context.Context) (string, error) {
 	return call(ctx, d.conn, func() (string, error) {
 		state, code, err := d.conn.rpc.DomainGetState(d.ref, 0)
 		reason := libvirt.DomainPausedReason(code) // it is unknown if libvirt has seen only that qemu stopped
-		if err != nil || libvirt.DomainState(state) != libvirt.DomainPaused || reason != libvirt.DomainPausedIoerror && reason != libvirt.DomainPausedUnknown {
+		if err != nil || libvirt.DomainState(state) != libvirt.DomainPaused || (reason != libvirt.DomainPausedIoerror && reason != libvirt.DomainPausedUnknown) {
 			return "", err
 		}
 		failed, _, err := d.conn.rpc.DomainGetDiskErrors(d.ref, 1, 0) // go-libvirt cannot decode a longer list

@@ -160,5 +160,5 @@ func (m *mover) discardImage(ctx context.Context, i *intent) error {
 // made reports whether an image is the intent's unused copy. An intent can return with an old dump of the definition.
 func (i *intent) made(image api.Image, stored record.Record) bool {
 	inUse := slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Image == image.Image })
-	return !inUse && (image.UUID == i.UUID || i.UUID == "" && image.Objects == 0)
+	return !inUse && (image.UUID == i.UUID || (i.UUID == "" && image.Objects == 0))
 }

@@ -72,7 +72,7 @@ func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
 func (v view) pending(moves func(disk) bool) (targets []string, _ error) {
 	var problems []string
 	for _, live := range v.live.Devices.Disks {
-		if next := diskOf(v.next, live.Target.Dev); moves(live) || next.Target != nil && moves(next) {
+		if next := diskOf(v.next, live.Target.Dev); moves(live) || (next.Target != nil && moves(next)) {
 			targets = append(targets, live.Target.Dev)
 			if reason := cmp.Or(obstacle(live), mismatch(live, next)); reason != "" {
 				problems = append(problems, live.Target.Dev+" "+reason)

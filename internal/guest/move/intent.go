@@ -53,7 +53,7 @@ func (v view) intent() (_ *intent, found bool, _ error) {
 	if err := xml.Unmarshal([]byte(v.text), &d); err != nil || i.Domain != v.next.UUID {
 		return nil, false, err
 	}
-	if err := i.disk.Unmarshal(i.DiskXML); err != nil || i.disk.Target == nil || i.Stage != copying && i.Stage != switching {
+	if err := i.disk.Unmarshal(i.DiskXML); err != nil || i.disk.Target == nil || (i.Stage != copying && i.Stage != switching) {
 		return nil, false, fmt.Errorf("cannot read the element %s in the metadata of %s: finish that move with the release that began it", intentNamespace, v.next.Name)
 	}
 	return i, true, nil

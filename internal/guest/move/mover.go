@@ -185,7 +185,7 @@ func (m *mover) recoverEarlier(ctx context.Context, to destination) (view, error
 		return v, err
 	}
 	i, found, err := v.intent()
-	if !found || i.Stage == copying && !i.Resume && i.hasJob(v) && path.Dir(i.Copy) == to.String() {
+	if !found || (i.Stage == copying && !i.Resume && i.hasJob(v) && path.Dir(i.Copy) == to.String()) {
 		return v, err
 	}
 	if _, err := m.settle(ctx, i); err != nil {

@@ -246,7 +246,7 @@ func (p *protector) checkImages(ctx context.Context, v view) error {
 func (p *protector) checkSpace(ctx context.Context, v view, targets []string) error {
 	var need hypervisor.DiskSize
 	for _, target := range targets {
-		if d := diskOf(v.live, target); d.Mirror != nil || !v.state.Active() && d.Source.File == nil && d.Source.Volume == nil {
+		if d := diskOf(v.live, target); d.Mirror != nil || (!v.state.Active() && d.Source.File == nil && d.Source.Volume == nil) {
 			continue // it is partly there already, or its data cannot be measured yet
 		}
 		size, err := p.domain.DiskSize(ctx, target)
@@ -327,7 +327,7 @@ func (p *protector) reattach(ctx context.Context) error {
 	for _, d := range v.next.Devices.Disks {
 		image, has := imageOf(d, p.Host.Gateway)
 		want := p.source(image.String(), p.Attach)
-		if p.holds(d) && (has != p.Attach || want.Reconnect && d.Source.Network.Reconnect == nil) {
+		if p.holds(d) && (has != p.Attach || (want.Reconnect && d.Source.Network.Reconnect == nil)) {
 			if d, err = want.Attach(d); err != nil {
 				return err
 			}

@@ -136,7 +136,7 @@ func (r Record) validate() error {
 	}
 	texts := []string{r.Directory, r.Name, r.Permit.Host, r.Incoming.Host}
 	for _, d := range r.Disks {
-		if d.Image == ImageName || d.Image != "" && events.CheckName(d.Image) != nil {
+		if d.Image == ImageName || (d.Image != "" && events.CheckName(d.Image) != nil) {
 			return fmt.Errorf("%.40q is no disk of the directory", d.Image)
 		}
 		texts = append(texts, d.Target)

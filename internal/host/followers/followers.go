@@ -95,7 +95,7 @@ func (t *Tracker) Admit(pool, site string) error {
 // peers of the pool, and the site whose UUID is primary, because its commit positions here predate its promotion.
 func (t *Tracker) Needed(id events.DirectoryID, pool, primary string) events.Position {
 	return t.Positions.Needed(id, t.Self(), func(f events.PositionCommitted) bool {
-		return f.Site == t.node.Site.UUID || f.Site != primary && t.Peers.Has(pool, f.Site)
+		return f.Site == t.node.Site.UUID || (f.Site != primary && t.Peers.Has(pool, f.Site))
 	})
 }
 
@@ -358,7 +358,7 @@ func (t *Tracker) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.Pos
 func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
 	f.Client, f.Mark, f.Registered = applier.DuplicateName(f.Client), least, true
 	last, seq := t.Positions.Last(f.Directory, f.Client)
-	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {
+	if last.State == events.ClientDisconnected || (last.State == f.State && last.Mark == least) {
 		return nil
 	}
 	return t.publishOver(ctx, b, seq, f) // if it is overtaken, the next report follows soon
@@ -417,7 +417,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	}
 	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
 	reply.Twice, err = r.Followers.trackDuplicates(ctx, r.Bus, &f)
-	if err != nil || reply.Twice && f.State != events.ClientConnected {
+	if err != nil || (reply.Twice && f.State != events.ClientConnected) {
 		return reply, err // one duplicate leaves, but the other still needs the journal
 	}
 	if request.Over == 0 {

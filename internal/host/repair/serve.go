@@ -63,7 +63,7 @@ func (r request) validate() error {
 			return fault.New(fault.Usage, "a request for data names its blocks")
 		}
 	}
-	if r.Depth > store.ReadData || len(r.Objects) > ObjectsMax || r.Depth == store.ReadData && blocks > DataBlocksMax {
+	if r.Depth > store.ReadData || len(r.Objects) > ObjectsMax || (r.Depth == store.ReadData && blocks > DataBlocksMax) {
 		return fault.New(fault.Usage, "%d blocks of %d objects at depth %d are more than one request may ask for", blocks, len(r.Objects), r.Depth)
 	}
 	return nil

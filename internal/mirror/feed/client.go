@@ -166,7 +166,7 @@ func (c *Client) receive(msg *nats.Msg) {
 	}
 	c.mu.Lock()
 	src := c.ensureSource(msg.Reply)
-	lost := !src.lastSeen.IsZero() && int64(frame.At) != src.received || src.overdue()
+	lost := (!src.lastSeen.IsZero() && int64(frame.At) != src.received) || src.overdue()
 	before := src.lastSeen
 	if !lost {
 		c.charge(src, len(msg.Data))

@@ -83,7 +83,7 @@ func (k *Link) checkNode(serves func(context.Context, *Wire) bool) {
 			defer w.Close()
 			return serves(ctx, w)
 		}
-		if url == k.Talk.url && url == k.Bulk.url || !step(there) {
+		if (url == k.Talk.url && url == k.Bulk.url) || !step(there) {
 			continue
 		}
 		if !step(here) && k.Ended.Err() == nil { // or else an election or a take-over has just ended

@@ -70,7 +70,7 @@ func (c *Conn) readReply() error {
 
 // readSimple reads the rest of a simple reply.
 func (c *Conn) readSimple(k *call, errno Errno) error {
-	structuredOnly := k.request.Command == wire.CmdRead && c.params.structured || k.request.Command == wire.CmdBlockStatus
+	structuredOnly := (k.request.Command == wire.CmdRead && c.params.structured) || k.request.Command == wire.CmdBlockStatus
 	if structuredOnly && (errno == 0 || k.request.Command == wire.CmdRead) {
 		return errors.New("the NBD server sent a simple reply where a structured one was agreed")
 	}

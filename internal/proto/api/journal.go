@@ -195,7 +195,7 @@ func (r JournalSetRequest) Check() error {
 		{"a message of the journal is sent with 1 entry or more, or there is no such bound", r.FlushEntries, 1, math.MaxInt32, true},
 		{"a message of the journal is held back for up to 1m", (*int64)(r.FlushAge), 1, int64(FlushAgeMax), true},
 	} {
-		if bound.value == nil || *bound.value == 0 || bound.none && *bound.value < 0 {
+		if bound.value == nil || *bound.value == 0 || (bound.none && *bound.value < 0) {
 			continue
 		}
 		if *bound.value < bound.min || *bound.value > bound.max {

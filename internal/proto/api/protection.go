@@ -30,7 +30,7 @@ type Coverage struct {
 
 // Plus returns the coverage of the directories of both.
 func (c Coverage) Plus(d Coverage) Coverage {
-	if c.Have == 0 || d.Have > 0 && (d.OldestSeconds > c.OldestSeconds || d.OldestSeconds == c.OldestSeconds && d.Oldest < c.Oldest) {
+	if c.Have == 0 || (d.Have > 0 && (d.OldestSeconds > c.OldestSeconds || (d.OldestSeconds == c.OldestSeconds && d.Oldest < c.Oldest))) {
 		c.Oldest, c.OldestSeconds = d.Oldest, d.OldestSeconds
 	}
 	c.Have, c.None, c.Unknown = c.Have+d.Have, c.None+d.None, c.Unknown+d.Unknown
@@ -47,7 +47,7 @@ type CopyCount struct {
 
 // Plus returns the count of the directories of both.
 func (c CopyCount) Plus(d CopyCount) CopyCount {
-	if c.Directories == 0 || d.Directories > 0 && d.Fewest < c.Fewest {
+	if c.Directories == 0 || (d.Directories > 0 && d.Fewest < c.Fewest) {
 		c.Fewest = d.Fewest
 	}
 	return CopyCount{c.Directories + d.Directories, c.Fewest, max(c.Most, d.Most), c.Single + d.Single}

@@ -28,7 +28,7 @@ type ScrubTrust struct {
 
 // Covers reports whether the choice concerns some of the bytes of a range. t may be nil.
 func (t *ScrubTrust) Covers(image string, offset, length uint64) bool {
-	return t != nil && (t.Image == "" || t.Image == image && offset <= t.Last && t.First < offset+length)
+	return t != nil && (t.Image == "" || (t.Image == image && offset <= t.Last && t.First < offset+length))
 }
 
 // ScrubCounts are the figures of a scrub.

@@ -139,7 +139,7 @@ func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Conte
 }
 
 func (r Retry) mayPass(err error) bool {
-	return rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady || r.Also != nil && r.Also(err)
+	return rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady || (r.Also != nil && r.Also(err))
 }
 
 // Probe returns a target that tells a service of an earlier release from one that is not running. If no service takes a

@@ -223,7 +223,7 @@ func Usable(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
 
 func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq[*Conn] {
 	return func(yield func(*Conn) bool) {
-		if c == nil || probed && c.probe == nil {
+		if c == nil || (probed && c.probe == nil) {
 			return
 		}
 		servers, own := c.others(nc), nc.ConnectedServerId()
@@ -268,7 +268,7 @@ func (c *cluster) dial(s *server) (connected bool) {
 	o, old, ended, tlsName := *c.options, s.conn, c.closed, c.tlsName
 	o.Secure = o.Secure || c.secure // an announced address must not get the key without TLS
 	c.mu.Unlock()
-	if ended || old != nil && !old.IsClosed() {
+	if ended || (old != nil && !old.IsClosed()) {
 		return !ended
 	}
 	closed := make(chan struct{})

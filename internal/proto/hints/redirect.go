@@ -72,7 +72,7 @@ func Redirect(text string, flags func(command string, at Place) string) string {
 func wordsFrom(text string, offset int) (words []string, end int) {
 	for end = offset; ; {
 		m := nextWord.FindStringSubmatch(text[end:])
-		if m == nil || m[1] == "tidemark" && len(words) > 0 {
+		if m == nil || (m[1] == "tidemark" && len(words) > 0) {
 			return words, end
 		}
 		words, end = append(words, strings.TrimRight(m[1], ",.:")), end+len(m[0])

@@ -116,7 +116,7 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 // requestContext returns the context of a request. The caller must cancel it, or it leaks until serving ends. A paced
 // series has no timeout, because its receiver determines how long it takes.
 func (s *serving) requestContext(h Handler, r *response) (context.Context, context.CancelFunc) {
-	if h.long || h.series && r.options.has(optionPaced) {
+	if h.long || (h.series && r.options.has(optionPaced)) {
 		return context.WithCancel(s.ctx)
 	}
 	return context.WithTimeout(s.ctx, requestTimeout)

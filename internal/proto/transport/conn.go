@@ -240,7 +240,7 @@ func (c *Conn) fill(need int) error {
 		return c.takeFromPeer()
 	}
 	rest := c.in[c.from:c.to]
-	if full := c.to == len(c.in); need > len(c.in) || full && len(c.in) < readMax {
+	if full := c.to == len(c.in); need > len(c.in) || (full && len(c.in) < readMax) {
 		c.in = make([]byte, max(need, min(2*len(c.in), readMax)))
 	}
 	c.from, c.to = 0, copy(c.in, rest)

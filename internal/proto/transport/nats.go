@@ -64,7 +64,7 @@ func (s *natsStream) Read(p []byte) (n int, err error) {
 	for {
 		copied := copy(p[n:], s.rest)
 		n, s.rest = n+copied, s.rest[copied:]
-		if n == len(p) || n > 0 && len(s.in) == 0 {
+		if n == len(p) || (n > 0 && len(s.in) == 0) {
 			return n, nil
 		}
 		select {

@@ -236,7 +236,7 @@ func (r *run) publish(ctx context.Context) {
 	unsaved := r.Save(r.report)
 	r.report.fail(unsaved)
 	known := slices.ContainsFunc(r.site.Drills, func(p api.PlanDrills) bool { return p.Plan == r.report.Plan })
-	if r.site.UUID == "" || r.plan == nil && !known { // a mistyped file name must not become a plan that has failed
+	if r.site.UUID == "" || (r.plan == nil && !known) { // a mistyped file name must not become a plan that has failed
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Site.Timeout)

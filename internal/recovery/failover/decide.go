@@ -135,13 +135,13 @@ func (g Goal) decideByRoles(p *pair) decision {
 		return because(Skip, "%s", g.guests.staying[p.name])
 	case here.drill() && (!there.exists() || there.drill()), !here.exists() && there.drill():
 		return because(Skip, "a drill stays at its site")
-	case here.ended(), there.ended() && (!here.exists() || here.primary() && here.open() && !replaced(here)):
+	case here.ended(), there.ended() && (!here.exists() || (here.primary() && here.open() && !replaced(here))):
 		return g.decideEnded(p)
 	case !here.exists():
 		return g.decideMissing(p)
 	case g.Force:
 		return g.decideForced(p)
-	case here.Promoting || !here.open() && (here.Error == "" || !here.primary()) && here.status.State != stateResync:
+	case here.Promoting || (!here.open() && (here.Error == "" || !here.primary()) && here.status.State != stateResync):
 		return because(Unknown, "its copy here is not ready: %s", here.problem())
 	case !here.open() && here.primary():
 		return because(Blocked, "its copy here has failed: %s", here.problem()).as(fault.NotReady)
@@ -182,7 +182,7 @@ func (g Goal) unreachable(p *pair) decision {
 	d := because(Blocked, "%s", p.silent)
 	d.passing = true
 	switch {
-	case !g.Back || !p.there.primary() && (!p.here.primary() || replaced(&p.here)):
+	case !g.Back || (!p.there.primary() && (!p.here.primary() || replaced(&p.here))):
 		d.why += "; if it is lost, see what --force would give up"
 		d = d.try(hints.Here("failover", argument(g.Scope), "--force", "--dry-run"))
 	case p.there.takesWrites() && !p.peerIsSilent:
@@ -209,7 +209,7 @@ func (g Goal) decideMissing(p *pair) decision {
 		return g.unreachable(p)
 	case replaced(there):
 		return g.decideReplacedSource(p)
-	case there.primary() && there.open() || !there.primary() && (there.status.Demoted || there.status.Primary != "") || p.peer.client == nil:
+	case (there.primary() && there.open()) || (!there.primary() && (there.status.Demoted || there.status.Primary != "")) || p.peer.client == nil:
 		return decision{step: Add}
 	case !there.open():
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
@@ -227,7 +227,7 @@ func (g Goal) decideForced(p *pair) decision {
 		at := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
 		return because(Blocked, "site %s has replaced this site, and does not answer; %s", r.By, admin.MoreAtText(at.Site)).
 			as(fault.SplitBrain).try(at.Step("failover", cmp.Or(at.Pool, p.name.Pool)+p.name.Path, "--force", "--dry-run"))
-	case replaced(here) && (!p.there.primary() && p.silent != "" || !p.there.takesWrites() && here.status.Replaced.Silent):
+	case replaced(here) && ((!p.there.primary() && p.silent != "") || (!p.there.takesWrites() && here.status.Replaced.Silent)):
 		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or see why it is not reached", here.status.Replaced.By)
 		d.overrules = hints.Line{hints.Here("mirror", "promote", "--force", p.target())}
 		return d.as(fault.SplitBrain).try(hints.Here("mirror", "peer", "list", p.name.Pool))
@@ -254,7 +254,7 @@ func (g Goal) needsFailback(p *pair) decision {
 // decidePrimary is for a directory that is primary here.
 func (g Goal) decidePrimary(p *pair) decision {
 	here, there := &p.here, &p.there
-	diverged := there.status.Split != nil && there.status.State != stateResync || p.peer.client == nil && here.splitWith(p.peer.Site)
+	diverged := (there.status.Split != nil && there.status.State != stateResync) || (p.peer.client == nil && here.splitWith(p.peer.Site))
 	switch {
 	case replaced(here):
 	case there.drill(), !there.primary() && !diverged:
@@ -305,13 +305,13 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 // its primary.
 func (g Goal) isFollowed(p *pair) bool {
 	s := &p.there.status
-	return s.State == stateReplaying && (s.Primary == g.site || s.LastPrimary == g.site && p.here.status.Sides() == nil)
+	return s.State == stateReplaying && (s.Primary == g.site || (s.LastPrimary == g.site && p.here.status.Sides() == nil))
 }
 
 // promotedOver reports whether the other site was promoted after this one.
 func promotedOver(p *pair) bool {
 	s := p.here.status.Sides()
-	return replaced(&p.here) || s != nil && !p.replacedThere() && promotedAt(s.Theirs) > promotedAt(s.Ours)
+	return replaced(&p.here) || (s != nil && !p.replacedThere() && promotedAt(s.Theirs) > promotedAt(s.Ours))
 }
 
 // writtenAfter says whether guests wrote here after the other site's promotion. Release 0.3.0 knows only whether this
@@ -356,7 +356,7 @@ func replaced(s *side) bool { return s.status.Replaced != nil }
 
 func (p *pair) replacedThere() bool {
 	r := p.here.status.Replaces
-	return replaced(&p.there) || p.there.primary() && r != nil && r.Sides != nil && r.Site == p.peer.Site
+	return replaced(&p.there) || (p.there.primary() && r != nil && r.Sides != nil && r.Site == p.peer.Site)
 }
 
 // promotedAt returns when one side of a split brain was last promoted, or zero if that was before the split.
@@ -372,7 +372,7 @@ func promotedAt(s api.SplitSide) (at events.Instant) {
 // decideReplica is for a directory that is a replica here.
 func (g Goal) decideReplica(p *pair) decision {
 	here, there, s := &p.here, &p.there, &p.here.status
-	copying := s.State == stateResync || s.State == stateSyncing || s.Unpromotable && s.Place > 0
+	copying := s.State == stateResync || s.State == stateSyncing || (s.Unpromotable && s.Place > 0)
 	switch {
 	case here.Paused && (!s.Demoted || there.takesWrites()):
 		return because(Blocked, "its replica is paused").try(hints.Here("mirror", "resume", p.name.String()))
@@ -390,7 +390,7 @@ func (g Goal) decideReplica(p *pair) decision {
 		return because(Skip, "an empty replica of a directory that no other site has")
 	case !there.exists() && !s.Demoted:
 		return because(Blocked, "no other site has it any more; remove this replica, or promote it by force").try(hints.Here("failover", p.target(), "--force"))
-	case p.replacerOfSource() != "" && (s.State == stateResync || s.Split == nil && !s.Demoted):
+	case p.replacerOfSource() != "" && (s.State == stateResync || (s.Split == nil && !s.Demoted)):
 		return g.decideReplacedSource(p)
 	case copying && (s.Error == "" || s.Place > 0):
 		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"))
@@ -398,7 +398,7 @@ func (g Goal) decideReplica(p *pair) decision {
 		return stall("%s", cmp.Or(s.Error, "it is being copied"))
 	case s.Split != nil:
 		return g.decideConflict(p, Resync)
-	case s.State == stateDisconnected && g.Back && there.primary() && (g.Keep == p.peer.Site || g.Keep == "" && s.Demoted):
+	case s.State == stateDisconnected && g.Back && there.primary() && (g.Keep == p.peer.Site || (g.Keep == "" && s.Demoted)):
 		return g.checkSource(p, Resync)
 	case s.State == stateDisconnected, len(s.Quarantined) > 0 && there.primary():
 		return because(Blocked, "its replica is disconnected or damaged, and needs a resync").as(fault.NotReady).try(hints.Resync(p.name, hints.Place{}, p.peer.Site))

@@ -54,7 +54,7 @@ func (g Goal) cancels(p *pair) bool {
 // freesSpaceFor reports whether a lack of space may pass, because the move cancels resyncs or has emptied this copy. A
 // host takes a moment to notice that.
 func (g Goal) freesSpaceFor(p *pair) bool {
-	return len(g.abandoned) > 0 || g.Discard && g.announced[p.name] && p.here.status.Unpromotable
+	return len(g.abandoned) > 0 || (g.Discard && g.announced[p.name] && p.here.status.Unpromotable)
 }
 
 // emptiesFirst reports whether the plan deletes the old copy before the new one is made. That needs [Goal.Discard].
@@ -122,7 +122,7 @@ func (m *Move) dueResyncs() []*task {
 	}
 	copying := func(t *task) bool {
 		s := &t.here.status
-		return !t.ended() && (s.State == stateResync || s.Unpromotable || t.step == Unknown || t.sent == Resync && !t.wasReady)
+		return !t.ended() && (s.State == stateResync || s.Unpromotable || t.step == Unknown || (t.sent == Resync && !t.wasReady))
 	}
 	if m.count(copying) > 0 {
 		return nil

@@ -47,7 +47,7 @@ func (m *Move) assessLosses(ctx context.Context) {
 // leavesPrimary reports whether a forced promotion leaves another site taking writes. Without that site's context, only
 // its answer to this site shows that it is replaced.
 func (t *task) leavesPrimary() bool {
-	return t.others.Better.TakesWrites() || !t.askedPeers && t.there.takesWrites()
+	return t.others.Better.TakesWrites() || (!t.askedPeers && t.there.takesWrites())
 }
 
 func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }
@@ -72,7 +72,7 @@ func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
 // lostPeer returns the silent site that a forced move has taken a directory from, or nil. That need not be the pair's
 // peer, which is a third site if only that one shows a copy.
 func (m *Move) lostPeer(t *task) *peer {
-	if !m.Force || t.there.primary() && !t.replacedThere() {
+	if !m.Force || (t.there.primary() && !t.replacedThere()) {
 		return nil
 	}
 	candidates := []string{t.forcedOver}

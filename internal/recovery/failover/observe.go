@@ -69,7 +69,7 @@ func (s *side) gateways() []api.ClientSummary {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(s.status.Contents.Gateways), func(c api.ClientSummary) bool {
-		return c.Images == 0 && c.State != api.ClientEvicted || c.Name == record.ClientName
+		return (c.Images == 0 && c.State != api.ClientEvicted) || c.Name == record.ClientName
 	})
 }
 
@@ -316,7 +316,7 @@ func (p *pair) consider(at *peer, s side) {
 		return 2
 	}
 	p.copies[at] = s
-	if rank(&s) > rank(&p.there) || rank(&p.there) == 1 && s.primary() && !s.drill() { // a namesake's primary, not its replica
+	if rank(&s) > rank(&p.there) || (rank(&p.there) == 1 && s.primary() && !s.drill()) { // a namesake's primary, not its replica
 		p.peer, p.there, at, s = at, s, p.peer, p.there
 	}
 	if s.primary() && !replaced(&s) && rank(&s) > 1 {

@@ -99,11 +99,11 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 // lookUntilKnown turns what stays unknown into obstacles. It does not keep the guests of a demoted directory waiting:
 // the rounds check the rest before they demote anything. A dry run has no rounds, so it also waits for what is stalled.
 func (m *Move) lookUntilKnown(ctx context.Context) error {
-	unknown := func(t *task) bool { return t.step == Unknown || t.step == Blocked && !t.blocked() }
-	unsure := func(t *task) bool { return unknown(t) || m.DryRun && t.stalled && !t.wasReady }
+	unknown := func(t *task) bool { return t.step == Unknown || (t.step == Blocked && !t.blocked()) }
+	unsure := func(t *task) bool { return unknown(t) || (m.DryRun && t.stalled && !t.wasReady) }
 	for since := time.Now(); time.Since(since) < m.Timeout; {
 		progress, err := m.look(ctx)
-		if err != nil || m.count(unsure) == 0 || len(m.at(Promote)) > 0 && !m.Back && !m.DryRun && len(m.at(Blocked)) == 0 {
+		if err != nil || m.count(unsure) == 0 || (len(m.at(Promote)) > 0 && !m.Back && !m.DryRun && len(m.at(Blocked)) == 0) {
 			return err
 		}
 		if progress && m.count(unknown) > 0 { // the long sync of one directory does not help a stalled one

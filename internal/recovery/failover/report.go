@@ -84,10 +84,10 @@ func (m *Move) settle(ctx context.Context) {
 	pending := func(t *task) bool {
 		away := slices.ContainsFunc(t.expected, func(c api.ClientSummary) bool { return c.State == api.ClientConnected && !t.connected(c) })
 		unchecked := t.peer.client == nil && slices.ContainsFunc(t.here.gateways(), func(c api.ClientSummary) bool { return !t.connected(c) })
-		return recovers(t) || !m.Force && t.step == Done && t.moves && (away || unchecked || t.peer.Direction == events.ReceiveAndSend && !t.followed())
+		return recovers(t) || (!m.Force && t.step == Done && t.moves && (away || unchecked || (t.peer.Direction == events.ReceiveAndSend && !t.followed())))
 	}
 	for began := time.Now(); m.count(pending) > 0; {
-		if waited := time.Since(began); waited > m.Timeout || waited > m.Timeout/3 && m.count(recovers) == 0 {
+		if waited := time.Since(began); waited > m.Timeout || (waited > m.Timeout/3 && m.count(recovers) == 0) {
 			return
 		}
 		m.Progress("waiting for gateways and replicas", len(m.tasks)-m.count(pending), len(m.tasks))
@@ -258,7 +258,7 @@ func (t *task) result(planned bool) Result {
 		return Promoted
 	case t.rolledBack:
 		return RolledBack
-	case t.demoted && !t.here.primary(), !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || t.here.status.Demoted && t.wasReady):
+	case t.demoted && !t.here.primary(), !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || (t.here.status.Demoted && t.wasReady)):
 		return NoPrimary
 	case t.step == Blocked:
 		return Refused
@@ -335,7 +335,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 		m.leaveResync(t, t.peer, left)
 	case t.replacedThere() && m.comesBack: // a fail-back of the scope would undo this one
 		left.Add(name, "site "+site+" has another history, and does not follow this site", t.peer.place().Step("failback", t.targetThere()))
-	case t.replacedThere() || t.here.splitWith(site) && t.sent != Overrule:
+	case t.replacedThere() || (t.here.splitWith(site) && t.sent != Overrule):
 		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
 	case t.peer.client != nil && !t.there.exists() && t.silent == "":
 		left.Add(name, "site "+site+" has no copy of it; mirror it, unless that site has removed it on purpose", t.peer.place().Step("mirror", "add", t.targetThere()))

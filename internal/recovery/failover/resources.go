@@ -36,7 +36,7 @@ func (g Goal) checkMirroring(p *pair, d decision) decision {
 func checkNodes(p *pair, d decision) decision {
 	c := p.here.Cluster
 	switch {
-	case p.lacksServer && (d.step == Add || d.step == Yield || d.step == Resync || d.step == Wait && p.here.status.State == stateResync):
+	case p.lacksServer && (d.step == Add || d.step == Yield || d.step == Resync || (d.step == Wait && p.here.status.State == stateResync)):
 		return because(Blocked, "it needs a new journal, and this cluster cannot create one: start the node that is away, or replace it").
 			as(fault.NotReady).try(hints.Here("status"))
 	case c != nil && (d.step == Yield || d.step == Resync || d.step == Switch) && lists.Count(c.Nodes, isRunningMaster) < c.Quorum:
@@ -52,11 +52,11 @@ func checkNodes(p *pair, d decision) decision {
 // checkLogSpace returns d, unless a site has no space to record the change of roles to which d leads. A real run tries the
 // promotion of a demoted directory all the same, because its failure gives the directory back to the other site.
 func (g Goal) checkLogSpace(p *pair, d decision) decision {
-	switches := d.step == Switch || g.announced == nil && !g.Force && slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step)
+	switches := d.step == Switch || (g.announced == nil && !g.Force && slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step))
 	switch {
-	case p.here.fullLog != "" && (switches && !g.Discard || d.step == Promote && g.DryRun || d.step == Force):
+	case p.here.fullLog != "" && ((switches && !g.Discard) || (d.step == Promote && g.DryRun) || d.step == Force):
 		return because(Blocked, "%s; free space on that disk, or enlarge it", p.here.fullLog).as(fault.NoSpace).try(hints.Here("df"))
-	case p.there.fullLog != "" && (switches && p.there.primary() || d.step == Overrule):
+	case p.there.fullLog != "" && ((switches && p.there.primary()) || d.step == Overrule):
 		return because(Blocked, "at site %s, %s; free space on that disk, or enlarge it", p.peer.Site, p.there.fullLog).
 			as(fault.NoSpace).try(p.peer.place().Step("df"))
 	}
@@ -67,7 +67,7 @@ func (g Goal) checkLogSpace(p *pair, d decision) decision {
 // images.
 func (t *task) needsCopy() bool {
 	lost := givenUp(t.pair, Resync)
-	return t.step == Add || t.step == Resync || t.step == Yield && (!lost.Known || lost.Entries > 0)
+	return t.step == Add || t.step == Resync || (t.step == Yield && (!lost.Known || lost.Entries > 0))
 }
 
 // checkSpace blocks the directories that have to be copied, unless all of them fit, at each node and in all. sizes has
@@ -108,7 +108,7 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 			return known && min(old, sizes[t]) > min(free-needed[node], room[site]-needed[site])
 		})
 		// The sizes are estimates. Without this, a resync that has not fitted could be planned again and again.
-		t.tight = t.tight || t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1)
+		t.tight = t.tight || (t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1))
 		if t.tight && len(t.here.nodes()) > 1 { // a standby is rebuilt next to its old copy
 			t.block(because(Blocked, "it has standbys, so each of its nodes needs room for a second copy; free space, or keep one copy for now with `cluster set --masters 1 --slaves 0`").
 				as(fault.NoSpace).try(hints.Here("df")))

@@ -114,7 +114,7 @@ func (t *task) blocked() bool { return t.step == Blocked && t.blockedRounds > 1 
 
 // ended reports whether the move has nothing more to do or to wait for.
 func (t *task) ended() bool {
-	return t.step == Done || t.step == Skip || t.failed() || t.blocked() && !t.passing
+	return t.step == Done || t.step == Skip || t.failed() || (t.blocked() && !t.passing)
 }
 
 // New finds the sites of a move. The caller must close it.
@@ -253,7 +253,7 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	if err := m.observe(ctx); err != nil {
 		return false, err
 	}
-	m.comesBack = m.comesBack || m.Back && slices.ContainsFunc(m.view.pairs, promotedOver)
+	m.comesBack = m.comesBack || (m.Back && slices.ContainsFunc(m.view.pairs, promotedOver))
 	m.usedHere = slices.ContainsFunc(m.view.pairs, func(p *pair) bool { return !m.Omits(p.name) && p.splitIsUsedHere() })
 	if m.Discard && m.announced == nil {
 		m.abandoned = crowdingResyncs(m.view.pairs)
@@ -288,8 +288,8 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 	if t.blockedRounds++; d.step != Blocked {
 		t.blockedRounds = 0
 	}
-	t.moves = t.moves || d.step != Skip && (!p.here.primary() || replaced(&p.here) || d.step == Yield || d.step == Overrule)
-	if d.step == Switch || t.from == nil && (d.step == Promote || d.step == Overrule) {
+	t.moves = t.moves || (d.step != Skip && (!p.here.primary() || replaced(&p.here) || d.step == Yield || d.step == Overrule))
+	if d.step == Switch || (t.from == nil && (d.step == Promote || d.step == Overrule)) {
 		t.from = p.peer
 	}
 	if d.step == Switch {
@@ -354,7 +354,7 @@ func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error)
 			}
 			acted = m.act(ctx)
 		}
-		if ctx.Err() != nil || !acted && !wait.Sleep(ctx, roundInterval) {
+		if ctx.Err() != nil || (!acted && !wait.Sleep(ctx, roundInterval)) {
 			return ctx.Err()
 		}
 		var progress bool
@@ -388,7 +388,7 @@ func (m *Move) act(ctx context.Context) (acted bool) {
 // prepared reports whether the other directories need not wait for this one. Busy replicas may never lag by little at
 // the same moment, so it is enough that each has done so once.
 func (t *task) prepared() bool {
-	return t.step == Done || t.step == Skip || t.step == Switch || t.step == Wait && t.wasReady
+	return t.step == Done || t.step == Skip || t.step == Switch || (t.step == Wait && t.wasReady)
 }
 
 func (m *Move) showProgress() {
@@ -416,7 +416,7 @@ func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acte
 			mu.Lock()
 			defer mu.Unlock()
 			acted = t.record(taken, err) || acted
-			if m.showProgress(); unanswered(err) && !m.Force || t.step == Switch && t.demoted {
+			if m.showProgress(); (unanswered(err) && !m.Force) || (t.step == Switch && t.demoted) {
 				return err
 			}
 			return nil

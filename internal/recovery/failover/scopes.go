@@ -160,7 +160,7 @@ func condensed(steps hints.Line, paths []string) hints.Line {
 	var names []string
 	for _, step := range steps {
 		at := directoryIndex(step)
-		if at < 0 || !strings.Contains(step.Words[at], "/") || names != nil && step.With(at, "").String() != common.String() {
+		if at < 0 || !strings.Contains(step.Words[at], "/") || (names != nil && step.With(at, "").String() != common.String()) {
 			return steps
 		}
 		common, index, names = step.With(at, ""), at, append(names, strings.TrimSuffix(step.Words[at], "/"))

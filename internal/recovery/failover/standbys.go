@@ -31,7 +31,7 @@ func (m *Move) observeStandbys(ctx context.Context) {
 	for _, p := range m.view.pairs {
 		c, t := p.here.Cluster, m.byPath[p.name.Path]
 		renewed := t != nil && !t.wasReady && (t.sent != "" || slices.Contains(t.steps, Wait))
-		if c == nil || p.here.primary() || p.here.status.State != stateReplaying || c.Outcome == events.OutcomeAgreed && !renewed {
+		if c == nil || p.here.primary() || p.here.status.State != stateReplaying || (c.Outcome == events.OutcomeAgreed && !renewed) {
 			continue
 		}
 		group.Go(func() error {

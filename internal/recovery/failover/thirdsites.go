@@ -108,7 +108,7 @@ func (p *pair) reconsider(peers []*peer, copies []api.PeerCopy) {
 	if len(rest) == 0 && p.rival != "" {
 		p.there, p.rival = p.copies[p.peer], ""
 	}
-	if len(rest) == 0 || p.here.primary() && p.rival == "" {
+	if len(rest) == 0 || (p.here.primary() && p.rival == "") {
 		return
 	}
 	p.there, p.rival = side{}, ""

@@ -44,7 +44,7 @@ func (s *survey) assess(final bool) *assessment {
 	a.checkNames()
 	a.place()
 	for _, g := range s.members {
-		outdated := !g.atPrimary && !g.arrived && (g.err != nil || s.Action == Failback) || g.source.name != g.name
+		outdated := (!g.atPrimary && !g.arrived && (g.err != nil || s.Action == Failback)) || g.source.name != g.name
 		if final || !outdated {
 			a.checkGuest(g)
 		} else if g.isGuest() {
@@ -130,7 +130,7 @@ func (a *assessment) checkGuest(g *member) {
 	}
 	switch contents := g.copy.status.Contents; {
 	case g.err == nil:
-	case g.isGuest() || slices.Contains(s.Plan.Named(), name) && !s.Plan.KeepsOff(name):
+	case g.isGuest() || (slices.Contains(s.Plan.Named(), name) && !s.Plan.KeepsOff(name)):
 		a.problem(g, "%v", g.err)
 		return
 	case s.Plan.IsVolume(g.name), contents != nil && contents.Images == 0:
@@ -264,7 +264,7 @@ func (a *assessment) checkActive(g *member) {
 	}
 	answers := func(h *host) bool { return !h.here && h.err == nil }
 	silent := func(h *host) bool { return !h.here && h.err != nil }
-	lookedAway := g.seenAway() || slices.ContainsFunc(s.hosts, answers) && !slices.ContainsFunc(s.hosts, silent)
+	lookedAway := g.seenAway() || (slices.ContainsFunc(s.hosts, answers) && !slices.ContainsFunc(s.hosts, silent))
 	for _, i := range g.active() {
 		if i.host.here && g.arrived {
 			continue

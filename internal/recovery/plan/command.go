@@ -52,7 +52,7 @@ func (c Command) check(folder string) error {
 		return err
 	}
 	head := headOf(path)
-	if head == "" || strings.Contains(head, "\x00") && !strings.HasPrefix(head, "\xff\xfe") { // no text, not even UTF-16
+	if head == "" || (strings.Contains(head, "\x00") && !strings.HasPrefix(head, "\xff\xfe")) { // no text, not even UTF-16
 		return nil
 	}
 	line, _, _ := strings.Cut(head, "\n")

@@ -130,7 +130,7 @@ func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
 	bridges, unlisted := conn.Interfaces(ctx) // not every libvirt has that driver
 	for _, name := range networks {
 		i := slices.IndexFunc(virtual, func(n hypervisor.Network) bool { return n.Name == name })
-		if i >= 0 && !virtual[i].Active || i < 0 && unlisted == nil && !slices.Contains(bridges, name) {
+		if (i >= 0 && !virtual[i].Active) || (i < 0 && unlisted == nil && !slices.Contains(bridges, name)) {
 			return fmt.Errorf("%s has no started network %q, which drill.networks names", conn.URI(), name)
 		}
 	}

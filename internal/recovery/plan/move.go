@@ -200,7 +200,7 @@ func (m *Move) obstacle() error {
 		return nil
 	}
 	begun := m.intended.Urgent || slices.ContainsFunc(guests, func(g *member) bool { return g.arrived })
-	if m.IgnoreProblems || len(m.found.unsafe) > 0 || begun && len(m.names(m.mustStop)) == 0 {
+	if m.IgnoreProblems || len(m.found.unsafe) > 0 || (begun && len(m.names(m.mustStop)) == 0) {
 		return sumUp(m.found.unsafe)
 	}
 	if err := m.found.Err(); err != nil {
@@ -340,7 +340,7 @@ func (m *Move) starter() Starter {
 func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 	comes := func(g *member) bool {
 		stopErr, told := m.stops[g]
-		return g.isGuest() && outcomeOf(r.Report, g).IsPrimary() && (m.Force || stopErr == nil && (told || !m.mustStop(g)))
+		return g.isGuest() && outcomeOf(r.Report, g).IsPrimary() && (m.Force || (stopErr == nil && (told || !m.mustStop(g))))
 	}
 	var stayed []Result
 	var returning sync.WaitGroup

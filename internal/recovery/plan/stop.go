@@ -25,7 +25,7 @@ func (m *Move) toStop(g *member) []instance {
 	if !g.isGuest() || outcomeOf(m.intended.Report, g).Result == failover.Refused {
 		return nil
 	}
-	staysHere := g.arrived || m.Force && !m.goesBack()
+	staysHere := g.arrived || (m.Force && !m.goesBack())
 	return slices.DeleteFunc(slices.Clone(g.instances), func(i instance) bool { return i.host.here && (staysHere || !i.Active) })
 }
 
@@ -82,7 +82,7 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 		return err
 	}
 	// A domain that an earlier move has left has nothing to store.
-	at, o := location{g.source.site, name}, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || !i.Active && g.hasRunHere()}
+	at, o := location{g.source.site, name}, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || (!i.Active && g.hasRunHere())}
 	if err = i.host.stop(ctx, at, o); !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
 		return err
 	}

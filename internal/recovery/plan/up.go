@@ -41,7 +41,7 @@ func (c Check) implicit() bool { return c.Empty() && !c.agentSet }
 
 // orAgent makes an implicit check ask the agent of a domain that has a channel for one.
 func (c Check) orAgent(hasChannel bool) Check {
-	c.Agent = c.Agent || c.implicit() && hasChannel
+	c.Agent = c.Agent || (c.implicit() && hasChannel)
 	return c
 }
 

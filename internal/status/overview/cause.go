@@ -225,7 +225,7 @@ func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause
 		c.Warnings = slices.DeleteFunc(c.Warnings, func(w Warning) bool {
 			names := g.directoriesOf(w)
 			explained := len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return !reach[name] })
-			if len(names) == 0 || isSite(w) && isSite(first) {
+			if len(names) == 0 || (isSite(w) && isSite(first)) {
 				explained = w.Subject == first.Subject && (explained || wholeSite || len(names) == 0)
 			}
 			if explained {
@@ -252,7 +252,7 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 		}
 	}
 	for name := range reach {
-		if row := g.rows[name]; row != nil && (c.Condition == condition.PrimaryReplaced && row.Replaces != nil || c.Condition == condition.ReplicaUnheard && row.lostSite != "") {
+		if row := g.rows[name]; row != nil && ((c.Condition == condition.PrimaryReplaced && row.Replaces != nil) || (c.Condition == condition.ReplicaUnheard && row.lostSite != "")) {
 			cutOff[row.Pool()] = true // they can get replicas once that site follows again
 		}
 	}

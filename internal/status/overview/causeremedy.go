@@ -114,7 +114,7 @@ func needsThought(s hints.Step) bool {
 // hidesCause reports whether a step ends a condition and repairs nothing: the guest still gets errors, the image still
 // lacks the writes, or the copy is still missing.
 func hidesCause(c condition.Name, s hints.Step) bool {
-	return s.Is("image rename", "cluster set") || s.Is("client clear") && c != condition.ClientAway
+	return s.Is("image rename", "cluster set") || (s.Is("client clear") && c != condition.ClientAway)
 }
 
 // moveRemedy returns the remedy for a primary site that is silent, or for this site after another has replaced it.
@@ -198,7 +198,7 @@ func (row Row) canTakeOver() bool {
 
 // promotedOver reports whether another site was promoted over this one, and has the history to keep.
 func (row Row) promotedOver() bool {
-	return row.Replaced != nil && !row.Replaced.Followed || row.Split != nil && FailbackHint(row.Directory, row.Split) != nil
+	return (row.Replaced != nil && !row.Replaced.Followed) || (row.Split != nil && FailbackHint(row.Directory, row.Split) != nil)
 }
 
 // widened returns the command that does for several directories what their warnings offer for each, or nil.

@@ -28,7 +28,7 @@ const (
 // DiskFilling reports whether a disk needs attention: it is nearly full, or has little left and will be full soon.
 func DiskFilling(d api.Disk) bool {
 	soon := d.FullIn > 0 && d.Observed >= fillingWindow.Seconds() && d.FullIn <= min(fillingHorizon.Seconds(), fillingReach*d.Observed)
-	return diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) || soon && hasLittleLeft(d)
+	return diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) || (soon && hasLittleLeft(d))
 }
 
 func hasLittleLeft(d api.Disk) bool { return d.FreeBytes < d.TotalBytes/fillingFreeDivisor }

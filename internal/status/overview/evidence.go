@@ -119,7 +119,7 @@ func (s Survey) dependsOn(w Warning, row Row) bool {
 // isUnsettled reports whether a directory's report is missing or incomplete: it is being moved or opened, or its
 // replicas have not had the time to connect.
 func (row Row) isUnsettled() bool {
-	return row.Mapping != Mapped || row.Role == events.Master && !row.isOpen() ||
+	return row.Mapping != Mapped || (row.Role == events.Master && !row.isOpen()) ||
 		slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaAwaited })
 }
 

@@ -263,7 +263,7 @@ func (r Reports) covers(s api.Summary) bool {
 	})
 	for id, standbys := range r.Standbys {
 		_, named := r.Statuses[id]
-		leftOut = leftOut || !named && slices.ContainsFunc(standbys, api.StandbyBlocks.NeedAttention)
+		leftOut = leftOut || (!named && slices.ContainsFunc(standbys, api.StandbyBlocks.NeedAttention))
 	}
 	return !leftOut && !slices.ContainsFunc(s.Held, func(h api.Held) bool {
 		return r.Held[[2]string{h.Node, h.Service}] < h.Directories && !r.Hangs(h.Node, h.Service)

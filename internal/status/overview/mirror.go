@@ -150,7 +150,7 @@ func (m Mirror) isPaused() bool { return m.Role == events.Slave && m.Paused && m
 
 // NeedsResync reports whether a replica is known to need a resync.
 func (m Mirror) NeedsResync() bool {
-	return m.Broken || m.State == SplitBrain || m.State == Disconnected || m.State == Replaying && len(m.Quarantined) > 0
+	return m.Broken || m.State == SplitBrain || m.State == Disconnected || (m.State == Replaying && len(m.Quarantined) > 0)
 }
 
 // primaryReady is the state of a primary that takes requests.

@@ -108,7 +108,7 @@ func (g *grouping) silentSuccessorRemedy(r *api.Replacement, replaced []string) 
 
 // hasReplaced reports whether this primary has replaced a site, whose copy is therefore no replica.
 func (m Mirror) hasReplaced(site string) bool {
-	return m.lostSite != "" && m.lostSite == site || m.Replaces != nil && m.Replaces.Site == site
+	return (m.lostSite != "" && m.lostSite == site) || (m.Replaces != nil && m.Replaces.Site == site)
 }
 
 // wasTakenFrom reports whether this primary was promoted by force over a site that is away since.

@@ -15,7 +15,7 @@ func (row Row) ServesGuests() bool {
 	return row.primaryState == primaryReady && row.Replaced == nil && !restoring && len(FailingClients(row.ClientsStatus)) == 0 &&
 		!slices.ContainsFunc(row.Warnings(), func(w Warning) bool {
 			ofProtection := w.Condition == condition.PrimaryReplaced || w.Condition == condition.SynchronousDegraded
-			return w.Rank.Critical() && !ofProtection || w.Condition == condition.ClientAwaited
+			return (w.Rank.Critical() && !ofProtection) || w.Condition == condition.ClientAwaited
 		})
 }
 

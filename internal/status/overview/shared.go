@@ -228,7 +228,7 @@ func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ 
 func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints.Line) {
 	replicas, covered := map[string][]string{}, map[string]int{}
 	for _, d := range rows {
-		if d.Outage != nil && (site == "" || d.Primary != site && !d.Demoted || d.Outage.Relay != "" || d.Unpromotable) {
+		if d.Outage != nil && (site == "" || (d.Primary != site && !d.Demoted) || d.Outage.Relay != "" || d.Unpromotable) {
 			continue
 		}
 		if covered[d.Pool()]++; d.Outage != nil {
@@ -280,7 +280,7 @@ func (m Map) commandsAt(site string, rows []Row, words ...string) hints.Line {
 func sharedWith(site string, all []Row) func(api.Directory) bool {
 	shared := map[string]bool{}
 	for _, row := range all {
-		has := row.Primary == site && row.State == Replaying || len(replicasAt(site, []Row{row})) > 0
+		has := (row.Primary == site && row.State == Replaying) || len(replicasAt(site, []Row{row})) > 0
 		shared[row.Directory] = has && !slices.Contains(row.Namesakes, site)
 	}
 	return func(d api.Directory) bool { return shared[d.Name] || d.Ended != nil }

@@ -32,7 +32,7 @@ func (s Survey) FetchTransitions(ctx context.Context, nc *nats.Conn) {
 func (s Survey) markTransitions(all map[events.DirectoryID]api.Transition) {
 	for i := range s.Rows {
 		row := &s.Rows[i]
-		if t := all[row.ID]; t == api.BeingRemoved || t == api.BeingAdded && row.hasFirstSteps() {
+		if t := all[row.ID]; t == api.BeingRemoved || (t == api.BeingAdded && row.hasFirstSteps()) {
 			row.Transition = t
 			row.expectsReplica = slices.ContainsFunc(s.Map.Peers, func(p PoolPeer) bool {
 				return p.Pool == row.Pool() && p.Direction != events.ReceiveOnly && !slices.Contains(row.Namesakes, p.Site)

@@ -288,7 +288,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 // a trim would free space.
 func (a *Applier) trimCannotWait() bool {
 	held, limit := a.cfg.Log.Size()
-	return a.cfg.History != nil && a.cfg.Log.Crowded() || limit > 0 && held >= limit/2 && a.trimmer.hasWork()
+	return (a.cfg.History != nil && a.cfg.Log.Crowded()) || (limit > 0 && held >= limit/2 && a.trimmer.hasWork())
 }
 
 // checkpoint takes a checkpoint now, publishes its mark, and trims the log.

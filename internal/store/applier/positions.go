@@ -336,7 +336,7 @@ func (rs reporters) marks(now time.Time) []events.Mark {
 	var marks []events.Mark
 	duplicated := rs.duplicated()
 	for i, r := range rs {
-		if i == len(rs)-1 || now.Sub(r.lastSeen) < r.grace || duplicated && r.returns > 0 {
+		if i == len(rs)-1 || now.Sub(r.lastSeen) < r.grace || (duplicated && r.returns > 0) {
 			marks = append(marks, r.mark)
 		}
 	}
@@ -384,7 +384,7 @@ func (p *Positions) RecordReport(id events.DirectoryID, name, connection string,
 func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
 	c := p.followers[id][name]
 	second := p.followers[id][DuplicateName(name)]
-	if len(c.reporters) < 2 || c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved {
+	if len(c.reporters) < 2 || (c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved) {
 		return Everything
 	}
 	return c.reporters.marks(now)[0].Position

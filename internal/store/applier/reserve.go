@@ -35,7 +35,7 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 			return false
 		}
 		overdraws := !a.share.Fits(n)
-		if !a.fits(n) || overdraws && a.drains() {
+		if !a.fits(n) || (overdraws && a.drains()) {
 			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 			return false

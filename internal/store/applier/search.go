@@ -120,7 +120,7 @@ func LocateTime(ctx context.Context, log *bus.Log, from, to events.Position, whe
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
 		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool {
-			return m.Position < from || m.Position < to && m.Time <= when
+			return m.Position < from || (m.Position < to && m.Time <= when)
 		})
 		if err != nil {
 			return 0, err

@@ -52,7 +52,7 @@ func (t *trimmer) hasWork() bool {
 // settled reports whether nothing more can be trimmed before the next checkpoint: no follower limited the last trim,
 // and there is no history, which also depends on time and disk space.
 func (t *trimmer) settled(committed events.Mark) bool {
-	return t.below == nil || t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0
+	return t.below == nil || (t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0)
 }
 
 // trim drops the messages that are below every follower's commit position, are at least [bus.TrimSlack] before this
@@ -221,7 +221,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, committed ev
 	}
 	// Keep the estimate until the followers are known, and while a follower needs messages that must have been history.
 	_, limit := t.log.Size()
-	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (t.needed == 0 || limit > 0 && state.Bytes-historyBytes > limit)
+	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (t.needed == 0 || (limit > 0 && state.Bytes-historyBytes > limit))
 	if cut.seq > state.First {
 		if err := t.drop(ctx, cut.seq, cut.previous, committed); err != nil {
 			return err

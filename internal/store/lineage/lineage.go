@@ -328,7 +328,7 @@ func Less(a, b events.Mark) bool {
 func ExactVersions(ours, theirs History) (after, upTo events.Position) {
 	for _, h := range []History{ours, theirs} {
 		for i, t := range h.Tags {
-			if i == 0 && t.Predecessor.Chain != CloneChain(h.ID) || t.Reason == events.TagLost {
+			if (i == 0 && t.Predecessor.Chain != CloneChain(h.ID)) || t.Reason == events.TagLost {
 				after = max(after, t.Predecessor.Position)
 			}
 		}

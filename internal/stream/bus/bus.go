@@ -288,7 +288,7 @@ const (
 func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
 	for try := range connectAttempts {
 		time.Sleep(time.Duration(try) * connectDelay)
-		if nc, err = nats.Connect(url, options...); err == nil || !errors.Is(err, nats.ErrAuthorization) && !Hangup(err) {
+		if nc, err = nats.Connect(url, options...); err == nil || (!errors.Is(err, nats.ErrAuthorization) && !Hangup(err)) {
 			break
 		}
 	}

@@ -19,7 +19,7 @@ import (
 func (b *Bus) clustered() bool {
 	if !b.knownClustered.Load() {
 		name := b.nc.ConnectedClusterName() // empty while the connection is lost
-		if strings.HasPrefix(name, events.EmbeddedCluster) || name != "" && b.Replicas() > 1 {
+		if strings.HasPrefix(name, events.EmbeddedCluster) || (name != "" && b.Replicas() > 1) {
 			b.knownClustered.Store(true)
 		}
 	}

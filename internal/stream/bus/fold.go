@@ -235,7 +235,7 @@ func (r *foldReader) recovers(err error) bool {
 	if recovery := r.fold.cfg.Recovery; recovery != Resume {
 		return recovery == Skip
 	}
-	return r.source.Newest != "" || r.next > 0 && !errors.Is(err, ErrGap)
+	return r.source.Newest != "" || (r.next > 0 && !errors.Is(err, ErrGap))
 }
 
 func (r *foldReader) read(ctx context.Context) error {

@@ -223,7 +223,7 @@ func (b *Bus) deleteConsumer(ctx context.Context, stream string, info *jetstream
 func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence uint64) (delivered, error) {
 	stored := sequence <= r.last
 	_, notified := in.(*roaming) // a roaming reader is notified when its stream is deleted
-	for stored || !r.created.IsZero() && !notified {
+	for stored || (!r.created.IsZero() && !notified) {
 		bounded, cancel := context.WithTimeout(ctx, silenceTimeout)
 		msg, err := in.next(bounded)
 		silent := err != nil && ctx.Err() == nil && bounded.Err() != nil
@@ -332,7 +332,7 @@ func (b *Bus) Matching(ctx context.Context, stream string, to uint64, filters ..
 	for _, filter := range filters {
 		for from := uint64(1); from <= to; {
 			m, err := s.GetMsg(ctx, from, jetstream.WithGetMsgSubject(filter))
-			if errors.Is(err, jetstream.ErrMsgNotFound) || err == nil && m.Sequence > to {
+			if errors.Is(err, jetstream.ErrMsgNotFound) || (err == nil && m.Sequence > to) {
 				break
 			} else if err != nil {
 				return nil, fmt.Errorf("next message of %s: %w", filter, streamError(err))

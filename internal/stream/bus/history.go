@@ -47,7 +47,7 @@ func (l *Log) KeptBelow() uint64 { return l.keptBelow.Load() }
 // Crowded reports whether the log keeps more history than its disk or its server has space for.
 func (l *Log) Crowded() bool {
 	kept := l.Kept()
-	return kept > 0 && (l.excessHistory() > 0 || l.limit.Load() > 0 && kept > l.granted.Load())
+	return kept > 0 && (l.excessHistory() > 0 || (l.limit.Load() > 0 && kept > l.granted.Load()))
 }
 
 // excessHistory returns how many bytes must be freed on a log disk before it has space for history; zero if it has.

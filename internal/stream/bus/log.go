@@ -212,7 +212,7 @@ const stretchBytes = 4 << 30
 // limit stays as it is. Only the goroutine that calls [Log.Limit] may call it.
 func (l *Log) Stretch(ctx context.Context, on bool) error {
 	limit := l.limit.Load()
-	if on == l.stretched.Load() || limit == 0 || on && l.stretchRefused.Load() {
+	if on == l.stretched.Load() || limit == 0 || (on && l.stretchRefused.Load()) {
 		return nil
 	}
 	err := l.resize(ctx, limit, on)

@@ -150,7 +150,7 @@ func (b *Bus) storeReplicated(ctx context.Context, stream string, cond *conditio
 			return nil
 		case noResponders(err):
 			return b.explainNoResponders(ctx, stream)
-		case cond == nil || code != codeWrongLastSequence && code != codeSameIDInBatch:
+		case cond == nil || (code != codeWrongLastSequence && code != codeSameIDInBatch):
 			return err
 		}
 		m, err := b.conflictingMessage(ctx, stream, cond)

@@ -70,8 +70,8 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 		if err == nil {
 			b.elections.known.confirm(stream)
 		}
-		again := err != nil && unsettled(err) ||
-			errors.Is(err, jetstream.ErrStreamNotFound) && b.elections.known.doubt(stream, time.Now())
+		again := (err != nil && unsettled(err)) ||
+			(errors.Is(err, jetstream.ErrStreamNotFound) && b.elections.known.doubt(stream, time.Now()))
 		if again && bounded.Err() == nil {
 			wait.Sleep(during, min(max(time.Since(began)/2, pauseMin), pauseMax))
 		}

@@ -69,7 +69,7 @@ func (b *Bus) noneReadable(ctx context.Context, s jetstream.Stream, from, to uin
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	m, err := s.GetMsg(ctx, from, jetstream.WithGetMsgSubject(">"))
-	return err == nil && m.Sequence > to || errors.Is(streamError(err), ErrNotFound)
+	return (err == nil && m.Sequence > to) || errors.Is(streamError(err), ErrNotFound)
 }
 
 // Subjects returns the subjects of a stream's messages as the server lists them, including those of damaged messages.

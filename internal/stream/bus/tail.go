@@ -112,7 +112,7 @@ func (l *Log) followToTail(ctx context.Context, next uint64, ahead int, f func(M
 		}
 		next = m.Sequence + 1
 		last := l.tail.last.Load()
-		if _, ok := l.bus.tails.get(l, next); ok || last > 0 && (m.Sequence == last || m.Sequence == last+1) { // its append may not have returned
+		if _, ok := l.bus.tails.get(l, next); ok || (last > 0 && (m.Sequence == last || m.Sequence == last+1)) { // its append may not have returned
 			return errInTail
 		}
 		return nil

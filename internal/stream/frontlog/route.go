@@ -51,7 +51,9 @@ func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1
 
 func (d *demand) countQueued() { d.deep = max(d.deep, queuedReach) }
 
-func (d *demand) needsRing() bool { return d.framed >= busyMin || !d.hadRing && d.framed >= demandMin }
+func (d *demand) needsRing() bool {
+	return d.framed >= busyMin || (!d.hadRing && d.framed >= demandMin)
+}
 
 // window returns for how long messages count towards a new ring.
 func (d *demand) window() time.Duration {

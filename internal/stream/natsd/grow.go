@@ -349,7 +349,7 @@ func readGrowth(dir string) (growth, error) {
 		return g, fmt.Errorf("read how far the growth into a cluster has come: %w", err)
 	}
 	err = json.Unmarshal(text, &g)
-	if _, known := growthSteps()[g.Stage]; err != nil || g.Stage == stageSingle || !known && g.Stage != stageRaised {
+	if _, known := growthSteps()[g.Stage]; err != nil || g.Stage == stageSingle || (!known && g.Stage != stageRaised) {
 		return g, fault.New(fault.Corrupt, "%s does not say how far the growth into a cluster has come: remove it; if there is %s, that is the single node's whole store: move it to the place of %s",
 			name, jsfile.StoreFolder(singleStoreDir(dir)), jsfile.StoreFolder(dir))
 	}

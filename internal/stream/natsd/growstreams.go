@@ -72,7 +72,7 @@ type content struct {
 // extendChain accounts for the next message of a journal in End and Breaks.
 func (c *content) extendChain(data []byte) {
 	m, err := events.DecodeJournal(data)
-	if err != nil || c.End != (events.Mark{}) && !m.Follows(c.End) {
+	if err != nil || (c.End != (events.Mark{}) && !m.Follows(c.End)) {
 		c.Breaks++
 	}
 	if err == nil {

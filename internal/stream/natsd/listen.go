@@ -47,7 +47,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 			shutDown(srv)
 			return nil, err
 		}
-		if srv.Addr() != nil || cfg.noListener && srv.ReadyForConnections(addressTimeout) {
+		if srv.Addr() != nil || (cfg.noListener && srv.ReadyForConnections(addressTimeout)) {
 			return srv, nil
 		}
 		shutDown(srv)

@@ -72,13 +72,13 @@ func (all roll) exposed(self report) []string {
 	return slices.DeleteFunc(slices.Clone(self.atRisk()), func(group string) bool {
 		ends := all.holders(self, group)
 		own, has := self.Logs[group]
-		if len(ends) == 0 && (census.serves() && complete || !has && len(all) > 1) { // its stream was deleted
+		if len(ends) == 0 && ((census.serves() && complete) || (!has && len(all) > 1)) { // its stream was deleted
 			return true
 		}
 		goal, set := goals[group]
 		// An empty log catches up only after an election, in which NATS counts its vote only if all members take part.
 		reached := slices.DeleteFunc(ends, func(end jsfile.LogEnd) bool { return end.Before(goal) && end.Index > 0 })
-		return set && (len(reached) >= groupQuorum(self, group) || self.Damage == "" && !own.Before(goal))
+		return set && (len(reached) >= groupQuorum(self, group) || (self.Damage == "" && !own.Before(goal)))
 	})
 }
 
@@ -99,7 +99,7 @@ func (all roll) spares(self report) bool {
 // decideTorn decides for a member whose only fault is an incomplete record at the end of some logs. It keeps its store.
 func (all roll) decideTorn(self report) decision {
 	exposed := all.exposed(self)
-	if len(exposed) == 0 || all.complete(self) && all.waitsInstead(self) {
+	if len(exposed) == 0 || (all.complete(self) && all.waitsInstead(self)) {
 		return decision{step: vote}
 	}
 	result := decision{doubt: torn, reason: fmt.Sprintf("the end of its Raft log %s is missing, as after a power cut, and may have held an acknowledged write", slices.Min(exposed))}

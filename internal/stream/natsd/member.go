@@ -461,5 +461,5 @@ func completeKeyring(chosen, own Keyring, offers []*Keyring, answered bool) (Key
 	}
 	chosen.Seeds = seeds
 	undecided := len(seeds) > inUse && (!own.InUse || len(own.Proposed) > 0)
-	return chosen, !undecided || answered && !slices.Contains(offers, nil)
+	return chosen, !undecided || (answered && !slices.Contains(offers, nil))
 }

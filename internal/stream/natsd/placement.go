@@ -164,7 +164,7 @@ func (m *Member) spread(ctx context.Context) {
 		return
 	}
 	reports, err := m.callRoll(ctx, rollCall{})
-	if lastStep := m.lastRemovalStep.Load(); err != nil || lastStep != nil && time.Since(*lastStep) < removalGrace {
+	if lastStep := m.lastRemovalStep.Load(); err != nil || (lastStep != nil && time.Since(*lastStep) < removalGrace) {
 		return
 	}
 	zones := map[string]string{}

@@ -180,7 +180,7 @@ func (m *Member) revive(ctx context.Context) error {
 		return err
 	}
 	m.unsound.Store(nil)
-	if !unsound && found.Damage == "" || !found.Any() { // after a failed write, a torn record is that write, and was not acknowledged
+	if (!unsound && found.Damage == "") || !found.Any() { // after a failed write, a torn record is that write, and was not acknowledged
 		return m.reopen(ctx)
 	}
 	m.voter.withhold(found)

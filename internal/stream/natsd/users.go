@@ -104,7 +104,7 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 		return true
 	}
 	u, known := a.users[opts.Nkey]
-	if a.server == nil || !known && opts.Nkey != a.own {
+	if a.server == nil || (!known && opts.Nkey != a.own) {
 		return false
 	}
 	acc, err := a.server.LookupAccount(jsfile.Account)
@@ -271,7 +271,7 @@ func (a *authenticator) actionOnNarrowed(id uint64, grant grants.Grant) action {
 // covers reports whether a granted subject includes another. It handles only equality and a final ">".
 func covers(granted, subject string) bool {
 	below, wild := strings.CutSuffix(granted, ">")
-	return granted == subject || wild && strings.HasPrefix(subject, below)
+	return granted == subject || (wild && strings.HasPrefix(subject, below))
 }
 
 func includes(all, some []string) bool {

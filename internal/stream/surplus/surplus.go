@@ -126,7 +126,7 @@ func scan(ctx context.Context, log *bus.Log, after events.Position, take func(*e
 			return err
 		}
 		claim, isClaim := message.(*events.TagClaimed)
-		if previous, _ := message.Continues(); previous != after || isClaim && claim.Reason == events.TagLost || !more(read) {
+		if previous, _ := message.Continues(); previous != after || (isClaim && claim.Reason == events.TagLost) || !more(read) {
 			return errPartial
 		}
 		if batch, ok := message.(*events.Batch); ok {

@@ -164,7 +164,7 @@ func (c *Conversion) checkExtents(ctx context.Context, s *Source, descriptor str
 		if err := c.checkPart(ctx, s, "extent", e); err != nil {
 			return err
 		}
-		if len(found) > 0 && (found[i].Size < e.size || found[i].Size > e.size && i < len(found)-1) { // a longer last one moves nothing
+		if len(found) > 0 && (found[i].Size < e.size || (found[i].Size > e.size && i < len(found)-1)) { // a longer last one moves nothing
 			return fault.New(fault.Corrupt, "the extent %q is for %d bytes, but %s lists it with %d: it may belong to another disk", e.file, found[i].Size, s, e.size)
 		}
 	}

@@ -76,7 +76,7 @@ func explainChangedParent(chain []layer, err error) error {
 
 // isOwnExtent reports whether a vmdk file holds its disk itself. Without a capacity, its descriptor counts.
 func (h header) isOwnExtent() bool {
-	return h.has(0, vmfsSparseMagic) || h.has(0, vmdkMagic) && h.le64(12) != 0
+	return h.has(0, vmfsSparseMagic) || (h.has(0, vmdkMagic) && h.le64(12) != 0)
 }
 
 // descriptor returns the text of a vmdk file that is not its own extent.

@@ -26,7 +26,7 @@ func checkMountable(o volume.Options) error {
 	}
 	readOnly, quotes := false, 0
 	for _, option := range o.MountOptions {
-		readOnly = option == "ro" || readOnly && option != "rw"
+		readOnly = option == "ro" || (readOnly && option != "rw")
 		quoted := quotes%2 == 1 || strings.Contains(option, `"`) // a comma between quotes does not end an option
 		quotes += strings.Count(option, `"`)
 		name, _, _ := strings.Cut(option, "=")

@@ -130,7 +130,7 @@ func (p *Plugin) handler(stopping <-chan struct{}) http.Handler {
 				out, err = f(ctx, in)
 			}
 			unanswered := errors.Is(err, errUnanswered)
-			if unanswered || err != nil && fault.CodeOf(err) != fault.NotFound { // Docker asks every plugin about every name
+			if unanswered || (err != nil && fault.CodeOf(err) != fault.NotFound) { // Docker asks every plugin about every name
 				p.cfg.Log.Warn("a request has failed", "request", method, "volume", in.Name, "error", err)
 			}
 			if unanswered {

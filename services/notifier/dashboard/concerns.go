@@ -152,7 +152,7 @@ func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
 	if linked && s.row(c.Directory) != nil {
 		shown.Link = directoryURL(c.Directory)
 	}
-	if c.partCount > 1 || c.partCount == 1 && len(c.parts[0].Remedies) > 1 { // else they would say nothing new
+	if c.partCount > 1 || (c.partCount == 1 && len(c.parts[0].Remedies) > 1) { // else they would say nothing new
 		shown.Parts, shown.PartCount = lists.Map(c.parts, func(p concern) Concern { return s.showConcern(p, linked, now) }), c.partCount
 	}
 	return shown

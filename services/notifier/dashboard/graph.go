@@ -41,7 +41,7 @@ func periods() []period {
 // choosePeriod returns the named period or, without a name, the shortest that shows all samples.
 func choosePeriod(name string, day trend.Day, now time.Time) (p period) {
 	for _, p = range periods() {
-		if p.name == name || name == "" && (len(day) == 0 || now.Sub(time.UnixMilli(day[0].From)) <= p.length) {
+		if p.name == name || (name == "" && (len(day) == 0 || now.Sub(time.UnixMilli(day[0].From)) <= p.length)) {
 			break
 		}
 	}
@@ -219,7 +219,7 @@ func (p plot) gaps(of trend.Series) (all []Gap) {
 		end = run[len(run)-1].To
 	}
 	// The time since the last sample is no gap while the next can still cover it.
-	if n := len(p.samples); p.now.Sub(time.UnixMilli(end)) > trend.PauseMax || n > 0 && p.samples[n-1].To > end {
+	if n := len(p.samples); p.now.Sub(time.UnixMilli(end)) > trend.PauseMax || (n > 0 && p.samples[n-1].To > end) {
 		add(p.now.UnixMilli())
 	}
 	return all

@@ -64,7 +64,7 @@ func (s *Service) listingLoop(ctx context.Context) {
 				return false
 			}
 			pools = s.state.last.Map.Pools
-			return time.Since(ended) >= pollIntervalMax || s.shown.After(ended) && time.Since(ended) >= s.state.listingDelay()
+			return time.Since(ended) >= pollIntervalMax || (s.shown.After(ended) && time.Since(ended) >= s.state.listingDelay())
 		}
 		if s.fold.Await(ctx, bus.AnyStream, due) != nil {
 			return

@@ -56,7 +56,7 @@ func (r *row) unprotected() bool {
 
 // diverged reports whether another site has gone on with a history of its own, so that neither lags the other.
 func (r *row) diverged() bool {
-	return r.State == overview.SplitBrain || r.State == api.StateReplaced || r.Replaces != nil && len(r.Replicas) < 2
+	return r.State == overview.SplitBrain || r.State == api.StateReplaced || (r.Replaces != nil && len(r.Replicas) < 2)
 }
 
 // knowsBacklog reports whether the bytes of the lag are current. A replica cannot count what a silent primary writes.
@@ -67,7 +67,7 @@ func (r *row) knowsBacklog() bool {
 // unheard reports whether the directory's primary or one of its replicas is silent, so that its lag may be greater than
 // is known.
 func (r *row) unheard() bool {
-	return r.Outage != nil || !r.diverged() && slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.State == api.ReplicaSilent })
+	return r.Outage != nil || (!r.diverged() && slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.State == api.ReplicaSilent }))
 }
 
 // clients returns the directory's gateways and programs. A host of release 0.2.0 reports only the absent ones.

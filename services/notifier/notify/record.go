@@ -118,7 +118,7 @@ func hasPassed(d time.Duration, since, now time.Time) bool { return now.Sub(sinc
 
 // isDue reports whether there is a message to send: news, a summary or a reminder.
 func (r record) isDue(now time.Time) bool {
-	return r.hasNews() || r.Failures > 0 || slices.ContainsFunc(r.Entries, entry.isOpen) && hasPassed(reminderInterval, r.Sent, now)
+	return r.hasNews() || r.Failures > 0 || (slices.ContainsFunc(r.Entries, entry.isOpen) && hasPassed(reminderInterval, r.Sent, now))
 }
 
 // advance returns the record with the beginnings and ends that are due.
@@ -246,7 +246,7 @@ func (r record) opened(f finding, v *view) []entry {
 // retained returns the entries that are still needed.
 func (r record) retained(now time.Time) (kept []entry) {
 	for i, e := range r.Entries {
-		if e.isOpen() || len(r.Entries)-i <= endedMax && (e.Unsent || !hasPassed(endedRetention, e.Ended, now)) {
+		if e.isOpen() || (len(r.Entries)-i <= endedMax && (e.Unsent || !hasPassed(endedRetention, e.Ended, now))) {
 			kept = append(kept, e)
 		}
 	}

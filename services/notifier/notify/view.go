@@ -200,7 +200,7 @@ func (v *view) absence(e entry) time.Duration {
 func (v *view) find(a overview.Assessment) {
 	v.survey = a.Survey
 	v.findings = slices.DeleteFunc(findingsOf(a), func(f finding) bool {
-		return f.key == key{condition.NotifyFailing, v.receiver} || f.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != ""
+		return f.key == key{condition.NotifyFailing, v.receiver} || (f.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "")
 	})
 }
 

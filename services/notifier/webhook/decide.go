@@ -80,7 +80,7 @@ type Attempts struct {
 // gives a non-negative age, or the shorter age if both do.
 func ageOf(stored, wall, steady time.Time) time.Duration {
 	a, b := wall.Sub(stored), steady.Sub(stored)
-	if a < 0 || b >= 0 && b < a {
+	if a < 0 || (b >= 0 && b < a) {
 		return b
 	}
 	return a

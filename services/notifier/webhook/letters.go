@@ -157,7 +157,7 @@ func (s *Service) resolveLetters(ctx context.Context, r api.Letters, factFor fun
 	}
 	settled := []api.DeadLetter{}
 	for _, d := range s.letters.list() {
-		if r.Webhook != "" && r.Webhook != d.Webhook || r.Sequence != 0 && r.Sequence != d.Sequence {
+		if (r.Webhook != "" && r.Webhook != d.Webhook) || (r.Sequence != 0 && r.Sequence != d.Sequence) {
 			continue
 		}
 		fact, err := factFor(d)

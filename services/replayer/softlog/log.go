@@ -332,7 +332,7 @@ func (l *Log) Trim() error {
 func (l *Log) trim(idle int64) error {
 	for len(l.segments) > 0 {
 		s := l.segments[0]
-		if s.last > l.last-uint64(len(l.writes)) || s == l.newest() && s.end.Load() < idle {
+		if s.last > l.last-uint64(len(l.writes)) || (s == l.newest() && s.end.Load() < idle) {
 			break
 		}
 		// Later writes need the outcomes of these writes. Also, files must disappear durably oldest first.

@@ -51,7 +51,7 @@ func (l *Log) load(log *slog.Logger) error {
 		if !isSegment || err != nil {
 			continue
 		}
-		if len(torn) > 0 || l.files != 0 && number != l.files+1 {
+		if len(torn) > 0 || (l.files != 0 && number != l.files+1) {
 			return fault.New(fault.Corrupt, "what comes before %s is damaged or missing", name)
 		}
 		s := &segment{name: filepath.Join(l.folder, name), last: l.last}
@@ -83,7 +83,7 @@ func (l *Log) load(log *slog.Logger) error {
 func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]events.Position) error {
 	if kind(record[0]) != settled {
 		w, err := decodeWrite(record)
-		if err != nil || w.Number <= l.last || len(l.writes) > 0 && w.Number != l.last+1 {
+		if err != nil || w.Number <= l.last || (len(l.writes) > 0 && w.Number != l.last+1) {
 			return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
 		}
 		l.track(w, s, end)
@@ -92,7 +92,7 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 	var o outcome
 	_, err := binary.Decode(record, binary.LittleEndian, &o)
 	switch w := l.findWrite(o.Number); {
-	case err != nil || o.Version == 0 || w != nil && (l.settled == len(l.writes) || w != l.writes[l.settled]):
+	case err != nil || o.Version == 0 || (w != nil && (l.settled == len(l.writes) || w != l.writes[l.settled])):
 		return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
 	case w == nil && o.Number > l.last && len(l.writes) > 0:
 		return fault.New(fault.Corrupt, "%s settles write %d, which is missing", s.name, o.Number)

@@ -27,7 +27,7 @@ func (l *locks) share(id volume.ID) (unlock func(), _ error) { return l.add(id, 
 func (l *locks) add(id volume.ID, n int) (unlock func(), _ error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if users := l.users[id]; users == exclusive || users > 0 && n == exclusive {
+	if users := l.users[id]; users == exclusive || (users > 0 && n == exclusive) {
 		return nil, status.Errorf(codes.Aborted, "another call is working on volume %s", id)
 	}
 	if l.users == nil {

@@ -254,10 +254,10 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 	}
 	staged, mounts := split(mounts, staging)
 	published, others := split(mounts, target)
-	readOnly := a.readOnly || staged != nil && staged.ReadOnly // by a mount option
+	readOnly := a.readOnly || (staged != nil && staged.ReadOnly) // by a mount option
 	_, restaging := n.restaging.Load(id)
 	switch {
-	case staging == "" || !a.block && staged == nil && (!restaging || len(others) > 0): // a bind would give the pod a folder of the node's own disk
+	case staging == "" || (!a.block && staged == nil && (!restaging || len(others) > 0)): // a bind would give the pod a folder of the node's own disk
 		return status.Errorf(codes.FailedPrecondition, "volume %s is not staged at %q: delete its pods at this node, so that the kubelet stages it again", id, staging)
 	case published != nil && published.ReadOnly == readOnly:
 		return nil

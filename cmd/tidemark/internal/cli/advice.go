@@ -132,7 +132,7 @@ func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites 
 	defer s.Close()
 	if here, err := s.Outline(ctx); err == nil { // else commands keep the address that they have
 		endpoint := here.Site.Endpoint
-		known.here, known.ownKey = here, known.ownKey || endpoint.Authority != "" || endpoint.Auth && to.Creds == ""
+		known.here, known.ownKey = here, known.ownKey || endpoint.Authority != "" || (endpoint.Auth && to.Creds == "")
 	}
 	known.stored = contexts.UserStore().Readable()
 	return known
@@ -146,7 +146,7 @@ func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 		return "", at.Site
 	}
 	for _, c := range k.stored {
-		same := c.SiteUUID == p.Peer.Peer || c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL)
+		same := c.SiteUUID == p.Peer.Peer || (c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL))
 		if same && (c.Role == "" || c.Role == grants.RoleOperator) { // other keys may not repair anything
 			return hints.Words("--"+contextFlag, c.Name), ""
 		}

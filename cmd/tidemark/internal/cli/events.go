@@ -136,7 +136,7 @@ func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream s
 		silence.Stop()
 	}
 	for from := state.First; ; {
-		if from, err = p.printSnapshot(ctx, b, stream, from); err != nil || !p.follow && from > state.Last {
+		if from, err = p.printSnapshot(ctx, b, stream, from); err != nil || (!p.follow && from > state.Last) {
 			return err
 		}
 		err := b.Follow(ctx, stream, from, func(m bus.Message) error {

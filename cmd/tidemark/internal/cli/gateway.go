@@ -154,7 +154,7 @@ func isGatewayFile(name string) bool {
 	gateway, _ := scratchGateway()
 	ofGateway, ofServe, signs := settable(gateway), settable(scratchServe()), 0
 	ofGateway.VisitAll(func(f *pflag.Flag) {
-		if file.Has(f.Name) && ofServe.Lookup(f.Name) == nil || slices.Contains(connectionFlags(), f.Name) && file.Count(f.Name) > 1 {
+		if (file.Has(f.Name) && ofServe.Lookup(f.Name) == nil) || (slices.Contains(connectionFlags(), f.Name) && file.Count(f.Name) > 1) {
 			signs++
 		}
 	})

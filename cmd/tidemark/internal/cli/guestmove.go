@@ -76,7 +76,7 @@ released, so that no other host starts the guest from it.
 	}
 	cmd.Flags().StringVar(&to, "to", "", "an existing `folder` at the hypervisor")
 	return c.movingDisks(cmd, "is released from", func(ctx context.Context, o move.Options, _ []string) (move.Result, error) {
-		if to == "" || !filepath.IsAbs(to) && !o.Host.Conn.Local() {
+		if to == "" || (!filepath.IsAbs(to) && !o.Host.Conn.Local()) {
 			return move.Result{}, fault.New(fault.Usage, "guest release needs --to with a folder of the hypervisor, such as /var/lib/libvirt/images")
 		}
 		folder, err := filepath.Abs(to)

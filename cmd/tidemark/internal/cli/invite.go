@@ -77,7 +77,7 @@ only you can read, and replaces an existing file.`,
 
 // prepareTokenFile prepares the file of --out, so that no token is created if the path is wrong.
 func prepareTokenFile(path string) (*privatefile.Draft, error) {
-	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
+	if info, err := os.Lstat(path); path == "" || (err == nil && !info.Mode().IsRegular()) {
 		return nil, fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
 	}
 	file, err := privatefile.NewDraft(path)

@@ -148,7 +148,7 @@ func poolLosses(ctx context.Context, in invocation) ([]string, error) {
 
 func resyncLoss(ctx context.Context, in invocation, d api.Directory) (string, error) {
 	const keep = "; --keep-refused saves that in conflict images"
-	if in.has("keep-refused") || in.has("from") && !in.flags.Changed("keep-refused") || d.Role == events.Master && !in.has("keep") {
+	if in.has("keep-refused") || (in.has("from") && !in.flags.Changed("keep-refused")) || (d.Role == events.Master && !in.has("keep")) {
 		return "", nil
 	}
 	status, err := in.status(ctx, d)

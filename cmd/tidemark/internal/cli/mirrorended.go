@@ -33,7 +33,7 @@ POOL/DIR/... keeps all ended replicas at and below a path.`,
 // endedIn lists the ended replicas of a scope. A tree leaves out those that an operator has chosen to keep.
 func endedIn(ctx context.Context, s *admin.Client, scope admin.Scope) ([]api.Directory, error) {
 	all, err := s.DirectoriesIn(ctx, scope)
-	return slices.DeleteFunc(all, func(d api.Directory) bool { return d.Ended == nil || scope.Tree && d.Ended.Kept }), err
+	return slices.DeleteFunc(all, func(d api.Directory) bool { return d.Ended == nil || (scope.Tree && d.Ended.Kept) }), err
 }
 
 // eachEnded calls do for the ended replicas of a scope, and prints them after the word done.

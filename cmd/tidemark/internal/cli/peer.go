@@ -206,7 +206,7 @@ func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 
 // saveAuthority writes the certificate of the site's authority to path, which must differ from the token's.
 func (c *cli) saveAuthority(authority, path, tokenPath string) error {
-	if info, err := os.Lstat(path); path == "-" || filepath.Clean(path) == filepath.Clean(tokenPath) || err == nil && !info.Mode().IsRegular() {
+	if info, err := os.Lstat(path); path == "-" || filepath.Clean(path) == filepath.Clean(tokenPath) || (err == nil && !info.Mode().IsRegular()) {
 		return fault.New(fault.Usage, "--ca-out %q: name a regular file, and not the token's", path)
 	}
 	if authority == "" {

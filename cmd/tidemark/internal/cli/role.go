@@ -67,7 +67,7 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 		role: events.Master, done: "promoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
 			if keep != "" {
-				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || d.Role == events.Master && s.Replacement(ctx, d) == nil {
+				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || (d.Role == events.Master && s.Replacement(ctx, d) == nil) {
 					return roleChange{Directory: d}, err
 				}
 			}
@@ -315,7 +315,7 @@ it to SITE's directory of this name, even an unrelated one, and implies
 				}
 			}
 			d, err := api.MirrorResync.Call(ctx, s, api.Resync{
-				DirectoryName: name, KeepRefused: keepRefused || from != "" && !cmd.Flags().Changed("keep-refused"), From: from,
+				DirectoryName: name, KeepRefused: keepRefused || (from != "" && !cmd.Flags().Changed("keep-refused")), From: from,
 			})
 			if err != nil {
 				return err

@@ -196,7 +196,7 @@ func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r
 		all = status.Schedules
 	}
 	for _, one := range all {
-		applies := !scope.Tree || len(one.Tree) > len(was.Tree) && strings.HasPrefix(scope.String(), strings.TrimSuffix(one.Tree, "..."))
+		applies := !scope.Tree || (len(one.Tree) > len(was.Tree) && strings.HasPrefix(scope.String(), strings.TrimSuffix(one.Tree, "...")))
 		if applies && one.Name == r.Name && one.BackupOnly == atReplica {
 			was = one
 		}

@@ -75,7 +75,7 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 		m.atStake = resyncStake(state, choice.mustKeep || m.implied != "")
 	}
 	inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
-		if state := states[m.Name]; m.Role == events.Master || state.Demoted && !state.Broken {
+		if state := states[m.Name]; m.Role == events.Master || (state.Demoted && !state.Broken) {
 			ctx, cancel := context.WithTimeout(ctx, r.timeout)
 			defer cancel()
 			var copies []api.PeerCopy

@@ -157,7 +157,7 @@ func (r scrubbed) table(t *term.Table) {
 // scrubRows lists the directories that have been scrubbed or have unproven data.
 func scrubRows(t *term.Table, rows []overview.Row) {
 	rows = slices.DeleteFunc(slices.Clone(rows), func(d overview.Row) bool {
-		return d.Scrub == nil || d.Scrub.Last == nil && d.Scrub.UnprovenBytes == 0
+		return d.Scrub == nil || (d.Scrub.Last == nil && d.Scrub.UnprovenBytes == 0)
 	})
 	if len(rows) == 0 {
 		return

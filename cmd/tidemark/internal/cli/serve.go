@@ -121,7 +121,7 @@ func (s *settings) load(cmd *cobra.Command, args []string) error {
 // TIDEMARK_NATS_URL for the client commands, the others for nats-server and the systemd units. Alone they must not
 // change a site's NATS server or node name. TIDEMARK_SITE, which the units also set, applies only if there is a file.
 func (s *settings) variableFor(key string, file configfile.File) string {
-	if slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key) && !file.Has(key) || key == "site" && s.file == "" {
+	if (slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key) && !file.Has(key)) || (key == "site" && s.file == "") {
 		return ""
 	}
 	return envOr(config.Variable(key), "")

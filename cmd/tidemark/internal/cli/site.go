@@ -69,7 +69,7 @@ func (s *siteChoice) checkAlone() error {
 // overridden reports whether a connection flag or its variable is set.
 func (s *siteChoice) overridden() bool {
 	return s.flags == nil || slices.ContainsFunc(connectionFlags(), func(flag string) bool {
-		return s.changed(flag) || s.own != nil && s.own.Changed(flag) || envOr(config.Variable(flag), "") != ""
+		return s.changed(flag) || (s.own != nil && s.own.Changed(flag)) || envOr(config.Variable(flag), "") != ""
 	})
 }
 

@@ -92,7 +92,7 @@ exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is a
 has no undelivered writes is listed, and does not count for a check. Nor does a NOTE
 about directories that have one master in a cluster, or that are being set up or removed.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, briefAbove)
+			survey, err := s.Survey(ctx, everything || (c.JSON() && check == checkOff), briefAbove)
 			status := statusOf(survey)
 			if check != checkOff {
 				return c.showCheck(check, status, err)

@@ -120,7 +120,7 @@ func takeNotes(rows [][]string, width int) []string {
 	onlyNotes := slices.Contains([]string{"ERROR", "REASON", "DETAIL"}, rows[0][last])
 	for i, row := range rows {
 		for j, cell := range row {
-			isNote := hasCommand(cell) || j == last && (onlyNotes || len(strings.Fields(cell)) >= sentenceWords)
+			isNote := hasCommand(cell) || (j == last && (onlyNotes || len(strings.Fields(cell)) >= sentenceWords))
 			if isNote && i > 0 && j > 0 && cell != "-" && cell != "" {
 				notes[i] += wrap(cell, width)
 				row[j] = ""

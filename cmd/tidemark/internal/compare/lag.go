@@ -73,7 +73,7 @@ func measureLags(ctx context.Context, primary, replica *nbdclient.Conn, ended <-
 			for now := time.Now(); err == nil && start+uint64(len(seen)) < counter; {
 				seen = append(seen, now)
 			}
-			if n := writes.Load(); err != nil || n > 0 && int64(len(seen)) >= n {
+			if n := writes.Load(); err != nil || (n > 0 && int64(len(seen)) >= n) {
 				return err
 			}
 		}

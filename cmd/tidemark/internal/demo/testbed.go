@@ -157,7 +157,7 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 		peers, against = append(peers, s), append(against, s.Name)
 	}
 	for _, p := range b.peers {
-		if state.HasPeers() || state.Guest && p.Name == "qemu-nbd" {
+		if state.HasPeers() || (state.Guest && p.Name == "qemu-nbd") {
 			s, err := b.startPeer(ctx, p, state)
 			if err != nil {
 				return nil, fmt.Errorf("start %s: %w", p.Name, err)

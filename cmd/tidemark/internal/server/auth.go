@@ -96,7 +96,7 @@ func (cfg *Config) requiresAuth() bool {
 		return false
 	}
 	host, err := SplitAddress(cfg.natsListen)
-	return cfg.auth.required || cfg.public.configured() || err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured()
+	return cfg.auth.required || cfg.public.configured() || (err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured())
 }
 
 // credentials are what a process needs to authenticate its clients, and itself to its peers.
@@ -302,7 +302,7 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 		case p.creds.proposed[name]: // it has no file yet
 		case key.Public() == own.Public():
 			continue
-		case p.evidence.Founded() || name == siteKey && p.cfg.auth.siteKey != "":
+		case p.evidence.Founded() || (name == siteKey && p.cfg.auth.siteKey != ""):
 			p.log.Warn("this node has another key than the others, so servers that know only theirs refuse it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
 			continue
 		}
@@ -399,7 +399,7 @@ func maySubscribe(ctx context.Context, nc *nats.Conn, subject string) (bool, err
 // directories would stop. The process that embeds NATS provides the site's key. The check passes if there is no such
 // process, or no peer requires a key.
 func (p *process) checkSiteKey(ctx context.Context) error {
-	if p.nats != nil || !p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy) {
+	if p.nats != nil || (!p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy)) {
 		return nil
 	}
 	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})

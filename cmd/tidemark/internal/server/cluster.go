@@ -277,7 +277,7 @@ func (p *process) retryAcrossElections(ctx context.Context, step func(context.Co
 		err := step(try)
 		cancel()
 		code := fault.CodeOf(err)
-		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || code == fault.NotReady && time.Since(began) < notReadyGrace
+		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || (code == fault.NotReady && time.Since(began) < notReadyGrace)
 		if !transient {
 			return err
 		}

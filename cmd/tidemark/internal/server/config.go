@@ -344,7 +344,7 @@ func (cfg *Config) checkUsed(given *pflag.FlagSet) (err error) {
 
 func (n flagNeed) matches(flag string) bool {
 	for _, name := range n.flags {
-		if flag == name || strings.HasSuffix(name, "-") && strings.HasPrefix(flag, name) {
+		if flag == name || (strings.HasSuffix(name, "-") && strings.HasPrefix(flag, name)) {
 			return true
 		}
 	}
@@ -377,7 +377,7 @@ func (cfg *Config) lacksFolder(folder string) bool {
 
 func (cfg *Config) checkMonitor() error {
 	for _, monitor := range cfg.monitors() {
-		if u, err := url.Parse(monitor); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+		if u, err := url.Parse(monitor); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
 			return fault.New(fault.Usage, "--nats-monitor %q: write it like http://127.0.0.1:8222", redact.URL(cfg.natsMonitor))
 		}
 	}

@@ -120,7 +120,7 @@ type listener struct{ flag, address string }
 
 // addListeners checks listeners, those of cfg's --nbd, and what they need: the data folder and the names of HTTP.
 func (d *doubts) addListeners(all []listener, cfg *Config) {
-	if info, err := os.Stat(cfg.data); errors.Is(err, syscall.ENOTDIR) || err == nil && !info.IsDir() {
+	if info, err := os.Stat(cfg.data); errors.Is(err, syscall.ENOTDIR) || (err == nil && !info.IsDir()) {
 		*d = append(*d, fmt.Errorf("--data: %s is not a folder", cfg.data))
 	}
 	for _, name := range cfg.auth.httpNames {

@@ -55,7 +55,7 @@ func (p *process) serveHTTP(ctx context.Context) error {
 func (p *process) serveStartupProbes(ctx context.Context) error {
 	p.clusterWait.stopHTTP = func() {}
 	tcp, ok := p.http.(*net.TCPListener)
-	if !ok || p.cfg.natsCluster() == nil && p.cfg.replicas() == 1 {
+	if !ok || (p.cfg.natsCluster() == nil && p.cfg.replicas() == 1) {
 		return nil
 	}
 	file, err := tcp.File() // a duplicate descriptor, so that closing it leaves the listener open

@@ -127,7 +127,7 @@ func (cfg *Config) planAddresses(resolved []netip.Addr) natsAddresses {
 	}
 	plan := natsAddresses{bound: net.JoinHostPort(host, f.port), relayed: cfg.natsListen}
 	same := strings.Replace(localHost, "localhost", "127.0.0.1", 1) == host
-	if !isLoopback(localHost) || localPort == f.port && (same || isWildcard(host)) {
+	if !isLoopback(localHost) || (localPort == f.port && (same || isWildcard(host))) {
 		plan.relayed = ""
 	}
 	return plan
@@ -141,7 +141,7 @@ func bindHost(name string, resolved []netip.Addr) string {
 	}
 	var best netip.Addr
 	for _, ip := range resolved {
-		if ip = ip.Unmap(); ip.IsGlobalUnicast() && (!best.IsValid() || ip.Is4() && !best.Is4()) {
+		if ip = ip.Unmap(); ip.IsGlobalUnicast() && (!best.IsValid() || (ip.Is4() && !best.Is4())) {
 			best = ip
 		}
 	}

@@ -173,7 +173,7 @@ func (p *process) checkNodeName(ctx context.Context) error {
 	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
 		return err
 	}
-	if p.nats != nil && p.member() == nil || !p.cfg.serves(serviceJournal) && !p.cfg.serves(serviceReplayer) {
+	if (p.nats != nil && p.member() == nil) || (!p.cfg.serves(serviceJournal) && !p.cfg.serves(serviceReplayer)) {
 		return nil
 	}
 	nc := p.bus.Conn()
@@ -262,5 +262,5 @@ func (p *process) isSettled(ctx context.Context, d api.Directory) bool {
 		return false
 	}
 	// A replica is served in any state. "replaying" is normal for it, but means that an owner is still recovering.
-	return d.Role == events.Slave || status.State != string(journal.Opening) && status.State != string(journal.Replaying)
+	return d.Role == events.Slave || (status.State != string(journal.Opening) && status.State != string(journal.Replaying))
 }

@@ -58,7 +58,7 @@ func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, m
 	}
 	// A try stays in order to keep its chunks from a prune. Those that have filled the storage must go, or no backup would
 	// succeed again. A schedule tries again and again, so its tries without chunks go too.
-	if fault.CodeOf(err) == fault.NoSpace || (b.Scheduled.Name != "" || b.IsBase()) && c.stored.Load() == 0 {
+	if fault.CodeOf(err) == fault.NoSpace || ((b.Scheduled.Name != "" || b.IsBase()) && c.stored.Load() == 0) {
 		_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
 	}
 	return b, err
@@ -269,7 +269,7 @@ func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte
 
 // isZero reports whether all bytes are zero.
 func isZero(p []byte) bool {
-	return len(p) == 0 || p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1])
+	return len(p) == 0 || (p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1]))
 }
 
 // cursor reads a list in the order of its offsets.

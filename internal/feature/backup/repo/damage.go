@@ -50,7 +50,7 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 	r.table.change(func(s *tableState) {
 		maps.Copy(s.Findings, added)
 		for name, e := range before {
-			if _, listed := slices.BinarySearch(stored, name); !h.committed[e.ID] || !listed && !e.Unstored {
+			if _, listed := slices.BinarySearch(stored, name); !h.committed[e.ID] || (!listed && !e.Unstored) {
 				delete(s.Findings, name)
 			}
 		}

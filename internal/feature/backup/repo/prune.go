@@ -67,7 +67,7 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 	for id, pending := range h.pending {
 		earlier, err := r.getHead(ctx, pending[0], id)
 		switch {
-		case IsLost(err) || err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started):
+		case IsLost(err) || (err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started)):
 			continue
 		case err != nil:
 		case h.committed[id]:
@@ -273,7 +273,7 @@ func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 func (r *Repository) pruneRecords(ctx context.Context) error {
 	for _, folder := range []string{pruningFolder, damagedFolder} {
 		err := r.eachRecord(ctx, folder, func(name string, chunks []chunkName, damage error) error {
-			if damage != nil && folder == pruningFolder || errors.Is(damage, ErrArchived) {
+			if (damage != nil && folder == pruningFolder) || errors.Is(damage, ErrArchived) {
 				return nil
 			}
 			named, left := keys{}, false

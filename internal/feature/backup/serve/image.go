@@ -155,7 +155,7 @@ func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) err
 	if err != nil {
 		return err
 	}
-	if has, needs := uint64(len(o.data)), s.at+s.to-s.from; has < needs || has > needs && !s.partial {
+	if has, needs := uint64(len(o.data)), s.at+s.to-s.from; has < needs || (has > needs && !s.partial) {
 		return fault.New(fault.Corrupt, "%s has %d bytes, and not %d", s.chunk, has, needs)
 	}
 	copy(p, o.data[s.at+offset-s.from:])

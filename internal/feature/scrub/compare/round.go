@@ -58,7 +58,7 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 
 // isGone reports whether an error means that blocks were removed or cut off since they were named.
 func isGone(err error) bool {
-	return errors.Is(err, store.ErrNotFound) || err != nil && fault.CodeOf(err) == fault.Usage
+	return errors.Is(err, store.ErrNotFound) || (err != nil && fault.CodeOf(err) == fault.Usage)
 }
 
 // ask asks all voters at once.

@@ -386,7 +386,7 @@ func (g *watchedGroup) lostLog(entries uint64) bool {
 		g.block = files.path(blocks[len(blocks)-1])
 		return false
 	}
-	return errors.Is(err, fs.ErrNotExist) || err == nil && entries > 0 // without entries there may be no block
+	return errors.Is(err, fs.ErrNotExist) || (err == nil && entries > 0) // without entries there may be no block
 }
 
 func isMissing(path string) bool {

@@ -140,7 +140,7 @@ func ReadTail(folder string, known func(data []byte) bool, f func(data []byte) e
 		if err := readRecords(block[:valid], 0, func(_ uint64, data []byte) error { damaged = false; return f(data) }); err != nil {
 			return false, err
 		}
-		damaged = damaged || valid < len(block) && !looksTorn(block, valid)
+		damaged = damaged || (valid < len(block) && !looksTorn(block, valid))
 	}
 	return damaged, nil
 }

@@ -183,7 +183,7 @@ func (b *blockFiles) syncNew() error {
 	// older blocks, thousands with a history, are then not synced again while flushes wait.
 	_, held := b.handles.files[b.path(b.newest)]
 	updated := !sameContent(b.meta, meta)
-	if b.newest == 0 || b.rewritten || updated && !held {
+	if b.newest == 0 || b.rewritten || (updated && !held) {
 		return b.syncAll(meta)
 	}
 	// The newest block is found before anything is synced: a block changes until the next
@@ -266,7 +266,7 @@ func (b *blockFiles) recordNewest(newest uint64) error {
 	}
 	b.newest = newest
 	for name := range b.handles.files {
-		if there, err := vfs.OS().Exists(name); err == nil && !there || !b.rewritten && name != b.path(newest) {
+		if there, err := vfs.OS().Exists(name); (err == nil && !there) || (!b.rewritten && name != b.path(newest)) {
 			b.handles.close(name)
 		}
 	}

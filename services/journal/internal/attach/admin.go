@@ -84,7 +84,7 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
 		case srv.evictionIsAccepted(c):
-		case c.State == api.ClientEvicted || c.SecondsAway >= srv.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
+		case c.State == api.ClientEvicted || c.SecondsAway >= srv.cfg.AwayTimeout.Seconds() || (c.Gap != nil && c.State == api.ClientDelayed):
 			s.AbsentClients = append(s.AbsentClients, c)
 		case len(c.RefusedSites) > 0:
 			s.RefusedClients = append(s.RefusedClients, c)

@@ -102,7 +102,7 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 // the request. The caller holds the operation lock.
 func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 	f, _ := e.Event.(events.ImageResized)
-	if image, ok := srv.cfg.Store.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
+	if image, ok := srv.cfg.Store.Image(f.Image); ok && f.Size < image.Size() && (!destroys || (len(e.Before) > 0 && e.Before[0] != image.Version())) {
 		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes", image.Name(), image.Size(), f.Size)
 	}
 	return nil

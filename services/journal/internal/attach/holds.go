@@ -237,7 +237,7 @@ func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e e
 	if overtaken && image.Shared() {
 		n.Mode, overtaken = events.Writing, false
 	}
-	same := len(e.Before) > 0 && e.Before[0] == image.Version() || image.Version() < e.Version && srv.history().has(image.Version())
+	same := (len(e.Before) > 0 && e.Before[0] == image.Version()) || (image.Version() < e.Version && srv.history().has(image.Version()))
 	if !same || overtaken {
 		return fault.New(fault.VersionMismatch, "image %s is not what it was at %v", name.Image, e.Version)
 	}

@@ -96,7 +96,7 @@ func (srv *Server) BeginRecovery(ctx context.Context) error {
 	fsys, claim, table := cfg.Dir.Service.FS, cfg.Claim(), srv.table.All()
 	boot, err := vfs.ReadWhole(fsys, srv.BootMarkPath())
 	powerLost := claim.Reason == events.TagOpened && !errors.Is(err, fs.ErrNotExist) && string(boot) != cfg.Boot
-	if table.Recovering || len(srv.awaitedClients()) > 0 && (powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost) {
+	if table.Recovering || (len(srv.awaitedClients()) > 0 && (powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost)) {
 		if err := srv.withLock(ctx, func(context.Context) error { return srv.openWindow() }); err != nil {
 			return err
 		}
@@ -201,7 +201,7 @@ func (srv *Server) claimAbove(lost events.Tag) error {
 func (srv *Server) checkReplayVersion(e events.Entry) error {
 	claim := srv.cfg.Claim().Mark.Position
 	overtaken := !srv.window.isOpen.Load() && srv.history().ancestry(e.Version) < e.Version
-	if e.Version >= claim || overtaken || len(e.Before) > 0 && slices.Max(e.Before) >= e.Version {
+	if e.Version >= claim || overtaken || (len(e.Before) > 0 && slices.Max(e.Before) >= e.Version) {
 		return fault.New(fault.VersionMismatch, "its version %v does not fit into the history before %v", e.Version, claim)
 	}
 	return nil
@@ -353,7 +353,7 @@ func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 	if h == nil || here.has(version) || cc.server.window.hasRestored(version) {
 		return false
 	}
-	if soleWriter := h.Mode == events.Caching || h.Mode == events.Writing && !h.image.Shared(); soleWriter && version > h.Since {
+	if soleWriter := h.Mode == events.Caching || (h.Mode == events.Writing && !h.image.Shared()); soleWriter && version > h.Since {
 		return false // its own write, which was replayed or refused
 	}
 	// A later version from the lost tag can only have been replayed on top of it.

@@ -89,7 +89,7 @@ func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) e
 // conflict returns why a client cannot write to an image now, or nil. The caller holds mu.
 func (r *rights) conflict(image *store.Image, id events.ClientID) error {
 	rivals := r.otherWriters(image, id)
-	if len(rivals) > 0 || id == directClient && r.granting == image.ID() || id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared() {
+	if len(rivals) > 0 || (id == directClient && r.granting == image.ID()) || (id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared()) {
 		return r.errTaken(image, rivals)
 	}
 	return nil
@@ -171,7 +171,7 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 				return err
 			}
 		}
-		if waited := time.Since(began); onlyConnected && waited >= r.awayTimeout || waited >= 3*r.awayTimeout {
+		if waited := time.Since(began); (onlyConnected && waited >= r.awayTimeout) || waited >= 3*r.awayTimeout {
 			return conflict
 		}
 		if !wait.Sleep(ctx, rightsPollInterval) {

@@ -222,7 +222,7 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 // mayBeReplaced reports whether an owner must withhold its answer to a request, which ended with err. Without a lease it
 // cannot tell a diverged history from that of its successor. It still admits other clients, which may read snapshots.
 func mayBeReplaced(req api.AttachRequest, err error, leased bool) bool {
-	return !leased && (req.Probe && req.NeedsLease || fault.CodeOf(err) == fault.SplitBrain)
+	return !leased && ((req.Probe && req.NeedsLease) || fault.CodeOf(err) == fault.SplitBrain)
 }
 
 func (srv *Server) probeOrAdmit(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {

@@ -55,7 +55,7 @@ func (cc *clientConn) change(ctx context.Context, e events.Entry) {
 // conflict image if the client has lost its right, or has already acknowledged the change to its guest (answered). Any
 // other error is sent to the client.
 func (cc *clientConn) handleUnplaced(ctx context.Context, e events.Entry, err error, answered bool) {
-	if errors.Is(err, errNoRight) || answered && isRefusal(err) {
+	if errors.Is(err, errNoRight) || (answered && isRefusal(err)) {
 		err = cc.saveRefused(ctx, e, err)
 	}
 	if err != nil {
@@ -86,7 +86,7 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 		return nil, errNoRight
 	case replayed:
 		return h.image, cc.server.checkReplayVersion(e)
-	case h.Spoiled || len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since):
+	case h.Spoiled || (len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since)):
 		return nil, errNoRight
 	}
 	h.activity.recordChange(false)
@@ -298,7 +298,7 @@ func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error
 	conflict := cc.conflicts[id]
 	create := !cc.canSaveIn(conflict, offset+length)
 	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
-	if h := cc.handle(clienttable.Subject{Image: id}); create || h != nil && !h.Spoiled {
+	if h := cc.handle(clienttable.Subject{Image: id}); create || (h != nil && !h.Spoiled) {
 		target := cc.describeAsKnown(id)
 		target.Size = max(target.Size, (offset+length+api.SectorBytes-1)/api.SectorBytes*api.SectorBytes)
 		if create {

@@ -77,7 +77,7 @@ func (u *Unclosed) Has(image events.ImageID) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	marked, err := u.fs.Exists(u.path(image))
-	return u.vanished[image] || u.writers[image] == 0 && (marked || err != nil)
+	return u.vanished[image] || (u.writers[image] == 0 && (marked || err != nil))
 }
 
 // Sweep forgets the images that no longer exist.

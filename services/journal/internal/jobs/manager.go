@@ -161,7 +161,7 @@ func (m *Manager) describe(id events.Position) (api.Job, error) {
 
 // blockingJob returns the job that keeps writers from an image, if there is one. A restore blocks readers too.
 func (m *Manager) blockingJob(image events.ImageID) (store.Job, bool) {
-	blocks := func(j store.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
+	blocks := func(j store.Job) bool { return j.Restores() || (j.Open() && j.Ending == "" && j.Parent == image) }
 	if job := m.starting.Load(); job != nil && blocks(*job) { // first: it is cleared only once the store shows the job
 		return *job, true
 	}

@@ -66,7 +66,7 @@ func (c *Checks) checkNoJobConflict(intent events.Event) error {
 	}
 	job, ok := c.store.Jobs().Find(func(j store.Job) bool {
 		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
-		return j.Restores() || plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.Involves)
+		return j.Restores() || (plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.Involves))
 	})
 	if ok {
 		return c.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))

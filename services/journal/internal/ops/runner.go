@@ -408,7 +408,7 @@ func EveryImage(events.ImageID) bool { return true }
 // ImageNamed returns the Operation.Recalls that selects the named image, or all images if the name is empty.
 func ImageNamed(r *store.Store, name string) func(events.ImageID) bool {
 	image, ok := r.Lookup(name)
-	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
+	return func(id events.ImageID) bool { return name == "" || (ok && image.ID() == id) }
 }
 
 // needsFailureEntry reports whether a started operation needs a finish that records its failure. If the writer has

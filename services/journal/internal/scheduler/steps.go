@@ -89,7 +89,7 @@ func (s *Scheduler) followTree(ctx context.Context, name string) error {
 			want.Settings = schedule.Widen(want.Settings, has.Settings)
 		}
 		switch want.Done = has.Done; {
-		case wanted && (!found || has.Tree != "" && has != want):
+		case wanted && (!found || (has.Tree != "" && has != want)):
 			return s.setting(want), s.checkContinuous(want.Settings)
 		case !wanted && found && has.Site == s.site():
 			return events.ScheduleRemoved{Name: name}, nil

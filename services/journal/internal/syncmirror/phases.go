@@ -148,7 +148,7 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 		if complete && s.penaltyOver(now) {
 			s.enter(inSync, now)
 		}
-	case complete && (!alarmed && !away || oldest <= s.recoveryThreshold()):
+	case complete && ((!alarmed && !away) || oldest <= s.recoveryThreshold()):
 		s.enter(inSync, now)
 	case s.waits() && (away || alarmed):
 		s.enter(waiting, now)

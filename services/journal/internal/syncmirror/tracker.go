@@ -249,7 +249,7 @@ func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing,
 // checkMark returns an error unless a mark belongs to this journal's history, or is already confirmed.
 func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
 	end := t.cfg.Applier.Marks().Logged
-	known := mark.Same(end) || t.Enabled() && t.cfg.Unapplied(mark)
+	known := mark.Same(end) || (t.Enabled() && t.cfg.Unapplied(mark))
 	t.mu.Lock()
 	known = known || mark.Position <= t.state.confirmed || slices.ContainsFunc(t.marks, mark.Same)
 	t.mu.Unlock()

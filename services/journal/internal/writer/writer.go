@@ -327,7 +327,7 @@ func (s Settings) delaysBatches(flushed bool) bool {
 
 // due reports whether a delayed message is due, and otherwise the time until it is.
 func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duration) {
-	if bytes >= s.FlushBytes || s.FlushEntries > 0 && entries >= s.FlushEntries || age >= s.FlushAge {
+	if bytes >= s.FlushBytes || (s.FlushEntries > 0 && entries >= s.FlushEntries) || age >= s.FlushAge {
 		return true, 0
 	}
 	return false, s.FlushAge - age

@@ -131,7 +131,7 @@ func ParseHeartbeat(raw string) ([]Receiver, error) {
 func parseURL(raw string) (*url.URL, error) {
 	u, err := url.Parse(unquote(raw))
 	// An unescaped character ends the host early, and part of the password would then be shown as a host or a port.
-	if err != nil || u.Fragment != "" || (u.Port() != "" || u.User != nil) && strings.Contains(u.Path, "@") {
+	if err != nil || u.Fragment != "" || ((u.Port() != "" || u.User != nil) && strings.Contains(u.Path, "@")) {
 		return nil, errors.New("it is not a valid URL: in a password, write %25 for %, %2F for /, %3F for ?, %23 for #, and likewise for other symbols")
 	}
 	if u.Hostname() == "" {

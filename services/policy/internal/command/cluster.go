@@ -136,7 +136,7 @@ func withHostStatus(m api.Member, owner bool, status api.Status, err error, logS
 func (c *Commands) checkNodeDelivered(ctx context.Context, node string) error {
 	logs := statelog.Get(c.stateLog, func(st *state.State) []state.SoftLog { return st.SoftLogsAt(node) })
 	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
-		if l.MayHoldWrites() || l.Running && !l.Replied {
+		if l.MayHoldWrites() || (l.Running && !l.Replied) {
 			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
 				node, l.DirectoryName, hints.Command("cluster", "status", l.DirectoryName.String()))
 		}

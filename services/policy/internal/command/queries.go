@@ -118,7 +118,7 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill || d.Ended != nil })
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return (d.ClonedFrom != nil && d.ClonedFrom.Drill) || d.Ended != nil })
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
 		if followers, err = c.followers(ctx, r.Pool); err != nil {

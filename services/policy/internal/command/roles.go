@@ -123,7 +123,7 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 			outcome = fault.New(fault.Busy, "another role change of %s superseded this one", name)
 		default:
 			out = st.Describe(id, statelog.Now())
-			return out.Role == role && (out.State == "mapped" || role == events.Slave && st.OwnerIsCorrupt(id))
+			return out.Role == role && (out.State == "mapped" || (role == events.Slave && st.OwnerIsCorrupt(id)))
 		}
 		return true
 	})

@@ -68,7 +68,7 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	}
 	// A copy that was just demoted can end at any moment, and a followed tree then adds the new directory.
 	d, err := c.requestResync(ctx, name, r, history)
-	if err == nil || c.endedID(name) == "" && !c.wasFreed(ctx, name) && !c.wasRenamed(name) {
+	if err == nil || (c.endedID(name) == "" && !c.wasFreed(ctx, name) && !c.wasRenamed(name)) {
 		return d, err
 	}
 	d, err = c.mirrorAdd(ctx, api.Track{DirectoryName: name, From: r.From}) // the new directory gets a replica of its own

@@ -149,7 +149,7 @@ func (c *Compactor) compactDue(ctx context.Context) error {
 // exists, and each fact pays for writing about one fact of a snapshot.
 func (s *stream) isDue(after uint64) bool {
 	since := s.state.Last - min(s.state.Last, max(s.snapshotAt, s.state.First-1))
-	return since >= max(after, s.snapshot.Facts) || since >= largeMin && s.state.Bytes > 4*bus.PurgeSlack+2*s.snapshot.Bytes
+	return since >= max(after, s.snapshot.Facts) || (since >= largeMin && s.state.Bytes > 4*bus.PurgeSlack+2*s.snapshot.Bytes)
 }
 
 // lacksBarrier reports whether the stream is one that must stop earlier releases before another is purged, and does not

@@ -53,7 +53,7 @@ func (m *Monitor) admitOffered(ctx context.Context, peer events.PeerAdded, hello
 // admitting returns k with another pairing key of the peer, which may be empty. The refusal of the site key lasts as long
 // as the pairing key stays, because the hellos of the peer's nodes can overtake each other.
 func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
-	k.PairingKeyOnly = key != "" && (used || k.PairingKeyOnly && k.PairingKey == key)
+	k.PairingKeyOnly = key != "" && (used || (k.PairingKeyOnly && k.PairingKey == key))
 	k.PairingKey = key
 	return k
 }

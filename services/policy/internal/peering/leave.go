@@ -83,7 +83,7 @@ func (m *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending
 	_, err = m.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		was = events.PeerAdded{}
 		p := st.PoolOrFormer(e.Pool)
-		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
+		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || (since != 0 && since != p.Peers[site].At) {
 			return nil, nil
 		}
 		was = p.Peers[site]

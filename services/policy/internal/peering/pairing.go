@@ -186,7 +186,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 }
 
 func checkJoin(r api.JoinRequest) error {
-	if events.CheckName(r.Site) != nil || !state.IsID(r.UUID) || r.Number > events.MaxSiteNumber || r.RemotePool != "" && events.CheckName(r.RemotePool) != nil {
+	if events.CheckName(r.Site) != nil || !state.IsID(r.UUID) || r.Number > events.MaxSiteNumber || (r.RemotePool != "" && events.CheckName(r.RemotePool) != nil) {
 		return fault.New(fault.Usage, "the joining site does not identify itself")
 	}
 	if !isKey(r.Key) {

@@ -70,7 +70,7 @@ func (c *clusterView) makeMaster() events.Fact {
 		return nil
 	}
 	best := least(c.regular((*member).stays, func(m *member) bool {
-		return !m.isMaster() && (m.isHealthy() || !m.isBroken() && c.owner.isHealthy())
+		return !m.isMaster() && (m.isHealthy() || (!m.isBroken() && c.owner.isHealthy()))
 	}), func(a, b *member) int {
 		return cmp.Or(cmp.Compare(c.countInZone(a.node, masters), c.countInZone(b.node, masters)), trueFirst(a.isHealthy(), b.isHealthy()))
 	})
@@ -118,7 +118,7 @@ func (c *clusterView) dropCopy() events.Fact {
 	goneForGood := c.v.s.Retired[m.node] && m.state == api.MemberGone
 	// A master that can vote stays until enough other masters can.
 	votes := m.isMaster() && !m.isBroken()
-	if !goneForGood && (!canSpare(m, all, c.copiesWanted()) || votes && !canSpare(m, c.regular((*member).isMaster), c.want.Masters)) {
+	if !goneForGood && (!canSpare(m, all, c.copiesWanted()) || (votes && !canSpare(m, c.regular((*member).isMaster), c.want.Masters))) {
 		return nil
 	}
 	if role := c.want.softRole(m.node); role != "" {

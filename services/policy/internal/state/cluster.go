@@ -285,7 +285,7 @@ func (s *State) CheckRetirable(node string, at events.Instant) error {
 		want, c := d.Cluster.fitDefault(remaining), s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
 		elsewhere := filter(c.members, func(m *member) bool {
-			return m.node != node && (m.isHealthy() || m.seat.Copy && m.state == api.MemberPending)
+			return m.node != node && (m.isHealthy() || (m.seat.Copy && m.state == api.MemberPending))
 		})
 		switch {
 		case want.softRole(node) != "":

@@ -67,7 +67,7 @@ func (v *view) betterCopy(node, than string) bool {
 		return b
 	}
 	a, b := v.a.Copies[node], v.a.Copies[than]
-	return a > b || a == b && node < than
+	return a > b || (a == b && node < than)
 }
 
 // isIncompleteAt reports whether a node's copy is known to be in its first sync, or is unmeasured while another copy is

@@ -110,7 +110,7 @@ func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 
 // Earlier returns the earlier of two times, where zero means never.
 func Earlier(a, b events.Instant) events.Instant {
-	if a == 0 || b != 0 && b < a {
+	if a == 0 || (b != 0 && b < a) {
 		return b
 	}
 	return a
@@ -138,7 +138,7 @@ func table() []rule[*view] {
 		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
 
 		{Unassociated, "forgotten", func(v *view) bool {
-			return v.owner.forgotten && (v.removalFailed() || v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
+			return v.owner.forgotten && (v.removalFailed() || (v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy()))
 		}, nil, false},
 		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.removalFailed() }, (*view).refuseRemoval, false},
 		{Disassociating, "copies release first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},

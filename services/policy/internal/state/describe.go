@@ -128,7 +128,7 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 	}
 	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
 	// between them, however far the acknowledgements lag.
-	out.Promoting = v.hasProposal() || v.d.Intent.Role == events.Master && (v.changesRole() || v.isPromoting())
+	out.Promoting = v.hasProposal() || (v.d.Intent.Role == events.Master && (v.changesRole() || v.isPromoting()))
 	if v.owner.hostAcquired() || decision.Status == Fencing {
 		out.Node = v.d.Mapping.Owner.Node
 	}
@@ -273,7 +273,7 @@ func (s *State) Summary(now events.Instant) api.Summary {
 		if d.SingleMaster {
 			out.SingleMasters = append(out.SingleMasters, d.Name)
 		}
-		if d.State != "mapped" || d.Error != "" || d.Cluster != nil && !d.Cluster.Healthy() {
+		if d.State != "mapped" || d.Error != "" || (d.Cluster != nil && !d.Cluster.Healthy()) {
 			out.Unusual = append(out.Unusual, d)
 			continue
 		}

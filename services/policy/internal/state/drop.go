@@ -78,7 +78,7 @@ func (v *view) awaitsCleanup() bool {
 		}
 	}
 	busy := func(seat *seatView) bool { return len(seat.occupancy.Pending) > 0 || seat.anyHost() != nil }
-	return !v.a.Removed && v.owner.wanted() && expected(v.owner.Node) ||
+	return (!v.a.Removed && v.owner.wanted() && expected(v.owner.Node)) ||
 		busy(&v.owner) || v.owner.retriesElsewhere() || slices.ContainsFunc(v.copySeats(), busy)
 }
 

@@ -71,7 +71,7 @@ func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
 		if i, found := slices.BinarySearchFunc(offers, d.Name.Path, func(o Offer, path string) int { return strings.Compare(o.Name.Path, path) }); found {
 			o.Offer = offers[i]
 		}
-		if d.HasEnded() || !o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != "" {
+		if d.HasEnded() || (!o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != "") {
 			all = append(all, o)
 		}
 	}

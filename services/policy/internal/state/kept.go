@@ -52,5 +52,5 @@ func KeptText(name events.DirectoryName) string {
 // PrimaryMayBeLost reports whether no peer serves a directory as its primary, although one is or may be that.
 func PrimaryMayBeLost(copies []api.PeerCopy) bool {
 	return !slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.TakesWrites() && !p.Unserved }) &&
-		slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.IsPrimary() || p.Error != "" && p.Role == "" })
+		slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.IsPrimary() || (p.Error != "" && p.Role == "") })
 }

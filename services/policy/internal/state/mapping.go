@@ -79,7 +79,7 @@ func (m *Mapping) setCopy(seat Seat) {
 
 // hasSeat reports whether a node has a seat.
 func (m Mapping) hasSeat(node string) bool {
-	return m.Owner.wanted() && m.Owner.Node == node || m.copyAt(node).wanted()
+	return (m.Owner.wanted() && m.Owner.Node == node) || m.copyAt(node).wanted()
 }
 
 // hasCopies reports whether any node but the owner's has a seat.

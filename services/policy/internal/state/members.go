@@ -174,7 +174,7 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, reason str
 
 // keepsFailing reports whether failed acquires indicate a faulty node. A lost quorum of the log does not.
 func keepsFailing(f *Failure) bool {
-	return f.Code == fault.NoSpace || f.Code == fault.Corrupt || f.Count >= faultyAfter && f.Code != fault.NoQuorum
+	return f.Code == fault.NoSpace || f.Code == fault.Corrupt || (f.Count >= faultyAfter && f.Code != fault.NoQuorum)
 }
 
 // filter returns the members that satisfy all conditions.
@@ -297,7 +297,7 @@ func (c *clusterView) quorumChange() events.Fact {
 	if d.Cluster.Masters > 1 && len(filter(c.members, (*member).isMaster)) > 1 {
 		current = c.quorumResult()
 	}
-	if current == d.Quorum || current.Outcome == events.OutcomeWait || current.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "" {
+	if current == d.Quorum || current.Outcome == events.OutcomeWait || (current.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "") {
 		return nil
 	}
 	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: current.Outcome, Reason: current.Reason, At: c.v.now}

@@ -96,7 +96,7 @@ func (s *State) MirrorDefaultsList(pool string) (all []api.MirrorSettings, _ err
 // MirrorDefaultsFor returns the settings that a new directory gets, or nil. source is nil unless it is a clone.
 func (s *State) MirrorDefaultsFor(name events.DirectoryName, source *events.Source) *events.MirrorDefaults {
 	p := s.Pools[name.Pool]
-	if p == nil || source != nil && source.Drill {
+	if p == nil || (source != nil && source.Drill) {
 		return nil
 	}
 	var d events.MirrorDefaults

@@ -115,7 +115,7 @@ func (r Relation) LocalPool(there string) (pool string, ok bool) {
 func (s *State) Relation(site string, now events.Instant) (r Relation) {
 	r.Site, r.RemoteNames, r.SupportsPairingKeys = site, map[string]string{}, s.SupportsPairingKeys()
 	newest := func(f events.PeerAdded) {
-		if r.Peer.URL == "" || f.URL != "" && f.At > r.Peer.At {
+		if r.Peer.URL == "" || (f.URL != "" && f.At > r.Peer.At) {
 			r.Peer = f
 		}
 	}
@@ -321,7 +321,7 @@ func (s *State) SiteAddress(own string, at events.Instant) string {
 		recent := func(service string) bool {
 			_, alive := s.Instances[Key{node, service}]
 			gone, known := s.Gone[Key{node, service}]
-			return alive || known && at.Sub(gone) < addressRetention
+			return alive || (known && at.Sub(gone) < addressRetention)
 		}
 		if CheckURL(list) == nil && slices.ContainsFunc([]string{events.ServiceJournal, events.ServiceReplayer}, recent) {
 			all = append(all, peers.Addresses(list)...)

@@ -174,7 +174,7 @@ func (p Spread) least(ofPool func(node string) int, except ...string) Share {
 			continue
 		}
 		order := cmp.Or(cmp.Compare(h.Weight, best.Weight), cmp.Compare(h.Directories, best.Directories))
-		if best.Node == "" || order < 0 || order == 0 && ofPool(h.Node) < ofPool(best.Node) {
+		if best.Node == "" || order < 0 || (order == 0 && ofPool(h.Node) < ofPool(best.Node)) {
 			best = h
 		}
 	}
@@ -253,7 +253,7 @@ func (p Spread) overfull(directories int) bool {
 		}
 	}
 	part := total / nodes
-	return directories > part+1 || directories == part+1 && full > total%nodes
+	return directories > part+1 || (directories == part+1 && full > total%nodes)
 }
 
 // marginDivisor sets the minimum gain of a move, as a fraction of the mean weight of a node.
@@ -267,7 +267,7 @@ func (s *State) moveCandidates(p Spread) []*Directory {
 	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
 	for _, h := range p {
 		surplus := uneven && h.Weight*uint64(nodes) > weight
-		if !h.Alive || !surplus && !copies {
+		if !h.Alive || (!surplus && !copies) {
 			continue
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {

@@ -264,7 +264,7 @@ func (s *State) NeedsFence(f *events.PositionsFenced) bool {
 func (s *State) DueFences(ids []events.DirectoryID, at events.Instant) (due []*events.PositionsFenced) {
 	for _, id := range ids {
 		v := newView(s, id, at, "")
-		if v == nil || !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence) {
+		if v == nil || (!v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence)) {
 			continue
 		}
 		if f := FenceOf(Decide(s, id, at, "").Fact); f != nil {

@@ -389,7 +389,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 			if f.Number <= d.Resync.Last {
 				return
 			}
-			d.Resync = Resync{f.Number, f.Number, f.KeepRefused, f.History != "" || d.Resync.Wanted > 0 && d.Resync.Rebinds}
+			d.Resync = Resync{f.Number, f.Number, f.KeepRefused, f.History != "" || (d.Resync.Wanted > 0 && d.Resync.Rebinds)}
 			d.History = cmp.Or(f.History, d.History)
 		})
 	case *events.DirectoryConfigured:

@@ -112,8 +112,8 @@ func (c *clusterView) successor() string {
 // An owner with an empty copy is replaced only once: its successor may be empty because of the same resync, which must
 // finish somewhere.
 func (c *clusterView) ownerIsUnfit() bool {
-	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0 ||
-		c.owner.failing && c.hasGoodVoter()
+	return c.owner.state == api.MemberFaulty || (c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0) ||
+		(c.owner.failing && c.hasGoodVoter())
 }
 
 // faultBackoffIsOver reports whether a faulty owner may be replaced yet. If not, it schedules a new decision.

@@ -121,7 +121,7 @@ func (v *view) hasProposal() bool {
 // roleChangeFailed reports whether the role change in progress has failed permanently.
 func (v *view) roleChangeFailed() bool {
 	f := v.owner.failure()
-	if f == nil || isTransient(f.Code) && f.Count < refuseAfter && !v.noCompleteCopy(f) || v.d.Intent.Force && v.hasBetterCopy() {
+	if f == nil || (isTransient(f.Code) && f.Count < refuseAfter && !v.noCompleteCopy(f)) || (v.d.Intent.Force && v.hasBetterCopy()) {
 		return false
 	}
 	if v.d.Intent.Role == events.Slave {

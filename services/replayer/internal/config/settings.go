@@ -156,7 +156,7 @@ func (c *Directories) updateMembership(id events.DirectoryID, change func(*membe
 	if c.members[id] = after; after == (membership{}) {
 		delete(c.members, id)
 	}
-	if before.owner = after.owner; after != before && (c.byID[id] != (Settings{}) || after.clustered && after.mirrored || before.softMaster != "" || after.softMaster != "") {
+	if before.owner = after.owner; after != before && (c.byID[id] != (Settings{}) || (after.clustered && after.mirrored) || before.softMaster != "" || after.softMaster != "") {
 		c.changed.Notify()
 	}
 }
@@ -233,7 +233,7 @@ func (c *Directories) Changed() <-chan struct{} { return c.changed.Watch() }
 
 // ApplyDelay returns how long a message is held back before it is applied.
 func (s Settings) ApplyDelay() time.Duration {
-	if s.Paused || s.HasEnded() && s.Delay > 0 { // received messages that are held back stay unapplied
+	if s.Paused || (s.HasEnded() && s.Delay > 0) { // received messages that are held back stay unapplied
 		return forever
 	}
 	return s.Delay

@@ -115,7 +115,7 @@ func (c *Copy) received() events.Mark {
 // except perhaps the beginning of a write that takes several messages.
 func (c *Copy) awaitsSource() bool {
 	p, received := c.Applier.Progress(), c.received().Position
-	return received <= p.Applied || received <= p.Due && !p.Busy
+	return received <= p.Applied || (received <= p.Due && !p.Busy)
 }
 
 // Unsynced reports whether the copy is empty or its first sync has not ended.

@@ -103,7 +103,7 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 		changes = append(changes, alarmEvent{events.RPORestored, detail})
 	}
 	silence := time.Duration(s.lag.SilentFor * float64(time.Second))
-	stalled := silence > stall || s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay
+	stalled := silence > stall || (s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay)
 	switch {
 	case stalled && !a.stalled && silence > stall:
 		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("no message from the primary for %s", silence.Round(time.Second))})

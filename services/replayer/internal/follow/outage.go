@@ -120,7 +120,7 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 // lastPrimary returns the last known primary's site for a copy whose newest claim is tag. It is empty in a split brain
 // and after a demotion. The caller holds mu.
 func (st *Status) lastPrimary(h *primaryState, tag *events.TagClaimed) string {
-	if st.blockage.split != nil || tag != nil && tag.Reason == events.TagDemoted {
+	if st.blockage.split != nil || (tag != nil && tag.Reason == events.TagDemoted) {
 		return ""
 	}
 	if tag != nil {

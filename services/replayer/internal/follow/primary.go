@@ -184,7 +184,7 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 		if t.snapshot().dating == undated { // the next process would trust the time
 			fact, changed = events.HeadHeard{}, false
 		}
-		if changed || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
+		if changed || (ended && fact.Head.Position != 0) { // also save when an idle primary was last seen
 			saved = fact
 			if err := t.publishHead(ctx, fact); err != nil {
 				t.dir.Log.Warn("saving the source's head failed", "error", err)
@@ -424,7 +424,7 @@ func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) boo
 		return origin.Logged.Position != 0 && (p.head == nil || origin.Logged.Position > p.head.Logged.Position)
 	}
 	return !p.seen() || !seenAt.Before(p.headAt) || origin.Logged.Position > p.head.Logged.Position ||
-		p.source != nil && p.source.Site == p.headSite
+		(p.source != nil && p.source.Site == p.headSite)
 }
 
 // recordSetBack notes if the primary's clock has lost time since its last head. Its stamps then understate for how long

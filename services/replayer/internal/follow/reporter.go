@@ -88,7 +88,7 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed(), quarantined: len(own.Damage().Quarantined) > 0}
 		current.starts, _ = own.History.Starts(ctx, src.SiteID) // empty after an error; the source then keeps the previous starts
 		var err error
-		if reported == nil || current != *reported && ctx.Err() == nil {
+		if reported == nil || (current != *reported && ctx.Err() == nil) {
 			r.starts.Store(&current.starts)
 			r.quarantined.Store(current.quarantined)
 			reported, err = &current, r.Committed(ctx, own.Applier.Marks().Committed)

@@ -160,10 +160,10 @@ func (st *Status) ClearBlockage(ctx context.Context, site string) {
 	if !loaded && published == "" {
 		from = site
 	}
-	if published == SplitBrain || !loaded && st.dir.Ongoing(ctx, from, events.Diverged) {
+	if published == SplitBrain || (!loaded && st.dir.Ongoing(ctx, from, events.Diverged)) {
 		st.dir.EmitAbout(from, events.Reunited, "")
 	}
-	if published == Disconnected || !loaded && st.dir.Ongoing(ctx, self, events.Disconnected) {
+	if published == Disconnected || (!loaded && st.dir.Ongoing(ctx, self, events.Disconnected)) {
 		st.dir.EmitAbout(self, events.Reconnected, "")
 	}
 }
@@ -185,7 +185,7 @@ func (c *failureCounts) failed(err error) {
 	code := fault.CodeOf(err)
 	_, _, permanent := NeedsOperator(err)
 	permanent = permanent || errors.Is(err, ErrDisconnected)
-	if c.failing || errors.Is(err, ErrMirroringOff) || !permanent && (code == fault.Busy || code == fault.NotReady) {
+	if c.failing || errors.Is(err, ErrMirroringOff) || (!permanent && (code == fault.Busy || code == fault.NotReady)) {
 		return
 	}
 	if c.tries++; permanent || c.tries >= failedAttemptsMax {

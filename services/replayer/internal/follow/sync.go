@@ -112,7 +112,7 @@ func CanResumeSync(began *events.TagClaimed, tags []events.TagClaimed) bool {
 	found := false
 	for _, tag := range tags {
 		switch {
-		case began == nil || tag.Tag > began.Tag && tag.Site != began.Site:
+		case began == nil || (tag.Tag > began.Tag && tag.Site != began.Site):
 			return false
 		case tag.Tag == began.Tag:
 			found = tag.Mark.Same(began.Mark)

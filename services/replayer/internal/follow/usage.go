@@ -49,7 +49,7 @@ func (st *Status) ReportUsage(ctx context.Context) {
 		if reported != nil && counted > written {
 			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
 		}
-		if (last.Worth(before) || ended && last.Applied != reported.Applied) && st.dir.publishUsage(ctx, last) {
+		if (last.Worth(before) || (ended && last.Applied != reported.Applied)) && st.dir.publishUsage(ctx, last) {
 			reported, written, since = last, counted, time.Now()
 		}
 		idle = idle && usageStable(*last, reported)

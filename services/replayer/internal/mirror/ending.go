@@ -20,7 +20,7 @@ var errRemoved = errors.New("it has removed the directory")
 // word of the site that was followed counts: a former primary's removal must not hide the silence of the present one.
 func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr error) error {
 	own, last := s.Status.Copy(), s.Last()
-	if own == nil || (last == nil || last.SiteID != src.SiteID) && cmp.Or(s.Status.Primary.LastSite(), src.Site) != src.Site {
+	if own == nil || ((last == nil || last.SiteID != src.SiteID) && cmp.Or(s.Status.Primary.LastSite(), src.Site) != src.Site) {
 		return resolveErr
 	}
 	history := cmp.Or(s.Dir.Resync.History, own.Store.Identity().History)
@@ -31,7 +31,7 @@ func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr err
 		all, _ := api.RemovedAt(reqCtx, src.Link.Talk.Conn(), src.Peer, history) // without an answer, it is merely absent
 		removed = slices.ContainsFunc(all, func(d api.SharedDirectory) bool { return d.Path == s.Dir.Name.Path })
 	}
-	if removed || resolveErr == nil && src.primary {
+	if removed || (resolveErr == nil && src.primary) {
 		s.Status.SetEnding(ctx, removed)
 	}
 	if removed && last != nil && last.SiteID == src.SiteID {

@@ -306,7 +306,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if f.Dir.ResyncDue(own.Store) && follow.MustStartOver(err) {
 			return fmt.Errorf("a resync was requested: %w: %w", err, follow.ErrStartOver)
 		}
-		if errors.Is(err, follow.ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil {
+		if errors.Is(err, follow.ErrDisconnected) || (errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil) {
 			return f.disconnect(ctx, own, err)
 		}
 		if time.Since(started) > config.RetryBackoffMax {
@@ -515,7 +515,7 @@ func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, e
 		return log, err
 	}
 	empty, startsHistory, err := inspectStart(ctx, log)
-	if startsHistory || empty && !f.Dir.Resync.HostedElsewhere || err != nil {
+	if startsHistory || (empty && !f.Dir.Resync.HostedElsewhere) || err != nil {
 		return log, err
 	}
 	return nil, errNoCopyYet

@@ -101,7 +101,7 @@ func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
 	followers := s.Dir.Service.Followers.Others(s.Dir.ID)
 	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(followers, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
-		return p.Peer == src.SiteID || !follows && p.Site != primary
+		return p.Peer == src.SiteID || (!follows && p.Site != primary)
 	})
 }
 

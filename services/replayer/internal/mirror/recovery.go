@@ -65,7 +65,7 @@ func (f *Follower) outdated(cause error) bool {
 	if f.everOpened() {
 		return false
 	}
-	return errors.Is(cause, errNoCopyYet) || f.Dir.Resync.HostedElsewhere && (follow.IsBroken(cause) || errors.Is(cause, bus.ErrGap))
+	return errors.Is(cause, errNoCopyYet) || (f.Dir.Resync.HostedElsewhere && (follow.IsBroken(cause) || errors.Is(cause, bus.ErrGap)))
 }
 
 // resyncBroken resyncs a copy that has failed and cannot be served, if a resync was requested, or the copy is outdated

@@ -393,7 +393,7 @@ func (r *Resync) mayStandInForPrimary(ctx context.Context, src *Remote) bool {
 	primaryIsNotPeer := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
 	kind := lineage.Compare(local, remote).Kind
 	rebound := kind == lineage.OtherDirectory && remote.ID == r.Dir.Resync.History
-	return kind == lineage.Lagging || (kind == lineage.Diverged || rebound) && primaryIsNotPeer
+	return kind == lineage.Lagging || ((kind == lineage.Diverged || rebound) && primaryIsNotPeer)
 }
 
 // CheckResumable checks that src has every message that an interrupted staging copy may have partly applied. No journal

@@ -54,7 +54,7 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remote) error {
 	for wait.Sleep(ctx, wait.Until(successorIntervalMin)) {
 		// A session that begins just after a demotion may have been told that its source is still primary.
-		if tag := own.Store.Tag(); len(s.Dir.Peers()) > 1 || tag != nil && tag.Reason == events.TagDemoted {
+		if tag := own.Store.Tag(); len(s.Dir.Peers()) > 1 || (tag != nil && tag.Reason == events.TagDemoted) {
 			if current, err := src.currentState(ctx, s.Dir.Name); err == nil && !current.primary {
 				return follow.ErrReconnect
 			}
@@ -85,7 +85,7 @@ func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *R
 			s.Status.Primary.SetSuccessor(found)
 			return
 		}
-		silent = silent || err != nil && fault.CodeOf(err) != fault.NotFound && known != nil && known.Site == peer.Site
+		silent = silent || (err != nil && fault.CodeOf(err) != fault.NotFound && known != nil && known.Site == peer.Site)
 	}
 	if !silent {
 		s.Status.Primary.SetSuccessor(nil)
@@ -112,7 +112,7 @@ func (s *Selector) successorAt(ctx context.Context, peer events.PeerAdded, own *
 	}
 	r := lineage.Compare(followed, theirs)
 	promotion, found := lists.Find(r.Theirs.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
-	if !found || r.Kind != lineage.Lagging && r.Kind != lineage.Diverged {
+	if !found || (r.Kind != lineage.Lagging && r.Kind != lineage.Diverged) {
 		return nil, nil
 	}
 	return &events.Successor{Site: peer.Site, At: promotion.Mark.Time}, nil
@@ -134,7 +134,7 @@ func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candi
 		err = other.refreshState(ctx, s.Dir.Name)
 		s.Status.RecordAnswer(peer, err)
 		state := other.candidate
-		beats := err == nil && (state.primary || !current.inContact && state.beats(current)) && s.sameDirectory(ctx, other)
+		beats := err == nil && (state.primary || (!current.inContact && state.beats(current))) && s.sameDirectory(ctx, other)
 		other.Close()
 		if beats {
 			return true

@@ -238,7 +238,7 @@ func (f *Follower) health() host.Health {
 		return follow.HealthOf(own, f.Status.Shortage())
 	case f.Status.IsIn(follow.Errored) && failure != nil:
 		return host.Faulty(failure)
-	case f.Status.IsIn(follow.Resyncing) || failure != nil && follow.IsBroken(failure):
+	case f.Status.IsIn(follow.Resyncing) || (failure != nil && follow.IsBroken(failure)):
 		return host.Faulty(errResynced)
 	}
 	return host.Health{}

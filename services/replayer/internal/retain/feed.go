@@ -265,7 +265,7 @@ func (f *feeder) damage() (damage, err error) {
 		damage = damageOf(st)
 		return nil
 	})
-	if damage != nil && (damageOf(f.replica.Store) == nil || errors.Is(damage, store.ErrQuarantined) && f.replica.Store.CheckIntact() == nil) {
+	if damage != nil && (damageOf(f.replica.Store) == nil || (errors.Is(damage, store.ErrQuarantined) && f.replica.Store.CheckIntact() == nil)) {
 		return nil, fmt.Errorf("%w: %w", errEnded, damage)
 	}
 	return damage, err
@@ -465,7 +465,7 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 			cost += f.growth(v, b)
 		}
 		last := end.Position >= target.Position || end.Position == f.redo
-		if large := cost >= stepBytes || tight && cost >= tightStepBytes; !last && (isBatch && b.Open() || !large) {
+		if large := cost >= stepBytes || (tight && cost >= tightStepBytes); !last && ((isBatch && b.Open()) || !large) {
 			return nil
 		}
 		if err := f.apply(ctx, v, step, stored.Sequence, cost); err != nil {

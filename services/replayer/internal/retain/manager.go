@@ -251,7 +251,7 @@ func (m *Manager) Needed(id events.DirectoryID) events.Position {
 // Admit returns an error while a replica must not store further entries, because its vault has no space for them.
 func (m *Manager) Admit(id events.DirectoryID) error {
 	d := m.state(id)
-	if d.replica == nil || len(d.vaults) == 0 && d.starved == nil {
+	if d.replica == nil || (len(d.vaults) == 0 && d.starved == nil) {
 		return nil
 	}
 	return cmp.Or(d.starved, m.service.Space.FitsBackground(0))

@@ -53,7 +53,7 @@ func (e storeError) Unwrap() error { return e.error }
 // recordReach durably records that a vault may be applied up to a position, unless it may already go further. It uses the
 // store's due marker, with a position for the sequence, because a vault can outlast a journal.
 func recordReach(st *store.Store, to events.Position) error {
-	if at, known := reach(st); known && at >= to || !known && st.Recovering() {
+	if at, known := reach(st); (known && at >= to) || (!known && st.Recovering()) {
 		return nil
 	}
 	return st.Markers().RecordDue(uint64(to))

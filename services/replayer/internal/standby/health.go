@@ -160,13 +160,13 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 		}
 	}
 	wanted := (connected || own != nil) && follow.JournalShouldWait(connected, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes))
-	if wanted != connected || known && record.Reads != events.RevisionNewest {
+	if wanted != connected || (known && record.Reads != events.RevisionNewest) {
 		if err := h.announce(ctx, mark, wanted, wanted && !connected); err != nil {
 			return err
 		}
 	}
 	h.mu.Lock()
-	dropped := h.dropped || known && !connected || !wanted && condition != events.CopyAbsent
+	dropped := h.dropped || (known && !connected) || (!wanted && condition != events.CopyAbsent)
 	h.mu.Unlock()
 	if dropped && wanted && own != nil {
 		dropped = !journalContinues(ctx, own, mark, h.dir.Timeouts.OwnerRequest)

@@ -181,7 +181,7 @@ func needsRebuild(err error, failures int) bool {
 	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errJournalLost) || errors.Is(err, store.ErrSyncDiverged) {
 		return true
 	}
-	return applier.IsJournalError(err) || follow.IsBroken(err) || failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
+	return applier.IsJournalError(err) || follow.IsBroken(err) || (failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err))
 }
 
 func isFull(err error) bool { return diskspace.FullDisk(diskspace.WrapFull(err, "")) != "" }
