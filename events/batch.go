@@ -214,7 +214,8 @@ func parseJournalMessage(msg []byte, kind string, fields int) (*reader, Chain, e
 	if len(msg) < chainSize {
 		return nil, 0, corrupt("it is too short")
 	}
-	body, tail := msg[:len(msg)-chainSize], &reader{b: msg[len(msg)-chainSize:]}
+	body := msg[:len(msg)-chainSize]
+	tail := &reader{b: msg[len(msg)-chainSize:]}
 	chain := Chain(tail.uint())
 	r := &reader{b: body}
 	n := r.array()

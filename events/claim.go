@@ -44,7 +44,8 @@ type TagClaimed struct {
 // Encode returns the message and the claim's own mark.
 func (t TagClaimed) Encode(now Instant) ([]byte, Mark) {
 	mark := t.Predecessor
-	mark.Position, mark.Time = At(t.Tag, 0), now
+	mark.Position = At(t.Tag, 0)
+	mark.Time = now
 	b := appendArray(nil, tagFields)
 	b = append(b, FormatVersion)
 	b = appendString(b, tagKind)

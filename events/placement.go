@@ -60,7 +60,8 @@ func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
 
 // differsTwofold reports whether two numbers differ by more than a factor of two. Numbers below least count as least.
 func differsTwofold(a, b, least uint64) bool {
-	a, b = max(a, least), max(b, least)
+	a = max(a, least)
+	b = max(b, least)
 	return a/2 > b || b/2 > a
 }
 

@@ -111,7 +111,8 @@ func SplitSnapshot(stream string, begun uint64, facts []KeptFact) ([]*StreamSnap
 	for room := 0; len(facts) > 0; facts = facts[1:] {
 		size := len(facts[0].Data)
 		if len(parts) == 0 || size > room {
-			parts, room = append(parts, &StreamSnapshotPart{Stream: stream, Begun: begun, Number: len(parts)}), partBytes
+			parts = append(parts, &StreamSnapshotPart{Stream: stream, Begun: begun, Number: len(parts)})
+			room = partBytes
 		}
 		part := parts[len(parts)-1]
 		part.Facts = append(part.Facts, facts[0])

@@ -62,7 +62,8 @@ func (c *Client) planCarry(ctx context.Context, facts carryFacts, timeout time.D
 	facts.here = c.protection(ctx, facts.scope, facts.scope.Pool, timeout)
 	facts.repos = c.checkRepos(ctx, facts.neededRepos(), facts.repos)
 	plan := facts.decide()
-	plan.client, plan.facts = c, facts
+	plan.client = c
+	plan.facts = facts
 	return plan
 }
 

@@ -152,7 +152,9 @@ func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 		if !own.SameTimes(s.ScheduleSettings) || schedule.Widen(own.ScheduleSettings, s.ScheduleSettings) != own.ScheduleSettings {
 			both := s
 			both.ScheduleSettings = schedule.Widen(own.ScheduleSettings, s.ScheduleSettings)
-			both.EverySeconds, both.Cron, both.TimeZone = s.EverySeconds, s.Cron, s.TimeZone
+			both.EverySeconds = s.EverySeconds
+			both.Cron = s.Cron
+			both.TimeZone = s.TimeZone
 			p.leave(createCommand(both, "--replace"), "%s differs here (%s) from that at %s (%s): the directories that move get this site's times and the protection of both, and new ones only this site's",
 				ruleName(s), settingsText(own), f.site, settingsText(s))
 		}

@@ -176,7 +176,8 @@ func connectError(address, creds string, err error) error {
 // diagnose is connectError for a list of URLs. The client library tries them in random order and returns only the last
 // error, so a server that is down can hide one that listens. diagnose then asks each server separately.
 func diagnose(cfg bus.Config, err error) error {
-	general, addresses := connectError(cfg.URL, cfg.Creds, err), strings.Split(cfg.URL, ",")
+	general := connectError(cfg.URL, cfg.Creds, err)
+	addresses := strings.Split(cfg.URL, ",")
 	if len(addresses) == 1 || fault.CodeOf(general) != fault.Timeout || rejectionReason(err) != "" {
 		return general
 	}
@@ -218,7 +219,8 @@ const deniedRetriesMax = 8
 // ConnectRetry connects to NATS, and retries for up to timeout while no server listens: the processes of a site are
 // often started together.
 func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*bus.Bus, error) {
-	deadline, refused := time.Now().Add(timeout), 0
+	deadline := time.Now().Add(timeout)
+	refused := 0
 	for {
 		b, err := bus.Connect(cfg)
 		if err == nil {

@@ -71,7 +71,8 @@ func (c *Client) PrimaryPlace(ctx context.Context, name events.DirectoryName) hi
 	at := hints.Place{Site: cmp.Or(status.Primary, status.LastPrimary)}
 	peers, _ := api.PeerList.Call(ctx, c, api.Pool{Pool: name.Pool}) // the site's name is enough to refuse any other
 	if p, ok := lists.Find(peers, func(p api.Peer) bool { return p.Site == at.Site }); ok {
-		at.URL, at.Pool = p.URL, p.RemotePool
+		at.URL = p.URL
+		at.Pool = p.RemotePool
 	}
 	return at
 }

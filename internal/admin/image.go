@@ -47,7 +47,8 @@ func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName)
 		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
 			existing, resolveErr := c.Resolve(ctx, name)
 			if fault.CodeOf(resolveErr) != fault.NotFound && existing.Ended == nil {
-				d, err = existing, resolveErr
+				d = existing
+				err = resolveErr
 			}
 		}
 	}

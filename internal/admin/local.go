@@ -24,7 +24,8 @@ func (cfg Config) dial() (*bus.Bus, error) {
 	to := bus.Config{Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler)}
 	operator, noKey := cfg.localOperator()
 	if noKey == nil {
-		to.Options, to.CA = slices.Concat(cfg.Options, operator), ""
+		to.Options = slices.Concat(cfg.Options, operator)
+		to.CA = ""
 	}
 	if cfg.Signer != nil {
 		if _, err := cfg.Signer.Hello(); err != nil { // it would otherwise look like a silent NATS server

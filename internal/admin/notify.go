@@ -19,7 +19,8 @@ func (c *Client) TestReceivers(ctx context.Context, timeout time.Duration) ([]ap
 	if err != nil {
 		return nil, err
 	}
-	results, failures := make([]api.ReceiverTest, len(receivers)), make([]error, len(receivers))
+	results := make([]api.ReceiverTest, len(receivers))
+	failures := make([]error, len(receivers))
 	// Receivers that share a login are tested in turn, because each refusal brings the site closer to a ban.
 	groups := map[string][]int{}
 	for i, r := range receivers {

@@ -113,7 +113,8 @@ func (l *Loss) With(others OtherCopies, here events.Mark) *Loss {
 	}
 	better := others.Better
 	if there := better.Position; better.IsPassive() && !there.Same(here) {
-		l.MoreAt, l.Synchronous = better.Site, false
+		l.MoreAt = better.Site
+		l.Synchronous = false
 		l.Entries = max(l.Entries, there.Entries-min(here.Entries, there.Entries))
 		l.Bytes = max(l.Bytes, there.Bytes-min(here.Bytes, there.Bytes))
 	}
@@ -148,8 +149,11 @@ func (l *Loss) DeductShared(ctx context.Context, givenUp, kept Journal, common, 
 	switch s := surplus.Find(ctx, ours, theirs, common, end, l.Bytes); {
 	case s == nil:
 	case s.Entries == 0:
-		l.Entries, l.Bytes, l.Seconds = 0, 0, 0
+		l.Entries = 0
+		l.Bytes = 0
+		l.Seconds = 0
 	case s.SharedBytes > 0 && s.SharedBytes < l.Bytes:
-		l.Entries, l.Bytes = s.Entries, l.Bytes-s.SharedBytes
+		l.Entries = s.Entries
+		l.Bytes -= s.SharedBytes
 	}
 }

@@ -220,7 +220,8 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptio
 }
 
 func (d *DirectoryRestore) observe(job api.Job) error {
-	d.job, d.State = job, RestoreRunning
+	d.job = job
+	d.State = RestoreRunning
 	switch {
 	case job.Ending == events.JobCompleted:
 		d.State = RestoreDone
@@ -244,7 +245,8 @@ func (r *Restore) Wait(ctx context.Context, progress func(done, total uint64)) e
 		})
 		var done, total uint64
 		for _, d := range r.Directories {
-			done, total = done+d.job.Cur, total+d.job.End
+			done += d.job.Cur
+			total += d.job.End
 		}
 		if total > 0 {
 			progress(done, total)

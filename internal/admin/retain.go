@@ -37,7 +37,8 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 		nodes = append(nodes, old.Node)
 	}
 	nodes = slices.Compact(slices.Sorted(slices.Values(nodes)))
-	replies, errs := make([][]api.RetainedPoint, len(nodes)), make([]error, len(nodes))
+	replies := make([][]api.RetainedPoint, len(nodes))
+	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, node := range nodes {
 		calls.Go(func() { replies[i], errs[i] = c.retainedAt(ctx, node, d.ID) })
@@ -137,7 +138,8 @@ func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events
 	var positions []events.Position
 	for i, p := range points {
 		if p.Position == at.Position || (at.Mark != "" && p.Mark == at.Mark) {
-			first, positions = cmp.Or(first, &points[i]), append(positions, p.Position)
+			first = cmp.Or(first, &points[i])
+			positions = append(positions, p.Position)
 		}
 	}
 	if mirrored != 0 {

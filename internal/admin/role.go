@@ -305,7 +305,8 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 	following, open := "", true
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
 		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
-		following, open = status.Primary, err == nil && status.Stream != ""
+		following = status.Primary
+		open = err == nil && status.Stream != ""
 	}
 	if err := checkKeptIsPrimary(name, d.Role, keep, following, open, copies); err != nil || d.Role == events.Slave {
 		return err

@@ -34,7 +34,8 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 					m.Directories, _ = overview.FetchDirectories(ctx, b.Conn()) // without them, commands have narrower scopes
 				}
 				survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
-				survey.SingleMasters, survey.Copies = brief.SingleMasters, brief.Copies
+				survey.SingleMasters = brief.SingleMasters
+				survey.Copies = brief.Copies
 				return survey, nil
 			}
 		}
@@ -95,7 +96,8 @@ func (c *Client) directoryRows(ctx context.Context, directories []api.Directory,
 		case reports.Hangs(d.Node, events.ServiceOf(d.Role)):
 			rows[i].Mirror = overview.Unreported(d, errNodeHangs, false)
 		default:
-			missing, at = append(missing, d), append(at, i)
+			missing = append(missing, d)
+			at = append(at, i)
 		}
 	}
 	for i, a := range CallHosts(ctx, c, missing, api.DirectoryStatus) {

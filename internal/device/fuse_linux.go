@@ -144,14 +144,19 @@ func (f *imageFile) serve() {
 // execute begins a request. It does not keep in.
 func (f *imageFile) execute(in []byte) {
 	order := binary.NativeEndian
-	operation, id, node, args := order.Uint32(in[4:]), order.Uint64(in[8:]), order.Uint64(in[16:]), in[fuseInBytes:]
+	operation := order.Uint32(in[4:])
+	id := order.Uint64(in[8:])
+	node := order.Uint64(in[16:])
+	args := in[fuseInBytes:]
 	switch operation {
 	case fuseRead, fuseWrite:
 		f.transfer(id, order.Uint64(args[8:]), order.Uint32(args[16:]), in[fuseWriteInBytes:])
 	case fuseFsync: // a loop device turns flushes into it, and follows each FUA write with one
 		f.relay.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: func(errno wire.Errno) { f.reply(id, statusOf(errno)) }})
 	case fuseFallocate:
-		offset, length, mode := order.Uint64(args[8:]), order.Uint64(args[16:]), order.Uint32(args[24:])
+		offset := order.Uint64(args[8:])
+		length := order.Uint64(args[16:])
+		mode := order.Uint32(args[24:])
 		go func() { f.reply(id, f.zero(offset, length, mode)) }()
 	case fuseInit:
 		f.reply(id, 0, fuse.InitOut{
@@ -213,7 +218,8 @@ func (f *imageFile) zero(offset, length uint64, mode uint32) (status unix.Errno)
 	}
 	result := make(chan wire.Errno, 1)
 	for at := uint64(0); at < length && status == 0; at += zeroBytesMax {
-		r.Offset, r.Length = offset+at, uint32(min(length-at, zeroBytesMax))
+		r.Offset = offset + at
+		r.Length = uint32(min(length-at, zeroBytesMax))
 		f.relay.submit(&request{Request: r, done: func(errno wire.Errno) { result <- errno }})
 		status = statusOf(<-result)
 	}

@@ -200,7 +200,8 @@ func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 		return nil, err
 	}
 	h.mu.Lock()
-	h.record.NewName, h.imageSize = reply.NewName, reply.Size
+	h.record.NewName = reply.NewName
+	h.imageSize = reply.Size
 	h.mu.Unlock()
 	setState(Connected, "")
 	wait.Wake(h.resized)

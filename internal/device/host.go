@@ -39,7 +39,8 @@ func (h Host) withDefaults() (_ Host, err error) {
 		return h, fault.New(fault.Usage, "there is no driver %.20q: it is %s or %s", h.Driver, NBD, FUSE)
 	}
 	h.Gateway = cmp.Or(strings.TrimPrefix(h.Gateway, "unix:"), GatewayDefault)
-	h.State, h.Links = cmp.Or(h.State, StateDefault), cmp.Or(h.Links, LinksDefault)
+	h.State = cmp.Or(h.State, StateDefault)
+	h.Links = cmp.Or(h.Links, LinksDefault)
 	h.Log = cmp.Or(h.Log, slog.New(slog.DiscardHandler))
 	for _, path := range []*string{&h.Gateway, &h.State, &h.Links} {
 		if *path, err = filepath.Abs(*path); err != nil {

@@ -40,7 +40,8 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	if err != nil {
 		return Device{}, fault.New(fault.Usage, "%w", err)
 	}
-	req.Image, req.ReadOnly = name.String(), req.ReadOnly || name.Snapshot != ""
+	req.Image = name.String()
+	req.ReadOnly = req.ReadOnly || name.Snapshot != ""
 	if h, err = h.withDefaults(); err != nil {
 		return Device{}, err
 	}
@@ -119,7 +120,10 @@ func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (resu
 		return result, err
 	}
 	cmd := exec.Command(h.Helper[0], append(slices.Clone(h.Helper[1:]), r.Image)...) // the name is only for ps
-	cmd.Dir, cmd.Stderr, cmd.ExtraFiles, cmd.SysProcAttr = "/", log, []*os.File{locked}, &syscall.SysProcAttr{Setsid: true}
+	cmd.Dir = "/"
+	cmd.Stderr = log
+	cmd.ExtraFiles = []*os.File{locked}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	orders, reports, err := startWithPipes(cmd)
 	if err != nil {
 		return result, fmt.Errorf("start the device's helper: %w", err)

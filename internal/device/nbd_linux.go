@@ -123,7 +123,8 @@ func attachNBD(r *record, y *relay) (*kernelEnd, error) {
 	if err != nil {
 		return nil, err
 	}
-	ours, kernels := os.NewFile(uintptr(pair[0]), "nbd"), os.NewFile(uintptr(pair[1]), "nbd")
+	ours := os.NewFile(uintptr(pair[0]), "nbd")
+	kernels := os.NewFile(uintptr(pair[1]), "nbd")
 	defer ours.Close()
 	defer kernels.Close()
 	conn, err := net.FileConn(ours)

@@ -125,7 +125,8 @@ func (y *relay) submit(r *request) {
 	conn, failed := y.conn, y.failed
 	if !failed {
 		y.cookie++
-		r.Cookie, y.pending[y.cookie] = y.cookie, r
+		r.Cookie = y.cookie
+		y.pending[y.cookie] = r
 	}
 	y.mu.Unlock()
 	if failed {
@@ -141,7 +142,8 @@ func (y *relay) send(conn io.WriteCloser, r *request) {
 	var rest []byte
 	if y.out = r.Append(y.out[:0]); r.Command == wire.CmdWrite {
 		joined := min(len(r.data), joinedBytesMax)
-		y.out, rest = append(y.out, r.data[:joined]...), r.data[joined:]
+		y.out = append(y.out, r.data[:joined]...)
+		rest = r.data[joined:]
 	}
 	_, err := conn.Write(y.out)
 	if err == nil && len(rest) > 0 {
@@ -186,7 +188,8 @@ func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, 
 	for _, r := range y.pending {
 		r.done(wire.EIO)
 	}
-	y.pending, y.failed = nil, true
+	y.pending = nil
+	y.failed = true
 }
 
 // resend begins to use a connection, first for the unanswered requests.

@@ -95,7 +95,8 @@ func (r *record) observe() {
 	if r.hasHelper() {
 		return
 	}
-	r.State, r.Reason = Dead, "its helper has ended"
+	r.State = Dead
+	r.Reason = "its helper has ended"
 	if r.Path == "" { // it may have died right after it made the device
 		r.Path, r.Driver = findDevice(r.ID)
 	} else if !r.hasDevice() {

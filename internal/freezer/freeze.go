@@ -130,7 +130,8 @@ func (f *freeze) stillFreezing() bool {
 // says why the freeze does not count as held.
 func (f *freeze) thaw() (done bool, err error) {
 	late := f.stillFreezing() // before the thaw, which must follow the end of that
-	failures, lost := make([]error, len(f.hooks)), make([]error, len(f.hooks))
+	failures := make([]error, len(f.hooks))
+	lost := make([]error, len(f.hooks))
 	var running sync.WaitGroup
 	for i, h := range slices.Backward(f.hooks) {
 		ended := make(chan struct{})

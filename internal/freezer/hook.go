@@ -31,7 +31,8 @@ func listHooks(folder string) (names []string, err error) {
 		return nil, fmt.Errorf("list the hooks: %w", err)
 	}
 	for _, e := range entries {
-		name, ending := e.Name(), filepath.Ext(e.Name())
+		name := e.Name()
+		ending := filepath.Ext(e.Name())
 		if name[0] == '.' || strings.HasSuffix(name, "~") || strings.HasPrefix(ending, ".dpkg-") || strings.HasPrefix(ending, ".rpm") {
 			continue
 		}
@@ -107,7 +108,11 @@ func (h *hook) run(ctx context.Context, verb string, inherited ...*os.File) (pri
 		}
 	}
 	cmd := exec.Command(h.program, append([]string{verb}, h.images...)...)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = h.folder, h.env, output[0], output[1], inherited
+	cmd.Dir = h.folder
+	cmd.Env = h.env
+	cmd.Stdout = output[0]
+	cmd.Stderr = output[1]
+	cmd.ExtraFiles = inherited
 	err = runGroup(ctx, cmd)
 	switch complaint := endOf(output[1]); {
 	case err != nil && complaint != "":

@@ -96,7 +96,8 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	req := l.hello
 	req.State, req.Committed = l.state.AttachState, l.committed
 	req.State.Images = slices.Clone(req.State.Images)
-	name, hasLog := l.state.Directory, l.log != nil
+	name := l.state.Directory
+	hasLog := l.log != nil
 	if hasLog {
 		req.Floor = l.log.floor
 	}
@@ -136,7 +137,8 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		}
 	}
 	if hasLog && l.isDiscarded(ctx, name, candidates) {
-		permanent, err = true, fault.New(fault.SplitBrain, "every site has given up the history that was served last: %w", err)
+		permanent = true
+		err = fault.New(fault.SplitBrain, "every site has given up the history that was served last: %w", err)
 	}
 	if permanent {
 		l.stop(err)
@@ -160,7 +162,8 @@ func isPermanent(err error, hasLog bool) bool {
 // attach sends the request to one site, and updates at.id and at.channel. If that fails or is slow, it starts a search
 // for a better path, which the next attempt uses. For a probe, conn is nil.
 func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
-	p, id := &l.paths[at.site], at.id
+	p := &l.paths[at.site]
+	id := at.id
 	answered, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
 	search := func() { p.search(context.WithoutCancel(ctx), name, id) } // the context of a probe ends with it
@@ -247,7 +250,9 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	if err := l.loadReplays(reply); err != nil {
 		return err
 	}
-	l.committed, l.unsafe, l.next = reply.Last, nil, max(l.next, reply.Last+1)
+	l.committed = reply.Last
+	l.unsafe = nil
+	l.next = max(l.next, reply.Last+1)
 	for _, r := range l.requests {
 		if r.retired || r.number() > reply.Last {
 			continue
@@ -259,7 +264,8 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 		l.finish(r, o, o.Version)
 	}
 	l.commit()
-	l.conn, l.stage = conn, replaying
+	l.conn = conn
+	l.stage = replaying
 	l.pump()
 	return nil
 }
@@ -310,8 +316,13 @@ func (l *link) disconnected(err error) time.Duration {
 	}
 	l.cacheWaiting(0)
 	l.cache.waiting = nil // the next owner may have them already, or may give their images other ids
-	l.conn, l.stage, l.cache.recall = nil, finding, nil
-	l.sent, l.inFlight, l.barrierInFlight, l.calls.inFlight = 0, load{}, false, 0
+	l.conn = nil
+	l.stage = finding
+	l.cache.recall = nil
+	l.sent = 0
+	l.inFlight = load{}
+	l.barrierInFlight = false
+	l.calls.inFlight = 0
 	for _, r := range l.requests {
 		r.inFlight = false
 	}
@@ -334,7 +345,8 @@ func (l *link) disconnected(err error) time.Duration {
 func (l *link) end(why error) {
 	l.mu.Lock()
 	defer l.unlock()
-	l.err, l.conn = why, nil
+	l.err = why
+	l.conn = nil
 	l.cache.timer.Stop()
 	l.cancel(why, func(*waiter) bool { return true })
 	if l.log == nil {

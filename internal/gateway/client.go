@@ -212,7 +212,8 @@ func (c *Client) resumeLinks() error {
 // startLink creates a link, calls prepare on it, and runs it. The caller holds mu.
 func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	l := &link{clientEnv: &c.clientEnv, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
-	l.next, l.reserved = 1, map[events.ImageID]*reservation{}
+	l.next = 1
+	l.reserved = map[events.ImageID]*reservation{}
 	l.cache.timer = time.AfterFunc(time.Hour, func() {
 		l.mu.Lock()
 		defer l.unlock()
@@ -257,7 +258,9 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 		case l == nil || wait.Fired(l.ended):
 			unreported := l.unreportedEviction()
 			l = c.startLink(linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}, func(l *link) {
-				l.users, l.eviction, l.wanted = 1, unreported, wanted
+				l.users = 1
+				l.eviction = unreported
+				l.wanted = wanted
 			})
 			c.mu.Unlock()
 			return &Directory{link: l}, nil

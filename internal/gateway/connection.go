@@ -100,7 +100,8 @@ func (s *site) maintain(ctx context.Context, name string) {
 	defer func() { s.conn.Load().Close() }() // Close accepts nil
 	backoff := wait.Backoff{First: connectDelay, Max: 5 * connectDelay}
 	for ctx.Err() == nil {
-		lost, old := s.lost.Watch(), s.conn.Load()
+		lost := s.lost.Watch()
+		old := s.conn.Load()
 		if old != nil && old.IsConnected() {
 			s.record(nil, time.Now())
 			if wait.Receive(ctx, lost) {
@@ -223,14 +224,16 @@ func (s *site) remedy(err error) string {
 func (s *site) record(err error, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	state, was := stateAfter(err), stateAfter(s.why)
+	state := stateAfter(err)
+	was := stateAfter(s.why)
 	switch {
 	case state.Refused():
 		s.refusedAt = now
 	case state == Unreachable && was.Refused() && now.Sub(s.refusedAt) < refusalTimeout:
 		return
 	}
-	s.state, s.why = state, err
+	s.state = state
+	s.why = err
 	if state == was {
 		return
 	}

@@ -143,7 +143,8 @@ func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply devi
 	defer func() { _ = image.Close(ctx) }() // it has not written
 	opened, err := d.link.describe(ctx, image.hold, clientproto.LookupRequest{Content: true})
 	if opened.Content != nil {
-		reply.Content, reply.Timeline = *opened.Content, opened.Timeline
+		reply.Content = *opened.Content
+		reply.Timeline = opened.Timeline
 	}
 	d.link.mu.Lock()
 	defer d.link.unlock()
@@ -202,7 +203,8 @@ func (c *Client) mapImage(ctx context.Context, name events.ImageName, req device
 	if image.info.ReadOnly && !req.ReadOnly {
 		return nil, fault.New(fault.ReadOnly, "%s cannot be written: map it with --read-only", name)
 	}
-	l, m := d.link, &mapping{ID: req.ID, Boot: c.boot, ReadOnly: req.ReadOnly}
+	l := d.link
+	m := &mapping{ID: req.ID, Boot: c.boot, ReadOnly: req.ReadOnly}
 	opened, err := l.describe(ctx, image.hold, clientproto.LookupRequest{Content: req.ReadOnly})
 	if err == nil {
 		err = l.beginMapping(ctx, m, image, opened)
@@ -429,7 +431,8 @@ func (s *deviceSession) detach() (current bool) {
 	l.mu.Lock()
 	defer l.unlock()
 	if current = m.session == s; current {
-		m.session, m.since = nil, time.Now()
+		m.session = nil
+		m.since = time.Now()
 	}
 	return current
 }

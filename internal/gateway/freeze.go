@@ -53,7 +53,8 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 			reportThawed(l.conn, order.ID, fmt.Errorf("%s has several NBD clients, and a hook can vouch for only one: %s", name, strings.Join(users, ", ")))
 			return nil
 		}
-		images, opens[h] = append(images, name), h.opens
+		images = append(images, name)
+		opens[h] = h.opens
 	}
 	l.thaw = make(chan struct{})
 	go l.freeze(l.conn, order.ID, images, opens, l.thaw)

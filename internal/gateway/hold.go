@@ -54,7 +54,8 @@ func (l *link) change(r *request) {
 // call, so that the link's other images are still served.
 func (l *link) acquire(h *hold) {
 	l.mu.Lock()
-	ctx, req := context.Background(), clientproto.RightRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
+	ctx := context.Background()
+	req := clientproto.RightRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
 	l.unlock()
 	reply, err := callJSON[clientproto.RightReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: h}, req)
 	if r := new(request); err == nil && !reply.Again {
@@ -76,8 +77,10 @@ func (l *link) acquire(h *hold) {
 	if h.handedOverAt != 0 && fault.CodeOf(err) == fault.VersionMismatch {
 		l.failHold(h, reasonOvertaken)
 	}
-	parked, name := h.parked, l.state.Directory.Join(h.Name)
-	h.parked, h.acquiring = nil, false
+	parked := h.parked
+	name := l.state.Directory.Join(h.Name)
+	h.parked = nil
+	h.acquiring = false
 	switch err = cmp.Or(err, l.refusal(h, time.Now())); {
 	case len(parked) == 0:
 	case err != nil:
@@ -101,7 +104,8 @@ func (l *link) setMode(r *request, version events.Position) {
 		h.since = version
 	}
 	if h.mode = mode; mode >= events.Writing && !r.lowers {
-		h.restored, h.handedOverAt = false, 0
+		h.restored = false
+		h.handedOverAt = 0
 	}
 	if mode < events.Caching && h.Snapshot == 0 {
 		l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
@@ -113,11 +117,13 @@ func (l *link) setMode(r *request, version events.Position) {
 func (l *link) confirm(h *hold, owners clienttable.Hold) {
 	switch h.since = owners.Since; {
 	case h.mode >= events.Writing && owners.Mode < events.Writing:
-		h.mode, h.handedOverAt = owners.Mode, owners.Since
+		h.mode = owners.Mode
+		h.handedOverAt = owners.Since
 		l.failMappings(h, true, "its right to write was handed over")
 		l.repark(h)
 	case h.mode < events.Writing && owners.Mode >= events.Writing: // a fail-over has lost the hand-over
-		h.mode, h.handedOverAt = owners.Mode, 0
+		h.mode = owners.Mode
+		h.handedOverAt = 0
 	case h.restored && l.mappedWriter(h) != nil: // it may have a lease to give up
 		h.mode = owners.Mode
 	}
@@ -135,7 +141,9 @@ func (l *link) repark(h *hold) {
 			l.answer(&r.waiter, nil)
 		case !r.isBarrier():
 			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h, process: r.process})
-			r.done, r.buffer, r.abandoned = nil, nil, true
+			r.done = nil
+			r.buffer = nil
+			r.abandoned = true
 		}
 	}
 	h.parked = append(h.parked, later...)
@@ -145,7 +153,8 @@ func (l *link) repark(h *hold) {
 // lowered to at most keep. done, which may be nil, receives the result.
 func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
-	h.refs, l.users = h.refs-1, l.users-1
+	h.refs--
+	l.users--
 	if h.refs > 0 && h.refs == h.mappings { // no guest remains that could need the right to write
 		keep = min(keep, l.modeToKeep(h, true))
 	}
@@ -166,7 +175,8 @@ func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 
 // modeRequest fills in r as a request to set the hold's mode, and returns r.
 func (h *hold) modeRequest(r *request, mode events.HoldMode) *request {
-	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
+	r.hold = h
+	r.entry = events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
 	if h.abandoned && mode == events.Unheld {
 		r.entry.Notice.Text = clientproto.Abandoned
 	}
@@ -195,7 +205,8 @@ func (l *link) reserve(h *hold) {
 	if l.losses == nil || h.err != nil || !h.hasGuest() || l.mappedWriter(h) != nil {
 		return
 	}
-	h.refs, l.users = h.refs+1, l.users+1
+	h.refs++
+	l.users++
 	l.endReservation(h.Image)
 	l.reserved[h.Image] = &reservation{h, time.Now(), l.state.Seen}
 }
@@ -228,7 +239,9 @@ func (l *link) restoreReservations() {
 	}
 	for _, d := range l.state.Writing {
 		h := cmp.Or(l.holds[d.Subject], &hold{Description: d, seen: map[uint64]events.Position{}}) // a mapping may have one
-		h.mode, h.restored, l.holds[d.Subject] = events.Writing, true, h
+		h.mode = events.Writing
+		h.restored = true
+		l.holds[d.Subject] = h
 		h.abandoned = h.abandoned || h.mappings == 0
 		l.reserve(h)
 	}

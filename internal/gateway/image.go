@@ -156,7 +156,9 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			h = &hold{Description: found, seen: map[uint64]events.Position{}}
 			l.holds[found.Subject] = h
 		}
-		i.hold, h.refs, l.users = h, h.refs+1, l.users+1
+		i.hold = h
+		h.refs++
+		l.users++
 		if h.mode >= mode {
 			l.answer(&r.waiter, nil)
 			return
@@ -177,7 +179,9 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	l.mu.Lock()
 	defer l.unlock()
 	l.sessions++
-	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
+	i.hold.Size = opened.Size
+	i.hold.shared = opened.Shared
+	i.cleared = opened.Cleared
 	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
 	if !slices.Contains(i.hold.openedAs, image) {
 		i.hold.openedAs = append(i.hold.openedAs, image)
@@ -187,7 +191,8 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			h.guests = map[string]int{}
 		}
 		i.user = nbd.User(ctx)
-		h.guests[i.user], h.opens = h.guests[i.user]+1, h.opens+1
+		h.guests[i.user]++
+		h.opens++
 	}
 	if i.process = nbd.Process(ctx); i.process != 0 {
 		i.hold.local = append(i.hold.local, i)
@@ -213,7 +218,8 @@ func (i *Image) change(r *request) {
 		i.hold.writers++
 	}
 	i.hold.abandoned = i.hold.abandoned && i.writer
-	i.writer, i.wrote = true, i.wrote || r.entry.Event != nil
+	i.writer = true
+	i.wrote = i.wrote || r.entry.Event != nil
 	i.link.change(r)
 }
 
@@ -281,7 +287,8 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	group, answered := new(token), make(chan error, 1)
+	group := new(token)
+	answered := make(chan error, 1)
 	begin(context.WithValue(ctx, groupKey{}, group), func(err error) { answered <- err })
 	return i.link.wait(ctx, answered, func(w *waiter) bool { return w.group == group })
 }
@@ -342,7 +349,8 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 
 // AsyncReads implements [nbd.AsyncReader].
 func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
-	l, group := i.link, new(token)
+	l := i.link
+	group := new(token)
 	context.AfterFunc(ctx, func() { l.interrupt(ctx.Err(), func(w *waiter) bool { return w.group == group }) })
 	return func(p []byte, off uint64, done func(error)) {
 		c := i.readCall(p, off)
@@ -419,7 +427,8 @@ func (i *Image) end(broken bool) (wrote bool) {
 	l.mu.Lock()
 	defer l.unlock()
 	if !i.closed {
-		i.closed, i.broken = true, broken
+		i.closed = true
+		i.broken = broken
 		l.sessions--
 		h.local = slices.DeleteFunc(h.local, func(other *Image) bool { return other == i })
 		h.abandoned = h.abandoned || (broken && i.wrote)

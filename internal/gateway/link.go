@@ -203,7 +203,8 @@ type calls struct {
 // change that fails for lack of space ends the connection, and with it the calls sent after the change.
 func (cs *calls) prioritize() {
 	for _, c := range cs.all {
-		c.priority, c.priorityUntil = c.Verb <= clientproto.Lookup && c.Verb != clientproto.AwaitRight, time.Now().Add(noSpaceDelay)
+		c.priority = c.Verb <= clientproto.Lookup && c.Verb != clientproto.AwaitRight
+		c.priorityUntil = time.Now().Add(noSpaceDelay)
 	}
 	cs.starved = true
 }
@@ -384,7 +385,8 @@ func (l *link) interrupt(err error, match func(*waiter) bool) {
 
 // start is the asynchronous form of await.
 func (l *link) start(w *waiter, h *hold, done func(error), begin func()) {
-	w.done, w.since = done, time.Now()
+	w.done = done
+	w.since = time.Now()
 	l.mu.Lock()
 	defer l.unlock()
 	if err := l.refusal(h, w.since); err != nil {

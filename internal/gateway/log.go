@@ -155,7 +155,9 @@ func readLog(fsys vfs.FS, dir string) (newer segment, floor uint64, err error) {
 	}
 	floor = newer.Floor
 	if older.Generation+1 == newer.Generation && older.bytes == newer.Before {
-		floor, newer.records, newer.outcomes = older.Floor, append(older.records, newer.records...), append(older.outcomes, newer.outcomes...)
+		floor = older.Floor
+		newer.records = append(older.records, newer.records...)
+		newer.outcomes = append(older.outcomes, newer.outcomes...)
 	}
 	slices.SortStableFunc(newer.records, byNumber)
 	for _, o := range newer.outcomes {
@@ -205,14 +207,16 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 		return nil, linkState{}, 0, err
 	}
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
-	l.highest, l.floor = max(s.Floor, spare.Floor), max(floor, spare.Floor)
+	l.highest = max(s.Floor, spare.Floor)
+	l.floor = max(floor, spare.Floor)
 	if spare.Generation == s.Generation && spare.End == s.bytes {
 		spare.State.Images = s.State.Images
 		s.State = spare.State
 	}
 	_ = l.allocateSpare() // a full disk must not keep the log from being delivered
 	for _, e := range s.records {
-		l.highest, committed = max(l.highest, e.Request.Number), max(committed, e.Request.Answered)
+		l.highest = max(l.highest, e.Request.Number)
+		committed = max(committed, e.Request.Answered)
 		s.State.Seen = max(s.State.Seen, e.Version)
 		s.State.Written.record(e, e.Version)
 		if e.Version == 0 {
@@ -241,7 +245,9 @@ func (l *frontLog) rotate(s linkState) error {
 	if _, err := file.WriteAt(padPage(frame, 0, stale), 0); err != nil {
 		return err
 	}
-	l.head, l.end, l.stale = next, int64(len(frame)), stale
+	l.head = next
+	l.end = int64(len(frame))
+	l.stale = stale
 	return nil
 }
 

@@ -75,8 +75,11 @@ func (l *link) mappedWriter(h *hold) *mapping {
 
 // attachMapping gives a mapping its reference to a hold.
 func (l *link) attachMapping(m *mapping, h *hold) {
-	m.hold, m.since = h, time.Now()
-	h.refs, h.mappings, l.users = h.refs+1, h.mappings+1, l.users+1
+	m.hold = h
+	m.since = time.Now()
+	h.refs++
+	h.mappings++
+	l.users++
 }
 
 // restoreMappings holds the images that an earlier process had mapped. The recovery then confirms or fails those holds.
@@ -90,10 +93,13 @@ func (l *link) restoreMappings() {
 			l.holds[h.Subject] = h
 		}
 		if !m.ReadOnly {
-			h.mode, h.restored = events.Writing, true
+			h.mode = events.Writing
+			h.restored = true
 		}
 		if m.Boot != l.boot {
-			m.Ended, m.unneeded, h.abandoned = "the machine has restarted", true, h.abandoned || !m.ReadOnly
+			m.Ended = "the machine has restarted"
+			m.unneeded = true
+			h.abandoned = h.abandoned || !m.ReadOnly
 		}
 		l.attachMapping(m, h)
 	}
@@ -105,7 +111,8 @@ func (l *link) endMapping(m *mapping, why string) {
 	if m.Ended != "" {
 		return
 	}
-	m.Ended, m.since = why, time.Now()
+	m.Ended = why
+	m.since = time.Now()
 	if s := m.session; s != nil {
 		s.hangUp()
 		l.cancelRequests(m.err(), func(w *waiter) bool { return w.session == &s.session })
@@ -160,7 +167,9 @@ func (l *link) followImage(m *mapping, now clientproto.Opened) {
 
 // adoptContent sets a mapping's base. That counts as seen, so that the link learns of a history which lacks it.
 func (l *link) adoptContent(m *mapping, version events.Position) {
-	m.Base, m.BaseIsBound, l.state.Seen = version, false, max(l.state.Seen, version)
+	m.Base = version
+	m.BaseIsBound = false
+	l.state.Seen = max(l.state.Seen, version)
 }
 
 // failLostBases fails the read-only mappings whose content the owner's history may lack. Their holds cannot tell: a

@@ -101,7 +101,8 @@ func (l *link) backlog(now time.Time) backlog {
 	b := backlog{sessions: l.sessions, undelivered: l.undelivered().bytes}
 	count := func(w *waiter) {
 		if w.done != nil && !w.since.IsZero() {
-			b.waiting, b.wait = b.waiting+1, max(b.wait, now.Sub(w.since))
+			b.waiting++
+			b.wait = max(b.wait, now.Sub(w.since))
 		}
 	}
 	for _, r := range l.requests {

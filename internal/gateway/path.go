@@ -59,7 +59,8 @@ func (c channel) await(done <-chan struct{}) (ended bool) {
 func (p *path) channel() (c channel, err error) {
 	c.switched = p.switched.Watch()
 	if d := p.detour.Load(); d != nil && !d.IsClosed() {
-		c.nc, c.lost = d.Conn, d.Closed
+		c.nc = d.Conn
+		c.lost = d.Closed
 		return c, nil
 	}
 	c.lost = p.lost.Watch()
@@ -92,7 +93,8 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 			cancel()
 		}
 	}
-	current, main := p.detour.Load(), p.conn.Load()
+	current := p.detour.Load()
+	main := p.conn.Load()
 	if current != nil && !current.IsClosed() {
 		probing.Go(func() { try(main, nil) })
 	}

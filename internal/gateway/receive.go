@@ -90,7 +90,8 @@ func (l *link) endOutage() {
 // recordPosition records a request's position and which requests are now safe, and ends an outage or a pause.
 func (l *link) recordPosition(d clientproto.Done) {
 	l.endOutage()
-	l.state.Seen, l.cache.pausedUntil = max(l.state.Seen, d.Position), time.Time{}
+	l.state.Seen = max(l.state.Seen, d.Position)
+	l.cache.pausedUntil = time.Time{}
 	for l.unsafe = append(l.unsafe, requestPosition{d.Number, d.Position}); len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe; {
 		l.committed, l.unsafe = l.unsafe[0].number, l.unsafe[1:]
 	}
@@ -224,7 +225,8 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	if (c.Verb != clientproto.Recovered && len(l.requests) == 0) || l.cache.paused() {
 		l.endOutage()
 	}
-	l.calls.all, l.calls.inFlight = slices.Delete(l.calls.all, i, i+1), l.calls.inFlight-1
+	l.calls.all = slices.Delete(l.calls.all, i, i+1)
+	l.calls.inFlight--
 	l.answer(&c.waiter, a.Err)
 	return nil
 }
@@ -235,7 +237,8 @@ func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 	first := offset / h.ObjectSize
 	for i, version := range versions {
 		if version > h.seen[first+uint64(i)] {
-			h.seen[first+uint64(i)], l.state.Seen = version, max(l.state.Seen, version)
+			h.seen[first+uint64(i)] = version
+			l.state.Seen = max(l.state.Seen, version)
 		}
 		if h.handedOverAt != 0 && version > h.handedOverAt {
 			l.failHold(h, reasonOvertaken)
@@ -263,7 +266,8 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	}
 	l.failLostBases()
 	l.save() // with the positions that the replays were given
-	l.stage, l.common = serving, 0
+	l.stage = serving
+	l.common = 0
 }
 
 // failHold makes every further use of a hold fail, and records a loss if the image has sessions. Queued requests are

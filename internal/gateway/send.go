@@ -50,7 +50,8 @@ func (r *request) keepData(p []byte) []byte {
 func (r *request) dropData() {
 	if r.buffer != nil {
 		buffers[bits.Len(uint(len(*r.buffer)-1))].Put(r.buffer)
-		r.buffer, r.entry.Event = nil, events.Discarded{}
+		r.buffer = nil
+		r.entry.Event = events.Discarded{}
 	}
 }
 
@@ -188,7 +189,8 @@ func (l *link) retire(r *request) {
 	if r.lowers {
 		r.hold.lowering--
 	}
-	r.retired, r.inFlight = true, false
+	r.retired = true
+	r.inFlight = false
 	r.dropData()
 }
 
@@ -249,7 +251,8 @@ func (l *link) advance() {
 		if err := l.log.remove(); err != nil {
 			l.logger.Warn("a front log that is not needed any more stays", "error", err)
 		}
-		l.stage, l.log = leaving, nil
+		l.stage = leaving
+		l.log = nil
 		l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Leave}, waiter: waiter{done: func(error) { l.stop(errLeft) }}})
 	}
 }

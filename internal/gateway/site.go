@@ -212,7 +212,8 @@ func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	startTimeout := sync.OnceFunc(func() { time.AfterFunc(otherSitesTimeout, cancel) })
-	all, decided := make([]candidate, len(l.sites)), make([]bool, len(l.sites))
+	all := make([]candidate, len(l.sites))
+	decided := make([]bool, len(l.sites))
 	for {
 		var probing sync.WaitGroup
 		for i, s := range l.sites {

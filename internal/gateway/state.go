@@ -90,7 +90,8 @@ func (s *linkState) recordCreated(named, made events.ImageID, number uint64) boo
 	first := number
 	for i, a := range s.Aliases { // it was replayed before, and lost again
 		if a.By == number {
-			s.Aliases[i].To, first = made, a.Last+1
+			s.Aliases[i].To = made
+			first = a.Last + 1
 		}
 	}
 	if first != 0 {
@@ -146,7 +147,8 @@ func (env *clientEnv) forgetCommand(name events.DirectoryName) string {
 // readHistories returns the histories that the client has served under a name. It reads the file each time, so that
 // [Forget] takes effect in a running gateway.
 func (env *clientEnv) readHistories(name events.DirectoryName) (histories, error) {
-	all, file := histories{}, env.historiesFile(name)
+	all := histories{}
+	file := env.historiesFile(name)
 	text, err := vfs.ReadWhole(env.fs, file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

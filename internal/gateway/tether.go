@@ -97,7 +97,8 @@ func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.R
 		return errNotTethered
 	}
 	session := h.sessionOf(req.Process)
-	proven, writes := session != nil, session != nil && session.wrote && h.mode >= events.Writing
+	proven := session != nil
+	writes := session != nil && session.wrote && h.mode >= events.Writing
 	if req.Found != "" && !writes {
 		proven, writes = l.inheritsTether(h, opened, req.Found)
 	}

@@ -99,7 +99,8 @@ func (s clockSetter) afterResume(ctx context.Context, clock *guestClock, g clock
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	earlier, ended := *clock, make(chan struct{})
+	earlier := *clock
+	ended := make(chan struct{})
 	*clock = guestClock{cancel, ended}
 	go func() {
 		defer close(ended)

@@ -167,7 +167,9 @@ func parseDomain(text string) (domain, error) {
 // label leaves the notes on disks out, so that labels are equal if they name the same disks.
 func (d domain) label() Label {
 	l := d.Metadata.Label
-	l.Policies, l.Skipped, l.Settings = "", "", ""
+	l.Policies = ""
+	l.Skipped = ""
+	l.Settings = ""
 	return l
 }
 
@@ -193,7 +195,8 @@ func (d domain) disks(l Label) (all []record.Disk) {
 func (s source) export() (_ events.ImageName, found bool) {
 	text, found := strings.CutPrefix(s.Dev, device.LinksDefault+"/")
 	if s.Protocol == "nbd" {
-		text, found = s.Name, true
+		text = s.Name
+		found = true
 	}
 	name, err := events.ParseImage(text)
 	return name, found && err == nil && name.Snapshot == ""

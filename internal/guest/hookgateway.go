@@ -82,7 +82,8 @@ func (h *hook) read(ctx context.Context, image record.Device) (record.Record, er
 
 // unserved explains a failure to reach an image. Waiting may end it, unless the image is known not to exist.
 func (h *hook) unserved(cause error) error {
-	l, code := h.domain.label(), fault.NotReady
+	l := h.domain.label()
+	code := fault.NotReady
 	if refusal, ok := errors.AsType[*nbdclient.RefusedError](cause); ok && refusal.Reply == wire.RepErrUnknown {
 		code = fault.NotFound
 	}

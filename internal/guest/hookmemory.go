@@ -15,7 +15,8 @@ import (
 // noteDisks notes the versions of the disks of a guest that may have been saved. Its memory has their file systems'
 // caches, and would corrupt any other content.
 func (h *hook) noteDisks(ctx context.Context, reason string) error {
-	l, file := h.domain.label(), h.permits.noteFile(disksNote)
+	l := h.domain.label()
+	file := h.permits.noteFile(disksNote)
 	if (reason != "saved" && reason != "-") || l.Backup != "" || h.files.exists(file) {
 		return nil
 	}

@@ -31,9 +31,11 @@ func merge(local, base, changed string) (_ string, replaced []string, _ error) {
 			if err != nil {
 				return "", nil, err
 			}
-			text, replaced = inner, append(replaced, within...)
+			text = inner
+			replaced = append(replaced, within...)
 		default:
-			text, replaced = theirs.parts[key], append(replaced, key)
+			text = theirs.parts[key]
+			replaced = append(replaced, key)
 		}
 		texts = append(texts, text)
 	}
@@ -82,7 +84,8 @@ func split(text string) (container, error) {
 		case xml.EndElement:
 			c.end = text[begin:]
 			if open, empty := strings.CutSuffix(c.open, "/>"); empty { // it may get children
-				c.open, c.end = open+">", "</"+token.Name.Local+">"
+				c.open = open + ">"
+				c.end = "</" + token.Name.Local + ">"
 			}
 			return c, nil
 		case xml.StartElement:

@@ -30,7 +30,8 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	case s.keepsDefinition():
 		s.kept, err = s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
 		if text = s.kept; err == nil && !s.active() && !s.lenient {
-			text, err = s.replaceHardware(text), s.dir.checkDisks(s.newest())
+			text = s.replaceHardware(text)
+			err = s.dir.checkDisks(s.newest())
 		}
 	default:
 		text, err = s.fromNewest(ctx, s.build)

@@ -144,7 +144,8 @@ func (r *reloader) run(ctx context.Context) error {
 	case needed:
 		return r.reload(ctx, s.domain)
 	case r.noted && !r.options.DryRun && s.state == hypervisor.Running: // libvirt has restored it by itself
-		r.result.Outcome, r.result.Interrupted = Reloaded, true
+		r.result.Outcome = Reloaded
+		r.result.Interrupted = true
 	default:
 		r.result.Outcome = NotExposed
 	}

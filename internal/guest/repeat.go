@@ -70,7 +70,8 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 			}
 			continue
 		}
-		d, kind := domains[i], condition.GuestAwaitsSite
+		d := domains[i]
+		kind := condition.GuestAwaitsSite
 		if s.Failed {
 			kind = condition.GuestNotStarted
 		} else if s.ForPeers {
@@ -128,12 +129,14 @@ func (r *repeater) forget(domain, why string) {
 // attempt waits for a while until the guest may start, and starts it.
 func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle startable) {
 	h := r.hook
-	h.domain, h.timeout = d, attemptTimeout
+	h.domain = d
+	h.timeout = attemptTimeout
 	h.permits = &permits{files: h.files, uuid: d.UUID, names: slices.Clone(s.Permits)}
 	h.onPeerWait = func(reason string) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		s.Reason, s.ForPeers = reason, true
+		s.Reason = reason
+		s.ForPeers = true
 	}
 	// The record stays open meanwhile, so the hook does not wait for the gateway to find the primary again.
 	err := h.admitStart(ctx, func(context.Context, record.Record) error { return r.start(ctx, s, handle) })
@@ -141,15 +144,20 @@ func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.refresh()
-	s.cancel, s.ready, s.begun = nil, time.Time{}, time.Time{}
+	s.cancel = nil
+	s.ready = time.Time{}
+	s.begun = time.Time{}
 	switch {
 	case err == nil, ctx.Err() != nil, !slices.Contains(r.queue, s):
 	case passing(err):
-		s.Reason, s.ForPeers = err.Error(), h.peerWait != ""
+		s.Reason = err.Error()
+		s.ForPeers = h.peerWait != ""
 	case fault.CodeOf(err) == fault.Fenced:
 		r.forget(d.Name, err.Error())
 	default:
-		s.Reason, s.ForPeers, s.Failed = startFailure(err), false, true
+		s.Reason = startFailure(err)
+		s.ForPeers = false
+		s.Failed = true
 		r.log.Error("a remembered start has failed", "domain", d.Name, "error", errors.Join(err, h.files.remember(s.rememberedStart)))
 	}
 	r.refresh()

@@ -93,7 +93,8 @@ type tries struct {
 
 // next returns the tries after one more resume, and whether that is worth making.
 func (t tries) next(disk string, gateway deviceproto.Reply, now time.Time) (_ tries, worthwhile bool) {
-	cause, most := fmt.Sprint(disk, gateway.Detached, gateway.Setbacks), triesMax
+	cause := fmt.Sprint(disk, gateway.Detached, gateway.Setbacks)
+	most := triesMax
 	if gateway.Detached {
 		most = detachedTriesMax
 	}
@@ -164,7 +165,8 @@ func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pau
 	if run.checked == d.text && time.Now().Before(run.nextTether) {
 		return nil
 	}
-	run.checked, run.nextTether = d.text, time.Now().Add(tetherInterval)
+	run.checked = d.text
+	run.nextTether = time.Now().Add(tetherInterval)
 	c, failure := r.files.tethers(d)
 	if failure == nil && c.Never == "" { // a guest that was given up and resumed by hand is still not trusted
 		failure = r.tetherMissing(ctx, handle, d, c)

@@ -155,7 +155,8 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 	if r.Phase == record.Released {
 		disks = nil
 	} else if r.Permit.Token != "" {
-		holder.Host, holder.Token = r.Permit.Host, r.Permit.Token
+		holder.Host = r.Permit.Host
+		holder.Token = r.Permit.Token
 	}
 	text, _ := json.Marshal(holder) // strings and numbers always encode
 	set(api.KeyGuestHolder, string(text))

@@ -193,7 +193,9 @@ func (s *starter) identify(ctx context.Context) (err error) {
 }
 
 func (s *starter) chooseIdentity() error {
-	r, o, result := s.stored, s.options, &s.result
+	r := s.stored
+	o := s.options
+	result := &s.result
 	s.isCopy = (r.Directory != s.dir.name.String() && !o.KeepIdentity) || o.Drill
 	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, o.Own.name(), r.Name), r.UUID, r.Unprotected()
 	if s.isCopy {
@@ -321,7 +323,8 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 		return err
 	}
 	old, next := s.stored, s.stored
-	next.Phase, next.Incoming = record.Protected, record.Permit{}
+	next.Phase = record.Protected
+	next.Incoming = record.Permit{}
 	if next.Permit, err = s.permits.issue(ctx, old, s.result.Host); err != nil {
 		return err
 	}

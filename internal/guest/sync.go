@@ -249,7 +249,9 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 		}
 		u.next, err = capture(ctx, dir, u.permits, d, next)
 		if len(u.replaced) > 0 { // the images still have the guest's data, so any start must find them
-			u.next.Definition, u.next.Disks, u.next.Skipped = next.Definition, next.Disks, next.Skipped
+			u.next.Definition = next.Definition
+			u.next.Disks = next.Disks
+			u.next.Skipped = next.Skipped
 		}
 	default:
 		err = notPermitted(d.domain, u.old)
@@ -271,7 +273,8 @@ func capture(ctx context.Context, dir directory, p *permits, d defined, r record
 	if err != nil {
 		return r, err
 	}
-	r.Directory, r.DirectoryID = dir.name.String(), dir.ID
+	r.Directory = dir.name.String()
+	r.DirectoryID = dir.ID
 	r.Name, r.UUID, r.Definition, r.Disks = d.Name, d.UUID, d.portable(), protectedDisks(d.disks(d.label()), live.disks(d.label()))
 	r.Skipped = d.skipped()
 	if r.Autostart, err = d.handle.Autostart(ctx); err != nil {

@@ -120,7 +120,8 @@ func (w *watcher) follow(ctx context.Context) error {
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	host, busy := Host{Conn: conn}, make([]sync.Mutex, len(w.duties))
+	host := Host{Conn: conn}
+	busy := make([]sync.Mutex, len(w.duties))
 	for last := []watched(nil); ; {
 		domains, err := host.survey(ctx, last)
 		if err != nil {
@@ -191,7 +192,9 @@ func readWatched(ctx context.Context, handle *hypervisor.Domain, mark glance) (d
 	if d.defined, err = inspect(ctx, handle); err != nil {
 		return d, err
 	}
-	d.live, d.mark, d.read = d.domain, mark, time.Now()
+	d.live = d.domain
+	d.mark = mark
+	d.read = time.Now()
 	d.mark.paused = d.state == hypervisor.Paused // it may have changed since the list was made
 	if d.state.Active() {
 		d.live, err = describe(ctx, handle, hypervisor.Live)

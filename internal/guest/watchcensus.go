@@ -49,7 +49,9 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 	if err = vfs.IgnoreMissing(err); err != nil {
 		return nil, err
 	}
-	held, homes, running := latestPermits(names), map[string]home{}, map[string]time.Time{}
+	held := latestPermits(names)
+	homes := map[string]home{}
+	running := map[string]time.Time{}
 	for uuid := range held {
 		if h := c.homeOf(ctx, uuid); h.Directory != "" {
 			homes[uuid] = h
@@ -75,7 +77,8 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 			running[d.UUID] = now
 		}
 	}
-	c.homes, c.running = homes, running
+	c.homes = homes
+	c.running = running
 	return lists.Map(slices.Sorted(maps.Keys(homes)), func(uuid string) sighting {
 		d, _ := lists.Find(domains, func(d watched) bool { return d.UUID == uuid })
 		s := sight(d, homes[uuid], troubles)

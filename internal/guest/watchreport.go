@@ -165,9 +165,11 @@ func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delive
 				if time.Since(d.resolved) > rereadInterval { // an ended replica gives its name to a new directory, and still answers
 					d.id = ""
 				}
-				d.what, d.next = s, r.at.Add(api.GuestReportInterval)
+				d.what = s
+				d.next = r.at.Add(api.GuestReportInterval)
 				if fault.Ignore(fault.NotFound, d.send(ctx, nc)) != nil {
-					d.id, d.next = "", time.Now().Add(redialInterval)
+					d.id = ""
+					d.next = time.Now().Add(redialInterval)
 				}
 				return nil
 			})
@@ -187,7 +189,8 @@ func (d *delivery) send(ctx context.Context, nc *nats.Conn) error {
 		if err != nil {
 			return err
 		}
-		d.id, d.resolved = dir.ID, time.Now()
+		d.id = dir.ID
+		d.resolved = time.Now()
 	}
 	return api.GuestTell.Do(ctx, api.ToHost(nc, d.id), d.what.GuestReport)
 }

@@ -119,7 +119,9 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	if i.Local() && c.Local != nil {
 		if content, ok := c.Local(i.ID); ok {
 			local := content.Info()
-			i.Objects, i.UsedBytes, i.Quarantine = local.Objects, local.UsedBytes, local.Quarantine
+			i.Objects = local.Objects
+			i.UsedBytes = local.UsedBytes
+			i.Quarantine = local.Quarantine
 		}
 	}
 	limit := i.SnapshotLimit
@@ -141,7 +143,8 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	}
 	if i.Quarantine != nil {
 		quarantine := quarantineOf(i.Name, *i.Quarantine)
-		image.ReadOnly, image.Quarantine = true, &quarantine
+		image.ReadOnly = true
+		image.Quarantine = &quarantine
 	}
 	return image
 }

@@ -182,7 +182,8 @@ func (c *Conflicts) Close() error {
 		}
 		errs = append(errs, k.store.Close())
 	}
-	c.replaced, c.own = nil, nil
+	c.replaced = nil
+	c.own = nil
 	return errors.Join(errs...)
 }
 
@@ -300,7 +301,8 @@ func (c *Conflicts) Remove(name string) error {
 	if !ok {
 		return c.removeTrash(name)
 	}
-	id, replaced := k.image.ID(), k.copy
+	id := k.image.ID()
+	replaced := k.copy
 	left := replaced.marker
 	left.Images = slices.DeleteFunc(slices.Clone(left.Images), func(i events.ImageID) bool { return i == id })
 	if err := writeMarker(c.fs, replaced.folder, left); err != nil {

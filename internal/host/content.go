@@ -52,7 +52,8 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 	if err != nil {
 		return api.Content{}, err
 	}
-	content, st := api.Content{Name: n, Size: device.Info().Size}, c.Copy.Store
+	content := api.Content{Name: n, Size: device.Info().Size}
+	st := c.Copy.Store
 	_ = device.Close(context.Background()) // it has written nothing
 	image, ok := st.Lookup(n.Image)
 	if !ok { // a conflict image or a removed one, which never changes

@@ -98,7 +98,8 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	o.Applier.Mirrored = func() bool { return primary != nil || s.Followers.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
 	c := newListedCopy(d, st, journal, o.Applier, true)
-	c.admit, c.Holds = o.Admit, holds
+	c.admit = o.Admit
+	c.Holds = holds
 	c.Heads = openHeads(d, journal)
 	c.Compaction = NewCompaction(st.Compactor(), func() bool {
 		return (compactable == nil || compactable()) && s.Space.Check(diskspace.Recovery) == nil
@@ -126,7 +127,8 @@ func newListedCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.
 // journal. committed is called after each checkpoint, to report the commit position.
 func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
 	c := assemble(d, st, journal, applier.Config{Account: d.Service.Space.Account(), OnCommit: committed}, false)
-	c.borrowed, c.staging = true, true
+	c.borrowed = true
+	c.staging = true
 	return c
 }
 
@@ -229,11 +231,15 @@ func (c *Copy) Reports(started func()) followers.Reports {
 // instant.
 func (c *Copy) Describe(s *api.Status) {
 	marks := c.Applier.Marks()
-	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
+	s.Position = marks.Logged
+	s.Safe = marks.Safe
+	s.Applied = marks.Applied
+	s.Committed = marks.Committed
 	s.Stream, s.History = c.Journal.Name(), c.Store.Identity().History
 	s.Bytes, s.BytesLimit = c.Journal.Size()
 	s.Since = c.Journal.Since()
-	s.Damage, s.Contents = c.Damage(), &api.Contents{}
+	s.Damage = c.Damage()
+	s.Contents = &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	oldest, without := c.Store.LastSnapshots()
 	s.Contents.WithoutSnapshot = without
@@ -243,7 +249,8 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Guest = api.GuestStatus{}
 	if record, ok := c.Store.Lookup(api.GuestImage); ok {
 		stored := guests.StoredIn(record.Metadata(), c.Dir.Name, s.Role)
-		s.Guest, s.Contents.UnprotectedDisks = c.Dir.Guests.Status(stored, s.Role, time.Now()), stored.Unprotected
+		s.Guest = c.Dir.Guests.Status(stored, s.Role, time.Now())
+		s.Contents.UnprotectedDisks = stored.Unprotected
 	}
 	AddConflicts(s, c.Conflicts.keptByResync())
 	for _, schedule := range c.Store.Schedules().Schedules {
@@ -263,7 +270,9 @@ func (c *Copy) DescribeSchedule(s store.Schedule) api.Schedule {
 	for _, taken := range c.Store.Schedules().Snapshots {
 		if taken.Schedule == s.Name {
 			out.Snapshots++
-			out.LastSnapshot, out.LastTaken, newest = taken.Name, taken.Created, taken.IDs[0]
+			out.LastSnapshot = taken.Name
+			out.LastTaken = taken.Created
+			newest = taken.IDs[0]
 		}
 	}
 	if out.Snapshots > 0 {
@@ -271,7 +280,8 @@ func (c *Copy) DescribeSchedule(s store.Schedule) api.Schedule {
 		if at, exists := c.Store.SnapshotPosition(newest); exists {
 			made, known = c.Ages.Date(at, made)
 		}
-		out.AgeSeconds, out.AgeUnknown = max(0, time.Since(made.Time()).Seconds()), !known
+		out.AgeSeconds = max(0, time.Since(made.Time()).Seconds())
+		out.AgeUnknown = !known
 	}
 	return out
 }

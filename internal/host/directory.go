@@ -252,7 +252,8 @@ type Directories[R Runner] struct {
 func (s *Directories[R]) Begin(ctx context.Context) (wait func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ctx, s.runners = ctx, map[events.DirectoryID]R{}
+	s.ctx = ctx
+	s.runners = map[events.DirectoryID]R{}
 	return s.running.Wait
 }
 
@@ -432,6 +433,8 @@ func (d *Directory) Report(ctx context.Context, h Health) error {
 	if err := d.Token.Publish(ctx, f); err != nil {
 		return err
 	}
-	d.reported.condition, d.reported.damaged, d.reported.failing = h.Condition, h.Damaged, h.Failing != nil
+	d.reported.condition = h.Condition
+	d.reported.damaged = h.Damaged
+	d.reported.failing = h.Failing != nil
 	return nil
 }

@@ -217,7 +217,8 @@ func (c *Copy) OpenReadOnly(name events.ImageName, closed func()) (ReadOnlyExpor
 			"%s is in the middle of a restore: wait for its end, or fail over if the primary is lost", c.Dir.Name)
 	}
 	e, err := OpenReadOnly(c.Store, name, c.Ended(), closed)
-	e.Repairs, e.Load = c.Repairs, c.Dir.Service.Load
+	e.Repairs = c.Repairs
+	e.Load = c.Dir.Service.Load
 	return e, err
 }
 
@@ -241,7 +242,8 @@ func OpenReadOnly(st *store.Store, name events.ImageName, gone <-chan struct{}, 
 	}
 	e.Content = snapshot
 	either, stop := wait.Either(gone, snapshot.Removed())
-	e.Gone, e.close = either, func() { stop(); closed() }
+	e.Gone = either
+	e.close = func() { stop(); closed() }
 	return e, nil
 }
 

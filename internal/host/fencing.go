@@ -92,7 +92,8 @@ func (t *FencingToken) Check(ctx context.Context) error {
 func (t *FencingToken) recordFence(epoch, sequence uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.known, t.fence = true, sequence
+	t.known = true
+	t.fence = sequence
 	if epoch < t.assignment.Epoch || sequence == 0 || t.revoked != nil {
 		return t.revoked
 	}
@@ -109,7 +110,8 @@ func (t *FencingToken) recordFence(epoch, sequence uint64) error {
 // revoked.
 func (t *FencingToken) Announce(ctx context.Context, f events.PositionCommitted) error {
 	t.mu.Lock()
-	f.Incarnation, f.Epoch = t.assignment.Incarnation, t.assignment.Epoch
+	f.Incarnation = t.assignment.Incarnation
+	f.Epoch = t.assignment.Epoch
 	t.mu.Unlock()
 	f.Reads = events.RevisionNewest
 	return t.Publish(ctx, &f)
@@ -120,7 +122,10 @@ func (t *FencingToken) Publish(ctx context.Context, f events.Fact) error {
 	f = t.stamped(f)
 	for {
 		t.mu.Lock()
-		known, fence, revoked, seat := t.known, t.fence, t.revoked, t.assignment.Seat()
+		known := t.known
+		fence := t.fence
+		revoked := t.revoked
+		seat := t.assignment.Seat()
 		t.mu.Unlock()
 		if revoked != nil {
 			return revoked

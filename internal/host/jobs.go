@@ -91,10 +91,12 @@ func (j Jobs) Describe(job store.Job) api.Job {
 	if !job.Open() {
 		out.Ending = job.Ending
 	}
-	done, left := job.Done, job.Intent.Bytes-min(job.Done, job.Intent.Bytes)
+	done := job.Done
+	left := job.Intent.Bytes - min(job.Done, job.Intent.Bytes)
 	if j.Progress != nil && job.Open() {
 		if d, l, ok := j.Progress(job.ID()); ok {
-			done, left = d, l
+			done = d
+			left = l
 		} else if out.State == events.JobIsRunning {
 			out.State = events.JobIsCreated
 		}
@@ -119,7 +121,8 @@ func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 	if job := record.Running(); job != nil {
 		ending, why := events.JobCancelled, "the copy was promoted"
 		if job.Decided || job.Type == events.JobFirstSync { // only a complete copy is promoted
-			ending, why = events.JobCompleted, ""
+			ending = events.JobCompleted
+			why = ""
 		}
 		record.End(ending, why, events.InstantOf(time.Now()))
 		if err := d.RecordCopyJobs(ctx, record); err != nil {
@@ -184,7 +187,8 @@ func (d *Directory) DescribeCopyJobs(record *events.CopyJobsRecorded) []api.Job 
 		}
 		switch {
 		case job.Ending == events.JobCompleted:
-			described.State, described.Cur = events.JobIsConcluded, described.End
+			described.State = events.JobIsConcluded
+			described.Cur = described.End
 		case job.Ending != "":
 			described.State = events.JobIsConcluded
 		case job.Decided:

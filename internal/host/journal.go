@@ -198,7 +198,8 @@ func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest
 	if events.Token(r.Kept) != r.Kept || events.Token(string(r.Directory)) != string(r.Directory) || r.Kept == "" || r.Directory == "" {
 		return api.Nothing{}, fault.New(fault.Usage, "%q is no name of a kept journal", r.Kept)
 	}
-	stream, subject := events.KeptStream(r.DirectoryName, r.Directory), events.KeptSubject(s.Node.Site.Name, r.Directory, r.Kept)
+	stream := events.KeptStream(r.DirectoryName, r.Directory)
+	subject := events.KeptSubject(s.Node.Site.Name, r.Directory, r.Kept)
 	subjects, err := s.Bus.Subjects(ctx, stream) // read no messages, because they may be damaged
 	exists := slices.Contains(subjects, subject)
 	if exists {

@@ -63,7 +63,9 @@ func (rc RemoteCopy) HistoryAndDisk(ctx context.Context, ours lineage.History) (
 			return theirs, fullDisk, err
 		}
 		if page == 0 {
-			theirs.ID, theirs.End, fullDisk = reply.History, reply.End, reply.FullDisk
+			theirs.ID = reply.History
+			theirs.End = reply.End
+			fullDisk = reply.FullDisk
 		}
 		theirs.Tags = append(reply.Tags, theirs.Tags...)
 		if !reply.More || len(reply.Tags) == 0 || sharesTag(reply.Tags, ours) {
@@ -127,9 +129,12 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	sent := time.Now()
 	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
 	lead := clockLead(sent, time.Now(), changed.Now)
-	s.Theirs.Objects, s.Theirs.Writes = changed.Objects, changed.Writes
-	s.Theirs.Users, s.Theirs.UsersKnown = changed.Users, changed.UsersKnown
-	s.Ours.Users, s.Ours.UsersKnown = b.Users, true
+	s.Theirs.Objects = changed.Objects
+	s.Theirs.Writes = changed.Writes
+	s.Theirs.Users = changed.Users
+	s.Theirs.UsersKnown = changed.UsersKnown
+	s.Ours.Users = b.Users
+	s.Ours.UsersKnown = true
 	s.Ours.Objects = b.Store.ChangedSince(common.Position)
 	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
 	if changed.Writes.Until == 0 && s.Theirs.Entries > 0 && (err != nil || changed.Objects > 0) {

@@ -109,7 +109,8 @@ func (w *fileWatch) add(s *watchedStore) {
 		return
 	}
 	id := s.store.Identity().Directory
-	s.turn, s.backoff = &w.turn, wait.Backoff{First: filesCheckInterval, Max: restoreIntervalMax}
+	s.turn = &w.turn
+	s.backoff = wait.Backoff{First: filesCheckInterval, Max: restoreIntervalMax}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stores[id] = append(slices.DeleteFunc(slices.Clone(w.stores[id]), (*watchedStore).closed), s)
@@ -154,7 +155,9 @@ func (s *watchedStore) check(now time.Time) {
 	switch {
 	case s.restoring != nil:
 	case len(lost.Names) == 0:
-		s.lost, s.why, s.due = lost, nil, time.Time{}
+		s.lost = lost
+		s.why = nil
+		s.due = time.Time{}
 		s.backoff.Reset()
 	case !slices.Equal(lost.Names, s.lost.Names):
 		s.lost = lost

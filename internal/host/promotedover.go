@@ -15,7 +15,8 @@ import (
 // LastWrite returns when an image of a copy last changed, by its writer's clock. If the journal no longer has that
 // change, exact is false and the result is an upper bound.
 func LastWrite(ctx context.Context, st *store.Store, log *bus.Log) (at events.Instant, exact bool) {
-	last, h := st.LastWritten(), HistoryOf(st)
+	last := st.LastWritten()
+	h := HistoryOf(st)
 	if n := len(h.Tags); n > 0 && h.Tags[n-1].Note().LastWrite != 0 {
 		return h.Tags[n-1].Note().LastWrite, true
 	}
@@ -91,7 +92,8 @@ func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration)
 	}
 	keep, _, sure := preferredSide(&corrected, &s.Ours)
 	if s.Keep != "" && max(givenUp.Writes.Until, givenUp.Promoted) != 0 && (wasWrong || !sure || keep.Site != s.Keep) {
-		s.Keep, s.Why = "", api.ClocksDisagreed
+		s.Keep = ""
+		s.Why = api.ClocksDisagreed
 	}
 }
 

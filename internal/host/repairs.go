@@ -58,7 +58,8 @@ func (d *Directory) otherCopies() repair.Copies {
 		parent := s.copiesOf(events.DirectoryID(events.Token(string(from.Directory))), name)
 		elsewhere := parent.Nodes
 		// The owner answers at its seat, whichever node has that, and this node may have a standby.
-		parent.Owner, parent.Nodes = func() string { return "" }, func() []string { return append(elsewhere(), s.Node.Name) }
+		parent.Owner = func() string { return "" }
+		parent.Nodes = func() []string { return append(elsewhere(), s.Node.Name) }
 		others.Parent = &parent
 	}
 	return others
@@ -103,7 +104,8 @@ func (c Catalog) TryRepair(ctx context.Context, limit time.Duration, suspects ..
 		for _, d := range found {
 			left += uint64(d.Blocks.Count())
 		}
-		damage, suspected = append(damage, found...), suspected+uint64(s.Blocks.Count())
+		damage = append(damage, found...)
+		suspected += uint64(s.Blocks.Count())
 	}
 	if left > 0 && limit > 0 && c.Repairs != nil {
 		ctx, cancel := context.WithTimeout(ctx, limit)

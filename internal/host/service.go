@@ -80,7 +80,8 @@ func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.
 		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 		checkpoints: make(applier.Group),
 	}
-	s.Feeds.Admissions, s.Feeds.Memory = &s.Followers.Admissions, s.Memory
+	s.Feeds.Admissions = &s.Followers.Admissions
+	s.Feeds.Memory = s.Memory
 	return s
 }
 
@@ -148,7 +149,8 @@ func (s Service) reportNATS(r *api.Report) { r.NATSFaults = s.Bus.Faults() }
 
 // answerQuestion reports the node's usage, or whether an old copy is needed.
 func (s Service) answerQuestion(ctx context.Context, r api.ReportRequest) (out api.Report, err error) {
-	out.Node, out.Service = s.Node.Name, s.Name
+	out.Node = s.Node.Name
+	out.Service = s.Name
 	if r.Usage != nil {
 		out.Usage, err = s.Measure(ctx, *r.Usage)
 		s.reportDisk(&out)

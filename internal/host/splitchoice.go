@@ -34,7 +34,8 @@ func WritesSince(ctx context.Context, st *store.Store, journal *bus.Log, since e
 		period.From = at
 	}
 	if at, err := applier.TimeOf(ctx, journal, last); err == nil {
-		period.Until, period.UntilIsBound = at, false
+		period.Until = at
+		period.UntilIsBound = false
 	}
 	return period
 }
@@ -106,7 +107,8 @@ func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 	// Programs find a choice by the words that end its line.
 	const keeps = "keeps the history of "
 	if peer.SameSite {
-		s.Keep, s.Why = s.Theirs.Site, "a second copy at its primary's site is never promoted"
+		s.Keep = s.Theirs.Site
+		s.Why = "a second copy at its primary's site is never promoted"
 		s.SetChoices(api.SplitChoice{Keep: s.Keep, Remedy: hints.Remedy{
 			Steps: hints.Line{hints.Resync(b.Name, ours, "")}, GivesUp: overview.GivenUp(s.Ours), Effect: keeps + peer.There(b.Name).String(),
 		}})

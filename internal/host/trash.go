@@ -92,7 +92,8 @@ func (t *Trash) list() api.Trash {
 }
 
 func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
-	now, until := time.Now(), image.Since.Time().Add(keep)
+	now := time.Now()
+	until := image.Since.Time().Add(keep)
 	if counted := now.Add(keep - t.age(image, now)); counted.Sub(until).Abs() > trashCheckInterval { // or it would vary with each request
 		until = counted
 	}
@@ -297,7 +298,8 @@ func TrashName(image string, removed events.Position) string {
 func (c *Conflicts) showTrash(own *store.Store, repairs *repair.Repairer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.own, c.repairs = own, repairs
+	c.own = own
+	c.repairs = repairs
 }
 
 // trash returns the retained images, those of the oldest copies first. The caller holds mu.

@@ -78,7 +78,8 @@ func (m *Meter) Done(bytes uint64) { m.count(bytes, 0) }
 func (m *Meter) count(done, total uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.done, m.total = m.done+done, m.total+total
+	m.done += done
+	m.total += total
 	if m.OnProgress != nil {
 		m.OnProgress(rpc.Progress{Bytes: m.done, BytesTotal: m.total})
 	}
@@ -96,7 +97,9 @@ func (m *Meter) Reset(done, left uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.done, m.total = done, done+left
-	m.backlog, m.accountedAt, m.pause = 0, time.Time{}, 0
+	m.backlog = 0
+	m.accountedAt = time.Time{}
+	m.pause = 0
 }
 
 // Yield ends a step that took some time. If guests are busy, it reports true, and the next [Meter.Admit] pauses.
@@ -127,7 +130,8 @@ func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 	}
 	m.mu.Lock()
 	resumes := time.Now().Add(m.pause)
-	m.backlog, m.pause = m.backlog+float64(bytes), 0
+	m.backlog += float64(bytes)
+	m.pause = 0
 	m.mu.Unlock()
 	for ctx.Err() == nil {
 		limit, changed, err := m.limit()

@@ -98,7 +98,8 @@ func (r *Runner) Start(described api.Job, rule Rule, do func(ctx, opening contex
 	if opening == nil {
 		return nil, ClosedError(r.directory)
 	}
-	described.State, described.Created = events.JobIsRunning, events.InstantOf(time.Now())
+	described.State = events.JobIsRunning
+	described.Created = events.InstantOf(time.Now())
 	ctx, cancel := context.WithCancelCause(opening)
 	run := &Run{runner: r, cancel: cancel, ended: make(chan struct{}), job: described}
 	run.Meter = NewMeter(rule, run.limit)
@@ -121,7 +122,8 @@ func (r *Runner) Start(described api.Job, rule Rule, do func(ctx, opening contex
 
 func (r *Runner) end(run *Run, err error) {
 	r.mu.Lock()
-	run.job, run.err = conclude(run.describe(), err, time.Now()), err
+	run.job = conclude(run.describe(), err, time.Now())
+	run.err = err
 	r.runs = dropSurplus(r.runs)
 	r.mu.Unlock()
 	r.record(run.Describe())
@@ -142,10 +144,12 @@ func dropSurplus(jobs []*Run) []*Run {
 
 // conclude returns a job as it is after its work has returned err.
 func conclude(j api.Job, err error, now time.Time) api.Job {
-	j.State, j.Ended = events.JobIsConcluded, events.InstantOf(now)
+	j.State = events.JobIsConcluded
+	j.Ended = events.InstantOf(now)
 	switch {
 	case err == nil:
-		j.Ending, j.End = events.JobCompleted, max(j.Cur, 1)
+		j.Ending = events.JobCompleted
+		j.End = max(j.Cur, 1)
 		j.Cur = j.End
 	case errors.Is(err, ErrCancelled):
 		j.Ending = events.JobCancelled
@@ -219,7 +223,8 @@ func (r *Run) describe() api.Job {
 	j := r.job
 	if j.Ending == "" {
 		done, left := r.Meter.Progress()
-		j.Cur, j.End = done, done+max(left, 1)
+		j.Cur = done
+		j.End = done + max(left, 1)
 	}
 	return j
 }

@@ -70,7 +70,8 @@ func (l Limits) withDefaults() Limits {
 	l.BytesPerConn = max(l.BytesPerConn, l.PayloadMax)
 	l.BytesTotal = cmp.Or(max(l.BytesTotal, 0), 512<<20)
 	l.BytesTotal = max(l.BytesTotal, 2*l.BytesPerConn)
-	l.exemptBytes, l.largeSockets = exemptBytes, largeSocketsMax
+	l.exemptBytes = exemptBytes
+	l.largeSockets = largeSocketsMax
 	l.StallTimeout = cmp.Or(max(l.StallTimeout, 0), time.Minute)
 	l.DrainTimeout = cmp.Or(max(l.DrainTimeout, 0), 30*time.Second)
 	return l

@@ -49,7 +49,8 @@ func isBitmap(name string) bool { return strings.HasPrefix(name, wire.DirtyBitma
 // selected returns the contexts that the client chose. A session keeps them even if they are renamed later. A context
 // that has vanished since it was selected answers with an error, because the server has already confirmed it.
 func (h *handshake) selected(ctx context.Context) []metaContext {
-	names, byName := h.meta.contexts, make(map[string]metaContext)
+	names := h.meta.contexts
+	byName := make(map[string]metaContext)
 	for _, c := range h.offered(ctx, slices.ContainsFunc(names, isBitmap)) {
 		byName[c.name] = c
 	}
@@ -113,7 +114,8 @@ func listed(name string, queries map[string]bool) bool {
 // parseQueries reads the export's name and the queries.
 func parseQueries(data []byte) (name string, queries map[string]bool, err error) {
 	r := optionReader{b: data}
-	name, queries = r.string(), make(map[string]bool)
+	name = r.string()
+	queries = make(map[string]bool)
 	for range r.uint32() {
 		q := r.string()
 		if r.bad {

@@ -267,7 +267,8 @@ func (h *handshake) startTLS(data []byte) {
 	case len(data) != 0 || h.tlsAgreed:
 		h.refuse(wire.OptStartTLS, wire.RepErrInvalid, "STARTTLS takes no data and is agreed once")
 	default:
-		h.tlsAgreed, h.tlsPending = true, true
+		h.tlsAgreed = true
+		h.tlsPending = true
 		h.ack(wire.OptStartTLS)
 	}
 }
@@ -275,7 +276,8 @@ func (h *handshake) startTLS(data []byte) {
 // upgrade switches to TLS. It discards all earlier negotiation, which an attacker could have forged.
 func (h *handshake) upgrade(ctx context.Context) error {
 	h.tlsPending = false
-	h.structured, h.meta = false, selection{}
+	h.structured = false
+	h.meta = selection{}
 	h.setDevice(ctx, nil, "")
 	conn := tls.Server(h.conn, h.server.tls)
 	if err := conn.HandshakeContext(ctx); err != nil {

@@ -116,11 +116,13 @@ func (in *inbox) discard(n uint64) error {
 // fill reads the available bytes, at least one.
 func (in *inbox) fill() error {
 	if in.r == in.w {
-		in.r, in.w = 0, 0
+		in.r = 0
+		in.w = 0
 	}
 	space := in.buf[in.w:]
 	if in.large { // another large payload is likely to follow, and would have to be copied out of the inbox
-		space, in.large = space[:min(len(space), wire.RequestSize)], false
+		space = space[:min(len(space), wire.RequestSize)]
+		in.large = false
 	}
 	in.beforeWait()
 	n, err := in.from.Read(space)

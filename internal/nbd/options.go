@@ -60,7 +60,8 @@ func (h *handshake) setDevice(ctx context.Context, dev Device, name string) {
 			h.server.log.Warn("closing an export that was only queried failed", keyExport, h.devName, keyError, err)
 		}
 	}
-	h.dev, h.devName = dev, name
+	h.dev = dev
+	h.devName = name
 }
 
 // enterTransmission returns the result of the handshake, and moves the ownership of h.dev to it.
@@ -212,7 +213,8 @@ type optionReader struct {
 
 func (r *optionReader) take(n uint32) []byte {
 	if r.bad || uint64(n) > uint64(len(r.b)) {
-		r.bad, r.b = true, nil
+		r.bad = true
+		r.b = nil
 		return make([]byte, min(n, 4)) // enough for any number
 	}
 	b := r.b[:n]

@@ -158,7 +158,8 @@ func (o *outbox) awaitBudget(ctx context.Context, r *request) error {
 			return err
 		}
 		waiting, cancel := context.WithCancel(ctx)
-		o.waitingBytes, o.wakeWaiter = r.memory, cancel
+		o.waitingBytes = r.memory
+		o.wakeWaiter = cancel
 		o.mu.Unlock()
 		r.inBudget = o.budget.Acquire(waiting, int64(r.memory)) == nil
 		cancel()
@@ -379,7 +380,8 @@ func (o *outbox) send() error {
 	}
 	err := o.to.WriteAll(o.pieces...)
 	clear(o.pieces)
-	o.pieces, o.small = o.pieces[:0], o.small[:0]
+	o.pieces = o.pieces[:0]
+	o.small = o.small[:0]
 	return err
 }
 

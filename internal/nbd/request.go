@@ -104,7 +104,8 @@ func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int)
 		left -= n
 		if s := stateOf(e); s != state && length > 0 {
 			flush()
-			length, state = 0, s
+			length = 0
+			state = s
 		} else {
 			state = s
 		}
@@ -115,7 +116,8 @@ func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int)
 	}
 	flush()
 	if count == 0 {
-		length, state = uint64(r.Length), r.session.contexts[which].unknown
+		length = uint64(r.Length)
+		state = r.session.contexts[which].unknown
 		flush()
 	}
 	var flags uint16

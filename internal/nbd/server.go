@@ -208,7 +208,8 @@ func (s *Server) newRequest(owner *session) *request {
 		r = new(request)
 		r.done = r.complete
 	}
-	r.session, r.started = owner, time.Now()
+	r.session = owner
+	r.started = time.Now()
 	return r
 }
 
@@ -216,7 +217,13 @@ func (s *Server) newRequest(owner *session) *request {
 func (s *Server) recycle(rs []*request) {
 	for _, r := range rs {
 		s.buffers.put(r.buf)
-		r.session, r.buf, r.reply, r.weight, r.memory, r.inBudget, r.atDevice = nil, nil, nil, 0, 0, false, false
+		r.session = nil
+		r.buf = nil
+		r.reply = nil
+		r.weight = 0
+		r.memory = 0
+		r.inBudget = false
+		r.atDevice = false
 		s.requests.Put(r)
 	}
 }

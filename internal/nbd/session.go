@@ -247,7 +247,9 @@ func (s *session) admit(ctx context.Context, r *request) error {
 	if !errors.Is(err, wire.ESHUTDOWN) {
 		return err
 	}
-	r.weight, r.memory, r.atDevice = 0, 0, false
+	r.weight = 0
+	r.memory = 0
+	r.atDevice = false
 	if err := s.out.admit(r); err != nil {
 		return err
 	}
@@ -288,7 +290,8 @@ func (s *session) check(r *request) error {
 	default:
 		return wire.EINVAL
 	}
-	size, length := s.info.Size, uint64(r.Length)
+	size := s.info.Size
+	length := uint64(r.Length)
 	switch {
 	case r.Flags&^allowed != 0:
 		return wire.EINVAL

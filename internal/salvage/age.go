@@ -10,11 +10,13 @@ import (
 // checkpointWritten returns when the data of the checkpoint were last written, or zero if the folder cannot tell. The time
 // of the checkpoint would not do: each start adds a claim, and a schedule adds entries while no guest runs.
 func (s *source) checkpointWritten() events.Instant {
-	last, tags := s.store.LastWritten(), s.store.Tags()
+	last := s.store.LastWritten()
+	tags := s.store.Tags()
 	if len(tags) == 0 {
 		return 0
 	}
-	first, newest := tags[0], tags[len(tags)-1]
+	first := tags[0]
+	newest := tags[len(tags)-1]
 	if last < first.Mark.Position { // nothing was written since the directory was created or cloned
 		return first.Mark.Time
 	}

@@ -111,7 +111,8 @@ func (x *export) result(s *source, file string) Result {
 
 // copy writes the blocks of the checkpoint, in order.
 func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []byte, off uint64) error) error {
-	reader, buf := x.from.store.Reader(), make([]byte, x.objectSize)
+	reader := x.from.store.Reader()
+	buf := make([]byte, x.objectSize)
 	take := func(off uint64, p []byte, checks []store.BlockCheck) error {
 		for i, check := range checks {
 			at := off + uint64(i)*store.BlockSize

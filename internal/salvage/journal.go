@@ -65,7 +65,8 @@ func (t *tail) take(m events.JournalMessage) {
 	t.end = m.Ends()
 	switch m := m.(type) {
 	case *events.TagClaimed:
-		t.claims, t.run = append(t.claims, *m), nil
+		t.claims = append(t.claims, *m)
+		t.run = nil
 	case *events.Batch:
 		for i, e := range m.Entries {
 			if n := len(t.run); n > 0 && !e.Part.Continues(t.run[n-1].Part) {
@@ -96,7 +97,9 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 	t := &tail{visit: visit, end: checkpoint, claims: s.store.Tags()}
 	var header ring.Header
 	var damaged bool
-	streamErr, ringErr, raftErr := fs.ErrNotExist, error(nil), error(nil)
+	streamErr := fs.ErrNotExist
+	ringErr := error(nil)
+	raftErr := error(nil)
 	if s.stream != "" {
 		var frames []ring.Frame
 		header, frames, ringErr = ring.In(vfs.ReadOnly(), dir, slog.New(slog.DiscardHandler)).Read(s.stream)

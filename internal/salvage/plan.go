@@ -34,7 +34,8 @@ func (p *plan) problemf(format string, args ...any) {
 func (p *plan) stop(at events.Position, time events.Instant, why string) {
 	p.problemf("%s: writes after %v may be missing or partly there", why, at)
 	if at < p.Position {
-		p.Position, p.Time = at, time
+		p.Position = at
+		p.Time = time
 	}
 }
 
@@ -57,7 +58,8 @@ func (s *source) plan(ctx context.Context, name events.ImageName, o Options) (p 
 	if why := s.newerElsewhere(); why != "" && name.Snapshot == "" && !o.AllowOlder {
 		p.problemf("%s; --allow-older accepts that", why)
 	}
-	p.Image.Image, p.Problems = name.String(), append([]string{}, p.Problems...)
+	p.Image.Image = name.String()
+	p.Problems = append([]string{}, p.Problems...)
 	return p, nil
 }
 
@@ -94,7 +96,8 @@ func (s *source) firstOperation(images ...events.ImageID) (operation, bool) {
 }
 
 func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
-	img, checkpoint := named.Shown(), s.store.Applied()
+	img := named.Shown()
+	checkpoint := s.store.Applied()
 	p := &plan{Image{Size: img.Size(), Position: s.end.Position, Time: s.endTime}, s, store.View{Image: img.ID()}, img.ObjectSize()}
 	if _, restores := s.store.Jobs().Find(store.Job.Restores); restores {
 		p.problemf("a restore of the directory was unfinished, so the image may be between two moments")
@@ -105,7 +108,8 @@ func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
 	first, stops := s.firstOperation(named.ID(), img.ID())
 	if !o.Replay && o.AllowOlder && !s.store.Recovering() { // the files are exactly as of the checkpoint
 		if checkpoint.Position < p.Position {
-			p.Position, p.Time = checkpoint.Position, s.checkpointTime
+			p.Position = checkpoint.Position
+			p.Time = s.checkpointTime
 		}
 		return p, named.CheckContent()
 	}

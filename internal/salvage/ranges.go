@@ -41,7 +41,8 @@ func (rs *ranges) merged() []Range {
 
 // without returns the bytes that are not in other, in order.
 func (rs *ranges) without(other ranges) []Range {
-	out, cuts := []Range{}, other.merged()
+	out := []Range{}
+	cuts := other.merged()
 	for _, r := range rs.merged() {
 		for at := r.Offset; at < r.end(); {
 			switch {

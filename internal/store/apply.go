@@ -57,7 +57,8 @@ func (st *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 		return err
 	}
 	st.core.mu.Lock()
-	st.progress.applied, st.progress.seq = end, seq
+	st.progress.applied = end
+	st.progress.seq = seq
 	st.core.mu.Unlock()
 	st.waiters.messageApplied(end.Position)
 	return st.checkCaughtUp()
@@ -119,7 +120,8 @@ func (img *Image) unallocatedBytes(offset, length uint64) uint64 {
 	for length > 0 {
 		n := min(length, img.objectSize-offset%img.objectSize)
 		vacant += min(n, img.objectSize-img.allocatedBytes(offset/img.objectSize))
-		offset, length = offset+n, length-n
+		offset += n
+		length -= n
 	}
 	return vacant
 }
@@ -247,7 +249,8 @@ func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, runLe
 
 // runComplete reports whether the run that begins with entries[0] ends within entries or the following messages.
 func runComplete(entries []events.Entry, next []events.JournalMessage) bool {
-	last, rest := entries[0].Part, entries[1:]
+	last := entries[0].Part
+	rest := entries[1:]
 	for !last.Last() {
 		for len(rest) == 0 {
 			if len(next) == 0 {
@@ -257,7 +260,8 @@ func runComplete(entries []events.Entry, next []events.JournalMessage) bool {
 			if !ok {
 				return false // a tag interrupts the run
 			}
-			rest, next = b.Entries, next[1:]
+			rest = b.Entries
+			next = next[1:]
 		}
 		if !rest[0].Part.Continues(last) {
 			return false
@@ -491,7 +495,8 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 	if !isPermanent(cause) {
 		return cause
 	}
-	p, w := &st.plan, st.writers[0]
+	p := &st.plan
+	w := st.writers[0]
 	w.layer = img.active
 	if st.progress.catchingUp() {
 		if st.failed.tolerateWriteError(img.active.number, p.firstOf(img).position, p.last, cause) {

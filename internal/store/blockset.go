@@ -80,7 +80,8 @@ func (s BlockSet) All() iter.Seq[uint64] {
 // Runs yields each run [from, to) of consecutive blocks, in ascending order.
 func (s BlockSet) Runs() iter.Seq2[uint64, uint64] {
 	return func(yield func(from, to uint64) bool) {
-		b, limit := bitmap{words: s}, 64*uint64(len(s))
+		b := bitmap{words: s}
+		limit := 64 * uint64(len(s))
 		for at := uint64(0); at < limit; {
 			set, end := b.run(at, limit)
 			if set && !yield(at, end) {
@@ -104,7 +105,8 @@ func (s BlockSet) Chunks(n int) iter.Seq[BlockSet] {
 			if !yield(chunk) {
 				return
 			}
-			chunk, count = nil, 0
+			chunk = nil
+			count = 0
 		}
 		if count > 0 {
 			yield(chunk)

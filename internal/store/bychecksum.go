@@ -18,7 +18,8 @@ func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
 	err := in.locked(func() error {
 		for _, l := range in.layers.byID {
 			perObject := l.objectSize / BlockSize
-			at, block := storedObject{l, number / perObject}, number%perObject
+			at := storedObject{l, number / perObject}
+			block := number % perObject
 			if at.index < l.objects.count && at.allocated().Has(block) {
 				planned = append(planned, in.plan(storedBlocks{at, BlockRange(block, block+1)}))
 			}
@@ -44,7 +45,8 @@ func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
 // reads as. Nothing identifies the bytes of a block without a checksum. So if there is one, the digest also covers name,
 // which must differ between copies, and the fills and repairs that may have replaced such a block.
 func (r *Reader) DigestChecksums(ctx context.Context, v View, name string) (string, error) {
-	digest, unchecked := xxhash.New(), false
+	digest := xxhash.New()
+	unchecked := false
 	var encoded []byte
 	for index := uint64(0); ; index++ {
 		var ok bool
@@ -80,7 +82,8 @@ func (l *layer) appendChecksums(out []byte, index uint64) (_ []byte, unchecked b
 	if len(parts) == 0 {
 		return out, false, nil
 	}
-	shown, stored := make([]Checksum, l.objectSize/BlockSize), make([]Checksum, l.objectSize/BlockSize)
+	shown := make([]Checksum, l.objectSize/BlockSize)
+	stored := make([]Checksum, l.objectSize/BlockSize)
 	for _, part := range parts {
 		if err := part.layer.readChecksums(index, 0, stored); err != nil {
 			return out, false, err

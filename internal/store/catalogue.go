@@ -198,7 +198,8 @@ func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 // bounds.
 func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
 	for _, l := range cat.layerGroup(img, top) {
-		objects, bytes = objects+l.filled, bytes+l.used*BlockSize
+		objects += l.filled
+		bytes += l.used * BlockSize
 	}
 	return min(objects, top.objects.count), min(bytes, blockEnd(top.size))
 }
@@ -264,17 +265,21 @@ func (cat *catalogue) gatherRecords(c *commit) {
 		if img.stale {
 			c.images = append(c.images, img.record())
 		}
-		img.stale, img.recorded = false, true
+		img.stale = false
+		img.recorded = true
 	}
 	for _, s := range cat.snapshots {
 		if s.stale {
 			c.snapshots = append(c.snapshots, s.record())
 		}
-		s.stale, s.recorded = false, true
+		s.stale = false
+		s.recorded = true
 	}
 	cat.schedules.gather(c)
-	c.goneImages, c.goneSnapshots = cat.goneImages, cat.goneSnapshots
-	cat.goneImages, cat.goneSnapshots = nil, nil
+	c.goneImages = cat.goneImages
+	c.goneSnapshots = cat.goneSnapshots
+	cat.goneImages = nil
+	cat.goneSnapshots = nil
 }
 
 func (img *Image) record() ImageRecord {
@@ -307,14 +312,17 @@ func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
 		return fmt.Errorf("metadata: %w", err)
 	}
 	cat.layers.load(layers, s)
-	cat.nextImage, cat.nextSnapshot = s.nextImage, s.nextSnapshot
+	cat.nextImage = s.nextImage
+	cat.nextSnapshot = s.nextSnapshot
 	cat.build(&rs)
 	cat.core.metaDirty = false
 	for _, img := range cat.images {
-		img.stale, img.recorded = false, true
+		img.stale = false
+		img.recorded = true
 	}
 	for _, s := range cat.snapshots {
-		s.stale, s.recorded = false, true
+		s.stale = false
+		s.recorded = true
 	}
 	return nil
 }
@@ -368,7 +376,8 @@ func (cat *catalogue) outline(unfinished []Operation) Outline {
 	}
 	for _, img := range cat.images {
 		record := img.record()
-		record.Layer, record.Grafted = 0, false
+		record.Layer = 0
+		record.Grafted = false
 		record.Metadata = maps.Clone(record.Metadata)
 		o.Images = append(o.Images, record)
 	}
@@ -423,7 +432,9 @@ func sameImage(a, b ImageRecord) bool {
 	if !slices.Equal(a.Links, b.Links) || !slices.Equal(a.Features, b.Features) || !maps.Equal(a.Metadata, b.Metadata) {
 		return false
 	}
-	a.Links, a.Features, a.Metadata = b.Links, b.Features, b.Metadata
+	a.Links = b.Links
+	a.Features = b.Features
+	a.Metadata = b.Metadata
 	return reflect.DeepEqual(a, b)
 }
 

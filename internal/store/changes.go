@@ -81,7 +81,8 @@ func (t *changes) beforeShrink(img *Image, size uint64) {
 // beforeRebase records that an image gets another active layer, with another content.
 func (t *changes) beforeRebase(img *Image, next *layer) {
 	t.beforeShrink(img, next.size)
-	of, old := t.images[img.id], img.active
+	of := t.images[img.id]
+	old := img.active
 	for index := uint64(0); of != nil && index < next.objects.count; {
 		differing := newObjectBitmap(img.objectSize)
 		markDifferences(differing, next, old, index)

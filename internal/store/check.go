@@ -175,7 +175,8 @@ func (cat *catalogue) checkClone(e events.ImageCloned) error {
 
 // check checks that an intent about an image can be applied.
 func (img *Image) check(intent events.Event) error {
-	cat, a := img.catalogue, &img.attributes
+	cat := img.catalogue
+	a := &img.attributes
 	switch e := intent.(type) {
 	case events.ImageResized:
 		if a.has(events.FeatureReadOnly) {
@@ -386,7 +387,8 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 
 // checkImages requires each image to have an active layer of its own that matches it, and returns the images by number.
 func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.ImageID]*ImageRecord, error) {
-	images, names := make(map[events.ImageID]*ImageRecord, len(rs.images)), make(map[string]bool)
+	images := make(map[events.ImageID]*ImageRecord, len(rs.images))
+	names := make(map[string]bool)
 	active := make(map[LayerID]bool, len(rs.images))
 	for _, l := range rs.layers {
 		active[l.Parent] = true // a parent cannot be an image's active layer
@@ -403,7 +405,8 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 		if err := img.check(names); err != nil {
 			return nil, err
 		}
-		images[img.ID], active[img.Layer] = img, true
+		images[img.ID] = img
+		active[img.Layer] = true
 	}
 	return images, nil
 }
@@ -441,13 +444,16 @@ func (rs *records) checkSnapshots(images map[events.ImageID]*ImageRecord, layers
 		image events.ImageID
 		name  string
 	}
-	ids, names := make(map[events.SnapshotID]bool, len(rs.snapshots)), make(map[named]bool, len(rs.snapshots))
+	ids := make(map[events.SnapshotID]bool, len(rs.snapshots))
+	names := make(map[named]bool, len(rs.snapshots))
 	active := make(map[LayerID]bool, len(images))
 	for _, img := range images {
 		active[img.Layer] = true
 	}
 	for _, s := range rs.snapshots {
-		img, l, name := images[s.Image], layers[s.Layer], named{s.Image, s.Name}
+		img := images[s.Image]
+		l := layers[s.Layer]
+		name := named{s.Image, s.Name}
 		if s.ID == 0 || s.ID >= rs.next.snapshot || ids[s.ID] || names[name] || img == nil || l == nil || active[s.Layer] {
 			return corrupt("snapshot %d contradicts others", s.ID)
 		}
@@ -457,7 +463,8 @@ func (rs *records) checkSnapshots(images map[events.ImageID]*ImageRecord, layers
 		if err := events.CheckName(s.Name); err != nil {
 			return corrupt("snapshot %d: %w", s.ID, err)
 		}
-		ids[s.ID], names[name] = true, true
+		ids[s.ID] = true
+		names[name] = true
 	}
 	return nil
 }
@@ -478,7 +485,9 @@ func (rs *records) checkParents() error {
 
 // readRecords reads images, snapshots and layers. It also returns the layers with their local file details.
 func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err error) {
-	rs.next.image, rs.next.snapshot, rs.next.layer = s.nextImage, s.nextSnapshot, s.nextLayer
+	rs.next.image = s.nextImage
+	rs.next.snapshot = s.nextSnapshot
+	rs.next.layer = s.nextLayer
 	err = each(tx, bucketImages, 4, s.images, func(key []byte, d *decoder) error {
 		record := d.graftedImage()
 		rs.images = append(rs.images, record)

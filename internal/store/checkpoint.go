@@ -52,7 +52,8 @@ func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
 	}
 	slices.SortFunc(snap.commit.objects, func(a, b objectRecord) int { return bytes.Compare(a.key[:], b.key[:]) })
-	snap.commit.quarantined, snap.commit.fileFailures = st.catalogue.quarantinedImages(), st.failed.failures
+	snap.commit.quarantined = st.catalogue.quarantinedImages()
+	snap.commit.fileFailures = st.failed.failures
 	// The commit point: before it a crash leaves the last checkpoint, after it this one.
 	if err := st.meta.store(&snap.commit); err != nil {
 		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: commit: %w", snap.commit.state.commit.mark.Position, err))
@@ -278,7 +279,8 @@ func (st *Store) writeBackPieces(pieces []dirtyRange) error {
 	if err := st.core.usable(); err != nil {
 		return err
 	}
-	begun, inFlight := 0, uint64(0)
+	begun := 0
+	inFlight := uint64(0)
 	for _, oldest := range pieces {
 		for ; begun < len(pieces) && inFlight <= writebackLoad; begun++ {
 			p := pieces[begun]

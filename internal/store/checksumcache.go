@@ -43,7 +43,8 @@ func (p *sparsePage) set(at uint64, sum Checksum) bool {
 		i = int(p.count)
 		p.count++
 	}
-	p.at[i], p.sums[i] = uint16(at), sum
+	p.at[i] = uint16(at)
+	p.sums[i] = sum
 	return true
 }
 
@@ -140,7 +141,8 @@ func (s *cacheSlot) forget(key pageKey) { s.forgetAll(func(k pageKey) bool { ret
 // forgetAll drops the matching pages, and frees their memory.
 func (s *cacheSlot) forgetAll(match func(pageKey) bool) {
 	if match(s.key) {
-		s.key, s.content = pageKey{}, nil
+		s.key = pageKey{}
+		s.content = nil
 	}
 	if s.sparse = slices.DeleteFunc(s.sparse, func(p sparsePage) bool { return match(p.key) }); len(s.sparse) == 0 {
 		s.sparse = nil

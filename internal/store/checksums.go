@@ -113,7 +113,8 @@ var memory struct { //nolint:gochecknoglobals // the bound is that of the proces
 // must be called before any store is opened.
 func LimitChecksums(bytes int) {
 	if bytes > 0 {
-		memory.slots, memory.pendingMax = uint64(min(max(bytes/BlockSize, 1), cachedPages)), int64(min(bytes, pendingBytesMax))
+		memory.slots = uint64(min(max(bytes/BlockSize, 1), cachedPages))
+		memory.pendingMax = int64(min(bytes, pendingBytesMax))
 	}
 }
 
@@ -174,18 +175,21 @@ const (
 // get fills sums with the checksums of the blocks from number on.
 func (f *checksumFile) get(number uint64, sums []Checksum, from origin) error {
 	for len(sums) > 0 {
-		page, first := number/checksumsPerPage, number%checksumsPerPage
+		page := number / checksumsPerPage
+		first := number % checksumsPerPage
 		n := min(uint64(len(sums)), checksumsPerPage-first)
 		if err := f.getInPage(page, first, sums[:n], from); err != nil {
 			return err
 		}
-		number, sums = number+n, sums[n:]
+		number += n
+		sums = sums[n:]
 	}
 	return nil
 }
 
 func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origin) error {
-	s, key := f.slot(page), pageKey{f.id, page}
+	s := f.slot(page)
+	key := pageKey{f.id, page}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if from == fromCache && s.get(key, first, sums) {
@@ -193,9 +197,11 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 	}
 	content := borrowBlock()
 	defer returnBlock(content)
-	begin, end := uint64(0), uint64(BlockSize)
+	begin := uint64(0)
+	end := uint64(BlockSize)
 	if from == fromFile { // a page would double the cost of checking a single block
-		begin, end = first*checksumSize, (first+uint64(len(sums)))*checksumSize
+		begin = first * checksumSize
+		end = (first + uint64(len(sums))) * checksumSize
 	}
 	f.mu.RLock()
 	err := f.readPart(page, content, begin, end)
@@ -248,13 +254,15 @@ const (
 // set changes the checksums of the blocks from number on. After an error each of them may be old or new.
 func (f *checksumFile) set(number uint64, sums []Checksum, when timing) error {
 	for len(sums) > 0 {
-		page, first := number/checksumsPerPage, number%checksumsPerPage
+		page := number / checksumsPerPage
+		first := number % checksumsPerPage
 		n := min(uint64(len(sums)), checksumsPerPage-first)
 		if err := f.setInPage(page, first, sums[:n], when); err != nil {
 			return err
 		}
 		f.updateCache(page, first, sums[:n])
-		number, sums = number+n, sums[n:]
+		number += n
+		sums = sums[n:]
 	}
 	return nil
 }
@@ -363,7 +371,8 @@ func (f *checksumFile) sync() error {
 			}
 		}
 		if len(piece) == writebackPages {
-			off, length := int64(piece[0]*BlockSize), int64(piece[len(piece)-1]+1-piece[0])*BlockSize
+			off := int64(piece[0] * BlockSize)
+			length := int64(piece[len(piece)-1]+1-piece[0]) * BlockSize
 			f.file.StartWriteback(off, length)
 			if err := f.file.AwaitWriteback(off, length); err != nil {
 				return err
@@ -388,7 +397,8 @@ func (f *checksumFile) flush(page uint64) error {
 // punch frees the pages that hold only checksums of blocks [from, to). Stale checksums may stay, here and in the cache:
 // that of an unallocated block is never used.
 func (f *checksumFile) punch(from, to uint64) error {
-	first, end := (from+checksumsPerPage-1)/checksumsPerPage, to/checksumsPerPage
+	first := (from + checksumsPerPage - 1) / checksumsPerPage
+	end := to / checksumsPerPage
 	if first >= end {
 		return nil
 	}

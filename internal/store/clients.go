@@ -122,7 +122,8 @@ func (cs *Clients) gather(c *commit) {
 	defer cs.mu.Unlock()
 	if cs.stale {
 		table := cs.table.Clone()
-		c.clients, cs.stale = func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyClients), table) }, false
+		c.clients = func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyClients), table) }
+		cs.stale = false
 	}
 }
 

@@ -264,7 +264,8 @@ func (d *decoder) blocks(t *table) *bitmap {
 
 // fewBlocks decodes the form [blocksFew]. It returns nil if a block is out of the range of full.
 func (d *decoder) fewBlocks(full *bitmap) *bitmap {
-	b, next := &bitmap{words: make([]uint64, len(full.words))}, uint64(0)
+	b := &bitmap{words: make([]uint64, len(full.words))}
+	next := uint64(0)
 	for range d.Count() {
 		skipped := d.Uint()
 		if skipped >= uint64(full.count)-next {

@@ -103,7 +103,8 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 		if _, err := c.checkpointer.checkpoint(); err != nil {
 			return false, err
 		}
-		c.saved, c.savedAt = w, c.copied
+		c.saved = w
+		c.savedAt = c.copied
 	}
 	c.core.checkpointing.Lock()
 	defer c.core.checkpointing.Unlock()
@@ -225,7 +226,8 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 		return work{}, err
 	}
 	var found work
-	leftToJob, mergeable := c.leftToJobs(), c.mergeable()
+	leftToJob := c.leftToJobs()
+	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
 		if p := l.parent; p != nil && !leftToJob[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && budget.fitsMerge(work{p, l}) {
 			found = work{p, l}
@@ -266,7 +268,8 @@ func (w work) movesNothing() bool {
 
 // emptyMerges returns the lowest of the due merges that move nothing, from the bottom up. applying is held.
 func (c *Compactor) emptyMerges() (all []work) {
-	leftToJob, mergeable := c.leftToJobs(), c.mergeable()
+	leftToJob := c.leftToJobs()
+	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
 		if w := (work{l.parent, l}); !leftToJob[l] && mergeable(l) && w.movesNothing() {
 			all = append(all, w)
@@ -298,7 +301,8 @@ const sharedSizeDivisor = 4
 // file shared with another directory only if it is by far the smaller one. Otherwise each merge would make the next
 // layer down the smaller one, and a clone that is only read would grow to the size of its source.
 func (c *Compactor) mergeable() func(upper *layer) bool {
-	kept, children := c.catalogue.snapshotted(), make(map[*layer]int, len(c.layers.byID))
+	kept := c.catalogue.snapshotted()
+	children := make(map[*layer]int, len(c.layers.byID))
 	for _, l := range c.layers.byID {
 		children[l.parent]++
 	}

@@ -93,9 +93,12 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	all, largest, canLift := top.used, top.used, !top.shared()
 	for l := top; l != lowest; {
 		l = l.parent
-		all, largest, canLift = all+l.used, max(largest, l.used), canLift && c.restorePoints.layerRefs[l.id] == 0
+		all += l.used
+		largest = max(largest, l.used)
+		canLift = canLift && c.restorePoints.layerRefs[l.id] == 0
 	}
-	mergedDown, lifted := (all-largest)*BlockSize, top.inheritedBytes(lowest.parent)
+	mergedDown := (all - largest) * BlockSize
+	lifted := top.inheritedBytes(lowest.parent)
 	if canLift && lifted <= max(mergedDown, liftedMax) {
 		return true, lifted
 	}
@@ -108,7 +111,8 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uint64) (bytes, next uint64, more bool, err error) {
 	next = index
 	err = c.copyStep(ctx, func() error {
-		top, base := c.catalogue.snapshots[commit.Top], c.catalogue.snapshots[commit.Base]
+		top := c.catalogue.snapshots[commit.Top]
+		base := c.catalogue.snapshots[commit.Base]
 		if top == nil || base == nil {
 			return fault.New(fault.NotFound, "the snapshots of the commit are gone: %w", ErrNotFound)
 		}
@@ -126,7 +130,8 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uin
 				next = l.nextIndex(next)
 			}
 		}
-		bytes, more = c.copied-before, next < l.objects.count
+		bytes = c.copied - before
+		more = next < l.objects.count
 		return nil
 	})
 	return bytes, next, more, err
@@ -304,7 +309,8 @@ func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		read, c.swept.next = read+bytes, l.nextIndex(c.swept.next)
+		read += bytes
+		c.swept.next = l.nextIndex(c.swept.next)
 	}
 	return c.swept.next >= end, nil
 }
@@ -318,7 +324,8 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 		return 0, nil
 	}
 	// Punch all unallocated blocks: a step that failed, or that a crash undid, has left data there.
-	c.layers.freed, c.core.metaDirty = append(c.layers.freed, hole{l, index, 0, shown}), true
+	c.layers.freed = append(c.layers.freed, hole{l, index, 0, shown})
+	c.core.metaDirty = true
 	o := l.objects.get(index)
 	if o == nil || o.blocks == nil {
 		return 0, nil
@@ -339,7 +346,8 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	}
 	// An interrupted merge may have written these bytes to the layer below without a sync.
 	l.parent.unsynced = true
-	l.pulled, l.plan = min(l.pulled, index), pullPlan{}
+	l.pulled = min(l.pulled, index)
+	l.plan = pullPlan{}
 	c.swept.freed += uint64(same.count) * BlockSize
 	defer c.catalogue.lockObject(l, index)()
 	for from, to := range same.ranges {

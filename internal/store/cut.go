@@ -167,7 +167,8 @@ func (c *Cut) Close(stored bool) {
 			delete(t.images, id)
 			continue
 		}
-		t.images[id], earlier.kept = earlier, min(earlier.kept, later.kept)
+		t.images[id] = earlier
+		earlier.kept = min(earlier.kept, later.kept)
 		for index, blocks := range later.objects {
 			earlier.add(index, blocks)
 		}
@@ -233,7 +234,8 @@ func (m *CutImage) ReadAt(p []byte, offset uint64) error {
 				return err
 			}
 		}
-		p, offset = p[n:], offset+n
+		p = p[n:]
+		offset += n
 	}
 	return nil
 }

@@ -75,7 +75,8 @@ var errCarried = errors.New("it was bad before it was moved or partly written")
 
 // carried records blocks that were just written, and are bad.
 func (r *damageRecord) carried(l *layer, index uint64, blocks *bitmap) {
-	at, set := storedObject{l, index}, blocks.blockSet()
+	at := storedObject{l, index}
+	set := blocks.blockSet()
 	r.remove(at, set) // their version no longer holds
 	r.add(at, set, errCarried)
 }

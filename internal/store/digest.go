@@ -145,7 +145,9 @@ func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 	}
 	out.Version = top.version(index)
 	words := len(top.objects.full.words)
-	out.Good, out.Unproven, out.Bad = make(BlockSet, words), make(BlockSet, words), make(BlockSet, words)
+	out.Good = make(BlockSet, words)
+	out.Unproven = make(BlockSet, words)
+	out.Bad = make(BlockSet, words)
 	reading := groupReader{index: index}
 	for _, part := range top.locate(index, top.objects.full.words) {
 		l := part.layer
@@ -162,7 +164,8 @@ func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 			out.addGroup(key.word, wanted, group)
 		}
 	}
-	out.Content, out.Read = ContentDigest(out.Blocks), reading.bytes
+	out.Content = ContentDigest(out.Blocks)
+	out.Read = reading.bytes
 	return nil
 }
 
@@ -258,7 +261,8 @@ func (r *Reader) ObjectsOf(views []View, from uint64) iter.Seq2[uint64, []int] {
 			var having []int
 			for i, v := range views {
 				if next[i] == index {
-					having, next[i] = append(having, i), find(v, index+1)
+					having = append(having, i)
+					next[i] = find(v, index+1)
 				}
 			}
 			if !yield(index, having) {

@@ -111,20 +111,24 @@ func (e *examination) readChecksums() error {
 	loaded := ^uint64(0) // a page at a time, so that an unreadable one spoils no others
 	for block := range e.blocks.All() {
 		if first := block / checksumsPerPage * checksumsPerPage; first != loaded {
-			loaded, err = first, e.layer.readChecksums(e.index, first, page[:min(checksumsPerPage, e.layer.objectSize/BlockSize)])
+			loaded = first
+			err = e.layer.readChecksums(e.index, first, page[:min(checksumsPerPage, e.layer.objectSize/BlockSize)])
 		}
 		r := examined{block: block, state: BlockGood, stored: page[block%checksumsPerPage]}
 		switch {
 		case err != nil && !isUnreadable(err):
 			return err
 		case err != nil:
-			r.state, r.stored, r.cause = BlockBad, noChecksum, err
+			r.state = BlockBad
+			r.stored = noChecksum
+			r.cause = err
 		case e.known.Has(block):
 			r.state = BlockBad
 		case r.stored != badChecksum && e.unproven.Has(block), r.stored.Valid() && e.provisional.Has(block):
 			r.state = BlockUnproven
 		case r.stored == badChecksum || r.stored == noChecksum:
-			r.state, r.cause = BlockBad, errChecksum
+			r.state = BlockBad
+			r.cause = errChecksum
 		}
 		e.results = append(e.results, r)
 	}
@@ -143,7 +147,8 @@ func (e *examination) readSpan(from, to uint64, buffer []byte) error {
 		if !e.wanted.Has(r.block) {
 			continue
 		}
-		data, err := buffer[(r.block-from)*BlockSize:][:BlockSize], spanErr
+		data := buffer[(r.block-from)*BlockSize:][:BlockSize]
+		err := spanErr
 		if err != nil { // one unreadable block must not spoil its neighbours
 			err = e.read(r.block, data)
 		}
@@ -151,7 +156,8 @@ func (e *examination) readSpan(from, to uint64, buffer []byte) error {
 		case err == nil:
 			e.compare(r, data)
 		case isUnreadable(err):
-			r.state, r.cause = BlockBad, err
+			r.state = BlockBad
+			r.cause = err
 		default:
 			return err
 		}
@@ -245,7 +251,8 @@ func (in *Integrity) storeActual(at storedObject, blocks []examined, save func(o
 	}
 	defer in.catalogue.lockObject(at.layer, at.index)()
 	for len(blocks) > 0 {
-		first, sums := blocks[0].block, []Checksum(nil)
+		first := blocks[0].block
+		sums := []Checksum(nil)
 		for ; len(blocks) > 0 && blocks[0].block == first+uint64(len(sums)); blocks = blocks[1:] {
 			sums = append(sums, blocks[0].actual)
 		}

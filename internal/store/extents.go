@@ -31,7 +31,8 @@ func (img *Image) Extents(offset, length uint64) ([]Extent, error) {
 func gatherExtents(offset, length, objectSize uint64, appendObject func(out []Extent, index, from, to uint64) []Extent) []Extent {
 	var out []Extent
 	for end := offset + length; offset < end && len(out) <= ExtentsMax; {
-		index, from := offset/objectSize, offset%objectSize
+		index := offset / objectSize
+		from := offset % objectSize
 		to := min(objectSize, from+end-offset)
 		out = appendObject(out, index, from, to)
 		offset += to - from
@@ -82,7 +83,8 @@ func appendObjectExtents(out []Extent, blocks *bitmap, from, to uint64) []Extent
 // applyTo updates an object's allocation with the effect of the segments.
 func (s segments) applyTo(out *bitmap) {
 	for i := range s {
-		from, to := uint64(s[i].from), uint64(s[i].to)
+		from := uint64(s[i].from)
+		to := uint64(s[i].to)
 		if !s[i].hole {
 			out.set(from/BlockSize, (to+BlockSize-1)/BlockSize)
 		} else if first, end := (from+BlockSize-1)/BlockSize, to/BlockSize; first < end {
@@ -175,7 +177,8 @@ func gatherChanges(since *Snapshot, offset, length uint64, maxRuns int, mark fun
 			return nil, err
 		}
 		out = appendChangeRuns(out, changed, from, from+n)
-		offset, length = offset+n, length-n
+		offset += n
+		length -= n
 	}
 	return out[:min(len(out), maxRuns)], nil
 }
@@ -200,7 +203,8 @@ func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	common := commonLayer(a, b)
 	var scratch [3][ObjectSizeMax / BlockSize / 64]uint64
 	n := len(changed.words)
-	coveredA, coveredB := scratch[0][:n], scratch[1][:n]
+	coveredA := scratch[0][:n]
+	coveredB := scratch[1][:n]
 	a.cover(common, index, changed.words, coveredA)
 	b.cover(common, index, changed.words, coveredB)
 	if common != nil {
@@ -217,7 +221,8 @@ func commonLayer(a, b *layer) *layer {
 	// meet.
 	x, y := a, b
 	for x != y {
-		x, y = x.belowOr(b), y.belowOr(a)
+		x = x.belowOr(b)
+		y = y.belowOr(a)
 	}
 	return x
 }

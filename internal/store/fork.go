@@ -84,8 +84,12 @@ func (f *Fork) begin(source *Store) error {
 			}
 		}
 	}
-	f.firstOwnLayer, f.bytes, st.restorePoints.transient, st.restorePoints.used = st.layers.next, point.Bytes, true, true
-	st.operations.unfinished, st.catalogue.schedules.ignored = slices.Clone(point.Unfinished), true
+	f.firstOwnLayer = st.layers.next
+	f.bytes = point.Bytes
+	st.restorePoints.transient = true
+	st.restorePoints.used = true
+	st.operations.unfinished = slices.Clone(point.Unfinished)
+	st.catalogue.schedules.ignored = true
 	if err := f.arrange(point); err != nil {
 		return err
 	}
@@ -107,7 +111,8 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 	record := from.record()
 	l := newLayerOf(record)
-	l.parent, ls.next = &layer{id: record.Parent}, max(ls.next, from.id+1)
+	l.parent = &layer{id: record.Parent}
+	ls.next = max(ls.next, from.id+1)
 	ls.add(l)
 	return record.Parent, ls.shareContent(l, from)
 }
@@ -126,12 +131,15 @@ func (f *Fork) arrange(point *RestorePoint) error {
 	for _, l := range st.layers.byID {
 		rs.layers = append(rs.layers, l.record())
 	}
-	rs.next.image, rs.next.snapshot, rs.next.layer = point.NextImage, point.NextSnapshot, st.layers.next
+	rs.next.image = point.NextImage
+	rs.next.snapshot = point.NextSnapshot
+	rs.next.layer = st.layers.next
 	if err := rs.check(); err != nil {
 		return err
 	}
 	st.catalogue.build(rs)
-	st.catalogue.nextImage, st.catalogue.nextSnapshot = point.NextImage, point.NextSnapshot
+	st.catalogue.nextImage = point.NextImage
+	st.catalogue.nextSnapshot = point.NextSnapshot
 	return nil
 }
 
@@ -144,10 +152,12 @@ func (f *Fork) Replay(m events.JournalMessage) error {
 	}
 	part := *b
 	if f.until < b.End.Position {
-		part.Entries, part.End.Position = b.Entries[:f.until-b.Position(0)+1], f.until
+		part.Entries = b.Entries[:f.until-b.Position(0)+1]
+		part.End.Position = f.until
 	}
 	if f.from >= b.Position(0) {
-		part.Entries, part.First = part.Entries[f.from-b.Position(0)+1:], f.from.Entry()+1
+		part.Entries = part.Entries[f.from-b.Position(0)+1:]
+		part.First = f.from.Entry() + 1
 	}
 	if len(part.Entries) == 0 {
 		return nil
@@ -205,14 +215,16 @@ func (f *Fork) FinishReplay() error {
 		}
 	}
 	st.jobs.set(nil)
-	st.operations.unfinished, st.operations.started = nil, nil
+	st.operations.unfinished = nil
+	st.operations.started = nil
 	return errors.Join(st.clients.adopt(clienttable.Table{}), st.CheckIntact())
 }
 
 // Spoilers returns the bad blocks of the source's layers that the replay has overwritten in part. That leaves bad blocks
 // in the fork's own layers, which no other copy can repair. So repair these at the source, and make the fork again.
 func (f *Fork) Spoilers() (shared []Damage) {
-	record, spoiled := f.store.Integrity().damage, map[uint64]BlockSet{}
+	record := f.store.Integrity().damage
+	spoiled := map[uint64]BlockSet{}
 	for _, d := range f.ownDamage() {
 		spoiled[d.Index] = spoiled[d.Index].Union(d.Blocks)
 	}
@@ -272,9 +284,11 @@ func (f *Fork) Images() []ForkedImage {
 			Point: f.from, Image: img.ID, Size: img.Size, ObjectSize: img.ObjectSize, Overlap: blockEnd(img.Size),
 			Names: append([]string{img.Name}, img.Links...), Parent: img.Parent,
 		}
-		l, blocks := f.store.layers.byID[img.Layer], uint64(0)
+		l := f.store.layers.byID[img.Layer]
+		blocks := uint64(0)
 		for ; l != nil && l.id >= f.firstOwnLayer; l = l.parent {
-			e.Overlap, blocks = min(e.Overlap, l.overlap), blocks+l.used
+			e.Overlap = min(e.Overlap, l.overlap)
+			blocks += l.used
 		}
 		if l != nil {
 			e.Layer = uint32(l.id)

@@ -41,7 +41,8 @@ func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	}
 	source.core.applying.Lock()
 	if !source.restorePoints.used { // its files are about to be shared
-		source.restorePoints.used, source.core.metaDirty = true, true
+		source.restorePoints.used = true
+		source.core.metaDirty = true
 	}
 	source.core.applying.Unlock()
 	// Checkpoint first, so that after a crash the source cannot find a shared layer active and write to it.

@@ -46,7 +46,8 @@ func (l *layer) appendFragments(fragments []fragment, index, first, count uint64
 	for sought := holes; sought != 0; l = l.parent {
 		if o := l.objects.get(index); o != nil {
 			own := sought & o.blocks.window(first)
-			holes, sought = holes&^own, sought&^own&^o.hidden.window(first)
+			holes = holes &^ own
+			sought = sought &^ own &^ o.hidden.window(first)
 			for own != 0 {
 				var f fragment
 				f, own = nextFragment(l, first, own)

@@ -80,7 +80,8 @@ func (h *HeldFiles) Lost() LostFiles {
 // find is Lost, and also returns the tracked ones among the files.
 func (h *HeldFiles) find() (lost LostFiles, tracked []vfs.Tracked) {
 	if h.meta.lost() && !h.Closed() {
-		lost.Names, lost.Vital = append(lost.Names, metaName), true
+		lost.Names = append(lost.Names, metaName)
+		lost.Vital = true
 	}
 	for _, f := range h.fs.Files() {
 		if f.Detached() {
@@ -235,7 +236,8 @@ func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) 
 // vacate makes a stray of the file that has taken the name of a layer's file or of the metadata, if there is one. It
 // may be another layer's, or an operator's only backup.
 func (h *HeldFiles) vacate(path string) error {
-	name, folder := filepath.Base(path), filepath.Join(h.dir, layersFolder)
+	name := filepath.Base(path)
+	folder := filepath.Join(h.dir, layersFolder)
 	if there, err := h.fs.Exists(path); err != nil || !there || (name != metaName && filepath.Dir(path) != folder) {
 		return err
 	}

@@ -92,7 +92,8 @@ func (img *Image) Info() ImageInfo {
 }
 
 func (img *Image) info() ImageInfo {
-	a, l := img.currentAttributes(), img.active
+	a := img.currentAttributes()
+	l := img.active
 	info := ImageInfo{
 		ID: img.id, Name: a.names[0], Size: img.Size(), ObjectSize: img.objectSize, Version: img.Version(),
 		Names: slices.Sorted(slices.Values(a.names)), Features: slices.Clone(a.features),
@@ -100,7 +101,8 @@ func (img *Image) info() ImageInfo {
 	}
 	info.Objects, info.UsedBytes = img.catalogue.usage(img, l)
 	if a.parent != nil {
-		info.Parent, info.Snapshot = a.parent.image.id, a.parent.id
+		info.Parent = a.parent.image.id
+		info.Snapshot = a.parent.id
 	}
 	return info
 }
@@ -169,7 +171,8 @@ func (img *Image) readAt(p []byte, off int64) (int, error) {
 	}
 	done := 0
 	for done < len(p) {
-		index, from := at/img.objectSize, at%img.objectSize
+		index := at / img.objectSize
+		from := at % img.objectSize
 		n := int(min(uint64(len(p)-done), img.objectSize-from))
 		if err := img.readObject(index, from, p[done:done+n]); err != nil {
 			return done, err
@@ -283,7 +286,8 @@ func (img *Image) change(f func(a *attributes)) {
 	img.core.mu.Lock()
 	defer img.core.mu.Unlock()
 	f(&img.attributes)
-	img.stale, img.core.metaDirty = true, true
+	img.stale = true
+	img.core.metaDirty = true
 }
 
 // Name returns the image's oldest name.
@@ -441,7 +445,8 @@ func (s *Snapshot) change(f func()) {
 	s.catalogue.core.mu.Lock()
 	defer s.catalogue.core.mu.Unlock()
 	f()
-	s.stale, s.catalogue.core.metaDirty = true, true
+	s.stale = true
+	s.catalogue.core.metaDirty = true
 }
 
 // Removed returns a channel that is closed when the snapshot is removed.
@@ -470,7 +475,8 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 	objectSize := s.objectSize
 	for done := 0; done < len(p); {
 		at := uint64(off) + uint64(done)
-		index, from := at/objectSize, at%objectSize
+		index := at / objectSize
+		from := at % objectSize
 		piece := p[done:][:min(uint64(len(p)-done), objectSize-from)]
 		err := s.withLayer(at, uint64(len(piece)), func(l *layer) error { return l.read(index, from, piece) })
 		if err != nil {

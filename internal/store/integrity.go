@@ -45,7 +45,8 @@ func (in *Integrity) gather() func(*bbolt.Tx) error {
 	if in.core.metaDirty {
 		in.cached = nil
 	}
-	storeDamage, record := in.damage.gather(), in.progress.provenance
+	storeDamage := in.damage.gather()
+	record := in.progress.provenance
 	if !in.progress.provenanceStale {
 		return storeDamage
 	}
@@ -174,7 +175,8 @@ func (in *Integrity) DamagedIn(v View, offset, length uint64) (all []Damage) {
 		return nil
 	}
 	for end := offset + min(length, l.size-offset); offset < end; {
-		index, from := offset/l.objectSize, offset%l.objectSize
+		index := offset / l.objectSize
+		from := offset % l.objectSize
 		to := min(l.objectSize, from+end-offset)
 		for _, part := range l.locate(index, BlockRange(from/BlockSize, blockEnd(to)/BlockSize)) {
 			all = in.appendDamage(all, part)

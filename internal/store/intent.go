@@ -46,7 +46,8 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 		return nil
 	}
 	// Remove it first, because a restore point records the operations that remain unfinished after it.
-	intent, was := ops.unfinished[i].Intent, ops.unfinished
+	intent := ops.unfinished[i].Intent
+	was := ops.unfinished
 	ops.unfinished = slices.Delete(slices.Clone(was), i, i+1)
 	if e.Failure == "" {
 		if err := ops.execute(intent, at, before); err != nil {
@@ -98,7 +99,8 @@ func (ops *operations) gatherRecords(c *commit) {
 		return slices.Contains(ops.ended, o.Started)
 	})
 	c.goneOperations = ops.ended
-	ops.ended, ops.started = nil, nil
+	ops.ended = nil
+	ops.started = nil
 }
 
 func (ops *operations) load(tx *bbolt.Tx, count uint64) error {
@@ -198,7 +200,8 @@ func (cat *catalogue) execute(intent events.Event, at stamp) error {
 		err = cat.changeImage(img, intent, at)
 	}
 	img.version.Store(uint64(at.version))
-	img.stale, cat.core.metaDirty = true, true
+	img.stale = true
+	cat.core.metaDirty = true
 	return err
 }
 
@@ -214,7 +217,8 @@ func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) {
 	s := cat.snapshots[e.Snapshot]
 	img := cat.newImage(e.Image, s.image.objectSize, s.size, at.version)
 	l := cat.layers.create(img.id, img.objectSize, s.size, s.layer)
-	l.floor, l.floorEnd = at.version, l.overlap
+	l.floor = at.version
+	l.floorEnd = l.overlap
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
 	if s.lacksContent() {
 		img.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: "its parent snapshot has no content here: " + s.image.quarantine.Cause})
@@ -231,8 +235,10 @@ func (cat *catalogue) newImage(id events.ImageID, objectSize, size uint64, versi
 
 // addImage registers an image.
 func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
-	img.active, img.attributes = active, a
-	img.stale, cat.core.metaDirty = true, true
+	img.active = active
+	img.attributes = a
+	img.stale = true
+	cat.core.metaDirty = true
 	cat.nextImage = max(cat.nextImage, img.id+1)
 	cat.core.mu.Lock()
 	defer cat.core.mu.Unlock()
@@ -272,7 +278,8 @@ func (cat *catalogue) changeImage(img *Image, intent events.Event, at stamp) err
 func (a *attributes) apply(intent events.Event) {
 	switch e := intent.(type) {
 	case events.ImageFlattened:
-		a.parent, a.grafted = nil, false
+		a.parent = nil
+		a.grafted = false
 	case events.FeatureChanged:
 		features := slices.DeleteFunc(slices.Clone(a.features), func(f string) bool { return f == e.Feature })
 		if e.Enabled {
@@ -494,7 +501,8 @@ func (cat *catalogue) checkRestored(e events.ImageRestored) error {
 	if err := geometry.Check(e.Size, e.ObjectSize); err != nil {
 		return err
 	}
-	img, parent := cat.images[e.Image], cat.snapshots[e.Parent]
+	img := cat.images[e.Image]
+	parent := cat.snapshots[e.Parent]
 	switch {
 	case e.Image == 0 || e.Image >= cat.nextImage || (img != nil && img.objectSize != e.ObjectSize):
 		return fault.New(fault.NotFound, "there never was such an image %d: %w", e.Image, ErrNotFound)
@@ -533,7 +541,10 @@ func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stam
 		for _, name := range e.Names {
 			cat.names[name] = img
 		}
-		a.names, a.features, a.parent, a.grafted = slices.Clone(e.Names), nil, cat.snapshots[e.Parent], true
+		a.names = slices.Clone(e.Names)
+		a.features = nil
+		a.parent = cat.snapshots[e.Parent]
+		a.grafted = true
 	})
 	cat.rebase(img, below, e.Size, e.Overlap, at)
 }

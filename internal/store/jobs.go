@@ -145,7 +145,8 @@ func (js *Jobs) set(all []Job) {
 	defer js.core.mu.Unlock()
 	js.changed.Notify()
 	js.all = all
-	js.stale, js.core.metaDirty = true, true
+	js.stale = true
+	js.core.metaDirty = true
 }
 
 // adopt installs the jobs from the metadata or from a source. Their images must exist.
@@ -270,15 +271,23 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 		if e.Paused && !j.Paused && e.Error != "" {
 			j.Stopped = transition
 		}
-		j.Paused, j.Intent.Bandwidth, j.Code, j.Error = e.Paused, e.Bandwidth, fault.Code(e.Code), e.Error
+		j.Paused = e.Paused
+		j.Intent.Bandwidth = e.Bandwidth
+		j.Code = fault.Code(e.Code)
+		j.Error = e.Error
 	case events.JobBecameReady:
-		j.Ready, j.Kept = transition, e.Keep
+		j.Ready = transition
+		j.Kept = e.Keep
 		js.becomeReady(j, e, at)
 	case events.JobDecided:
-		j.Ending, j.Paused, j.Code, j.Error = e.Ending, false, fault.Code(e.Code), e.Error
+		j.Ending = e.Ending
+		j.Paused = false
+		j.Code = fault.Code(e.Code)
+		j.Error = e.Error
 		err = js.decide(j, e, at)
 	case events.JobConcluded:
-		j.Concluded, j.Done = transition, e.Bytes
+		j.Concluded = transition
+		j.Done = e.Bytes
 	}
 	js.put(j, at.time)
 	js.trackSurplus(j)
@@ -290,7 +299,8 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 
 // create adds a job. A restore first sets a restore point, with the job's number, for the state that it replaces.
 func (js *Jobs) create(e events.JobCreated, at stamp) {
-	j, cat := Job{Intent: e, Created: JobTransition{at.position, at.time}}, js.catalogue
+	j := Job{Intent: e, Created: JobTransition{at.position, at.time}}
+	cat := js.catalogue
 	if e.Type == events.JobRestore {
 		js.restorePoints.set(RestorePoint{}, at)
 	} else {
@@ -298,10 +308,12 @@ func (js *Jobs) create(e events.JobCreated, at stamp) {
 	}
 	switch e.Type {
 	case events.JobCommit:
-		j.Base, j.Top = cat.snapshots[e.Base].name, cat.snapshots[e.Top].name
+		j.Base = cat.snapshots[e.Base].name
+		j.Top = cat.snapshots[e.Top].name
 	case events.JobActiveCommit:
 		parent := cat.images[e.Image].parent.image
-		j.Parent, j.Base = parent.id, parent.names[0]
+		j.Parent = parent.id
+		j.Base = parent.names[0]
 	default:
 	}
 	js.put(j, at.time)
@@ -468,9 +480,12 @@ func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 			cat.names[name] = clone
 		}
 		for _, s := range was.snapshots {
-			s.image, s.stale = clone, true
+			s.image = clone
+			s.stale = true
 		}
-		a.names, a.parent, a.grafted = was.names, was.parent, true
+		a.names = was.names
+		a.parent = was.parent
+		a.grafted = true
 		a.snapshots = slices.SortedFunc(slices.Values(slices.Concat(was.snapshots, a.snapshots)), func(a, b *Snapshot) int { return cmp.Compare(a.id, b.id) })
 		a.limit = max(was.limit, uint32(len(a.snapshots)))
 		a.metadata = inheritedMetadata(was.metadata, a.metadata)

@@ -66,7 +66,8 @@ func (l *layer) read(index, from uint64, p []byte) error {
 		if err != nil {
 			return err
 		}
-		from, p = from+n, p[n:]
+		from += n
+		p = p[n:]
 	}
 	return nil
 }
@@ -181,7 +182,9 @@ func (l *layer) inspect(index, first uint64, p []byte, checks []BlockCheck) erro
 		if err != nil {
 			return err
 		}
-		first, p, checks = first+uint64(len(piece)), p[len(data):], checks[len(piece):]
+		first += uint64(len(piece))
+		p = p[len(data):]
+		checks = checks[len(piece):]
 	}
 	return nil
 }
@@ -216,7 +219,9 @@ func (l *layer) inspectShown(index, first uint64, p []byte, checks []BlockCheck)
 		} else if err := holder.inspect(index, first, p[:n*BlockSize], checks[:n]); err != nil {
 			return err
 		}
-		first, p, checks = end, p[n*BlockSize:], checks[n:]
+		first = end
+		p = p[n*BlockSize:]
+		checks = checks[n:]
 	}
 	return nil
 }

@@ -55,7 +55,8 @@ func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, pare
 
 // add registers a new layer, and reserves the number of its files.
 func (ls *layerStore) add(l *layer) {
-	l.number, l.stale = ls.files.next, true
+	l.number = ls.files.next
+	l.stale = true
 	ls.files.next++
 	ls.core.metaDirty = true
 	ls.register(l)
@@ -165,7 +166,9 @@ func (ls *layerStore) gather() *checkpointData {
 			c.goneFiles = append(c.goneFiles, l.number)
 		}
 	}
-	ls.dropped, ls.freed, ls.movedUp = nil, nil, false
+	ls.dropped = nil
+	ls.freed = nil
+	ls.movedUp = false
 	return snap
 }
 
@@ -173,7 +176,9 @@ func (ls *layerStore) gather() *checkpointData {
 func (ls *layerStore) updateLayouts() {
 	for _, l := range ls.byID {
 		if now := l.currentLayouts(); now != l.layouts {
-			l.layouts, l.stale, ls.core.metaDirty = now, true, true
+			l.layouts = now
+			l.stale = true
+			ls.core.metaDirty = true
 		}
 	}
 }
@@ -195,16 +200,19 @@ func (c *commit) addObjects(l *layer) {
 		if o.flags&recorded == 0 {
 			l.records++
 		}
-		o.flags, o.unwritten = o.flags&^dirty|recorded, 0
+		o.flags = o.flags&^dirty | recorded
+		o.unwritten = 0
 		if cap(arena)-len(arena) < objectRecordMax {
 			arena = make([]byte, 0, arenaSize)
 		}
-		key, start := keyOfObject(l.number, index), len(arena)
+		key := keyOfObject(l.number, index)
+		start := len(arena)
 		arena = appendObject(append(arena, recordVersion), o, l.objects.full, true)
 		arena = sealRecord(arena, start, []byte(bucketObjects), key[:])
 		c.objects = append(c.objects, objectRecord{key, arena[start:len(arena):len(arena)]})
 	}
-	l.gone, l.changed = nil, nil
+	l.gone = nil
+	l.changed = nil
 }
 
 const (
@@ -220,7 +228,8 @@ func (ls *layerStore) gatherRecords(c *commit) {
 		if l.stale {
 			c.layers = append(c.layers, layerRecord{l.record(), l.number, l.layouts})
 		}
-		l.stale, l.recorded = false, true
+		l.stale = false
+		l.recorded = true
 	}
 	c.goneLayers, ls.gone = ls.gone, nil
 }
@@ -275,10 +284,13 @@ func (ls *layerStore) punchFreed(freed []hole) error {
 
 // load registers the layers of validated records, and links each to its parent.
 func (ls *layerStore) load(layers []layerRecord, s state) {
-	ls.next, ls.files.next = s.nextLayer, s.nextFile
+	ls.next = s.nextLayer
+	ls.files.next = s.nextFile
 	for _, record := range layers {
 		l := newLayerOf(record.LayerRecord)
-		l.number, l.layouts, l.recorded = record.number, record.layouts, true
+		l.number = record.number
+		l.layouts = record.layouts
+		l.recorded = true
 		ls.register(l)
 	}
 	for _, record := range layers {
@@ -412,7 +424,8 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 		files[l.number] = l
 	}
 	return each(tx, bucketObjects, len(objectKey{}), count, func(key []byte, d *decoder) error {
-		number, index := binary.BigEndian.Uint32(key[:4]), binary.BigEndian.Uint64(key[4:])
+		number := binary.BigEndian.Uint32(key[:4])
+		index := binary.BigEndian.Uint64(key[4:])
 		l := files[number]
 		if l == nil || index >= l.objects.count {
 			return corrupt("object %d of file %d in the metadata belongs to nothing", index, number)

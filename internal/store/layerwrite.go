@@ -51,7 +51,10 @@ func (l *layer) write(o *object, index, first uint64, pieces [][]byte) error {
 // finishWrite gives the blocks that were written with pieces their checksums, and allocates them.
 func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) error {
 	var buffer [checkedBlocks]Checksum
-	sums, end, crc, filled := buffer[:0], first, uint32(0), 0
+	sums := buffer[:0]
+	end := first
+	crc := uint32(0)
+	filled := 0
 	for _, p := range pieces {
 		for len(p) > 0 {
 			if len(sums) == len(buffer) {
@@ -64,7 +67,9 @@ func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) err
 			crc, filled, p = record.Checksum(crc, p[:n]), filled+n, p[n:]
 			if filled == BlockSize {
 				sums = append(sums, placeCRC(l.blockNumber(index, end), crc))
-				end, crc, filled = end+1, 0, 0
+				end++
+				crc = 0
+				filled = 0
 			}
 		}
 	}
@@ -81,14 +86,17 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 	if from == to {
 		return nil
 	}
-	block, content := from/BlockSize, borrowBlock()
+	block := from / BlockSize
+	content := borrowBlock()
 	defer returnBlock(content)
 	was, err := l.readForPatch(index, from, to, content[:])
 	if err != nil {
 		return err
 	}
 	change(content[from%BlockSize:][:to-from], from)
-	number, sum, when := l.blockNumber(index, block), noChecksum, writeLater
+	number := l.blockNumber(index, block)
+	sum := noChecksum
+	when := writeLater
 	switch {
 	case was.State == BlockBad:
 		sum = badChecksum
@@ -163,7 +171,8 @@ func (l *layer) zero(o *object, index, from, to uint64) error {
 
 // zeroBlocks is zero for blocks [first, end).
 func (l *layer) zeroBlocks(o *object, index, first, end uint64) error {
-	off, length := l.blockNumber(index, first)*BlockSize, (end-first)*BlockSize
+	off := l.blockNumber(index, first) * BlockSize
+	length := (end - first) * BlockSize
 	if err := l.file.ZeroRange(int64(off), int64(length)); err != nil {
 		return fmt.Errorf("zero %d bytes at %d of layer %d: %w", length, off, l.id, err)
 	}

@@ -70,7 +70,8 @@ func (m *Markers) RecordSafe(mark events.Mark, sequence uint64) error {
 	if err := m.safe.write(encodeMarker(sequence, uint64(mark.Position), uint64(mark.Chain))); err != nil {
 		return fmt.Errorf("record how far the journal is safe: %w", err)
 	}
-	m.safeMark, m.safeSequence = mark, sequence
+	m.safeMark = mark
+	m.safeSequence = sequence
 	return nil
 }
 
@@ -118,7 +119,8 @@ func (m *Markers) storeDue(sequence uint64, set bool) error {
 	if err := m.due.store(b); err != nil {
 		return fmt.Errorf("record how far the journal is due: %w", err)
 	}
-	m.dueSequence, m.hasDue = sequence, set
+	m.dueSequence = sequence
+	m.hasDue = set
 	return nil
 }
 

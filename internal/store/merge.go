@@ -80,7 +80,8 @@ func (w work) uncovered() (blocks uint64) {
 // moveObjects calls move for a layer's objects until a step is full, skipping those with a flag in skip. done is true
 // if it reached the end.
 func (c *Compactor) moveObjects(l *layer, skip objectFlags, move func(index uint64, o *object) error) (done bool, err error) {
-	until, moved := c.copied+c.step.bytes, 0
+	until := c.copied + c.step.bytes
+	moved := 0
 	done = true
 	l.objects.each(0, func(index uint64, o *object) bool {
 		if o.version == 0 || o.flags&skip != 0 {
@@ -131,14 +132,20 @@ func (c *Compactor) align(lower, upper *layer) {
 		return true
 	})
 	if upper.floor != 0 {
-		lower.floor, lower.floorEnd = upper.floor, upper.floorEnd
+		lower.floor = upper.floor
+		lower.floorEnd = upper.floorEnd
 	} else {
 		lower.floorEnd = min(lower.floorEnd, upper.overlap)
 	}
-	lower.overlap, lower.size = min(lower.overlap, upper.overlap), upper.size
+	lower.overlap = min(lower.overlap, upper.overlap)
+	lower.size = upper.size
 	lower.objects = lower.objects.resized(objectCount(upper.size, upper.objectSize))
-	upper.overlap, upper.floor, upper.floorEnd = blockEnd(upper.size), 0, 0
-	lower.stale, upper.stale, c.core.metaDirty = true, true, true
+	upper.overlap = blockEnd(upper.size)
+	upper.floor = 0
+	upper.floorEnd = 0
+	lower.stale = true
+	upper.stale = true
+	c.core.metaDirty = true
 }
 
 // moveDown moves an object from the upper layer to the lower. It overwrites only blocks that the upper layer covers,
@@ -257,8 +264,10 @@ func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) (c
 // dropLower removes the emptied lower layer after a merge upwards.
 func (c *Compactor) dropLower(lower, upper *layer) {
 	defer c.catalogue.lockLayer(upper)()
-	upper.parent, upper.overlap = lower.parent, lower.overlap
-	upper.floor, upper.floorEnd = lower.floor, lower.floorEnd
+	upper.parent = lower.parent
+	upper.overlap = lower.overlap
+	upper.floor = lower.floor
+	upper.floorEnd = lower.floorEnd
 	upper.stale = true
 	c.layers.drop(lower)
 }
@@ -282,7 +291,10 @@ func (c *Compactor) dropUpper(lower, upper *layer) {
 	c.layers.drop(upper)
 	c.core.mu.Lock()
 	delete(c.layers.byID, gone)
-	lower.id, lower.owner, lower.stale, lower.recorded = upper.id, upper.owner, true, recorded
+	lower.id = upper.id
+	lower.owner = upper.owner
+	lower.stale = true
+	lower.recorded = recorded
 	c.layers.byID[lower.id] = lower
 	c.core.mu.Unlock()
 	for _, l := range c.layers.byID {
@@ -324,7 +336,10 @@ func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error)
 	}
 	defer c.catalogue.lockLayer(l)()
 	parent := l.parent
-	l.parent, l.overlap, l.stale, c.core.metaDirty = nil, 0, true, true
+	l.parent = nil
+	l.overlap = 0
+	l.stale = true
+	c.core.metaDirty = true
 	c.catalogue.dropUnreferenced(parent)
 	return 0, nil
 }

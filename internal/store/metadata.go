@@ -570,7 +570,9 @@ func (p *pageFile) root() (root uint64, ok bool, err error) {
 		word := func(at int) uint64 { return binary.LittleEndian.Uint64(meta[at:]) }
 		valid := binary.LittleEndian.Uint32(meta) == metaMagic && sum.Sum64() == word(56)
 		if tx := word(48); valid && (!ok || tx > newest) {
-			root, newest, ok = word(16), tx, true
+			root = word(16)
+			newest = tx
+			ok = true
 		}
 	}
 	return root, ok, nil

@@ -68,6 +68,8 @@ func (m *metadata) restore(fsys vfs.FS, vacate func() error) error {
 		return err
 	}
 	_ = catchCorruption("close metadata", m.db.Close) // nothing depends on it any more
-	m.db, m.file, m.stamp = fresh.db, fresh.file, fresh.stamp
+	m.db = fresh.db
+	m.file = fresh.file
+	m.stamp = fresh.stamp
 	return nil
 }

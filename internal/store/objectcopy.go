@@ -53,7 +53,8 @@ func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden 
 	if c.AtLeast < start {
 		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
 	}
-	blocks, hidden = copiedBitmap(c.Blocks, full), copiedBitmap(c.Hidden, full)
+	blocks = copiedBitmap(c.Blocks, full)
+	hidden = copiedBitmap(c.Hidden, full)
 	if blocks == nil || hidden == nil || !c.wellFormed() || blocks.intersects(hidden) ||
 		(c.Version == 0 && blocks.count+hidden.count > 0) || max(c.Version, c.AtLeast) > c.AtMost {
 		return nil, nil, c.errContradicts()
@@ -88,9 +89,12 @@ func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 	if len(have) != len(c.Blocks) {
 		return
 	}
-	mine, theirs := bitmap{words: c.Blocks}, bitmap{words: have}
+	mine := bitmap{words: c.Blocks}
+	theirs := bitmap{words: have}
 	same := make([]uint64, len(have))
-	rest, data, found := c.Data[:0], c.Data, false
+	rest := c.Data[:0]
+	data := c.Data
+	found := false
 	for block := range uint64(64 * len(have)) {
 		var theirDigest []byte
 		if theirs.has(block) {
@@ -126,7 +130,9 @@ func (c *ObjectCopy) RestoreOmitted(local ObjectCopy) error {
 	if len(c.Same) != len(c.Blocks) || len(c.Same) != len(local.Blocks) {
 		return corrupt("a copy lacks blocks that it cannot have")
 	}
-	all, same, have := bitmap{words: c.Blocks}, bitmap{words: c.Same}, bitmap{words: local.Blocks}
+	all := bitmap{words: c.Blocks}
+	same := bitmap{words: c.Same}
+	have := bitmap{words: local.Blocks}
 	all.recount()
 	whole := make([]byte, 0, all.count*BlockSize)
 	rest, mine := c.Data, local.Data
@@ -148,7 +154,8 @@ func (c *ObjectCopy) RestoreOmitted(local ObjectCopy) error {
 			whole, rest = append(whole, rest[:BlockSize]...), rest[BlockSize:]
 		}
 	}
-	c.Data, c.Same = append(whole, rest...), nil
+	c.Data = append(whole, rest...)
+	c.Same = nil
 	return nil
 }
 
@@ -201,7 +208,8 @@ func allZero(p []byte) bool {
 // ContentDigest identifies an object's content by the digests of its blocks; that of an
 // object that reads as zeroes is the zero Digest.
 func ContentDigest(blocks []Digest) Digest {
-	sum, zeroes := sha256.New(), true
+	sum := sha256.New()
+	zeroes := true
 	for i := range blocks {
 		sum.Write(blocks[i][:])
 		zeroes = zeroes && blocks[i] == Digest{}

@@ -282,7 +282,8 @@ func (b *bitmap) clone() *bitmap { return &bitmap{b.count, slices.Clone(b.words)
 
 // mask returns the bits of word w that lie in [from, to).
 func mask(w, from, to uint64) uint64 {
-	lo, hi := max(from, w*64)-w*64, min(to, w*64+64)-w*64
+	lo := max(from, w*64) - w*64
+	hi := min(to, w*64+64) - w*64
 	return ^uint64(0) >> (64 - (hi - lo)) << lo
 }
 

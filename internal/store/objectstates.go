@@ -43,7 +43,8 @@ func (c *ObjectCopy) dataOf(i int) []byte { return c.Data[i*BlockSize:][:BlockSi
 
 // checks returns the state of each allocated block, in order. The copy is well-formed.
 func (c *ObjectCopy) checks() []BlockCheck {
-	checks, expected := make([]BlockCheck, BlockSet(c.Blocks).Count()), c.Expected
+	checks := make([]BlockCheck, BlockSet(c.Blocks).Count())
+	expected := c.Expected
 	for i, block := range c.allocated() {
 		switch {
 		case c.Good.Has(block):
@@ -59,7 +60,9 @@ func (c *ObjectCopy) checks() []BlockCheck {
 
 // setChecks is the inverse of checks.
 func (c *ObjectCopy) setChecks(checks []BlockCheck) {
-	c.Good, c.Bad, c.Expected = nil, nil, nil
+	c.Good = nil
+	c.Bad = nil
+	c.Expected = nil
 	for i, block := range c.allocated() {
 		if checks[i].State == BlockGood {
 			c.Good.Add(block)
@@ -110,5 +113,6 @@ func (c *ObjectCopy) ClearBad() {
 			clear(c.dataOf(i))
 		}
 	}
-	c.Bad, c.Expected = nil, nil
+	c.Bad = nil
+	c.Expected = nil
 }

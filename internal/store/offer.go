@@ -41,7 +41,8 @@ func hasData(s BlockState) bool { return s == BlockGood || s == BlockUnproven }
 
 // Validate fails with [fault.Corrupt] if the offer contradicts itself.
 func (o *Offer) Validate() error {
-	count, withData := o.Blocks.Count(), 0
+	count := o.Blocks.Count()
+	withData := 0
 	valid := len(o.Blocks) <= ObjectSizeMax/BlockSize/64 && len(o.States) == count && len(o.Sums) == count
 	for _, s := range o.States {
 		if valid = valid && s <= BlockHole; hasData(s) {
@@ -73,7 +74,8 @@ func (o *Offer) All() iter.Seq[OfferedBlock] {
 // add appends a block that follows all others.
 func (o *Offer) add(b OfferedBlock) {
 	o.Blocks.Add(b.Block)
-	o.States, o.Sums = append(o.States, b.State), append(o.Sums, b.Sum)
+	o.States = append(o.States, b.State)
+	o.Sums = append(o.Sums, b.Sum)
 	if hasData(b.State) {
 		o.Data = append(o.Data, b.Data...)
 	}
@@ -82,7 +84,10 @@ func (o *Offer) add(b OfferedBlock) {
 // Only returns the part of a valid offer that concerns some blocks.
 func (o *Offer) Only(blocks BlockSet) Offer {
 	part := *o
-	part.Blocks, part.States, part.Sums, part.Data = nil, nil, nil, nil
+	part.Blocks = nil
+	part.States = nil
+	part.Sums = nil
+	part.Data = nil
 	for b := range o.All() {
 		if blocks.Has(b.Block) {
 			part.add(b)
@@ -172,7 +177,8 @@ func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Dep
 	}
 	d := &draft{head: Offer{Layer: l.id, Owner: l.owner, Index: index, Version: l.version(index)}, blocks: blocks, first: l.blockNumber(index, 0)}
 	in.core.mu.RLock()
-	d.head.AtLeast, d.head.AtMost = in.progress.applied.Position, in.progress.stepEnd
+	d.head.AtLeast = in.progress.applied.Position
+	d.head.AtMost = in.progress.stepEnd
 	in.core.mu.RUnlock()
 	for _, part := range l.locate(index, blocks) {
 		e := in.plan(part)
@@ -247,7 +253,8 @@ type located struct {
 
 // results returns the result for each of the draft's blocks, in order.
 func (d *draft) results() []located {
-	all, holes := make([]located, 0, d.blocks.Count()), d.blocks
+	all := make([]located, 0, d.blocks.Count())
+	holes := d.blocks
 	for _, e := range d.parts {
 		holes = holes.Except(e.blocks)
 		for _, r := range e.results {
@@ -339,7 +346,8 @@ func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, chang
 // under which they were requested.
 func UnprovenOffer(s Showing, content ObjectCopy) (Offer, error) {
 	o := Offer{Layer: s.Layer, Owner: s.Owner, Index: s.Index, Version: content.Version, AtLeast: content.AtLeast, AtMost: content.AtMost}
-	blocks, data := BlockSet(content.Blocks), content.Data
+	blocks := BlockSet(content.Blocks)
+	data := content.Data
 	if blocks.Count()*BlockSize != len(data) {
 		return o, corrupt("a copy of %d blocks has %d bytes", blocks.Count(), len(data))
 	}

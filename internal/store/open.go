@@ -469,7 +469,10 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 		if !d.finish() {
 			return corrupt("the state in the metadata is damaged")
 		}
-		s.Committed, s.Sequence, s.Syncing, s.Reach = state.commit.mark, state.commit.seq, state.syncing, state.reach
+		s.Committed = state.commit.mark
+		s.Sequence = state.commit.seq
+		s.Syncing = state.syncing
+		s.Reach = state.reach
 		return p.loadTags(tx, state.tags)
 	})
 	if s.Tags = p.tags; err != nil {

@@ -107,7 +107,9 @@ func (in *Integrity) recordCorrection(unproven bool) {
 	p := in.progress
 	record := p.provenance
 	if record.Corrected = max(events.InstantOf(time.Now()), record.Corrected+1); unproven {
-		record.Recorded, record.Copied, record.From = true, max(p.applied.Position, 1), ""
+		record.Recorded = true
+		record.Copied = max(p.applied.Position, 1)
+		record.From = ""
 	}
 	p.setProvenance(record)
 }

@@ -48,7 +48,8 @@ func (st *Store) NewParcel(e events.ImageFilled, objectSize uint64) (*Parcel, er
 
 // Write stores data at an offset of the image.
 func (p *Parcel) Write(data []byte, offset uint64) error {
-	l, length := p.layer, uint64(len(data))
+	l := p.layer
+	length := uint64(len(data))
 	if offset > l.size || length > l.size-offset {
 		return fault.New(fault.Usage, "%d bytes at %d: %w", length, offset, ErrRange)
 	}
@@ -57,13 +58,15 @@ func (p *Parcel) Write(data []byte, offset uint64) error {
 		if err := p.writeObject(at/l.objectSize, at%l.objectSize, data[:n]); err != nil {
 			return err
 		}
-		at, data = at+n, data[n:]
+		at += n
+		data = data[n:]
 	}
 	return p.writeBack(offset, offset+length)
 }
 
 func (p *Parcel) writeObject(index, from uint64, data []byte) error {
-	l, to := p.layer, from+uint64(len(data))
+	l := p.layer
+	to := from + uint64(len(data))
 	o := l.objects.ensure(index)
 	o.version = 1 // the entry gives it its own
 	l.touchWritten(o, index, 0)
@@ -97,7 +100,8 @@ func (p *Parcel) writeBack(from, to uint64) error {
 
 // Drain waits until the disk has taken all writes. It makes nothing durable.
 func (p *Parcel) Drain() error {
-	p.writing, p.dirty = dirtyRange{}, dirtyRange{}
+	p.writing = dirtyRange{}
+	p.dirty = dirtyRange{}
 	p.layer.file.StartWriteback(0, int64(p.layer.size))
 	return p.layer.file.AwaitWriteback(0, int64(p.layer.size))
 }

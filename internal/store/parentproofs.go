@@ -17,7 +17,8 @@ import (
 func (in *Integrity) SetParent(folder string) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
-	in.parent, in.parentFiles = folder, map[uint32]uint32{}
+	in.parent = folder
+	in.parentFiles = map[uint32]uint32{}
 }
 
 // inheritsOnlyData reports whether the examined blocks lie in an inherited file that some store uses with other
@@ -37,13 +38,16 @@ func (in *Integrity) adoptParentProofs(e *examination) error {
 	if in.parent == "" || e.cached || open == nil || !in.inheritsOnlyData(e) {
 		return nil
 	}
-	theirs, corrected := in.parentChecksums(e.storedObject), false
+	theirs := in.parentChecksums(e.storedObject)
+	corrected := false
 	var proven []examined
 	for i := range e.results {
 		r := &e.results[i]
 		if open.Has(r.block) && r.actual.Valid() && r.actual == Checksum(binary.LittleEndian.Uint32(theirs[r.block*checksumSize:])) {
 			corrected = corrected || r.mismatches()
-			r.state, r.stored, r.cause = BlockGood, r.actual, nil
+			r.state = BlockGood
+			r.stored = r.actual
+			r.cause = nil
 			proven = append(proven, *r)
 		}
 	}

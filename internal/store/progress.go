@@ -56,7 +56,9 @@ type provenance struct {
 
 // setProvenance changes the record, which the next checkpoint stores. applying is held.
 func (p *progress) setProvenance(record provenance) {
-	p.provenance, p.provenanceStale, p.core.metaDirty = record, true, true
+	p.provenance = record
+	p.provenanceStale = true
+	p.core.metaDirty = true
 	p.corrected.Store(int64(record.Corrected))
 }
 
@@ -189,15 +191,20 @@ func (p *progress) rewind(to events.Mark) error {
 	defer p.core.mu.Unlock()
 	p.tags = slices.Clone(p.tags[:keep])
 	p.tagsSaved = min(p.tagsSaved, keep)
-	p.stepEnd, p.applied, p.seq = to.Position, to, 0
+	p.stepEnd = to.Position
+	p.applied = to
+	p.seq = 0
 	p.reach = min(p.reach, to.Position) // replay has already passed it
-	p.newJournal, p.core.metaDirty = true, true
+	p.newJournal = true
+	p.core.metaDirty = true
 	return nil
 }
 
 // beginSync adopts a source's history up to a mark. applying is held.
 func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.TagClaimed) {
-	p.syncing, p.core.metaDirty, p.reach = true, true, mark.Position
+	p.syncing = true
+	p.core.metaDirty = true
+	p.reach = mark.Position
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
 	p.identity, p.applied, p.stepEnd = identity, mark, mark.Position
@@ -220,7 +227,9 @@ func (p *progress) endSync(reached, logged events.Position) error {
 	if max(p.reach, reached) > logged {
 		return corrupt("copies up to %v of a source at %v whose journal ends at %v", p.reach, reached, logged)
 	}
-	p.syncing, p.core.metaDirty, p.reach = false, true, max(p.reach, reached)
+	p.syncing = false
+	p.core.metaDirty = true
+	p.reach = max(p.reach, reached)
 	return nil
 }
 
@@ -238,7 +247,8 @@ func (p *progress) becomeReplacement(number uint64, keep string) error {
 		return fault.New(fault.Usage, "a name of %d bytes", len(keep))
 	}
 	p.resync = resync{max(number, p.resync.number), true, keep}
-	p.newJournal, p.core.metaDirty = true, true
+	p.newJournal = true
+	p.core.metaDirty = true
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
 	p.seq = 0
@@ -248,9 +258,13 @@ func (p *progress) becomeReplacement(number uint64, keep string) error {
 // gather adds the identity, the resync state and the changed tags to a checkpoint, and marks them as saved. applying is
 // held.
 func (p *progress) gather(c *commit) {
-	c.identity, c.goneTags, c.newJournal, c.resync = p.identity, p.goneTags, p.newJournal, p.resync
+	c.identity = p.identity
+	c.goneTags = p.goneTags
+	c.newJournal = p.newJournal
+	c.resync = p.resync
 	c.tags = slices.Clone(p.tags[p.tagsSaved:])
-	p.tagsSaved, p.goneTags = len(p.tags), nil
+	p.tagsSaved = len(p.tags)
+	p.goneTags = nil
 }
 
 // load reads the store's position as of the last checkpoint, and returns the state record.
@@ -271,7 +285,8 @@ func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 	}
 	p.committed, p.applied, p.seq = s.commit, s.commit.mark, s.commit.seq
 	p.stepEnd = s.commit.mark.Position
-	p.reach, p.syncing = s.reach, s.syncing
+	p.reach = s.reach
+	p.syncing = s.syncing
 	p.newJournal = tx.Bucket([]byte(bucketMain)).Get([]byte(keyNewJournal)) != nil
 	if err := errors.Join(p.loadResync(tx), p.loadProvenance(tx)); err != nil {
 		return s, err

@@ -23,7 +23,8 @@ type branch[T any] struct {
 
 // rank returns how many keys are below key, and whether the branch has key itself.
 func (b *branch[T]) rank(key uint64) (rank int, found bool) {
-	word, bit := key%fanOut/64, uint64(1)<<(key%64)
+	word := key % fanOut / 64
+	bit := uint64(1) << (key % 64)
 	return int(b.before[word]) + bits.OnesCount64(b.keys[word]&(bit-1)), b.keys[word]&bit != 0
 }
 

@@ -59,7 +59,9 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 	}
 	return func(yield func(uint64, uint64) bool) {
 		for index, more := uint64(0), true; more; {
-			found, next, bytes := false, index, uint64(0)
+			found := false
+			next := index
+			bytes := uint64(0)
 			// The callback never fails. If the layer is gone, more is false.
 			more, _ = r.withObject(id, index, func(l *layer, o *object) error {
 				found, next = o != nil && o.version != 0, l.objects.nextIndex(index)
@@ -250,7 +252,8 @@ func (r *Reader) ReadErrors() uint64 { return r.integrity.damage.met.Load() }
 func (r *Reader) Inspect(v View, index uint64, buf []byte, f func(off uint64, p []byte, checks []BlockCheck) error) error {
 	return r.withView(v, index, func(l *layer) error {
 		for from, to := range l.visible(index, make([]uint64, len(l.objects.full.words))).ranges {
-			p, checks := buf[:(to-from)*BlockSize], make([]BlockCheck, to-from)
+			p := buf[:(to-from)*BlockSize]
+			checks := make([]BlockCheck, to-from)
 			if err := l.inspectShown(index, from, p, checks); err != nil {
 				return err
 			}

@@ -114,7 +114,8 @@ func (o *Operation) UnmarshalJSON(b []byte) error {
 	if !ok {
 		return fmt.Errorf("operation %v is not a start: %w", j.Started, events.ErrCorrupt)
 	}
-	o.Started, o.Intent = j.Started, started.Intent
+	o.Started = j.Started
+	o.Intent = started.Intent
 	return nil
 }
 

@@ -71,7 +71,8 @@ const (
 
 // decideRepair decides what to do with an offered block.
 func decideRepair(c repairCase, t Trust) repairAction {
-	matches, lags := hasData(c.state) && c.stored.Fits(c.sum), c.version < c.since
+	matches := hasData(c.state) && c.stored.Fits(c.sum)
+	lags := c.version < c.since
 	if matches && c.inherited && c.stored != c.sum && c.state != BlockGood {
 		return refuseBlock // only a provisional checksum speaks for these bytes, and they may undo another directory's repair
 	}
@@ -178,7 +179,8 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 	if !h.intact {
 		return nil, nil
 	}
-	c.current, c.common = h.layer.version(offer.Index), c.common && offer.Owner == h.layer.owner
+	c.current = h.layer.version(offer.Index)
+	c.common = c.common && offer.Owner == h.layer.owner
 	c.exact = c.exact && c.common
 	theirs := usableBlocks(offer, h.layer)
 	for _, part := range h.layer.locate(offer.Index, offer.Blocks) {
@@ -190,8 +192,12 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 			c.inherited = r.in.inheritsOnlyData(e)
 			for _, ours := range e.results {
 				b := theirs[ours.block]
-				c.stored, c.actual, c.since = ours.stored, ours.actual, min(f.since, c.current)
-				c.unproven, c.state, c.sum = e.unproven.Has(ours.block), b.State, b.Sum
+				c.stored = ours.stored
+				c.actual = ours.actual
+				c.since = min(f.since, c.current)
+				c.unproven = e.unproven.Has(ours.block)
+				c.state = b.State
+				c.sum = b.Sum
 				action := decideRepair(c, t)
 				if action == awaitOurs {
 					early.Add(ours.block)
@@ -409,7 +415,9 @@ func (r *repair) overrule(l *layer, offer *Offer) error {
 
 // differing returns the replacements for those of the blocks that l shows which differ from the offered ones.
 func (r *repair) differing(l *layer, results []located, theirs map[uint64]OfferedBlock) (all []replacement, _ error) {
-	snapshotted, earlier, zeroes := r.in.catalogue.snapshotted(), layerSet{}, make([]byte, BlockSize)
+	snapshotted := r.in.catalogue.snapshotted()
+	earlier := layerSet{}
+	zeroes := make([]byte, BlockSize)
 	for below := l.parent; below != nil && len(earlier) == 0; below = below.parent {
 		if snapshotted[below] {
 			earlier.add(below)

@@ -119,9 +119,11 @@ func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*Re
 	}
 	p.core.mu.Lock()
 	p.changed.Notify()
-	p.retention, p.points = retention, points
+	p.retention = retention
+	p.points = points
 	p.core.mu.Unlock()
-	p.used, p.core.metaDirty = p.used || len(points) > 0 || retention != events.HistoryConfigured{}, true
+	p.used = p.used || len(points) > 0 || retention != events.HistoryConfigured{}
+	p.core.metaDirty = true
 
 	var freed []*layer
 	for id := range was {
@@ -163,7 +165,8 @@ func (p *RestorePoints) markPartial() {
 	}
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
-	p.points, p.core.metaDirty = points, true
+	p.points = points
+	p.core.metaDirty = true
 }
 
 // check checks that an intent about restore points can be applied. It ignores whether this copy still has a point,
@@ -219,7 +222,9 @@ func (p *RestorePoints) set(point RestorePoint, at stamp) {
 		return
 	}
 	cat := p.catalogue
-	point.Position, point.Time, point.Bytes = at.position, at.time, at.bytes
+	point.Position = at.position
+	point.Time = at.time
+	point.Bytes = at.bytes
 	point.Images, point.Snapshots = cat.records()
 	point.NextImage, point.NextSnapshot, point.Jobs = cat.nextImage, cat.nextSnapshot, p.jobs.open()
 	point.Unfinished = p.unfinished()
@@ -290,7 +295,8 @@ func (p *RestorePoints) Bytes() uint64 {
 			wanted[p.layers.byID[id]] = wanted[p.layers.byID[id]] || point.Name != ""
 		}
 	}
-	live, blocks := p.catalogue.live(), uint64(0)
+	live := p.catalogue.live()
+	blocks := uint64(0)
 	for l := range p.catalogue.liveWithRestorePoints() {
 		switch {
 		case !live[l] && !wanted[l]:
@@ -335,7 +341,9 @@ type jobsAndPoints struct {
 // held.
 func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
 	if all := js.all; js.stale {
-		c.jobs, c.surplus, js.stale = &all, js.surplus, false
+		c.jobs = &all
+		c.surplus = js.surplus
+		js.stale = false
 	}
 	if retention := p.retention; p.used {
 		c.history = &retention

@@ -52,7 +52,8 @@ func (st *Store) SetResynced(number uint64) error {
 	st.core.applying.Lock()
 	known := number <= st.progress.resync.number
 	if !known {
-		st.progress.resync.number, st.core.metaDirty = number, true
+		st.progress.resync.number = number
+		st.core.metaDirty = true
 	}
 	st.core.applying.Unlock()
 	if known {
@@ -201,7 +202,9 @@ func (st *Store) BecomeReplacementInJournal(keep string) error {
 	st.core.applying.Lock()
 	consistent := st.progress.consistent()
 	if consistent {
-		st.progress.resync.replaces, st.progress.resync.keep, st.core.metaDirty = true, keep, true
+		st.progress.resync.replaces = true
+		st.progress.resync.keep = keep
+		st.core.metaDirty = true
 	}
 	st.core.applying.Unlock()
 	if !consistent {

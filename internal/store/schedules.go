@@ -97,7 +97,9 @@ type schedules struct {
 func (cat *catalogue) setSchedules(t ScheduleTable) {
 	cat.core.mu.Lock()
 	defer cat.core.mu.Unlock()
-	cat.schedules.table, cat.schedules.stale, cat.core.metaDirty = t, true, true
+	cat.schedules.table = t
+	cat.schedules.stale = true
+	cat.core.metaDirty = true
 }
 
 // checkSchedule checks an intent of [events.RevisionSchedules] against the table. It leaves the settings to the owner:
@@ -211,7 +213,8 @@ func (s *schedules) gather(c *commit) {
 		return
 	}
 	t := s.table
-	s.stale, c.schedules = false, func(tx *bbolt.Tx) error {
+	s.stale = false
+	c.schedules = func(tx *bbolt.Tx) error {
 		if len(t.Schedules)+len(t.Snapshots) == 0 {
 			return tx.Bucket([]byte(bucketMain)).Delete([]byte(keySchedules))
 		}

@@ -68,7 +68,8 @@ func (l *layer) blocksBeyondEnd() (lost []lostBlocks, _ error) {
 // markLost records blocks as damaged, and makes the unproven ones among them fail their checks. One that has a checksum
 // keeps it, because a repair recognises the right bytes by it, and another store may share it.
 func (l *layer) markLost(index uint64, blocks BlockSet) error {
-	o, sums := l.objects.get(index), make([]Checksum, l.objectSize/BlockSize)
+	o := l.objects.get(index)
+	sums := make([]Checksum, l.objectSize/BlockSize)
 	if err := l.readChecksums(index, 0, sums); err != nil && !isUnreadable(err) {
 		return err
 	}

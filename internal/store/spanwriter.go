@@ -60,7 +60,8 @@ func (p *plan) object(img *Image, index uint64) int {
 	if p.places == nil {
 		p.places = make(map[plannedPlace]int)
 	}
-	l, i := img.active, len(p.objects)
+	l := img.active
+	i := len(p.objects)
 	p.objects = append(p.objects, plannedObject{
 		plannedPlace: place, version: l.version(index), missing: l.objects.isMissing(index), first: -1, last: -1,
 	})
@@ -70,7 +71,8 @@ func (p *plan) object(img *Image, index uint64) int {
 
 // add plans a span of an object.
 func (p *plan) add(object int, s plannedSpan) {
-	o, at := &p.objects[object], len(p.spans)
+	o := &p.objects[object]
+	at := len(p.spans)
 	s.next = -1
 	p.spans = append(p.spans, s)
 	if o.last < 0 {
@@ -78,9 +80,11 @@ func (p *plan) add(object int, s plannedSpan) {
 	} else {
 		p.spans[o.last].next = at
 	}
-	o.last, p.last = at, s.stamp.position
+	o.last = at
+	p.last = s.stamp.position
 	if s.action != actionSkip {
-		o.version, o.changes = s.stamp.version, true
+		o.version = s.stamp.version
+		o.changes = true
 		o.missing = o.missing || s.action == actionMissing
 	}
 	if s.action == actionApply {
@@ -102,7 +106,8 @@ func (p *plan) sortByFile() {
 // images yields the objects of each image. The plan must be sorted.
 func (p *plan) images(yield func(*Image, []plannedObject) bool) {
 	for rest := p.objects; len(rest) > 0; {
-		img, n := rest[0].image, 1
+		img := rest[0].image
+		n := 1
 		for n < len(rest) && rest[n].image == img {
 			n++
 		}
@@ -118,7 +123,10 @@ func (p *plan) reset() {
 	clear(p.places)
 	clear(p.objects)
 	clear(p.spans)
-	p.objects, p.spans, p.last, p.bytes = p.objects[:0], p.spans[:0], 0, 0
+	p.objects = p.objects[:0]
+	p.spans = p.spans[:0]
+	p.last = 0
+	p.bytes = 0
 }
 
 // spanWriter executes the planned changes of one layer's objects.
@@ -244,7 +252,8 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 
 // writeRun writes adjacent segments, the end first: see writeObjects.
 func (w *spanWriter) writeRun(o *object, index uint64, run segments) error {
-	from, to := uint64(run[0].from), uint64(run[len(run)-1].to)
+	from := uint64(run[0].from)
+	to := uint64(run[len(run)-1].to)
 	start, end := wholeBlocks(from, to)
 	if err := w.layer.patch(o, index, end, to, run.read); err != nil {
 		return err
@@ -267,7 +276,9 @@ func (w *spanWriter) reset() {
 
 // applyNonWrite applies a discard, a zeroing or a pattern. Unlike writes, these are not merged.
 func (w *spanWriter) applyNonWrite(o *object, img *Image, s *plannedSpan) error {
-	l, from, to := w.layer, s.span.from, s.span.to
+	l := w.layer
+	from := s.span.from
+	to := s.span.to
 	if s.change.kind == discarding {
 		if s.span.base+to == img.Size() { // the last block has no data after the image's end
 			to = blockEnd(to)
@@ -365,7 +376,8 @@ type holes struct{ from, to uint64 }
 
 // add adds the whole blocks of a range.
 func (h *holes) add(l *layer, from, to uint64) error {
-	from, to = (from+BlockSize-1)/BlockSize*BlockSize, to/BlockSize*BlockSize
+	from = (from + BlockSize - 1) / BlockSize * BlockSize
+	to = to / BlockSize * BlockSize
 	if from >= to {
 		return nil
 	}
@@ -374,7 +386,8 @@ func (h *holes) add(l *layer, from, to uint64) error {
 		return nil
 	}
 	err := h.punch(l)
-	h.from, h.to = from, to
+	h.from = from
+	h.to = to
 	return err
 }
 
@@ -397,7 +410,8 @@ const (
 
 // groupSize returns how many of the leading objects are changed together as one group.
 func groupSize(objects []plannedObject) int {
-	n, load := 1, objects[0].load
+	n := 1
+	load := objects[0].load
 	for n < min(len(objects), groupObjects) && load+objects[n].load <= groupLoad {
 		n, load = n+1, load+objects[n].load
 	}
@@ -453,7 +467,8 @@ func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
 		}
 	}
-	l, s := w.layer, &w.scatter
+	l := w.layer
+	s := &w.scatter
 	for run := range w.writes.runs {
 		from := uint64(run[0].from)
 		s.pieces = run.appendData(s.pieces, run[0].from, run[len(run)-1].to)
@@ -464,7 +479,8 @@ func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 
 // writeGathered writes the scatter to the layer's file, and then allocates its blocks.
 func (w *spanWriter) writeGathered() error {
-	l, s := w.layer, &w.scatter
+	l := w.layer
+	s := &w.scatter
 	if len(s.writes) == 0 {
 		return nil
 	}
@@ -488,7 +504,9 @@ func (s *scatter) reset() {
 	clear(s.writes)
 	clear(s.pieces)
 	clear(s.blocks)
-	s.writes, s.pieces, s.blocks = s.writes[:0], s.pieces[:0], s.blocks[:0]
+	s.writes = s.writes[:0]
+	s.pieces = s.pieces[:0]
+	s.blocks = s.blocks[:0]
 }
 
 // stripeSet has a bit for each of an image's stripes.

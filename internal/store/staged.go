@@ -167,7 +167,8 @@ type segments []segment
 
 // search returns the index of the first segment that ends after at.
 func (s segments) search(at uint32) int {
-	lo, hi := 0, len(s)
+	lo := 0
+	hi := len(s)
 	for lo < hi {
 		if mid := (lo + hi) / 2; s[mid].to > at {
 			hi = mid
@@ -186,7 +187,8 @@ func (g segment) part(from, to uint32) segment {
 	case g.data != nil:
 		g.data = g.data[from-g.from : to-g.from]
 	}
-	g.from, g.to = from, to
+	g.from = from
+	g.to = to
 	return g
 }
 
@@ -262,7 +264,8 @@ func (s segments) read(p []byte, at uint64) {
 	for i := s.search(uint32(at)); len(p) > 0; i++ {
 		n := min(uint64(len(p)), uint64(s[i].to)-at)
 		s[i].read(p[:n], uint32(at))
-		p, at = p[n:], at+n
+		p = p[n:]
+		at += n
 	}
 }
 

@@ -208,7 +208,8 @@ func (st *Store) JournalReplaced() error {
 		return err
 	}
 	st.core.applying.Lock()
-	st.progress.newJournal, st.core.metaDirty = false, true
+	st.progress.newJournal = false
+	st.core.metaDirty = true
 	st.core.applying.Unlock()
 	_, err := st.checkpoint()
 	return err
@@ -259,7 +260,8 @@ func (st *Store) ContinueIn(sequence uint64) error {
 	st.core.mu.Lock()
 	st.progress.seq = sequence
 	st.core.mu.Unlock()
-	st.progress.newJournal, st.core.metaDirty = false, true
+	st.progress.newJournal = false
+	st.core.metaDirty = true
 	st.core.applying.Unlock()
 	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("continue after message %d: %w", sequence, err)

@@ -129,7 +129,9 @@ func (st *Store) adopt(start SyncStart) error {
 		}
 	}
 	st.operations.unfinished, st.operations.started = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
-	st.catalogue.nextImage, st.catalogue.nextSnapshot, st.layers.next = start.NextImage, start.NextSnapshot, start.NextLayer
+	st.catalogue.nextImage = start.NextImage
+	st.catalogue.nextSnapshot = start.NextSnapshot
+	st.layers.next = start.NextLayer
 	st.progress.beginSync(identity, start.Mark, start.Tags)
 	return nil
 }
@@ -137,7 +139,9 @@ func (st *Store) adopt(start SyncStart) error {
 // check rejects a start that no correct source can have sent.
 func (s *SyncStart) check() (*records, error) {
 	rs := &records{images: slices.Clone(s.Images), snapshots: slices.Clone(s.Snapshots), layers: slices.Clone(s.Layers)}
-	rs.next.image, rs.next.snapshot, rs.next.layer = s.NextImage, s.NextSnapshot, s.NextLayer
+	rs.next.image = s.NextImage
+	rs.next.snapshot = s.NextSnapshot
+	rs.next.layer = s.NextLayer
 	if s.NextImage == 0 || s.NextSnapshot == 0 || s.NextLayer == 0 {
 		return nil, corrupt("the source counts from zero")
 	}
@@ -333,12 +337,15 @@ func (st *Store) Layers() []LayerRecord {
 // and keep the objects that it has copied. No layer may have been merged, none may have been split again (the source
 // was killed before it saved a merge), and none may be mergeable, because a partial merge would be undetectable.
 func (s *SyncStart) Continues(begunWith []LayerRecord) error {
-	now, known, last := make(map[LayerID]LayerRecord, len(s.Layers)), make(map[LayerID]bool, len(begunWith)), LayerID(0)
+	now := make(map[LayerID]LayerRecord, len(s.Layers))
+	known := make(map[LayerID]bool, len(begunWith))
+	last := LayerID(0)
 	for _, l := range s.Layers {
 		now[l.ID] = l
 	}
 	for _, l := range begunWith {
-		known[l.ID], last = true, max(last, l.ID)
+		known[l.ID] = true
+		last = max(last, l.ID)
 		if l.Parent != now[l.ID].Parent || now[l.ID].ID == 0 {
 			return fault.New(fault.NotReady, "the source has merged or dropped layer %d, or its parent", l.ID)
 		}

@@ -58,9 +58,11 @@ func (tr *Trash) set(retention time.Duration, stopped bool) error {
 	}
 	tr.core.applying.Lock()
 	tr.core.mu.Lock()
-	tr.retention, tr.stopped = retention, stopped
+	tr.retention = retention
+	tr.stopped = stopped
 	tr.core.mu.Unlock()
-	tr.stale, tr.core.metaDirty = true, true
+	tr.stale = true
+	tr.core.metaDirty = true
 	tr.core.applying.Unlock()
 	_, err := tr.checkpoint()
 	return err
@@ -133,7 +135,8 @@ func (tr *Trash) retain(img *Image, at stamp) {
 	if len(tr.images) > trashMax {
 		tr.forget(tr.images[0])
 	}
-	tr.stale, tr.core.metaDirty = true, true
+	tr.stale = true
+	tr.core.metaDirty = true
 }
 
 // add appends a trash entry, with a snapshot of the image's content.
@@ -152,7 +155,8 @@ func (tr *Trash) forget(gone *Trashed) {
 	tr.core.mu.Lock()
 	tr.images = slices.DeleteFunc(slices.Clone(tr.images), func(t *Trashed) bool { return t == gone })
 	tr.core.mu.Unlock()
-	tr.stale, tr.core.metaDirty = true, true
+	tr.stale = true
+	tr.core.metaDirty = true
 	close(gone.Content.removed)
 	tr.catalogue.dropUnreferenced(gone.Content.layer)
 }
@@ -198,7 +202,8 @@ func (tr *Trash) load(tx *bbolt.Tx) error {
 		}
 		img := tr.catalogue.newImage(t.Image.ID, t.Image.ObjectSize, t.Image.Size, t.Image.Version)
 		img.removed.Store(true)
-		img.active, img.names = l, []string{t.Image.Name}
+		img.active = l
+		img.names = []string{t.Image.Name}
 		tr.add(img, t)
 	}
 	if !d.finish() {

@@ -159,7 +159,8 @@ func (l *layerCopy) copyObjects(first uint64) (next uint64, more bool) {
 			l.objects = append(l.objects, objectBlocks{index, table.copyOf(o.blocks), table.copyOf(o.hidden)})
 		}
 		seen++
-		next, more = index+1, seen == copiedObjects
+		next = index + 1
+		more = seen == copiedObjects
 		return !more
 	})
 	return next, more
@@ -172,7 +173,8 @@ func (st *Store) copyStructure() (*layoutCopy, error) {
 	if err := st.core.usable(); errors.Is(err, ErrClosed) {
 		return nil, err
 	}
-	c, of := &layoutCopy{merged: map[[2]*layerCopy]uint64{}}, make(map[*layer]*layerCopy, len(st.layers.byID))
+	c := &layoutCopy{merged: map[[2]*layerCopy]uint64{}}
+	of := make(map[*layer]*layerCopy, len(st.layers.byID))
 	for _, id := range slices.Sorted(maps.Keys(st.layers.byID)) { // a parent is older than its children
 		l := st.layers.byID[id]
 		of[l] = &layerCopy{source: l, parent: of[l.parent], full: l.objects.full, overlap: l.overlap / BlockSize, used: l.used}
@@ -204,7 +206,8 @@ func (c *layoutCopy) addReferences(cat *catalogue, of map[*layer]*layerCopy) {
 			if one.Clones > 0 {
 				one.layers = nil
 			}
-			whole.Clones, whole.layers = whole.Clones+one.Clones, append(whole.layers, one.layers...)
+			whole.Clones += one.Clones
+			whole.layers = append(whole.layers, one.layers...)
 			snapshots = append(snapshots, one)
 		}
 		if whole.Clones > 0 {
@@ -231,7 +234,8 @@ func (c *layoutCopy) addReferences(cat *catalogue, of map[*layer]*layerCopy) {
 
 // usage returns for each use the bytes that it shows, less those that the uses before it show.
 func (c *layoutCopy) usage() []LayerUsage {
-	out, counted := make([]LayerUsage, len(c.layers)), make([]uint64, len(c.layers))
+	out := make([]LayerUsage, len(c.layers))
+	counted := make([]uint64, len(c.layers))
 	for i, l := range c.layers {
 		out[i].Files = l.source.file.Names()
 	}
@@ -309,7 +313,8 @@ func (t *layerTree) prune(referenced func(*layerCopy) bool) {
 	}
 	for _, l := range t.layers {
 		if l.parent != nil && (l.children > 0 || referenced(l)) {
-			l.parent.children, l.parent.child = l.parent.children+1, l
+			l.parent.children++
+			l.parent.child = l
 		}
 	}
 }

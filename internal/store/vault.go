@@ -175,7 +175,8 @@ func (v *Vault) change(f func()) error {
 	err := st.core.usable()
 	if err == nil {
 		f()
-		v.stale, st.core.metaDirty = true, true
+		v.stale = true
+		st.core.metaDirty = true
 	}
 	st.core.applying.Unlock()
 	if err == nil {
@@ -187,7 +188,8 @@ func (v *Vault) change(f func()) error {
 // Apply is [Store.ApplyRun] for messages that have arrived at this node between two times. The times in the messages
 // count only within those.
 func (v *Vault) Apply(ms []events.JournalMessage, seq uint64, from, to events.Instant) error {
-	v.from, v.to = from, to
+	v.from = from
+	v.to = to
 	return v.store.ApplyRun(ms, seq)
 }
 
@@ -212,14 +214,17 @@ type Tick struct {
 func (v *Vault) Advance(t Tick) (expired bool, err error) {
 	st := v.store
 	err = v.change(func() {
-		v.Keep, v.Since, v.Idle = cmp.Or(t.Keep, v.Keep), v.Since+t.Elapsed, v.Idle+t.Elapsed
+		v.Keep = cmp.Or(t.Keep, v.Keep)
+		v.Since += t.Elapsed
+		v.Idle += t.Elapsed
 		if t.Current {
 			v.Idle = 0
 		}
 		v.age(t.Elapsed)
 		due := v.Since+t.Elapsed > t.Interval // the next tick would be late
 		if (due || !t.Current) && v.Changed != 0 && !st.Recovering() && v.setPointAtEnd() && due {
-			v.Since, v.Credits = 0, min(v.Credits+creditsPerInterval, creditsMax)
+			v.Since = 0
+			v.Credits = min(v.Credits+creditsPerInterval, creditsMax)
 		}
 		expired = v.Idle > v.Keep+t.Elapsed
 	})
@@ -229,7 +234,8 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 // age ages the points that have been superseded for a whole tick, and drops those that are old enough.
 func (v *Vault) age(elapsed time.Duration) {
 	var drop []events.Position
-	whole, kept := v.newestWhole(), v.Points[:0]
+	whole := v.newestWhole()
+	kept := v.Points[:0]
 	for _, p := range v.Points {
 		if p.Ageing {
 			p.Age += elapsed
@@ -288,9 +294,15 @@ func (v *Vault) setPoint(at stamp) bool {
 		v.Points = append(v.Points, RetainedPoint{Position: at.position, Mirrored: mirrored})
 	}
 	p := v.find(at.position)
-	p.Own, p.Time, p.Ageing, p.Age = true, cmp.Or(p.Time, v.Changed), false, 0
-	v.Newest, v.NextImage, v.NextSnapshot = at.position, st.catalogue.nextImage, st.catalogue.nextSnapshot
-	v.Changed, v.Written = 0, nil
+	p.Own = true
+	p.Time = cmp.Or(p.Time, v.Changed)
+	p.Ageing = false
+	p.Age = 0
+	v.Newest = at.position
+	v.NextImage = st.catalogue.nextImage
+	v.NextSnapshot = st.catalogue.nextSnapshot
+	v.Changed = 0
+	v.Written = nil
 	return true
 }
 
@@ -313,7 +325,8 @@ func (v *Vault) closeLayers(at stamp) {
 	for _, img := range cat.images {
 		origins[img.active.id] = v.origin(img.active.parent.id) // at the primary the two are one layer
 	}
-	v.Origins, v.Skew = origins, v.Skew+LayerID(len(cat.images))
+	v.Origins = origins
+	v.Skew += LayerID(len(cat.images))
 }
 
 // origin returns the number that a layer has at the primary.
@@ -467,7 +480,8 @@ func (v *Vault) gather(c *commit) {
 	}
 	record := v.vaultRecord
 	record.Points, record.Written = slices.Clone(v.Points), maps.Clone(v.Written)
-	v.stale, c.vault = false, func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyVault), record) }
+	v.stale = false
+	c.vault = func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyVault), record) }
 }
 
 // loadVault reads the record of a vault, if the store is one.

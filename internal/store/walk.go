@@ -125,7 +125,8 @@ func (in *Integrity) Layers() (all []ReferencedLayer) {
 	t := in.tree()
 	listed := func(l *layer) bool { return t.holders[l].intact && t.holders[l].kind != heldByTrash }
 	for _, group := range t.groups {
-		l, h := group[0], t.holders[group[0]]
+		l := group[0]
+		h := t.holders[group[0]]
 		if !listed(l) {
 			continue
 		}

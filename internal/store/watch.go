@@ -28,7 +28,8 @@ func (st *Store) Watch(objects []Showing) *Watch {
 	w := &Watch{store: st, images: map[LayerID]events.ImageID{}, written: map[objectRef]BlockSet{}}
 	for _, o := range objects {
 		if img := st.catalogue.images[o.Owner]; img != nil && img.active.id == o.Layer {
-			w.images[o.Layer], w.written[objectRef{img.id, o.Index}] = img.id, nil
+			w.images[o.Layer] = img.id
+			w.written[objectRef{img.id, o.Index}] = nil
 		}
 	}
 	st.watches = append(st.watches, w)

@@ -28,7 +28,8 @@ func (s *Site) Delete(ctx context.Context, id ID) error {
 		switch {
 		case err == nil:
 			owns := ownsDirectory(v.image, v.metadata)
-			c.schedule, c.history = owns, owns
+			c.schedule = owns
+			c.history = owns
 			if err = v.markDeleted(ctx); err == nil && owns {
 				err = d.setOwnership(ctx, inState(image, deleted), true)
 			}

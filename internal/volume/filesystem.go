@@ -73,7 +73,10 @@ func recognise(head []byte, size uint64) content {
 	case binary.LittleEndian.Uint16(super[0x38:]) != magic:
 		return content{zero: len(bytes.Trim(head, "\x00")) == 0}
 	}
-	blocks, first, perGroup, blockSize := field(0x04), field(0x14), field(0x20), uint64(1024)<<field(0x18)
+	blocks := field(0x04)
+	first := field(0x14)
+	perGroup := field(0x20)
+	blockSize := uint64(1024) << field(0x18)
 	free := field(0x0C)
 	if field(0x60)&incompat64Bit != 0 {
 		free |= field(0x158) << 32

@@ -59,9 +59,11 @@ func NewID(pool, group, name string) (ID, error) {
 	if err := checkName("volume", name); err != nil {
 		return "", err
 	}
-	before, after := pool+"/"+ownFolder+"/", "/"+ownImage
+	before := pool + "/" + ownFolder + "/"
+	after := "/" + ownImage
 	if group != "" {
-		before, after = pool+"/"+groupFolder+"/"+group+"/", ""
+		before = pool + "/" + groupFolder + "/" + group + "/"
+		after = ""
 	}
 	space := idBytesMax - len("@") - snapshotBytesMax - len(before+after)
 	if excess := len("x~") + digestDigits - space; excess > 0 {

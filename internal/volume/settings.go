@@ -68,7 +68,8 @@ func (c creation) settingsFor(ctx context.Context, d directory) (Options, error)
 	if err != nil {
 		return o, err
 	}
-	o.Masters, o.History = max(o.Masters, masters.wanted), max(o.History, time.Duration(history.KeepSeconds*float64(time.Second)))
+	o.Masters = max(o.Masters, masters.wanted)
+	o.History = max(o.History, time.Duration(history.KeepSeconds*float64(time.Second)))
 	status, err := d.status(ctx)
 	if i := slices.IndexFunc(status.Schedules, isOwnSchedule); i >= 0 {
 		o.Schedule = joinSchedules(status.Schedules[i].ScheduleSettings, o.Schedule)
@@ -81,9 +82,11 @@ func (c creation) settingsFor(ctx context.Context, d directory) (Options, error)
 func joinSchedules(has, wanted events.ScheduleSettings) events.ScheduleSettings {
 	s := wanted
 	if has.EverySeconds != 0 && wanted.EverySeconds != 0 {
-		s.EverySeconds, s.TimeZone = min(has.EverySeconds, wanted.EverySeconds), cmp.Or(wanted.TimeZone, has.TimeZone)
+		s.EverySeconds = min(has.EverySeconds, wanted.EverySeconds)
+		s.TimeZone = cmp.Or(wanted.TimeZone, has.TimeZone)
 	}
-	s.KeepCounts, s.Freeze = joinCounts(has.KeepCounts, wanted.KeepCounts), has.Freeze || wanted.Freeze
+	s.KeepCounts = joinCounts(has.KeepCounts, wanted.KeepCounts)
+	s.Freeze = has.Freeze || wanted.Freeze
 	if has.Backup.Repo == "" {
 		return s
 	}

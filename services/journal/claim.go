@@ -200,7 +200,9 @@ func (od *openDirectory) claimNextTag(ctx context.Context, tag events.Tag, reaso
 
 func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 	cfg := od.res.writerConfig(od.Copy, events.EntriesSubject(od.res.deps.Node.Site.Name, od.Dir.ID))
-	cfg.Claim, cfg.Front, cfg.FrontEnabled = od.claimNextTag, od.front.Log, od.front.usable
+	cfg.Claim = od.claimNextTag
+	cfg.Front = od.front.Log
+	cfg.FrontEnabled = od.front.usable
 	cfg.OnFull = func(why error) {
 		od.state.setFull(why)
 		if why != nil {

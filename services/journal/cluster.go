@@ -29,7 +29,9 @@ type cluster struct {
 func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 	switch f := fact.(type) {
 	case *events.ClusterConfigured:
-		c.configured, c.masters, c.softMaster = true, f.Masters, f.SoftMaster
+		c.configured = true
+		c.masters = f.Masters
+		c.softMaster = f.SoftMaster
 	case *events.QuorumChanged:
 		if f.Outcome == events.OutcomeAgreed {
 			c.outage = nil
@@ -156,7 +158,8 @@ func (e *expected) set(f *events.DirectoryMapped, arriving bool, timeout time.Du
 
 // expects reports whether this node expects to acquire a directory of a pool.
 func (s *Service) expects(pool string) bool {
-	e, now := &s.expected, time.Now()
+	e := &s.expected
+	now := time.Now()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	maps.DeleteFunc(e.of, func(id events.DirectoryID, a arrival) bool { return now.After(a.until) || s.directories.Get(id) != nil })

@@ -145,7 +145,8 @@ func (h *health) watch(ctx context.Context) {
 		if c.configured {
 			if od := h.open.Load(); od != nil {
 				if od != watched {
-					watched, full = od, 0
+					watched = od
+					full = 0
 				}
 				h.examine(od, &full, int(d.deps.Settings.CheckpointAge/interval))
 			}

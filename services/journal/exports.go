@@ -86,7 +86,8 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		s.Release()
 		return nil, err
 	}
-	s.Settled, s.Recovered = od.operations.AwaitSettled, od.clientServer.AwaitRecovery
+	s.Settled = od.operations.AwaitSettled
+	s.Recovered = od.clientServer.AwaitRecovery
 	s.Arbitrate(od.clientServer)
 	if nbd.Client(ctx) != "" {
 		s.BeginWriting = func() func(bool) {

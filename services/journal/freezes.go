@@ -54,7 +54,8 @@ func (od *openDirectory) freezeHosts(images []events.ImageID) ([]freeze.Host, er
 // usedHere returns the names of those images that an NBD client of this node may write to. It fails if no hook could
 // vouch for one of the images.
 func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ error) {
-	users, held := map[events.ImageID][]string{}, map[events.ImageID]bool{}
+	users := map[events.ImageID][]string{}
+	held := map[events.ImageID]bool{}
 	keys := od.res.sessions.Keys()
 	for _, key := range keys {
 		if key.Client != "" && !key.ReadOnly && !slices.Contains(users[key.Image], key.User) {
@@ -69,7 +70,8 @@ func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ er
 		if !ok {
 			continue
 		}
-		name, open := od.Dir.Name.Join(image.Name()), len(users[id]) > 0 || held[id]
+		name := od.Dir.Name.Join(image.Name())
+		open := len(users[id]) > 0 || held[id]
 		remedy := fmt.Sprintf("if it is unused, and may be taken as it was left, run `%s`", hints.Command("client", "clear", name))
 		switch {
 		case len(users[id]) > 1:

@@ -170,7 +170,8 @@ func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 // sourceHandlers returns the handlers through which followers copy and follow the directory.
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	server := source.New(od.Copy, func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
-	server.OnContact, server.OnCopied = od.roster.recordContact, od.history.FollowerCopied
+	server.OnContact = od.roster.recordContact
+	server.OnCopied = od.history.FollowerCopied
 	server.Users = func() ([]string, bool) {
 		known := od.assembled.Load()
 		return od.users(), known

@@ -53,7 +53,8 @@ func (s siteHindrance) amend(r api.Replica, now time.Time) api.Replica {
 	isLastWord := age <= toldLifetime || r.SilentFor > 0
 	if old := s.told.Promotable; old != nil && r.Copying && isLastWord {
 		r.OldCopy = true
-		r.Entries, r.Bytes = max(r.Entries, old.Entries), max(r.Bytes, old.Bytes)
+		r.Entries = max(r.Entries, old.Entries)
+		r.Bytes = max(r.Bytes, old.Bytes)
 		r.Seconds = max(r.Seconds, old.Seconds+age.Seconds())
 	}
 	return r

@@ -68,7 +68,8 @@ func newLagMonitor(od *openDirectory) *lagMonitor {
 func (c *lagMonitor) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, configured := c.res.journalConfig(c.Dir.ID)
-		moved, signaled := c.Applier.Changed(), c.Dir.Wakeup.Watch()
+		moved := c.Applier.Changed()
+		signaled := c.Dir.Wakeup.Watch()
 		settled := c.settled() // tested before and after the check: neither a trim nor a reconnect is signaled
 		err := c.check(ctx)
 		if err != nil && ctx.Err() == nil {
@@ -114,7 +115,8 @@ func (c *lagMonitor) check(ctx context.Context) error {
 		return nil // followers cannot report, which must not count against them
 	}
 	config, _ := d.journalConfig(d.dir.ID)
-	c.limits, c.waitsFor = config.lag, config.waitsFor
+	c.limits = config.lag
+	c.waitsFor = config.waitsFor
 	if err := errors.Join(c.limit.apply(ctx, config.bytesMax), followers.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
 	}
@@ -130,7 +132,9 @@ func (c *lagMonitor) check(ctx context.Context) error {
 		}
 		if d.copies.include(f) {
 			blocks, err := c.checkCopy(ctx, f)
-			stretch, slow, all = stretch || blocks, slow || blocks, errors.Join(all, err)
+			stretch = stretch || blocks
+			slow = slow || blocks
+			all = errors.Join(all, err)
 			continue
 		}
 		c.loadAlarms(ctx, f.Client)

@@ -583,7 +583,8 @@ func (s *localImages) Allow(intent events.Event) error {
 	case events.SnapshotsCreated:
 		needed = e.Images
 	case events.SnapshotRolledBack:
-		changed, needed = e.Image, []events.ImageID{e.Image}
+		changed = e.Image
+		needed = []events.ImageID{e.Image}
 	case events.ImageFilled:
 		changed = e.Image
 	case events.ImageResized:

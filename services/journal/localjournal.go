@@ -137,7 +137,8 @@ func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.
 	err := appendClaim(ctx, j.Journal, j.Applier, j.res.localSubject(), claim, func() {
 		if j.writer == nil {
 			cfg := j.res.writerConfig(j.Copy, j.res.localSubject())
-			cfg.Claim, cfg.OnFull = j.claim, j.setFull
+			cfg.Claim = j.claim
+			cfg.OnFull = j.setFull
 			j.writer = writer.New(cfg, claim.Mark)
 		}
 	})

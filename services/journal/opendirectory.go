@@ -171,7 +171,8 @@ func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, 
 // been empty, the replay fails, because the log does not start at its beginning. Only a complete copy can be promoted.
 // The staging copy of a resync is dropped, because the copy that it would replace is becoming the owner's.
 func (d *dirResources) openStore(ctx context.Context, reason events.TagReason, rescued rescue) (*store.Store, error) {
-	dir, fsys := d.dir.Folder(), d.deps.FS
+	dir := d.dir.Folder()
+	fsys := d.deps.FS
 	r, err := store.OpenCopy(fsys, dir, d.dir.ID)
 	promoting := isPromotion(reason)
 	if errors.Is(err, store.ErrNotFound) && !promoting {

@@ -94,7 +94,9 @@ func (c *overrides) restore(snapshot *events.StreamSnapshot) {
 			now.outage.Since = was.Since
 		}
 	}
-	c.journals, c.clusters, c.trees = restored.journals, restored.clusters, restored.trees
+	c.journals = restored.journals
+	c.clusters = restored.clusters
+	c.trees = restored.trees
 	if wait.Fired(restored.clustered) && !wait.Fired(c.clustered) {
 		close(c.clustered)
 	}

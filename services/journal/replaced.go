@@ -104,12 +104,14 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 	armed := true
 	switch {
 	case isPromotion(reason):
-		armed, known = false, events.ClaimNote{}
+		armed = false
+		known = events.ClaimNote{}
 	case last == nil:
 	case last.Note().ReplacedBy != "":
 		known = last.Note()
 	case isSiteStart(last, od.Applier.Marks().Logged.Time.Time(), d.deps.Node, d.readyAt, time.Now()):
-		od.atSiteStart, mustAsk = mirrored, mirrored
+		od.atSiteStart = mirrored
+		mustAsk = mirrored
 	default: // guests may have written under an earlier owner, and still be running
 		start, found := startOf(od.Store.Tags())
 		armed = found && !od.Store.HasLocal() && od.Store.LastWritten() < start
@@ -138,7 +140,8 @@ func (od *openDirectory) noteFor(reason events.TagReason) events.ClaimNote {
 
 // yieldIfReplaced makes the directory a replaced primary if a peer's history says so, and no guest has written.
 func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAdded, theirs lineage.History) {
-	d, r := od.res, &od.res.replacement
+	d := od.res
+	r := &od.res.replacement
 	trusted := slices.ContainsFunc(successors(d.followers.Peers, peer.Pool), func(p events.PeerAdded) bool { return p.Peer == peer.Peer })
 	if !trusted || !r.latch.Unwritten() || r.latch.Err() != nil {
 		return
@@ -187,7 +190,8 @@ func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error 
 // replacedHandlers returns the handlers of a replaced primary. A gateway that is refused with not_primary keeps its
 // writes, and tries its other sites.
 func (od *openDirectory) replacedHandlers() []rpc.Handler {
-	r, id := &od.res.replacement, od.Dir.ID
+	r := &od.res.replacement
+	id := od.Dir.ID
 	refusal := od.res.wrapWithDirectory(r.latch.Err())
 	handlers := od.withCurrentSettings(od.handlers())
 	alsoRefused := []api.Spec{api.ClientAttach.Spec, api.BackupCreate.Spec, api.BackupRestore.Spec, api.ScheduleCreate.Spec, api.ScheduleRun.Spec, api.JobControl.Spec}
@@ -262,7 +266,8 @@ func (d *directory) ownReplacement() *api.Replacement {
 
 // describeReplacement adds a replacement in either direction to the status of a serving directory.
 func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
-	own, refusal := d.ownReplacement(), d.replacement.latch.Err()
+	own := d.ownReplacement()
+	refusal := d.replacement.latch.Err()
 	seen := d.peerCopies.replacement(own.By)
 	switch {
 	case refusal != nil && od.servesReplaced.Load():
@@ -282,7 +287,9 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 			s.Error = "site " + own.By + " has given up its promotion, and this site takes no writes until `" +
 				hints.Command("mirror", "promote", "--force", hints.Directory(d.dir.Name.String())) + "`"
 		}
-		s.Primary, s.Split, s.Synchronous = s.Replaced.By, nil, nil
+		s.Primary = s.Replaced.By
+		s.Split = nil
+		s.Synchronous = nil
 	case seen != nil && seen.By == own.Site:
 		s.Replaces = seen
 	case refusal == nil:
@@ -321,7 +328,10 @@ func (d *directory) addThirdSites(r *api.Replacement) {
 		}
 		switch theirs := seen.Sides.Theirs; {
 		case theirs.Primary && !theirs.Replaced && theirs.Promoted != 0:
-			r.By, r.Sides, r.Silent, r.MoreAt = peer.Site, seen.Sides, false, nil
+			r.By = peer.Site
+			r.Sides = seen.Sides
+			r.Silent = false
+			r.MoreAt = nil
 			return
 		case theirs.Entries > most && (!theirs.Primary || (theirs.Replaced && theirs.End > seen.Sides.Ours.End)):
 			most, r.MoreAt = theirs.Entries, &api.PeerAddress{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool}

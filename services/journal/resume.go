@@ -299,7 +299,8 @@ func (r *resumable) send(q *request, b *binding) {
 		}
 	}
 	r.mu.Lock()
-	due, logged := q.at == b, q.logged
+	due := q.at == b
+	logged := q.logged
 	if due {
 		q.calls++
 	}
@@ -322,12 +323,15 @@ func (r *resumable) resubmit(b *binding, bind bool) bool {
 	r.mu.Lock()
 	for e := r.unanswered.Front(); e != nil; e = e.Next() {
 		if q := requestAt(e); q.at != b {
-			q.at, q.held, due = b, false, append(due, q)
+			q.at = b
+			q.held = false
+			due = append(due, q)
 		}
 	}
 	if bind && due == nil {
 		close(r.bound.replaced)
-		r.bound, r.resuming = b, false
+		r.bound = b
+		r.resuming = false
 		go r.watch(b)
 	}
 	r.mu.Unlock()

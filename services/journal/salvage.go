@@ -28,7 +28,8 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 		wait.Sleep(ctx, delay)
 		return false
 	}
-	lock, givenUp := newRecoveryLock(), make(chan struct{})
+	lock := newRecoveryLock()
+	givenUp := make(chan struct{})
 	stop, err := d.dir.Serve(ctx,
 		api.JournalLoss.Handle(d.dir.ID, func(ctx context.Context, _ api.Nothing) (lost api.JournalLost, err error) {
 			err = lock.do(ctx, func() (bool, error) {
@@ -201,7 +202,8 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 	lost := d.describeContents(state)
 	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.checkFrontSettled(c))
 	if lost.Lost {
-		lost.After, lost.Until = mark.Position, max(until, mark.Position+1)
+		lost.After = mark.Position
+		lost.Until = max(until, mark.Position+1)
 	}
 	return lost, nil
 }
@@ -210,7 +212,8 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 func (d *dirResources) describeContents(state bus.State) api.JournalLost {
 	lost := api.JournalLost{Bytes: state.Bytes, Followers: []string{}}
 	if state.Last >= state.First {
-		lost.Messages, lost.Since = state.Last+1-state.First, events.InstantOf(state.Since)
+		lost.Messages = state.Last + 1 - state.First
+		lost.Since = events.InstantOf(state.Since)
 	}
 	for _, c := range d.followers.Others(d.dir.ID) {
 		if c.State != events.ClientDisconnected {

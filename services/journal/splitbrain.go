@@ -173,7 +173,8 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
 	round, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
 	defer cancel()
-	asked, ping := time.Now(), make(chan error, 1)
+	asked := time.Now()
+	ping := make(chan error, 1)
 	go func() { ping <- conn.FlushWithContext(round) }()
 	detour.Settle(round, conn)
 	list, err := sharedDirectories(round, conn, s.peer)
@@ -364,7 +365,8 @@ func (p *peerCopies) setSplit(ctx context.Context, peer events.PeerAdded, split 
 func (p *peerCopies) setDifference(ctx context.Context, peer events.PeerAdded, split *api.Split, replaced *api.Replacement) {
 	p.mu.Lock()
 	was, seen := p.splits[peer.Peer]
-	p.splits[peer.Peer], p.replacements[peer.Peer] = split, replaced
+	p.splits[peer.Peer] = split
+	p.replacements[peer.Peer] = replaced
 	p.mu.Unlock()
 	if was != split {
 		p.dir.Wakeup.Notify() // heads name the successor
@@ -439,7 +441,8 @@ func (p *peerCopies) split() *api.Split {
 	var silent bool
 	for peer, s := range p.splits {
 		if s != nil && (first == nil || s.Peer < first.Peer) {
-			first, silent = s, p.silent[peer]
+			first = s
+			silent = p.silent[peer]
 		}
 	}
 	if !silent {

@@ -156,14 +156,18 @@ func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handl
 		config, _ := s.journalConfig(id)
 		_, limit := od.Journal.Size()
 		j.BytesLimit, j.FrontLog = limit, od.front.describe()
-		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(config.group.FlushBytes), uint64(config.group.FlushEntries), config.group.FlushAge.Seconds()
+		j.FlushBytes = uint64(config.group.FlushBytes)
+		j.FlushEntries = uint64(config.group.FlushEntries)
+		j.FlushSeconds = config.group.FlushAge.Seconds()
 		j.Writethrough = config.group.WritethroughUntilFlush
-		j.LagBytes, j.LagSeconds = uint64(config.lag.Bytes), config.lag.Age.Seconds()
+		j.LagBytes = uint64(config.lag.Bytes)
+		j.LagSeconds = config.lag.Age.Seconds()
 		if config.override.At == 0 {
 			return
 		}
 		has := od.limit.state.Load()
-		j.Settling, j.LimitRefused = has.bytes != config.bytesMax, has.refused
+		j.Settling = has.bytes != config.bytesMax
+		j.LimitRefused = has.refused
 		// The journal does not wait for a site that is no longer a peer, nor for another site of the same name.
 		config.override.NeverDisconnect = maps.Clone(config.override.NeverDisconnect)
 		maps.DeleteFunc(config.override.NeverDisconnect, func(site, _ string) bool { return !s.followers.Peers.Has(od.Dir.Name.Pool, site) })
@@ -184,10 +188,12 @@ func explainFull(why error, followers []api.Follower) string {
 	if disk := diskspace.FullDisk(why); disk != "" {
 		return disk + "; writers wait"
 	}
-	last, lag := "", uint64(0)
+	last := ""
+	lag := uint64(0)
 	for _, c := range followers[1:] { // the first is this copy
 		if c.State == events.ClientConnected && c.Bytes > lag {
-			last, lag = c.ID, c.Bytes
+			last = c.ID
+			lag = c.Bytes
 		}
 	}
 	if last == "" {
@@ -217,7 +223,8 @@ func (w written) next(mark events.Mark) written {
 	if mark.Bytes > w.seenBytes {
 		w.bytes += mark.Bytes - w.seenBytes
 	}
-	w.seenEntries, w.seenBytes = mark.Entries, mark.Bytes
+	w.seenEntries = mark.Entries
+	w.seenBytes = mark.Bytes
 	return w
 }
 
@@ -276,7 +283,8 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, od *openDirectory, before written) written {
-	marks, labels := od.Applier.Marks(), host.Labels(d.dir.Name)
+	marks := od.Applier.Marks()
+	labels := host.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)
@@ -370,7 +378,8 @@ func (r *roster) stats(follower string, now time.Time) (v replicaStats, known bo
 	defer r.mu.Unlock()
 	v = r.of[follower]
 	if known = !v.watched.IsZero(); !known {
-		v.watched, v.oldestMissing = now, now
+		v.watched = now
+		v.oldestMissing = now
 	}
 	if since := now.Add(-lagIdleInterval); v.current && since.After(v.oldestMissing) { // an older write would have triggered another check
 		v.oldestMissing = since
@@ -421,7 +430,8 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 			v.oldestMissing = now
 		case !known, v.datedFor != f.Mark.Position && v.lag(f, now) > commitSlack:
 			// The estimate counts a pause between two writes as lag. The journal has the exact time.
-			v.oldestMissing, v.datedFor = f.Mark.Time.Time(), f.Mark.Position
+			v.oldestMissing = f.Mark.Time.Time()
+			v.datedFor = f.Mark.Position
 			if next, err := applier.FirstAfter(ctx, c.Journal, f.Mark); err == nil {
 				v.oldestMissing = next.Ends().Time.Time()
 			}
@@ -435,7 +445,9 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 // replication returns the status of the replicas at other sites. It shows each site's best follower, because a replica
 // that moves to another node leaves a silent follower at the old one.
 func (od *openDirectory) replication(followers []events.PositionCommitted, head events.Mark) api.Replication {
-	peers, pool, now := od.res.followers.Peers, od.Dir.Name.Pool, time.Now()
+	peers := od.res.followers.Peers
+	pool := od.Dir.Name.Pool
+	now := time.Now()
 	if !peers.Enabled(pool) {
 		return api.Replication{}
 	}
@@ -446,7 +458,8 @@ func (od *openDirectory) replication(followers []events.PositionCommitted, head 
 			v, _ := od.roster.stats(f.Client, now)
 			v = v.seenAt(od.Heads.Journal().LastSeen(f.Client))
 			r := v.classify(f, head, now, od.timeouts().ReplicaSilence)
-			r.Site, r.SameSite = peer.Site, peer.SameSite
+			r.Site = peer.Site
+			r.SameSite = peer.SameSite
 			if r.SilentFor == 0 || !od.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
 				all = append(all, od.res.peerCopies.hindrances.of(f.Site).amend(r, now))
 				lastSeen[f.Site] = v.seenAt(lastSeen[f.Site]).lastSeen

@@ -85,7 +85,8 @@ func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 		l.recordRenewal(now)
 	}
 	t.lastSeen = now
-	t.reported.Stored, t.reported.Attempt = max(t.reported.Stored, h.Lease.Stored), max(t.reported.Attempt, h.Lease.Attempt)
+	t.reported.Stored = max(t.reported.Stored, h.Lease.Stored)
+	t.reported.Attempt = max(t.reported.Attempt, h.Lease.Attempt)
 }
 
 // recordRenewal records evidence that the log stores renewals. After an outage it restarts the grace periods.
@@ -134,7 +135,8 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 	hasSuccessor := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
 	t.ended = t.ended || (hasSuccessor && now.Sub(t.lastSeen) > l.silence)
 	if t.since.IsZero() || record != t.record {
-		t.record, t.since = record, now
+		t.record = record
+		t.since = now
 	}
 	t.ended = t.ended || record.Supersedes(t.incarnation, t.taken)
 	if t.ended || !l.isRevocable(t, now) {

@@ -165,7 +165,8 @@ func (d *EventDeriver) onAcquireAck(f *events.AcquireAcknowledged) []events.Life
 		return one(event)
 	}
 	promoted := event
-	promoted.What, promoted.Detail = events.Promoted, "orderly"
+	promoted.What = events.Promoted
+	promoted.Detail = "orderly"
 	if r.Promote == events.TagForced {
 		promoted.Detail = "forced"
 	}
@@ -192,7 +193,8 @@ func (d *EventDeriver) onReleaseAck(f *events.ReleaseAcknowledged) []events.Life
 		return one(event)
 	}
 	demoted := event
-	demoted.What, demoted.Detail = events.Demoted, ""
+	demoted.What = events.Demoted
+	demoted.Detail = ""
 	return []events.LifecycleNoted{event, demoted}
 }
 
@@ -241,7 +243,9 @@ func (d *EventDeriver) reject(a events.Assignment, at events.Instant) []events.L
 	requested, name := requestOf(d.requests[a.Operation])
 	switch {
 	case requested.Operation != "":
-		event.Directory, event.Pool, event.Path = requested.Directory, name.Pool, name.Path
+		event.Directory = requested.Directory
+		event.Pool = name.Pool
+		event.Path = name.Path
 		why = "it does not repeat what was asked"
 	case slices.Contains(d.rejected.answered, a.Operation):
 		why = "it was answered already"

@@ -107,7 +107,8 @@ func (d *Detector) keys() []Key {
 
 // decideInstance returns the fact that brings the log in line with an instance's latest heartbeat, or nil.
 func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
-	latest, known := d.heartbeats[k], s.Instances[k]
+	latest := d.heartbeats[k]
+	known := s.Instances[k]
 	silent := now.Sub(latest.at) > d.silence
 	removed := func(incarnation, reason string) events.Fact {
 		return &events.InstanceRemoved{

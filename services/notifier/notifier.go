@@ -283,7 +283,8 @@ func compareSeats(a, b events.SeatID) int {
 
 // waitingDirectories counts the directories with an unacknowledged request for any seat.
 func (s *State) waitingDirectories() int {
-	n, copies := 0, map[events.DirectoryID]bool{}
+	n := 0
+	copies := map[events.DirectoryID]bool{}
 	for seat := range s.Waiting {
 		if seat.Node == "" {
 			n++

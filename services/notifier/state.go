@@ -89,8 +89,15 @@ func (s *State) applyAdded(f *events.InstanceAdded) {
 	if i.Alive && i.Incarnation != f.Incarnation {
 		i.addFormer(i.Incarnation)
 	}
-	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
-	i.Lease, i.FailureTimeout, i.PairingKeys, i.Drills, i.Ends = f.Lease, f.FailureTimeout, f.PairingKeys, f.Drills, f.Ends
+	i.Incarnation = f.Incarnation
+	i.Alive = true
+	i.Since = f.At
+	i.Silent = 0
+	i.Lease = f.Lease
+	i.FailureTimeout = f.FailureTimeout
+	i.PairingKeys = f.PairingKeys
+	i.Drills = f.Drills
+	i.Ends = f.Ends
 	s.Instances[k] = i
 }
 

@@ -147,7 +147,8 @@ func (c *controller) step(ctx context.Context, ids []events.DirectoryID) {
 func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	dirsByStream := map[string][]events.DirectoryID{} // the directory of each fact, by stream
-	planned, at := st.Plan(), statelog.Now()
+	planned := st.Plan()
+	at := statelog.Now()
 	c.contention.lastDecidedAt = at
 	for _, id := range ids {
 		if c.stale[id] {
@@ -243,7 +244,8 @@ func (c *controller) emitStalled(st *state.State, id events.DirectoryID, stalled
 
 // emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
 func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
-	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty || f.Failing != ""
+	seat := events.SeatID{Directory: f.Directory, Node: f.Node}
+	faulty := f.Condition == events.CopyFaulty || f.Failing != ""
 	if f.Condition == events.CopyAbsent || c.faulty[seat] == faulty {
 		return
 	}
@@ -354,7 +356,8 @@ func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 	}
 	catchUpErr := c.stateLog.Fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
 	var mu sync.Mutex // protects fenced and failed
-	fenced, failed := map[events.SeatID]uint64{}, map[events.DirectoryID]error{}
+	fenced := map[events.SeatID]uint64{}
+	failed := map[events.DirectoryID]error{}
 	var g errgroup.Group
 	g.SetLimit(fencesMax)
 	for _, f := range due {

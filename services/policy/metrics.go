@@ -68,7 +68,8 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	if c.quorumLost() { // the state is frozen, and no directory is written whatever its masters agreed on last
 		all := 0
 		for outcome, n := range counts.Outcomes {
-			all, counts.Outcomes[outcome] = all+n, 0
+			all += n
+			counts.Outcomes[outcome] = 0
 		}
 		counts.Outcomes[string(events.OutcomeNoQuorum)] = all
 	}

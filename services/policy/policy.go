@@ -74,7 +74,9 @@ type Service struct {
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
-	log, m, outbox := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
+	log := d.Log.With("service", "policy")
+	m := newMetrics()
+	outbox := eventlog.NewOutbox(d.Bus, d.Log)
 	t := cmp.Or(d.Timeouts, DefaultTimeouts()).Scaled(d.Node.FailureTimeout)
 	l := statelog.New(d.Bus, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,

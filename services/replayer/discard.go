@@ -134,7 +134,8 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, lo
 // checkTrashExpired returns an error while a closed copy has a removed image within its retention. It compares the
 // times itself, because nothing purges the trash of a closed copy.
 func checkTrashExpired(r *store.Store) error {
-	retention, until := r.Trash().Retention(), time.Now()
+	retention := r.Trash().Retention()
+	until := time.Now()
 	for _, t := range r.Trash().Images() {
 		if end := t.Since.Time().Add(retention); end.After(until) {
 			until = end

@@ -63,7 +63,9 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
-	l, settings, labels := f.Status.Lag(time.Now()), f.Dir.Settings(), host.Labels(f.Dir.Name)
+	l := f.Status.Lag(time.Now())
+	settings := f.Dir.Settings()
+	labels := host.Labels(f.Dir.Name)
 	last := f.Verifier.Last()
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)

@@ -124,8 +124,10 @@ func New(deps Deps) *Service {
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.shared.Statuses, s.shared.Needed = s.statuses, s.checkDiscard
-	s.shared.OwnerOf, s.shared.Links = s.directories.Owner, s.links
+	s.shared.Statuses = s.statuses
+	s.shared.Needed = s.checkDiscard
+	s.shared.OwnerOf = s.directories.Owner
+	s.shared.Links = s.links
 	s.shared.Handlers = append(s.shared.Handlers, s.vaults.Handlers()...)
 	s.shared.Reports = append(s.shared.Reports, s.reportStandbys, func(r *api.Report) { r.SoftLogs = s.softLogs() })
 	registerMetrics(deps.Metrics, s)

@@ -78,7 +78,8 @@ func NewDialer(keyFile string) *Dialer {
 
 // Dial implements [nats.CustomDialer].
 func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
-	ctx, dialer := context.Background(), net.Dialer{Timeout: dialTimeout}
+	ctx := context.Background()
+	dialer := net.Dialer{Timeout: dialTimeout}
 	if local, ok := d.shortcut(ctx, address); ok {
 		if conn, err = dialer.DialContext(ctx, network, local.String()); err == nil {
 			return shortcutConn{conn, publicAddress(address)}, nil

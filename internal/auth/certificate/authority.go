@@ -64,7 +64,8 @@ func NewAuthority(secret []byte, now time.Time, known ...string) (*Authority, er
 			return &Authority{key, c}, nil
 		}
 	}
-	id, today := sha256.Sum256(public), now.UTC().Truncate(oneDay)
+	id := sha256.Sum256(public)
+	today := now.UTC().Truncate(oneDay)
 	template := &x509.Certificate{
 		Subject:      pkix.Name{Organization: []string{organization}, CommonName: "site " + hex.EncodeToString(id[:8])},
 		SubjectKeyId: id[:20], SerialNumber: big.NewInt(today.Unix()/int64(oneDay/time.Second) + 1),

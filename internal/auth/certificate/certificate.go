@@ -214,7 +214,8 @@ func (r *reloader) check(now time.Time) {
 	if problem == "" || (problem == r.logged && now.Sub(r.loggedAt) < warnInterval) {
 		return
 	}
-	r.logged, r.loggedAt = problem, now
+	r.logged = problem
+	r.loggedAt = now
 	if refused {
 		r.log.Error("clients refuse the certificate: replace its files, they are read again at once", "reason", problem)
 		return

@@ -77,9 +77,12 @@ func (v *Invited) Evolve(fact events.Fact) {
 
 func (v *Invited) use(name, key string) {
 	if v.admitted == nil {
-		v.admitted, v.names, v.keys = map[string]events.KeyInvited{}, map[string]bool{}, map[string]bool{}
+		v.admitted = map[string]events.KeyInvited{}
+		v.names = map[string]bool{}
+		v.keys = map[string]bool{}
 	}
-	v.names[name], v.keys[key] = true, true
+	v.names[name] = true
+	v.keys[key] = true
 }
 
 // List returns the admitted keys, sorted by name.

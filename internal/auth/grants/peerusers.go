@@ -127,7 +127,8 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 
 func (u *PeerUsers) restore(snapshot *events.StreamSnapshot) {
 	if empty := NewPeerUsers(u.site); snapshot.Stream == events.StreamPools {
-		u.pools, u.invited = empty.pools, empty.invited
+		u.pools = empty.pools
+		u.invited = empty.invited
 	} else {
 		u.directories = empty.directories
 	}
@@ -164,7 +165,8 @@ func (p *poolUsers) addPeer(f *events.PeerAdded) {
 	p.peers[f.Peer] = *f
 	delete(p.former, f.Peer)
 	if t, ok := p.tokens[f.Token]; ok && t.bearer == "" {
-		t.bearer, t.used = f.Peer, f.At
+		t.bearer = f.Peer
+		t.used = f.At
 		p.tokens[f.Token] = t
 	}
 }

@@ -27,7 +27,8 @@ func ParseLogin(text string) (Login, error) {
 		return Login{}, malformed
 	}
 	hostStart := strings.LastIndex(text, "@") + 1
-	user, host := text[:hostStart], text[hostStart:]
+	user := text[:hostStart]
+	host := text[hostStart:]
 	if address, err := netip.ParseAddr(host); err == nil && address.Is6() {
 		host = "[" + host + "]"
 	}

@@ -44,7 +44,8 @@ type Hello struct {
 
 // Serve sends the hello, and signs challenges until its input ends.
 func Serve(in io.Reader, out io.Writer, h Hello, key *keys.Key) error {
-	lines, answers := bufio.NewScanner(in), json.NewEncoder(out)
+	lines := bufio.NewScanner(in)
+	answers := json.NewEncoder(out)
 	h.Key = key.Public()
 	if err := answers.Encode(h); err != nil {
 		return err
@@ -152,7 +153,8 @@ func logIn(text string) (*session, error) {
 		"-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=30",
 	}
 	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", slices.Concat(options, login.Arguments(), []string{"tidemark access sign"})...)}
-	s.cmd.Stderr, s.cmd.WaitDelay = &s.messages, exitTimeout
+	s.cmd.Stderr = &s.messages
+	s.cmd.WaitDelay = exitTimeout
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a move goes on after its terminal has closed
 	if s.in, err = s.cmd.StdinPipe(); err != nil {
 		return nil, err

@@ -34,7 +34,8 @@ func ReadNested(name string, top Fields) error {
 	if err := checkSpaces(name, text); err != nil {
 		return err
 	}
-	f, v := File{name: name}, Value{mistakes: new([]string)}
+	f := File{name: name}
+	v := Value{mistakes: new([]string)}
 	switch strings.ToLower(filepath.Ext(name)) {
 	case ".yaml", ".yml":
 		if v.content, err = decodeYAML(text); err != nil {
@@ -90,7 +91,8 @@ func (v Value) Refuse(format string, args ...any) {
 
 // Section gives each key to its reader.
 func (v Value) Section(fields Fields) {
-	known, seen := slices.Sorted(maps.Keys(fields)), map[string]bool{}
+	known := slices.Sorted(maps.Keys(fields))
+	seen := map[string]bool{}
 	v.Each(func(key string, value Value) {
 		key = normalKey(key)
 		switch nearest := spelling.Nearest(key, known); {

@@ -234,7 +234,9 @@ func (d *Disks) refresh() {
 	}
 	// Bytes that are written during the measurement may be counted twice, which is safer than not at all.
 	before := d.written.Load()
-	d.refreshed, d.limits, d.err = now, d.limits[:0], nil
+	d.refreshed = now
+	d.limits = d.limits[:0]
+	d.err = nil
 	for _, p := range d.locations {
 		limits, err := p.measure()
 		if err != nil {

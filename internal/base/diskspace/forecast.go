@@ -93,11 +93,13 @@ const rateParts = 4
 // one. So one removal does not count, and neither does one import, even if it spans two parts. It is zero unless the
 // value has grown overall.
 func steadyRate(samples []Sample, value func(Sample) float64) float64 {
-	first, last := samples[0], samples[len(samples)-1]
+	first := samples[0]
+	last := samples[len(samples)-1]
 	part := last.At.Sub(first.At) / rateParts
 	at := func(t time.Time) float64 {
 		i := max(1, slices.IndexFunc(samples, func(s Sample) bool { return !s.At.Before(t) }))
-		a, b := samples[i-1], samples[i]
+		a := samples[i-1]
+		b := samples[i]
 		return value(a) + (value(b)-value(a))*t.Sub(a.At).Seconds()/b.At.Sub(a.At).Seconds()
 	}
 	var rates [rateParts]float64

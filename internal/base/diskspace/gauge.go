@@ -89,7 +89,8 @@ func (d gaugedDisk) level() (least Level, known bool) {
 	for _, limit := range d.measure() {
 		l := Level{Total: limit.Total, Free: limit.Free, Reserve: DiskReserve(limit.Total)}
 		if limit.Unit == Bytes && limit.Total > 0 && (!known || l.room() < least.room()) {
-			least, known = l, true
+			least = l
+			known = true
 		}
 	}
 	return least, known
@@ -140,7 +141,8 @@ func (g *Gauge) Level() (worst Level, known bool) {
 		}
 		g.mu.Unlock()
 		if !known || l.worseThan(worst) {
-			worst, known = l, true
+			worst = l
+			known = true
 		}
 	}
 	return worst, known

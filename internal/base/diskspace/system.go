@@ -108,7 +108,9 @@ func (f *folderLimits) largestFile(limit uint64) uint64 {
 	if !f.images || (limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval)) {
 		return f.largest
 	}
-	f.largest, f.limitAtScan, f.scannedAt = 0, limit, time.Now()
+	f.largest = 0
+	f.limitAtScan = limit
+	f.scannedAt = time.Now()
 	_ = filepath.WalkDir(f.folder+string(filepath.Separator), func(_ string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {
 			if info, err := entry.Info(); err == nil {
@@ -156,7 +158,8 @@ func quotasOf(folder string) (limits []Limit) {
 		return nil
 	}
 	defer func() { _ = unix.Close(fd) }() // nothing was written
-	user, group := os.Geteuid(), os.Getegid()
+	user := os.Geteuid()
+	group := os.Getegid()
 	if stat := (unix.Stat_t{}); unix.Fstat(fd, &stat) == nil && stat.Mode&unix.S_ISGID != 0 {
 		group = int(stat.Gid)
 	}

@@ -125,7 +125,8 @@ func Size(n uint64) string {
 		if n>>(10*(i+1)) == 0 {
 			break
 		}
-		shift, unit = 10*(i+1), SizeUnits[i:i+1]+"iB"
+		shift = 10 * (i + 1)
+		unit = SizeUnits[i:i+1] + "iB"
 	}
 	if n%(1<<shift) == 0 {
 		return strconv.FormatUint(n>>shift, 10) + unit

@@ -109,7 +109,9 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 	caughtUp := func(n Node) bool { return n.healthy() && compare(n, agreed) >= 0 }
 	r.Outcome = events.OutcomeAbsent
 	if !agreed.Absent {
-		r.Outcome, r.Position, r.Flags = events.OutcomeAgreed, agreed.Position, []Flag{WriteHard, ReadHard}
+		r.Outcome = events.OutcomeAgreed
+		r.Position = agreed.Position
+		r.Flags = []Flag{WriteHard, ReadHard}
 		r.Focus = slices.IndexFunc(nodes, func(n Node) bool { return n.Votes() && compare(n, agreed) == 0 })
 		r.Readers = indexes(nodes, func(n Node) bool { return caughtUp(n) && (n.Role == events.Master || n.Role == events.Slave) })
 	}
@@ -125,7 +127,8 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 
 // resolveSoft returns the focus and the flags of the soft copies, which do not depend on the masters.
 func resolveSoft(nodes []Node) (focus int, flags []Flag) {
-	masters, slaves := indexes(nodes, hasRole(events.SoftMaster)), indexes(nodes, hasRole(events.SoftSlave))
+	masters := indexes(nodes, hasRole(events.SoftMaster))
+	slaves := indexes(nodes, hasRole(events.SoftSlave))
 	readable := func(at []int) bool { return len(at) == 1 && nodes[at[0]].healthy() && !nodes[at[0]].Absent }
 	switch {
 	case readable(masters):
@@ -153,7 +156,8 @@ func resolveRoot(nodes []Node, at int) (Resolution, error) {
 	}
 	r := Resolution{Outcome: events.OutcomeError, Quorum: 1, Focus: NoFocus, SoftFocus: NoFocus}
 	if !root.Absent {
-		r.Position, r.Focus = root.Position, at
+		r.Position = root.Position
+		r.Focus = at
 	}
 	return r, nil
 }
@@ -194,7 +198,8 @@ func parseNode(word string) (n Node, err error) {
 		before = position
 		for suffix, flag := range map[string]*bool{"!": &n.Faulty, "(inv)": &n.Invalid, "(wait)": &n.Pending} {
 			if rest, ok := strings.CutSuffix(position, suffix); ok {
-				position, *flag = rest, true
+				position = rest
+				*flag = true
 			}
 		}
 	}

@@ -100,7 +100,8 @@ func (c *Calendar) parse(line string) error {
 	if spec.Location = time.UTC; spec.Next(time.Unix(0, 0)).IsZero() {
 		return errors.New("it matches no date")
 	}
-	c.line, c.hourly = spec, spec.Hour&everyHour == everyHour
+	c.line = spec
+	c.hourly = spec.Hour&everyHour == everyHour
 	return nil
 }
 

@@ -30,7 +30,8 @@ func Expired[T any](series []T, timeOf func(T) time.Time, keep events.KeepCounts
 		for n := range left {
 			if key := [2]int64{int64(n), periods[n]}; left[n] > 0 && !counted[key] {
 				left[n]--
-				counted[key], kept = true, true
+				counted[key] = true
+				kept = true
 			}
 		}
 		if !kept {

@@ -10,7 +10,8 @@ import (
 // Widen returns s with all the protection that other gives: the higher of each count, and its freezing, backups and
 // verification. The times stay those of s, and so does its repository if it has one.
 func Widen(s, other events.ScheduleSettings) events.ScheduleSettings {
-	s.KeepCounts, s.Freeze = widenCounts(s.KeepCounts, other.KeepCounts), s.Freeze || other.Freeze
+	s.KeepCounts = widenCounts(s.KeepCounts, other.KeepCounts)
+	s.Freeze = s.Freeze || other.Freeze
 	if s.Backup.Repo == "" {
 		s.Backup = other.Backup
 	} else if other.Backup.Repo != "" {

@@ -8,7 +8,8 @@ import "strings"
 func Nearest(word string, candidates []string) string {
 	const editsMax, partMin = 2, 3
 	word = strings.ToLower(word)
-	best, least := "", editsMax+2
+	best := ""
+	least := editsMax + 2
 	for _, candidate := range candidates {
 		n := edits(word, candidate)
 		if n > min(editsMax, (len(word)+1)/3) {
@@ -18,7 +19,8 @@ func Nearest(word string, candidates []string) string {
 			n = editsMax + 1 // an abbreviation or a longer form ranks after every typing error
 		}
 		if n < least {
-			best, least = candidate, n
+			best = candidate
+			least = n
 		}
 	}
 	return best

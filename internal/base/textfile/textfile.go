@@ -38,7 +38,8 @@ func (lineEnds) Transform(dst, src []byte, atEOF bool) (written, read int, err e
 			plain = len(src) - read
 		}
 		n := copy(dst[written:], src[read:read+plain])
-		written, read = written+n, read+n
+		written += n
+		read += n
 		switch {
 		case n < plain || (written == len(dst) && read < len(src)):
 			return written, read, transform.ErrShortDst

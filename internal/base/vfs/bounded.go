@@ -101,7 +101,8 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 		_ = handle.Close() // it was not used
 		return fmt.Errorf("%s: %w", f.name, ErrGone)
 	}
-	f.handle, f.id = handle, id
+	f.handle = handle
+	f.id = id
 	f.fs.countHolder(f.id, 1)
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
@@ -186,7 +187,8 @@ func (f *boundedFile) drop() error {
 	b.countHolder(f.id, -1)
 	b.mu.Lock()
 	last := b.open[len(b.open)-1]
-	b.open[f.index], last.index = last, f.index
+	b.open[f.index] = last
+	last.index = f.index
 	b.open[len(b.open)-1] = nil
 	b.open = b.open[:len(b.open)-1]
 	b.mu.Unlock()

@@ -109,7 +109,8 @@ func (f *Large) Exists() bool { return len(f.parts.Load().files) > 0 }
 // the name of one, and leaves the links to the caller.
 func (f *Large) Link(name string) error {
 	for i, file := range f.parts.Load().files {
-		from, to := partName(f.name, i), partName(name, i)
+		from := partName(f.name, i)
+		to := partName(name, i)
 		if err := f.fs.Link(from, to); err != nil {
 			return err
 		}
@@ -136,7 +137,8 @@ type Gap struct{ From, To uint64 }
 
 // Gaps returns the ranges whose reads end with [io.EOF], in order. The last has no end.
 func (f *Large) Gaps() (gaps []Gap, _ error) {
-	p, end := f.parts.Load(), uint64(0)
+	p := f.parts.Load()
+	end := uint64(0)
 	for i, file := range p.files {
 		size, err := file.Size()
 		if err != nil {
@@ -159,9 +161,11 @@ type piece struct {
 
 // first returns the first piece of a range.
 func (p *parts) first(off, length int64) piece {
-	i, out := int64(0), piece{nil, off, length}
+	i := int64(0)
+	out := piece{nil, off, length}
 	if p.span != 0 {
-		i, out = off/p.span, piece{nil, off % p.span, min(length, p.span-off%p.span)}
+		i = off / p.span
+		out = piece{nil, off % p.span, min(length, p.span-off%p.span)}
 	}
 	if i < int64(len(p.files)) {
 		out.file = p.files[i]
@@ -444,7 +448,8 @@ func (*sizeLimitError) Is(target error) bool { return target == syscall.ENOSPC }
 // checkSizeLimit returns a [*sizeLimitError] if a write was too large because of the process's limit, and splitting the
 // file would not help.
 func (f *Large) checkSizeLimit() error {
-	p, limit := f.parts.Load(), f.sizeLimit()
+	p := f.parts.Load()
+	limit := f.sizeLimit()
 	needs := p.span
 	if needs == 0 {
 		size, _ := p.files[0].Size() // the split gets the same error, and reports it

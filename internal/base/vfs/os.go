@@ -180,7 +180,8 @@ func eraseSectors(f io.WriterAt, content []byte, off int64) error {
 			}
 			run = off + n
 		}
-		content, off = content[n:], off+n
+		content = content[n:]
+		off += n
 	}
 	return writeZeroes(f, run, off-run)
 }

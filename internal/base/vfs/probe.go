@@ -72,7 +72,8 @@ const probeBytes = 1 << 20
 // Probe tries each [Feature] on a file that it creates and removes. Nothing else may use that name, or the name with
 // ".link" appended. After an error, such as a full disk, the traits are incomplete.
 func Probe(name string) (t Traits, err error) {
-	dir, link := filepath.Dir(name), name+".link"
+	dir := filepath.Dir(name)
+	link := name + ".link"
 	if t, err = identify(dir); err != nil {
 		return t, err
 	}

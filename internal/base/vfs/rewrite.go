@@ -207,7 +207,8 @@ func (m *mirror) ZeroRange(off, length int64) error {
 
 // RewriteIdle is [Tracked.Rewrite] for a file that nothing changes meanwhile. The caller opens the new file itself.
 func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error {
-	temporary, buffer := name+rewriteSuffix, make([]byte, rewriteChunk)
+	temporary := name + rewriteSuffix
+	buffer := make([]byte, rewriteChunk)
 	if err := fsys.RemoveAll(temporary); err != nil {
 		return err
 	}

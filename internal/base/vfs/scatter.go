@@ -254,5 +254,7 @@ func (q *aioQueue) reset() {
 	clear(q.calls)
 	clear(q.pieces)
 	clear(q.vectors)
-	q.calls, q.pieces, q.vectors = q.calls[:0], q.pieces[:0], q.vectors[:0]
+	q.calls = q.calls[:0]
+	q.pieces = q.pieces[:0]
+	q.vectors = q.vectors[:0]
 }

@@ -60,7 +60,8 @@ func (t *Tracker) add(file File, err error) (File, error) {
 	if f, ok := file.(*boundedFile); ok {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		f.tracker, t.open[f] = t, struct{}{}
+		f.tracker = t
+		t.open[f] = struct{}{}
 	}
 	return file, err
 }

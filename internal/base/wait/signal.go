@@ -96,7 +96,8 @@ func (p *Poller) NextOr(ctx context.Context, d time.Duration, settled bool, soon
 // Either returns a channel that is closed as soon as a or b is. stop ends the goroutine that watches them, and
 // waits for it.
 func Either(a, b <-chan struct{}) (either <-chan struct{}, stop func()) {
-	closed, stopped := make(chan struct{}), make(chan struct{})
+	closed := make(chan struct{})
+	stopped := make(chan struct{})
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		select {

@@ -41,7 +41,8 @@ func (q *Queue[R]) Push(r R) {
 		// Under steady load the queue is never empty, so compact it instead of growing it.
 		n := copy(q.queue, q.queue[q.next:])
 		clear(q.queue[n:])
-		q.queue, q.next = q.queue[:n], 0
+		q.queue = q.queue[:n]
+		q.next = 0
 	}
 	q.queue = append(q.queue, r)
 	q.wake()
@@ -79,7 +80,8 @@ func (q *Queue[R]) loop() {
 		r := q.queue[q.next]
 		clear(q.queue[q.next:][:1])
 		if q.next++; q.next == len(q.queue) {
-			q.queue, q.next = q.queue[:0], 0
+			q.queue = q.queue[:0]
+			q.next = 0
 		} else {
 			q.wake()
 		}

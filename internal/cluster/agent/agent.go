@@ -288,7 +288,8 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 func (a *agent) traits() events.Traits {
 	t := events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true, FailureTimeout: a.node.FailureTimeout}
 	if a.bus.Replicas() > 1 {
-		t.URL, t.Authority = redact.URL(a.node.URL), a.node.Authority
+		t.URL = redact.URL(a.node.URL)
+		t.Authority = a.node.Authority
 	}
 	return t
 }

@@ -243,7 +243,8 @@ func (r *request) perform(ctx context.Context, h Host) (mark events.Mark, quiesc
 func (r *request) encodeAnswer(mark events.Mark, quiesced bool, err error) []byte {
 	var code, message string
 	if err != nil {
-		code, message = string(fault.CodeOf(err)), err.Error()
+		code = string(fault.CodeOf(err))
+		message = err.Error()
 	}
 	now := events.InstantOf(time.Now())
 	var ack events.Fact

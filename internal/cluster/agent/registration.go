@@ -56,7 +56,8 @@ func (r *registration) restore(snapshot *events.StreamSnapshot) {
 		}
 	}
 	if !known && r.alive != "" { // the node was removed from the site long ago
-		r.ended[r.alive], r.alive = true, ""
+		r.ended[r.alive] = true
+		r.alive = ""
 	}
 }
 

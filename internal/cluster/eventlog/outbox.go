@@ -101,7 +101,8 @@ func (o *Outbox) drop(q queued, why error) {
 // the queue to drain.
 func (o *Outbox) Start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	ending, ended := make(chan struct{}), make(chan struct{})
+	ending := make(chan struct{})
+	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		o.run(ctx, ending)

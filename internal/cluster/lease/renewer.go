@@ -54,7 +54,8 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Ren
 		r.state.Route = cfg.Servers.Route(ctx)
 	}
 	var seen Record
-	since, reported := time.Now(), false
+	since := time.Now()
+	reported := false
 	for {
 		record, err := Read(ctx, cfg.Bus, cfg.Node, cfg.Service)
 		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || (cfg.Former != "" && record.Incarnation == cfg.Former)
@@ -63,7 +64,8 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Ren
 				reported = true
 				rival(record.Incarnation)
 			}
-			seen, since = record, time.Now()
+			seen = record
+			since = time.Now()
 		}
 		if err == nil && (vacant || time.Since(since) >= events.LeaseWait) && r.renew(ctx, record.Sequence, func() {}) == nil {
 			r.state.Taken = r.state.Stored

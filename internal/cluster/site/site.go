@@ -134,7 +134,8 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	err = b.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
 		for _, fact := range events.Expand(seq, fact) {
 			if f, ok := fact.(*events.SiteNumbered); ok {
-				current, known = Site{f.Site, f.Name, f.Number}, true
+				current = Site{f.Site, f.Name, f.Number}
+				known = true
 			}
 		}
 	})

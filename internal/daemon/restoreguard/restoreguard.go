@@ -140,7 +140,10 @@ func (g *Guard) restart(ctx context.Context, s bus.Snapshot) error {
 		}
 	}
 	g.mu.Lock()
-	g.users, g.read, g.chain, g.restored = users, s.End.Begun-1, events.MessageChain{}, g.restored || differs
+	g.users = users
+	g.read = s.End.Begun - 1
+	g.chain = events.MessageChain{}
+	g.restored = g.restored || differs
 	copy(g.chain[:], s.End.Chain)
 	g.mu.Unlock()
 	for _, m := range s.Messages {
@@ -219,7 +222,8 @@ func (g *Guard) write() {
 	}
 	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
 	if g.store(next) {
-		g.book, g.restored = next, false
+		g.book = next
+		g.restored = false
 	}
 }
 

@@ -29,7 +29,9 @@ type seat struct {
 
 func (s *seat) applyMapping(f *events.DirectoryMapped) {
 	if f.Epoch > s.epoch {
-		s.node, s.role, s.epoch = f.Node, f.Role, f.Epoch
+		s.node = f.Node
+		s.role = f.Role
+		s.epoch = f.Epoch
 	}
 }
 

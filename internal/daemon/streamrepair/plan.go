@@ -205,7 +205,8 @@ func (s *survey) directoriesNeedRepair() bool {
 
 // poolsNeedRepair reports whether POOLS must be rebuilt.
 func (s *survey) poolsNeedRepair() bool {
-	rem, named := s.streams[events.StreamPools], false
+	rem := s.streams[events.StreamPools]
+	named := false
 	rem.facts(func(fact events.Fact) {
 		_, ok := fact.(*events.SiteNumbered)
 		named = named || ok
@@ -272,7 +273,10 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 	}
 	var facts []events.Fact
 	for _, e := range s.known() {
-		role, id, pool, path := e.role(site), e.id, e.name.Pool, e.name.Path
+		role := e.role(site)
+		id := e.id
+		pool := e.name.Pool
+		path := e.name.Path
 		d := directories[id]
 		switch {
 		case d != nil && d.forgotten:
@@ -324,7 +328,8 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 	rem := s.streams[events.StreamPools]
 	p.addLost("%s of stream %s: peers, tokens, invited keys, settings of pools, mirroring and placement that were set there, and whether peers, tokens or keys were taken back", rem.describeLoss(), rem.Name)
 	facts := []events.Fact{self}
-	exists, surviving := map[string]bool{}, map[string][]events.Fact{}
+	exists := map[string]bool{}
+	surviving := map[string][]events.Fact{}
 	var invited grants.Invited
 	rem.facts(func(fact events.Fact) {
 		invited.Evolve(fact)

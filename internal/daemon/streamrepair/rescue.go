@@ -74,7 +74,8 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	if err != nil {
 		return err
 	}
-	c, at := s.cluster(r.Node), now()
+	c := s.cluster(r.Node)
+	at := now()
 	c.incomplete = r.store.Incomplete
 	r.Site, r.LostNodes = c.site.Name, c.lostNodes()
 	if c.retired[r.Node] {
@@ -133,7 +134,8 @@ var errBreak = errors.New("the journal does not continue")
 
 // scanJournal reads the journal for as long as it continues the copy, and sets end, tags, broken and lacksContent.
 func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *directory) error {
-	local.end, local.tags = local.copy.Committed, local.copy.Tags
+	local.end = local.copy.Committed
+	local.tags = local.copy.Tags
 	log, err := b.ExistingLog(ctx, events.JournalStream(d.name, d.id))
 	if err != nil {
 		local.broken = local.end.Position > 0
@@ -167,7 +169,8 @@ func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *director
 		return nil
 	})
 	if errors.Is(err, errBreak) || errors.Is(err, bus.ErrGap) {
-		local.broken, err = true, nil
+		local.broken = true
+		err = nil
 	}
 	return err
 }

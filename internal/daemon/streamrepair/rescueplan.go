@@ -108,7 +108,8 @@ func (s *survey) cluster(node string) *cluster {
 func (c *cluster) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
-		c.nodes[f.Node], c.alive[[2]string{f.Node, f.Service}] = true, f
+		c.nodes[f.Node] = true
+		c.alive[[2]string{f.Node, f.Service}] = f
 	case *events.InstanceRemoved:
 		if k := [2]string{f.Node, f.Service}; c.alive[k] != nil && c.alive[k].Incarnation == f.Incarnation {
 			delete(c.alive, k)
@@ -150,7 +151,11 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 	for _, f := range slices.Concat(slices.Collect(maps.Values(c.followers))...) {
 		if node, inSite := strings.CutPrefix(f.Client, c.site.Name+"."); inSite && node != c.node && c.nodes[node] && f.State != events.ClientRemoved {
 			removed := *f
-			removed.State, removed.Registered, removed.Incarnation, removed.Epoch, removed.At = events.ClientRemoved, false, "", 0, at
+			removed.State = events.ClientRemoved
+			removed.Registered = false
+			removed.Incarnation = ""
+			removed.Epoch = 0
+			removed.At = at
 			facts[events.StreamPositions] = append(facts[events.StreamPositions], &removed)
 		}
 	}
@@ -168,7 +173,8 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 	r.above = highest + c.tagSkip()
 	c.decideRole(&r, local, highest > 0)
 	if r.Source != FromNothing {
-		r.Position, r.Time = local.end.Position, local.end.Time
+		r.Position = local.end.Position
+		r.Time = local.end.Time
 	}
 	r.noteDoubts(local)
 	r.moveCopyAway = local.unusable && (r.Source == FromJournal || r.Source == FromNothing)
@@ -200,7 +206,8 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 // howCopiesReturn says how a directory gets the copies again that it had. It names no number of masters that came from
 // a default, because that would end the default.
 func howCopiesReturn(name string, had *events.ClusterConfigured) string {
-	masters, slaves := fmt.Sprint(had.Masters), fmt.Sprint(had.Slaves)
+	masters := fmt.Sprint(had.Masters)
+	slaves := fmt.Sprint(had.Slaves)
 	switch {
 	case had.DefaultMasters == 0:
 		return "`" + hints.Command("cluster", "set", name, "--masters", masters, "--slaves", slaves) + "` restores the others"

@@ -48,7 +48,9 @@ func scan(ctx context.Context, b *bus.Bus, s events.Stream, keep func(bus.Messag
 	if err != nil {
 		return rem, err
 	}
-	rem.first, rem.last, rem.snapshotAt = cmp.Or(from, state.First), state.Last, snapshot.At
+	rem.first = cmp.Or(from, state.First)
+	rem.last = state.Last
+	rem.snapshotAt = snapshot.At
 	if !s.Rolling { // its limit may have been raised
 		rem.MaxBytes = max(rem.MaxBytes, int64(state.Bytes+state.Bytes/4))
 	}
@@ -129,7 +131,8 @@ func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
 	}
 	r := rebuiltStream{Stream: rem.Stream, first: max(rem.first, 1)}
 	if rem.LastPerSubject {
-		r.first, r.messages = rem.last+1, rem.messages
+		r.first = rem.last + 1
+		r.messages = rem.messages
 	} else if rem.last >= rem.first {
 		next := rem.first
 		for _, m := range append(slices.Clip(rem.messages), bus.Message{Sequence: rem.last + 1}) {
@@ -204,7 +207,8 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 			damaged = append(damaged, stream.Name)
 		}
 	}
-	pools, directories := streams[events.StreamPools], streams[events.StreamDirectories]
+	pools := streams[events.StreamPools]
+	directories := streams[events.StreamDirectories]
 	if err := s.ReadFailure(); err != nil {
 		return nil, err
 	}

@@ -162,7 +162,8 @@ func (s *survey) scanStreams() {
 	}
 	for id, d := range s.directories() {
 		e := s.evidenceFor(id)
-		e.name, e.node = d.name, cmp.Or(d.owner.node, e.node)
+		e.name = d.name
+		e.node = cmp.Or(d.owner.node, e.node)
 		for _, seat := range d.seats() {
 			e.epoch = max(e.epoch, seat.epoch, seat.fenced)
 		}
@@ -198,7 +199,8 @@ func (s *survey) scanCopies(data string) error {
 		if events.FirstPath(e.name.Path, id) == e.name.Path { // a copy does not record that it was renamed
 			e.name = identity.Name
 		}
-		e.owned, e.copied = identity.History == string(id), true
+		e.owned = identity.History == string(id)
+		e.copied = true
 		e.history = identity.History
 		for _, t := range tags {
 			e.addClaim(&t)

@@ -170,7 +170,8 @@ func report(checks ...[]Check) http.HandlerFunc {
 			for _, c := range group {
 				result := "ok"
 				if err := c.Test(); err != nil {
-					status, result = http.StatusServiceUnavailable, err.Error()
+					status = http.StatusServiceUnavailable
+					result = err.Error()
 				}
 				body += fmt.Sprintf("%s: %s\n", c.Name, result)
 			}

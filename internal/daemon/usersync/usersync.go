@@ -118,7 +118,8 @@ func (s *syncer) update() time.Duration {
 			return retryDelay
 		}
 		s.log.Info("the users of the NATS server were changed", "guests", len(users))
-		s.users, s.synced = users, true
+		s.users = users
+		s.synced = true
 	}
 	if next == 0 {
 		return updateIntervalMax

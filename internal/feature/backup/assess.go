@@ -85,9 +85,11 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 // tooOld compares the clock with the newest backup that can be restored, or else with the time since which there has been
 // none. It must not ask what is due or has failed: a mistake there would stop the backups, and the warning too.
 func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.Time) bool {
-	from, least := newest.Time.Time(), lateTimeout
+	from := newest.Time.Time()
+	least := lateTimeout
 	if p.BackupOnly { // the age of its snapshots is up to the primary, and to the replica's delay
-		from, least = newest.Due.Time(), staleTimeout
+		from = newest.Due.Time()
+		least = staleTimeout
 	}
 	if newest.ID == "" && noneSince != 0 {
 		from = noneSince.Time()

@@ -167,7 +167,8 @@ func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup
 	}
 	defer cut.Close(true)
 	head := s.headOf(cut)
-	head.ID, head.Started = repo.NewID(head.Directory, b.current), events.InstantOf(b.current)
+	head.ID = repo.NewID(head.Directory, b.current)
+	head.Started = events.InstantOf(b.current)
 	head.Continuous = repo.Continuous{Series: s.seriesOf(s.opened, s.plan), Base: head.ID, Source: source, Chain: cut.Mark.Chain}
 	var contents []repo.Content
 	for i, image := range cut.Images {
@@ -211,7 +212,9 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	}
 	s.follow(b)
 	s.baseWait.Reset()
-	s.previous, s.baseFailures, s.audited = b.tip.Base, 0, time.Time{}
+	s.previous = b.tip.Base
+	s.baseFailures = 0
+	s.audited = time.Time{}
 	return true
 }
 
@@ -223,7 +226,10 @@ type audit struct {
 
 // startAudit checks that the repository still has the branch, and then removes what has expired.
 func (s *shipper) startAudit(ctx context.Context, now time.Time) {
-	to, found, tip, unpruned := s.to, audit{of: s.branch}, repo.Tip{}, s.progress.removing != nil
+	to := s.to
+	found := audit{of: s.branch}
+	tip := repo.Tip{}
+	unpruned := s.progress.removing != nil
 	if s.branch != nil {
 		tip = s.branch.tip
 	}

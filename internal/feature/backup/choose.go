@@ -48,7 +48,9 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 		}
 		out.Backups = append(out.Backups, one)
 	}
-	out.Schedules, out.Warnings, out.LeftOut = schedulesOf(s.chosen), s.warnings, s.leftOut
+	out.Schedules = schedulesOf(s.chosen)
+	out.Warnings = s.warnings
+	out.LeftOut = s.leftOut
 	return out, nil
 }
 
@@ -206,7 +208,8 @@ func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.L
 		if err != nil {
 			return nil, err
 		}
-		later, gap := tree.AfterGap(), tree.Gap()
+		later := tree.AfterGap()
+		gap := tree.Gap()
 		for _, m := range later {
 			damage[m.ID] = "it is after a gap: " + gap.Error()
 		}

@@ -54,7 +54,8 @@ func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job
 }
 
 func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*task, error) {
-	now, directory := time.Now(), r.cfg.Directory.String()
+	now := time.Now()
+	directory := r.cfg.Directory.String()
 	head := repo.Backup{
 		ID: repo.NewID(directory, now), Directory: directory, Site: r.cfg.Site, Writer: r.cfg.Writer, Label: request.Label,
 		Started: events.InstantOf(now), Scheduled: scheduled, Full: request.Full, Frozen: request.Freeze,

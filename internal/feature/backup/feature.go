@@ -97,7 +97,8 @@ func (r *Runner) addStatus(s *api.Status) {
 		s.Schedules[i].LastBackup = r.LastOf(one.Name)
 	}
 	backupOnly, last := r.Describe()
-	s.Schedules, s.Backups = append(backupOnly, s.Schedules...), last
+	s.Schedules = append(backupOnly, s.Schedules...)
+	s.Backups = last
 }
 
 // replicaHandlers returns a replica's handlers of [api.ScheduleCreate] and [api.ScheduleRun]. They serve only the

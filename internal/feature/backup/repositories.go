@@ -136,7 +136,8 @@ func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) 
 		return nil, err
 	}
 	r.mu.Lock()
-	opened, same := r.opened, r.access == access
+	opened := r.opened
+	same := r.access == access
 	r.mu.Unlock()
 	if same {
 		if current, err := opened.Current(ctx); current || err != nil {
@@ -176,7 +177,8 @@ func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Reposito
 		opened.UseDamageTable(r.table)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.access, r.opened = access, opened
+		r.access = access
+		r.opened = opened
 	}
 	return opened, err
 }
@@ -348,7 +350,8 @@ func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
 func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string) api.Backup {
 	b := r.describe(l.Backup, l.State)
 	if b.Damage = damage[l.ID]; l.IsLostBase() {
-		b.Damage, b.Gap = l.Gap, ""
+		b.Damage = l.Gap
+		b.Gap = ""
 	}
 	for _, image := range l.Images {
 		b.Images = append(b.Images, api.BackupImage{Names: image.Names, Size: image.Size, Bytes: image.Bytes})

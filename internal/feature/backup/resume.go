@@ -112,7 +112,8 @@ func remainderOf(b repo.Backup, present []target, known []string) (remainder, er
 	if done, err := checkTarget(present, b.ID, false); done || err != nil {
 		return rest, err
 	}
-	naming, drafts := restoredFrom(present) != "", map[string]bool{}
+	naming := restoredFrom(present) != ""
+	drafts := map[string]bool{}
 	for _, t := range present {
 		draft := t.draftOf(b.ID)
 		drafts[draft] = true

@@ -83,7 +83,8 @@ func expired(series []repo.Backup, s events.ScheduleSettings, present []repo.Ima
 
 // lastBackupOf returns, by ID, the images whose last backup in a series goes if those of ids are removed in their order.
 func lastBackupOf(directory events.DirectoryName, series []repo.Backup, ids []string) map[string][]string {
-	images, left := map[string][]string{}, slices.Clone(series)
+	images := map[string][]string{}
+	left := slices.Clone(series)
 	for _, id := range ids {
 		i := slices.IndexFunc(left, func(b repo.Backup) bool { return b.ID == id })
 		removed := left[i]

@@ -221,7 +221,8 @@ func (r *Runner) save() {
 	defer r.saving.Unlock()
 	jobs, _ := r.Jobs.All()
 	r.mu.Lock()
-	last, unprotected := slices.Collect(maps.Values(r.last)), maps.Clone(r.unprotected)
+	last := slices.Collect(maps.Values(r.last))
+	unprotected := maps.Clone(r.unprotected)
 	r.mu.Unlock()
 	data, err := json.Marshal(record{jobs, last, unprotected})
 	if err == nil {
@@ -270,7 +271,8 @@ func (r *Runner) start(described api.Job, busy func() bool, do work) (*task, err
 		return nil, err
 	}
 	described.Name = r.cfg.Directory.String()
-	prepared, begun := make(chan struct{}), make(chan struct{})
+	prepared := make(chan struct{})
+	begun := make(chan struct{})
 	run, err := r.Jobs.Start(described, yieldingWhile(busy), func(ctx, _ context.Context, run *job.Run) error {
 		return do(ctx, o, &task{run, repository, prepared, begun})
 	})

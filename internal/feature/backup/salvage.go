@@ -82,7 +82,8 @@ func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, kno
 		r.cfg.Emit(name, events.BackupDamaged, fmt.Sprintf("found by a restore; %s: %v", work.id, loss))
 	}
 	described := *j.Describe().Backup
-	described.Lost, described.LostBytes = work.lost.ranges, work.lost.bytes
+	described.Lost = work.lost.ranges
+	described.LostBytes = work.lost.bytes
 	j.setBackup(&described)
 	if err := work.from.Survey(ctx); err != nil && ctx.Err() == nil {
 		r.cfg.Log.Warn("other backups were not checked for the damage that a restore has found", "error", err, "see", verify)

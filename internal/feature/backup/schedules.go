@@ -66,7 +66,8 @@ func (g good) describe(o *opening) api.LastBackup {
 	out := api.LastBackup{Repo: g.Repo, Schedule: g.Schedule, ID: g.ID, Time: g.Time}
 	if g.ID != "" {
 		made, known := g.date(o)
-		out.AgeSeconds, out.AgeUnknown = max(0, time.Since(made.Time()).Seconds()), !known
+		out.AgeSeconds = max(0, time.Since(made.Time()).Seconds())
+		out.AgeUnknown = !known
 	}
 	return out
 }
@@ -89,7 +90,8 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 			}
 		}
 	}
-	last.Repo, last.Schedule = p.repo(), p.Name
+	last.Repo = p.repo()
+	last.Schedule = p.Name
 	return api.Schedule{
 		Name: p.Name, Directory: r.cfg.Directory.String(), Tree: p.Tree, ScheduleSettings: p.Settings, BackupOnly: p.BackupOnly,
 		Next: s.next, LastBackup: &last,

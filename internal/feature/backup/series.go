@@ -97,9 +97,11 @@ func (s *series) run(ctx context.Context) {
 	var tried goal
 	var retry <-chan time.Time
 	var repaired <-chan struct{}
-	backoff, again := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}, false
+	backoff := wait.Backoff{First: retryIntervalMin, Max: retryIntervalMax}
+	again := false
 	for ctx.Err() == nil {
-		replanned, changed := s.replanned.Watch(), s.cfg.Wakeup.Watch()
+		replanned := s.replanned.Watch()
+		changed := s.cfg.Wakeup.Watch()
 		p, ok := s.planOrRetire()
 		if !ok {
 			s.save()
@@ -107,7 +109,9 @@ func (s *series) run(ctx context.Context) {
 		}
 		s.takeInventory(p)
 		if g := s.goalOf(p); g != tried || again {
-			before, readable, err := tried, s.cfg.Repositories.watchReadable(p.repo()), error(nil)
+			before := tried
+			readable := s.cfg.Repositories.watchReadable(p.repo())
+			err := error(nil)
 			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
 				return
 			}
@@ -117,7 +121,8 @@ func (s *series) run(ctx context.Context) {
 				tried = goal{plan: p}
 				backoff.Reset()
 			case !errors.Is(err, job.ErrCancelled):
-				retry, repaired = time.After(backoff.Next()), readable
+				retry = time.After(backoff.Next())
+				repaired = readable
 			}
 		}
 		tick, due := s.tick(p, tried)
@@ -166,7 +171,8 @@ func (s *series) useCalendar(p Plan) error {
 	}
 	calendar, err := schedule.NewCalendar(p.Settings)
 	if err == nil {
-		s.calendar, s.calendarOf = calendar, p.Settings
+		s.calendar = calendar
+		s.calendarOf = p.Settings
 	}
 	return err
 }

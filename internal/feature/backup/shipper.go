@@ -190,7 +190,8 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	at, images := s.opened.Store.Applied(), s.opened.inventory()
+	at := s.opened.Store.Applied()
+	images := s.opened.inventory()
 	switch restore, inside := restoreAround(s.opened.Store, at.Position); {
 	case inside:
 		s.update(func(p *progress) { p.duringRestore(restore.ID(), now) })
@@ -268,7 +269,8 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 		s.follow(nil)
 		return true, nil
 	}
-	head, changes := s.headOf(cut), s.changesOf(cut)
+	head := s.headOf(cut)
+	changes := s.changesOf(cut)
 	head.Sequence = b.sequence
 	if changed = b.inDoubt || !b.tip.Shows(head, changes); changed {
 		meter, release := s.meter(ctx, b.to)
@@ -279,7 +281,8 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 		}
 		b.to.present.noteShipped(now)
 	}
-	b.current, b.lag = now, lag
+	b.current = now
+	b.lag = lag
 	s.reached(b, cut.Mark.Position)
 	return changed, nil
 }
@@ -291,8 +294,12 @@ func (s *shipper) reached(b *branch, covered events.Position) {
 		if series := s.opened.series[s.plan.Name]; series != nil && p.base == "" {
 			series.relisted.Notify() // it has something to verify
 		}
-		p.moment, p.base = repo.Moment{ID: b.tip.ID, Position: b.tip.Position}, b.tip.Base.ID
-		p.current, p.lag, p.covered, p.loss = b.current, b.lag, covered, nil
+		p.moment = repo.Moment{ID: b.tip.ID, Position: b.tip.Position}
+		p.base = b.tip.Base.ID
+		p.current = b.current
+		p.lag = b.lag
+		p.covered = covered
+		p.loss = nil
 	})
 }
 

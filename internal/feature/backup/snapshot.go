@@ -17,7 +17,8 @@ import (
 func findSnapshot(st *store.Store, name string) (newest store.SnapshotInfo, ok bool) {
 	for s := range groupSnapshots(st) {
 		if (name == "" || name == s.Name || name == store.SnapshotUUID(s.ID, s.Position, s.Created)) && s.Position > newest.Position {
-			newest, ok = s, true
+			newest = s
+			ok = true
 		}
 	}
 	return newest, ok
@@ -43,7 +44,9 @@ func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
 // collect adds to a head the images that have a snapshot of the whole directory, and returns their contents. A
 // snapshot records no names and no metadata, so those are the current ones. name tells the copy from all others.
 func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name string, of store.SnapshotInfo) ([]repo.Content, error) {
-	head.Snapshot, head.Position, head.Time = of.Name, of.Position, of.Created
+	head.Snapshot = of.Name
+	head.Position = of.Position
+	head.Time = of.Created
 	var contents []repo.Content
 	for _, info := range st.Images() {
 		image, ok := st.Image(info.ID)
@@ -56,7 +59,8 @@ func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name 
 		}
 		for _, s := range image.Snapshots() {
 			if s.Position == of.Position {
-				c.snapshot, c.view = c.bases[store.SnapshotUUID(s.ID, s.Position, s.Created)], store.View{Image: info.ID, Snapshot: s.ID}
+				c.snapshot = c.bases[store.SnapshotUUID(s.ID, s.Position, s.Created)]
+				c.view = store.View{Image: info.ID, Snapshot: s.ID}
 			}
 		}
 		if c.snapshot == nil {

@@ -128,7 +128,8 @@ func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verific
 	} else if v.failure == nil && ctx.Err() == nil {
 		s.cfg.Emit(p.repo(), events.BackupFailed, fmt.Sprintf("schedule %s: verify its backups: %v", p.Name, err))
 	}
-	v.began, v.failure = time.Time{}, err
+	v.began = time.Time{}
+	v.failure = err
 	s.setVerified(v)
 	return v
 }

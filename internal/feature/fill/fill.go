@@ -232,7 +232,8 @@ func operate[Request any](ctx context.Context, gate Gate, operation func(context
 
 // WriteSparse writes the blocks of p that are not all zeroes, so that a new image takes no more space than the old one.
 func WriteSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64) (err error) {
-	results, writes := make(chan error, len(p)/store.BlockSize+1), 0
+	results := make(chan error, len(p)/store.BlockSize+1)
+	writes := 0
 	var zeroes [store.BlockSize]byte
 	isZero := func(at int) bool { return bytes.HasPrefix(zeroes[:], p[at:min(at+store.BlockSize, len(p))]) }
 	for from := 0; from < len(p); from += store.BlockSize {
@@ -242,7 +243,8 @@ func WriteSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64
 		}
 		if to > from {
 			device.Write(ctx, p[from:to], offset+uint64(from), false, func(err error) { results <- err })
-			from, writes = to, writes+1
+			from = to
+			writes++
 		}
 	}
 	for range writes {

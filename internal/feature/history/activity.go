@@ -162,7 +162,8 @@ func (a *activitySummary) count(e events.Event, position events.Position, at eve
 	begins := at - at%events.Instant(a.step)
 	i, known := a.latest[image]
 	if !known || a.counts[i].Time != begins {
-		i, a.latest[image] = len(a.counts), len(a.counts)
+		i = len(a.counts)
+		a.latest[image] = len(a.counts)
 		a.counts = append(a.counts, imageCount{image, api.Minute{Time: begins, Before: position - 1}})
 	}
 	step := &a.counts[i]

@@ -71,7 +71,8 @@ func Gauges(role events.Role) host.Gauges {
 	reach := host.Desc("tidemark_history_reach_seconds", "How far back any point in time of the directory can be reached at this node.", role)
 	capacity := host.Desc("tidemark_history_room_seconds", "How much history fits into its space at the present rate; 0: nothing is written.", role)
 	return host.Gauges{Descs: []*prometheus.Desc{bytes, reach, capacity}, Collect: func(s *api.Status, gauge host.SetGauge) {
-		past, seconds := cmp.Or(s.Retained, &api.RetainedHistory{}), 0.0
+		past := cmp.Or(s.Retained, &api.RetainedHistory{})
+		seconds := 0.0
 		if past.Reaches != nil {
 			seconds = max(0, time.Since(past.Reaches.Time.Time()).Seconds())
 		}
@@ -181,7 +182,8 @@ func (hm *Manager) run(ctx context.Context, record Record) {
 		var written <-chan struct{}
 		var idle <-chan time.Time
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || hm.latest.Load() != nil {
-			written, idle = c.Applier.Changed(), wait.After(historyIdleInterval)
+			written = c.Applier.Changed()
+			idle = wait.After(historyIdleInterval)
 			if err := hm.Check(ctx, record); err != nil && ctx.Err() == nil {
 				c.Dir.Log.Warn("history maintenance failed", "error", err)
 			}
@@ -245,7 +247,8 @@ func (hm *Manager) Check(ctx context.Context, record Record) error {
 	defer hm.checkMu.Unlock()
 	c := hm.copy
 	if !hm.alarmLoaded {
-		hm.alarmed, hm.alarmLoaded = c.Dir.Ongoing(ctx, "", events.HistoryFilling), true
+		hm.alarmed = c.Dir.Ongoing(ctx, "", events.HistoryFilling)
+		hm.alarmLoaded = true
 	}
 	r, err := hm.retention(ctx)
 	if err != nil {
@@ -413,7 +416,8 @@ func (r retention) pointDue() bool {
 // excessPoints returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
 // in proportion to the journal.
 func (r retention) excessPoints() (n int) {
-	bytes, capacity := float64(r.bytes()), float64(r.capacity())
+	bytes := float64(r.bytes())
+	capacity := float64(r.capacity())
 	if len(r.points) == 0 || bytes < capacity {
 		return 0
 	}
@@ -438,7 +442,8 @@ func (r retention) obsolete() (drop []events.Position) {
 		drop = append(drop, p.Position)
 	}
 	for before, i := old, old+1; i+1 < len(r.points); i++ {
-		older, newer := r.points[before], r.points[i+1]
+		older := r.points[before]
+		newer := r.points[i+1]
 		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
 		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
 		if needed || gap > min(r.bytesSince(newer), r.capacity())/thinning || newer.Time.Sub(older.Time).Abs() > r.keep.Keep/thinning {

@@ -223,7 +223,8 @@ func (hm *Manager) read(ctx context.Context, first, last uint64, each func(event
 		case next > first && !m.Follows(previous):
 			return fault.New(fault.Corrupt, "message %d of the journal does not continue %v", stored.Sequence, previous.Position)
 		}
-		previous, next = m.Ends(), next+1
+		previous = m.Ends()
+		next++
 		return each(m)
 	})
 }

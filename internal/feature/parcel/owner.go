@@ -48,7 +48,8 @@ func NewOwner(cfg Config) *Owner { return &Owner{cfg: cfg, receiver: NewReceiver
 
 // Feature returns the owner's part, with its receiver, as a feature of its copy.
 func (o *Owner) Feature() host.Feature {
-	f, id := o.receiver.Feature(), o.cfg.Copy.Dir.ID
+	f := o.receiver.Feature()
+	id := o.cfg.Copy.Dir.ID
 	f.Handlers = []rpc.Handler{api.ParcelBegin.Handle(id, o.begin), api.ParcelStep.Handle(id, o.step), api.ParcelCommit.Handle(id, o.commit)}
 	return f
 }

@@ -127,7 +127,8 @@ func (d *device) Write(_ context.Context, p []byte, off uint64, _ bool, done fun
 func (d *device) publish(pending int) {
 	finishMessage(d.message, d.plan.Messages)
 	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)
-	d.message, d.pending = d.message[:messageHeadBytes], d.pending+1+len(d.plan.Standbys)
+	d.message = d.message[:messageHeadBytes]
+	d.pending = d.pending + 1 + len(d.plan.Standbys)
 	d.plan.Messages++
 	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout+2*keepInterval) // a step fails first, and names the node
 	defer cancel()

@@ -83,7 +83,8 @@ func (d *Directory) FollowLocal(ctx context.Context, own *host.Copy, nameOf func
 	d.openLocal.Store(own)
 	defer d.openLocal.Store(nil)
 	local := c.scrubbed()
-	local.Repairs, local.Ranges = uncounted{c.Repairs}, func() []string { return c.damagedRanges(nameOf) }
+	local.Repairs = uncounted{c.Repairs}
+	local.Ranges = func() []string { return c.damagedRanges(nameOf) }
 	d.local.Run(ctx, local, nil)
 }
 

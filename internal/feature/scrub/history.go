@@ -93,7 +93,12 @@ func (h history) begin(j jobRecord, now events.Instant) history {
 // end ends the open job.
 func (h history) end(ending events.JobEnding, why string, result *api.ScrubResult, now events.Instant) history {
 	j := h.newest()
-	j.Ending, j.Error, j.Result, j.Ended, j.Paused, j.Trust = ending, why, result, now, false, nil
+	j.Ending = ending
+	j.Error = why
+	j.Result = result
+	j.Ended = now
+	j.Paused = false
+	j.Trust = nil
 	if ending == events.JobCompleted {
 		h.Last = result
 	}
@@ -140,14 +145,16 @@ func (h history) followUp() jobRecord {
 	last := h.newest()
 	j := jobRecord{Automatic: true, Bandwidth: last.Bandwidth}
 	if r := last.Result; r.DamagedBlocks+r.UnprovenBlocks+r.DifferingBlocks == 0 {
-		j.Round, j.FollowsUp = last.Round, true
+		j.Round = last.Round
+		j.FollowsUp = true
 	}
 	return j
 }
 
 // notAfter moves the times that the schedule counts from out of the future, where a wrong clock has put them.
 func (h history) notAfter(now events.Instant) history {
-	h.Scrubbed, h.Attempted = min(h.Scrubbed, now), min(h.Attempted, now)
+	h.Scrubbed = min(h.Scrubbed, now)
+	h.Attempted = min(h.Attempted, now)
 	return h
 }
 

@@ -99,7 +99,8 @@ func (l *leader) send(ctx context.Context, o Order) []Report {
 			if err != nil {
 				r = Report{ScrubbedCopy: api.ScrubbedCopy{NotScrubbed: err.Error()}}
 			}
-			r.Node, r.Local = m.Node, m.Local
+			r.Node = m.Node
+			r.Local = m.Local
 			reports[i] = r
 		})
 	}
@@ -120,7 +121,8 @@ func (l *leader) tell(ctx context.Context, h history) []Report {
 			others[i] = l.others[known]
 		}
 	}
-	l.others, l.sent = others, h.Revision
+	l.others = others
+	l.sent = h.Revision
 	l.told.Notify()
 	return l.reports()
 }
@@ -133,7 +135,9 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 		return
 	}
 	every, reconfigured := l.cfg.Interval()
-	next, sleep, timed := jobRecord{}, sleepMax, every > 0 && !h.newest().open()
+	next := jobRecord{}
+	sleep := sleepMax
+	timed := every > 0 && !h.newest().open()
 	if h.Revision != 0 {
 		for _, r := range l.tell(ctx, h) { // the copy that was missed may be the leader by now
 			if r.absent() {
@@ -151,7 +155,8 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 	if l.outdated() && !h.newest().open() {
 		next = jobRecord{Automatic: true}
 	}
-	turn, timer := l.cfg.Node.leading, time.After(sleep)
+	turn := l.cfg.Node.leading
+	timer := time.After(sleep)
 	if next.Automatic {
 		timer = nil
 	} else {
@@ -174,14 +179,16 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 
 // conduct polls the copies while a job runs, and ends the job when none is left to wait for.
 func (l *leader) conduct(ctx context.Context, j jobRecord) {
-	began, lastPresent := time.Now(), map[string]time.Time{}
+	began := time.Now()
+	lastPresent := map[string]time.Time{}
 	for ctx.Err() == nil {
 		changed := l.changed.Watch()
 		h := l.history()
 		if newest := h.newest(); newest.Number != j.Number || !newest.running() {
 			return
 		}
-		reports, awaited := l.tell(ctx, h), false
+		reports := l.tell(ctx, h)
+		awaited := false
 		for _, r := range reports {
 			if _, known := lastPresent[r.Name()]; !known || !r.absent() {
 				lastPresent[r.Name()] = time.Now()

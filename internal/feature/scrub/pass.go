@@ -64,7 +64,8 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 		changed := s.changed.Watch()
 		passCtx, stop := context.WithCancel(ctx)
 		s.mu.Lock()
-		j, r := s.record.History.newest(), s.record
+		j := s.record.History.newest()
+		r := s.record
 		due := j.running() && !r.Pass.Done
 		if due {
 			s.stopPass = stop
@@ -77,7 +78,8 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 		}
 		stop()
 		s.mu.Lock()
-		s.stopPass, s.reading = nil, false
+		s.stopPass = nil
+		s.reading = false
 		s.mu.Unlock()
 	}
 }
@@ -111,7 +113,10 @@ func (w *worker) run(ctx context.Context, automatic bool) {
 	w.mu.Unlock()
 	w.cfg.Load.Forget()
 	w.meter = job.NewMeter(job.Rule{Busy: w.cfg.Load.Busy, PauseFactor: yieldFactor, PauseMax: yieldMax}, w.limit)
-	w.began, w.saved, w.stepBegan, w.width = time.Now(), time.Now(), time.Now(), 1
+	w.began = time.Now()
+	w.saved = time.Now()
+	w.stepBegan = time.Now()
+	w.width = 1
 	defer w.store(ctx)
 	for {
 		err := w.finish(ctx)
@@ -153,18 +158,23 @@ func (w *worker) finish(ctx context.Context) error {
 	if err := w.copy.Checkpoint(ctx); err != nil {
 		return err
 	}
-	totals, found := w.copy.Blocks.Totals(), &w.pass.Found
+	totals := w.copy.Blocks.Totals()
+	found := &w.pass.Found
 	found.DamagedBlocks, found.Damaged, found.UnprovenBlocks = totals.DamagedBlocks, w.copy.Ranges(), totals.UnprovenBytes/store.BlockSize
-	found.DifferingBlocks, found.Differing = compared.Disputed, compared.Where
+	found.DifferingBlocks = compared.Disputed
+	found.Differing = compared.Where
 	found.NotComparedWith = compared.Missed
 	w.publish()
 	// The repairer's total lacks a repair that is just ending, and those before a restart.
 	bad := w.pass.Bad + compared.Outvoted
 	found.RepairedBlocks = max(found.RepairedBlocks, bad-min(bad, found.DamagedBlocks))
 	if lost > 0 {
-		found.DamagedBlocks, found.Damaged = found.DamagedBlocks+lost, append(found.Damaged, lostText)
+		found.DamagedBlocks += lost
+		found.Damaged = append(found.Damaged, lostText)
 	}
-	w.pass.Done, w.pass.Compared, w.unstored = true, compare.Result{}, false
+	w.pass.Done = true
+	w.pass.Compared = compare.Result{}
+	w.unstored = false
 	w.publish()
 	return nil
 }
@@ -189,7 +199,8 @@ func (w *worker) checkObjects(ctx context.Context) error {
 				break
 			}
 			result := make(chan check, 1)
-			last, inFlight = at, append(inFlight, result)
+			last = at
+			inFlight = append(inFlight, result)
 			checking.Go(func() {
 				checked, err := w.copy.Blocks.Check(at, store.CheckOptions{SkipUnproven: true})
 				result <- check{at, checked, err}
@@ -230,7 +241,8 @@ func (w *worker) advance(ctx context.Context, bytes uint64) error {
 	}
 	busy := w.meter.Yield(time.Since(w.stepBegan))
 	err := w.meter.Admit(ctx, bytes)
-	w.stepBegan, w.width = time.Now(), readsInFlight
+	w.stepBegan = time.Now()
+	w.width = readsInFlight
 	if busy || w.history().newest().Bandwidth > 0 {
 		w.width = 1
 	}

@@ -69,9 +69,11 @@ func describe(name string, j jobRecord, reports []Report) api.Job {
 	for _, r := range reports {
 		switch size += r.Size; {
 		case r.finished(j.Round):
-			out.Cur, begun = out.Cur+r.Size, true
+			out.Cur += r.Size
+			begun = true
 		case r.Round == j.Round:
-			out.Cur, begun = out.Cur+min(r.CheckedBytes, r.Size), begun || r.Reading
+			out.Cur += min(r.CheckedBytes, r.Size)
+			begun = begun || r.Reading
 		}
 	}
 	out.End = max(size, 1)

@@ -109,7 +109,8 @@ func (s *Scrubber) load(stored record, err error) {
 	if err != nil && !errors.Is(err, errNoRecord) {
 		s.cfg.Log.Warn("the record of scrubs cannot be read, and is forgotten", "error", err)
 	}
-	s.record, s.loaded = stored, true
+	s.record = stored
+	s.loaded = true
 }
 
 // history returns the current history, which it reads from the file if the copy has not been open yet.
@@ -135,7 +136,8 @@ func (s *Scrubber) save() {
 	s.saving.Lock()
 	defer s.saving.Unlock()
 	s.mu.Lock()
-	r, open := s.record, s.open != nil
+	r := s.record
+	open := s.open != nil
 	s.mu.Unlock()
 	if !open {
 		return
@@ -147,13 +149,15 @@ func (s *Scrubber) save() {
 
 // adopt replaces the history, and stops a pass that it no longer asks for. The caller holds mu.
 func (s *Scrubber) adopt(h history) {
-	was, is := s.record.History.newest(), h.newest()
+	was := s.record.History.newest()
+	is := h.newest()
 	s.record.History = h
 	if s.stopPass != nil && (!is.running() || is.Round != was.Round) {
 		s.stopPass()
 	}
 	if is.open() && is.Round != s.record.Pass.Round {
-		s.record.Pass, s.record.Outdated = pass{Round: is.Round}, false
+		s.record.Pass = pass{Round: is.Round}
+		s.record.Outdated = false
 		if s.open != nil {
 			s.repaired = s.open.Repairs.Total()
 		}
@@ -174,7 +178,8 @@ func (s *Scrubber) change(decide func(history) (history, error)) (history, error
 		return before, err
 	}
 	s.save()
-	was, is := before.newest(), after.newest()
+	was := before.newest()
+	is := after.newest()
 	for _, j := range after.Jobs {
 		if j.Number == was.Number && was.open() && !j.open() {
 			s.cfg.Emit(events.JobEnded, endingText(j))
@@ -306,7 +311,8 @@ func (s *Scrubber) report() Report {
 	p := s.record.Pass
 	r := Report{Round: p.Round, ScrubbedCopy: p.Found, Done: p.Done, Reading: s.reading, Size: s.size}
 	if r.Node = s.cfg.NodeName; s.open == nil && (!p.Done || p.Round != s.record.History.newest().Round) {
-		r.Done, r.NotScrubbed = false, "it is being opened, made or rebuilt"
+		r.Done = false
+		r.NotScrubbed = "it is being opened, made or rebuilt"
 	}
 	return r
 }

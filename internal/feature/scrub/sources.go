@@ -51,7 +51,8 @@ func (r *record) followSource(repaired, now events.Instant) bool {
 	last := r.History.Last
 	switch {
 	case repaired > r.SourceRepaired:
-		r.SourceRepaired, r.Retries = repaired, 0
+		r.SourceRepaired = repaired
+		r.Retries = 0
 	case r.SourceRepaired == 0 || r.Retries == sourceRetries || r.Outdated || r.History.newest().open() || last == nil,
 		now.Sub(last.Ended) < sourceRetryDelay<<(2*r.Retries):
 		return false

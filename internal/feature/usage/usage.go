@@ -79,7 +79,8 @@ type logKey struct {
 }
 
 func (m *measurement) run(ctx context.Context, openOnly bool) error {
-	m.Folder, m.Streams = cmp.Or(m.node.DataID, m.node.Data), map[events.DirectoryID]uint64{}
+	m.Folder = cmp.Or(m.node.DataID, m.node.Data)
+	m.Streams = map[events.DirectoryID]uint64{}
 	m.Leftovers = map[string]uint64{}
 	m.prepare(ctx)
 	if openOnly {
@@ -277,7 +278,8 @@ func (m *measurement) addItems(c host.CopyInfo, removals []store.Removal, own ui
 				continue
 			}
 		case r.Use == store.ForSnapshot:
-			item.Kind, item.Name = api.ItemSnapshot, r.Name+"@"+r.Snapshot
+			item.Kind = api.ItemSnapshot
+			item.Name = r.Name + "@" + r.Snapshot
 		case r.Use == store.ForMark:
 			item.Kind = api.ItemMark
 		}

@@ -98,7 +98,9 @@ func (d *Definition) summarize() error {
 	}
 	d.Name, d.UUID = d.root.child("name").content(), d.root.child("uuid").content()
 	d.Type, d.Arch, d.Machine = cmp.Or(d.root.get("type"), "kvm"), system.get("arch"), system.get("machine")
-	d.CPU, d.UEFI, d.VCPUs = domain.CPU, d.firmware.uefi, 1
+	d.CPU = domain.CPU
+	d.UEFI = d.firmware.uefi
+	d.VCPUs = 1
 	if domain.VCPU != nil {
 		d.VCPUs = domain.VCPU.Value
 	}
@@ -170,7 +172,8 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	if !uuidPattern.MatchString(built.UUID) {
 		return Domain{}, invalid("has no valid UUID")
 	}
-	root, omitted := d.root.clone(), append(omissions(nil), d.omitted...)
+	root := d.root.clone()
+	omitted := append(omissions(nil), d.omitted...)
 	root.set("type", d.Type)
 	root.ensure("name").text, root.ensure("uuid").text = built.Name, built.UUID
 	root.ensure("metadata").trusted = o.Metadata
@@ -187,7 +190,8 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	for _, screen := range devices.all("graphics") {
 		listenOnLoopback(screen, &omitted)
 	}
-	built.XML, built.Omitted = root.String(), omitted
+	built.XML = root.String()
+	built.Omitted = omitted
 	return built, nil
 }
 

@@ -111,7 +111,8 @@ func attachDisks(devices *element, sources map[string]Source, omitted *omissions
 		if e.name != "disk" {
 			return false
 		}
-		disk, loaded := storedDisk(e), e.child("medium") != nil
+		disk := storedDisk(e)
+		loaded := e.child("medium") != nil
 		e.remove("medium")
 		source, found := sources[disk.Target]
 		driver := e.ensure("driver").clone()
@@ -167,7 +168,8 @@ type Network struct {
 }
 
 func storedNetwork(e *element) Network {
-	kind, source := NetworkKind(e.get("type")), e.child("source")
+	kind := NetworkKind(e.get("type"))
+	source := e.child("source")
 	if source.get("network") != "" { // a running domain shows the bridge that its network uses as the type
 		kind = Virtual
 	}
@@ -177,7 +179,8 @@ func storedNetwork(e *element) Network {
 func attachNetworks(devices *element, networks map[string]Network, omitted *omissions) error {
 	const path = "devices/interface"
 	for _, e := range devices.all("interface") {
-		from, old := storedNetwork(e), e.child("source")
+		from := storedNetwork(e)
+		old := e.child("source")
 		to, found := networks[from.Name]
 		if !found {
 			return fault.New(fault.NotFound, "the guest was attached to %.60q: map that to a network of this host", from.Name)

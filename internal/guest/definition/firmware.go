@@ -36,7 +36,8 @@ type firmware struct {
 
 func storedFirmware(root *element) firmware {
 	system := root.child("os")
-	loader, nvram := system.child("loader"), system.child("nvram")
+	loader := system.child("loader")
+	nvram := system.child("nvram")
 	f := firmware{
 		uefi:   system.get("firmware") == "efi" || loader.get("type") == "pflash",
 		x86:    slices.Contains([]string{"", "x86_64", "i686"}, system.child("type").get("arch")),
@@ -76,7 +77,8 @@ func unstoredState(root *element) string {
 			return "its TPM's state is not in libvirt's own folder: give it a TPM without <source>"
 		}
 	}
-	loader, nvram := root.child("os").child("loader"), root.child("os").child("nvram")
+	loader := root.child("os").child("loader")
+	nvram := root.child("os").child("nvram")
 	if cmp.Or(nvram.get("type"), "file") != "file" || (loader.get("type") == "pflash" && loader.get("readonly") == "no" && nvram == nil) {
 		return "its UEFI variables are not in a file of their own: give it an <nvram> of the type file"
 	}
@@ -87,7 +89,8 @@ func (f firmware) install(root *element, o Options, omitted *omissions) error {
 	if !f.uefi {
 		return nil
 	}
-	system, smm := root.child("os"), f.x86 && f.secure == "yes"
+	system := root.child("os")
+	smm := f.x86 && f.secure == "yes"
 	if smm {
 		feature := root.ensure("features").ensure("smm")
 		omitted.compare(feature, newElement("smm", "state", "on"), "features/smm", "state")

@@ -174,7 +174,8 @@ func call[T any](ctx context.Context, c *Conn, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		return zero, context.Cause(ctx)
 	}
-	done, limit := begin(f), time.After(c.timeouts.Call)
+	done := begin(f)
+	limit := time.After(c.timeouts.Call)
 	var ping <-chan result[uint64]
 	for {
 		select {

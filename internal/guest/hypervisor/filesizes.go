@@ -12,7 +12,8 @@ import (
 
 // Sizes returns the sizes of those of the files that exist. That of a qcow2 file is the size of its content.
 func (f Files) Sizes(ctx context.Context, files []string) (map[string]uint64, error) {
-	folders, sizes := map[string][]string{}, map[string]uint64{}
+	folders := map[string][]string{}
+	sizes := map[string]uint64{}
 	for _, file := range files {
 		folders[path.Dir(file)] = append(folders[path.Dir(file)], file)
 	}

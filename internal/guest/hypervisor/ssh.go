@@ -23,7 +23,9 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 	ours, theirs := net.Pipe()
 	var messages strings.Builder
 	cmd := exec.CommandContext(ctx, cmp.Or(u.Query().Get("command"), "ssh"), sshArguments(u)...)
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = theirs, &messages, closeWait
+	cmd.Stdout = theirs
+	cmd.Stderr = &messages
+	cmd.WaitDelay = closeWait
 	// After Ctrl-C or a hang-up, a command still needs the connection to resume a guest.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	input, err := cmd.StdinPipe()

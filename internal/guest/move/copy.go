@@ -175,7 +175,8 @@ func (m *mover) switchRunning(ctx context.Context, i *intent, to destination) er
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), switchTimeout)
 	defer cancel()
-	i.Stage, i.Resume = switching, state == hypervisor.Running
+	i.Stage = switching
+	i.Resume = state == hypervisor.Running
 	if err := m.save(ctx, i); err != nil {
 		return err
 	}

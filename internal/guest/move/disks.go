@@ -59,7 +59,8 @@ func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
 		if d.Source == nil || d.Source.Network == nil || len(d.Source.Network.Hosts) != 1 || d.Source.Network.Hosts[0].Socket != gateway {
 			return events.ImageName{}, ""
 		}
-		export, attachment = d.Source.Network.Name, NBD
+		export = d.Source.Network.Name
+		attachment = NBD
 	}
 	name, err := events.ParseImage(export)
 	if err != nil {

@@ -65,7 +65,10 @@ func bareDisk() disk {
 // startHelper opens a stopped guest's disk as the guest would, so that qemu's locks keep other writers out.
 func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain, err error) {
 	d := bareDisk()
-	d.Source, d.BackingStore, d.Auth, d.ReadOnly = of.Source, of.BackingStore, of.Auth, of.ReadOnly
+	d.Source = of.Source
+	d.BackingStore = of.BackingStore
+	d.Auth = of.Auth
+	d.ReadOnly = of.ReadOnly
 	d.Driver = &libvirtxml.DomainDiskDriver{Name: "qemu", Type: of.Driver.Type, Cache: of.Driver.Cache, Discard: "unmap", DetectZeros: "unmap"}
 	if d.Driver.Cache == "unsafe" { // qemu would not flush the copy
 		d.Driver.Cache = ""

@@ -167,7 +167,10 @@ func (m *mover) define(ctx context.Context, on disk) error {
 	if d.Target == nil { // it was detached meanwhile
 		return nil
 	}
-	d.Source, d.Driver, d.BackingStore, d.Auth = on.Source, on.Driver, nil, nil
+	d.Source = on.Source
+	d.Driver = on.Driver
+	d.BackingStore = nil
+	d.Auth = nil
 	text, err := withDisk(v.text, d)
 	if err == nil {
 		_, err = m.Host.Conn.Define(ctx, text)

@@ -146,7 +146,9 @@ func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, er
 	}
 	names, err := r.Host.Conn.Files().List(ctx, r.folder)
 	file := path.Join(r.folder, freeName(r.Domain+"-"+d.Target.Dev, ".qcow2", func(name string) bool { return slices.Contains(names, name) }))
-	d.Driver, d.Source, d.BackingStore = &driver, &libvirtxml.DomainDiskSource{File: &libvirtxml.DomainDiskSourceFile{File: file}}, nil
+	d.Driver = &driver
+	d.Source = &libvirtxml.DomainDiskSource{File: &libvirtxml.DomainDiskSourceFile{File: file}}
+	d.BackingStore = nil
 	return file, d, err
 }
 

@@ -90,7 +90,8 @@ type Firmware struct {
 
 // Digest identifies the state.
 func (f Firmware) Digest() string {
-	nvram, tpm := sha256.Sum256(f.NVRAM), sha256.Sum256(f.TPM)
+	nvram := sha256.Sum256(f.NVRAM)
+	tpm := sha256.Sum256(f.TPM)
 	return hex.EncodeToString(slices.Concat(nvram[:8], tpm[:8]))
 }
 

@@ -79,12 +79,14 @@ func (c *Counter) HoldWhile(holds func() bool) {
 
 // advance counts up to the present. The caller holds mu.
 func (c *Counter) advance() {
-	now, wasHeld := time.Now(), c.held
+	now := time.Now()
+	wasHeld := c.held
 	c.held = c.holds != nil && c.holds()
 	switch r := &c.record; {
 	case wasHeld:
 	case c.held:
-		r.Samples, c.urgent = []sample{{r.Samples[len(r.Samples)-1].Position, r.Ran}}, true
+		r.Samples = []sample{{r.Samples[len(r.Samples)-1].Position, r.Ran}}
+		c.urgent = true
 	default:
 		r.Ran += now.Sub(c.counted)
 	}
@@ -109,7 +111,8 @@ func (c *Counter) Applied(end events.Mark) {
 	case c.resting:
 		c.timer.Reset(wait.Until(saveIntervalMin))
 	}
-	c.stamp, c.resting = end.Time, false
+	c.stamp = end.Time
+	c.resting = false
 }
 
 // Since returns how long the copy has run since it reached a position, at least. For zero, that is all its running time.
@@ -167,7 +170,8 @@ func (c *Counter) takeDue(retentions []time.Duration, final bool) (r record, due
 	due = len(retentions) > 0 && (final || c.urgent || c.record.Ran-c.saved >= min(slices.Min(retentions)/savesPerRetention, saveIntervalMax))
 	if due {
 		r = record{c.record.Ran, slices.Clone(c.record.Samples), slices.Clone(c.record.Setbacks)}
-		c.saved, c.urgent = r.Ran, false
+		c.saved = r.Ran
+		c.urgent = false
 	}
 	c.resting = len(retentions) == 0 || c.saved-c.record.Samples[len(c.record.Samples)-1].Ran > slices.Max(retentions)
 	if final {

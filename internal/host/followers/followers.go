@@ -269,7 +269,8 @@ func (t *Tracker) find(id events.DirectoryID, name string) ([]events.PositionCom
 
 // publish stores f in POSITIONS with the given state, and adds it to the fold at once.
 func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
-	f.State, f.At = state, events.InstantOf(time.Now())
+	f.State = state
+	f.At = events.InstantOf(time.Now())
 	f.Incarnation, f.Epoch = "", 0 // the record does not come from the follower itself
 	seq, err := b.Publish(ctx, events.StreamPositions, &f)
 	if err != nil {
@@ -356,7 +357,9 @@ func (t *Tracker) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.Pos
 
 // recordDuplicate publishes the position of the lagging duplicate. A disconnected one stays disconnected.
 func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
-	f.Client, f.Mark, f.Registered = applier.DuplicateName(f.Client), least, true
+	f.Client = applier.DuplicateName(f.Client)
+	f.Mark = least
+	f.Registered = true
 	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last.State == events.ClientDisconnected || (last.State == f.State && last.Mark == least) {
 		return nil

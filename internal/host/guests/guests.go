@@ -140,7 +140,8 @@ func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.Gue
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if stored.UUID != "" && stored.GuestHolder != r.awaited {
-		r.awaited, r.awaitedSince = stored.GuestHolder, now
+		r.awaited = stored.GuestHolder
+		r.awaitedSince = now
 	}
 	var recent []api.GuestReport
 	for _, h := range r.all {
@@ -159,7 +160,9 @@ func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus
 	s := api.GuestStatus{GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent}
 	if r, found := holderAmong(recent, stored.GuestHolder); found {
 		// A disk counts as protected only once the record has it.
-		s.GuestHolder, s.Unprotected, s.Unwatched = r.GuestHolder, cmp.Or(r.Unprotected, stored.Unprotected), false
+		s.GuestHolder = r.GuestHolder
+		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected)
+		s.Unwatched = false
 		if r.Unprotected != "" && stored.Left == api.Redefined { // only a sync sees that such disks have replaced images
 			s.Left = stored.Left
 		}
@@ -180,7 +183,8 @@ func holderAmong(recent []api.GuestReport, stored api.GuestHolder) (latest api.G
 		case r.Token != "" && r.Token == stored.Token:
 			return r, true
 		case r.Epoch > max(stored.Epoch, latest.Epoch) && (r.RunningSeconds > 0 || stored.UUID == ""):
-			latest, found = r, true
+			latest = r
+			found = true
 		}
 	}
 	return latest, found

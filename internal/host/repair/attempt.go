@@ -56,7 +56,9 @@ type answer struct {
 }
 
 func (a *attempt) run(ctx context.Context) {
-	a.left, a.lagging, a.outcomes = a.in.Remaining(a.damage), map[string]answer{}, map[string]error{}
+	a.left = a.in.Remaining(a.damage)
+	a.lagging = map[string]answer{}
+	a.outcomes = map[string]error{}
 	found := a.left
 	a.askOthers(ctx)
 	if ctx.Err() != nil {
@@ -79,7 +81,8 @@ func (a *attempt) run(ctx context.Context) {
 // askOthers asks the copies of the site and then the peers, until none is left that is worth waiting for. It asks once
 // more after the wait, because one source may have used that up while another caught up.
 func (a *attempt) askOthers(ctx context.Context) {
-	site, peers := a.Others.Site(), a.Others.Peers()
+	site := a.Others.Site()
+	peers := a.Others.Peers()
 	for _, s := range peers {
 		defer s.Close()
 	}
@@ -210,7 +213,8 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 	}
 	if len(others) > 0 {
 		more, _ := s.Offers(ctx, store.ReadData, others...) // what it has sent already is worth using
-		got.names, got.offers = append(got.names, others...), append(got.offers, more...)
+		got.names = append(got.names, others...)
+		got.offers = append(got.offers, more...)
 	}
 	return got
 }
@@ -218,7 +222,8 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 // takeByVersion takes the blocks that have our version. It reports whether the source is worth asking again, because
 // one of the two copies lags.
 func (a *attempt) takeByVersion(ctx context.Context, got answer) (again bool) {
-	s, began := got.source, time.Now()
+	s := got.source
+	began := time.Now()
 	// A standby that is rebuilt would get its owner's unproven blocks too.
 	trust := store.Trust{Unproven: a.unproven || s.isOwner()}
 	bounded, cancel := a.bound(ctx, s)

@@ -69,7 +69,9 @@ func (s *Source) legacyContent(ctx context.Context, w store.Showing) (store.Obje
 		if err != nil {
 			return object, err
 		}
-		object.Version, object.AtLeast, object.AtMost = part.Version, part.AtLeast, part.AtMost
+		object.Version = part.Version
+		object.AtLeast = part.AtLeast
+		object.AtMost = part.AtMost
 		object.Data = append(object.Data, part.Data...)
 		switch {
 		case part.Part != next || len(object.Data) > w.Blocks.Count()*store.BlockSize:

@@ -47,10 +47,12 @@ func batches(damage []store.Damage, limit int) iter.Seq[[]store.Damage] {
 					if !yield(batch) {
 						return
 					}
-					batch, blocks = nil, 0
+					batch = nil
+					blocks = 0
 				}
 				d.Blocks = chunk
-				batch, blocks = append(batch, d), blocks+chunk.Count()
+				batch = append(batch, d)
+				blocks += chunk.Count()
 			}
 		}
 		if len(batch) > 0 {

@@ -30,7 +30,8 @@ type Permissions struct {
 
 // WatchPermissions adds a handler to a connection's asynchronous errors, which are the only sign of a denial.
 func WatchPermissions(nc *nats.Conn, log *slog.Logger) *Permissions {
-	p, report := &Permissions{log: log}, nc.ErrorHandler()
+	p := &Permissions{log: log}
+	report := nc.ErrorHandler()
 	nc.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
 		if subject, ok := jsfile.DeniedSubject(err); ok && errors.Is(err, nats.ErrPermissionViolation) {
 			p.denials.Deny(subject, fault.New(fault.Denied, "%w", errNotPermitted))

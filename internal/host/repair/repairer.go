@@ -116,7 +116,8 @@ func (r *Repairer) attemptsFor(batch []store.Damage, unproven bool) (attempts []
 	defer r.mu.Unlock()
 	for _, a := range r.attempts {
 		if rest := without(batch, a.damage); count(rest) < count(batch) && (a.unproven || !unproven) {
-			attempts, batch = append(attempts, a), rest
+			attempts = append(attempts, a)
+			batch = rest
 		}
 	}
 	if len(batch) == 0 || r.ctx.Err() != nil {
@@ -187,8 +188,10 @@ func (r *Repairer) Run(ctx context.Context) error {
 		if !r.Store.Consistent() || r.Store.Recovering() {
 			again = wait.After(checkInterval)
 		} else {
-			damage, began := r.in.Damaged(), time.Now()
-			retry, tried := len(left) == 0 || !began.Before(due), damage
+			damage := r.in.Damaged()
+			began := time.Now()
+			retry := len(left) == 0 || !began.Before(due)
+			tried := damage
 			if !retry {
 				tried = without(damage, left)
 			}

@@ -45,7 +45,8 @@ func collect(waiting []Repaired, r Repaired) []Repaired {
 		w := &waiting[i]
 		end := max(w.Offset+w.Length, r.Offset+r.Length)
 		w.Offset = min(w.Offset, r.Offset)
-		w.Length, w.Blocks = end-w.Offset, w.Blocks+r.Blocks
+		w.Length = end - w.Offset
+		w.Blocks += r.Blocks
 	case len(waiting) < announcedMax:
 		waiting = append(waiting, r)
 	default:

@@ -112,7 +112,8 @@ func (s *Source) isOwner() bool { return s.Peer == nil && s.Seat.Node == "" }
 func (s *Source) Close() {
 	if s.link != nil {
 		s.copies.Links.Leave(s.link)
-		s.link, s.conn = nil, nil
+		s.link = nil
+		s.conn = nil
 	}
 }
 
@@ -137,7 +138,8 @@ func (s *Source) connect(ctx context.Context) (err error) {
 	}
 	there, err := api.ResolveAt(ctx, conn, *s.Peer, s.copies.Name)
 	if err == nil {
-		s.conn, s.Seat = conn, events.SeatID{Directory: there.ID}
+		s.conn = conn
+		s.Seat = events.SeatID{Directory: there.ID}
 		return nil
 	}
 	s.checkNode(err)

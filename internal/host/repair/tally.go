@@ -74,7 +74,8 @@ func (t *Tally) Failing(now time.Time) error {
 
 // fail records that the disk is failing. The caller holds mu.
 func (t *Tally) fail(now time.Time, format string, args ...any) {
-	t.cause, t.until = fmt.Errorf("its disk keeps failing: "+format, args...), now.Add(symptomsWindow)
+	t.cause = fmt.Errorf("its disk keeps failing: "+format, args...)
+	t.until = now.Add(symptomsWindow)
 }
 
 // writeFailed records that a repair could not be written. A full disk is not failing.

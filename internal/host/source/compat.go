@@ -88,6 +88,8 @@ func (v verifier) digestV020(view store.View, index uint64) (store.ObjectDigest,
 	if bad := object.Bad.Count(); bad > 0 {
 		err = fault.New(fault.Internal, "site %s cannot read object %d of %v: %d of its blocks are bad", v.source.Site, index, view, bad)
 	}
-	object.Good, object.Unproven, object.Bad = nil, nil, nil
+	object.Good = nil
+	object.Unproven = nil
+	object.Bad = nil
 	return object, codeNotFound(err)
 }

@@ -316,7 +316,8 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 // read reads an object for a follower, after an attempt to repair its bad blocks. The rest go along as bad, except to a
 // follower that would take them for good.
 func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []byte) (store.ObjectCopy, error) {
-	st, layer := s.source.Store, store.LayerID(r.Layer)
+	st := s.source.Store
+	layer := store.LayerID(r.Layer)
 	object, err := st.Reader().CopyObject(layer, r.Index, buf)
 	if err != nil || object.Bad == nil {
 		return object, err
@@ -442,7 +443,8 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 		tags = slices.DeleteFunc(tags, func(t events.TagClaimed) bool { return t.Tag >= r.Below })
 	}
 	first := max(0, len(tags)-tagsPerPage)
-	reply.Tags, reply.More = tags[first:], first > 0
+	reply.Tags = tags[first:]
+	reply.More = first > 0
 	scans := r.Changed && r.Since != api.AfterAll
 	if scans {
 		reply.Objects = s.Store.ChangedSince(r.Since)

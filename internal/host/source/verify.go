@@ -194,7 +194,8 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 			reply.Quarantined[view.Image] = err.Error()
 		}
 	}
-	digester, read := v.runs.digester(r.Site, r.Run), uint64(0)
+	digester := v.runs.digester(r.Site, r.Run)
+	read := uint64(0)
 	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.Start.Index) {
 		for _, i := range having {
 			at := VerifyCursor{index, i}
@@ -248,7 +249,8 @@ func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Not
 		return api.Nothing{}, err
 	}
 	defer release()
-	st, offer := v.source.Store, &r.Offer
+	st := v.source.Store
+	offer := &r.Offer
 	if err := offer.Validate(); err != nil {
 		return api.Nothing{}, err
 	}
@@ -287,7 +289,8 @@ func RepairedBy(l store.ReferencedLayer, offer *store.Offer, done store.Repaired
 	if len(blocks) == 0 {
 		return repair.Repaired{}
 	}
-	first, last := blocks[0], blocks[len(blocks)-1]
+	first := blocks[0]
+	last := blocks[len(blocks)-1]
 	return repair.Repaired{
 		Image: l.Name, Offset: offer.Index*l.ObjectSize + first*store.BlockSize, Length: (last - first + 1) * store.BlockSize,
 		Blocks: done.Blocks, Source: source,

@@ -80,7 +80,9 @@ func (l *Lane) draw(n float64) time.Duration {
 	now := time.Now()
 	l.tokens, l.filledAt = min(l.tokens+l.rate*now.Sub(l.filledAt).Seconds(), l.rate*2*step.Seconds()), now
 	got := min(l.tokens, max(n-l.credit, 0))
-	l.tokens, l.credit, l.drawn = l.tokens-got, l.credit+got, l.drawn+got
+	l.tokens -= got
+	l.credit += got
+	l.drawn += got
 	if missing := n - l.credit; missing >= 1 {
 		return min(time.Duration(missing/l.rate*float64(time.Second))+time.Millisecond, step)
 	}

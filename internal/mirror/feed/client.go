@@ -101,7 +101,8 @@ func (c *Client) Close() {
 		_ = c.sub.Unsubscribe() // fails only with the connection
 		c.mu.Lock()
 		feeds := c.feeds
-		c.feeds, c.sources = map[uint32]*Feed{}, map[string]*sourceState{}
+		c.feeds = map[uint32]*Feed{}
+		c.sources = map[string]*sourceState{}
 		c.mu.Unlock()
 		for _, f := range feeds {
 			f.end(ErrLost)
@@ -129,7 +130,8 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	if c.BufferBudget > 0 {
 		r.Readers = max(c.BufferBudget/events.MessageBytesMax, 2)
 	}
-	r.Sequence, r.Offset = part.Sequence, uint32(len(part.Data))
+	r.Sequence = part.Sequence
+	r.Offset = uint32(len(part.Data))
 	reply, err := send(ctx, r)
 	if err == nil && reply.Relation == api.FeedContinues {
 		c.mu.Lock()
@@ -170,8 +172,10 @@ func (c *Client) receive(msg *nats.Msg) {
 	before := src.lastSeen
 	if !lost {
 		c.charge(src, len(msg.Data))
-		src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
-		src.shared, src.crowded = frame.Shared, frame.Crowded
+		src.lastSeen = time.Now()
+		src.received = int64(frame.At) + int64(len(msg.Data))
+		src.shared = frame.Shared
+		src.crowded = frame.Crowded
 		src.queued = int(min(uint64(frame.Queued), uint64(len(c.feeds))))
 	}
 	queued := c.queuedBeside(nil)
@@ -292,7 +296,9 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	if rate := c.lane.Rate(); rate > 0 { // the source compresses only for a link that is slow
 		pace.Rate = int64(min(rate, float64(pace.Rate)))
 	}
-	src.acked, src.window, src.ackedAt = taken, pace.Window, time.Now()
+	src.acked = taken
+	src.window = pace.Window
+	src.ackedAt = time.Now()
 	c.mu.Unlock()
 	if addFeeds != nil {
 		addFeeds(&pace)

@@ -72,7 +72,8 @@ func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 // observe adds a measurement to the averages.
 func (p *packer) observe(ratio, speed float64) {
 	if p.speed == 0 {
-		p.ratio, p.speed = ratio, speed
+		p.ratio = ratio
+		p.speed = speed
 		return
 	}
 	p.ratio += (ratio - p.ratio) / 4

@@ -78,7 +78,8 @@ func (f *Feed) addPiece(i events.FeedItem) error {
 	}
 	f.messages = append(f.messages, bus.Message{Sequence: i.Sequence, Data: f.part.Data})
 	f.addBytes(len(f.part.Data))
-	f.last, f.part = i.Sequence, Part{}
+	f.last = i.Sequence
+	f.part = Part{}
 	f.signal()
 	return nil
 }
@@ -132,7 +133,8 @@ func (f *Feed) addState(pace *api.FeedPace) {
 func (f *Feed) setHead(h Head) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.head, f.newHead = h, true
+	f.head = h
+	f.newHead = true
 	f.signal()
 }
 
@@ -192,7 +194,9 @@ func (f *Feed) Next(ctx context.Context) (bus.Message, error) {
 func (f *Feed) NextHead(ctx context.Context) (Head, error) {
 	for {
 		f.mu.Lock()
-		head, changed, err := f.head, f.newHead, f.err
+		head := f.head
+		changed := f.newHead
+		err := f.err
 		f.newHead = false
 		f.mu.Unlock()
 		switch {

@@ -84,7 +84,8 @@ func (s *Server) Open(log *bus.Log, feedEnded *wait.Signal, admit func(site stri
 func (j *Journal) reopen() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.users, j.released = j.users+1, false
+	j.users++
+	j.released = false
 	return !j.closed
 }
 
@@ -207,7 +208,10 @@ func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 		return
 	}
 	j.mu.Lock()
-	j.current, j.currentAt, j.head, j.last = *head, time.Now(), data, last
+	j.current = *head
+	j.currentAt = time.Now()
+	j.head = data
+	j.last = last
 	feeds := slices.Collect(maps.Keys(j.feeds))
 	j.mu.Unlock()
 	for _, f := range feeds {
@@ -219,7 +223,8 @@ func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 func (j *Journal) WithdrawHead() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.currentAt, j.head = time.Time{}, nil
+	j.currentAt = time.Time{}
+	j.head = nil
 }
 
 // refreshHead returns the newest head, after advancing its times to now because nothing has changed since. Otherwise a
@@ -240,7 +245,9 @@ func (j *Journal) refreshHead() (head []byte, last uint64) {
 		now.Origin = &origin
 	}
 	if data, err := events.Marshal(&now); err == nil { // it was encoded before
-		j.current, j.currentAt, j.head = now, j.currentAt.Add(age), data
+		j.current = now
+		j.currentAt = j.currentAt.Add(age)
+		j.head = data
 	}
 	return j.head, j.last
 }
@@ -253,7 +260,8 @@ func (j *Journal) Feeds(follower string) bool {
 // LastSeen returns when a follower was last seen; zero if it had no feed recently.
 func (j *Journal) LastSeen(follower string) (seen time.Time) {
 	j.mu.Lock()
-	feeds, seen := slices.Collect(maps.Keys(j.feeds)), j.departed[follower]
+	feeds := slices.Collect(maps.Keys(j.feeds))
+	seen = j.departed[follower]
 	j.mu.Unlock()
 	for _, f := range feeds {
 		if f.follower == follower {

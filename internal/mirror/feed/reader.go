@@ -181,7 +181,8 @@ func (f *feed) nextSequence() uint64 {
 // paused, ended or done.
 func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	f.mu.Lock()
-	enough, offset := f.paused || f.ended, int(f.offset)
+	enough := f.paused || f.ended
+	offset := int(f.offset)
 	f.mu.Unlock()
 	if enough {
 		return errYield
@@ -192,7 +193,8 @@ func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	f.sender.queue.push(&f.backlog, m, offset)
 	f.sender.signal()
 	f.mu.Lock()
-	f.next, f.offset = m.Sequence+1, 0
+	f.next = m.Sequence + 1
+	f.offset = 0
 	f.mu.Unlock()
 	if f.done() {
 		return errYield

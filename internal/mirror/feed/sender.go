@@ -100,7 +100,8 @@ func (s *sender) add(f *feed) bool {
 	if s.ctx.Err() != nil {
 		return false
 	}
-	s.feeds[f.id], s.joined = f, true
+	s.feeds[f.id] = f
+	s.joined = true
 	return true
 }
 
@@ -121,7 +122,8 @@ func (s *sender) end(f *feed, why *fault.Error) {
 	f.journal.forget(f)
 	f.mu.Lock()
 	was := f.ended
-	f.ended, f.unwanted = true, why == nil
+	f.ended = true
+	f.unwanted = why == nil
 	f.mu.Unlock()
 	if why == nil {
 		s.queue.drop(&f.backlog)
@@ -161,7 +163,8 @@ func (s *sender) onPace(msg *nats.Msg) {
 	}
 	s.mu.Lock()
 	s.seenAt = time.Now()
-	s.window, s.rate = s.server.usable(pace.Window), float64(pace.Rate)
+	s.window = s.server.usable(pace.Window)
+	s.rate = float64(pace.Rate)
 	s.allowed = max(s.allowed, pace.Taken+s.window)
 	var resumed, paused, ended []*feed
 	for _, list := range []struct {
@@ -209,7 +212,9 @@ func (s *sender) watch() {
 		gone := time.Since(s.seenAt) > paceTimeout
 		var feeds []*feed
 		if s.joined || wait.Fired(changed) {
-			feeds, changed, s.joined = slices.Collect(maps.Values(s.feeds)), s.server.Admissions.Watch(), false
+			feeds = slices.Collect(maps.Values(s.feeds))
+			changed = s.server.Admissions.Watch()
+			s.joined = false
 		}
 		s.mu.Unlock()
 		if gone {
@@ -258,7 +263,8 @@ func (s *sender) run() {
 		rate, sent := s.rate, s.sent
 		s.mu.Unlock()
 		frame := s.out.packer.pack(items, rate)
-		frame.At, frame.Waited = uint64(sent), waited
+		frame.At = uint64(sent)
+		frame.Waited = waited
 		unread := int(s.readers.waiting.Load())
 		frame.Shared = true
 		frame.Queued = uint32(s.queue.feeds() + unread)
@@ -406,7 +412,8 @@ func (s *Server) Close() {
 
 // sendEnds sends a final frame that ends the feeds, after the last one that run has sent.
 func (s *sender) sendEnds(feeds []*feed) {
-	why, items := encodeRefusal(errClosed()), []byte(nil)
+	why := encodeRefusal(errClosed())
+	items := []byte(nil)
 	for _, f := range feeds {
 		if item := (events.FeedItem{Feed: f.id, Kind: events.FeedEnd, Data: why}); len(items) < frameMax {
 			items = item.Append(items)

@@ -46,7 +46,8 @@ func (w *Window) recordFrame(bytes int, waited, more bool) {
 		w.markFull()
 	}
 	if !more { // after a short burst, syncs need not wait for two samples
-		w.feeds.waited, w.feeds.waitedBefore = false, false
+		w.feeds.waited = false
+		w.feeds.waitedBefore = false
 	}
 	w.feeds.received += int64(bytes)
 	w.addCredit(int64(float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare)))

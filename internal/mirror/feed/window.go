@@ -119,7 +119,8 @@ func (w *Window) Fit(s Sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s.Full, w.full = w.full, false
-	w.trip, w.deliveredUntil = s.Trip, time.Now().Add(-s.Trip)
+	w.trip = s.Trip
+	w.deliveredUntil = time.Now().Add(-s.Trip)
 	w.feeds.sample(s)
 	defer w.wake()
 	if w.lull.samples > 0 {

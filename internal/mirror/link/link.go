@@ -154,7 +154,8 @@ func (l *Links) findOrDial(at peers.Endpoint, peer events.PeerAdded) *pending {
 		if link != nil {
 			link.users = 1 // held until the waiters are woken
 		}
-		p.link, p.err = link, err
+		p.link = link
+		p.err = err
 		if err != nil && l.links[at] == p {
 			delete(l.links, at) // the next caller dials again
 		}
@@ -273,7 +274,8 @@ func (k *Link) run() {
 // probe measures round trips until the wire ends, or is silent. With adapt it passes the samples to the window.
 func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error {
 	var least time.Duration
-	before, since := w.traffic.bytes.Load(), time.Now()
+	before := w.traffic.bytes.Load()
+	since := time.Now()
 	for {
 		trip, err := w.measureTrip(ctx, least, w.Conn().FlushWithContext)
 		if err != nil {
@@ -287,7 +289,8 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 		if adapt {
 			window.Fit(feed.Sample{At: now, Trip: trip, Bytes: bytes - before, Over: now.Sub(since)})
 		}
-		before, since = bytes, now
+		before = bytes
+		since = now
 		if err := w.awaitNextProbe(ctx, window, adapt, trip); err != nil {
 			return err
 		}
@@ -296,7 +299,8 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 
 // awaitNextProbe waits until the next probe is due, after one whose round trip took trip.
 func (w *Wire) awaitNextProbe(ctx context.Context, window *feed.Window, adapt bool, trip time.Duration) error {
-	began, interval := time.Now(), probeInterval
+	began := time.Now()
+	interval := probeInterval
 	if trip < busyProbeInterval { // otherwise the pause could be much shorter than the trip
 		interval = max(wait.UntilTick(probeInterval), busyProbeInterval)
 	}

@@ -60,7 +60,8 @@ func (k *Link) CheckNode(peer events.PeerAdded, id events.DirectoryID, interval 
 		k.checkNode(func(ctx context.Context, w *Wire) bool { return serves(ctx, w, peer, id) })
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.checking, n.checked = false, time.Now()
+		n.checking = false
+		n.checked = time.Now()
 	}()
 }
 

@@ -68,7 +68,8 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 		err error
 	}
 	left := Shuffled(list)
-	ended, underway := make(chan try, len(left)), 0
+	ended := make(chan try, len(left))
+	underway := 0
 	var failure error
 	for len(left) > 0 || underway > 0 {
 		var next <-chan time.Time
@@ -77,7 +78,9 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 				nc, err := bus.Reach(address, options...)
 				ended <- try{nc, err}
 			}(left[0])
-			left, underway, next = left[1:], underway+1, time.After(headStart)
+			left = left[1:]
+			underway++
+			next = time.After(headStart)
 		}
 		select {
 		case <-next:

@@ -160,7 +160,8 @@ func (c *Conn) readStatus(k *call, length uint32) error {
 	}
 	left := uint64(k.request.Length)
 	for b = b[4:]; len(b) > 0; b = b[8:] {
-		n, state := uint64(binary.BigEndian.Uint32(b)), binary.BigEndian.Uint32(b[4:])
+		n := uint64(binary.BigEndian.Uint32(b))
+		state := binary.BigEndian.Uint32(b[4:])
 		if n == 0 || left == 0 {
 			return errors.New("the NBD server sent extents that do not fit the request")
 		}

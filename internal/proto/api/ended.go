@@ -61,9 +61,11 @@ func WholeSide(ctx context.Context, host Target, site, caller string) (SplitSide
 func WholeSideAfter(ctx context.Context, host Target, caller string, scanned SplitSide) (SplitSide, error) {
 	side, err := wholeSide(ctx, host, scanned.Site, HistoryRequest{Site: caller, Below: 1, Changed: true, Since: AfterAll})
 	bound := side.Writes
-	side.Objects, side.Writes = scanned.Objects, scanned.Writes
+	side.Objects = scanned.Objects
+	side.Writes = scanned.Writes
 	if side.End != scanned.End {
-		side.Writes.Until, side.Writes.UntilIsBound = bound.Until, true
+		side.Writes.Until = bound.Until
+		side.Writes.UntilIsBound = true
 	}
 	return side, err
 }

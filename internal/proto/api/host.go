@@ -90,7 +90,8 @@ func SeatSubject(seat events.SeatID, request Declaration) string {
 
 // AtSeat returns a directory's handlers, moved from the owner's subjects to those of a seat.
 func AtSeat(seat events.SeatID, handlers []rpc.Handler) []rpc.Handler {
-	owners, moved := HostSubject(seat.Directory, Pattern("")), slices.Clone(handlers)
+	owners := HostSubject(seat.Directory, Pattern(""))
+	moved := slices.Clone(handlers)
 	for i, h := range handlers {
 		if request, ok := strings.CutPrefix(h.Subject, owners); ok && seat.Node != "" {
 			moved[i].Subject = SeatSubject(seat, Pattern(request))

@@ -31,9 +31,12 @@ type Coverage struct {
 // Plus returns the coverage of the directories of both.
 func (c Coverage) Plus(d Coverage) Coverage {
 	if c.Have == 0 || (d.Have > 0 && (d.OldestSeconds > c.OldestSeconds || (d.OldestSeconds == c.OldestSeconds && d.Oldest < c.Oldest))) {
-		c.Oldest, c.OldestSeconds = d.Oldest, d.OldestSeconds
+		c.Oldest = d.Oldest
+		c.OldestSeconds = d.OldestSeconds
 	}
-	c.Have, c.None, c.Unknown = c.Have+d.Have, c.None+d.None, c.Unknown+d.Unknown
+	c.Have += d.Have
+	c.None += d.None
+	c.Unknown += d.Unknown
 	return c
 }
 

@@ -30,7 +30,8 @@ func ProbePeerQuorum(ctx context.Context, nc *nats.Conn, pool string) error {
 
 func probeByResolve(ctx context.Context, nc *nats.Conn, resolve Request[events.DirectoryName, Directory], pool string) error {
 	direct := TargetFunc(func(ctx context.Context, call Call) error {
-		call.Exchange, call.Direct = rpc.Query, true
+		call.Exchange = rpc.Query
+		call.Direct = true
 		return ToSite(nc).Send(ctx, call)
 	})
 	d, err := resolve.Call(ctx, direct, events.DirectoryName{Pool: pool, Path: "/"})

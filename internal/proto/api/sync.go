@@ -201,7 +201,8 @@ func (s SplitSide) InUse() bool { return len(s.Users) > 0 || s.Silent || (s.Prim
 // WithSilentPeer returns the split brain as it is known once the other site no longer answers: guests may have started there.
 func (s Split) WithSilentPeer() Split {
 	s.Theirs.Silent = true
-	s.Theirs.Users, s.Theirs.UsersKnown = nil, false
+	s.Theirs.Users = nil
+	s.Theirs.UsersKnown = false
 	return s
 }
 

@@ -75,7 +75,8 @@ func (r Route) Send(ctx context.Context, call Call) error {
 // Watch returns a target for long requests; see [rpc.Options].
 func Watch(to Target, silence time.Duration, onProgress func(rpc.Progress)) Target {
 	return TargetFunc(func(ctx context.Context, call Call) error {
-		call.Silence, call.OnProgress = silence, onProgress
+		call.Silence = silence
+		call.OnProgress = onProgress
 		return to.Send(ctx, call)
 	})
 }
@@ -112,12 +113,14 @@ func (r Retry) Do(ctx context.Context, step func(context.Context) error) error {
 
 func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Context) error) error {
 	if !repeatable {
-		r.Attempt, r.Also = wait.Backoff{}, nil
+		r.Attempt = wait.Backoff{}
+		r.Also = nil
 	}
 	deadline, timeout := time.Now().Add(r.For), r.Attempt.Next()
 	var previous error
 	for {
-		attempt, cancel := ctx, func() {}
+		attempt := ctx
+		cancel := func() {}
 		if timeout > 0 {
 			attempt, cancel = context.WithTimeout(ctx, timeout)
 		}

@@ -98,7 +98,9 @@ type Operation struct {
 
 // Effective returns a policy with its defaults filled in.
 func Effective(p events.ClientPolicy) events.ClientPolicy {
-	p.Window, p.KeepFor, p.KeepMost = cmp.Or(p.Window, 15*time.Second), cmp.Or(p.KeepFor, 7*24*time.Hour), cmp.Or(p.KeepMost, 1024)
+	p.Window = cmp.Or(p.Window, 15*time.Second)
+	p.KeepFor = cmp.Or(p.KeepFor, 7*24*time.Hour)
+	p.KeepMost = cmp.Or(p.KeepMost, 1024)
 	return p
 }
 
@@ -172,7 +174,8 @@ func Concerns(e *events.Entry) bool {
 // Fold applies the entry at a position. An entry about an unknown client is ignored, because a copy that an older
 // release maintained for a while has missed the joins.
 func (t *Table) Fold(e *events.Entry, position events.Position) {
-	c, version := t.Clients[e.Request.Client], cmp.Or(e.Version, position)
+	c := t.Clients[e.Request.Client]
+	version := cmp.Or(e.Version, position)
 	switch event := e.Event.(type) {
 	case events.OperationStarted:
 		if c != nil {
@@ -211,7 +214,8 @@ func (t *Table) finishOperation(e events.OperationFinished, position events.Posi
 		if c.Begun = nil; e.Failure != "" {
 			return
 		}
-		outcome.Made, c.Evicted = o.Made, c.Evicted && outcome.Version < c.EvictedAt
+		outcome.Made = o.Made
+		c.Evicted = c.Evicted && outcome.Version < c.EvictedAt
 		c.recordOutcome(o.Request, position, outcome)
 		if o.Orphan != 0 {
 			t.Orphans = append(t.Orphans, o.Orphan)
@@ -226,7 +230,9 @@ func (c *Client) recordOutcome(request events.Request, position events.Position,
 		received++
 	}
 	o.Number, o.Refused, o.Before = request.Number, request.Refused, slices.Clone(o.Before) // Before aliases the message
-	c.Last, c.Position, c.Outcomes = request.Number, position, append(c.Outcomes[received:], o)
+	c.Last = request.Number
+	c.Position = position
+	c.Outcomes = append(c.Outcomes[received:], o)
 	if request.Refused {
 		c.Refused++
 	}
@@ -272,10 +278,14 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 	case events.ClientReturned:
 		c.Gap = 0
 	case events.ClientEvicted:
-		c.Evicted, c.EvictedAt, c.Reason, c.Spoiled = true, version, n.Text, c.Spoiled && n.Image != 0
+		c.Evicted = true
+		c.EvictedAt = version
+		c.Reason = n.Text
+		c.Spoiled = c.Spoiled && n.Image != 0
 		c.evict(n.Image, version)
 	case events.RequestRefused:
-		c.Reason, c.Spoiled = n.Text, c.Spoiled || n.Image == 0
+		c.Reason = n.Text
+		c.Spoiled = c.Spoiled || n.Image == 0
 		for i := range c.Holds {
 			c.Holds[i].Spoiled = c.Holds[i].Spoiled || c.Holds[i].Subject == Subject{n.Image, n.Snapshot}
 		}

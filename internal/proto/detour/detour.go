@@ -58,7 +58,10 @@ type Conn struct {
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
 		c := &cluster{dialer: dialer{o, o.CustomDialer}, probe: probe, listed: slices.Concat(o.Servers, more)}
-		o.CustomDialer, o.ConnectedCB, o.DiscoveredServersCB, o.ClosedCB = c, c.remember, c.remember, c.close
+		o.CustomDialer = c
+		o.ConnectedCB = c.remember
+		o.DiscoveredServersCB = c.remember
+		o.ClosedCB = c.close
 		o.FlusherTimeout = writeTimeout
 		return nil
 	}
@@ -175,7 +178,8 @@ func (c *cluster) remember(nc *nats.Conn) {
 	if host := own.Hostname(); host != "" && net.ParseIP(host) == nil {
 		c.tlsName = host
 	}
-	c.name, c.secure = name, c.secure || noTLS == nil
+	c.name = name
+	c.secure = c.secure || noTLS == nil
 	for _, u := range append(all, c.inherited...) {
 		if len(c.servers) < serversMax && !slices.ContainsFunc(c.servers, func(s *server) bool { return s.url.Host == u.Host }) {
 			c.servers = append(c.servers, &server{url: u})
@@ -226,7 +230,8 @@ func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq
 		if c == nil || (probed && c.probe == nil) {
 			return
 		}
-		servers, own := c.others(nc), nc.ConnectedServerId()
+		servers := c.others(nc)
+		own := nc.ConnectedServerId()
 		found := make(chan *Conn, len(servers))
 		for _, s := range servers {
 			go func() { found <- c.open(ctx, s, probed) }()
@@ -265,16 +270,25 @@ func (c *cluster) passes(ctx context.Context, nc *nats.Conn, timeout time.Durati
 // dial connects to a server, unless its detour is open.
 func (c *cluster) dial(s *server) (connected bool) {
 	c.mu.Lock()
-	o, old, ended, tlsName := *c.options, s.conn, c.closed, c.tlsName
+	o := *c.options
+	old := s.conn
+	ended := c.closed
+	tlsName := c.tlsName
 	o.Secure = o.Secure || c.secure // an announced address must not get the key without TLS
 	c.mu.Unlock()
 	if ended || (old != nil && !old.IsClosed()) {
 		return !ended
 	}
 	closed := make(chan struct{})
-	o.Url, o.Servers, o.CustomDialer = s.url.String(), nil, c.dialer
-	o.AllowReconnect, o.RetryOnFailedConnect, o.IgnoreDiscoveredServers = false, false, true
-	o.ConnectedCB, o.DiscoveredServersCB, o.DisconnectedErrCB = nil, nil, nil
+	o.Url = s.url.String()
+	o.Servers = nil
+	o.CustomDialer = c.dialer
+	o.AllowReconnect = false
+	o.RetryOnFailedConnect = false
+	o.IgnoreDiscoveredServers = true
+	o.ConnectedCB = nil
+	o.DiscoveredServersCB = nil
+	o.DisconnectedErrCB = nil
 	o.ClosedCB = func(*nats.Conn) { close(closed) }
 	nc, err := o.Connect()
 	// Servers announce IP addresses. The client verifies those with the name that it was given, and so does a detour.

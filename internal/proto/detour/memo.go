@@ -29,17 +29,22 @@ type memo struct {
 func (m *memo) get(ctx context.Context, attempt func() bool) bool {
 	m.mu.Lock()
 	if m.running == nil && time.Since(m.ended) > resultTimeout {
-		m.running, m.began = make(chan struct{}), time.Now()
+		m.running = make(chan struct{})
+		m.began = time.Now()
 		go func() {
 			ok := attempt()
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			close(m.running)
-			m.running, m.ended, m.failed = nil, time.Now(), !ok
+			m.running = nil
+			m.ended = time.Now()
+			m.failed = !ok
 			m.silent = !ok && m.ended.Sub(m.began) > attemptTimeout
 		}()
 	}
-	running, failed, left := m.running, m.failed, attemptTimeout-time.Since(m.began)
+	running := m.running
+	failed := m.failed
+	left := attemptTimeout - time.Since(m.began)
 	silent := m.silent && time.Since(m.ended) < silenceTimeout
 	m.mu.Unlock()
 	if running == nil || silent {

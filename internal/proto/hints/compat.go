@@ -23,7 +23,8 @@ func FirstLine(text string) (before string, steps Line) {
 		for m := nextWord.FindStringSubmatch(rest); m != nil; m = nextWord.FindStringSubmatch(rest) {
 			word := m[1]
 			if rest = rest[len(m[0]):]; strings.HasSuffix(word, ",") && prose.MatchString(rest) {
-				word, rest = strings.TrimSuffix(word, ","), ""
+				word = strings.TrimSuffix(word, ",")
+				rest = ""
 			}
 			words = append(words, withoutQuotes(word))
 		}

@@ -43,7 +43,8 @@ func Redirect(text string, flags func(command string, at Place) string) string {
 		if m == nil {
 			break
 		}
-		start, first := m[2], m[8]
+		start := m[2]
+		first := m[8]
 		words, end := wordsFrom(text, first-1)
 		var at Place
 		if m[4] >= 0 {
@@ -75,7 +76,8 @@ func wordsFrom(text string, offset int) (words []string, end int) {
 		if m == nil || (m[1] == "tidemark" && len(words) > 0) {
 			return words, end
 		}
-		words, end = append(words, strings.TrimRight(m[1], ",.:")), end+len(m[0])
+		words = append(words, strings.TrimRight(m[1], ",.:"))
+		end += len(m[0])
 	}
 }
 

@@ -61,16 +61,19 @@ func (x *exchange) next(ctx context.Context) (frame, error) {
 		switch f.kind {
 		case frameTaken:
 			if x.untaken() {
-				x.begun, x.pace = true, f.pace
+				x.begun = true
+				x.pace = f.pace
 				err = x.sendControl(controlGo)
 			}
 		case frameReturned:
 			if x.pace != "" && x.pace == string(f.data) {
-				x.begun, x.pace = false, ""
+				x.begun = false
+				x.pace = ""
 				err = x.nc.PublishMsg(x.request)
 			}
 		case frameProgress, framePart, frameEnd:
-			x.begun, x.pace = true, f.pace
+			x.begun = true
+			x.pace = f.pace
 			return f, nil
 		}
 		if err != nil {

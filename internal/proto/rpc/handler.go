@@ -151,7 +151,8 @@ type response struct {
 func newResponse(nc *nats.Conn, request *nats.Msg) *response {
 	r := &response{nc: nc, request: request, silence: paceTimeout, options: announcedOptions(request.Header)}
 	if len(r.options) == 0 {
-		r.options, r.legacy = legacyOptions(request.Header), true
+		r.options = legacyOptions(request.Header)
+		r.legacy = true
 	}
 	return r
 }

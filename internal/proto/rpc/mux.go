@@ -168,7 +168,8 @@ func (m *Mux) enqueue(msg *nats.Msg) bool {
 		q.dropping = true
 		return true
 	}
-	q.waiting, q.bytes = append(q.waiting, msg), q.bytes+len(msg.Data)
+	q.waiting = append(q.waiting, msg)
+	q.bytes += len(msg.Data)
 	return true
 }
 
@@ -178,7 +179,8 @@ func (m *Mux) drain(r *route, q *requestQueue, msg *nats.Msg) {
 		r.serving.answer(*r.handler, msg)
 		m.mu.Lock()
 		q.bytes -= len(msg.Data)
-		q.waiting[0], msg = nil, nil
+		q.waiting[0] = nil
+		msg = nil
 		if q.waiting = q.waiting[1:]; len(q.waiting) > 0 {
 			msg = q.waiting[0]
 		} else {

@@ -103,7 +103,8 @@ func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if alone && c.peer == nil && !c.writing && len(c.out) > 0 {
-		c.out, c.sent = c.out[:copy(c.out, c.writer.Send(c.out))], true
+		c.out = c.out[:copy(c.out, c.writer.Send(c.out))]
+		c.sent = true
 	}
 	if len(c.out) > 0 {
 		c.wake()
@@ -152,7 +153,8 @@ func (c *Conn) writeLoop() {
 		}
 		c.mu.Lock()
 		out, c.out = c.out, out[:0]
-		c.writing, c.sent = true, true
+		c.writing = true
+		c.sent = true
 		last := c.finishing
 		c.mu.Unlock()
 		c.taken.Notify()
@@ -275,7 +277,8 @@ func (c *Conn) breakLocked(why error) {
 	if c.err != nil {
 		return
 	}
-	c.err, c.out = why, nil
+	c.err = why
+	c.out = nil
 	close(c.done)
 	if c.peer != nil {
 		go c.peer.Break(io.EOF) //nolint:errcheck // the peer's lock must not be taken under this one

@@ -63,7 +63,8 @@ func (s *natsStream) Read(p []byte) (n int, err error) {
 	}
 	for {
 		copied := copy(p[n:], s.rest)
-		n, s.rest = n+copied, s.rest[copied:]
+		n += copied
+		s.rest = s.rest[copied:]
 		if n == len(p) || (n > 0 && len(s.in) == 0) {
 			return n, nil
 		}
@@ -84,7 +85,8 @@ func (s *natsStream) Write(p []byte) (n int, err error) {
 		chunk := p[n:min(len(p), n+chunkMax)]
 		s.sent++
 		s.out = append(binary.BigEndian.AppendUint64(s.out[:0], s.sent), chunk...)
-		n, err = n+len(chunk), s.nc.Publish(s.to, s.out)
+		n += len(chunk)
+		err = s.nc.Publish(s.to, s.out)
 	}
 	return n, err
 }

@@ -77,7 +77,8 @@ func placeTogether(demands []plan.Demand, free []uint64) map[string]plan.Placeme
 		placed := map[string]plan.Placement{}
 		for _, d := range demands {
 			if d.Memory <= left && slices.Contains(d.Hosts, host) {
-				placed[d.Guest], left = plan.Placement{Host: host}, left-d.Memory
+				placed[d.Guest] = plan.Placement{Host: host}
+				left -= d.Memory
 			}
 		}
 		if len(placed) == len(demands) {

@@ -65,7 +65,8 @@ func (r *run) place(ctx context.Context) (err error) {
 			quantity.Size(m.Memory), r.hosts[m.host].Conn.URI(), quantity.Size(m.left)))
 	}
 	for name, placed := range placements {
-		g, h := r.guests[name], r.hosts[placed.Host]
+		g := r.guests[name]
+		h := r.hosts[placed.Host]
 		g.host = h
 		for _, card := range g.definition.Interfaces {
 			if stored := card.Network.Name; r.plan.Drill.Networks[stored] == "" {

@@ -151,7 +151,8 @@ func (r *Report) waiveDataAge() {
 func (r *Report) conclude(from time.Time) {
 	var oldest, slowest float64
 	var failures failover.Remarks
-	cloned, up := len(r.Guests) > 0, len(r.Guests) > 0
+	cloned := len(r.Guests) > 0
+	up := len(r.Guests) > 0
 	for _, g := range r.Guests {
 		for _, reason := range g.Reasons() {
 			failures.Add(g.Guest, cmp.Or(reason, string(g.State)))

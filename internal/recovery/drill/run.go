@@ -110,7 +110,8 @@ func (r *run) open(ctx context.Context) error {
 	p.Host = r.Host
 	r.plan, r.owner = p, ownerOf(site.UUID, p.Name)
 	r.report.Plan, r.report.File, r.report.Scope = p.Name, p.File, p.Scope.String()
-	r.report.DataAge.TargetSeconds, r.report.Recovery.TargetSeconds = p.Targets.DataAge.Seconds(), p.Targets.RecoveryTime.Seconds()
+	r.report.DataAge.TargetSeconds = p.Targets.DataAge.Seconds()
+	r.report.Recovery.TargetSeconds = p.Targets.RecoveryTime.Seconds()
 	if r.Moment != "" { // the replicas must still be current
 		r.report.waiveDataAge()
 	}

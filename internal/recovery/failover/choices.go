@@ -20,7 +20,8 @@ func (p *pair) splitIsUsedHere() bool {
 func (m *Move) describeSides(t *task, o *Outcome) {
 	switch own := t.here.status.Sides(); {
 	case t.namesakes != nil:
-		o.Sides, o.Compared = t.namesakes, t.namesakes
+		o.Sides = t.namesakes
+		o.Compared = t.namesakes
 		o.Namesake = true
 	case t.code != fault.SplitBrain:
 	case t.overrules != nil: // whatever was known of the successor is outdated
@@ -32,7 +33,8 @@ func (m *Move) describeSides(t *task, o *Outcome) {
 	case t.rival != "":
 		o.Compared = t.there.status.Split
 	case m.Back || m.usedHere: // otherwise the fail-back that is offered needs no choice, or shows it
-		o.Sides, o.Compared = own, cmp.Or(t.unshared, own)
+		o.Sides = own
+		o.Compared = cmp.Or(t.unshared, own)
 	}
 }
 
@@ -52,7 +54,8 @@ func (m *Move) offerChoices(r *Report) {
 	var splits, namesakes []overview.Mirror
 	tasks := map[string]*task{}
 	for i, o := range r.Directories {
-		t, sides := m.tasks[i], overview.Mirror{Directory: o.Directory, Split: o.Compared}
+		t := m.tasks[i]
+		sides := overview.Mirror{Directory: o.Directory, Split: o.Compared}
 		tasks[o.Directory] = t
 		switch {
 		case o.Namesake:

@@ -77,7 +77,8 @@ func (m *Move) withoutShared(ctx context.Context, p *pair) *api.Split {
 	choices := overview.SplitChoices(&s)
 	deduct := func(side *api.SplitSide, step Step) {
 		lost := m.lossOf(ctx, p, step)
-		side.Entries, side.Bytes = lost.Entries, lost.Bytes
+		side.Entries = lost.Entries
+		side.Bytes = lost.Bytes
 		for i, c := range choices {
 			if c.Keep != side.Site {
 				choices[i].GivesUp = overview.GivenUp(*side)

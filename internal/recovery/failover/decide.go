@@ -127,7 +127,8 @@ func (g Goal) foreseeGateways(p *pair, d decision) decision {
 }
 
 func (g Goal) decideByRoles(p *pair) decision {
-	here, there := &p.here, &p.there
+	here := &p.here
+	there := &p.there
 	switch {
 	case g.Omits(p.name):
 		return because(Skip, "--only does not name it")
@@ -253,7 +254,8 @@ func (g Goal) needsFailback(p *pair) decision {
 
 // decidePrimary is for a directory that is primary here.
 func (g Goal) decidePrimary(p *pair) decision {
-	here, there := &p.here, &p.there
+	here := &p.here
+	there := &p.there
 	diverged := (there.status.Split != nil && there.status.State != stateResync) || (p.peer.client == nil && here.splitWith(p.peer.Site))
 	switch {
 	case replaced(here):
@@ -424,7 +426,9 @@ func (p *pair) replacerOfSource() string {
 // decideReplacedSource refuses to take a directory from a replaced primary, which has nothing to hand over. It advises
 // force only if no site is left with the successor's writes.
 func (g Goal) decideReplacedSource(p *pair) decision {
-	at, by, r := p.peer.place(), p.replacerOfSource(), cmp.Or(p.there.status.Replaced, &api.Replacement{})
+	at := p.peer.place()
+	by := p.replacerOfSource()
+	r := cmp.Or(p.there.status.Replaced, &api.Replacement{})
 	d := because(Blocked, "site %s still counts as replaced by %s, and must take writes again before it can hand over", at.Site, cmp.Or(by, "another site"))
 	switch {
 	case r.Followed, by == g.site && len(p.copies) == 1:
@@ -437,7 +441,8 @@ func (g Goal) decideReplacedSource(p *pair) decision {
 
 // decideSwitch checks what must hold before the other site is demoted.
 func (g Goal) decideSwitch(p *pair) decision {
-	there, s := &p.there, &p.here.status
+	there := &p.there
+	s := &p.here.status
 	switch {
 	case p.peer.client != nil && (!there.open() || there.Promoting):
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
@@ -455,7 +460,8 @@ func (g Goal) decideSwitch(p *pair) decision {
 	}
 	missing, seconds := s.Lag.Bytes, s.Lag.Seconds
 	if p.here.Delay > 0 { // what it holds back on purpose is here already
-		missing, seconds = s.Ahead.Bytes, s.Ahead.Seconds
+		missing = s.Ahead.Bytes
+		seconds = s.Ahead.Seconds
 	}
 	switch late := missing > 0 && seconds > lagSecondsMax; { // over a slow link, far less than lagBytesMax takes long
 	case late && s.Lag.Capped:

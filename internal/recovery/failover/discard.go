@@ -33,7 +33,8 @@ func (s *side) resync() (job api.Job) {
 
 // crowdingResyncs returns the IDs of all resyncs at the nodes that lack space. Any of them would take what is freed there.
 func crowdingResyncs(pairs []*pair) map[events.DirectoryName]string {
-	full, ids := map[string]bool{}, map[events.DirectoryName]string{}
+	full := map[string]bool{}
+	ids := map[events.DirectoryName]string{}
 	for _, p := range pairs {
 		full[p.here.Node] = full[p.here.Node] || p.here.status.FullDisk != ""
 	}

@@ -44,7 +44,8 @@ func (m *Move) CatchUp(ctx context.Context) (Report, error) {
 	if err := m.rounds(ctx, (*task).prepared); err != nil {
 		return m.finish(ctx, err)
 	}
-	m.guests.caughtUp, m.switching = true, true
+	m.guests.caughtUp = true
+	m.switching = true
 	return Report{}, nil
 }
 
@@ -58,7 +59,9 @@ func (m *Move) Leave(name events.DirectoryName, why string) {
 		m.guests.staying = map[events.DirectoryName]string{}
 	}
 	m.guests.staying[name] = why
-	t.decision, t.wasReady, t.moves = m.decide(t.pair), false, false
+	t.decision = m.decide(t.pair)
+	t.wasReady = false
+	t.moves = false
 }
 
 // Primary returns the site at which the move last saw a directory as primary, and its name there. The client is nil if

@@ -54,13 +54,15 @@ func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }
 
 // lossOf is [givenUp] without the writes that gateways have replayed to the site whose history is kept.
 func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
-	lost, sides := givenUp(p, step), p.here.status.Sides()
+	lost := givenUp(p, step)
+	sides := p.here.status.Sides()
 	if lost.Entries == 0 || sides == nil || !sides.CommonExact || sides.Peer != p.peer.Site || !p.there.open() {
 		return lost
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the step needs the rest
 	defer cancel()
-	here, there := admin.Journal{Site: m.Here, Stream: p.here.status.Stream}, admin.Journal{Site: p.peer.client, Stream: p.there.status.Stream}
+	here := admin.Journal{Site: m.Here, Stream: p.here.status.Stream}
+	there := admin.Journal{Site: p.peer.client, Stream: p.there.status.Stream}
 	if step == Overrule {
 		lost.DeductShared(ctx, there, here, sides.Common, sides.Theirs.End)
 	} else {

@@ -136,7 +136,8 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 		return listing{err: err}
 	}
 	reports := overview.FetchReports(ctx, b.Conn(), site.Instances, false)
-	l, readAt := listing{sides: map[string]side{}, disks: reports.Disks}, time.Now()
+	l := listing{sides: map[string]side{}, disks: reports.Disks}
+	readAt := time.Now()
 	if b.Conn().ConnectedClusterName() != "" {
 		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks)) // a host checks again before it gives up a journal
 	}
@@ -246,7 +247,8 @@ func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
 
 // combine pairs the directories of the sites. theirs has the listing of each peer that has a client.
 func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, available api.Available) view {
-	pairs, silent := map[string]*pair{}, ""
+	pairs := map[string]*pair{}
+	silent := ""
 	at := func(path string) *pair {
 		if pairs[path] == nil {
 			pairs[path] = &pair{name: events.DirectoryName{Pool: scope.Pool, Path: path}, here: ours.sides[path], peer: peers[0], copies: map[*peer]side{}}
@@ -287,7 +289,8 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	}
 	v := view{silent: silent, trees: available.Trees, disks: ours.disks}
 	for _, path := range slices.Sorted(maps.Keys(pairs)) {
-		pairs[path].silent, pairs[path].lacksServer = silent, ours.lacksServer
+		pairs[path].silent = silent
+		pairs[path].lacksServer = ours.lacksServer
 		pairs[path].peerIsSilent = isUnreachable(available, pairs[path].peer.Site)
 		v.pairs = append(v.pairs, pairs[path])
 	}

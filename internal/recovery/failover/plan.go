@@ -201,7 +201,8 @@ func (m *Move) noteSettings(t *task) {
 	if !t.moves || t.step == Blocked {
 		return
 	}
-	name, site := t.name.String(), t.peer.Site
+	name := t.name.String()
+	site := t.peer.Site
 	lost := t.expectedLoss()
 	if lost.Synchronous {
 		m.notes.Add(name, admin.SynchronousText(lost.Site))
@@ -227,7 +228,8 @@ func (m *Move) noteSettings(t *task) {
 // inspect notes the local images and the direct NBD clients, which no report has. It returns the bytes of each directory
 // that has to be copied.
 func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
-	sizes, bySite := map[*task]uint64{}, map[*admin.Client][]api.Directory{}
+	sizes := map[*task]uint64{}
+	bySite := map[*admin.Client][]api.Directory{}
 	ctx, cancel := m.withPeerTimeout(ctx)
 	defer cancel()
 	for _, t := range m.at(Add, Yield, Resync, Wait, Switch, Promote, Force) {

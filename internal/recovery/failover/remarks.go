@@ -39,7 +39,8 @@ func (r Remark) String() string {
 
 // With returns the remark with other commands.
 func (r Remark) With(lines ...hints.Line) Remark {
-	r.Commands, r.Lines = nil, nil
+	r.Commands = nil
+	r.Lines = nil
 	for _, line := range lines {
 		r.offer(line)
 	}

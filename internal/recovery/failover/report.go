@@ -306,7 +306,8 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 func (m *Move) leaveForSites(t *task, left *Remarks) {
 	lost := m.lostPeer(t)
 	former := cmp.Or(lost, t.peer)
-	name, site := t.name.String(), former.Site
+	name := t.name.String()
+	site := former.Site
 	back := former.place().Step("failback", argument(former.scopeOf(m.Scope)))
 	switch {
 	case former.Direction != events.ReceiveAndSend:

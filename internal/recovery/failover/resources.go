@@ -74,7 +74,8 @@ func (t *task) needsCopy() bool {
 // the bytes of their new copies, and freed those of the old ones that are discarded.
 func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 	const site = ""
-	needed, room := map[string]uint64{}, map[string]uint64{}
+	needed := map[string]uint64{}
+	room := map[string]uint64{}
 	for node, d := range m.view.disks {
 		room[node] = d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
 		room[site] += room[node]

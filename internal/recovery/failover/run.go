@@ -264,7 +264,8 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 		m.byPath[p.name.Path], tasks = t, append(tasks, t)
 		contested := p.there.takesWrites() && p.there.open() && !unrelated(&p.here, &p.there)
 		if t.from != nil && p.here.takesWrites() && !contested { // it has moved, whatever else a third site has
-			p.peer, p.there = t.from, p.copies[t.from]
+			p.peer = t.from
+			p.there = p.copies[t.from]
 		}
 		progress = t.update(p, m.decide(p)) || progress
 	}
@@ -296,12 +297,15 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 		t.wasReady, t.expected = true, p.there.gateways()
 	}
 	if !slices.Contains(t.steps, d.step) {
-		t.steps, progress = append(t.steps, d.step), true
+		t.steps = append(t.steps, d.step)
+		progress = true
 	}
 	s := &p.here.status
 	if s.Progress != nil && s.Progress.Bytes+s.Progress.Objects != t.copied {
-		t.copied, progress = s.Progress.Bytes+s.Progress.Objects, true
-		t.leastLag, t.leastUnsent = 0, 0
+		t.copied = s.Progress.Bytes + s.Progress.Objects
+		progress = true
+		t.leastLag = 0
+		t.leastUnsent = 0
 	}
 	if d.step == Wait || d.step == Promote {
 		progress = lower(&t.leastLag, s.Lag.Bytes) || progress
@@ -392,9 +396,11 @@ func (t *task) prepared() bool {
 }
 
 func (m *Move) showProgress() {
-	stage, passed := "catching up", (*task).prepared
+	stage := "catching up"
+	passed := (*task).prepared
 	if m.switching {
-		stage, passed = "promoting", func(t *task) bool { return t.step == Done }
+		stage = "promoting"
+		passed = func(t *task) bool { return t.step == Done }
 	}
 	if total := m.count(func(t *task) bool { return t.moves }); total > 0 {
 		m.Progress(stage, m.count(func(t *task) bool { return t.moves && passed(t) }), total)

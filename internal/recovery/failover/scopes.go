@@ -175,7 +175,8 @@ func condensed(steps hints.Line, paths []string) hints.Line {
 	}
 	scopes := overview.Scopes(names, others)
 	if len(scopes) > 1 && common.Is("failover", "failback") && !common.Has(hints.OnlyFlag) {
-		scopes, common.Words = overview.Scopes(names, nil), append(common.Words, hints.Only(names)...)
+		scopes = overview.Scopes(names, nil)
+		common.Words = append(common.Words, hints.Only(names)...)
 	}
 	return lists.Map(scopes, func(scope string) hints.Step { return common.With(index, scope) })
 }

@@ -29,7 +29,8 @@ func (m *Move) observeStandbys(ctx context.Context) {
 	var group errgroup.Group
 	group.SetLimit(admin.ConcurrentCallsMax)
 	for _, p := range m.view.pairs {
-		c, t := p.here.Cluster, m.byPath[p.name.Path]
+		c := p.here.Cluster
+		t := m.byPath[p.name.Path]
 		renewed := t != nil && !t.wasReady && (t.sent != "" || slices.Contains(t.steps, Wait))
 		if c == nil || p.here.primary() || p.here.status.State != stateReplaying || (c.Outcome == events.OutcomeAgreed && !renewed) {
 			continue

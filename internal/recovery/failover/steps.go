@@ -106,7 +106,8 @@ func (m *Move) promote(ctx context.Context, t *task) (err error) {
 			return nil
 		}
 		if at := here.status.Position.Position; at > reached && here.status.Primary == "" { // with a primary it would never end
-			reached, since = at, time.Now()
+			reached = at
+			since = time.Now()
 		}
 	}
 	// The other site does not ask a peer that only receives, so it could become a second primary.

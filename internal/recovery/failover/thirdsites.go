@@ -106,12 +106,14 @@ func (p *pair) reconsider(peers []*peer, copies []api.PeerCopy) {
 		}
 	}
 	if len(rest) == 0 && p.rival != "" {
-		p.there, p.rival = p.copies[p.peer], ""
+		p.there = p.copies[p.peer]
+		p.rival = ""
 	}
 	if len(rest) == 0 || (p.here.primary() && p.rival == "") {
 		return
 	}
-	p.there, p.rival = side{}, ""
+	p.there = side{}
+	p.rival = ""
 	for _, at := range rest {
 		p.consider(at, p.copies[at])
 	}
@@ -146,7 +148,8 @@ func (m *Move) leaveResync(t *task, at *peer, left *Remarks) {
 // groupOverrules gives replaced primaries one command for each tree in which it would promote nothing else, such as a
 // replica of a healthy third site.
 func (m *Move) groupOverrules() {
-	wanted, mixed := map[admin.Scope]int{}, map[admin.Scope]bool{}
+	wanted := map[admin.Scope]int{}
+	mixed := map[admin.Scope]bool{}
 	for _, t := range m.tasks {
 		for _, tree := range treesAbove(t.name, m.Scope) {
 			if t.overrules != nil {

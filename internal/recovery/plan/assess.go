@@ -124,7 +124,8 @@ func (a *assessment) checkNames() {
 }
 
 func (a *assessment) checkGuest(g *member) {
-	s, name := a.survey, g.name.String()
+	s := a.survey
+	name := g.name.String()
 	if !s.moves() { // a move catches up, or says what is lost
 		a.checkReplica(g)
 	}
@@ -171,7 +172,9 @@ func LacksHook(uri string) string {
 
 // checkTrials reports what the dry runs of a guest have found.
 func (a *assessment) checkTrials(g *member) {
-	s, name, at := a.survey, g.name.String(), a.placed[g]
+	s := a.survey
+	name := g.name.String()
+	at := a.placed[g]
 	chosen := g.trials[at]
 	namesake := func(o *member) bool {
 		return o != g && a.placed[o] == at && o.trials[at].err == nil && o.trials[at].Name == chosen.Name
@@ -258,7 +261,8 @@ func (a *assessment) offerPowerOffs() {
 
 // checkActive looks at a guest that a planned move is going to shut down.
 func (a *assessment) checkActive(g *member) {
-	s, paused := a.survey, &a.Problems
+	s := a.survey
+	paused := &a.Problems
 	if s.Plan.PowerOff {
 		paused = &a.Warnings
 	}
@@ -294,9 +298,11 @@ func (a *assessment) place() {
 		} else if g.isGuest() {
 			wide, narrow := g.demands(hosts)
 			if s.Plan.KeepsOff(g.name.String()) {
-				wide.Memory, narrow.Memory = 0, 0
+				wide.Memory = 0
+				narrow.Memory = 0
 			}
-			anywhere, atHome = append(anywhere, wide), append(atHome, narrow)
+			anywhere = append(anywhere, wide)
+			atHome = append(atHome, narrow)
 		}
 	}
 	free := lists.Map(hosts, func(h *host) uint64 { return h.has.free })

@@ -90,7 +90,8 @@ func (s *survey) checkSite(ctx context.Context) (Readiness, error) {
 // checkMirrored looks for the replica of a directory that another site has.
 func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
 	const lost = "this site has no replica, so it would not come back"
-	add, removed := hints.Here("mirror", "add", row.Directory), row.IsRemovedHere()
+	add := hints.Here("mirror", "add", row.Directory)
+	removed := row.IsRemovedHere()
 	switch name, err := admin.ParseDirectory(row.Directory); {
 	case row.Directory == "": // a lost peer shows in the replicas' age
 		r.Warnings.Add("", "another site could not be asked for guests that have no replica here: "+row.Error)
@@ -123,7 +124,8 @@ func (s *survey) check(ctx context.Context) (Readiness, error) {
 
 // checkNetworkNames warns of a mapping that applies to no guest, which may be misspelt.
 func (a *assessment) checkNetworkNames() {
-	s, used := a.survey, map[string]bool{}
+	s := a.survey
+	used := map[string]bool{}
 	for _, g := range s.members {
 		if g.err == nil {
 			for _, card := range g.needs.Interfaces {

@@ -87,7 +87,8 @@ func (c Command) run(ctx context.Context, folder string, env []string) (output s
 	var end tail
 	cmd := exec.CommandContext(ctx, path, c[1:]...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = folder, append(os.Environ(), env...), &end, &end
-	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, outputTimeout
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.WaitDelay = outputTimeout
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	switch err = cmd.Run(); {
 	case err == nil, errors.Is(err, exec.ErrWaitDelay):
@@ -109,7 +110,8 @@ type tail struct {
 func (t *tail) Write(p []byte) (int, error) {
 	t.kept = append(t.kept, p...)
 	if extra := len(t.kept) - outputBytesMax; extra > 0 {
-		t.kept, t.cut = t.kept[extra:], true
+		t.kept = t.kept[extra:]
+		t.cut = true
 	}
 	return len(p), nil
 }

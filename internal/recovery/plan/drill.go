@@ -61,7 +61,8 @@ func (p *Plan) UntriedByDrill(guests []string) (parts []string) {
 		parts = append(parts, "running the fail-over's hooks")
 	}
 	replaced := slices.DeleteFunc(slices.Clone(guests), func(name string) bool {
-		usual, drilled := p.CheckOf(name, Failover), p.CheckOf(name, Drill)
+		usual := p.CheckOf(name, Failover)
+		drilled := p.CheckOf(name, Drill)
 		return usual.Port == "" && (!usual.Agent || drilled.Agent) && (len(usual.Command) == 0 || slices.Equal(usual.Command, drilled.Command))
 	})
 	if len(replaced) > 0 {

@@ -24,7 +24,8 @@ func (s DrillSettings) Connects(d *definition.Definition) bool {
 
 // DrillCheck finds evidence that a drill's guest has booted: that its qemu runs is none.
 func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error) {
-	c, port := p.CheckOf(guest, Drill), p.CheckOf(guest, Failover).Port
+	c := p.CheckOf(guest, Drill)
+	port := p.CheckOf(guest, Failover).Port
 	switch {
 	case !c.Empty(), c.Waived():
 	case d.Agent && !c.WithoutAgent():

@@ -19,11 +19,13 @@ func (s *survey) listHosts() {
 	if !s.moves() {
 		return
 	}
-	others, hostOf := map[string]Site{}, map[string]string{}
+	others := map[string]Site{}
+	hostOf := map[string]string{}
 	maps.Copy(others, s.Plan.Sites)
 	for _, p := range s.peers {
 		if uri := s.PeerHosts[p.Peer]; uri != "" {
-			others[p.Site], hostOf[p.Site] = others[p.Site].orAt(uri), uri
+			others[p.Site] = others[p.Site].orAt(uri)
+			hostOf[p.Site] = uri
 		}
 	}
 	delete(others, s.site)

@@ -115,7 +115,8 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		p.Notes = append(slices.Clone(p.Notes), failover.Remark{Text: "this site's own guests are left alone", Names: m.own})
 	}
 	if err := m.obstacle(); err != nil {
-		p.Err, p.Urgent = cmp.Or(p.Err, err), false
+		p.Err = cmp.Or(p.Err, err)
+		p.Urgent = false
 	}
 	if waits := func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 }; !m.Force && slices.ContainsFunc(m.members, waits) {
 		p.Urgent = true // no obstacle keeps down a guest whose directory is here already
@@ -272,7 +273,8 @@ func (m *Move) unmoved() failover.Report {
 	r := m.intended.Report
 	r.Directories = lists.Map(r.Directories, func(d failover.Outcome) failover.Outcome {
 		if d.Result == failover.Planned {
-			d.Result, d.Lost = failover.NotMoved, nil
+			d.Result = failover.NotMoved
+			d.Lost = nil
 		}
 		return d
 	})

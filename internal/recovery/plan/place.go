@@ -37,7 +37,8 @@ func Place(guests []Demand, free []uint64) map[string]Placement {
 
 // place gives each guest the emptiest hypervisor, or with pack the fullest one that has room.
 func place(guests []Demand, free []uint64, pack bool) (placed map[string]Placement, fits bool) {
-	placed, fits = map[string]Placement{}, true
+	placed = map[string]Placement{}
+	fits = true
 	used := make([]uint64, len(free))
 	left := func(host int) int64 { return int64(free[host]) - int64(used[host]) }
 	for _, g := range guests {

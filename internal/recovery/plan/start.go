@@ -86,12 +86,14 @@ func (s Starter) Run(ctx context.Context, guests []string) (results []Result, er
 	}
 	for _, g := range s.Plan.Order(guests) {
 		if s.Action == Drill {
-			g.Before, g.After = nil, nil
+			g.Before = nil
+			g.After = nil
 		}
 		before := s.hook(ctx, "before "+g.Name, g.Before, g.Guests, "TIDEMARK_GROUP="+g.Name)
 		started := s.startGroup(ctx, g)
 		after := s.hook(ctx, "after "+g.Name, g.After, g.Guests, "TIDEMARK_GROUP="+g.Name, failedVariable(started))
-		results, err = append(results, started...), cmp.Or(err, before, after)
+		results = append(results, started...)
+		err = cmp.Or(err, before, after)
 	}
 	after := s.hook(ctx, "after-start", hooks.AfterStart, guests, failedVariable(results))
 	return results, cmp.Or(failureOf(results), err, after)
@@ -103,7 +105,8 @@ func (s Starter) BeforeStop(ctx context.Context, guests []string) error {
 }
 
 func (s Starter) startGroup(ctx context.Context, g Group) []Result {
-	results, turns := make([]Result, len(g.Guests)), make(chan struct{}, startsMax)
+	results := make([]Result, len(g.Guests))
+	turns := make(chan struct{}, startsMax)
 	var all sync.WaitGroup
 	for i, guest := range g.Guests {
 		turns <- struct{}{}
@@ -118,11 +121,13 @@ func (s Starter) startGroup(ctx context.Context, g Group) []Result {
 				return
 			}
 			if m.Off {
-				r.State, r.Detail = Off, KeptOff
+				r.State = Off
+				r.Detail = KeptOff
 				return
 			}
 			if r.State, r.Detail = s.check(ctx, *r, m.Probe); r.State.OK() {
-				r.UpAt, r.Seconds = time.Now(), time.Since(began).Seconds()
+				r.UpAt = time.Now()
+				r.Seconds = time.Since(began).Seconds()
 			}
 			if s.Checked != nil {
 				s.Checked(ctx, *r)

@@ -37,7 +37,8 @@ func (l *Log) doWithOutput(name, guest string, step func() (string, error)) erro
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := &l.steps[i]
-	s.Seconds, s.Output = time.Since(s.Began).Seconds(), output
+	s.Seconds = time.Since(s.Began).Seconds()
+	s.Output = output
 	if err != nil {
 		s.Error = err.Error()
 	}

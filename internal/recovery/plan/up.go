@@ -102,7 +102,8 @@ func (c Check) await(ctx context.Context, probe Probe, folder string, env []stri
 			return printed, failure
 		}
 		if err == nil || limited.Err() == nil { // an attempt that was cut short says less than the one before
-			output, err = printed, failure
+			output = printed
+			err = failure
 		}
 		if !wait.Sleep(limited, checkInterval) {
 			return output, cmp.Or[error](ctx.Err(), fault.New(fault.Timeout, "not up after %s: %w", c.Timeout, err))

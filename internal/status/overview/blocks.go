@@ -48,7 +48,8 @@ func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
 		if b.Unrepaired != "" {
 			message += "; not repaired: " + b.Unrepaired
 		}
-		found, ranges = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(node, first), "%s", message)), ranges[n:]
+		found = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(node, first), "%s", message))
+		ranges = ranges[n:]
 	}
 	faulty := row.Cluster != nil && slices.ContainsFunc(row.Cluster.Nodes, func(m api.Member) bool { return m.Node == node && m.State == api.MemberFaulty })
 	if b.DiskFailing != "" && !faulty { // clusterWarnings reports a faulty one

@@ -188,7 +188,9 @@ func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 		problem
 		variant string
 	}
-	keys, seen, variants := make([]key, len(warnings)), map[key]bool{}, map[problem]int{}
+	keys := make([]key, len(warnings))
+	seen := map[key]bool{}
+	variants := map[problem]int{}
 	for i, w := range warnings {
 		k := key{problem{w.Condition, w.Subject}, variant(w)}
 		if w.Directory != "" {
@@ -277,7 +279,8 @@ func (g *grouping) describe(c Cause) Cause {
 	first, all := c.Warnings[0], slices.Concat(c.Warnings, c.Consequences)
 	c.Rank = slices.Min(lists.Map(all, func(w Warning) condition.Rank { return w.Rank }))
 	c.Severity, c.What, c.Message, c.Directories = c.Rank.Severity(), first.What, first.Message, g.directoriesOf(all...)
-	own, messages := g.directoriesOf(c.Warnings...), slices.Compact(lists.Map(c.Warnings, func(w Warning) string { return w.Message }))
+	own := g.directoriesOf(c.Warnings...)
+	messages := slices.Compact(lists.Map(c.Warnings, func(w Warning) string { return w.Message }))
 	switch {
 	case len(c.Warnings) == 1:
 	case first.Directory == "":

@@ -16,11 +16,14 @@ func (g *grouping) lookAfter(byHand hints.Advice, c Cause) hints.Remedy {
 	switch {
 	case len(steps) > 0:
 	case slices.ContainsFunc(c.Warnings, func(w Warning) bool { return w.Do != first.Do }):
-		purpose, steps = "see the remedy for each", showAll()
+		purpose = "see the remedy for each"
+		steps = showAll()
 	case len(byHand) < len(first.Remedies):
-		purpose, steps = "see all choices, with their commands", showAll()
+		purpose = "see all choices, with their commands"
+		steps = showAll()
 	default:
-		purpose, steps = "then check that the problem is gone", showAll()
+		purpose = "then check that the problem is gone"
+		steps = showAll()
 	}
 	if len(byHand) > 0 {
 		purpose = byHand.String() + "; " + purpose

@@ -144,10 +144,13 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 	case c.Condition == condition.ReplicaUnheard:
 		site = c.Warnings[0].Subject.Name
 		if len(only(func(r *Row) bool { return r.lostSite == site })) > 0 {
-			advice, moved = whenBack, only(func(r *Row) bool { return r.wasTakenFrom(site) })
+			advice = whenBack
+			moved = only(func(r *Row) bool { return r.wasTakenFrom(site) })
 		}
 	case c.Condition == condition.ReplicaStalled && isSite(c.Warnings[0]):
-		verb, flags, moved = "failover", []string{"--force", "--dry-run"}, only((*Row).canTakeOver)
+		verb = "failover"
+		flags = []string{"--force", "--dry-run"}
+		moved = only((*Row).canTakeOver)
 		advice = "check the site and the link; if it is gone, see what a fail-over loses, then omit --dry-run"
 	case c.Condition == condition.SplitBrain, c.Condition == condition.PrimaryReplaced:
 		moved = only((*Row).promotedOver)
@@ -185,7 +188,8 @@ func (g *grouping) moveCommand(site, verb string, moved, flags []string) (comman
 	}
 	exact = len(scopes) <= namesShown
 	if !exact {
-		scopes, flags = enclosing(moved), slices.Compact(append(flags, "--dry-run"))
+		scopes = enclosing(moved)
+		flags = slices.Compact(append(flags, "--dry-run"))
 	}
 	return lists.Map(scopes, func(scope string) hints.Step { return g.Map.moveOf(site, verb, scope, nil, flags...) }), exact
 }

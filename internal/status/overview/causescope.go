@@ -68,10 +68,13 @@ func scopesWithout(directories, others []string, incomplete map[string]bool) []s
 
 // exactly returns the fewest scopes that contain some directories, and no others except those that a command spares.
 func (m Map) exactly(directories []string, spares func(api.Directory) bool) []string {
-	wanted, known, incomplete := setOf(directories), map[string]int{}, map[string]bool{}
+	wanted := setOf(directories)
+	known := map[string]int{}
+	incomplete := map[string]bool{}
 	for _, name := range directories {
 		pool := ancestors(name)[0]
-		known[pool], incomplete[pool] = known[pool]+1, true
+		known[pool]++
+		incomplete[pool] = true
 	}
 	var others []string
 	for _, d := range m.Directories {

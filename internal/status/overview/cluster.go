@@ -118,7 +118,8 @@ func (row Row) fewerCopiesHint() hints.Advice {
 			left[m.Role]++
 		}
 	}
-	masters, slaves := min(max(left[events.Master], 1), row.Cluster.Masters), min(left[events.Slave], row.Cluster.Slaves)
+	masters := min(max(left[events.Master], 1), row.Cluster.Masters)
+	slaves := min(left[events.Slave], row.Cluster.Slaves)
 	return hints.Do("add a node to the site").Or("ask for fewer copies", hints.Here("cluster", "set", row.Directory, "--masters", strconv.Itoa(masters), "--slaves", strconv.Itoa(slaves)))
 }
 

@@ -158,7 +158,8 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 			all.Silent = append(all.Silent, Silence{hosts[i], failures[i]})
 			continue
 		}
-		all.WorstLag, all.SoftLogs = max(all.WorstLag, r.WorstLag), append(all.SoftLogs, r.SoftLogs...)
+		all.WorstLag = max(all.WorstLag, r.WorstLag)
+		all.SoftLogs = append(all.SoftLogs, r.SoftLogs...)
 		all.Diverged = append(all.Diverged, r.Diverged...)
 		all.Repositories = append(all.Repositories, r.Repositories...)
 		all.Hypervisors = mergeHypervisors(append(all.Hypervisors, r.Hypervisors...))
@@ -237,7 +238,9 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 	if err != nil {
 		return b, false, fmt.Errorf("ask for what is unusual: %w", err)
 	}
-	b.Rows, b.SingleMasters, b.Copies = b.Reports.Rows(summary.Unusual), summary.SingleMasters, summary.Copies
+	b.Rows = b.Reports.Rows(summary.Unusual)
+	b.SingleMasters = summary.SingleMasters
+	b.Copies = summary.Copies
 	named := map[events.DirectoryID]bool{}
 	for _, d := range summary.Unusual {
 		named[d.ID] = true

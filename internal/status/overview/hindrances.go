@@ -125,7 +125,8 @@ func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 	var age, oldest float64
 	for _, row := range rows {
 		known := row.hindranceAt(c.of)
-		age, h.Bandwidth = max(age, known.Age), max(h.Bandwidth, known.Bandwidth)
+		age = max(age, known.Age)
+		h.Bandwidth = max(h.Bandwidth, known.Bandwidth)
 	}
 	disconnected := false
 	for _, r := range replicasAt(c.of, rows) {
@@ -150,7 +151,8 @@ func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 
 // hindranceAdvice returns the remedies for a hindrance of some directories' replicas at a site. An empty site is this one.
 func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Advice {
-	at, pool := m.placeOf(site, rows[0].Pool()), rows[0].Pool()
+	at := m.placeOf(site, rows[0].Pool())
+	pool := rows[0].Pool()
 	each := func(purpose string, spares func(api.Directory) bool, words ...string) hints.Advice {
 		return hints.Advice{inTurn(purpose, m.commandsSparing(site, rows, spares, words...))}
 	}
@@ -188,7 +190,8 @@ func (row Row) lagWarnings() []Warning {
 	if row.Lag.Seconds <= row.LagAllowed() || explained {
 		return nil
 	}
-	h, why := *cmp.Or(row.Hindrance, &api.Hindrance{}), ""
+	h := *cmp.Or(row.Hindrance, &api.Hindrance{})
+	why := ""
 	if row.isPaused() { // a host of a release up to 0.5.0 names no hindrance
 		h.Kind = api.HindrancePaused
 	}

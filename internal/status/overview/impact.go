@@ -211,7 +211,8 @@ type PoolSide struct {
 
 // WholeSides returns the sides of which all directories are among some. It ignores those that have only one.
 func (s Survey) WholeSides(directories []string) (whole []PoolSide) {
-	concerned, counts := setOf(directories), map[PoolSide]int{}
+	concerned := setOf(directories)
+	counts := map[PoolSide]int{}
 	for _, row := range s.Rows {
 		if concerned[row.Directory] {
 			counts[PoolSide{row.Pool(), row.Role == events.Master}]++

@@ -167,7 +167,8 @@ func (m Mirror) ShownPrimary() string {
 // ShownState returns the state as tables display it. In JSON a primary, a paused replica and a replica that is queued
 // for a sync are all stopped.
 func (m Mirror) ShownState() string {
-	state, primary := m.primaryState, m.primaryState != ""
+	state := m.primaryState
+	primary := m.primaryState != ""
 	switch {
 	case primary && m.State != SplitBrain && m.Recovery != nil:
 		return m.withSynchrony(state + ", recovering")
@@ -198,12 +199,14 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		m.Split = SparingUse(*s.Split)
 	}
 	if r := s.Replaces; r != nil && r.Sides == nil {
-		m.Replaces, m.lostSite = nil, r.Site
+		m.Replaces = nil
+		m.lostSite = r.Site
 	}
 	if s.Role == events.Master {
 		m.primaryState = s.State
 		m.Description = "local copy is primary: " + s.State
-		m.State, m.Position = Stopped, s.Position.Position
+		m.State = Stopped
+		m.Position = s.Position.Position
 		if s.State == Errored || s.State == Replaced {
 			m.State = s.State
 		}
@@ -213,7 +216,8 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	}
 	m.diagnosis = s.Diagnosis
 	if m.Error == "" {
-		m.Error, m.diagnosis = d.Error, d.Diagnosis
+		m.Error = d.Error
+		m.diagnosis = d.Diagnosis
 	}
 	if m.Place = s.Place; m.Place > 0 {
 		m.Description, m.Error = m.Error, ""
@@ -221,7 +225,9 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 		m.Description = untilResumed(m.Directory)
 	}
 	if s.Role != events.Master { // the map may be older than a revival
-		m.Ended, m.Ending, m.Absent = cmp.Or(s.Ended, d.Ended), s.Ending, s.Absent
+		m.Ended = cmp.Or(s.Ended, d.Ended)
+		m.Ending = s.Ending
+		m.Absent = s.Absent
 	}
 	if m.hasEnded() {
 		m.Description = m.endDescription()
@@ -235,7 +241,8 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 			Entries: s.Lag.Entries, Bytes: s.Lag.Bytes,
 		})
 	}
-	m.Nodes, m.Cluster = withMembers(m.Nodes, d.Cluster), d.Cluster
+	m.Nodes = withMembers(m.Nodes, d.Cluster)
+	m.Cluster = d.Cluster
 	return m
 }
 
@@ -259,9 +266,11 @@ func (row Row) synchronyWarnings() []Warning {
 	if remark == "" || row.Synchronous.Starting {
 		return nil
 	}
-	c, do := condition.SynchronousDegraded, hints.Do("bring a replica back: it is synchronous again by itself")
+	c := condition.SynchronousDegraded
+	do := hints.Do("bring a replica back: it is synchronous again by itself")
 	if row.Synchronous.State == api.Waiting {
-		c, do = condition.SynchronousWaiting, hints.Do("bring a replica back").
+		c = condition.SynchronousWaiting
+		do = hints.Do("bring a replica back").
 			Or("answer flushes that only this site has, which are lost if it is", hints.Here("mirror", "set", row.Directory, "--when-away", string(events.AwayDegrade)))
 	}
 	return []Warning{row.warning(c, do, "%s: %s", row.Synchronous.State, remark)}

@@ -33,14 +33,18 @@ func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, f
 	switch {
 	case len(choices) == 0:
 	case len(choices) == 1:
-		s.Keep, s.Why = choices[0].Keep, "the other is only a copy"
+		s.Keep = choices[0].Keep
+		s.Why = "the other is only a copy"
 	case order == api.Older:
-		s.Keep, s.Why = s.Ours.Site, s.Ours.Site+" has the newer directory"
+		s.Keep = s.Ours.Site
+		s.Why = s.Ours.Site + " has the newer directory"
 		slices.Reverse(choices)
 	case order == api.Newer:
-		s.Keep, s.Why = n.Site, n.Site+" has the newer directory"
+		s.Keep = n.Site
+		s.Why = n.Site + " has the newer directory"
 	case !s.Ours.Primary:
-		s.Keep, s.Why = n.Site, n.Site+" is the only primary"
+		s.Keep = n.Site
+		s.Why = n.Site + " is the only primary"
 	}
 	s.SetChoices(choices...)
 	return SparingUse(s)

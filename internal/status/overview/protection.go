@@ -76,7 +76,8 @@ func unknownProtection(directories int) api.Protection {
 
 // Protection describes one directory. It goes by what exists, and not by what is configured or due.
 func (row Row) Protection(now time.Time) api.Protection {
-	p, c := unknownProtection(1), row.contents
+	p := unknownProtection(1)
+	c := row.contents
 	if row.Role == events.Master {
 		p.Primaries = 1
 	}
@@ -87,7 +88,8 @@ func (row Row) Protection(now time.Time) api.Protection {
 	case c == nil:
 		return p
 	case c.Images == 0, row.hasEnded(): // nothing changes that could need a newer snapshot or backup
-		p.Snapshot, p.Backup = api.Coverage{}, api.Coverage{}
+		p.Snapshot = api.Coverage{}
+		p.Backup = api.Coverage{}
 		return p
 	case c.Snapshots == 0 || c.WithoutSnapshot > 0:
 		p.Snapshot = row.coverage()

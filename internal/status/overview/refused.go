@@ -18,9 +18,11 @@ func (row Row) refusalWarnings() (found []Warning) {
 	warn := func(c condition.Name, image string, superseded bool, what, why string) {
 		image = imagePath(row.Directory, image)
 		accept := hints.Here("client", "clear", image)
-		effect, do := ", so its guest gets errors", hints.Do("restart the guest").Or("stop it and accept the loss", accept)
+		effect := ", so its guest gets errors"
+		do := hints.Do("restart the guest").Or("stop it and accept the loss", accept)
 		if superseded {
-			effect, do = ", and another writer has it now", hints.Do(supersededHint, accept)
+			effect = ", and another writer has it now"
+			do = hints.Do(supersededHint, accept)
 		}
 		found = append(found, Warn(c, Named(image), what+effect+why, do).because(superseded).In(row.Directory, row.ID))
 	}

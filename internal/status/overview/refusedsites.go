@@ -28,9 +28,11 @@ func (row Row) refusedSiteWarnings() (found []Warning) {
 	for _, site := range slices.SortedFunc(maps.Keys(alike), byText) {
 		cause, do := "it refuses their key", "give them a gateway's key of that site: their logs say how"
 		if site.Certificate {
-			cause, do = "they refuse its certificate", "if that site was rebuilt, give them a new token from `access invite gateway` there; otherwise give them its authority, or renew its certificate: their logs have the cause"
+			cause = "they refuse its certificate"
+			do = "if that site was rebuilt, give them a new token from `access invite gateway` there; otherwise give them its authority, or renew its certificate: their logs have the cause"
 		} else if site.Unreachable {
-			cause, do = "they cannot reach it", "check that site, and the network between them: their logs have the cause"
+			cause = "they cannot reach it"
+			do = "check that site, and the network between them: their logs have the cause"
 		}
 		found = append(found, row.warning(condition.ClientRefused, hints.Do(do),
 			"clients cannot follow a fail-over to %s, because %s: %s", site.URL, cause, describeClients(alike[site])).because(site))

@@ -51,7 +51,8 @@ func (m Mirror) silenceOf(c sharedCause) string {
 
 // successorWarning reports a replica that follows a former primary. Only that site can end this without a loss.
 func (row Row) successorWarning() Warning {
-	successor, former := row.Successor.Site, cmp.Or(row.Primary, "its former primary")
+	successor := row.Successor.Site
+	former := cmp.Or(row.Primary, "its former primary")
 	var status hints.Line
 	if row.Primary != "" {
 		status = hints.Line{hints.Place{Site: row.Primary}.Step("status")}

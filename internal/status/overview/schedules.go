@@ -103,7 +103,8 @@ const omittedNamed = 5
 func (row Row) omissionWarnings() (found []Warning) {
 	var local, lacking []string
 	for _, b := range row.Backups {
-		local, lacking = append(local, b.OmittedLocal...), slices.Concat(lacking, b.OmittedQuarantined, b.OmittedAbsent)
+		local = append(local, b.OmittedLocal...)
+		lacking = slices.Concat(lacking, b.OmittedQuarantined, b.OmittedAbsent)
 	}
 	warn := func(c condition.Name, kind string, images []string, do string) {
 		if len(images) > 0 {

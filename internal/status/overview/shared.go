@@ -116,7 +116,8 @@ func (c sharedCause) warning(rows, all []Row, m Map, contacts api.Contacts, now 
 	if _, is := c.hindrance(); is {
 		return m.hindranceWarning(c, rows)
 	}
-	site, first := Subject{OfSite, c.of}, rows[0]
+	site := Subject{OfSite, c.of}
+	first := rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
 		return silenceWarning(c.of, rows, m, contacts, now)
@@ -154,7 +155,8 @@ func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now t
 			continue
 		}
 		stalled = append(stalled, d)
-		outage.Since, outage.Cause = max(outage.Since, d.Outage.Since), cmp.Or(outage.Cause, d.Outage.Cause)
+		outage.Since = max(outage.Since, d.Outage.Since)
+		outage.Cause = cmp.Or(outage.Cause, d.Outage.Cause)
 		outage.Relay = cmp.Or(outage.Relay, d.Outage.Relay)
 	}
 	if len(stalled) == 0 && slices.ContainsFunc(rows, func(r Row) bool { return r.lostSite != "" && r.lostSite == site }) {
@@ -226,7 +228,8 @@ func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ 
 // takeOverCommands returns the commands that promote the replicas of a silent primary. It names a whole pool only if
 // all its directories depend on that site, because the command would also promote the replicas of a live site.
 func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints.Line) {
-	replicas, covered := map[string][]string{}, map[string]int{}
+	replicas := map[string][]string{}
+	covered := map[string]int{}
 	for _, d := range rows {
 		if d.Outage != nil && (site == "" || (d.Primary != site && !d.Demoted) || d.Outage.Relay != "" || d.Unpromotable) {
 			continue

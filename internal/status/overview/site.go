@@ -180,7 +180,8 @@ func (r Reports) divergedWarnings() (found []Warning) {
 // reported.
 func (r Reports) softWarnings() (found []Warning) {
 	for _, l := range r.SoftLogs {
-		what, away := cmp.Or(l.Name, l.Node), "stop node "+l.Node+", and move "+l.Folder+" away"
+		what := cmp.Or(l.Name, l.Node)
+		away := "stop node " + l.Node + ", and move " + l.Folder + " away"
 		switch {
 		case l.Error == "":
 		case l.Unknown:

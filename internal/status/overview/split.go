@@ -53,7 +53,8 @@ func SparingUse(s api.Split) *api.Split {
 	kept, givenUp := SidesFor(&s, choices[0].Keep)
 	doubt := func(why string) {
 		if s.Keep != "" { // an earlier doubt keeps its reason
-			s.Keep, s.Why = "", why
+			s.Keep = ""
+			s.Why = why
 		}
 	}
 	switch {
@@ -66,7 +67,8 @@ func SparingUse(s api.Split) *api.Split {
 		slices.Reverse(choices)
 		s.SetChoices(choices...)
 		if kept.Entries == 0 {
-			s.Keep, s.Why = givenUp.Site, "guests use only "+givenUp.Site
+			s.Keep = givenUp.Site
+			s.Why = "guests use only " + givenUp.Site
 		} else {
 			doubt("guests use only " + givenUp.Site + ", but " + kept.Site + " has changes that it lacks")
 		}

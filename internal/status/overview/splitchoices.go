@@ -202,7 +202,8 @@ func (g Splits) givenUpFor(keep string) string {
 // scopes returns where the choice changes only its own directories. A resync of a tree skips those that are in order.
 func (c sharedChoice) scopes(all []Mirror) []string {
 	names := c.splits.Directories()
-	wanted, promotes := setOf(names), c.Steps.Runs("mirror promote")
+	wanted := setOf(names)
+	promotes := c.Steps.Runs("mirror promote")
 	var others []string
 	for _, m := range all {
 		if !wanted[m.Directory] && (promotes || !m.needsNoResyncAnywhere()) {

@@ -33,12 +33,15 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 	go func() { details <- FetchDetails(ctx, nc, reportTimeout) }()
 	defer func() {
 		s.FetchTransitions(ctx, nc)
-		s.Details, s.At = <-details, time.Now()
+		s.Details = <-details
+		s.At = time.Now()
 		s.ShareOutages()
 	}()
 	if !all {
 		if brief, complete, err := FetchBrief(ctx, nc, s.Map.Site.Instances); complete && err == nil {
-			s.Rows, s.Reports, s.Copies = brief.Rows, brief.Reports, brief.Copies
+			s.Rows = brief.Rows
+			s.Reports = brief.Reports
+			s.Copies = brief.Copies
 			return s, nil
 		}
 	}
@@ -93,7 +96,8 @@ func (s Survey) Warnings() []Warning {
 		found = append(found, Unassessed("no answer: this status was read from the log, and nothing can be changed"))
 	}
 	for _, row := range s.Rows {
-		row.site, row.siteLacksQuorum = s.Map.Site.Name, s.Map.Site.NoQuorum
+		row.site = s.Map.Site.Name
+		row.siteLacksQuorum = s.Map.Site.NoQuorum
 		row.peers = s.Map.Peers
 		found = append(found, row.Warnings()...)
 	}

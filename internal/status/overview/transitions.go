@@ -43,7 +43,8 @@ func (s Survey) markTransitions(all map[events.DirectoryID]api.Transition) {
 
 // hasFirstSteps reports whether a directory has a problem that every new one has for a moment.
 func (row Row) hasFirstSteps() bool {
-	row.Transition, row.expectsReplica = api.BeingAdded, true
+	row.Transition = api.BeingAdded
+	row.expectsReplica = true
 	return slices.ContainsFunc(row.allWarnings(), row.expects) || slices.ContainsFunc(row.sharedCauses(), row.expectsShared)
 }
 

@@ -189,7 +189,8 @@ func (s usageSum) addReplies(replies []usageReply) {
 func (s usageSum) addCopy(c api.CopyUsage) {
 	if d := s.directories[c.ID]; d != nil {
 		d.Add(c.Space)
-		d.SharedBytes, d.Copies = d.SharedBytes+c.SharedBytes, append(d.Copies, c)
+		d.SharedBytes += c.SharedBytes
+		d.Copies = append(d.Copies, c)
 	} else if isLeftover(c) {
 		s.node(c.Node).addLeftover(c.Folder, c.UsedBytes)
 	}

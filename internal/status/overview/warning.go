@@ -60,7 +60,8 @@ func (w Warning) because(values ...any) Warning {
 
 // In returns the warning as one that concerns a directory.
 func (w Warning) In(directory string, id events.DirectoryID) Warning {
-	w.Directory, w.ID = directory, id
+	w.Directory = directory
+	w.ID = id
 	return w
 }
 

@@ -219,8 +219,11 @@ func (a *Applier) Rebase() {
 	defer a.mu.Unlock()
 	a.marks = Marks{committed, committed, committed, committed}
 	a.published = committed
-	a.lastSeq, a.safeSeq, a.wantedSeq = seq, seq, seq
-	a.delayed.next, a.delayed.due = seq+1, seq
+	a.lastSeq = seq
+	a.safeSeq = seq
+	a.wantedSeq = seq
+	a.delayed.next = seq + 1
+	a.delayed.due = seq
 	a.broadcast()
 }
 
@@ -295,7 +298,8 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 		a.cfg.Signal.Notify() // the sync may hang
 	}
 	// No waiter depends on this mark, so none is woken.
-	a.marks.Logged, a.lastSeq = m.Ends(), seq
+	a.marks.Logged = m.Ends()
+	a.lastSeq = seq
 }
 
 // stage makes a message visible to readers. A run that spans messages is staged only when it is complete, and an

@@ -76,7 +76,8 @@ func (a *Applier) delayLoop(ctx context.Context) error {
 
 // await blocks until timer, which may be nil, or one of up to two signals fires, or ctx ends.
 func await(ctx context.Context, timer <-chan time.Time, signals ...<-chan struct{}) {
-	first, second := signals[0], signals[len(signals)-1]
+	first := signals[0]
+	second := signals[len(signals)-1]
 	select {
 	case <-timer:
 	case <-first:
@@ -188,7 +189,8 @@ func (a *Applier) boundWait(seq uint64, left, delay time.Duration) time.Duration
 		if left <= delay {
 			return left
 		}
-		d.seen, d.seenAt = a.lastSeq, time.Now()
+		d.seen = a.lastSeq
+		d.seenAt = time.Now()
 	}
 	rest := delay - time.Since(d.seenAt)
 	if rest <= 0 {
@@ -241,7 +243,8 @@ func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 	if err := d.applier.Reserve(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	d.items, d.bytes = append(d.items, item{message, m.Sequence, len(m.Data), d.applier.fileOverhead(message)}), d.bytes+len(m.Data)
+	d.items = append(d.items, item{message, m.Sequence, len(m.Data), d.applier.fileOverhead(message)})
+	d.bytes += len(m.Data)
 	return nil
 }
 
@@ -271,5 +274,6 @@ func (d *dueReader) release() {
 	if d.bytes > 0 {
 		d.applier.Release(d.bytes)
 	}
-	d.items, d.bytes = nil, 0
+	d.items = nil
+	d.bytes = 0
 }

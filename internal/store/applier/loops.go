@@ -90,7 +90,8 @@ func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 // becameSafe advances the safe mark, wakes the apply loop, and runs the callbacks of WhenSafe up to seq.
 func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 	a.mu.Lock()
-	a.marks.Safe, a.safeSeq = mark, seq
+	a.marks.Safe = mark
+	a.safeSeq = seq
 	var ready []waiter
 	keep := a.waiters[:0]
 	for _, w := range a.waiters {
@@ -237,10 +238,12 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 // awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog, and spreads the
 // writeback of a mirrored copy.
 func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
-	interval, idle := time.NewTicker(a.cfg.CheckpointInterval), time.NewTicker(idleTimeout)
+	interval := time.NewTicker(a.cfg.CheckpointInterval)
+	idle := time.NewTicker(idleTimeout)
 	defer interval.Stop()
 	defer idle.Stop()
-	before, since := a.Marks().Applied, time.Now()
+	before := a.Marks().Applied
+	since := time.Now()
 	var group Group
 	for {
 		select {
@@ -523,7 +526,8 @@ func (a *Applier) takeTask() diskTask {
 	defer a.mu.Unlock()
 	due := a.pacer.next(a.marks, a.checkpointBytes())
 	if due != noTask {
-		a.pacer.requested, a.pacer.writtenBack = false, a.marks.Applied.Bytes
+		a.pacer.requested = false
+		a.pacer.writtenBack = a.marks.Applied.Bytes
 	}
 	return due
 }

@@ -26,7 +26,8 @@ func (a *Applier) PublishHeads(ctx context.Context, send func(marks Marks, moved
 		marks := a.Marks()
 		if marks.Safe.Position != sent.Safe.Position || marks.Applied.Position != sent.Applied.Position {
 			repeat.Reset(wait.Until(send(marks, true)))
-			sent, notified = marks, nil
+			sent = marks
+			notified = nil
 			if !a.cfg.Urgency.On() {
 				wait.Sleep(ctx, headInterval)
 			}
@@ -124,7 +125,8 @@ type lagCounter struct {
 // count restarts with leader as the target.
 func (c *lagCounter) poll(follower, leader events.Position, active bool) int {
 	if c.polls++; follower >= c.target || !active {
-		c.target, c.polls = leader, 0
+		c.target = leader
+		c.polls = 0
 	}
 	return c.polls
 }

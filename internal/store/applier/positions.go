@@ -189,7 +189,8 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 	if !wait.Fired(p.known) {
 		return 0
 	}
-	least, now := Everything, time.Now()
+	least := Everything
+	now := time.Now()
 	for name, c := range p.followers[id] {
 		if c.pins > 0 {
 			least = min(least, c.since)
@@ -316,7 +317,9 @@ func (rs reporters) withReport(connection string, mark events.Mark, now time.Tim
 		other.missed++
 		rest = append(rest, other)
 	}
-	r.mark, r.lastSeen, r.missed = mark, now, 0
+	r.mark = mark
+	r.lastSeen = now
+	r.missed = 0
 	return append(rest[max(0, len(rest)+1-reportersMax):], r)
 }
 

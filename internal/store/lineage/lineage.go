@@ -58,7 +58,8 @@ func Compare(ours, theirs History) Relation {
 	if !empty && ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID {
 		return relation(OtherDirectory, ours, theirs, events.Mark{}, true)
 	}
-	inTheirs, inOurs := theirs.contains(ours.end()), ours.contains(theirs.end())
+	inTheirs := theirs.contains(ours.end())
+	inOurs := ours.contains(theirs.end())
 	switch {
 	case inTheirs == yes && inOurs == yes:
 		return relation(Same, ours, theirs, ours.End, true)
@@ -199,7 +200,8 @@ func divergencePoint(ours, theirs History) (common events.Mark, exact bool) {
 		if !found || !theirs.Tags[j].Mark.Same(ours.Tags[i].Mark) {
 			continue
 		}
-		a, b := ours.exit(i), theirs.exit(j)
+		a := ours.exit(i)
+		b := theirs.exit(j)
 		switch {
 		case a.Position < b.Position:
 			return a, true

@@ -112,7 +112,8 @@ func (e *elections) onAdvisory(m *nats.Msg) {
 
 // withReplicas returns cfg with the given number of replicas, which may be placed on any servers.
 func withReplicas(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
-	cfg.Replicas, cfg.Placement = replicas, nil
+	cfg.Replicas = replicas
+	cfg.Placement = nil
 	// Only facts are published in batches.
 	cfg.AllowAtomicPublish = replicas > 1 && slices.ContainsFunc(events.SiteStreams(), func(s events.Stream) bool { return s.Name == cfg.Name })
 	return cfg

@@ -32,7 +32,8 @@ func (b *Bus) PurgePoint(ctx context.Context, stream string, before uint64) (uin
 	var bytes uint64
 	err = b.scan(ctx, stream, state.First, before-1, func(m Message) {
 		size := uint64(len(m.Subject) + len(m.Data) + messageOverhead)
-		tail, bytes = append(tail, stored{m.Sequence, size}), bytes+size
+		tail = append(tail, stored{m.Sequence, size})
+		bytes += size
 		for bytes-tail[0].bytes >= PurgeSlack {
 			tail, bytes = tail[1:], bytes-tail[0].bytes
 		}

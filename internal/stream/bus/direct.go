@@ -148,7 +148,8 @@ func (d *direct) send(data []byte) error {
 		if _, err := d.conn.Write(data[n : n+middle]); err != nil {
 			return err
 		}
-		data, d.out = data[n+middle:], d.out[:0]
+		data = data[n+middle:]
+		d.out = d.out[:0]
 	}
 	d.out = append(append(d.out, data...), "\r\n"...)
 	_, err := d.conn.Write(d.out)
@@ -301,5 +302,9 @@ func (d *direct) close() {
 	if d.idleTimer != nil {
 		d.idleTimer.Stop()
 	}
-	d.conn, d.reader, d.out, d.replyTimer, d.idleTimer = nil, nil, nil, nil, nil
+	d.conn = nil
+	d.reader = nil
+	d.out = nil
+	d.replyTimer = nil
+	d.idleTimer = nil
 }

@@ -154,7 +154,8 @@ func (f *Fold) awaitSequence(ctx context.Context, stream string, seq uint64) err
 func (f *Fold) Await(ctx context.Context, stream string, condition func() bool) error {
 	for {
 		f.mu.Lock()
-		done, changed := condition(), f.nextChange(stream)
+		done := condition()
+		changed := f.nextChange(stream)
 		f.mu.Unlock()
 		if done {
 			return nil
@@ -265,7 +266,8 @@ func (r *foldReader) seek(ctx context.Context) error {
 		if r.source.Tail == 0 && r.next < state.First {
 			return r.start(ctx, state)
 		}
-		from, r.end = state.First, state.Last
+		from = state.First
+		r.end = state.Last
 		if tail := r.source.Tail; tail > 0 && state.Last > tail {
 			from = max(from, state.Last-tail+1)
 		}

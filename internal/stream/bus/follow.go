@@ -337,7 +337,8 @@ func (b *Bus) Matching(ctx context.Context, stream string, to uint64, filters ..
 			} else if err != nil {
 				return nil, fmt.Errorf("next message of %s: %w", filter, streamError(err))
 			}
-			all, from = append(all, Message{m.Sequence, m.Subject, m.Data}), m.Sequence+1
+			all = append(all, Message{m.Sequence, m.Subject, m.Data})
+			from = m.Sequence + 1
 		}
 	}
 	slices.SortFunc(all, func(a, b Message) int { return cmp.Compare(a.Sequence, b.Sequence) })

@@ -133,7 +133,8 @@ func (l *Log) setBoundsOrShrinkGrant(ctx context.Context, b bounds) error {
 	l.sizing.Lock()
 	given := l.serverLimit
 	l.sizing.Unlock()
-	b.granted, b.least = 0, 0
+	b.granted = 0
+	b.least = 0
 	if !l.limitTooHigh(err) || l.granted.Load() == 0 || b.total() > given {
 		return err
 	}
@@ -152,7 +153,8 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 		}
 		cfg = now.CachedInfo().Config
 	}
-	cfg.MaxBytes, cfg.AllowDirect = int64(b.total()), true
+	cfg.MaxBytes = int64(b.total())
+	cfg.AllowDirect = true
 	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, -1)
 	metadata := map[string]string{}
 	maps.Copy(metadata, cfg.Metadata)

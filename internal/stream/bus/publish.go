@@ -114,7 +114,8 @@ func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, fa
 // the sequence that it expects. So each fact also has a unique id, and names the id of its predecessor.
 func (b *Bus) sendChained(stream string, last uint64, facts []events.Fact) ([]jetstream.PubAckFuture, error) {
 	answers := make([]jetstream.PubAckFuture, 0, len(facts))
-	before, batch := "", nuid.Next()
+	before := ""
+	batch := nuid.Next()
 	for i, f := range facts {
 		data, err := events.Marshal(f)
 		if err != nil {

@@ -164,7 +164,8 @@ func (p *pushed) control(msg *nats.Msg) error {
 		if p.window*2 > p.ahead {
 			return nil
 		}
-		p.window, p.received = p.window*2, 0
+		p.window *= 2
+		p.received = 0
 		return p.nc.Publish(msg.Reply, nil)
 	}
 	if last, err := strconv.ParseUint(msg.Header.Get(lastConsumerHeader), 10, 64); err == nil && last != p.seen {

@@ -28,7 +28,8 @@ const electionTimeout = 4 * time.Second
 // appendReplicated is [Log.Append] in a cluster.
 func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte, last uint64) error {
 	defer l.pendingSince.Store(nil)
-	began, mayBeStored := time.Now(), false
+	began := time.Now()
+	mayBeStored := false
 	l.pendingSince.Store(&began)
 	err := l.bus.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)

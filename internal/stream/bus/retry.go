@@ -57,7 +57,8 @@ func noResponders(err error) bool {
 // try must be idempotent. Timeouts and pauses grow with the elapsed time, so that retries do not keep slow servers
 // overloaded.
 func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(context.Context) error) error {
-	began, limit := time.Now(), attemptTimeout
+	began := time.Now()
+	limit := attemptTimeout
 	for failed := false; ; failed = true {
 		term := b.term(stream)
 		during, cancel := context.WithCancel(ctx)
@@ -84,7 +85,8 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 		limit = min(max(time.Since(began)/2, attemptTimeout), requestTimeout)
 		if term.Err() != nil {
 			wait.Sleep(ctx, electedDelay)
-			began, limit = time.Now(), electedAttemptTimeout
+			began = time.Now()
+			limit = electedAttemptTimeout
 		}
 		switch {
 		case ctx.Err() == nil:

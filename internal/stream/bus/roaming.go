@@ -65,7 +65,8 @@ func (r *roaming) close() {
 	if r.inbox != nil {
 		r.inbox.close()
 	}
-	r.delivery, r.inbox = nil, nil
+	r.delivery = nil
+	r.inbox = nil
 }
 
 // open begins a delivery. It returns [ErrNotFound] if the stream was deleted or recreated.
@@ -107,7 +108,9 @@ func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64
 		Direct bool `json:"direct"`
 	}
 	cfg := direct{deliveryConfig(to, r.from), true}
-	cfg.Name, cfg.FilterSubject, cfg.InactiveThreshold = nuid.Next(), r.filter, roamingRetention
+	cfg.Name = nuid.Next()
+	cfg.FilterSubject = r.filter
+	cfg.InactiveThreshold = roamingRetention
 	if r.from == 0 {
 		cfg.DeliverPolicy = jetstream.DeliverLastPerSubjectPolicy
 	}

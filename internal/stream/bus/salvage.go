@@ -53,7 +53,8 @@ func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(M
 		if m.sequence > held.LastSeq {
 			return read < expected, nil
 		}
-		read, next = read+1, m.sequence+1
+		read++
+		next = m.sequence + 1
 		if err := f(Message{m.sequence, m.subject, m.data}); err != nil {
 			return false, err
 		}
@@ -130,7 +131,8 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 			return b.publishError(err)
 		}
 		b.space.Wrote(len(m.Data))
-		next, inFlight = m.Sequence+1, append(inFlight, ack)
+		next = m.Sequence + 1
+		inFlight = append(inFlight, ack)
 		if len(inFlight) > copiesMax {
 			err, inFlight = b.awaitStored(ctx, inFlight[0]), inFlight[1:]
 		}

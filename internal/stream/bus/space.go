@@ -125,7 +125,8 @@ func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 		limits, err := s.query(ctx)
 		switch {
 		case err == nil:
-			s.limits, s.answered = limits, true
+			s.limits = limits
+			s.answered = true
 		case s.answered || !errors.Is(err, context.DeadlineExceeded):
 			s.next = now.Add(spaceRetryDelay)
 		default:
@@ -158,9 +159,11 @@ func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 // there is no limit. Its usage counts every replica, and so does its limit, unless it has a limit for each number of
 // replicas (a tier).
 func accountSpace(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
-	used, limit := account.Store, account.Limits.MaxStore/int64(replicas)
+	used := account.Store
+	limit := account.Limits.MaxStore / int64(replicas)
 	if tier, ok := account.Tiers["R"+strconv.Itoa(replicas)]; ok {
-		used, limit = tier.Store, tier.Limits.MaxStore
+		used = tier.Store
+		limit = tier.Limits.MaxStore
 	}
 	if limit <= 0 {
 		return math.MaxInt64, 0

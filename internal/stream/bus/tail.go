@@ -84,14 +84,17 @@ func (l *Log) FollowBurst(ctx context.Context, from uint64, ahead int, f func(Me
 	}
 	l.tail.followed.Store(true)
 	for next, caughtUp := max(from, 1), false; ; {
-		grown, last := l.tail.grown.Watch(), l.tail.last.Load()
+		grown := l.tail.grown.Watch()
+		last := l.tail.last.Load()
 		m, ok := l.bus.tails.get(l, next)
 		var err error
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case ok:
-			err, next, caughtUp = f(m), next+1, true
+			err = f(m)
+			next++
+			caughtUp = true
 		case caughtUp && next > last:
 			wait.Receive(ctx, grown)
 		default:

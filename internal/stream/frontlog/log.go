@@ -141,7 +141,8 @@ func (l *Log) chooseRoute(bytes, entries int) route {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.state == idle && time.Since(l.countingSince) > l.demand.window() {
-		l.demand.framed, l.countingSince = 0, time.Now()
+		l.demand.framed = 0
+		l.countingSince = time.Now()
 	}
 	route := l.demand.advance(l.cfg.Site.Mode(), bytes, entries)
 	if l.state == idle && l.demand.needsRing() {
@@ -163,7 +164,9 @@ func (l *Log) writeFrame(m message, early bool) bool {
 	l.framing.Lock()
 	defer l.framing.Unlock()
 	l.mu.Lock()
-	r, cover, usable := l.ring, l.cover, l.state == open && l.stuck == nil
+	r := l.ring
+	cover := l.cover
+	usable := l.state == open && l.stuck == nil
 	l.mu.Unlock()
 	if !usable {
 		return false
@@ -379,7 +382,9 @@ func (l *Log) flush() {
 	var err error
 	for {
 		l.mu.Lock()
-		waiters, r, cover := l.waiters, l.ring, l.cover
+		waiters := l.waiters
+		r := l.ring
+		cover := l.cover
 		l.waiters, l.syncing = nil, len(waiters) > 0
 		l.mu.Unlock()
 		if len(waiters) == 0 {

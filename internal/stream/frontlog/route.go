@@ -65,8 +65,10 @@ func (d *demand) window() time.Duration {
 
 // advance counts a message, and returns the route that it would take if there were a ring.
 func (d *demand) advance(mode Mode, bytes, entries int) route {
-	flushed, deep := d.flushed > 0, d.deep > 0 || entries > shallowMax
-	d.flushed, d.deep = max(d.flushed-1, 0), max(d.deep-1, 0)
+	flushed := d.flushed > 0
+	deep := d.deep > 0 || entries > shallowMax
+	d.flushed = max(d.flushed-1, 0)
+	d.deep = max(d.deep-1, 0)
 	if entries > shallowMax {
 		d.deep = deepReach
 	}

@@ -97,7 +97,8 @@ func (l *Log) runRing() {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ring, l.demand.framed = nil, 0
+	l.ring = nil
+	l.demand.framed = 0
 	if closeErr != nil || !l.enter(idle) {
 		l.enter(closed)
 	}
@@ -126,7 +127,9 @@ func (l *Log) makeRing() *ring.Ring {
 // prevents that.
 func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.mu.Lock()
-	l.ring, l.demand.framed, l.demand.hadRing = r, 0, true
+	l.ring = r
+	l.demand.framed = 0
+	l.demand.hadRing = true
 	l.cover = coverage{safe: l.cover.safe, flushed: l.cover.flushed}
 	serving := l.enter(open)
 	l.mu.Unlock()
@@ -177,7 +180,8 @@ func (l *Log) closeRing(ctx context.Context, r *ring.Ring, failure error) error 
 	for {
 		err := l.dispose(ctx, r, failure)
 		l.mu.Lock()
-		l.failure, l.closeErr = failure, err
+		l.failure = failure
+		l.closeErr = err
 		l.broadcast()
 		l.mu.Unlock()
 		if err == nil || !wait.Sleep(ctx, closeRetryDelay) {

@@ -88,18 +88,22 @@ func (c *Cluster) configure(opts *server.Options) error {
 	if err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
-	opts.Cluster.Name, opts.Cluster.Host = clusterName(c.Name)+c.era.suffix(), host
+	opts.Cluster.Name = clusterName(c.Name) + c.era.suffix()
+	opts.Cluster.Host = host
 	if opts.Cluster.Port, err = strconv.Atoi(port); err != nil {
 		return fmt.Errorf("cluster address %q: %w", c.Listen, err)
 	}
-	opts.Cluster.PingInterval, opts.Cluster.MaxPingsOut, opts.Cluster.ConnectRetries = c.FailureTimeout.Scale(routePingInterval), routePingsLost, routeRetries
+	opts.Cluster.PingInterval = c.FailureTimeout.Scale(routePingInterval)
+	opts.Cluster.MaxPingsOut = routePingsLost
+	opts.Cluster.ConnectRetries = routeRetries
 	opts.JetStreamMaxCatchup = catchUpBytes
 	var user *url.Userinfo
 	if c.Secret != "" {
 		if opts.Cluster.TLSConfig, err = routeTLS(c.Secret, opts.ServerName); err != nil {
 			return err
 		}
-		opts.Cluster.TLSTimeout, opts.Cluster.AuthTimeout = tlsTimeout.Seconds(), tlsTimeout.Seconds()
+		opts.Cluster.TLSTimeout = tlsTimeout.Seconds()
+		opts.Cluster.AuthTimeout = tlsTimeout.Seconds()
 		opts.Cluster.Username, opts.Cluster.Password = routeUser, routePassword(c.Secret)
 		user = url.UserPassword(opts.Cluster.Username, opts.Cluster.Password)
 	}
@@ -143,13 +147,16 @@ func shortenElections() bool {
 	}
 	// Heartbeats are most of an idle cluster's work. But a leader skips the one after a write, so two intervals and any
 	// delay must fit into the shortest election timeout.
-	leaderHeartbeat, lostQuorumCheck = 500*time.Millisecond, time.Second
+	leaderHeartbeat = 500 * time.Millisecond
+	lostQuorumCheck = time.Second
 	setElections(0)
 	return true
 }
 
 func setElections(f events.FailureTimeout) {
-	minElectionTimeout, maxElectionTimeout, lostQuorumInterval = f.Duration()/2, f.Duration(), f.Scale(4*time.Second)
+	minElectionTimeout = f.Duration() / 2
+	maxElectionTimeout = f.Duration()
+	lostQuorumInterval = f.Scale(4 * time.Second)
 }
 
 // TimeElections adapts the election timeouts to a failure timeout. They are global to the process, so no server may be
@@ -289,16 +296,22 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 	case errors.Is(err, errNoRoute):
 		n.problem = err.Error()
 	case errors.Is(err, errSilent) && c.Secret == "":
-		n.problem, n.foreign = err.Error()+": it hangs, or has a --cluster-secret-file and this node has none", false
+		n.problem = err.Error() + ": it hangs, or has a --cluster-secret-file and this node has none"
+		n.foreign = false
 	case err != nil:
-		n.problem, n.foreign = "does not answer", false
+		n.problem = "does not answer"
+		n.foreign = false
 	case cluster != clusterName(c.Name):
 		site, _ := url.PathUnescape(strings.TrimPrefix(cluster, events.EmbeddedCluster)) // only shown
 		n.problem = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
 	case era != c.era:
-		n.problem, n.foreign, n.era = "has no part in the same rescue of the site: it joins only with an empty --data", false, era
+		n.problem = "has no part in the same rescue of the site: it joins only with an empty --data"
+		n.foreign = false
+		n.era = era
 	default:
-		n.id, n.name, n.foreign = info.ID, info.Name, false
+		n.id = info.ID
+		n.name = info.Name
+		n.foreign = false
 	}
 	return n
 }

@@ -107,7 +107,8 @@ func (r *recoveryJournal) Message(ctx context.Context, sequence uint64) ([]byte,
 // can hold. The next opening of the journal resets the limit.
 func (r *recoveryJournal) Append(ctx context.Context, frames []ring.Frame) error {
 	info := r.stream.CachedInfo()
-	cfg, needed := info.Config, int64(info.State.Bytes)+2*ring.Bytes
+	cfg := info.Config
+	needed := int64(info.State.Bytes) + 2*ring.Bytes
 	if len(frames) > 0 && cfg.MaxBytes > 0 && cfg.MaxBytes < needed {
 		cfg.MaxBytes = needed
 		if _, err := r.js.UpdateStream(ctx, cfg); err != nil {

@@ -128,7 +128,9 @@ func (g *grower) run(ctx context.Context) error {
 		err := step.do(g, ctx)
 		if errors.Is(err, errDiffers) && tries < growthTries {
 			g.cfg.Log.Warn("adopting the single node's streams again", "error", err)
-			tries, step.next, err = tries+1, stageListed, nil
+			tries++
+			step.next = stageListed
+			err = nil
 		}
 		if err == nil {
 			err = g.recordStage(step.next)
@@ -165,7 +167,8 @@ func (g *grower) list(ctx context.Context) error {
 		return err
 	}
 	alone := g.cfg
-	alone.Cluster, alone.Sync = nil, SyncFiles
+	alone.Cluster = nil
+	alone.Sync = SyncFiles
 	s, err := g.deps.StartAlone(ctx, alone)
 	if err != nil {
 		return err
@@ -411,7 +414,8 @@ func removeSingleStore(dir string) error { return os.RemoveAll(singleStoreDir(di
 func linkStreams(cfg Config, streams []adoptedStream) error {
 	for _, s := range streams {
 		name := s.Config.Name
-		from, to := jsfile.StreamFolder(singleStoreDir(cfg.Dir), name), jsfile.StreamFolder(cfg.Dir, name)
+		from := jsfile.StreamFolder(singleStoreDir(cfg.Dir), name)
+		to := jsfile.StreamFolder(cfg.Dir, name)
 		if err := os.RemoveAll(to); err != nil {
 			return err
 		}

@@ -74,10 +74,12 @@ func (w *linkWatch) snapshot() map[string]linkedPeer {
 // watchLinks learns the addresses of the servers that have a route, and dials those that have lost it, until ctx ends.
 func (m *Member) watchLinks(ctx context.Context) {
 	for wait.Sleep(ctx, routePingInterval) {
-		routes, peers := m.routes(), m.linkWatch.snapshot()
+		routes := m.routes()
+		peers := m.linkWatch.snapshot()
 		m.learnAddresses(ctx, routes, peers)
 		for name, peer := range peers {
-			peer.stopped, peer.silent = false, false
+			peer.stopped = false
+			peer.silent = false
 			if routes[name] == nil && !slices.Contains(m.removed(), name) {
 				knocking, cancel := context.WithTimeout(ctx, knockTimeout)
 				peer.stopped = refuses(knocking, peer.address)

@@ -118,7 +118,8 @@ func (s inProcessProvider) InProcessConn() (net.Conn, error) {
 
 // reconnecting is a [nats.Option] by which an in-process connection moves to a restarted server as soon as that runs.
 func reconnecting(o *nats.Options) error {
-	o.AllowReconnect, o.MaxReconnect = true, -1
+	o.AllowReconnect = true
+	o.MaxReconnect = -1
 	o.CustomReconnectDelayCB = func(int) time.Duration { return addressPollInterval }
 	return nil
 }

@@ -106,7 +106,8 @@ func (m *Member) recordLogEnds() {
 	if v.currentStatus().Withheld {
 		return
 	}
-	ends, was := jsfile.LogEnds{}, v.logEnds()
+	ends := jsfile.LogEnds{}
+	was := v.logEnds()
 	for name, g := range m.groups() {
 		ends[name] = jsfile.LogEnd{Term: g.PTerm, Index: g.PIndex}
 	}

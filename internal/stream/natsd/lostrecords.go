@@ -62,7 +62,9 @@ func (all roll) goals(self report) jsfile.LogEnds {
 
 // exposed returns the groups in which a member's vote could still cost a committed entry.
 func (all roll) exposed(self report) []string {
-	census, goals, complete := all.count(self), all.goals(self), all.complete(self)
+	census := all.count(self)
+	goals := all.goals(self)
+	complete := all.complete(self)
 	if all.lacksLogs() {
 		if census.serves() && census.leaderless == 0 {
 			return nil
@@ -141,7 +143,8 @@ func (all roll) leads(r report, group string) bool {
 
 // decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
 func (all roll) decideDamaged(self report) decision {
-	result, census := decision{doubt: damaged, reason: self.damageReason(), doubted: map[string]stamp{}}, all.count(self)
+	result := decision{doubt: damaged, reason: self.damageReason(), doubted: map[string]stamp{}}
+	census := all.count(self)
 	replaceable, inDoubt := true, 0
 	for _, r := range all {
 		d, _ := all.doubt(r)

@@ -304,21 +304,29 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 		return nil, fmt.Errorf("configure NATS server: %w", err)
 	}
 	opts.ServerName = cfg.Name
-	opts.Host, opts.Port, opts.ClientAdvertise = host, int(number), cfg.Advertise
+	opts.Host = host
+	opts.Port = int(number)
+	opts.ClientAdvertise = cfg.Advertise
 	if number == 0 {
 		opts.Port = server.RANDOM_PORT
 	}
-	opts.JetStream, opts.StoreDir = !cfg.noJetStream, cfg.Dir
-	opts.JetStreamMaxStore, opts.JetStreamMaxMemory = storeUnlimited, memoryMax
+	opts.JetStream = !cfg.noJetStream
+	opts.StoreDir = cfg.Dir
+	opts.JetStreamMaxStore = storeUnlimited
+	opts.JetStreamMaxMemory = memoryMax
 	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, int64(memory.Cap(maxPending, cfg.Outbound)), cfg.connections()
 	opts.MaxClosedClients = closedClientsMax
-	opts.SyncInterval, opts.SyncAlways = lazySyncInterval, cfg.Sync == SyncAlways
+	opts.SyncInterval = lazySyncInterval
+	opts.SyncAlways = cfg.Sync == SyncAlways
 	if cfg.Sync == SyncNever {
 		opts.SyncInterval = relaxedSyncInterval
 	}
-	opts.TLSConfig, opts.TLS, opts.TLSTimeout = cfg.TLS.Clone(), cfg.TLS != nil, tlsTimeout.Seconds()
+	opts.TLSConfig = cfg.TLS.Clone()
+	opts.TLS = cfg.TLS != nil
+	opts.TLSTimeout = tlsTimeout.Seconds()
 	opts.AlwaysEnableNonce = cfg.Auth
-	opts.NoSigs, opts.DontListen = true, cfg.noListener
+	opts.NoSigs = true
+	opts.DontListen = cfg.noListener
 	opts.NoLog = false
 	if cfg.Cluster == nil {
 		return opts, nil

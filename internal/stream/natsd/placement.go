@@ -31,12 +31,16 @@ const (
 // removal without a leader or that would leave too few servers.
 func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, error) {
 	var leaving *api.Server
-	others, current, moving := 0, true, 0
+	others := 0
+	current := true
+	moving := 0
 	for _, s := range all.Servers {
 		if s.ID == jsfile.PeerID(node) {
 			leaving = &s
 		} else if s.Online {
-			others, current, moving = others+1, current && s.Current, max(moving, s.Moving)
+			others++
+			current = current && s.Current
+			moving = max(moving, s.Moving)
 		}
 	}
 	dismissed := slices.Contains(all.Removed, node)

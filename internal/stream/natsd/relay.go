@@ -15,7 +15,8 @@ const lastWriteTimeout = 10 * time.Second
 // half of the server's connections, because those cannot be evicted.
 func (s *Server) Relay(l net.Listener) (stop func()) {
 	var running sync.WaitGroup
-	stopped, slots := make(chan struct{}), make(chan struct{}, max(s.limit/2, 1))
+	stopped := make(chan struct{})
+	slots := make(chan struct{}, max(s.limit/2, 1))
 	running.Go(func() {
 		acceptAll(l, func(client net.Conn) {
 			select {

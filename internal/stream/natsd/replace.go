@@ -26,7 +26,10 @@ const (
 
 // Alone runs a server without a listener: only this process reaches it, through [Server.InProcess].
 func Alone(cfg Config) (*Server, error) {
-	cfg.Listen, cfg.Auth, cfg.TLS, cfg.Sync = "127.0.0.1:0", false, nil, SyncFiles
+	cfg.Listen = "127.0.0.1:0"
+	cfg.Auth = false
+	cfg.TLS = nil
+	cfg.Sync = SyncFiles
 	if err := checkStartable(cfg); err != nil {
 		return nil, err
 	}
@@ -94,7 +97,8 @@ func Settle(cfg Config) error {
 		return err
 	}
 	committed := filepath.Join(cfg.Dir, committedFolder)
-	from, to := jsfile.StreamsFolder(committed), jsfile.StreamsFolder(cfg.Dir)
+	from := jsfile.StreamsFolder(committed)
+	to := jsfile.StreamsFolder(cfg.Dir)
 	streams, err := os.ReadDir(from)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

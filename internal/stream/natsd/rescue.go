@@ -151,7 +151,9 @@ func (r *Rescue) fill(ctx context.Context) error {
 
 // makeSingle leaves a stream one replica: a single server opens no replicated stream.
 func makeSingle(c *server.FileStreamInfo) {
-	c.Replicas, c.Placement, c.AllowAtomicPublish = 1, nil, false
+	c.Replicas = 1
+	c.Placement = nil
+	c.AllowAtomicPublish = false
 }
 
 // replay appends the messages that a stream's Raft log holds beyond the stream's end. That includes entries which no
@@ -211,7 +213,8 @@ func finishRescue(cfg Config) error {
 	if err != nil || record.Pending == "" {
 		return err
 	}
-	draft, moved := filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, record.Pending)
+	draft := filepath.Join(cfg.Dir, draftFolder)
+	moved := filepath.Join(cfg.Dir, quarantineFolder, record.Pending)
 	if err := makeQuarantine(cfg, moved); err != nil {
 		return err
 	}
@@ -313,7 +316,8 @@ func (cfg Config) withEra() (Config, error) {
 	}
 	if cfg.Cluster != nil {
 		cluster := *cfg.Cluster
-		cluster.era, cluster.lost = record.Era, record.Removed
+		cluster.era = record.Era
+		cluster.lost = record.Removed
 		cfg.Cluster = &cluster
 	}
 	return cfg, nil
@@ -379,7 +383,10 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	cluster := *cfg.Cluster
 	cluster.era = record.Era
-	cfg.Cluster, cfg.Listen, cfg.Auth, cfg.noJetStream = &cluster, privateAddress, true, true
+	cfg.Cluster = &cluster
+	cfg.Listen = privateAddress
+	cfg.Auth = true
+	cfg.noJetStream = true
 	s, err := runRouted(ctx, cfg)
 	if err != nil {
 		return nil, err

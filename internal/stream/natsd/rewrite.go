@@ -15,7 +15,8 @@ type rewriter struct {
 }
 
 func (r *rewriter) write(fsys vfs.FS, name string, text []byte) error {
-	draft, old := name+".new", name+".tmp"
+	draft := name + ".new"
+	old := name + ".tmp"
 	reuse := r.settled && overwrite(fsys, draft, text)
 	_ = fsys.Remove(old) // a crash may have left it
 	kept := fsys.Link(name, old) == nil

@@ -116,7 +116,9 @@ func (m *Member) answerRoll(request rollCall) report {
 	if !request.Streams {
 		return r
 	}
-	r.Leader, r.Peers, r.Led = m.srv().JetStreamIsLeader(), map[string]string{}, map[string]tally{}
+	r.Leader = m.srv().JetStreamIsLeader()
+	r.Peers = map[string]string{}
+	r.Led = map[string]tally{}
 	r.Current = m.srv().Healthz(&server.HealthzOptions{}).Error == ""
 	for id, peer := range m.meta().Peers {
 		r.Peers[id] = peer.Name
@@ -147,7 +149,8 @@ func (r *report) addStream(group *server.ClusterInfo) {
 	if group.Leader != r.Node {
 		return
 	}
-	replicas, current := []string{jsfile.PeerID(r.Node)}, 1
+	replicas := []string{jsfile.PeerID(r.Node)}
+	current := 1
 	for _, p := range group.Replicas {
 		replicas = append(replicas, p.Peer)
 		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < contactTimeout && p.Lag <= lagMax {
@@ -216,7 +219,8 @@ func (m *Member) retryIfStopping(err error) error {
 // counts as a member.
 func serversOf(reports []report) api.Servers {
 	all := api.Servers{Servers: []api.Server{}}
-	names, known := map[string]string{}, map[string]string{}
+	names := map[string]string{}
+	known := map[string]string{}
 	led := slices.ContainsFunc(reports, func(r report) bool { return r.Leader })
 	for _, r := range reports {
 		for _, node := range append(slices.Collect(maps.Values(r.Peers)), append(r.Removed, r.Node)...) {
@@ -227,7 +231,8 @@ func serversOf(reports []report) api.Servers {
 			names[jsfile.PeerID(r.Node)] = r.Node
 		}
 		all.Removed = append(all.Removed, r.Removed...)
-		all.Short, all.Leaderless = all.Short+r.Short, max(all.Leaderless, r.Leaderless)
+		all.Short += r.Short
+		all.Leaderless = max(all.Leaderless, r.Leaderless)
 	}
 	slices.Sort(all.Removed)
 	all.Removed = slices.Compact(all.Removed)
@@ -235,9 +240,14 @@ func serversOf(reports []report) api.Servers {
 		s := api.Server{ID: id, Node: known[id]}
 		for _, r := range reports {
 			t := r.Led[id]
-			s.Streams, s.Short, s.Moving = s.Streams+t.Streams, s.Short+t.Short, s.Moving+t.Moving
+			s.Streams += t.Streams
+			s.Short += t.Short
+			s.Moving += t.Moving
 			if r.Node == s.Node {
-				s.Zone, s.Online, s.Current, s.Leader = r.Zone, true, r.Current, r.Leader
+				s.Zone = r.Zone
+				s.Online = true
+				s.Current = r.Current
+				s.Leader = r.Leader
 			}
 		}
 		all.Servers = append(all.Servers, s)
@@ -321,7 +331,8 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 		t := api.ServerTrouble{Node: r.Node, Unsound: r.Unsound}
 		if r.Withheld {
 			_, doubt := all.doubt(r) // releases up to 0.3.0 give no reason
-			t.Withheld, t.Advice = cmp.Or(r.Reason, doubt), r.Advice
+			t.Withheld = cmp.Or(r.Reason, doubt)
+			t.Advice = r.Advice
 		} else {
 			for _, leader := range all {
 				t.Stuck += leader.Stuck[jsfile.PeerID(r.Node)]

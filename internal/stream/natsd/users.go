@@ -59,7 +59,8 @@ type authenticator struct {
 
 func newAuthenticator(cfg Config, own *keys.Key) *authenticator {
 	a := &authenticator{own: own.Public(), conns: map[uint64]server.ClientAuthentication{}}
-	a.users, a.complete = byKey(cfg.Users), !cfg.UsersPending
+	a.users = byKey(cfg.Users)
+	a.complete = !cfg.UsersPending
 	if cfg.member != nil {
 		a.member = cfg.member.key.Public()
 	}
@@ -197,7 +198,8 @@ func (a *authenticator) set(users map[string]grants.User, complete bool) error {
 	defer a.changing.Unlock()
 	a.mu.Lock()
 	before, conns := a.users, maps.Clone(a.conns) // later connections are checked against users
-	a.users, a.complete = users, complete
+	a.users = users
+	a.complete = complete
 	a.mu.Unlock()
 	actions := map[connection]action{}
 	var failed error
@@ -240,7 +242,8 @@ const (
 // action returns what the change of users from before to after means for the connection.
 func (c connection) action(before, after map[string]grants.User) action {
 	user, known := after[c.key]
-	was, is := before[c.key].Of(c.name), user.Of(c.name)
+	was := before[c.key].Of(c.name)
+	is := user.Of(c.name)
 	switch {
 	case !known:
 		return disconnect

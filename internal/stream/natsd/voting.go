@@ -230,7 +230,8 @@ func (all roll) count(self report) census {
 		}
 		c.healthy, c.storing, c.leaderless = c.healthy+1, c.storing+oneIf(!r.Withheld), c.leaderless+r.Leaderless
 		if r.Leader {
-			c.led, c.quorum = true, (len(r.Peers)+1)/2+1
+			c.led = true
+			c.quorum = (len(r.Peers)+1)/2 + 1
 		}
 	}
 	return c
@@ -370,7 +371,9 @@ func (v *voter) withhold(found jsfile.Inspection) {
 		v.cfg.Log.Error("the NATS store of this node is damaged", "damage", found.Damage)
 	}
 	v.change(func(s *storeStatus) {
-		s.Withheld, s.LostRecords, v.ends = true, found.LostRecords, found.Ends
+		s.Withheld = true
+		s.LostRecords = found.LostRecords
+		v.ends = found.Ends
 	})
 }
 
@@ -425,7 +428,12 @@ func (v *voter) beginEmpty() {
 	}
 	_ = os.Remove(filepath.Join(v.cfg.Dir, logEndsFile)) // otherwise the next sample overwrites it
 	v.change(func(s *storeStatus) {
-		s.stampRecord, s.Empty, s.Unproven, s.Restored, s.LostRecords, v.ends = record, true, true, nil, jsfile.LostRecords{}, jsfile.LogEnds{}
+		s.stampRecord = record
+		s.Empty = true
+		s.Unproven = true
+		s.Restored = nil
+		s.LostRecords = jsfile.LostRecords{}
+		v.ends = jsfile.LogEnds{}
 	})
 }
 
@@ -529,7 +537,8 @@ func (m *Member) keepVoting(ctx context.Context) {
 func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v := m.voter
 	reason, admitted, _ := v.waiting()
-	meta, limit := m.meta(), replyTimeout
+	meta := m.meta()
+	limit := replyTimeout
 	if meta.Leader == "" && !admitted && reason == "" {
 		limit = startRollTimeout
 	}
@@ -545,18 +554,24 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	if self.Any() && !lost { // found during the call, which did not ask for the logs
 		return 0
 	}
-	decision, goals := all.decide(self), all.goals(self)
+	decision := all.decide(self)
+	goals := all.goals(self)
 	var err error
 	if decision.step != vote || self.Withheld {
 		err = m.carryOut(ctx, decision, all)
 	}
 	quarantined := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
-	v.roll, v.decision, v.goals, v.failure = all, decision, nil, err
+	v.roll = all
+	v.decision = decision
+	v.goals = nil
+	v.failure = err
 	if decision.step == withhold { // otherwise they are done with, and would be too low for a later loss
 		v.goals = goals
 	}
-	v.status.Quarantined, v.status.Reason, v.status.Advice = quarantined, decision.reason, decision.advice
+	v.status.Quarantined = quarantined
+	v.status.Reason = decision.reason
+	v.status.Advice = decision.advice
 	started := v.admitted
 	v.mu.Unlock()
 	switch {

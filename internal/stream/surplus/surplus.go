@@ -50,7 +50,8 @@ func writeOf(e *events.Entry) (w write, bytes uint64, ok bool) {
 	if e.Request.Client == 0 || e.Request.Refused {
 		return w, 0, false
 	}
-	w.client, w.number = e.Request.Client, e.Request.Number
+	w.client = e.Request.Client
+	w.number = e.Request.Number
 	w.image, w.offset, w.length, _ = events.Range(e.Event)
 	switch event := e.Event.(type) {
 	case events.Written:
@@ -87,7 +88,9 @@ func (s *Surplus) addTheirs(e *events.Entry, at events.Position) {
 	if w, bytes, ok := writeOf(e); ok && s.sought[w] {
 		delete(s.sought, w)
 		s.images[w.image]--
-		s.Entries, s.SharedBytes, s.Through = s.Entries-1, s.SharedBytes+bytes, at
+		s.Entries--
+		s.SharedBytes += bytes
+		s.Through = at
 	}
 }
 
@@ -134,7 +137,8 @@ func scan(ctx context.Context, log *bus.Log, after events.Position, take func(*e
 				take(&batch.Entries[i], batch.Position(i))
 			}
 		}
-		after, read = message.Ends().Position, read+uint64(len(m.Data))
+		after = message.Ends().Position
+		read += uint64(len(m.Data))
 		return nil
 	})
 	return after, err
@@ -142,7 +146,8 @@ func scan(ctx context.Context, log *bus.Log, after events.Position, take func(*e
 
 // firstAfter returns the sequence of the first message that ends after a position.
 func firstAfter(ctx context.Context, log *bus.Log, state bus.State, position events.Position) (uint64, error) {
-	low, high := max(state.First, 1), state.Last+1
+	low := max(state.First, 1)
+	high := state.Last + 1
 	for low < high {
 		middle := low + (high-low)/2
 		m, err := log.Get(ctx, middle)

@@ -50,7 +50,9 @@ func (c *Conversion) readChain(ctx context.Context, l layer) error {
 			return incomplete
 		}
 		l.ids = d.Specific.Data.contentIDs
-		c.layers, c.size, visible = append(c.layers, l), cmp.Or(c.size, d.Size), min(visible, d.Size)
+		c.layers = append(c.layers, l)
+		c.size = cmp.Or(c.size, d.Size)
+		visible = min(visible, d.Size)
 		if d.Backing == "" {
 			break
 		}

@@ -44,7 +44,8 @@ func (l *lengthCheck) qcow2() (dataEnd uint64) {
 	if clusterBits < clusterBitsMin || clusterBits > clusterBitsMax {
 		return 0
 	}
-	disk, width := division{h.be64(qcow2DiskSize), 1 << clusterBits}, uint64(8)
+	disk := division{h.be64(qcow2DiskSize), 1 << clusterBits}
+	width := uint64(8)
 	if h.hasQCOW2Feature(qcow2Subclusters) {
 		width = 16
 	}
@@ -54,7 +55,8 @@ func (l *lengthCheck) qcow2() (dataEnd uint64) {
 			continue
 		}
 		for j, l2 := range l.table(l1.be64(0)&offsetMask, min(entries, disk.pieces()-i*entries), width) {
-			e, n := l2.be64(0), disk.bytesOf(i*entries+j)
+			e := l2.be64(0)
+			n := disk.bytesOf(i*entries + j)
 			if width > 8 { // a bitmap says which subclusters are stored
 				n = min(n, uint64(bits.Len64(l2.be32(12)))*disk.unit/subclusters)
 			}

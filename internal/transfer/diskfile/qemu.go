@@ -99,7 +99,8 @@ func (s *Source) otherFileError(other string) error {
 // qemu-img gets the open file, because its name may lead to one with another header by now. It gets the name only to
 // find the other files that the user has allowed.
 func (c *Conversion) command(ctx context.Context, chain []layer, words string, rest ...string) *exec.Cmd {
-	top, path := chain[0], stdinPath
+	top := chain[0]
+	path := stdinPath
 	if top.source != c.source || top.source.head.otherFile(top.format) != "" {
 		path = top.source.path
 	}
@@ -230,7 +231,8 @@ func socketPair() (ours net.Conn, theirs *os.File, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	file, theirs := os.NewFile(uintptr(fds[0]), "nbd"), os.NewFile(uintptr(fds[1]), "nbd")
+	file := os.NewFile(uintptr(fds[0]), "nbd")
+	theirs = os.NewFile(uintptr(fds[1]), "nbd")
 	defer func() { _ = file.Close() }() // the connection has its own descriptor
 	if ours, err = net.FileConn(file); err != nil {
 		return nil, nil, errors.Join(err, theirs.Close())

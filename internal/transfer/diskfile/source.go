@@ -97,7 +97,9 @@ func (s *Source) useFile(f *os.File) error {
 		return err
 	}
 	size, err := f.Seek(0, io.SeekEnd) // Stat has no size for a device
-	s.stream, s.file, s.size = nil, f, uint64(size)
+	s.stream = nil
+	s.file = f
+	s.size = uint64(size)
 	return errors.Join(err, unix.Fstat(int(f.Fd()), &s.stat))
 }
 
@@ -124,7 +126,8 @@ func (s *Source) String() string { return s.name }
 
 // shownFormat returns the format that the header shows. A vpc file of fixed size has only a footer.
 func (s *Source) shownFormat() Format {
-	f, footer := s.head.format(), s.tail
+	f := s.head.format()
+	footer := s.tail
 	if s.size > sectorBytes {
 		footer = make(header, sectorBytes)
 		_, _ = s.file.ReadAt(footer, int64(s.size-sectorBytes)) // the copy reports the error

@@ -107,7 +107,8 @@ func (t *Target) explain(code fault.Code, err error) error {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		code = fault.NoSpace
 	case errors.Is(err, syscall.EBUSY):
-		code, err = fault.Busy, errors.New("it is mounted or in use")
+		code = fault.Busy
+		err = errors.New("it is mounted or in use")
 	}
 	return fault.New(code, "write %s: %w", t.name, fileio.WithoutPath(err))
 }
@@ -118,7 +119,11 @@ func (t *Target) createPartial(path string) error {
 	folder, base := filepath.Split(path)
 	f, err := os.CreateTemp(folder+".", strings.ToValidUTF8(base[:min(len(base), partialNameMax)], "")+".partial-*")
 	if err == nil {
-		t.w, t.file, t.owned, t.holes, t.path = f, f, f, extended, path
+		t.w = f
+		t.file = f
+		t.owned = f
+		t.holes = extended
+		t.path = path
 	}
 	return err
 }

@@ -139,7 +139,8 @@ func (l *lengthCheck) lastGrain(disk division, directorySector, entries uint64) 
 		}
 		for j, grain := range l.table(table.le32(0)*sectorBytes, min(entries, disk.pieces()-i*entries), 4) {
 			if sector := grain.le32(0); sector > zeroed && sector*sectorBytes > at {
-				at, n = sector*sectorBytes, disk.bytesOf(i*entries+j)
+				at = sector * sectorBytes
+				n = disk.bytesOf(i*entries + j)
 			}
 		}
 	}

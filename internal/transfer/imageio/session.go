@@ -83,7 +83,9 @@ func (s Session) host(d api.Directory) api.Target {
 		limited, cancel := context.WithTimeout(ctx, s.Timeout)
 		defer cancel()
 		retry := s.Site.Retry()
-		retry.For, retry.Attempt, retry.Also = s.Timeout, wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}, mayPass
+		retry.For = s.Timeout
+		retry.Attempt = wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}
+		retry.Also = mayPass
 		err := retry.To(api.TargetFunc(func(ctx context.Context, call api.Call) error {
 			err := s.Site.HostOnce(d).Send(ctx, call)
 			if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request

@@ -147,7 +147,8 @@ func (e *exporter) intents(ctx context.Context) ([]events.Event, error) {
 
 // writeTo writes the export to a file, or to standard output.
 func (e *exporter) writeTo(ctx context.Context, file string) error {
-	e.count.Directory, e.count.File = e.journal.directory.Name, file
+	e.count.Directory = e.journal.directory.Name
+	e.count.File = file
 	if file == "-" {
 		err := e.write(ctx, e.out)
 		if err == nil {

@@ -264,7 +264,8 @@ func (i *importer) flush(ctx context.Context) error {
 		i.count.Executed += reply.Executed
 		i.count.Ignored += reply.Ignored
 		done := reply.Executed + reply.Ignored
-		all, sent := i.batch, i.batch[:len(entries)]
+		all := i.batch
+		sent := i.batch[:len(entries)]
 		i.batch = all[len(entries):]
 		if reply.Refused == nil && done == uint64(len(sent)) {
 			continue
@@ -280,7 +281,8 @@ func (i *importer) flush(ctx context.Context) error {
 		i.infof("skipped: %v", refused)
 		i.batch = all[done+1:]
 	}
-	i.batch, i.bytes = nil, 0
+	i.batch = nil
+	i.bytes = 0
 	return nil
 }
 

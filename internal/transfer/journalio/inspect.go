@@ -81,7 +81,8 @@ func (n *inspection) inspectAll(ctx context.Context, j stream) error {
 		if !trimmed {
 			n.fail(first, "the messages up to %d are missing", last)
 		}
-		n.known, n.open = false, events.Part{}
+		n.known = false
+		n.open = events.Part{}
 	}
 	return j.readAcrossGaps(ctx, missing, func(m bus.Message) error { return n.checkMessage(m.Sequence, m.Data) })
 }
@@ -99,7 +100,8 @@ func (n *inspection) checkMessage(sequence uint64, data []byte) error {
 	m, err := events.DecodeJournal(data)
 	if err != nil {
 		n.fail(sequence, "%v", err)
-		n.known, n.open = false, events.Part{}
+		n.known = false
+		n.open = events.Part{}
 		return nil
 	}
 	position, chain := m.Continues()

@@ -219,7 +219,9 @@ func (j stream) status(ctx context.Context, why error) (s api.JournalState, err 
 			end = last.Ends()
 		}
 	}
-	s.Tag, s.Entry, s.Entries = end.Position.Tag(), end.Position.Entry(), end.Entries
+	s.Tag = end.Position.Tag()
+	s.Entry = end.Position.Entry()
+	s.Entries = end.Entries
 	s.Followers, err = j.followers(ctx, end)
 	return s, err
 }
@@ -326,19 +328,22 @@ func (j stream) keptJournals(ctx context.Context, name events.DirectoryName) (al
 		f := formerJournal{subject[strings.LastIndexByte(subject, '.')+1:], j}
 		last, err := j.bus.Last(ctx, j.name, subject)
 		if errors.Is(err, bus.ErrNotFound) { // it is damaged, and ends somewhere before the next journal
-			last.Sequence, err = end, nil
+			last.Sequence = end
+			err = nil
 		}
 		if err != nil {
 			return nil, 0, err
 		}
 		first, err := log.Next(ctx, 1, subject)
 		if errors.Is(err, bus.ErrNotFound) { // none of it is readable
-			first.Sequence, err = last.Sequence+1, nil
+			first.Sequence = last.Sequence + 1
+			err = nil
 		}
 		if err != nil {
 			return nil, 0, err
 		}
-		f.state.First, f.state.Last = first.Sequence, last.Sequence
+		f.state.First = first.Sequence
+		f.state.Last = last.Sequence
 		end = first.Sequence - 1
 		all = append(all, f)
 	}

@@ -166,7 +166,8 @@ func (f fields) takeEvent(allowed []events.Event) (events.Event, error) {
 
 func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 	for i := range v.NumField() {
-		name, field := snake(v.Type().Field(i).Name), v.Field(i)
+		name := snake(v.Type().Field(i).Name)
+		field := v.Field(i)
 		if field.Kind() == reflect.Interface {
 			inner, err := f.takeIntent(name)
 			if err != nil {

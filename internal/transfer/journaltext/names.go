@@ -135,7 +135,8 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	case events.ImageCreated:
 		n.images[e.Image] = []string{e.Name}
 	case events.ImageCloned:
-		n.images[e.Image], n.parents[e.Image] = []string{e.Name}, e.Parent
+		n.images[e.Image] = []string{e.Name}
+		n.parents[e.Image] = e.Parent
 	case events.ImageRemoved:
 		delete(n.images, e.Image)
 	case events.ImageRenamed:

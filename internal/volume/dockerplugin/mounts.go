@@ -164,7 +164,8 @@ func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bo
 // bindMounts returns the devices of which any process has a subfolder mounted, as a container has of its volumes.
 func bindMounts() (map[uint64]bool, error) {
 	entries, err := os.ReadDir("/proc")
-	devices, seen := map[uint64]bool{}, map[string]bool{}
+	devices := map[uint64]bool{}
+	seen := map[string]bool{}
 	for _, e := range entries {
 		if _, err := strconv.Atoi(e.Name()); err != nil {
 			continue

@@ -94,7 +94,8 @@ func (p *Plugin) parseOptions(given map[string]string) (volume.Options, error) {
 	name, snapshot, hasSnapshot := strings.Cut(o.From, "@")
 	id, err := p.idOf(name)
 	if o.From = string(id); hasSnapshot && err == nil {
-		o.From, err = o.From+"@"+snapshot, events.CheckName(snapshot)
+		o.From = o.From + "@" + snapshot
+		err = events.CheckName(snapshot)
 	}
 	if err != nil {
 		return o, fault.New(fault.Usage, "option from: %w", err)

@@ -153,7 +153,8 @@ func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
 		shown.Link = directoryURL(c.Directory)
 	}
 	if c.partCount > 1 || (c.partCount == 1 && len(c.parts[0].Remedies) > 1) { // else they would say nothing new
-		shown.Parts, shown.PartCount = lists.Map(c.parts, func(p concern) Concern { return s.showConcern(p, linked, now) }), c.partCount
+		shown.Parts = lists.Map(c.parts, func(p concern) Concern { return s.showConcern(p, linked, now) })
+		shown.PartCount = c.partCount
 	}
 	return shown
 }

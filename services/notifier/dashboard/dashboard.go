@@ -187,7 +187,8 @@ func (s *Service) awaitNextPoll(ctx context.Context, took time.Duration) {
 func (s *Service) poll(ctx context.Context) (directories int) {
 	pollCtx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	survey, err := overview.Survey{}, errNotConnected
+	survey := overview.Survey{}
+	err := errNotConnected
 	if nc := s.deps.Bus.Conn(); nc.IsConnected() {
 		survey, err = overview.FetchSurvey(pollCtx, nc, true)
 	}
@@ -225,7 +226,8 @@ func (s *Service) usageLoop(ctx context.Context) {
 		within, cancel := context.WithTimeout(ctx, usageTimeout)
 		measured := overview.FetchUsage(within, s.deps.Bus.Conn(), m, "")
 		cancel()
-		ended, took = time.Now(), time.Since(start)
+		ended = time.Now()
+		took = time.Since(start)
 		s.change(func(state *State) { state.ApplyUsage(measured, ended) })
 	}
 }
@@ -252,7 +254,8 @@ func (s *Service) detailsLoop(ctx context.Context) {
 
 // fetch fetches a directory's details, stores them, and returns how long that took.
 func (s *Service) fetch(ctx context.Context, request detailsRequest) time.Duration {
-	start, failure := time.Now(), ""
+	start := time.Now()
+	failure := ""
 	ctx, cancel := context.WithTimeout(ctx, detailsTimeout)
 	defer cancel()
 	fetched, err := fetchDetails(ctx, s.deps.Bus.Conn(), request)
@@ -329,6 +332,9 @@ func (s *Service) currentDirectory(name string) DirectoryPage {
 
 // complete adds what only the service knows to a page, and records that one is shown. It runs under the lock.
 func (s *Service) complete(f *Frame) {
-	f.Site, f.Node, f.Version, f.Assets = cmp.Or(f.Site, s.deps.Node.Site.Name), s.deps.Node.Name, s.deps.Version, s.renderer.version
+	f.Site = cmp.Or(f.Site, s.deps.Node.Site.Name)
+	f.Node = s.deps.Node.Name
+	f.Version = s.deps.Version
+	f.Assets = s.renderer.version
 	s.shown = time.Now()
 }

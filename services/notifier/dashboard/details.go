@@ -54,7 +54,8 @@ type details struct {
 func fetchDetails(ctx context.Context, nc *nats.Conn, d detailsRequest) (details, error) {
 	out := d.known
 	if !d.primary { // it may have been one
-		out.gateways, out.openAt = part[api.KnownClient]{}, nil
+		out.gateways = part[api.KnownClient]{}
+		out.openAt = nil
 	}
 	images, err := api.ImageList.Call(ctx, api.ToHost(nc, d.id).Taking(), api.Nothing{})
 	if err != nil {
@@ -124,7 +125,10 @@ func groupSnapshots(all []api.Snapshot) (groups []snapshotGroup) {
 	for _, s := range all {
 		if n := len(groups) - 1; n >= 0 && groups[n].Position == s.Position && groups[n].Snapshot.Snapshot == s.Snapshot {
 			g := &groups[n]
-			g.images, g.UsedBytes, g.Children, g.Protected = g.images+1, g.UsedBytes+s.UsedBytes, g.Children+s.Children, g.Protected || s.Protected
+			g.images++
+			g.UsedBytes += s.UsedBytes
+			g.Children += s.Children
+			g.Protected = g.Protected || s.Protected
 			continue
 		}
 		groups = append(groups, snapshotGroup{s, 1})

@@ -47,7 +47,8 @@ func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 		s.fillConcerns(&p.Frame, nil, now)
 		return p
 	}
-	concerns, sum := s.concernsAbout(r), summarize([]row{*r})
+	concerns := s.concernsAbout(r)
+	sum := summarize([]row{*r})
 	if p.Found = true; s.failed.IsZero() {
 		p.Headline = directoryHeadline(r, sum.unmirrored, concerns)
 	}
@@ -94,11 +95,13 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	journal := Figure{Name: "Journal", Value: shown.Journal, More: "on disk"}
 	if r.BytesLimit > 0 {
 		fill := fillMeter(r.Bytes, r.BytesLimit)
-		journal.More, journal.Level = "on disk; "+count(fill.Percent)+"% full", fill.Level
+		journal.More = "on disk; " + count(fill.Percent) + "% full"
+		journal.Level = fill.Level
 	}
 	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + shortSeconds(r.LagAllowed()) + " expected"}
 	if r.unheard() {
-		lag.More, lag.Level = "out of contact", Alarm
+		lag.More = "out of contact"
+		lag.Level = Alarm
 	} else if shown.Lag == none {
 		lag.More = shown.Backlog
 	}
@@ -126,7 +129,8 @@ func scheduleFigures(all []api.Schedule, now time.Time) (figures []Figure) {
 			f.Value = shortSeconds(max(s.AgeSeconds, now.Sub(s.LastTaken.Time()).Seconds())) + " ago"
 		}
 		if s.Overdue {
-			f.More, f.Level = "overdue; "+f.More, Warning
+			f.More = "overdue; " + f.More
+			f.Level = Warning
 		}
 		figures = append(figures, f)
 	}
@@ -146,7 +150,8 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 			f.Value = shortSeconds(b.AgeSeconds) + " ago"
 		}
 		if b.Overdue {
-			f.More, f.Level = "overdue; "+f.More, Warning
+			f.More = "overdue; " + f.More
+			f.Level = Warning
 		}
 		if figures = append(figures, f); b.Continuous != nil {
 			figures = append(figures, momentFigure(b))
@@ -158,7 +163,8 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 func momentFigure(b api.LastBackup) Figure {
 	f := Figure{Name: "Continuous backup to " + b.Repo, Value: overview.MomentAgeText(*b.Continuous), More: "schedule " + b.Schedule}
 	if b.Continuous.Late {
-		f.More, f.Level = "lags; "+f.More, Warning
+		f.More = "lags; " + f.More
+		f.Level = Warning
 	}
 	return f
 }
@@ -247,7 +253,8 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 	var position events.Position
 	for _, c := range copies {
 		if node, ok := strings.CutPrefix(c.Node, replica.Site+"."); ok && replica.Site != here && c.Position >= position {
-			position, name.More = c.Position, "replica, node "+node
+			position = c.Position
+			name.More = "replica, node " + node
 		}
 	}
 	state := Cell{Mark: Notice, Text: string(replica.State)}
@@ -255,7 +262,8 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 	case api.ReplicaFollowing:
 		state.Mark = s.current(Good)
 	case api.ReplicaLagging:
-		state.Mark, state.Text = Warning, "lagging"
+		state.Mark = Warning
+		state.Text = "lagging"
 	case api.ReplicaSilent:
 		state.Mark, state.More = Alarm, "for "+age(duration(replica.SilentFor))
 	case api.ReplicaDisconnected:
@@ -349,7 +357,8 @@ func (s *State) fillClients(t *Table, clients part[api.KnownClient], r *row) {
 
 func (s *State) fillImages(t *Table, d details, directory string) {
 	for _, i := range d.images.items {
-		name, state := text(i.Image), Cell{Mark: s.current(imageLevel(i)), Text: "writable"}
+		name := text(i.Image)
+		state := Cell{Mark: s.current(imageLevel(i)), Text: "writable"}
 		if i.Parent != "" {
 			name.More = "clone of " + i.Parent
 		} else if slices.Contains(i.Features, events.FeatureLocal) {
@@ -359,7 +368,8 @@ func (s *State) fillImages(t *Table, d details, directory string) {
 		case i.Quarantine != nil:
 			state.Text, state.More = "quarantined", cut(i.Quarantine.Cause, detailMax)
 		case i.ConflictOf != "":
-			state.Text, state.More = "conflict image", "of "+i.ConflictOf
+			state.Text = "conflict image"
+			state.More = "of " + i.ConflictOf
 		case i.ReadOnly:
 			state.Text = "read-only"
 		}

@@ -9,11 +9,14 @@ func (s *State) drillTable() Table {
 		return t
 	}
 	for _, p := range s.last.Map.Site.Drills {
-		result, took, dataAge := Cell{Text: overview.DrillSummary(p), Mark: Unknown}, none, none
+		result := Cell{Text: overview.DrillSummary(p), Mark: Unknown}
+		took := none
+		dataAge := none
 		if r := p.Last; r != nil {
 			result.Mark, result.More = Good, overview.DrillOutcome(*r)
 			if r.Guests > 0 {
-				took, dataAge = shortSeconds(r.Seconds), shortSeconds(r.DataAgeSeconds)
+				took = shortSeconds(r.Seconds)
+				dataAge = shortSeconds(r.DataAgeSeconds)
 			}
 		}
 		if found := overview.DrillWarnings(p); len(found) > 0 {

@@ -32,7 +32,8 @@ type EventRow struct {
 // ApplyEvent records a lifecycle event.
 func (s *State) ApplyEvent(f events.LifecycleNoted) {
 	if c := f.Condition; c != nil { // its remedy is shown only while it holds
-		f.Detail, f.Condition = c.Message, &events.ConditionNote{Name: c.Name, Subject: c.Subject, Severity: c.Severity}
+		f.Detail = c.Message
+		f.Condition = &events.ConditionNote{Name: c.Name, Subject: c.Subject, Severity: c.Severity}
 	}
 	f.Detail = strings.Clone(cut(f.Detail, detailMax))
 	s.recent = append(s.recent[max(0, len(s.recent)-eventsMax+1):], f)
@@ -110,7 +111,9 @@ func eventRow(f events.LifecycleNoted, now time.Time) EventRow {
 		r.Of = c.Subject
 	}
 	if f.What == events.ConditionEnded {
-		r.Level, r.What, r.Detail = Good, "ended: "+r.What, ""
+		r.Level = Good
+		r.What = "ended: " + r.What
+		r.Detail = ""
 	}
 	return r
 }

@@ -114,7 +114,8 @@ func (s *State) lagGraph(p plot) Graph {
 	_, peak := p.extremes(trend.Lag)
 	g := p.draw(s.lagFigure(), secondsAxis(max(peak, 1)), trend.Lag)
 	if len(s.last.Map.Peers) == 0 {
-		g.Empty, g.Gaps = "Nothing is mirrored", nil
+		g.Empty = "Nothing is mirrored"
+		g.Gaps = nil
 	}
 	return g
 }
@@ -149,7 +150,8 @@ func (p plot) extremes(series ...trend.Series) (low, high float64) {
 	for _, s := range p.samples {
 		for _, of := range series {
 			if v, known := s.Value(of); known {
-				low, high = min(low, v), max(high, v)
+				low = min(low, v)
+				high = max(high, v)
 			}
 		}
 	}
@@ -183,7 +185,8 @@ func (p plot) runs(of trend.Series) (all []trend.Day) {
 		if all == nil || s.From != end {
 			all = append(all, nil)
 		}
-		all[len(all)-1], end = append(all[len(all)-1], s), s.To
+		all[len(all)-1] = append(all[len(all)-1], s)
+		end = s.To
 	}
 	return all
 }
@@ -232,7 +235,8 @@ func (p plot) roleChanges(recent []events.LifecycleNoted) (all []Tick) {
 	for i := range recent {
 		f := &recent[i]
 		if x := p.x(f.At.Time().UnixMilli()); (f.What == events.Promoted || f.What == events.Demoted) && x >= last+distanceMin && x <= 100 {
-			all, last = append(all, Tick{coordinate(x), string(f.What) + " at " + clock(f.At, p.now)}), x
+			all = append(all, Tick{coordinate(x), string(f.What) + " at " + clock(f.At, p.now)})
+			last = x
 		}
 	}
 	return all
@@ -280,7 +284,8 @@ func (a axis) y(v float64) float64 {
 
 func (a axis) ticks() (all []Tick) {
 	for i := a.first; i <= a.last; i++ {
-		v, label := float64(i)*a.step, "0"
+		v := float64(i) * a.step
+		label := "0"
 		if i > 0 {
 			label = strconv.FormatFloat(v/a.unit, 'g', 6, 64) + a.suffix
 		}

@@ -68,7 +68,8 @@ func (s *Service) serveDirectory(w http.ResponseWriter, r *http.Request) {
 	s.signalVisit()
 	s.requestDetails(name)
 	s.awaitDetails(r.Context(), name)
-	p, status := s.currentDirectory(name), http.StatusOK
+	p := s.currentDirectory(name)
+	status := http.StatusOK
 	switch {
 	case p.Found:
 	case p.Headline.Title == notFound:

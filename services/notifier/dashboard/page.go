@@ -168,12 +168,14 @@ const unprotectedText = " unprotected: no second copy, no replica at another sit
 func (s *State) lagFigure() Figure {
 	f := Figure{Name: "Lag", Value: none, More: "no replica"}
 	if c := s.total.Replica; c.Have > 0 {
-		f.Value, f.More = shortSeconds(c.OldestSeconds), "of the oldest replica"
+		f.Value = shortSeconds(c.OldestSeconds)
+		f.More = "of the oldest replica"
 	} else if c.Unknown > 0 {
 		f.More = "not known"
 	}
 	if s.summary.unheard > 0 {
-		f.More, f.Level = count(s.summary.unheard)+" out of contact", Alarm
+		f.More = count(s.summary.unheard) + " out of contact"
+		f.Level = Alarm
 	}
 	return f
 }
@@ -194,7 +196,8 @@ func (s *State) figures() []Figure {
 
 // fillRows fills in the page's rows that match the query, and its pagination.
 func (s *State) fillRows(p *Page) {
-	q, part := p.Query, strings.ToLower(p.Query.Text)
+	q := p.Query
+	part := strings.ToLower(p.Query.Text)
 	var found []*row
 	for i := range s.rows {
 		r := &s.rows[i]
@@ -252,13 +255,17 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 		d.Remark = r.ReplicaRemark()
 	}
 	if r.Transition != "" && r.rank == healthy {
-		d.Level, d.State, d.Remark = Notice, string(r.Transition), ""
+		d.Level = Notice
+		d.State = string(r.Transition)
+		d.Remark = ""
 	}
 	switch {
 	case !r.reported && r.Error != "", r.diverged():
-		d.Lag, d.Backlog = none, none
+		d.Lag = none
+		d.Backlog = none
 	case r.Role == events.Master && !slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.Site != r.ReplacedSite() }):
-		d.Lag, d.Backlog = none, "no replica"
+		d.Lag = none
+		d.Backlog = "no replica"
 	default:
 		d.Chart = s.lags[r.Directory].chart(lagFullScale)
 	}

@@ -107,7 +107,9 @@ func (s *State) ApplyListings(pool string, got []api.PeerListing, err error, at 
 		case got[i].Error != "":
 			l.failure = "it does not answer"
 		default:
-			l.directories, l.at, l.failure = got[i].Directories, at, ""
+			l.directories = got[i].Directories
+			l.at = at
+			l.failure = ""
 		}
 		s.compare(pool, l)
 	}
@@ -127,7 +129,9 @@ func (s *State) compareListings() {
 // compare sums up a peer's list, and finds where it does not mirror this site's.
 func (s *State) compare(pool string, l *listing) {
 	var both, idle, paused, onlyThere, onlyHere []string
-	there, primaries, replaced := make(map[string]bool, len(l.directories)), 0, 0
+	there := make(map[string]bool, len(l.directories))
+	primaries := 0
+	replaced := 0
 	for _, d := range l.directories {
 		there[d.Name] = true
 		if d.Role == events.Master {
@@ -151,7 +155,8 @@ func (s *State) compare(pool string, l *listing) {
 			onlyHere = append(onlyHere, d.Name)
 		}
 	}
-	l.holds, l.differences = holdings(primaries, replaced, len(l.directories)), nil
+	l.holds = holdings(primaries, replaced, len(l.directories))
+	l.differences = nil
 	add := func(level Level, names []string, what string) {
 		if len(names) > 0 {
 			l.differences = append(l.differences, Cell{Mark: level, Text: count(len(names)) + " " + what, More: cut(overview.Some(names, 2), detailMax)})
@@ -194,7 +199,8 @@ func (s *State) fillPools(p *Page, now time.Time) {
 		all = append(all, r)
 	}
 	slices.SortStableFunc(all, func(a, b PoolRow) int { return b.severity() - a.severity() })
-	p.PoolRows, p.MorePools = first(all, poolsShown), max(0, len(all)-poolsShown)
+	p.PoolRows = first(all, poolsShown)
+	p.MorePools = max(0, len(all)-poolsShown)
 }
 
 func (r PoolRow) severity() (worst int) {
@@ -240,13 +246,18 @@ func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	outdated := l.failure != "" || contact.State == api.Unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout
 	switch {
 	case seen.directories > 0 && outdated && (!l.at.IsZero() || contact.State == api.Unreachable): // its last list is as old as the last visit of the page
-		side.Holds, side.Outdated, side.Note = "had "+holdings(seen.primaries, seen.replaced, seen.directories), true, "of the directories here; "+why
+		side.Holds = "had " + holdings(seen.primaries, seen.replaced, seen.directories)
+		side.Outdated = true
+		side.Note = "of the directories here; " + why
 	case l.at.IsZero():
-		side.Holds, side.Outdated, side.Note = "not known", true, why
+		side.Holds = "not known"
+		side.Outdated = true
+		side.Note = why
 	case outdated:
 		side.Holds, side.Outdated, side.Note = "had "+l.holds, true, "at "+timestamp(l.at, now).Clock()+"; "+why
 	default:
-		side.Holds, side.Differences = l.holds, l.differences
+		side.Holds = l.holds
+		side.Differences = l.differences
 	}
 	return side
 }

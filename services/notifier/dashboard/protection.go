@@ -34,7 +34,9 @@ func (s *State) risks(p overview.PoolProtection, histories int, concerns []conce
 	snapshot.raise(concerns, condition.SnapshotOverdue)
 	backup := coverageRisk("Backups", "if every site is lost", "no backup by this site", p.Backup)
 	if p.Primaries == 0 && p.Backup.Have == 0 {
-		backup.Level, backup.Loss, backup.More = Unknown, "Not known", "none by this site; see the primary"
+		backup.Level = Unknown
+		backup.Loss = "Not known"
+		backup.More = "none by this site; see the primary"
 	}
 	backup.raise(concerns, condition.BackupOverdue, condition.BackupLagging, condition.BackupDamaged)
 	all := []Risk{copiesRisk(p), replica, snapshot, backup}
@@ -48,9 +50,12 @@ func copiesRisk(p overview.PoolProtection) Risk {
 	r := Risk{Kind: "Copies", Mishap: "if a node is lost", Level: Notice}
 	switch c := p.Copies; {
 	case c.Directories == 0:
-		r.Level, r.Loss = Unknown, "Not known"
+		r.Level = Unknown
+		r.Loss = "Not known"
 	case c.Fewest == 0:
-		r.Level, r.Loss, r.More = Alarm, "No healthy copy", "of at least one directory"
+		r.Level = Alarm
+		r.Loss = "No healthy copy"
+		r.More = "of at least one directory"
 	case c.Single > 0:
 		r.Loss, r.More = "The only copy here", forSome(c.Single, c.Directories, "no second copy at this site")
 		if p.Replica.Have == p.Directories {
@@ -64,17 +69,24 @@ func copiesRisk(p overview.PoolProtection) Risk {
 
 // coverageRisk shows the worst case first: a directory without the protection loses more than the oldest with it.
 func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
-	r, total := Risk{Kind: kind, Mishap: mishap, Level: Notice}, c.Have+c.None+c.Unknown
+	r := Risk{Kind: kind, Mishap: mishap, Level: Notice}
+	total := c.Have + c.None + c.Unknown
 	switch {
 	case total == 0:
-		r.Level, r.Loss, r.More = Plain, "Nothing", "there is no image"
+		r.Level = Plain
+		r.Loss = "Nothing"
+		r.More = "there is no image"
 	case c.None == total:
-		r.Loss, r.More = "Not covered", lack
+		r.Loss = "Not covered"
+		r.More = lack
 	case c.None > 0 && c.Unknown > 0:
-		r.Loss, r.Unit = "Up to "+count(c.None+c.Unknown)+" of "+count(total), "not covered"
+		r.Loss = "Up to " + count(c.None+c.Unknown) + " of " + count(total)
+		r.Unit = "not covered"
 		r.More = lack + " for " + count(c.None) + "; not known for " + count(c.Unknown)
 	case c.None > 0:
-		r.Loss, r.Unit, r.More = count(c.None)+" of "+count(total), "not covered", lack
+		r.Loss = count(c.None) + " of " + count(total)
+		r.Unit = "not covered"
+		r.More = lack
 	case c.Unknown > 0:
 		r.Level, r.Loss, r.More = Unknown, "Not known", forSome(c.Unknown, total, "no report")
 	default:

@@ -138,7 +138,9 @@ func NewState(now time.Time) *State {
 
 // ApplySnapshot applies the result of a successful poll.
 func (s *State) ApplySnapshot(snapshot Snapshot) {
-	s.last, s.failed, s.failure = &snapshot, time.Time{}, ""
+	s.last = &snapshot
+	s.failed = time.Time{}
+	s.failure = ""
 	s.rows = rowsOf(snapshot)
 	s.index = make(map[string]int, len(s.rows))
 	for i := range s.rows {
@@ -193,7 +195,8 @@ func (s *State) sampleLags(at time.Time) {
 		kept.advance(passed, r.lag().Seconds)
 		lags[r.Directory] = kept
 	}
-	s.sampled, s.lags = slot, lags
+	s.sampled = slot
+	s.lags = lags
 }
 
 // ApplyFailure records that a poll failed, and why.

@@ -74,7 +74,8 @@ func summarize(rows []row) summary {
 			if !known || clientLevel(c.State).severity() > clientLevel(g.State).severity() {
 				g.ClientSummary, g.directory = c, r.Directory
 			}
-			g.Images, g.directories = c.Images, g.directories+1
+			g.Images = c.Images
+			g.directories++
 			gateways[c.ID] = g
 		}
 	}
@@ -115,10 +116,12 @@ func (sum *summary) count(r *row) {
 	if r.contents == nil {
 		sum.uncounted++
 	} else {
-		sum.images, sum.imageBytes = sum.images+r.contents.Images, sum.imageBytes+r.contents.Size
+		sum.images += r.contents.Images
+		sum.imageBytes += r.contents.Size
 	}
 	if r.knowsBacklog() {
-		sum.backlog, sum.knowsBacklog = sum.backlog+r.lag().Bytes, true
+		sum.backlog += r.lag().Bytes
+		sum.knowsBacklog = true
 	}
 }
 
@@ -147,7 +150,8 @@ func (sum *summary) countPeers(r *row) {
 	}
 	if primary != "" {
 		p := of(primary, 0)
-		p.directories, p.primaries = p.directories+1, p.primaries+1
+		p.directories++
+		p.primaries++
 	}
 	for _, replica := range r.Replicas {
 		if replica.Site != primary {

@@ -119,7 +119,8 @@ func (m *Monitor) assess(ctx context.Context) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err == nil {
-		m.succeeded, m.tracker.alive = float64(a.At.UnixMilli())/1000, survey.Map.Site.Instances
+		m.succeeded = float64(a.At.UnixMilli()) / 1000
+		m.tracker.alive = survey.Map.Site.Instances
 		m.drills = survey.Map.Site.Drills
 	}
 	m.tracker.observe(a.At, a.Warnings, a.Covers)

@@ -80,7 +80,8 @@ func (t *tracker) observe(at time.Time, warnings []overview.Warning, covers func
 			found[p] = finding{w, cmp.Or(t.found[p].since, at)}
 		}
 	}
-	t.assessed, t.found = at, found
+	t.assessed = at
+	t.found = found
 	for p, o := range t.open {
 		if _, holds := found[p]; holds || !covers(o.warning()) {
 			o.absent = time.Time{}
@@ -116,7 +117,9 @@ func (t *tracker) next() *events.LifecycleNoted {
 		o := t.open[p]
 		if !o.absent.IsZero() && t.assessed.Sub(o.absent) >= t.endDelay(o) {
 			event := o.began
-			event.What, event.Node, event.At = events.ConditionEnded, t.node, events.InstantOf(t.assessed)
+			event.What = events.ConditionEnded
+			event.Node = t.node
+			event.At = events.InstantOf(t.assessed)
 			event.Detail = p.subject + ": no longer holds: " + event.Condition.Message
 			return &event
 		}
@@ -162,7 +165,9 @@ func (t *tracker) beginning(w overview.Warning) *events.LifecycleNoted {
 		Detail: w.What + ": " + note.Message + ". What to do: " + note.Do, At: events.InstantOf(t.assessed),
 	}
 	if name, err := events.ParseDirectory(w.Directory); err == nil {
-		event.Directory, event.Pool, event.Path = w.ID, name.Pool, name.Path
+		event.Directory = w.ID
+		event.Pool = name.Pool
+		event.Path = name.Path
 	}
 	return event
 }

@@ -62,7 +62,8 @@ func (o origin) compose(r record, v *view) receiver.Message {
 			lasting.add(e.headline(), lines("NOT KNOWN TO HAVE ENDED: "+e.headline()+".", "It began at "+stamp(e.Began)+", and the site has not been able to check it again."))
 		}
 	}
-	paragraphs, topic := slices.Concat(begun.paragraphs, lasting.paragraphs, ended.paragraphs), ""
+	paragraphs := slices.Concat(begun.paragraphs, lasting.paragraphs, ended.paragraphs)
+	topic := ""
 	switch {
 	case r.Failures > 0:
 		topic = "summary: " + cmp.Or(firstOf(slices.Concat(begun.headlines, lasting.headlines)), "messages arrive again")

@@ -124,7 +124,8 @@ func (r record) isDue(now time.Time) bool {
 // advance returns the record with the beginnings and ends that are due.
 func (r record) advance(v *view) (_ record, changed bool) {
 	r.Entries = slices.Clone(r.Entries)
-	completed, dated := r.completeAspects(v), r.dateAbsences(v)
+	completed := r.completeAspects(v)
+	dated := r.dateAbsences(v)
 	begins := slices.ContainsFunc(v.findings, func(f finding) bool { return v.isSettled(f) && r.isNews(f, v) })
 	if begins {
 		r = r.withFindings(v)

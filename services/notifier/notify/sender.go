@@ -147,7 +147,8 @@ func (s *sender) recordFailure(ctx context.Context, err error, at time.Time) {
 
 // write makes a new version of the record.
 func (s *sender) write(r record) {
-	r.Version, r.Writer = r.Version+1, s.node
+	r.Version++
+	r.Writer = s.node
 	s.adopt(r)
 }
 
@@ -191,7 +192,9 @@ func (s *sender) load() {
 		s.log.Warn("the record of sent messages cannot be read, so one may be repeated", "error", err)
 		r = record{}
 	}
-	s.saved, s.view.receiver, s.peers = &r, s.Name, map[string]peer{}
+	s.saved = &r
+	s.view.receiver = s.Name
+	s.peers = map[string]peer{}
 	s.record.Store(&r)
 }
 

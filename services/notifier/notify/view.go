@@ -145,21 +145,25 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	if step > gapMax {
 		step = 0
 	}
-	v.at, v.watched = a.At, v.watched+step
+	v.at = a.At
+	v.watched += step
 	v.find(a)
-	held, unbroken := map[key]time.Duration{}, map[key]time.Duration{}
+	held := map[key]time.Duration{}
+	unbroken := map[key]time.Duration{}
 	for k, before := range v.held {
 		if before > step/2 {
 			held[k] = before - step/2
 		}
 	}
-	absent, spread := map[key]time.Duration{}, map[key][]string{}
+	absent := map[key]time.Duration{}
+	spread := map[key][]string{}
 	lasted := map[sign]time.Duration{}
 	for _, f := range v.findings {
 		for _, a := range f.aspects {
 			lasted[sign{f.key, a}] = v.lasted[sign{f.key, a}] + step
 		}
-		spread[f.key], unbroken[f.key] = f.directories(), v.unbroken[f.key]+step
+		spread[f.key] = f.directories()
+		unbroken[f.key] = v.unbroken[f.key] + step
 		held[f.key] = min(v.held[f.key]+step, f.delay())
 	}
 	for _, e := range entries {
@@ -170,7 +174,10 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 			absent[e.key] = v.absent[e.key] + step
 		}
 	}
-	v.held, v.unbroken, v.absent, v.spread = held, unbroken, absent, spread
+	v.held = held
+	v.unbroken = unbroken
+	v.absent = absent
+	v.spread = spread
 	v.lasted, v.seen = lasted, v.seenAfter(a, entries)
 }
 

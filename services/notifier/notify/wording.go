@@ -20,7 +20,8 @@ const otherSite = "PEER"
 
 // headline says in a few words what has happened, and to what.
 func headline(c overview.Cause, s overview.Survey) string {
-	text, subject := wordingOf(c).headline, c.What
+	text := wordingOf(c).headline
+	subject := c.What
 	var about overview.Subject
 	if len(c.Warnings) > 0 {
 		about = c.Warnings[0].Subject

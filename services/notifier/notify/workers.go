@@ -61,7 +61,8 @@ func (s *Service) workers() []*running {
 
 // reconcile makes the workers those that the flags ask for now. It does not disturb a worker whose URL is unchanged.
 func (s *Service) reconcile(ctx context.Context) (failure error) {
-	all, before := s.deps.Config.read(), s.workers()
+	all := s.deps.Config.read()
+	before := s.workers()
 	for _, r := range before {
 		if !slices.ContainsFunc(all, r.equal) {
 			r.stop() // before its successor loads the record
@@ -117,7 +118,8 @@ func (s *Service) newWorker(w wanted, others []*running) *running {
 // start runs a worker, and answers the requests to test it.
 func (s *Service) start(ctx context.Context, r *running) error {
 	ctx, cancel := context.WithCancel(ctx)
-	tests, ended := make(chan chan<- api.ReceiverTest), make(chan struct{})
+	tests := make(chan chan<- api.ReceiverTest)
+	ended := make(chan struct{})
 	stop, err := rpc.Serve(ctx, s.deps.Conn, s.deps.Log, api.NotifyTest.At(r.ID).Handle(func(ctx context.Context, _ api.Nothing) (api.ReceiverTest, error) {
 		result := make(chan api.ReceiverTest, 1)
 		select {

@@ -79,7 +79,8 @@ type Attempts struct {
 // after the event: wall is its current reading, and steady what it would read without the step. ageOf uses the one that
 // gives a non-negative age, or the shorter age if both do.
 func ageOf(stored, wall, steady time.Time) time.Duration {
-	a, b := wall.Sub(stored), steady.Sub(stored)
+	a := wall.Sub(stored)
+	b := steady.Sub(stored)
 	if a < 0 || (b >= 0 && b < a) {
 		return b
 	}

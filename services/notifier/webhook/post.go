@@ -124,10 +124,12 @@ func Encode(uuid, site string, sequence uint64, event events.LifecycleNoted) ([]
 		Time: event.At.Time().Format(time.RFC3339Nano), DataContentType: "application/json", Data: event,
 	}
 	if what, ok := strings.CutPrefix(string(event.What), "instance_"); ok {
-		e.Type, e.Subject = "tidemark.instance."+what, event.Node+"/"+event.With
+		e.Type = "tidemark.instance." + what
+		e.Subject = event.Node + "/" + event.With
 	}
 	if what, ok := strings.CutPrefix(string(event.What), "condition_"); ok && event.Condition != nil {
-		e.Type, e.Subject = "tidemark.condition."+what, event.Condition.Subject
+		e.Type = "tidemark.condition." + what
+		e.Subject = event.Condition.Subject
 	}
 	body, err := json.Marshal(e)
 	if err != nil {

@@ -138,7 +138,8 @@ func (w *worker) whileAssigned(ctx context.Context, d *bus.Delivery, f func()) {
 // delay, and requeues the message.
 func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o Outcome) error {
 	if w.inFlight != l.sequence {
-		w.inFlight, w.refusals = l.sequence, 0
+		w.inFlight = l.sequence
+		w.refusals = 0
 	}
 	if o.Refused() {
 		w.refusals++

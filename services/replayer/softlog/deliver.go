@@ -39,7 +39,8 @@ type Deliverer struct {
 // arrive.
 func (d *Deliverer) Deliver(ctx context.Context) error {
 	l, req := d.Log, d.Request
-	req.Protocol, req.State.Line = clientproto.Protocol, l.epoch
+	req.Protocol = clientproto.Protocol
+	req.State.Line = l.epoch
 	if w := l.oldest(); w != nil {
 		req.State.Line = w.Epoch
 	}
@@ -194,7 +195,9 @@ func (l *Log) oldest() *write {
 // them, and the outcomes of all earlier writes.
 func (l *Log) batch(epoch uint64) ([]*write, error) {
 	l.mu.RLock()
-	all, n, bytes := l.writes[l.settled:], 0, uint64(0)
+	all := l.writes[l.settled:]
+	n := 0
+	bytes := uint64(0)
 	for ; n < min(len(all), clienttable.OutcomesMax) && all[n].Epoch == epoch && bytes < batchBytes; n++ {
 		bytes += all[n].dataBytes()
 	}

@@ -100,7 +100,8 @@ func (l *Log) EndSessions() {
 
 func (l *Log) endSessions() {
 	if s := l.sessions; s != nil {
-		s.err, l.sessions = ErrRevoked, nil
+		s.err = ErrRevoked
+		l.sessions = nil
 		close(s.ended)
 	}
 }
@@ -123,7 +124,8 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 		return fault.New(fault.NoSpace, "the soft master's log is full, with %d writes in %d bytes: it takes more once the owner has them", len(l.writes), l.bytes())
 	}
 	for end := offset + length; offset < end; offset += h.Length {
-		h.Offset, h.Length = offset, min(end-offset, step)
+		h.Offset = offset
+		h.Length = min(end-offset, step)
 		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errChangedElsewhere) {
 			return err
 		} else if err != nil {
@@ -143,7 +145,9 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 // fails. mu is held.
 func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	w := &write{head: h, name: base.Name()}
-	w.Number, w.Epoch, w.NameBytes = l.last+1, l.epoch, uint16(len(w.name))
+	w.Number = l.last + 1
+	w.Epoch = l.epoch
+	w.NameBytes = uint16(len(w.name))
 	first, count := w.objects()
 	w.before = make([]before, count)
 	for i := range w.before {
@@ -176,13 +180,16 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 
 // track adds a write that is in a file to the in-memory state.
 func (l *Log) track(w *write, s *segment, end int64) {
-	w.segment, w.end, s.last = s, end, w.Number
+	w.segment = s
+	w.end = end
+	s.last = w.Number
 	for i := range w.before {
 		if earlier := l.findWrite(w.before[i].Earlier); earlier != nil {
 			earlier.waiting = append(earlier.waiting, &w.before[i])
 		}
 	}
-	l.writes, l.last = append(l.writes, w), w.Number
+	l.writes = append(l.writes, w)
+	l.last = w.Number
 	l.undelivered += w.dataBytes()
 	l.overlay.add(w)
 }
@@ -229,7 +236,8 @@ func (l *Log) append(record []byte) (*segment, error) {
 	if err := l.fs.SyncDir(l.folder); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
-	l.files, l.segments = l.files+1, append(l.segments, s)
+	l.files++
+	l.segments = append(l.segments, s)
 	return s, s.append(record)
 }
 
@@ -284,7 +292,8 @@ func (l *Log) settleOldest(version events.Position) {
 	for _, b := range w.waiting {
 		*b = before{Version: version}
 	}
-	w.version, w.waiting = version, nil
+	w.version = version
+	w.waiting = nil
 	l.settled++
 	l.undelivered -= w.dataBytes()
 }

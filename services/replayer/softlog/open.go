@@ -58,7 +58,8 @@ func (l *Log) load(log *slog.Logger) error {
 		if s.file, err = l.fs.Open(s.name); err != nil {
 			return err
 		}
-		l.files, l.segments = number, append(l.segments, s)
+		l.files = number
+		l.segments = append(l.segments, s)
 		if torn, err = s.scan(func(record []byte, end int64) error { return l.replay(record, s, end, gone) }); err != nil {
 			return err
 		}
@@ -97,7 +98,8 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 	case w == nil && o.Number > l.last && len(l.writes) > 0:
 		return fault.New(fault.Corrupt, "%s settles write %d, which is missing", s.name, o.Number)
 	case w == nil:
-		gone[o.Number], l.last = o.Version, max(l.last, o.Number)
+		gone[o.Number] = o.Version
+		l.last = max(l.last, o.Number)
 	default:
 		l.settleOldest(o.Version)
 	}

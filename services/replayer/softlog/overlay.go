@@ -45,7 +45,8 @@ func (v overlay) add(w *write) {
 
 // cover puts a piece on top of the others, which are trimmed, split or replaced where it overlaps them.
 func (o *object) cover(p piece) {
-	first, last := o.search(p.from), o.search(p.to)
+	first := o.search(p.from)
+	last := o.search(p.to)
 	with := []piece{p}
 	if first < len(o.pieces) && o.pieces[first].from < p.from {
 		with = []piece{{o.pieces[first].from, p.from, o.pieces[first].of}, p}
@@ -74,7 +75,8 @@ func (v overlay) remove(w *write) {
 func (v overlay) read(base Base, p []byte, offset uint64) error {
 	for at, end := offset, offset+uint64(len(p)); at < end; {
 		shown := v.next(base.ID(), base.ObjectSize(), at, end)
-		from, to := max(shown.from, at), min(shown.to, end)
+		from := max(shown.from, at)
+		to := min(shown.to, end)
 		if _, err := base.ReadAt(p[at-offset:from-offset], int64(at)); err != nil {
 			return err
 		}

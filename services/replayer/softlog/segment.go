@@ -109,7 +109,8 @@ func decodeWrite(record []byte) (*write, error) {
 	if count > events.ObjectsPerEntryMax {
 		return nil, errRecord
 	}
-	w.before, record = make([]before, count), record[n:]
+	w.before = make([]before, count)
+	record = record[n:]
 	if n, err = binary.Decode(record, binary.LittleEndian, w.before); err != nil || w.dataBytes() > events.PayloadMax ||
 		uint64(len(record)-n) != uint64(w.NameBytes)+w.dataBytes() {
 		return nil, errRecord

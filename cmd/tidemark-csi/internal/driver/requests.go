@@ -92,7 +92,8 @@ func accessOf(c *csi.VolumeCapability) (access, error) {
 	case csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY:
 		a.readOnly = true
 	case csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY:
-		a.readOnly, a.manyNodes = true, true
+		a.readOnly = true
+		a.manyNodes = true
 	case csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER:
 		a.manyNodes = true
 	default:
@@ -181,7 +182,8 @@ func sizeIn(r *csi.CapacityRange) (uint64, error) {
 	if r.GetRequiredBytes() < 0 || r.GetLimitBytes() < 0 {
 		return 0, fault.New(fault.Usage, "the capacity range is negative")
 	}
-	least, most := uint64(r.GetRequiredBytes()), uint64(r.GetLimitBytes())
+	least := uint64(r.GetRequiredBytes())
+	most := uint64(r.GetLimitBytes())
 	size := cmp.Or((least+sizeUnit-1)/sizeUnit, most/sizeUnit) * sizeUnit
 	if most > 0 && (size == 0 || size > most) {
 		return 0, fault.New(fault.Usage, "%w: no multiple of %d is between %d and %d", volume.ErrSize, sizeUnit, least, most)

@@ -47,7 +47,8 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 		}
 		name, what := "append, logged", "raw publish of 32 blocks a message, its log synced as often as the product's"
 		if safe {
-			name, what = "append, safe", "raw publish of 32 blocks a message, synced by the server (sync_always)"
+			name = "append, safe"
+			what = "raw publish of 32 blocks a message, synced by the server (sync_always)"
 		}
 		r, err := runPaired(ctx, o, Result{Name: name, Unit: "writes/s", What: what},
 			func(ctx context.Context) (float64, error) { return submit(ctx, o, dev, safe) },

@@ -78,7 +78,9 @@ type comparison struct {
 }
 
 func (c *comparison) add(product, baseline float64) {
-	c.products, c.baselines, c.ratios = append(c.products, product), append(c.baselines, baseline), append(c.ratios, product/baseline)
+	c.products = append(c.products, product)
+	c.baselines = append(c.baselines, baseline)
+	c.ratios = append(c.ratios, product/baseline)
 }
 
 // result takes the medians.

@@ -60,7 +60,8 @@ func writeThrough(ctx context.Context, o Options, socket string) ([]Result, erro
 		if err != nil {
 			return nil, err
 		}
-		rates, latencies = append(rates, rate), append(latencies, latency)
+		rates = append(rates, rate)
+		latencies = append(latencies, latency)
 	}
 	return []Result{
 		{Name: fmt.Sprintf("write, %d in flight", o.Depth), Product: median(rates), Unit: "writes/s"},
@@ -71,7 +72,8 @@ func writeThrough(ctx context.Context, o Options, socket string) ([]Result, erro
 // writeRate keeps Depth writes in flight for one round, and returns writes per second.
 func writeRate(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
 	var wait sync.WaitGroup
-	counts, failures := make([]int, o.Depth), make([]error, o.Depth)
+	counts := make([]int, o.Depth)
+	failures := make([]error, o.Depth)
 	end := time.Now().Add(o.Duration)
 	for worker := range o.Depth {
 		wait.Go(func() {

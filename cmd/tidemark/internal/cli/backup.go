@@ -123,7 +123,8 @@ With --wait the command prints the backup, and fails if the job does.`,
 		if err := events.CheckName(snapshot); named && err != nil {
 			return fault.New(fault.Usage, "snapshot: %w", err)
 		}
-		request.Repo, request.Snapshot = r.name, snapshot
+		request.Repo = r.name
+		request.Snapshot = snapshot
 		if request.Freeze {
 			c.allowFreeze()
 		}

@@ -41,7 +41,8 @@ type scopeRestore struct {
 }
 
 func (s *scopeRestore) addTo(cmd *cobra.Command) {
-	f, byID := cmd.Flags(), cmd.Args
+	f := cmd.Flags()
+	byID := cmd.Args
 	f.StringVar(&s.at, "at", "", "restore all directories of a scope as of this `moment`: latest, or a time")
 	f.StringVar(&s.From, "from", "", "with --at: use only the backups that this `site` has made")
 	f.BoolVar(&s.SkipDamaged, "skip-damaged", false, "with --at: accept older data in place of a damaged backup, or of the moments after a gap")
@@ -83,7 +84,9 @@ func (s *scopeRestore) parse(args []string) (err error) {
 
 func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, wait bool) error {
 	c := r.cli
-	s.Repo, s.Bandwidth, s.Timeout = r.name, bandwidth, c.timeout
+	s.Repo = r.name
+	s.Bandwidth = bandwidth
+	s.Timeout = c.timeout
 	restore, err := r.PlanRestore(ctx, s.RestoreOptions)
 	if err != nil {
 		return err

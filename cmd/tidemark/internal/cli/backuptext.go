@@ -25,9 +25,11 @@ func backupRows(t *term.Table, states bool, backups ...api.Backup) {
 	}
 	row("ID", "DIRECTORY", "TIME", "POSITION", "DATA", "ADDED", "LABEL", "STATE", "SITE", "NOTES")
 	for _, b := range backups {
-		data, added := quantity.Size(b.Bytes), quantity.Size(b.StoredBytes)
+		data := quantity.Size(b.Bytes)
+		added := quantity.Size(b.StoredBytes)
 		if b.Base != "" && b.Base != b.ID { // a listing does not tell
-			data, added = "", ""
+			data = ""
+			added = ""
 		}
 		if b.State != string(repo.Complete) && b.Bytes == 0 { // it is not known
 			data = ""

@@ -145,7 +145,8 @@ func benchTable(t *term.Table, results []bench.Result) {
 	for _, r := range results {
 		baseline, ratio := "", ""
 		if r.Baseline > 0 {
-			baseline, ratio = fmt.Sprintf("%.0f", r.Baseline), fmt.Sprintf("%.2f", r.Ratio)
+			baseline = fmt.Sprintf("%.0f", r.Baseline)
+			ratio = fmt.Sprintf("%.2f", r.Ratio)
 		}
 		t.Row(r.Name, fmt.Sprintf("%.0f", r.Product), baseline, ratio, r.Unit, r.What)
 	}

@@ -171,7 +171,8 @@ func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (
 		case err == nil && now.State == overview.Stalled:
 			err = fault.New(fault.Timeout, "%s", now.Reason)
 		case err == nil:
-			d, lastProgress = now, time.Now()
+			d = now
+			lastProgress = time.Now()
 		}
 		if err != nil && time.Since(lastProgress) >= c.timeout {
 			return d, err
@@ -310,7 +311,8 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 		return err
 	}
 	decides := o.pivot || o.keepOverlay
-	o.Image, o.Active = name.Image, o.Active || decides
+	o.Image = name.Image
+	o.Active = o.Active || decides
 	s := c.client()
 	defer s.Close()
 	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImageCommit, o.CommitRequest)

@@ -380,7 +380,8 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	var noServer error
 	if hasServer {
 		if err := r.check(ctx); fault.CodeOf(err) == fault.NotFound {
-			hasServer, noServer = false, err
+			hasServer = false
+			noServer = err
 		} else if err != nil {
 			return err
 		}
@@ -539,9 +540,12 @@ func rescueRows(t *term.Table, plan *streamrepair.Rescue) {
 	t.Gap()
 	t.Row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
 	for _, d := range plan.Directories {
-		position, written, later := "", "", "none known"
+		position := ""
+		written := ""
+		later := "none known"
 		if d.Source != streamrepair.FromNothing {
-			position, written = d.Position.String(), d.Time.Time().UTC().Format(time.RFC3339)
+			position = d.Position.String()
+			written = d.Time.Time().UTC().Format(time.RFC3339)
 		}
 		if d.Missing {
 			later = "MISSING"

@@ -101,7 +101,8 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	defer cancel()
 	command := commandName(cmd)
 	if cmd.Flags().Changed(conflictsFlag) && strings.Contains(kind, "POOL") {
-		command, kind = "image list", "POOL[/DIR]"
+		command = "image list"
+		kind = "POOL[/DIR]"
 	}
 	found := make(chan []string, 1)
 	go func() { // connecting cannot be cancelled

@@ -23,7 +23,8 @@ const conflictsFlag = "conflicts"
 
 // withConflicts gives a command the flag --conflicts, with which it calls f instead of its own function.
 func withConflicts(c *cli, cmd *cobra.Command, usage string, f siteFunc) *cobra.Command {
-	given, plain := cmd.Flags().Bool(conflictsFlag, false, usage), cmd.RunE
+	given := cmd.Flags().Bool(conflictsFlag, false, usage)
+	plain := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *given {
 			return c.withClient(f)(cmd, args)
@@ -97,7 +98,8 @@ func conflictRows(t *term.Table, all []admin.Conflict) {
 	for _, i := range all {
 		var size, used string
 		if i.Size > 0 {
-			size, used = quantity.Size(i.Size), quantity.Size(i.UsedBytes)
+			size = quantity.Size(i.Size)
+			used = quantity.Size(i.UsedBytes)
 		}
 		if i.Snapshots > 0 { // their blocks are not counted, so the image would look empty
 			used += " + snapshots"
@@ -119,11 +121,13 @@ func (c *cli) removeConflicts(ctx context.Context, s *admin.Client, args []strin
 	if len(found) == 0 {
 		return c.Show([]treeItem{}, func(*term.Table) {})
 	}
-	r, images := &treeRun{scope: scope, site: s}, map[*treeMember][]admin.Conflict{}
+	r := &treeRun{scope: scope, site: s}
+	images := map[*treeMember][]admin.Conflict{}
 	var names []string
 	for _, a := range found {
 		m := &treeMember{Directory: a.Directory, run: r, err: a.Err}
-		r.members, images[m] = append(r.members, m), a.Reply
+		r.members = append(r.members, m)
+		images[m] = a.Reply
 		names = append(names, lists.Map(a.Reply, func(i admin.Conflict) string { return i.Name })...)
 	}
 	if len(names) > 0 {

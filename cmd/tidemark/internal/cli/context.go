@@ -187,7 +187,8 @@ func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft
 	if err != nil {
 		c.Infof("warning: the site could not be asked for its identity: %v", err)
 	}
-	d.Site, d.SiteUUID = site.Name, site.UUID
+	d.Site = site.Name
+	d.SiteUUID = site.UUID
 	return d, nil
 }
 
@@ -339,7 +340,9 @@ func (c *cli) exportedContext(ctx context.Context, args []string) (d contexts.Dr
 	defer s.Close()
 	site, err := s.Identity(ctx)
 	if key, noKey := localsite.KeyFile(ctx, d.URL()); err == nil && noKey == nil {
-		d.URLs, d.Creds, d.Authority = strings.Split(site.Endpoint.URL, ","), key, site.Endpoint.Authority
+		d.URLs = strings.Split(site.Endpoint.URL, ",")
+		d.Creds = key
+		d.Authority = site.Endpoint.Authority
 	}
 	return d, err
 }

@@ -73,7 +73,8 @@ func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, 
 	if err != nil {
 		return overview.Usage{}, err
 	}
-	selected, items := map[string]bool{}, ""
+	selected := map[string]bool{}
+	items := ""
 	for _, d := range dirs {
 		selected[d.Name] = true
 	}

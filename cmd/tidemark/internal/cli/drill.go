@@ -42,7 +42,8 @@ one has left.`,
 	var d drill.Drill
 	var page string
 	var clean bool
-	at, flags := atFlag(cmd, "start the guests as they were at this moment"), cmd.Flags()
+	at := atFlag(cmd, "start the guests as they were at this moment")
+	flags := cmd.Flags()
 	flags.StringVar(&d.File, "plan", "", "the recovery plan: a TOML or YAML `file`")
 	flags.StringVar(&page, "report", "", "write an HTML report to this `file`, or under a dated name into this folder")
 	flags.BoolVar(&d.Keep, "keep", false, "leave the guests running until the plan's next drill, or --clean")

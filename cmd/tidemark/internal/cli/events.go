@@ -205,7 +205,8 @@ func (p *streamPrinter) printLine(line streamLine, data []byte) error {
 	if d, err := journalio.DecodeMessage(data); err != nil {
 		line.Error = err.Error()
 	} else {
-		line.Kind, line.Event = d.Kind, d.Event
+		line.Kind = d.Kind
+		line.Event = d.Event
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -89,7 +89,8 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		if err := c.chooseOperator(ctx, f.DryRun); err != nil {
 			return err
 		}
-		s, others := c.client(), c.otherSites(ctx)
+		s := c.client()
+		others := c.otherSites(ctx)
 		defer s.Close()
 		f.Scope = scope
 		progress := c.Progress()

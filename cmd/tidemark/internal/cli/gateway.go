@@ -88,7 +88,8 @@ func gatewayVariable(key string) string { return config.Variable("gateway-" + ke
 
 // scratchGateway returns a command with the flags of gateway, which is never run.
 func scratchGateway() (*cobra.Command, *gatewaySettings) {
-	root, cmd := &cobra.Command{}, &cobra.Command{}
+	root := &cobra.Command{}
+	cmd := &cobra.Command{}
 	new(cli).register(root.PersistentFlags())
 	root.AddCommand(cmd)
 	return cmd, newGatewaySettings(cmd)
@@ -152,7 +153,9 @@ func isGatewayFile(name string) bool {
 		return false // loading it reports that
 	}
 	gateway, _ := scratchGateway()
-	ofGateway, ofServe, signs := settable(gateway), settable(scratchServe()), 0
+	ofGateway := settable(gateway)
+	ofServe := settable(scratchServe())
+	signs := 0
 	ofGateway.VisitAll(func(f *pflag.Flag) {
 		if (file.Has(f.Name) && ofServe.Lookup(f.Name) == nil) || (slices.Contains(connectionFlags(), f.Name) && file.Count(f.Name) > 1) {
 			signs++

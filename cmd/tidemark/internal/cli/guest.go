@@ -170,7 +170,8 @@ func parseNetworkFlags(pairs []string) (map[string]definition.Network, error) {
 	networks := map[string]definition.Network{}
 	for _, pair := range pairs {
 		from, name, _ := strings.Cut(pair, "=")
-		from, to := strings.TrimSpace(from), definition.Network{Name: strings.TrimSpace(name)}
+		from = strings.TrimSpace(from)
+		to := definition.Network{Name: strings.TrimSpace(name)}
 		for _, kind := range []definition.NetworkKind{definition.Virtual, definition.Bridge, definition.Direct} {
 			if name, found := strings.CutPrefix(to.Name, string(kind)+":"); found {
 				to = definition.Network{Kind: kind, Name: name}

@@ -99,7 +99,9 @@ func reloadRows(t *term.Table, results []guest.ReloadResult) {
 	}
 	t.Row("DOMAIN", "DIRECTORY", "MEMORY", "PAUSE", "RESULT")
 	for _, r := range results {
-		directory, memory, pause := "-", "-", "-"
+		directory := "-"
+		memory := "-"
+		pause := "-"
 		if r.Directory != "" {
 			directory = r.Directory
 		}

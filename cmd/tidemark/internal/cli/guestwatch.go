@@ -28,7 +28,8 @@ variables, such as TIDEMARK_GATEWAY_CONTEXT. --context or --nats-url names one
 site instead.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
-		o.Log, o.Sites = c.Logger(slog.LevelInfo), c.gatewaySites
+		o.Log = c.Logger(slog.LevelInfo)
+		o.Sites = c.gatewaySites
 		guest.Watch(ctx, o)
 		return nil
 	})

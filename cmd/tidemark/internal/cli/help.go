@@ -88,7 +88,8 @@ func addHelp(c *cli, root *cobra.Command) {
 		case "list":
 			cmd.Aliases = []string{"ls"}
 		case "remove":
-			cmd.Aliases, cmd.SuggestFor = []string{"rm"}, []string{"delete", "del", "destroy"}
+			cmd.Aliases = []string{"rm"}
+			cmd.SuggestFor = []string{"delete", "del", "destroy"}
 		case "create":
 			cmd.SuggestFor = []string{"add", "new"}
 		case "info":

@@ -90,9 +90,12 @@ func prepareTokenFile(path string) (*privatefile.Draft, error) {
 // showInvitation prints the token, or that it is in file, and then what to do with it.
 func (c *cli) showInvitation(in admin.Invitation, file string) error {
 	result := invitation{AccessKey: in.AccessKey, Site: in.Token.Site, URLs: in.Token.URLs, Written: file, Warnings: invitationWarnings(in)}
-	line, source := "token written to "+file, filepath.Base(file)
+	line := "token written to " + file
+	source := filepath.Base(file)
 	if file == "" {
-		result.Token, line, source = string(in.Line), string(in.Line), "-"
+		result.Token = string(in.Line)
+		line = string(in.Line)
+		source = "-"
 		if fileio.IsPublic(c.Out) {
 			result.Warnings = append(result.Warnings, "warning: the token goes to a file that every user can read; --out FILE writes it with mode 0600")
 		}

@@ -67,7 +67,8 @@ func listAllJobs(ctx context.Context, c *cli, s *admin.Client, pool []string) er
 	var jobs []api.Job
 	var unanswered error
 	for _, a := range admin.CallHosts(ctx, s, dirs, api.JobList) {
-		jobs, unanswered = append(jobs, a.Reply...), cmp.Or(unanswered, a.Err)
+		jobs = append(jobs, a.Reply...)
+		unanswered = cmp.Or(unanswered, a.Err)
 	}
 	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
 	return cmp.Or(showJobs(c, jobs), unanswered)
@@ -383,7 +384,8 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 		now, err := api.JobWait.Call(ctx, api.Watch(s.HostOnce(d), min(c.timeout, jobSilenceTimeout), onProgress), api.JobRequest{Image: job.Image, ID: job.ID})
 		switch {
 		case err == nil:
-			job, lastReport = now, time.Now()
+			job = now
+			lastReport = time.Now()
 		case ctx.Err() != nil:
 			return job, stillRunningError(job, errors.New("interrupted"))
 		case !isTransient(err):

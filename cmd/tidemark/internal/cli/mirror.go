@@ -499,7 +499,8 @@ source that does not answer; a --timeout other than the default can shorten that
 			if err != nil {
 				return err
 			}
-			host, request := c.withProgress(name, "verifying "+name.String()), api.VerifyRequest{Repair: repair}
+			host := c.withProgress(name, "verifying "+name.String())
+			request := api.VerifyRequest{Repair: repair}
 			if c.timeout != defaultTimeout { // by default, hours of work outlast a restart of the source
 				request.SilenceSeconds = c.timeout.Seconds()
 			}

@@ -25,7 +25,8 @@ type peerOffer struct {
 
 func lookAtPeers(ctx context.Context, s *admin.Client, name events.DirectoryName) peerOffer {
 	found, err := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: name.Pool})
-	offer, tree := peerOffer{silent: err != nil}, admin.Scope{DirectoryName: name, Tree: true}
+	offer := peerOffer{silent: err != nil}
+	tree := admin.Scope{DirectoryName: name, Tree: true}
 	for _, d := range found.Directories {
 		switch other, err := admin.ParseDirectory(d.Directory); {
 		case err != nil: // the row is about a site

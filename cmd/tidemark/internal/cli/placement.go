@@ -168,7 +168,8 @@ func addOldCopies(shares map[string]nodeShare, dirs []api.Directory) {
 // distribution counts the directories that are mapped to each node, sorted by node name.
 func distribution(dirs []api.Directory, instances []api.Instance) []nodeShare {
 	type instance struct{ node, service string }
-	of, live := map[string]nodeShare{}, map[instance]bool{}
+	of := map[string]nodeShare{}
+	live := map[instance]bool{}
 	for _, i := range instances {
 		live[instance{i.Node, i.Service}] = true
 		of[i.Node] = nodeShare{Node: i.Node, State: nodeLive}
@@ -307,7 +308,8 @@ is left out.`,
 
 // daemonsOf combines the site's map with the nodes' reports. It omits nodes that have not reported yet.
 func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
-	daemons, counts := []daemon{}, countsOf(m.Directories, reports)
+	daemons := []daemon{}
+	counts := countsOf(m.Directories, reports)
 	for _, n := range nodesOf(m.Site.Instances) {
 		d := daemon{Node: n.Node, Services: n.Services, Since: n.Since, Instances: []daemonInstance{}, Pools: []daemonPool{}}
 		reported := false

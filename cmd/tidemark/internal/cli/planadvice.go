@@ -71,7 +71,8 @@ func (c *cli) offerPlans(ctx context.Context, s siteStatus) {
 	if slices.ContainsFunc(s.Peers, func(p overview.PoolPeer) bool { return p.Peer.Peer == local.UUID }) {
 		drills = slices.Concat(drills, local.Drills)
 	}
-	plans, redirect := drilledPlans(drills), c.Redirect
+	plans := drilledPlans(drills)
+	redirect := c.Redirect
 	fileFor := func(scope string) string { return plan.FileFor(plans, scope) }
 	c.Redirect = func(text string) string { return redirect(hints.WithPlan(text, fileFor)) }
 	for _, p := range plans {

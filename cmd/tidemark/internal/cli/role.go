@@ -121,7 +121,8 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 	}
 	dirs := slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return d.Role == v.role && !replaced[d.ID] })
 	dirs = c.withoutEnded(dirs)
-	changes, errs := make([]roleChange, len(dirs)), make([]error, len(dirs))
+	changes := make([]roleChange, len(dirs))
+	errs := make([]error, len(dirs))
 	slots := make(chan struct{}, roleChangesMax)
 	var changing sync.WaitGroup
 	for i, d := range dirs {
@@ -133,7 +134,8 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 				change.Directory, change.Code = d, fault.CodeOf(err)
 				change.Error = term.OneLine(err.Error())
 			}
-			changes[i], errs[i] = change, err
+			changes[i] = change
+			errs[i] = err
 		})
 	}
 	changing.Wait()
@@ -229,13 +231,15 @@ func roleRows(t *term.Table, changes []roleChange) {
 // failures' common code, or with Internal if their codes differ.
 func (c *cli) reportTreeRoles(v *roleCommand, scope admin.Scope, errs []error) error {
 	var first error
-	failed, code := 0, fault.Code("")
+	failed := 0
+	code := fault.Code("")
 	for _, err := range errs {
 		if err == nil {
 			continue
 		}
 		if failed++; failed == 1 {
-			first, code = err, fault.CodeOf(err)
+			first = err
+			code = fault.CodeOf(err)
 		}
 		if fault.CodeOf(err) != code {
 			code = fault.Internal

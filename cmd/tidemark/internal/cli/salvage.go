@@ -107,7 +107,8 @@ If the file may be wrong or old, the command keeps it, says why, and exits with 
 		}
 		progress := c.Progress()
 		progress.Begin("exporting")
-		r.File, r.Progress = args[2], progress.Update
+		r.File = args[2]
+		r.Progress = progress.Update
 		done, err := folder.Export(ctx, r)
 		if progress.End(); err != nil {
 			return err

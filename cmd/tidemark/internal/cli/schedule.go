@@ -144,7 +144,8 @@ func continuousFlags(cmd *cobra.Command) (set func(*events.BackupSettings) error
 		if every != 0 && keep == 0 {
 			keep = max(every, keepDefault)
 		}
-		b.ContinuousSeconds, b.ContinuousKeepSeconds = uint32(every/time.Second), uint32(keep/time.Second)
+		b.ContinuousSeconds = uint32(every / time.Second)
+		b.ContinuousKeepSeconds = uint32(keep / time.Second)
 		return nil
 	}
 }
@@ -243,7 +244,8 @@ func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []
 // typedSettings completes the settings of the flags, and removes what only their typing has added.
 func typedSettings(s events.ScheduleSettings, every, verifyEvery time.Duration) events.ScheduleSettings {
 	s.EverySeconds, s.Cron, s.TimeZone = uint32(every/time.Second), term.OneLine(s.Cron), strings.TrimSpace(s.TimeZone)
-	s.Backup.Repo, s.Backup.VerifySeconds = strings.TrimSpace(s.Backup.Repo), uint32(verifyEvery/time.Second)
+	s.Backup.Repo = strings.TrimSpace(s.Backup.Repo)
+	s.Backup.VerifySeconds = uint32(verifyEvery / time.Second)
 	if strings.EqualFold(s.TimeZone, "UTC") {
 		s.TimeZone = "UTC"
 	}
@@ -277,7 +279,8 @@ func createSiteSchedule(ctx context.Context, s *admin.Client, scope admin.Scope,
 func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica admin.Scope, r api.ScheduleCreateRequest) error {
 	if r.Settings.Freeze || r.Settings.KeepCounts != (events.KeepCounts{}) {
 		c.Warn("a replica takes no snapshots, so --freeze and --keep-... are ignored; --backup-keep-... is for its backups")
-		r.Settings.Freeze, r.Settings.KeepCounts = false, events.KeepCounts{}
+		r.Settings.Freeze = false
+		r.Settings.KeepCounts = events.KeepCounts{}
 	}
 	trial := r
 	trial.DryRun = true
@@ -290,7 +293,8 @@ func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica
 		return err
 	}
 	if result.Error = preview.Error; r.DryRun {
-		result.RemovedBackups, result.LastBackupOf = preview.RemovedBackups, preview.LastBackupOf
+		result.RemovedBackups = preview.RemovedBackups
+		result.LastBackupOf = preview.LastBackupOf
 	} else {
 		s.AwaitBackupOnly(ctx, replica.DirectoryName, r.Name, &r.Settings)
 	}
@@ -312,7 +316,8 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 		result.LastBackupOf = map[string][]string{}
 		for _, a := range answers {
 			maps.Copy(result.LastBackupOf, a.Reply.LastBackupOf)
-			result.Removed, result.Held = append(result.Removed, a.Reply.Removed...), append(result.Held, a.Reply.Held...)
+			result.Removed = append(result.Removed, a.Reply.Removed...)
+			result.Held = append(result.Held, a.Reply.Held...)
 			if result.RemovedBackups = append(result.RemovedBackups, a.Reply.RemovedBackups...); a.Err != nil {
 				c.Warn(a.Err.Error())
 			} else if a.Reply.Error != "" {
@@ -505,9 +510,13 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 	all := lists.Map(results, func(r api.ScheduleResult) api.Schedule { return r.Schedule })
 	scheduleRows(t, all...)
 	for _, r := range results {
-		took, removed, backs := "took ", "removed ", "backing up "
+		took := "took "
+		removed := "removed "
+		backs := "backing up "
 		if r.DryRun {
-			took, removed, backs = "would take ", "would remove ", "would back up "
+			took = "would take "
+			removed = "would remove "
+			backs = "would back up "
 		}
 		if r.Snapshot != "" && !r.BackupOnly {
 			t.Line(took + r.Directory + "@" + r.Snapshot)

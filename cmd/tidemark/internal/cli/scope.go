@@ -78,9 +78,11 @@ func commandName(cmd *cobra.Command) string {
 
 // addScopes makes each command treat a tree as its rule says.
 func (c *cli) addScopes(root *cobra.Command) {
-	rules, refusals := treeRules(), treeRefusals()
+	rules := treeRules()
+	refusals := treeRefusals()
 	eachCommand(root, func(cmd *cobra.Command) {
-		name, single := commandName(cmd), cmd.RunE
+		name := commandName(cmd)
+		single := cmd.RunE
 		if why, ok := refusals[name]; ok {
 			cmd.Args = cobra.MatchAll(cmd.Args, refuseTree(why))
 		}
@@ -229,7 +231,8 @@ func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) erro
 
 // runMembers runs the command line for each chosen directory. After an interrupt it starts no more.
 func (c *cli) runMembers(ctx context.Context, r *treeRun, rule treeRule) {
-	chosen, bar := r.chosen(), c.Progress()
+	chosen := r.chosen()
+	bar := c.Progress()
 	defer bar.End()
 	bar.SetUnit(func(n uint64) string { return directoriesText(int(n)) })
 	if (rule.long || r.flags.Changed("wait")) && len(chosen) > 0 && !c.JSON() {

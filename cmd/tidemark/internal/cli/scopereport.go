@@ -39,7 +39,8 @@ func (m *treeMember) item() treeItem {
 	item := treeItem{Directory: m.Name, Outcome: outcomeOK, Result: m.output.Result}
 	switch {
 	case m.skipped != "":
-		item.Outcome, item.Reason = outcomeSkipped, m.skipped
+		item.Outcome = outcomeSkipped
+		item.Reason = m.skipped
 	case m.err != nil:
 		item.Outcome, item.Code, item.Error = outcomeFailed, fault.CodeOf(m.err), term.OneLine(m.err.Error())
 	}

@@ -94,7 +94,8 @@ func isListed(only []string, directory string) bool {
 
 // planNamesakeResync chooses the directories that --from switches to another one. It never resolves a split brain.
 func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
-	from, kept := r.flag("from"), !r.flags.Changed("keep-refused") || r.flag("keep-refused") == "true"
+	from := r.flag("from")
+	kept := !r.flags.Changed("keep-refused") || r.flag("keep-refused") == "true"
 	inParallel(r.members, admin.ConcurrentCallsMax, func(m *treeMember) {
 		if len(only) > 0 && !isListed(only, m.Name) {
 			m.skipped = "--only does not name it"

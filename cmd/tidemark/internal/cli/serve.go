@@ -44,7 +44,8 @@ is 1. A second signal ends the process at once, with 1.`,
 		}
 		log := c.Logger(s.logLevel)
 		s.warn(log, s.cfg.Doubts())
-		s.cfg.Timeouts, s.cfg.BackupRepos = c.timeouts, s.backupRepos
+		s.cfg.Timeouts = c.timeouts
+		s.cfg.BackupRepos = s.backupRepos
 		return server.Run(cmd.Context(), s.cfg, log, c.Out)
 	}
 	return cmd
@@ -147,7 +148,9 @@ func (s *settings) check(c *cli) (err error) {
 			return fault.New(fault.Usage, "--nats-url uses a NATS server, --nats-listen runs one: give one of them")
 		}
 	}
-	cfg.Creds, cfg.NATSCA, cfg.ConnectTimeout = c.creds, c.natsCA, c.timeout
+	cfg.Creds = c.creds
+	cfg.NATSCA = c.natsCA
+	cfg.ConnectTimeout = c.timeout
 	if s.logLevel, err = telemetry.ParseLevel(s.level); err != nil {
 		return fault.New(fault.Usage, "--log-level: %w", err)
 	}

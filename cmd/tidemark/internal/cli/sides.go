@@ -100,7 +100,8 @@ func withoutOutliers(alike overview.Splits) overview.Splits {
 		return max(outlierFactor*sizes[len(sizes)/2], outlierBytesMin)
 	}
 	sides := sidesOf(alike)
-	ours, theirs := limit(sides[0]), limit(sides[1])
+	ours := limit(sides[0])
+	theirs := limit(sides[1])
 	return slices.DeleteFunc(alike, func(m overview.Mirror) bool { return m.Split.Ours.Bytes > ours || m.Split.Theirs.Bytes > theirs })
 }
 

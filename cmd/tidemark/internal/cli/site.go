@@ -89,7 +89,8 @@ func (c *cli) target() (contexts.Context, error) {
 	defer c.site.mu.Unlock()
 	if c.site.chosen == nil {
 		to, err := c.chooseTarget()
-		c.site.chosen, c.site.err = &to, err
+		c.site.chosen = &to
+		c.site.err = err
 	}
 	return *c.site.chosen, c.site.err
 }

@@ -117,7 +117,8 @@ func mirrorRows(t *term.Table, states []overview.Mirror) {
 	isSplit := func(m overview.Mirror) bool { return m.Split != nil }
 	// A primary with an error needs its row of the first table too.
 	onlyHasNamesake := func(m overview.Mirror) bool { return len(m.Namesakes) > 0 && m.Error == "" }
-	compact, listed := lists.Count(states, isSplit) > detailedSplitsMax, slices.Clone(states)
+	compact := lists.Count(states, isSplit) > detailedSplitsMax
+	listed := slices.Clone(states)
 	if compact {
 		listed = slices.DeleteFunc(listed, isSplit)
 	}

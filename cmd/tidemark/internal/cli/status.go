@@ -391,7 +391,8 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 	if surveyErr != nil {
 		return pluginUnknown, checkResult{Message: surveyErr.Error()}
 	}
-	n, directories := len(s.Attention)-s.ignored, 0
+	n := len(s.Attention) - s.ignored
+	directories := 0
 	for _, p := range s.Pools {
 		directories += p.Directories
 	}
@@ -400,7 +401,8 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0", s.critical, n-s.critical, directories, s.worstLag),
 	}
 	if n == 0 {
-		v.Site, v.Message = s.Site.Name, v.Message+"nothing needs attention"
+		v.Site = s.Site.Name
+		v.Message += "nothing needs attention"
 		return pluginOK, v
 	}
 	if n > 1 {

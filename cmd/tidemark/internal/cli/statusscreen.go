@@ -51,7 +51,8 @@ func (s siteStatus) screen(t *term.Table) {
 // headline says how the site is, with the state that --check reports.
 func (s siteStatus) headline() string {
 	state, _ := s.check(nil)
-	problems, affected := 0, map[string]bool{}
+	problems := 0
+	affected := map[string]bool{}
 	for _, c := range s.Causes {
 		if c.Rank != condition.Noted {
 			problems++

@@ -187,8 +187,11 @@ func rotated(servers []Server, round int) []Server {
 
 // measure runs a load on a server, and then lets the server settle.
 func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err error) {
-	processor, gateway, written := processorTime(s.PIDs), processorTime(s.GatewayPIDs), bytesWritten(p.Folder)
-	replica, began := processorTime(s.ReplicaPIDs), time.Now()
+	processor := processorTime(s.PIDs)
+	gateway := processorTime(s.GatewayPIDs)
+	written := bytesWritten(p.Folder)
+	replica := processorTime(s.ReplicaPIDs)
+	began := time.Now()
 	err = p.step(ctx, s, func(ctx context.Context) (err error) {
 		got, err = p.drive(ctx, s, load)
 		got.replicaShare = shareOfCPUs(processorTime(s.ReplicaPIDs)-replica, time.Since(began), runtime.NumCPU())

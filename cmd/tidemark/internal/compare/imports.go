@@ -31,7 +31,8 @@ func writeRandomFile(ctx context.Context, path string, size uint64) error {
 
 // timeImport runs a server's import command. Each block of the load counts as a request.
 func (p Plan) timeImport(ctx context.Context, s Server, load Load) (sample, error) {
-	cmd, began := s.Import(ctx, p.importFile()), time.Now()
+	cmd := s.Import(ctx, p.importFile())
+	began := time.Now()
 	if _, err := Output(cmd); err != nil {
 		return sample{}, err
 	}
@@ -44,7 +45,8 @@ func (p Plan) timeImport(ctx context.Context, s Server, load Load) (sample, erro
 func Output(cmd *exec.Cmd) ([]byte, error) {
 	const enough = 600
 	var messages bytes.Buffer
-	cmd.Stderr, cmd.WaitDelay = &messages, time.Second
+	cmd.Stderr = &messages
+	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		end := strings.Fields(messages.String()[max(0, messages.Len()-enough):])

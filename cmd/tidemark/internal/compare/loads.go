@@ -65,7 +65,8 @@ func Loads() []Load {
 	small := func(name, what string, state State, depth int) Load {
 		return Load{Name: name, What: what, State: state, pattern: "randwrite", block: smallBlock, depth: depth}
 	}
-	gateway, ceph := State{BothPaths: true}, State{Masters: CephOSDs, BothPaths: true, Ceph: true}
+	gateway := State{BothPaths: true}
+	ceph := State{Masters: CephOSDs, BothPaths: true, Ceph: true}
 	guest := State{Guest: true, BothPaths: true}
 	return []Load{
 		small("randwrite-1", "4 KiB random write, depth 1", State{}, 1),
@@ -120,7 +121,8 @@ func Choose(patterns []string) ([]Load, error) {
 		found := false
 		for _, name := range names {
 			if ok, _ := path.Match(strings.TrimSpace(pattern), name); ok { // a malformed pattern matches nothing
-				chosen[name], found = true, true
+				chosen[name] = true
+				found = true
 			}
 		}
 		if !found {

@@ -83,7 +83,8 @@ func (q QemuImg) bench(ctx context.Context, s Server, l Load, count int) (time.D
 		path, target = s.Images[0].Socket, []string{"-f", "raw", s.Images[0].uri()}
 	}
 	cmd := exec.CommandContext(ctx, q.Path, slices.Concat([]string{"bench", "-c", strconv.Itoa(count)}, l.qemuSwitches(), target)...)
-	cmd.Dir, cmd.SysProcAttr = filepath.Dir(path), q.Attributes
+	cmd.Dir = filepath.Dir(path)
+	cmd.SysProcAttr = q.Attributes
 	out, err := Output(cmd)
 	if err != nil {
 		return 0, err

@@ -65,7 +65,9 @@ func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, erro
 	cmd := exec.CommandContext(ctx, f.Path, append(args, "--output-format=json")...)
 	var messages bytes.Buffer
 	cmd.Dir, cmd.Env = folder, IsolateCeph(os.Environ())
-	cmd.SysProcAttr, cmd.Stderr, cmd.WaitDelay = f.Attributes, &messages, time.Second
+	cmd.SysProcAttr = f.Attributes
+	cmd.Stderr = &messages
+	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		return sample{}, fmt.Errorf("fio ended with %w: %s", err, firstLine(messages.String()+string(out)))
@@ -180,7 +182,8 @@ func findTool(ctx context.Context, name string, args ...string) (path, output st
 		}
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Env, cmd.WaitDelay = IsolateCeph(os.Environ()), time.Second
+	cmd.Env = IsolateCeph(os.Environ())
+	cmd.WaitDelay = time.Second
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return "", "", fmt.Errorf("does not run (%w: %s)", err, firstLine(string(out)))

@@ -179,7 +179,8 @@ func (s Store) Add(d Draft, replace bool) error {
 		return fmt.Errorf("store context %s: %w", d.Name, err)
 	}
 	defer func() { _ = os.RemoveAll(work) }() // a folder that is left is never read
-	next, previous := filepath.Join(work, "next"), filepath.Join(work, "previous")
+	next := filepath.Join(work, "next")
+	previous := filepath.Join(work, "previous")
 	if err := d.write(next); err != nil {
 		return fmt.Errorf("store context %s: %w", d.Name, err)
 	}
@@ -215,10 +216,12 @@ func (s Store) workFolder() (string, error) {
 func (d Draft) write(folder string) error {
 	files := map[string]string{}
 	if d.Seed != "" {
-		d.Creds, files[keyFile] = keyFile, d.Seed
+		d.Creds = keyFile
+		files[keyFile] = d.Seed
 	}
 	if d.Authority != "" {
-		d.CA, files[caFile] = caFile, d.Authority
+		d.CA = caFile
+		files[caFile] = d.Authority
 	}
 	settings, _ := json.MarshalIndent(d.Context, "", "  ") // strings always encode
 	files[settingsFile] = string(settings)

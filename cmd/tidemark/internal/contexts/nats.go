@@ -64,7 +64,8 @@ func (s Store) Export(c Draft, replace bool) (string, error) {
 		}
 		n.NKey, n.InboxPrefix = c.Creds, grants.Inbox(key.Public())
 		if text, _ := textfile.File(c.Creds, fileBytesMax); strings.Contains(text, "USER JWT") { // it has just been read
-			n.Creds, n.NKey = c.Creds, ""
+			n.Creds = c.Creds
+			n.NKey = ""
 		}
 		beside := filepath.Join(filepath.Dir(c.Creds), certificate.AuthorityFile) // see [certificate.Beside]
 		if _, err := os.Stat(beside); err == nil && n.CA == "" {

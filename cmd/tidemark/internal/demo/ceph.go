@@ -41,7 +41,8 @@ func (b *testbed) startCeph(ctx context.Context) (compare.Server, error) {
 	limit := b.timeout + cephStartTimeout
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fault.New(fault.Timeout, "it is not ready after %s", limit))
 	defer cancel()
-	c, first := &cephCluster{Ceph: b.ceph, bed: b, folder: filepath.Join(b.data(), compare.CephName)}, len(b.children)
+	c := &cephCluster{Ceph: b.ceph, bed: b, folder: filepath.Join(b.data(), compare.CephName)}
+	first := len(b.children)
 	ctx, c.abort = context.WithCancelCause(ctx)
 	for _, step := range []func(context.Context) error{c.startMonitor, c.startOSDs, c.awaitOSDs, c.createImage} {
 		if err := step(ctx); err != nil {
@@ -162,7 +163,8 @@ func (c *cephCluster) startDaemon(ctx context.Context, program, id string) error
 	if err != nil {
 		return err
 	}
-	c.bed.children, c.pids = append(c.bed.children, daemon), append(c.pids, daemon.process.Pid)
+	c.bed.children = append(c.bed.children, daemon)
+	c.pids = append(c.pids, daemon.process.Pid)
 	go func() {
 		<-daemon.ended
 		c.abort(errors.New(name + " has ended"))

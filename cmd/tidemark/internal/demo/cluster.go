@@ -86,7 +86,8 @@ func runCluster(ctx context.Context, r *runner) (outcome, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read %s at %s: %w", d.image, node.Node, err)
 		}
-		node.dataCheck, result.LongestPause = newDataCheck(found, found.Complete()), max(result.LongestPause, node.Pause)
+		node.dataCheck = newDataCheck(found, found.Complete())
+		result.LongestPause = max(result.LongestPause, node.Pause)
 	}
 	result.Writes, result.Bytes = load.Written()
 	result.OK = result.failure() == nil

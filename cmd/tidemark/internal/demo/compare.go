@@ -80,7 +80,8 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 		Platform: server.Version().Platform, CPUs: runtime.NumCPU(), Dir: dir, Size: plan.Size, Rounds: plan.Rounds,
 		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: bed.columns(plan.Loads), Missing: term.List(missing),
 	}
-	plan.Fio.Attributes, plan.Progress = childAttributes(), compare.Progress{Begin: progress.Begin, At: progress.Update}
+	plan.Fio.Attributes = childAttributes()
+	plan.Progress = compare.Progress{Begin: progress.Begin, At: progress.Update}
 	plan.Folder = bed.folder
 	progress.Begin("measuring in " + bed.folder)
 	result.Rows, err = plan.Run(ctx, bed.start)
@@ -223,7 +224,8 @@ func (r Comparison) byServer(t *term.Table, title string, cell func(compare.Row,
 	}
 	var lines []line
 	for _, row := range r.Rows {
-		own, baseline := line{row.Name, map[string]string{}}, line{"(baseline)", map[string]string{}}
+		own := line{row.Name, map[string]string{}}
+		baseline := line{"(baseline)", map[string]string{}}
 		for i, f := range row.Servers {
 			if text := cell(row, f); text != "" {
 				own.cells[f.Server] = text

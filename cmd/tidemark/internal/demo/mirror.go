@@ -139,7 +139,8 @@ func follow(ctx context.Context, primary, replica *admin.Client, directory event
 
 // catchUp waits until west has reached east's position. It fails if west makes no progress.
 func (d *mirrorDemo) catchUp(ctx context.Context) error {
-	began, moved := time.Now(), time.Now()
+	began := time.Now()
+	moved := time.Now()
 	var last overview.Mirror
 	for {
 		states, err := d.west.client.MirrorStates(ctx, []string{d.directory.String()})
@@ -161,7 +162,8 @@ func (d *mirrorDemo) catchUp(ctx context.Context) error {
 			}
 		}
 		if west.Position != last.Position || west.State != last.State || west.Progress != nil {
-			moved, last = time.Now(), west
+			moved = time.Now()
+			last = west
 		}
 		if time.Since(moved) > d.timeout {
 			return fault.New(fault.Timeout, "west does not catch up: %s at %s, lagging by %d entries (%s)", west.State, west.Position, west.Entries, west.Error)
@@ -381,7 +383,8 @@ func (w *writers) flush(ctx context.Context, conn *nbdclient.Conn) error {
 
 // awaitBytes waits until the given total of bytes is acknowledged. It returns early if a writer fails or progress stops.
 func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan error) error {
-	began, moved := time.Now(), time.Now()
+	began := time.Now()
+	moved := time.Now()
 	defer func() { w.writing += time.Since(began) }()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -392,7 +395,8 @@ func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan er
 			return nil
 		}
 		if written != last {
-			last, moved = written, time.Now()
+			last = written
+			moved = time.Now()
 		}
 		if time.Since(moved) > w.demo.timeout {
 			return fault.New(fault.Timeout, "east does not acknowledge writes any more, after %s", quantity.Size(uint64(written)))

@@ -82,16 +82,19 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 			return nil, fmt.Errorf("find this program: %w", err)
 		}
 	}
-	p, first := &product{bed: b, column: column, state: state, inSite: inSite, server: compare.Server{Name: column.Name}}, len(b.children)
+	p := &product{bed: b, column: column, state: state, inSite: inSite, server: compare.Server{Name: column.Name}}
+	first := len(b.children)
 	ctx, cancel := context.WithTimeout(ctx, 2*b.timeout)
 	defer cancel()
 	if err := p.start(ctx); err != nil {
 		return nil, err
 	}
 	p.server.Settle, p.server.Explain = p.settle, b.explainSince(first)
-	p.server.Import, p.server.RemoveImport = p.importCommand, p.removeImport
+	p.server.Import = p.importCommand
+	p.server.RemoveImport = p.removeImport
 	if state.Snapshots > 0 {
-		p.server.Complete, p.server.Restore = p.takeSnapshots, p.rollBack
+		p.server.Complete = p.takeSnapshots
+		p.server.Restore = p.rollBack
 	}
 	if !state.BothPaths {
 		return []compare.Server{p.server}, nil
@@ -183,7 +186,8 @@ func (p *product) export(socket string) {
 
 // startSite starts a site with an empty pool, and returns its nodes and a client.
 func (p *product) startSite(ctx context.Context, name string, size int, more ...string) ([]node, *admin.Client, error) {
-	nodes, flags := make([]node, size), make([][]string, size)
+	nodes := make([]node, size)
+	flags := make([][]string, size)
 	var err error
 	if size > 1 {
 		if flags, err = clusterFlags(ctx, size); err != nil {
@@ -229,7 +233,8 @@ func (p *product) startSite(ctx context.Context, name string, size int, more ...
 
 // serveFlags returns the flags of the column, and then those of the state, which prevail.
 func (p *product) serveFlags() []string {
-	flags, limit := slices.Clip(p.column.Flags), p.state.JournalBytes
+	flags := slices.Clip(p.column.Flags)
+	limit := p.state.JournalBytes
 	if p.state.Guest {
 		limit = guestJournalBytes
 	}
@@ -338,7 +343,9 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 	}
 	defer conn.Close(ctx)
 	source := rand.NewChaCha8([32]byte{})
-	data, random, blocks := make([]byte, workload.BlockSize), rand.New(source), conn.Size()/workload.BlockSize
+	data := make([]byte, workload.BlockSize)
+	random := rand.New(source)
+	blocks := conn.Size() / workload.BlockSize
 	for n := range p.state.Snapshots {
 		_, _ = source.Read(data) // never fails
 		var writes errgroup.Group

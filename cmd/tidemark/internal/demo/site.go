@@ -131,7 +131,8 @@ func startCommand(cmd *exec.Cmd, log string) (*child, error) {
 		return nil, err
 	}
 	c := &child{log: log, ready: make(chan string, 1), ended: make(chan struct{})}
-	cmd.Stdout, cmd.Stderr = &readyLine{found: c.ready}, out
+	cmd.Stdout = &readyLine{found: c.ready}
+	cmd.Stderr = out
 	started := make(chan error)
 	go func() {
 		// The kernel kills the child when the thread that started it exits, so this goroutine keeps its thread until the

@@ -75,11 +75,13 @@ func newTestbed(dir string, plan compare.Plan, products []Column, peers []compar
 
 // filesOf returns the space that the servers take in a state, in images of the full size and in journals.
 func (b *testbed) filesOf(state compare.State) (images, journals int) {
-	products, nodes := len(b.products), max(state.Masters, 1)
+	products := len(b.products)
+	nodes := max(state.Masters, 1)
 	if state.Replica || state.HasBaseline() {
 		nodes++
 	}
-	images, journals = products*nodes, products*nodes
+	images = products * nodes
+	journals = products * nodes
 	if state.BothPaths {
 		images *= 2
 	}
@@ -154,7 +156,8 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 		if err != nil {
 			return nil, err
 		}
-		peers, against = append(peers, s), append(against, s.Name)
+		peers = append(peers, s)
+		against = append(against, s.Name)
 	}
 	for _, p := range b.peers {
 		if state.HasPeers() || (state.Guest && p.Name == "qemu-nbd") {
@@ -162,7 +165,8 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 			if err != nil {
 				return nil, fmt.Errorf("start %s: %w", p.Name, err)
 			}
-			peers, against = append(peers, s), append(against, p.Name)
+			peers = append(peers, s)
+			against = append(against, p.Name)
 		}
 	}
 	if state.Ceph && b.ceph != nil {
@@ -170,7 +174,8 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 		if err != nil {
 			return nil, fmt.Errorf("start Ceph: %w", err)
 		}
-		peers, against = append(peers, s), append(against, s.Name)
+		peers = append(peers, s)
+		against = append(against, s.Name)
 	}
 	for i, p := range b.products {
 		if i == 1 {
@@ -243,18 +248,21 @@ func (b *testbed) leaveOut(p Column, reason string) {
 // launch starts a process of a server, and returns it with its NBD socket. args receives that socket, and a path of the
 // process's own for its data.
 func (b *testbed) launch(s *compare.Server, executable string, args func(socket, data string) []string) (*child, string, error) {
-	socket, data := b.socket(len(b.children)), filepath.Join(b.data(), fmt.Sprintf("%s.%d", s.Name, len(s.PIDs)))
+	socket := b.socket(len(b.children))
+	data := filepath.Join(b.data(), fmt.Sprintf("%s.%d", s.Name, len(s.PIDs)))
 	process, err := startChild(executable, args(socket, data), data+".log")
 	if err != nil {
 		return nil, "", err
 	}
-	b.children, s.PIDs = append(b.children, process), append(s.PIDs, process.process.Pid)
+	b.children = append(b.children, process)
+	s.PIDs = append(s.PIDs, process.process.Pid)
 	return process, socket, nil
 }
 
 // startPeer starts a process for each image, because qemu-nbd serves only one.
 func (b *testbed) startPeer(ctx context.Context, p compare.Peer, state compare.State) (compare.Server, error) {
-	s, first := compare.Server{Name: p.Name}, len(b.children)
+	s := compare.Server{Name: p.Name}
+	first := len(b.children)
 	for i := range state.Images() {
 		file := filepath.Join(b.data(), fmt.Sprintf("%s.%d.raw", p.Name, i))
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -297,7 +305,8 @@ func (b *testbed) kill() {
 		process.kill()
 		_ = os.Remove(b.socket(i)) // the server may not have created it
 	}
-	b.children, b.clients = nil, nil
+	b.children = nil
+	b.clients = nil
 }
 
 // close kills the servers and removes their folders.

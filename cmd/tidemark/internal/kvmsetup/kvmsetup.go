@@ -90,7 +90,8 @@ func (s setup) command(line []string) func(context.Context) error {
 	if len(line) < 2 {
 		return nil
 	}
-	name, args := line[0], line[1:]
+	name := line[0]
+	args := line[1:]
 	replace := slices.Index(args, "--replace")
 	switch {
 	case name == "step":

@@ -23,13 +23,15 @@ func urlVariable(setting string) string       { return "TIDEMARK_" + strings.ToU
 // notify is the command notify. other is empty, or the other host's login and heartbeat. No site is restarted until both
 // have accepted their URLs.
 func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []string) error {
-	hosts, heartbeats := []host{s.here()}, []string{heartbeat}
+	hosts := []host{s.here()}
+	heartbeats := []string{heartbeat}
 	if len(other) > 0 {
 		there, err := s.notifiedHost(other[0])
 		if err != nil {
 			return err
 		}
-		hosts, heartbeats = append(hosts, there), append(heartbeats, other[1])
+		hosts = append(hosts, there)
+		heartbeats = append(heartbeats, other[1])
 	}
 	receivers, err := urlsOf(receiver) // once, because the file may be a pipe
 	if err != nil {

@@ -64,7 +64,8 @@ func (s setup) startSite(ctx context.Context, name, address string) error {
 func (s setup) checkAddress(ctx context.Context, address string) (string, error) {
 	name, port, err := net.SplitHostPort(address)
 	if err != nil {
-		name, port = strings.Trim(address, "[]"), defaultPort
+		name = strings.Trim(address, "[]")
+		port = defaultPort
 	}
 	if !validAddress.MatchString(address) || name == "" {
 		return "", fmt.Errorf("'%s' is not a host's name or address, such as east.example.org", address)

@@ -67,7 +67,8 @@ func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 // storeAuthority writes the authority's certificate next to the users' keys, where clients look for it. Without an
 // authority it removes the file, which would make them refuse the server, unless the file is the operator's.
 func (p *process) storeAuthority() error {
-	file, text := p.cfg.authorityFile(), p.creds.authority.PEM()
+	file := p.cfg.authorityFile()
+	text := p.creds.authority.PEM()
 	if text == "" {
 		if stored := p.cfg.storedAuthority(); stored == "" || certificate.IsForeign(stored) {
 			return nil

@@ -60,7 +60,8 @@ func parseRepos(values []string) (map[string]string, error) {
 	paths := map[string]string{}
 	for _, given := range values {
 		name, path, _ := strings.Cut(given, "=")
-		name, path = strings.TrimSpace(name), strings.TrimSpace(path)
+		name = strings.TrimSpace(name)
+		path = strings.TrimSpace(path)
 		switch {
 		case !isRepoName(name) || path == "":
 			return nil, fault.New(fault.Usage, "--backup-repo: write NAME=FILE, with %s", repoNameRule)

@@ -157,6 +157,7 @@ func (r *repoReader) connect(ctx context.Context) (backupserve.Repository, error
 	if least := 2 * opened.ChunkBytes(); r.cacheBytes < least {
 		return nil, fault.New(fault.Usage, "--cache-size must be at least %s, which is two chunks of this repository", quantity.Size(least))
 	}
-	r.access, r.opened = access, opened
+	r.access = access
+	r.opened = opened
 	return opened, nil
 }

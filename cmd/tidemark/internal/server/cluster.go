@@ -254,7 +254,8 @@ func (p *process) waitLogger(message string) func(reason string) {
 	var at time.Time
 	return func(reason string) {
 		if reason != last || time.Since(at) >= waitLogInterval {
-			last, at = reason, time.Now()
+			last = reason
+			at = time.Now()
 			p.log.Info(message, "for", reason) //nolint:sloglint // each caller gives a literal
 		}
 	}

@@ -82,7 +82,8 @@ func LockAll(data string) (release func(), err error) {
 // probeFileSystems logs the capabilities of the data folder's file systems. It rejects none, because sites of earlier
 // releases run on them. part is a part that this process has locked, which makes the probe's file name unique.
 func probeFileSystems(log *slog.Logger, data, part string) {
-	node, seen := site.Node{Data: data}, map[uint64]bool{}
+	node := site.Node{Data: data}
+	seen := map[uint64]bool{}
 	for _, folder := range []string{data, node.NATSDir(), node.ReplicaDir("")} {
 		info, err := os.Stat(folder)
 		if err != nil {

@@ -280,7 +280,8 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 // this check before, and must be able to start while a minority is down. The errors of those servers are then returned
 // in unreachable.
 func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (unreachable []error, err error) {
-	proven, size := map[string]bool{}, 0
+	proven := map[string]bool{}
+	size := 0
 	for _, m := range all {
 		switch {
 		case m.err != nil:
@@ -291,7 +292,8 @@ func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (unreac
 		case !m.JetStream.Config.SyncAlways:
 			return nil, fault.New(fault.NotReady, "the NATS server of %s does not sync every message: set `sync_interval: always` in the jetstream block of each server", m.url)
 		}
-		proven[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)
+		proven[m.ServerID] = true
+		size = max(size, m.JetStream.Meta.Size)
 	}
 	switch {
 	case len(unreachable) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):

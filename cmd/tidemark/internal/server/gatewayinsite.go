@@ -42,7 +42,9 @@ func (cfg *Gateway) settingsForSite(flags *pflag.FlagSet) insite.Settings {
 	})
 	var urls, creds, cas []string
 	for _, s := range cfg.client.Sites {
-		urls, creds, cas = append(urls, s.URL), append(creds, s.Creds), append(cas, s.CA)
+		urls = append(urls, s.URL)
+		creds = append(creds, s.Creds)
+		cas = append(cas, s.CA)
 	}
 	all["context"], all["nats-url"], all["creds"], all["nats-ca"] = nil, urls, creds, cas
 	return all
@@ -50,7 +52,8 @@ func (cfg *Gateway) settingsForSite(flags *pflag.FlagSet) insite.Settings {
 
 // gatewayOf is the inverse of [Gateway.settingsForSite].
 func gatewayOf(settings insite.Settings) (_ *Gateway, err error) {
-	cfg, flags := &Gateway{}, pflag.NewFlagSet("gateway", pflag.ContinueOnError)
+	cfg := &Gateway{}
+	flags := pflag.NewFlagSet("gateway", pflag.ContinueOnError)
 	cfg.Register(flags)
 	flags.VisitAll(func(f *pflag.Flag) {
 		for _, value := range settings[f.Name] {

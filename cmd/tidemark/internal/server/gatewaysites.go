@@ -33,7 +33,9 @@ func (s *siteFlags) register(f *pflag.FlagSet) {
 // its own. Named contexts go before the variables that all commands share, because the systemd units set those.
 func (s siteFlags) resolve() ([]gateway.Site, error) {
 	variable := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
-	url, creds, ca := variable("TIDEMARK_NATS_URL"), variable("TIDEMARK_CREDS"), variable("TIDEMARK_NATS_CA")
+	url := variable("TIDEMARK_NATS_URL")
+	creds := variable("TIDEMARK_CREDS")
+	ca := variable("TIDEMARK_NATS_CA")
 	switch direct := len(s.urls)+len(s.creds)+len(s.cas) > 0; {
 	case len(s.contexts) > 0 && direct:
 		return nil, fault.New(fault.Usage, "--context has a site's addresses, key and authority: give it for each site, or give --nats-url, --creds and --nats-ca, but not both")

@@ -87,7 +87,9 @@ type serverUse struct {
 func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
 	ours := func(m monitorReply) bool { return m.err == nil && (use.cluster == "" || m.Cluster.Name == use.cluster) }
 	led := slices.ContainsFunc(all, func(m monitorReply) bool { return ours(m) && m.JetStream.Meta.Leader != "" })
-	answered, size, unknown := map[string]bool{}, 0, 0
+	answered := map[string]bool{}
+	size := 0
+	unknown := 0
 	for _, m := range all {
 		add := func(kind api.NATSFaultKind, cause string) {
 			if m.ServerName != "" && m.ServerName != m.ServerID { // a server without a name is called by its id
@@ -107,7 +109,8 @@ func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
 			}
 			continue
 		}
-		answered[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)
+		answered[m.ServerID] = true
+		size = max(size, m.JetStream.Meta.Size)
 		if use.syncs && !m.JetStream.Config.SyncAlways {
 			add(api.ServerUnsynced, "it runs without `sync_interval: always`")
 		}

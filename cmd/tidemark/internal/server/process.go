@@ -57,7 +57,9 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err 
 		if standIn != nil {
 			defer standIn.Stop()
 			log.Warn("this node was rescued, and runs alone: to grow, start the other nodes of --cluster-join with empty folders and new names, then restart this one")
-			cfg.cluster.listen, cfg.cluster.join, cfg.durability = "", nil, durabilitySync
+			cfg.cluster.listen = ""
+			cfg.cluster.join = nil
+			cfg.durability = durabilitySync
 		}
 	}
 	for {
@@ -133,7 +135,8 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	defer p.cancel(nil)
 	p.repositories = p.cfg.openRepositories(log)
 	p.reloadOnHangup(ctx)
-	p.primariesReady, p.replicasReady = make(chan struct{}), make(chan struct{})
+	p.primariesReady = make(chan struct{})
+	p.replicasReady = make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{
 		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.awaitSite, p.awaitCluster, p.connect, p.join, p.createServices,
@@ -234,10 +237,14 @@ func (p *process) startNATS(ctx context.Context) error {
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{Name: earlier.NodeConnection(p.cfg.node), URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
-	cfg.Replicas, cfg.Memory = p.cfg.replicas(), p.cfg.memory
+	cfg.Replicas = p.cfg.replicas()
+	cfg.Memory = p.cfg.memory
 	if p.nats != nil {
-		cfg.Key, cfg.CA = p.nats.Key(), ""
-		cfg.Creds, cfg.Syncer, cfg.Dial = "", p.nats, p.nats.Dial
+		cfg.Key = p.nats.Key()
+		cfg.CA = ""
+		cfg.Creds = ""
+		cfg.Syncer = p.nats
+		cfg.Dial = p.nats.Dial
 		cfg.Options = append(cfg.Options, p.nats.InProcess())
 	} else {
 		cfg.Options = append(cfg.Options, detour.Allow(bus.ProbeLeader))

@@ -35,9 +35,11 @@ func (f publicFlags) configured() bool { return f.given != "" }
 
 // parseListen splits HOST[:PORT]. An IPv6 address needs brackets only if a port follows.
 func parseListen(given, defaultPort string) (host, port string, err error) {
-	host, port = given, defaultPort
+	host = given
+	port = defaultPort
 	if h, p, err := net.SplitHostPort(given); err == nil {
-		host, port = h, p
+		host = h
+		port = p
 	} else if strings.HasPrefix(given, "[") && strings.HasSuffix(given, "]") {
 		host = given[1 : len(given)-1]
 	}

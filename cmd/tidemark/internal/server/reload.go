@@ -134,7 +134,8 @@ func (l *repoLoader) paths() (map[string][]string, error) {
 		err = nil
 	}
 	for _, e := range entries {
-		extension, path := filepath.Ext(e.Name()), filepath.Join(l.folder, e.Name())
+		extension := filepath.Ext(e.Name())
+		path := filepath.Join(l.folder, e.Name())
 		switch name := strings.TrimSuffix(e.Name(), extension); {
 		case e.Name()[0] == '.' || !slices.Contains([]string{".toml", ".yaml", ".yml"}, strings.ToLower(extension)): // as of an editor
 		case isRepoName(name):

@@ -27,7 +27,8 @@ type journalFlags struct {
 
 func (j *journalFlags) register(f *pflag.FlagSet) {
 	j.settings = journal.DefaultSettings()
-	j.flushBytes, j.payload = flagvalue.Size(j.settings.FlushBytes), flagvalue.Size(j.settings.PayloadBytes)
+	j.flushBytes = flagvalue.Size(j.settings.FlushBytes)
+	j.payload = flagvalue.Size(j.settings.PayloadBytes)
 	f.Var(&j.flushBytes, "journal-flush-bytes", "size at which a batch of entries is sent, up to 512KiB")
 	f.IntVar(&j.settings.FlushEntries, "journal-flush-entries", j.settings.FlushEntries, "number of entries at which a waiting batch is sent; 0: no limit")
 	flagvalue.DurationVar(f, &j.settings.FlushAge, "journal-flush-age", j.settings.FlushAge, "how long a batch waits for more entries; 0: not at all")

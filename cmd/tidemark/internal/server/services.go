@@ -71,7 +71,8 @@ func (p *process) rings() *ring.Folder {
 func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	store.LimitChecksums(p.cfg.memory.Budget().Checksums)
-	scrubs, load := scrub.NewNode(), &job.Load{}
+	scrubs := scrub.NewNode()
+	load := &job.Load{}
 	p.repositories.RememberIn(vfs.OS(), p.node.Data, p.log)
 	for _, name := range p.cfg.services {
 		var s service

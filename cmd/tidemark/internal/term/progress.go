@@ -41,7 +41,10 @@ func (c *Console) Progress() *Progress {
 // Begin starts a stage of the work.
 func (p *Progress) Begin(stage string) {
 	p.End()
-	p.stage, p.printed, p.counted, p.drawn = stage, 0, 0, time.Time{}
+	p.stage = stage
+	p.printed = 0
+	p.counted = 0
+	p.drawn = time.Time{}
 	if p.bar {
 		p.draw(stage)
 		return

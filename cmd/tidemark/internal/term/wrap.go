@@ -35,7 +35,8 @@ func wrap(text, first, indent string, width int) string {
 			out.WriteString(line + "\n")
 			line = indent + word
 		} else {
-			line, empty = line+m[1]+word, false
+			line = line + m[1] + word
+			empty = false
 		}
 	}
 	return out.String() + line + text

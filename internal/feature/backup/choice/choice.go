@@ -209,7 +209,8 @@ func (all backups) continues(b, old repo.Backup) bool {
 	case len(b.Claims) == 0:
 		return all.continuesWithoutClaims(b, old)
 	}
-	ours, theirs := chainOf(b, old.Position.Tag()), chainOf(old, old.Position.Tag())
+	ours := chainOf(b, old.Position.Tag())
+	theirs := chainOf(old, old.Position.Tag())
 	history := lineage.History{Tags: lists.Map(b.Claims, func(c repo.Claim) events.TagClaimed {
 		return events.TagClaimed{Tag: c.Tag, Predecessor: events.Mark{Position: c.After}}
 	})}

@@ -79,12 +79,15 @@ func (r *Repository) Append(ctx context.Context, tip Tip, head Backup, changes [
 	s := segment{run: tip.at.run, number: tip.at.number + 1, position: head.Position, time: head.Time, parent: tip.at.hash, token: randomHex(6)}
 	x := index{Chain: head.Continuous.Chain, HeadIn: tip.headIn, Ranges: tip.Ranges}
 	if same := sameDescription(head, tip.Backup); !same || tip.newHead {
-		x.Head, x.HeadIn, x.HeadRepeated = new(description(head)), s.number, same
+		x.Head = new(description(head))
+		x.HeadIn = s.number
+		x.HeadRepeated = same
 	}
 	p := &packer{Repository: r, prefix: s.packPrefix(), meter: meter}
 	for i, c := range changes {
 		one := imageIndex{Cleared: head.Images[i].Size - c.Kept, Holes: rangesOf(c.Holes), Data: rangesOf(c.Data)}
-		x.Images, x.Ranges = append(x.Images, one), x.Ranges+1+len(one.Holes)+len(one.Data)
+		x.Images = append(x.Images, one)
+		x.Ranges = x.Ranges + 1 + len(one.Holes) + len(one.Data)
 	}
 	var err error
 	if x.Packs, err = p.store(ctx, x.pieces(r.ChunkBytes()), func(ctx context.Context, q piece, into []byte) error {

@@ -221,7 +221,8 @@ func (r *Repository) eachRecord(ctx context.Context, folder string, each func(na
 		var chunks []chunkName
 		for line := range strings.FieldsSeq(string(text)) {
 			if !chunkPattern.MatchString(line) {
-				chunks, err = nil, damaged(name, "it is no list of chunks")
+				chunks = nil
+				err = damaged(name, "it is no list of chunks")
 				break
 			}
 			chunks = append(chunks, chunkName(line))

@@ -138,7 +138,8 @@ func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
 
 // eachChunk calls each with the chunks of an image that may have data, and whether they may differ from the base's.
 func (c *creation) eachChunk(i int, base Image, each func(offset uint64, changed bool) error) error {
-	content, size := c.contents[i], c.head.Images[i].Size
+	content := c.contents[i]
+	size := c.head.Images[i].Size
 	for offset := uint64(0); offset < size; offset += c.ChunkBytes() {
 		next, err := content.NextData(offset)
 		if err != nil || next >= size {
@@ -167,13 +168,15 @@ func (c *creation) expect(i int, base Image) error {
 // storeImage stores the changed chunks of an image, and its list.
 func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 	image := &c.head.Images[i]
-	image.Lists, image.Bytes = []string{}, 0
+	image.Lists = []string{}
+	image.Bytes = 0
 	unchanged := cursor{repository: c.Repository, parts: base.Lists}
 	var entries []entry
 	flush := func() error {
 		name, bytes, err := c.storePart(ctx, i, entries)
 		if name != "" {
-			image.Lists, image.Bytes = append(image.Lists, name), image.Bytes+bytes
+			image.Lists = append(image.Lists, name)
+			image.Bytes += bytes
 		}
 		entries = entries[:0]
 		return err

@@ -20,7 +20,9 @@ func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause
 			switch _, hasParent := t.parentOf(s); {
 			case t.base.History != b.History || s.position <= b.Position:
 			case reaches(s.time) && s.position >= last:
-				cause, later, last = t.Gap().Error(), s.id(), s.position
+				cause = t.Gap().Error()
+				later = s.id()
+				last = s.position
 			case cause == "" && !hasParent && reaches(t.before(s).time):
 				cause = t.Gap().Error()
 			}
@@ -55,7 +57,9 @@ func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error)
 		path = append(path, s)
 	}
 	slices.Reverse(path)
-	a, lacks, headIn := t.newAssembly(), skipped{}, uint64(0)
+	a := t.newAssembly()
+	lacks := skipped{}
+	headIn := uint64(0)
 	err := t.r.tryIndexes(ctx, path, func(s segment, x index, err error) error {
 		if _, ok := t.parentOf(s); !ok {
 			lacks.add(t.before(s), s, missingParent(s))
@@ -92,7 +96,9 @@ type skipped struct {
 }
 
 func (k *skipped) add(after, upTo segment, cause error) {
-	k.from, k.to, k.cause = cmp.Or(k.from, after.time), upTo.time, cmp.Or(k.cause, cause)
+	k.from = cmp.Or(k.from, after.time)
+	k.to = upTo.time
+	k.cause = cmp.Or(k.cause, cause)
 }
 
 func (k *skipped) err() error {

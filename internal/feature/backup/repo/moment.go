@@ -29,7 +29,8 @@ func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(seg
 // tryIndexes is eachIndex, but leaves it to each whether an unreadable index ends it.
 func (r *Repository) tryIndexes(ctx context.Context, all []segment, each func(segment, index, error) error) error {
 	for batch := range slices.Chunk(all, indexesMax) {
-		indexes, failures := make([]index, len(batch)), make([]error, len(batch))
+		indexes := make([]index, len(batch))
+		failures := make([]error, len(batch))
 		var group sync.WaitGroup
 		for i, s := range batch {
 			group.Go(func() { indexes[i], failures[i] = r.getIndex(ctx, s) })
@@ -76,7 +77,9 @@ func (t *Tree) newAssembly() *assembly {
 // add changes nothing if it fails.
 func (a *assembly) add(s segment, x index) error {
 	head := newTip(a.base, s, x, *cmp.Or(x.Head, &a.head)).Backup
-	data, number, fits := make([]Extents, len(x.Images)), len(a.packs), len(x.Images) == len(head.Images)
+	data := make([]Extents, len(x.Images))
+	number := len(a.packs)
+	fits := len(x.Images) == len(head.Images)
 	for pieces := range x.pieces(a.chunkBytes) {
 		number++
 		for _, q := range pieces {
@@ -217,7 +220,8 @@ func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Cho
 }
 
 func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]Listed, error) {
-	all, openers := slices.Clone(whole), map[string]func() (Backup, error){}
+	all := slices.Clone(whole)
+	openers := map[string]func() (Backup, error){}
 	for _, t := range trees {
 		ends, err := t.Ends(ctx, func(_ events.Position, at events.Instant) bool { return c.Reaches(at) })
 		if err != nil {
@@ -225,7 +229,8 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 		}
 		for _, tip := range ends {
 			if !tip.IsBase() {
-				all, openers[tip.ID] = append(all, Listed{tip.Backup, Complete}), func() (Backup, error) { return t.open(ctx, tip.at) }
+				all = append(all, Listed{tip.Backup, Complete})
+				openers[tip.ID] = func() (Backup, error) { return t.open(ctx, tip.at) }
 			}
 		}
 	}

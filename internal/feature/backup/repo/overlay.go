@@ -62,7 +62,8 @@ func flatten(layers []Extents) Extents {
 	case 1:
 		return layers[0]
 	}
-	below, above := flatten(layers[:len(layers)/2]), flatten(layers[len(layers)/2:])
+	below := flatten(layers[:len(layers)/2])
+	above := flatten(layers[len(layers)/2:])
 	out := make(Extents, 0, len(below)+len(above))
 	showBelow := func(from, to uint64) {
 		for ; len(below) > 0 && below[0].From < to; below = below[1:] {
@@ -77,7 +78,8 @@ func flatten(layers []Extents) Extents {
 	end := uint64(0)
 	for _, e := range above {
 		showBelow(end, e.From)
-		out, end = append(out, e), e.To
+		out = append(out, e)
+		end = e.To
 	}
 	showBelow(end, math.MaxUint64)
 	return out
@@ -114,7 +116,9 @@ func (s *stack) push(layer Extents) {
 // fill makes a described image readable.
 func (s *stack) fill(image *Image, base string, packs []string) {
 	o := &Overlay{Base: base, BaseSize: s.base.Size, Extents: flatten(s.layers)}
-	image.Overlay, image.Lists, image.Bytes = o, append([]string{}, s.base.Lists...), s.base.Bytes
+	image.Overlay = o
+	image.Lists = append([]string{}, s.base.Lists...)
+	image.Bytes = s.base.Bytes
 	numbers := map[uint32]uint32{}
 	for i, e := range o.Extents {
 		if e.Pack == 0 {
@@ -124,6 +128,7 @@ func (s *stack) fill(image *Image, base string, packs []string) {
 			o.Packs = append(o.Packs, packs[e.Pack-1])
 			numbers[e.Pack] = uint32(len(o.Packs))
 		}
-		o.Extents[i].Pack, image.Bytes = numbers[e.Pack], image.Bytes+e.To-e.From
+		o.Extents[i].Pack = numbers[e.Pack]
+		image.Bytes = image.Bytes + e.To - e.From
 	}
 }

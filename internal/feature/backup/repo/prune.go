@@ -276,7 +276,8 @@ func (r *Repository) pruneRecords(ctx context.Context) error {
 			if (damage != nil && folder == pruningFolder) || errors.Is(damage, ErrArchived) {
 				return nil
 			}
-			named, left := keys{}, false
+			named := keys{}
+			left := false
 			var used [shards]bool
 			for _, c := range chunks {
 				named[c.nameKey()], used[c.shard()] = struct{}{}, true

@@ -23,7 +23,8 @@ func (r *Repository) Salvage(ctx context.Context, id string, image Image, meter 
 	in, _ := r.inspect(ctx) // a restore must not depend on the records
 	run := reading.run
 	if image.Overlay != nil {
-		id, run = image.Overlay.Base, reading.runOverlaid
+		id = image.Overlay.Base
+		run = reading.runOverlaid
 	}
 	err := r.unlessRemoved(ctx, id, run(reading{in, image, meter, write, lose}, ctx))
 	if IsLost(err) {
@@ -48,7 +49,8 @@ func (r reading) endsWith(err error) bool { return err != nil && (r.lose == nil 
 // run returns the error that has ended it, or else the first loss. With a part of the list, all between its neighbours
 // is lost, since nothing else tells where the image had data.
 func (r reading) run(ctx context.Context) (loss error) {
-	end, inGap := uint64(0), false
+	end := uint64(0)
+	inGap := false
 	for _, name := range r.image.Lists {
 		entries, err := r.getPart(ctx, name)
 		if len(entries) > 0 {
@@ -56,7 +58,8 @@ func (r reading) run(ctx context.Context) (loss error) {
 				r.lose(end, entries[0].offset-end)
 			}
 			last := entries[len(entries)-1].offset
-			end, inGap = last+r.chunkLength(r.image.Size, last), false
+			end = last + r.chunkLength(r.image.Size, last)
+			inGap = false
 			err = r.readPart(ctx, entries)
 		} else if err != nil {
 			inGap = true
@@ -133,7 +136,8 @@ func (r reading) runOverlaid(ctx context.Context) error {
 	if r.endsWith(loss) {
 		return loss
 	}
-	byPack, losses := make([]Extents, len(o.Packs)+1), make([]error, len(o.Packs)+1)
+	byPack := make([]Extents, len(o.Packs)+1)
+	losses := make([]error, len(o.Packs)+1)
 	for _, e := range o.Extents {
 		byPack[e.Pack] = append(byPack[e.Pack], e)
 	}

@@ -188,14 +188,17 @@ func (x index) pieces(chunkBytes uint64) iter.Seq[[]piece] {
 				for length > 0 {
 					n := min(length, chunkBytes-at)
 					pack = append(pack, piece{i, offset, n, at})
-					offset, length, at = offset+n, length-n, at+(n+ChunkBytesMin-1)/ChunkBytesMin*ChunkBytesMin
+					offset += n
+					length -= n
+					at += (n + ChunkBytesMin - 1) / ChunkBytesMin * ChunkBytesMin
 					if at < chunkBytes {
 						continue
 					}
 					if !yield(pack) {
 						return
 					}
-					pack, at = nil, 0
+					pack = nil
+					at = 0
 				}
 			}
 		}

@@ -49,7 +49,8 @@ func (c *creation) settle(ctx context.Context) error {
 		for _, p := range c.passes(int(c.head.Bytes() / c.ChunkBytes())) {
 			lacking, err := c.lacking(ctx, p)
 			if err == nil && len(lacking) > 0 {
-				settled, err = false, c.replace(ctx, lacking)
+				settled = false
+				err = c.replace(ctx, lacking)
 			}
 			if err != nil {
 				return c.unlessDiscarded(ctx, err)
@@ -115,7 +116,8 @@ func (c *creation) replace(ctx context.Context, lacking keys) error {
 			whole := true
 			for k, e := range entries {
 				if lacking.has(e.chunk.nameKey()) {
-					entries[k].chunk, whole = "", false
+					entries[k].chunk = ""
+					whole = false
 					c.meter.Expect(c.chunkLength(image.Size, e.offset))
 				}
 			}

@@ -27,7 +27,11 @@ type Tip struct {
 func (r *Repository) TipOf(base Backup) Tip { return Tip{Backup: base, Base: base, at: r.rootOf(base)} }
 
 func newTip(base Backup, s segment, x index, head Backup) Tip {
-	head.ID, head.Position, head.Time, head.Started, head.Continuous = s.id(), s.position, s.time, s.time, base.Continuous
+	head.ID = s.id()
+	head.Position = s.position
+	head.Time = s.time
+	head.Started = s.time
+	head.Continuous = base.Continuous
 	head.Continuous.Chain = x.Chain
 	return Tip{Backup: head, Base: base, Ranges: x.Ranges, at: s, headIn: x.HeadIn, newHead: x.Head != nil && !x.HeadRepeated}
 }
@@ -91,7 +95,8 @@ func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, erro
 		} else if packs[s.token] < s.packs {
 			t.lost[s.hash] = fault.New(fault.Corrupt, "data of %s are %w", name, errMissing)
 		}
-		t.segments, t.byHash[s.hash] = append(t.segments, s), s
+		t.segments = append(t.segments, s)
+		t.byHash[s.hash] = s
 	}
 	return t, err
 }

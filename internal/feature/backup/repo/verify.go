@@ -145,7 +145,9 @@ func (v *verification) selectBackups(ctx context.Context, ids []string) (backups
 }
 
 func (v *verification) runPass(ctx context.Context, backups []Backup, p pass) error {
-	v.seen, v.lost, v.trusted = keys{}, map[uint64]bool{}, keys{}
+	v.seen = keys{}
+	v.lost = map[uint64]bool{}
+	v.trusted = keys{}
 	check := v.check
 	if v.meter == nil {
 		check = v.survey

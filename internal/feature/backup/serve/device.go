@@ -37,7 +37,8 @@ func (d *device) Abandon()                             { d.abandon() }
 // do runs a request, and gives its error a number.
 func (d *device) do(ctx context.Context, request func() error) error {
 	defer context.AfterFunc(ctx, d.abandon)() // the server cancels a request only to end the session
-	err, errno := request(), wire.EIO
+	err := request()
+	errno := wire.EIO
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}

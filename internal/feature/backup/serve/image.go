@@ -77,7 +77,8 @@ func (m *image) locate(ctx context.Context, offset uint64) (s span, err error) {
 		return span{from: offset, to: end}, nil
 	}
 	s, err = m.locateInLists(ctx, offset)
-	s.to, s.partial = min(s.to, end, o.BaseSize), true
+	s.to = min(s.to, end, o.BaseSize)
+	s.partial = true
 	return s, err
 }
 
@@ -90,7 +91,8 @@ func (m *image) locateInLists(ctx context.Context, offset uint64) (span, error) 
 		case err != nil:
 			return span{}, err
 		case offset < covered.from:
-			high, hole.to = i, min(covered.from, m.Size)
+			high = i
+			hole.to = min(covered.from, m.Size)
 		case offset >= covered.to:
 			low = i + 1
 		default:
@@ -140,9 +142,11 @@ func (m *image) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 		if s.to-offset >= uint64(len(p)) {
 			return cmp.Or(m.readIn(ctx, s, p, offset), others.Wait())
 		}
-		piece, at := p[:s.to-offset], offset
+		piece := p[:s.to-offset]
+		at := offset
 		others.Go(func() error { return m.readIn(ctx, s, piece, at) })
-		p, offset = p[len(piece):], s.to
+		p = p[len(piece):]
+		offset = s.to
 	}
 }
 

@@ -155,7 +155,8 @@ func (o *overlay) read(p []byte, offset uint64, readUnchanged func([]byte, uint6
 		default:
 			err = fault.New(fault.Corrupt, "the map in the scratch folder is damaged")
 		}
-		p, offset = p[len(piece):], end
+		p = p[len(piece):]
+		offset = end
 	}
 	return err
 }
@@ -184,8 +185,10 @@ func (o *overlay) Extents(ctx context.Context, offset, length uint64) ([]nbd.Ext
 // change stores p, or zeroes if that is nil. Only a part of a sector needs the base.
 func (o *overlay) change(ctx context.Context, p []byte, offset, length uint64) (err error) {
 	for done := uint64(0); done < length && err == nil; {
-		at, rest := offset+done, length-done
-		n, whole := rest-rest%sectorBytes, at%sectorBytes == 0 && rest >= sectorBytes
+		at := offset + done
+		rest := length - done
+		n := rest - rest%sectorBytes
+		whole := at%sectorBytes == 0 && rest >= sectorBytes
 		if !whole {
 			n = min(rest, sectorBytes-at%sectorBytes)
 		}
@@ -229,7 +232,8 @@ func (o *overlay) store(p []byte, offset, length uint64) error {
 	}
 	next := written
 	if p == nil {
-		next, err = zeroed, o.data.PunchHole(int64(offset), int64(length))
+		next = zeroed
+		err = o.data.PunchHole(int64(offset), int64(length))
 	} else {
 		_, err = o.data.WriteAt(p, int64(offset))
 	}

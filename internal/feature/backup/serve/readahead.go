@@ -33,8 +33,10 @@ func (r *readAhead) next(first, last uint64) (from, to uint64) {
 		r.streams = slices.Delete(r.streams, 0, 1)
 	}
 	if last > s.last {
-		s.last, s.window = last, min(max(2*s.window, 2), r.most)
-		from, to = max(s.end, last+1), last+1+s.window
+		s.last = last
+		s.window = min(max(2*s.window, 2), r.most)
+		from = max(s.end, last+1)
+		to = last + 1 + s.window
 		s.end = to
 	}
 	r.streams = append(r.streams, s)

@@ -149,7 +149,8 @@ func (c *comparison) nextBatch() (batch []store.Showing, last store.Cursor) {
 		for _, s := range names {
 			blocks += s.Blocks.Count()
 		}
-		batch, last = merge(batch, names), next
+		batch = merge(batch, names)
+		last = next
 	}
 	return batch, last
 }

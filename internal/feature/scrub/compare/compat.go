@@ -85,7 +85,8 @@ func (s anyRelease) legacyOffer(ctx context.Context, w store.Showing) (offer sto
 	}
 	offer = store.Offer{Layer: w.Layer, Owner: w.Owner, Index: w.Index, Version: theirs.Version, AtMost: theirs.AtMost, Blocks: ours.Blocks}
 	for block := range offer.Blocks.All() {
-		offer.States, offer.Sums = append(offer.States, store.BlockUnproven), append(offer.Sums, sums[block])
+		offer.States = append(offer.States, store.BlockUnproven)
+		offer.Sums = append(offer.Sums, sums[block])
 	}
 	return offer, true, nil
 }

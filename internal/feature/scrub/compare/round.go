@@ -40,7 +40,8 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 			r.bytesRead += uint64(s.Blocks.Count()) * store.BlockSize
 		}
 		s.Version = offer.Version
-		wanted, ours = append(wanted, s), append(ours, offer)
+		wanted = append(wanted, s)
+		ours = append(ours, offer)
 	}
 	if len(wanted) > 0 {
 		r.ask(ctx, wanted)
@@ -75,7 +76,9 @@ func (r *round) ask(ctx context.Context, wanted []store.Showing) {
 // settle decides about the blocks of one object.
 func (r *round) settle(s store.Showing, ours store.Offer) error {
 	var right, differing, open store.BlockSet
-	changed, table, read := r.watch.Changed(ours), r.votesOn(ours), r.stage.depth != store.ReadNothing
+	changed := r.watch.Changed(ours)
+	table := r.votesOn(ours)
+	read := r.stage.depth != store.ReadNothing
 	for b := range ours.All() {
 		votes := table.of(b.Block)
 		switch {
@@ -151,7 +154,8 @@ func (t voteTable) of(block uint64) []vote { return t.votes[int(block)*len(t.voi
 
 // sides names the copies that agree on a block, like " (n1, n3 against n2)". It returns "" if no two do.
 func (t voteTable) sides(block uint64) string {
-	bySum, shared := map[store.Checksum][]string{}, false
+	bySum := map[store.Checksum][]string{}
+	shared := false
 	for i, v := range t.of(block) {
 		if v.kind >= weak {
 			shared, bySum[v.sum] = shared || bySum[v.sum] != nil, append(bySum[v.sum], t.voices[i].name)

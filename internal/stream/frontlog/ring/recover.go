@@ -81,7 +81,8 @@ func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	}
 	end := begin
 	for end < len(frames) && frames[end].Sequence == last+1 {
-		end, last = end+1, last+1
+		end++
+		last++
 	}
 	return frames[:begin], frames[begin:end], slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Flushed > last })
 }

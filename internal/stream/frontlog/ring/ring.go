@@ -42,7 +42,8 @@ func (r *Ring) Put(f Frame) error {
 	}
 	r.needed = slices.Delete(r.needed, 0, free)
 	r.pages = f.encode(r.pages, r.header.Number)
-	at, size := r.next, uint64(len(r.pages))
+	at := r.next
+	size := uint64(len(r.pages))
 	if left := lapBytes - at%lapBytes; size > left {
 		at += left
 	}
@@ -52,7 +53,8 @@ func (r *Ring) Put(f Frame) error {
 	if _, err := r.file.WriteAt(r.pages, int64(pageBytes+at%lapBytes)); err != nil {
 		return fmt.Errorf("write to the front log: %w", err)
 	}
-	r.next, r.needed = at+size, append(r.needed, frameOffset{f.Sequence, at})
+	r.next = at + size
+	r.needed = append(r.needed, frameOffset{f.Sequence, at})
 	return nil
 }
 

@@ -83,7 +83,8 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	if err != nil {
 		return err
 	}
-	name, spans := filepath.Base(folder), streamSpans{}
+	name := filepath.Base(folder)
+	spans := streamSpans{}
 	err = eachBlock(folder, func(_ string, block []byte, valid int) error {
 		spans.add(checkedBlock{badBlock: badBlock{stream: name, valid: valid}, content: block})
 		return nil

@@ -68,7 +68,8 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 		return found, err
 	}
 	for _, group := range groups {
-		name, folder := group.Name(), GroupFolder(dir, group.Name())
+		name := group.Name()
+		folder := GroupFolder(dir, group.Name())
 		if !group.IsDir() || InMemory(name) {
 			continue
 		}
@@ -93,7 +94,8 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 			log.compare(cmp.Or(streams[stream], &streamSpan{}), StreamFolder(dir, stream))
 		}
 		if log.damage != "" {
-			found.Damage, found.DamagedGroups = cmp.Or(found.Damage, log.damage), append(found.DamagedGroups, name)
+			found.Damage = cmp.Or(found.Damage, log.damage)
+			found.DamagedGroups = append(found.DamagedGroups, name)
 		}
 		if log.torn {
 			found.Torn = append(found.Torn, name)
@@ -101,7 +103,8 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 	}
 	for name, end := range recorded {
 		if _, there := found.Ends[name]; !there && name == MetaGroup {
-			found.Damage, found.Ends[name] = GroupFolder(dir, name)+" is missing", end
+			found.Damage = GroupFolder(dir, name) + " is missing"
+			found.Ends[name] = end
 			found.DamagedGroups = append(found.DamagedGroups, name)
 		} else if !there { // its stream may have been deleted since the last sample
 			found.Torn = append(found.Torn, name)
@@ -210,7 +213,10 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	}
 	in.sized(4)
 	if state, ok := decode(in.rest); ok {
-		l.first, l.last, l.snapshotted, l.deleted = max(state.First, 1), state.Last, state.Last, state.Deleted
+		l.first = max(state.First, 1)
+		l.last = state.Last
+		l.snapshotted = state.Last
+		l.deleted = state.Deleted
 	}
 	return nil
 }
@@ -319,7 +325,8 @@ func (all streamSpans) add(b checkedBlock) {
 		s = &streamSpan{}
 		all[b.stream] = s
 	}
-	dense, held := (events.TakesWrites(b.stream) || slices.Contains(events.CompactedStreams(), b.stream)) && !b.indexed, s.last
+	dense := (events.TakesWrites(b.stream) || slices.Contains(events.CompactedStreams(), b.stream)) && !b.indexed
+	held := s.last
 	for record := range records(b.content[:b.valid]) {
 		sequence := recordSequence(record)
 		if sequence&recordTombstone != 0 {
@@ -329,10 +336,13 @@ func (all streamSpans) add(b checkedBlock) {
 		if sequence &^= recordUnused; sequence > held+1 && (dense || s.cut) {
 			s.gaps = append(s.gaps, gap{held + 1, sequence - 1})
 		}
-		held, s.last, s.cut = max(held, sequence), max(s.last, sequence), false
+		held = max(held, sequence)
+		s.last = max(s.last, sequence)
+		s.cut = false
 	}
 	if b.valid < len(b.content) {
-		s.cut, s.invalid = true, s.invalid || !b.torn
+		s.cut = true
+		s.invalid = s.invalid || !b.torn
 	}
 }
 

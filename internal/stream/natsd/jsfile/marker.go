@@ -124,7 +124,8 @@ func (s *Syncer) Unsynced(stream string) ([]uint64, error) {
 
 // MoveUnsynced moves a journal's blocks after the marker out of the store. The server must not run.
 func (s *Syncer) MoveUnsynced(stream string) error {
-	b, folder := s.stream(stream), filepath.Join(s.store.Dir, tornFolder, stream+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
+	b := s.stream(stream)
+	folder := filepath.Join(s.store.Dir, tornFolder, stream+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
 	s.store.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away", "stream", stream, "folder", folder)
 	blocks, err := s.Unsynced(stream)
 	if err != nil {

@@ -104,7 +104,8 @@ func RaftLogs(dir string) (map[string]string, error) {
 	if vfs.IgnoreMissing(err) != nil {
 		return nil, err
 	}
-	folders, created := map[string]string{}, map[string]time.Time{}
+	folders := map[string]string{}
+	created := map[string]time.Time{}
 	for _, group := range groups {
 		folder := GroupFolder(dir, group.Name())
 		stream, at, err := StreamOfLog(folder)
@@ -113,7 +114,8 @@ func RaftLogs(dir string) (map[string]string, error) {
 		}
 		// A stream that was deleted and created again may have left an older log.
 		if at.After(created[stream]) {
-			folders[stream], created[stream] = folder, at
+			folders[stream] = folder
+			created[stream] = at
 		}
 	}
 	return folders, nil
@@ -181,7 +183,8 @@ func (r *raftReader) entries(in *fields) error {
 // operation decodes one Raft entry and delivers its message, or holds it back if its batch is incomplete. A rescue
 // needs no other operations, not even purges: the owner of a journal trims it again.
 func (r *raftReader) operation(op byte, b []byte) error {
-	in, complete := &fields{rest: b}, op != opBatchMessage
+	in := &fields{rest: b}
+	complete := op != opBatchMessage
 	if op == opBatchMessage || op == opBatchCommit {
 		in.sized(2) // the batch's id
 		batchSeq, n := binary.Uvarint(in.rest)
@@ -241,7 +244,8 @@ type fields struct {
 
 func (f *fields) take(n uint64) []byte {
 	if n > uint64(len(f.rest)) {
-		f.rest, f.err = nil, ErrRaftLog
+		f.rest = nil
+		f.err = ErrRaftLog
 		return nil
 	}
 	b := f.rest[:n]

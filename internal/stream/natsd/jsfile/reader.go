@@ -82,7 +82,9 @@ func (r *Reader) open(number uint64) (first uint64, ok bool) {
 		return 0, false
 	}
 	r.Close()
-	r.file, r.number, r.offset = file, number, 0
+	r.file = file
+	r.number = number
+	r.offset = 0
 	first, _, ok = r.peek()
 	return first, ok
 }
@@ -93,7 +95,8 @@ func (r *Reader) peek() (sequence uint64, length int, ok bool) {
 		if _, err := r.file.ReadAt(header, r.offset); err != nil {
 			return 0, 0, false
 		}
-		sequence, length = recordSequence(header), recordLength(header)
+		sequence = recordSequence(header)
+		length = recordLength(header)
 		if length < recordHeader+checksumBytes || length > recordMax {
 			return 0, 0, false
 		}

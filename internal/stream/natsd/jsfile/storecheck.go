@@ -147,7 +147,8 @@ func fileEnd(path string) ([]byte, error) {
 // drop.
 func (c *storeCheck) checkBlocks(dir string) error {
 	name := filepath.Base(filepath.Dir(dir))
-	files, marker := blockFolder{dir}, syncMarker{file: filepath.Join(c.Dir, markerFolder, name)}
+	files := blockFolder{dir}
+	marker := syncMarker{file: filepath.Join(c.Dir, markerFolder, name)}
 	numbers, err := files.list()
 	if err != nil || len(numbers) == 0 {
 		return err

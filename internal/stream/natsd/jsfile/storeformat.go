@@ -51,8 +51,10 @@ func validBytes(stream string, number uint64, block []byte) int {
 	h := keyedHash(stream + "-" + strconv.FormatUint(number, 10))
 	rest := block
 	for len(rest) >= recordHeader {
-		length, subjectEnd := recordLength(rest), recordHeader+int(binary.LittleEndian.Uint16(rest[20:]))
-		content, end := subjectEnd, length-checksumBytes
+		length := recordLength(rest)
+		subjectEnd := recordHeader + int(binary.LittleEndian.Uint16(rest[20:]))
+		content := subjectEnd
+		end := length - checksumBytes
 		if binary.LittleEndian.Uint32(rest)&headersFlag != 0 {
 			content += 4
 		}

@@ -64,7 +64,8 @@ func (s *Syncer) SyncOldest(ctx context.Context, stream string) error {
 
 // SyncFolders syncs the folders from that of the streams up to the parent of Store.Dir, which the first start creates.
 func (s *Syncer) SyncFolders() error {
-	dir, streams := filepath.Clean(s.store.Dir), StreamsFolder(s.store.Dir)
+	dir := filepath.Clean(s.store.Dir)
+	streams := StreamsFolder(s.store.Dir)
 	return s.store.Sync(streams, filepath.Dir(streams), StoreFolder(dir), dir, filepath.Dir(dir))
 }
 
@@ -169,7 +170,8 @@ func (b *blockFiles) syncAfter(begun uint64) error {
 	if err := b.syncNew(); err != nil {
 		return err
 	}
-	b.synced, b.succeeded = time.Now(), number
+	b.synced = time.Now()
+	b.succeeded = number
 	return nil
 }
 

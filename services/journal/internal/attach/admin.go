@@ -19,13 +19,16 @@ import (
 // List describes the known clients, sorted by name. A recovering client's gap is its connection's, or else the recovery
 // window's. Other clients have the gap that the table recorded.
 func (srv *Server) List() []api.KnownClient {
-	table, waitingFor, all := srv.table.All(), srv.window.waitingFor(), []api.KnownClient{}
+	table := srv.table.All()
+	waitingFor := srv.window.waitingFor()
+	all := []api.KnownClient{}
 	keepFor := clienttable.Effective(table.Policy).KeepFor
 	for id, c := range table.Clients {
 		away, isAway := srv.away(id)
 		gap, recovering := c.Gap, slices.Contains(waitingFor, id)
 		if cc := srv.connOf(id); !isAway && cc != nil && !cc.serving.Load() {
-			gap, recovering = cc.gap, true
+			gap = cc.gap
+			recovering = true
 		} else if recovering {
 			gap = srv.window.after
 		}

@@ -82,9 +82,13 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 	case events.ImageResized:
 		image, ok := cfg.Store.Image(intent.Image)
 		shrinks := ok && intent.Size < image.Size()
-		op.Isolation, op.Destroys, op.Frees = ops.Exclusive, shrinks, shrinks
+		op.Isolation = ops.Exclusive
+		op.Destroys = shrinks
+		op.Frees = shrinks
 	case events.ImageUnlinked:
-		op.Isolation, op.Destroys, op.Frees = ops.Exclusive, true, true
+		op.Isolation = ops.Exclusive
+		op.Destroys = true
+		op.Frees = true
 	case events.SnapshotsCreated:
 		op.Isolation = ops.Ordered
 		op.Recalls = func(id events.ImageID) bool { return intent.Group || slices.Contains(intent.Images, id) }

@@ -138,8 +138,11 @@ func (cc *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 		cc.inFlight.Load() > clienttable.OutcomesMax:
 		return e, clientproto.ErrMalformed
 	}
-	cc.last, cc.hadRequest = e.Request.Number, true
-	e.Request.Client, e.Request.Refused, e.Part = cc.id, false, events.Part{}
+	cc.last = e.Request.Number
+	cc.hadRequest = true
+	e.Request.Client = cc.id
+	e.Request.Refused = false
+	e.Part = events.Part{}
 	return e, nil
 }
 

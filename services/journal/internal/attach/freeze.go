@@ -96,7 +96,9 @@ type freezes struct {
 func (f *freezes) begin(frozen func()) (id uint64, result <-chan error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.last, f.frozen, f.result = f.last+1, frozen, make(chan error, 1)
+	f.last++
+	f.frozen = frozen
+	f.result = make(chan error, 1)
 	return f.last, f.result
 }
 

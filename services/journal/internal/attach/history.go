@@ -76,7 +76,8 @@ func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged 
 		switch lost := t.Reason == events.TagLost; {
 		case isRoutine(t), lost && t.Tag.Site() != s.Reign.Site():
 		case lost && t.Tag > s.Reign, t.Reason == events.TagForced && rank(t) > s.Promotion:
-			end, diverged = t.Predecessor.Position, true
+			end = t.Predecessor.Position
+			diverged = true
 		default:
 			return end, diverged
 		}

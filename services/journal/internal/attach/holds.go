@@ -40,7 +40,8 @@ func (cc *clientConn) describe(s clienttable.Subject) (clientproto.Description, 
 		ReadOnly: image.ReadOnly() || image.Quarantine() != nil || blocked,
 	}
 	if snapshot, ok := image.Snapshot(name.Snapshot); ok {
-		d.Size, d.ReadOnly = snapshot.Size(), true
+		d.Size = snapshot.Size()
+		d.ReadOnly = true
 	}
 	return d, nil
 }
@@ -153,7 +154,8 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 		// only a lease conflicts, and its client keeps the right to write.
 		conflictMin, downgradeTo := events.Writing, events.Unheld
 		if held.image.Shared() {
-			conflictMin, downgradeTo = events.Caching, events.Writing
+			conflictMin = events.Caching
+			downgradeTo = events.Writing
 		}
 		if err := cc.endOlderHolds(n.Image, e.Version, conflictMin, downgradeTo); err != nil {
 			return err
@@ -235,7 +237,8 @@ func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e e
 	}
 	overtaken := n.Mode >= events.Writing && image.HasLater(e.Version)
 	if overtaken && image.Shared() {
-		n.Mode, overtaken = events.Writing, false
+		n.Mode = events.Writing
+		overtaken = false
 	}
 	same := (len(e.Before) > 0 && e.Before[0] == image.Version()) || (image.Version() < e.Version && srv.history().has(image.Version()))
 	if !same || overtaken {

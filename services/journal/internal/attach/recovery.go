@@ -135,7 +135,8 @@ func (srv *Server) openWindow() error {
 	}
 	if errors.Is(err, bus.ErrFull) { // the directory must still open for reads
 		cfg.Writer.LogLater(began.Entry())
-		srv.bootMarked, srv.recoveryUnlogged = false, true
+		srv.bootMarked = false
+		srv.recoveryUnlogged = true
 		_ = srv.markBoot() // each attach retries
 		return nil
 	}
@@ -293,7 +294,8 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 		}
 	}
 	if c.Evicted {
-		result.Reason, cc.knownEviction = c.Reason, c.EvictedAt
+		result.Reason = c.Reason
+		cc.knownEviction = c.EvictedAt
 	}
 	return result, err
 }
@@ -515,7 +517,8 @@ func (w *recoveryWindow) await(ctx context.Context) error {
 
 // awaitReplays returns when every client has replayed or timed out, or when ctx ends.
 func (w *recoveryWindow) awaitReplays(ctx context.Context) {
-	soft, hard := time.After(time.Until(w.softDeadline)), time.After(time.Until(w.hardDeadline))
+	soft := time.After(time.Until(w.softDeadline))
+	hard := time.After(time.Until(w.hardDeadline))
 	for {
 		changed := w.changed.Watch()
 		if len(w.waitingFor()) == 0 {

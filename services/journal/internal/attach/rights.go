@@ -195,7 +195,8 @@ func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.
 
 // endLease makes the writer of a shared image continue without its lease.
 func (r *rights) endLease(ctx context.Context, image *store.Image) error {
-	srv, match := r.clients, func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
+	srv := r.clients
+	match := func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
 	release, err := r.recallLeases(ctx, match)
 	if err != nil {
 		return err

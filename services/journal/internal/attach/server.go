@@ -282,10 +282,13 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	if err != nil {
 		return reply, err
 	}
-	reply.Offer, reply.Last, reply.Outcomes = offered.Offer, c.Last, c.Outcomes
+	reply.Offer = offered.Offer
+	reply.Last = c.Last
+	reply.Outcomes = c.Outcomes
 	cc.admitted = cfg.Applier.Marks().Logged.Position
 	reply.State = here.stateForClient(cc.admitted)
-	reply.State.Line, reply.State.Joined = c.Line, c.Joined
+	reply.State.Line = c.Line
+	reply.State.Joined = c.Joined
 	reply.Drill = cfg.Dir.IsPlanClone()
 	srv.start(ctx, cc, offered)
 	return reply, nil
@@ -311,7 +314,8 @@ func (srv *Server) connUnderSameEviction(req api.AttachRequest) *clientConn {
 // with the same client log may replace it. An older copy of that log may not, and is recognized by not having recorded
 // the admission.
 func (srv *Server) idInUse(req api.AttachRequest) bool {
-	cc, c := srv.connOf(req.Client), srv.table.Get(req.Client)
+	cc := srv.connOf(req.Client)
+	c := srv.table.Get(req.Client)
 	if cc == nil || cc.incarnation == req.Incarnation || wait.Fired(cc.ended) {
 		return false
 	}

@@ -78,7 +78,8 @@ func isRefusal(err error) bool {
 // so the request need only name the lease.
 func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	id, _, _, _ := events.Range(e.Event)
-	h, replayed := cc.handle(clienttable.Subject{Image: id}), e.Version != 0
+	h := cc.handle(clienttable.Subject{Image: id})
+	replayed := e.Version != 0
 	switch {
 	case h == nil || h.Mode < events.Writing:
 		return nil, errNoRight
@@ -135,7 +136,8 @@ func checkRange(c *writer.Change) error {
 // Admit implements [writer.Guard]. With commit on sharing, it returns errUnsafe for a change on top of another client's
 // unsafe one.
 func (p *placement) Admit(position events.Position, versions []events.Position) error {
-	cc, o := p.from, &p.outcome
+	cc := p.from
+	o := &p.outcome
 	switch {
 	case cc.stopped.Load():
 		return writer.ErrClosed
@@ -257,7 +259,8 @@ func (cc *clientConn) softWrite(ctx context.Context, body []byte) error {
 		return nil
 	}
 	taken := &cc.soft.taken[e.Request.Number%clienttable.OutcomesMax]
-	taken.number, taken.version = e.Request.Number, cc.placed
+	taken.number = e.Request.Number
+	taken.version = cc.placed
 	return nil
 }
 
@@ -342,7 +345,8 @@ func (cc *clientConn) describeAsKnown(id events.ImageID) clientproto.Description
 		return cc.known[i]
 	}
 	d, _ := cc.describe(subject)
-	d.Name, d.ObjectSize = cmp.Or(d.Name, fmt.Sprintf("image-%d", id)), cmp.Or(d.ObjectSize, store.ObjectSizeDefault)
+	d.Name = cmp.Or(d.Name, fmt.Sprintf("image-%d", id))
+	d.ObjectSize = cmp.Or(d.ObjectSize, store.ObjectSizeDefault)
 	return d
 }
 

@@ -111,7 +111,8 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 	if err != nil {
 		return api.Job{}, err
 	}
-	dir, one := c.cfg.Copy.Dir, &clone{ImageCopyRequest: r, job: "clone-" + id}
+	dir := c.cfg.Copy.Dir
+	one := &clone{ImageCopyRequest: r, job: "clone-" + id}
 	described := api.Job{ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth}
 	rule := job.Rule{Credit: job.TimerSlack} // the writer makes it yield
 	run, err := c.cfg.Jobs.Start(described, rule, func(ctx, open context.Context, run *job.Run) error { return c.run(ctx, open, one, run.Meter) })

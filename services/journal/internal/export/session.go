@@ -280,7 +280,8 @@ func (s *Session) CopyFrom(ctx context.Context, from *Session, awaitSpace func(b
 	if err := s.DiscardAll(ctx); err != nil {
 		return err
 	}
-	buffer, objectSize := make([]byte, copyChunkBytes), from.image.ObjectSize()
+	buffer := make([]byte, copyChunkBytes)
+	objectSize := from.image.ObjectSize()
 	err := from.eachAllocated(ctx, func(offset, end uint64, changes *writer.Group) error {
 		for ; offset < end; offset += copyChunkBytes {
 			piece := buffer[:min(copyChunkBytes, end-offset)]

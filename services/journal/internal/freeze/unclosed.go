@@ -136,7 +136,8 @@ func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
 
 // set adds to the count of an image's writers, and updates its mark. A mark that fails must not fail a guest.
 func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
-	u.writers[image], u.vanished[image] = u.writers[image]+writers, vanished
+	u.writers[image] += writers
+	u.vanished[image] = vanished
 	wanted := vanished || u.writers[image] > 0
 	if !wanted {
 		delete(u.writers, image)

@@ -224,7 +224,10 @@ func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	changed := events.JobChanged{Job: job.ID(), Paused: r.Verb == events.JobPause, Bandwidth: job.Intent.Bandwidth}
 	switch {
 	case r.Verb == events.JobLimit:
-		changed.Paused, changed.Bandwidth, changed.Code, changed.Error = job.Paused, r.Bandwidth, string(job.Code), job.Error
+		changed.Paused = job.Paused
+		changed.Bandwidth = r.Bandwidth
+		changed.Code = string(job.Code)
+		changed.Error = job.Error
 	case r.Verb != events.JobCancel:
 	case !job.ServesParentReads():
 		return events.JobDecided{Job: job.ID(), Ending: events.JobCancelled}

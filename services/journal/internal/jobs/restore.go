@@ -120,7 +120,8 @@ func restorable(now []store.ImageInfo, past []store.ForkedImage) (_ []store.Fork
 // removed, unless it has snapshots or is excluded. A name that a different image had at the restored time gets a
 // suffix.
 func planClearing(now []store.ImageInfo, past []store.ForkedImage, excluded map[events.ImageID]bool, suffix string) (intents []events.Event) {
-	owners, restored := map[string]events.ImageID{}, map[events.ImageID]bool{}
+	owners := map[string]events.ImageID{}
+	restored := map[events.ImageID]bool{}
 	for _, image := range past {
 		restored[image.ID] = true
 		for _, name := range image.Restored.Names {

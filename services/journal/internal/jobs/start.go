@@ -41,7 +41,8 @@ func (m *Manager) onImage(ctx context.Context, what events.JobType, name string,
 		if err != nil {
 			return job, err
 		}
-		job.Intent.Image, job.Name = image.ID(), name
+		job.Intent.Image = image.ID()
+		job.Name = name
 		if err := cmp.Or(m.CheckNoJob(what, image.ID()), m.cfg.Checks.Intact(events.ImageFlattened{Image: image.ID()})); err != nil {
 			return job, err
 		}
@@ -134,7 +135,10 @@ func (m *Manager) planIntermediateCommit(job *store.Job, image *store.Image, r a
 		names := lists.Map(plan.Removed, func(s store.SnapshotInfo) string { return s.Name })
 		err = fault.New(fault.Busy, "the merged layer shows %q, so the snapshots %s would go: say --delete to agree", r.Top, strings.Join(names, ", "))
 	}
-	job.Intent.Base, job.Intent.Top, job.Intent.Bytes, job.Intent.Delete = plan.Base, plan.Top, plan.Bytes, true
+	job.Intent.Base = plan.Base
+	job.Intent.Top = plan.Top
+	job.Intent.Bytes = plan.Bytes
+	job.Intent.Delete = true
 	return err
 }
 

@@ -74,7 +74,8 @@ func (w *worker) run(ctx context.Context) {
 // work takes a job from its state to the next one.
 func (w *worker) work(ctx context.Context, job store.Job) error {
 	w.updateProgress(job)
-	w.ending, w.lastHead = job.Ending, 0
+	w.ending = job.Ending
+	w.lastHead = 0
 	if job.Ending != "" {
 		return w.finalize(ctx, job)
 	}
@@ -118,7 +119,8 @@ func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isola
 // updateProgress resets the meter from the layers, because progress is not journaled. The bytes done never
 // decrease. An undecided active commit has no case below, and shows its whole estimate as remaining.
 func (w *worker) updateProgress(job store.Job) {
-	c, left := w.store.Compactor(), job.Intent.Bytes
+	c := w.store.Compactor()
+	left := job.Intent.Bytes
 	switch {
 	case job.Intent.Type == events.JobRestore, job.Ending == events.JobCancelled, job.Ending == events.JobFailed:
 		if w.measured.Load() { // the layers do not show the progress of these

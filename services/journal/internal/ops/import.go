@@ -109,7 +109,8 @@ func (i *importer) execute(ctx context.Context, result *importResult, e api.Impo
 }
 
 func (i *importer) finish(result *importResult, err error) {
-	result.done, result.err = true, err
+	result.done = true
+	result.err = err
 	if err != nil {
 		i.stopped.Store(true)
 	}
@@ -264,7 +265,8 @@ func (t translator) translateSnapshotsCreated(e api.ImportEntry, f events.Snapsh
 	if len(e.Images) != len(f.Images) || len(e.Images) == 0 {
 		return nil, fault.New(fault.Corrupt, "a snapshot event has %d image IDs but %d image names", len(f.Images), len(e.Images))
 	}
-	f.First, f.Images = t.store.NextSnapshotID(), nil
+	f.First = t.store.NextSnapshotID()
+	f.Images = nil
 	for _, name := range e.Images {
 		image, err := FindImage(t.store, name)
 		if err != nil {
@@ -282,7 +284,8 @@ func translateImageIntent(image *store.Image, name string, intent events.Event) 
 	case events.ImageResized, events.ImageRemoved, events.ImageLinked, events.ImageUnlinked:
 		return events.About(f, func(events.ImageID) events.ImageID { return image.ID() })
 	case events.ImageRenamed:
-		f.Image, f.From = image.ID(), name
+		f.Image = image.ID()
+		f.From = name
 		return f
 	case events.ImageFlattened:
 		f.Image = image.ID()

@@ -132,8 +132,11 @@ func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool,
 		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
 	}
 	out := api.ScheduleResult{Schedule: s.describe(one), DryRun: dryRun, Snapshot: ran.Name, Removed: append([]string{}, p.removed...), Held: p.held}
-	out.RemovedBackups, out.LastBackupOf = expiredBackups, lastOf
-	out.Overdue, out.Error, out.Diagnosis = false, "", nil
+	out.RemovedBackups = expiredBackups
+	out.LastBackupOf = lastOf
+	out.Overdue = false
+	out.Error = ""
+	out.Diagnosis = nil
 	if err != nil { // of this command, which is done nevertheless, and not of the last round
 		out.SetError(err)
 	}

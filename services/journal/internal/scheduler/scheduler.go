@@ -107,7 +107,8 @@ func (s *Scheduler) Wake() {
 	case s.wake != nil:
 		wait.Wake(s.wake)
 	case s.ctx != nil && len(s.names()) > 0:
-		ctx, wake := s.ctx, make(chan struct{}, 1)
+		ctx := s.ctx
+		wake := make(chan struct{}, 1)
 		s.wake = wake
 		s.running.Go(func() { s.run(ctx, wake) })
 	}
@@ -154,7 +155,9 @@ func (s *Scheduler) retire() bool {
 	if len(s.names()) > 0 {
 		return false
 	}
-	s.wake, s.failures, s.calendars = nil, nil, nil
+	s.wake = nil
+	s.failures = nil
+	s.calendars = nil
 	return true
 }
 
@@ -163,8 +166,10 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 	s.round.Lock()
 	defer s.round.Unlock()
 	s.mu.Lock()
-	s.began, s.calendars = s.cfg.Now(), nil
-	justStarted, before := s.began.Sub(s.started).Abs() < contactTimeout, s.failures
+	s.began = s.cfg.Now()
+	s.calendars = nil
+	justStarted := s.began.Sub(s.started).Abs() < contactTimeout
+	before := s.failures
 	s.mu.Unlock()
 
 	may, replaced := s.cfg.Replaced()
@@ -172,7 +177,8 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 		s.endRound(before)
 		return contactInterval
 	}
-	next, failures := s.cfg.Now().Add(roundInterval), map[string]failure{}
+	next := s.cfg.Now().Add(roundInterval)
+	failures := map[string]failure{}
 	for _, name := range s.names() {
 		again, f := s.serve(ctx, name, replaced)
 		if again.Before(next) {
@@ -194,7 +200,8 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 func (s *Scheduler) endRound(failures map[string]failure) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.began, s.failures = time.Time{}, failures
+	s.began = time.Time{}
+	s.failures = failures
 }
 
 func (s *Scheduler) report(name string, err error) {
@@ -221,7 +228,8 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 	now := s.cfg.Now()
 	f.time = upcoming(calendar, one, now)
 	if again = f.time; !f.time.After(now) {
-		again, err = calendar.Next(f.time), s.takeDue(ctx, one, f.time)
+		again = calendar.Next(f.time)
+		err = s.takeDue(ctx, one, f.time)
 	}
 	pruned, pruneErr := s.prune(ctx, one, calendar.Zone())
 	f.err, f.overdue = cmp.Or(err, treeErr, pruneErr), err != nil || treeErr != nil
@@ -284,7 +292,8 @@ func (s *Scheduler) Describe() (all []api.Schedule) {
 }
 
 func (s *Scheduler) describe(one store.Schedule) api.Schedule {
-	out, now := s.cfg.Copy.DescribeSchedule(one), s.cfg.Now()
+	out := s.cfg.Copy.DescribeSchedule(one)
+	now := s.cfg.Now()
 	out.LastBackup, out.Unfrozen = s.cfg.Backups.LastOf(one.Name), s.whyUnfrozen(one)
 	tooOld := false
 	if calendar, err := s.calendar(one.Settings); err == nil {

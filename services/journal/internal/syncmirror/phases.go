@@ -82,7 +82,8 @@ func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now ti
 		*s = syncState{awayTimeout: s.awayTimeout, confirmed: s.confirmed}
 		return due
 	case s.phase == asynchronous:
-		s.acknowledged, s.pending = logged, []pendingFlush{{position: logged, at: now}}
+		s.acknowledged = logged
+		s.pending = []pendingFlush{{position: logged, at: now}}
 		s.enter(starting, now)
 	}
 	return s.advance(now)
@@ -103,7 +104,8 @@ func (s *syncState) failOver(since, now time.Time) (due []pendingFlush) {
 // restore resumes an alarm that an earlier owner has raised.
 func (s *syncState) restore(alarmed phase, since, now time.Time) (due []pendingFlush) {
 	if s.phase == starting {
-		s.phase, s.since = alarmed, since
+		s.phase = alarmed
+		s.since = since
 	}
 	return s.advance(now)
 }
@@ -157,7 +159,8 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 	}
 	if s.phase == degraded {
 		for _, f := range s.take(func(f pendingFlush) bool { return f.done != nil }) {
-			due, s.acknowledged = append(due, f), max(s.acknowledged, f.position)
+			due = append(due, f)
+			s.acknowledged = max(s.acknowledged, f.position)
 		}
 	}
 	return due
@@ -169,7 +172,8 @@ func (s *syncState) degrade(now time.Time) {
 		s.penaltyEnd = now.Add(wait.Delay(s.awayTimeout, penaltyMax, s.relapses))
 		s.relapses++
 	} else {
-		s.penaltyEnd, s.relapses = now, 0
+		s.penaltyEnd = now
+		s.relapses = 0
 	}
 	s.enter(degraded, now)
 }
@@ -194,7 +198,8 @@ func (s *syncState) enter(p phase, now time.Time) {
 			s.recovered = now
 		}
 	}
-	s.phase, s.failedOver = p, s.failedOver && p != inSync
+	s.phase = p
+	s.failedOver = s.failedOver && p != inSync
 }
 
 // nextDeadline returns when the passing of time alone changes the state; zero for never.

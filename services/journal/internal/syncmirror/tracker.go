@@ -189,7 +189,8 @@ func (t *Tracker) enqueue(done func(error)) {
 	position := t.cfg.Applier.Marks().Safe.Position
 	t.mu.Lock()
 	held := t.state.add(pendingFlush{position, time.Now(), done})
-	first, ended := len(t.state.pending) == 1, t.ended
+	first := len(t.state.pending) == 1
+	ended := t.ended
 	t.mu.Unlock()
 	switch {
 	case !held:
@@ -278,7 +279,8 @@ func (t *Tracker) Guaranteed() events.Position {
 	if !t.Enabled() {
 		return 0
 	}
-	all, peers := t.candidates(), t.cfg.Dir.Service.Followers.Peers.Mirroring(t.cfg.Dir.Name.Pool)
+	all := t.candidates()
+	peers := t.cfg.Dir.Service.Followers.Peers.Mirroring(t.cfg.Dir.Name.Pool)
 	peers = slices.DeleteFunc(peers, func(p events.PeerAdded) bool { return p.SameSite })
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -387,7 +389,8 @@ func (t *Tracker) Describe() *api.Synchrony {
 
 // Explain describes, for each replica at another site, why it does not confirm.
 func (t *Tracker) Explain() string {
-	dir, now := t.cfg.Dir, time.Now()
+	dir := t.cfg.Dir
+	now := time.Now()
 	if !dir.Service.Followers.Peers.Enabled(dir.Name.Pool) {
 		return "mirroring of the pool is off"
 	}

@@ -121,7 +121,8 @@ func (w *Writer) reserveBackground(ctx context.Context, u diskspace.Use, n, grow
 			}
 			w.unreserve(n, growth)
 		}
-		now, timeout := w.now(), w.backgroundTimeout()
+		now := w.now()
+		timeout := w.backgroundTimeout()
 		if max(now.Sub(arrived), w.background.refused(now, timeout)) >= timeout {
 			return noRoomToCopy(full)
 		}

@@ -18,7 +18,8 @@ func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, dura
 	for len(data) > 0 {
 		n := min(len(data), partBytes)
 		parts = append(parts, writeChange(image, offset, data[:n], durable))
-		data, offset = data[n:], offset+uint64(n)
+		data = data[n:]
+		offset += uint64(n)
 	}
 	return parts
 }
@@ -44,7 +45,8 @@ func SplitZero(image *store.Image, offset, length uint64, discard, durable bool)
 			event = events.Zeroed{Image: image.ID(), Offset: offset, Length: n}
 		}
 		parts = append(parts, Change{Image: image, Event: event, Offset: offset, Length: n, Durable: durable})
-		offset, length = offset+n, length-n
+		offset += n
+		length -= n
 	}
 	return parts
 }
@@ -60,7 +62,8 @@ func SplitFill(image *store.Image, offset, length uint64, pattern []byte) []Chan
 			Image: image, Event: events.PatternWritten{Image: image.ID(), Offset: offset, Length: n, Pattern: pattern},
 			Offset: offset, Length: n, Bytes: len(pattern),
 		})
-		offset, length = offset+n, length-n
+		offset += n
+		length -= n
 	}
 	return parts
 }

@@ -35,7 +35,8 @@ func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 // LogPair appends an operation's start and finish with no entry between them, and returns when both are safe. After an
 // error, the start's position is zero unless the start was logged.
 func (w *Writer) LogPair(start events.Entry, finishOf func(started events.Position) events.Entry) (started, finished LoggedEntry, err error) {
-	done, startDone := make(chan error, 1), make(chan error, 1)
+	done := make(chan error, 1)
+	startDone := make(chan error, 1)
 	w.mu.Lock()
 	err = w.prepareEntries(2)
 	if err == nil {
@@ -110,7 +111,8 @@ func (w *Writer) LogMarker() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.marker.wanted && w.now().Sub(w.marker.since) < recentFlush {
-		w.marker.wanted, w.deferred = false, append(w.deferred, events.Entry{Event: events.Flushed{}})
+		w.marker.wanted = false
+		w.deferred = append(w.deferred, events.Entry{Event: events.Flushed{}})
 		w.wake()
 	}
 }
@@ -179,7 +181,9 @@ func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c complet
 		claim.completions = append(claim.completions, c)
 	}
 	w.queue = append(w.queue, claim)
-	w.tag, w.next, w.cut = tag, 1, true
+	w.tag = tag
+	w.next = 1
+	w.cut = true
 	w.wake()
 	return nil
 }

@@ -34,7 +34,8 @@ func (g *gatherer) appended(outstanding int, took time.Duration, now time.Time) 
 		g.skips--
 		return
 	}
-	g.expected, g.until = outstanding, now.Add(min(took, gatherDelayMax))
+	g.expected = outstanding
+	g.until = now.Add(min(took, gatherDelayMax))
 }
 
 // cancel lets the next batch leave at once.

@@ -193,7 +193,8 @@ func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
 		}
 		mark, err := w.claim(ctx, b.tag, b.claim)
 		if err == nil {
-			w.end.mark, w.end.inRun = mark, false
+			w.end.mark = mark
+			w.end.inRun = false
 		}
 		return err
 	})
@@ -393,7 +394,8 @@ func (w *Writer) publishDirect(b *openBatch) {
 	w.mu.Lock()
 	if !answered {
 		w.cut = w.cut || len(w.queue) == 0
-		w.queue, b.forced = append([]*openBatch{b}, w.queue...), true
+		w.queue = append([]*openBatch{b}, w.queue...)
+		b.forced = true
 	}
 	w.endDirect()
 	w.mu.Unlock()
@@ -424,7 +426,9 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.pending)
-	w.tag, w.next, w.cut = w.end.mark.Position.Tag(), w.end.mark.Position.Entry()+1, true
+	w.tag = w.end.mark.Position.Tag()
+	w.next = w.end.mark.Position.Entry() + 1
+	w.cut = true
 	// A run's parts reserve memory until an entry follows, which may be waiting for that memory.
 	if w.end.inRun && len(w.deferred) == 0 {
 		w.deferred = append(w.deferred, events.Entry{Event: events.Flushed{}})

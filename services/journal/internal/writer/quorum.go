@@ -79,7 +79,8 @@ func (w *Writer) UntilLogTimeout(ctx context.Context) (_ context.Context, stop f
 func (w *Writer) passQuorumGate(ctx context.Context, u diskspace.Use) error {
 	g := &w.gate
 	for w.Blocked() {
-		masters, log := g.masters.Load(), g.log.Load()
+		masters := g.masters.Load()
+		log := g.log.Load()
 		// The copies' disks fill up together. If that has cost the quorum, only changes that free space can restore it.
 		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.CheckSpace(diskspace.DataAfterRefusal, 0)) != "" {
 			return nil
@@ -122,7 +123,8 @@ func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context
 		return context.WithTimeout(context.WithoutCancel(openCtx), w.gate.timeouts.Append)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(openCtx))
-	grace, ended := min(slowAppendDelay, w.gate.timeouts.Election), make(chan struct{})
+	grace := min(slowAppendDelay, w.gate.timeouts.Election)
+	ended := make(chan struct{})
 	silent := time.AfterFunc(grace, func() {
 		defer close(ended)
 		defer cancel()

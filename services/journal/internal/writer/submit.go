@@ -70,7 +70,8 @@ func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomi
 	size, growth := 0, 0
 	for i := range parts {
 		parts[i].growth = w.growth(&parts[i])
-		size, growth = size+parts[i].size(), growth+parts[i].growth
+		size += parts[i].size()
+		growth += parts[i].growth
 	}
 	if size > runBytesMax {
 		done(fault.New(fault.Usage, "the request would take %d bytes of the journal; %d are possible", size, runBytesMax))
@@ -184,13 +185,15 @@ func (w *Writer) versionsAtEnd(c *Change) []events.Position {
 
 // placeChange places a change, with the versions that its objects have just before it. The caller holds w.mu.
 func (w *Writer) placeChange(c *Change, part events.Part, size int, done completion) {
-	e, version := events.Entry{Part: part, Event: c.Event}, events.At(w.tag, w.next)
+	e := events.Entry{Part: part, Event: c.Event}
+	version := events.At(w.tag, w.next)
 	if c.Guard == nil {
 		e.Before = w.versionsAtEnd(c)
 	} else {
 		var assigned events.Position
 		if e.Request, assigned, e.Before = c.Guard.Admitted(); assigned != version {
-			e.Version, version = assigned, assigned
+			e.Version = assigned
+			version = assigned
 		}
 	}
 	first, _ := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
@@ -201,7 +204,8 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 		}
 		w.pending[objectKey{c.Image.ID(), first + uint64(i)}] = version
 	}
-	w.marker.changed, done.isChange = true, true
+	w.marker.changed = true
+	done.isChange = true
 	b := w.place(e, size, done)
 	b.growth += c.growth
 	if w.gate.replicated {

@@ -192,8 +192,10 @@ func (w *Writer) Inspect() (s Settings, queued int, publishing bool) {
 func (w *Writer) Configure(s Settings) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.settings.FlushBytes, w.settings.FlushEntries = s.FlushBytes, s.FlushEntries
-	w.settings.FlushAge, w.settings.WritethroughUntilFlush = s.FlushAge, s.WritethroughUntilFlush
+	w.settings.FlushBytes = s.FlushBytes
+	w.settings.FlushEntries = s.FlushEntries
+	w.settings.FlushAge = s.FlushAge
+	w.settings.WritethroughUntilFlush = s.WritethroughUntilFlush
 	w.wake() // a delayed batch may be due now
 }
 

@@ -49,7 +49,8 @@ func (s Sample) continues(earlier Sample) bool {
 
 // extend merges the next sample into s.
 func (s *Sample) extend(next Sample) {
-	v, weight := &s.Values, float64(next.To-next.From)/float64(next.To-s.From)
+	v := &s.Values
+	weight := float64(next.To-next.From) / float64(next.To-s.From)
 	v[Lag], v[Free] = max(v[Lag], next.Values[Lag]), min(v[Free], next.Values[Free])
 	for _, rate := range []Series{Written, Received} {
 		v[rate] += (next.Values[rate] - v[rate]) * weight
@@ -81,7 +82,8 @@ func resolution(age time.Duration) time.Duration {
 // Between returns the samples of a period, cut to it, and merged to one for each step.
 func (d Day) Between(from, to time.Time, step time.Duration) (within Day) {
 	for _, s := range d {
-		s.From, s.To = max(s.From, from.UnixMilli()), min(s.To, to.UnixMilli())
+		s.From = max(s.From, from.UnixMilli())
+		s.To = min(s.To, to.UnixMilli())
 		if s.From < s.To {
 			within = append(within, s)
 		}

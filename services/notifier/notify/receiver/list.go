@@ -41,7 +41,8 @@ type Problem struct {
 
 // NewList returns the list of a flag, such as "--notify". It refuses a wrong URL, but reads no file.
 func NewList(flag string, values []string, parse func(string) ([]Receiver, error)) (*List, error) {
-	l, urls := &List{flag: flag, parse: parse}, &List{flag: flag, parse: parse}
+	l := &List{flag: flag, parse: parse}
+	urls := &List{flag: flag, parse: parse}
 	for _, value := range values {
 		if l.sources = append(l.sources, source{value: value}); !isFile(value) {
 			urls.sources = append(urls.sources, source{value: value})

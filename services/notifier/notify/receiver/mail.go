@@ -31,7 +31,8 @@ type mailbox struct {
 func parseMail(u *url.URL) (all []Receiver, _ error) {
 	// A plus is part of an address, as in ops+east@example.org. Outlook puts semicolons between addresses.
 	query, err := url.ParseQuery(strings.NewReplacer("+", "%2B", ";", ",").Replace(u.RawQuery))
-	to, from := strings.Join(query["to"], ","), query.Get("from")
+	to := strings.Join(query["to"], ",")
+	from := query.Get("from")
 	delete(query, "to")
 	delete(query, "from")
 	if err != nil || to == "" || len(query) > 0 || len(u.Path) > 1 {
@@ -94,16 +95,24 @@ func (m mailbox) checksCertificate() bool {
 }
 
 func (m mailbox) options(ctx context.Context, auth smtp.Auth, authorities *x509.CertPool) []gomail.Option {
-	host, implicit, hasLogin := m.url.Hostname(), m.url.Scheme == "smtps", m.url.User != nil
+	host := m.url.Hostname()
+	implicit := m.url.Scheme == "smtps"
+	hasLogin := m.url.User != nil
 	config := &tls.Config{ServerName: host, MinVersion: tls.VersionTLS12, RootCAs: authorities, InsecureSkipVerify: !m.checksCertificate()}
-	port, policy, dial := "25", gomail.TLSOpportunistic, new(net.Dialer).DialContext
+	port := "25"
+	policy := gomail.TLSOpportunistic
+	dial := new(net.Dialer).DialContext
 	switch {
 	case implicit:
-		port, policy, dial = "465", gomail.NoTLS, (&tls.Dialer{Config: config}).DialContext
+		port = "465"
+		policy = gomail.NoTLS
+		dial = (&tls.Dialer{Config: config}).DialContext
 	case hasLogin && isLoopback(m.url):
-		port, dial = "587", (&net.Dialer{Control: onlyLoopback}).DialContext
+		port = "587"
+		dial = (&net.Dialer{Control: onlyLoopback}).DialContext
 	case hasLogin:
-		port, policy = "587", gomail.TLSMandatory
+		port = "587"
+		policy = gomail.TLSMandatory
 	}
 	options := []gomail.Option{
 		gomail.WithTLSConfig(config), gomail.WithTLSPolicy(policy), gomail.WithTimeout(time.Hour), // ctx has the time limit

@@ -92,7 +92,8 @@ func Parse(raw string) ([]Receiver, error) {
 	}
 	kind, transport, _ := strings.Cut(u.Scheme, "+")
 	if transport == "" && discordPath.MatchString(strings.TrimSuffix(u.Path, "/slack")) {
-		kind, transport = "discord", u.Scheme
+		kind = "discord"
+		transport = u.Scheme
 	}
 	isChat := kind == "slack" || kind == "discord"
 	switch {

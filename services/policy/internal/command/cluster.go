@@ -117,11 +117,14 @@ func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (a
 func withHostStatus(m api.Member, owner bool, status api.Status, err error, logSilent bool) api.Member {
 	switch {
 	case err != nil && logSilent:
-		m.State, m.Error = api.MemberGone, "it does not answer"
+		m.State = api.MemberGone
+		m.Error = "it does not answer"
 	case err != nil && m.State == api.MemberHealthy:
-		m.State, m.Error = api.MemberPending, "it does not answer"
+		m.State = api.MemberPending
+		m.Error = "it does not answer"
 	case err == nil:
-		m.Position, m.Error = max(m.Position, status.Applied.Position), cmp.Or(m.Error, status.Error)
+		m.Position = max(m.Position, status.Applied.Position)
+		m.Error = cmp.Or(m.Error, status.Error)
 		if owner && status.Role == events.Master {
 			m.Position = max(m.Position, status.Position.Position)
 		}

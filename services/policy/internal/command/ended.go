@@ -49,7 +49,8 @@ func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.
 			return nil, err
 		}
 		end := d.Settings.Ended
-		id, end.Kept = d.ID, true
+		id = d.ID
+		end.Kept = true
 		return d.WithEnd(end, statelog.Now()), nil
 	})
 	if err != nil {

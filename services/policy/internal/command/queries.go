@@ -19,7 +19,10 @@ func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error
 		out.Endpoint, out.FullStreams, out.Drills = endpoint, c.fullStreams(), st.DrillList(statelog.Now())
 		out.Transitions, out.Now = st.Transitions(statelog.Now()), statelog.Now()
 		id := st.Identity(c.node.Site)
-		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
+		out.Name = id.Name
+		out.UUID = id.UUID
+		out.Number = id.Number
+		out.NoQuorum = noQuorum
 		return out, nil
 	})
 }
@@ -101,7 +104,9 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 	if d.ClonedFrom.DrillPlan() != "" {
 		return api.Directory{}, fault.New(fault.NotFound, "the directory %s is the clone of a drill, which is never mirrored", name)
 	}
-	d.ClonedFrom, d.Cluster, d.SingleMaster = nil, nil, false
+	d.ClonedFrom = nil
+	d.Cluster = nil
+	d.SingleMaster = false
 	return d, err
 }
 

@@ -28,7 +28,8 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 
 // removeReplica keeps the copy of a replica whose primary cannot be reached, unless it is forced.
 func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events.DirectoryName) (err error) {
-	find, ended := findReplica, r.Ended || c.endedID(name) != ""
+	find := findReplica
+	ended := r.Ended || c.endedID(name) != ""
 	switch {
 	case r.Ended:
 		find = findEndedToFree
@@ -74,7 +75,8 @@ func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName)
 		if err != nil {
 			return false, err
 		}
-		id, whole = d.ID, d.Owned
+		id = d.ID
+		whole = d.Owned
 		for _, m := range st.NodeMeasures[id] {
 			whole = whole || m.Complete
 		}

@@ -31,7 +31,8 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 			return nil, err
 		}
 		f := events.JournalConfigured(d.Journal)
-		f.Directory, f.Pool = d.ID, name.Pool
+		f.Directory = d.ID
+		f.Pool = name.Pool
 		if f.JournalSettings, err = st.Pools[name.Pool].JournalWith(f.JournalSettings, r); err != nil {
 			return nil, err
 		}
@@ -87,7 +88,8 @@ func (c *Commands) requestResync(ctx context.Context, name events.DirectoryName,
 		if err != nil {
 			return nil, err
 		}
-		id, number = d.ID, d.Resync.Last+1
+		id = d.ID
+		number = d.Resync.Last + 1
 		return &events.ResyncRequested{Directory: id, Pool: name.Pool, Number: number, KeepRefused: r.KeepRefused, History: history, At: statelog.Now()}, nil
 	})
 	if err != nil {

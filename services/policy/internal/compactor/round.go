@@ -104,7 +104,8 @@ func newest[F any, P interface {
 // begin publishes the barrier and the beginning of a snapshot, and returns their sequences. It returns errBusy or
 // [bus.ErrOvertaken] if another service is at it.
 func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64, err error) {
-	b, last := c.cfg.Bus, events.StreamSnapshotBegun{Stream: s.name}
+	b := c.cfg.Bus
+	last := events.StreamSnapshotBegun{Stream: s.name}
 	previous, err := newest(ctx, b, s.name, &last)
 	if err != nil {
 		return 0, 0, err
@@ -248,9 +249,11 @@ func (c *Compactor) purge(ctx context.Context, s *stream) error {
 
 // purgeCovered first stops earlier releases, and then drops the messages that they would miss.
 func purgeCovered(ctx context.Context, b *bus.Bus, end events.StreamSnapshotEnded) error {
-	subject, below := events.GapSubject(end.Stream), end.Begun
+	subject := events.GapSubject(end.Stream)
+	below := end.Begun
 	if end.Stream == events.StreamPools { // the identities that earlier releases can read
-		subject, below = (&events.SiteNumbered{}).Subject(), end.Barrier
+		subject = (&events.SiteNumbered{}).Subject()
+		below = end.Barrier
 	}
 	if err := b.Purge(ctx, end.Stream, subject, below); err != nil {
 		return err

@@ -58,7 +58,9 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 			c.Recoveries++
 		}
 		c.setState(api.Reachable, at)
-		c.Error, c.failingSince, c.tries = "", time.Time{}, 0
+		c.Error = ""
+		c.failingSince = time.Time{}
+		c.tries = 0
 		switch {
 		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
 			return retryDelay(c.unanswered, to.Hello)
@@ -88,13 +90,16 @@ func retryDelay(tries int, limit time.Duration) time.Duration {
 
 func (c *contact) setState(st api.ContactState, at time.Time) {
 	if c.State != st {
-		c.State, c.StateSince = st, events.InstantOf(at)
+		c.State = st
+		c.StateSince = events.InstantOf(at)
 	}
 }
 
 // recordReverse records whether the peer reports that it reaches this site.
 func (c *contact) recordReverse(st api.ContactState, url, why string) {
-	c.reverse, c.BackURL, c.BackError = st, "", ""
+	c.reverse = st
+	c.BackURL = ""
+	c.BackError = ""
 	if st == api.Unreachable {
 		c.BackURL, c.BackError = url, printable(why)
 	}

@@ -69,7 +69,9 @@ func recordedAddress(peer events.PeerAdded) api.Address {
 
 // movedTo returns a peer's record with another address.
 func movedTo(peer events.PeerAdded, a api.Address) events.PeerAdded {
-	peer.URL, peer.Auth, peer.Authority = a.URL, a.Auth, a.Authority
+	peer.URL = a.URL
+	peer.Auth = a.Auth
+	peer.Authority = a.Authority
 	return peer
 }
 
@@ -147,7 +149,8 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 	case moved:
 		return api.Reachable, hello.URL, ""
 	}
-	first, keyLost := false, r.Peer.DialsWithPairingKey && !hello.AdmitsPairingKey
+	first := false
+	keyLost := r.Peer.DialsWithPairingKey && !hello.AdmitsPairingKey
 	c := all.update(r.Peer, func(c *contact) {
 		first = !c.answering && (c.State != api.Reachable || keyLost)
 		c.answering = c.answering || first
@@ -180,7 +183,8 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 			if dropsLiveNode(r.Peer.URL, a, reply) {
 				return false, nil // not remembered, so that the node's next hello is considered again
 			}
-			moved, err = true, m.updateAddress(ctx, r, a)
+			moved = true
+			err = m.updateAddress(ctx, r, a)
 		}
 	default:
 		if moved, err = m.HasMoved(ctx, r, a, known && before != a); moved {

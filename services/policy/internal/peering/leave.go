@@ -130,7 +130,8 @@ func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {
 		return false
 	}
-	r.Shared, r.HelloPool = []string{l.Pool}, l.Pool
+	r.Shared = []string{l.Pool}
+	r.HelloPool = l.Pool
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
 	err := m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {

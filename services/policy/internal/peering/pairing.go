@@ -386,7 +386,8 @@ func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join ap
 			return join, fault.New(fault.NotReady, "this site cannot be reached by a peer (--direction %s needs no address): %w", events.ReceiveOnly, err)
 		}
 		own = c.stateLog.Endpoint(c.node)
-		join.URL, join.Auth = own.URL, own.Auth
+		join.URL = own.URL
+		join.Auth = own.Auth
 		if token.Authority != "" { // otherwise the site may refuse the field; if not, it takes it from the first hello
 			join.Authority = own.Authority
 		}
@@ -408,7 +409,8 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 		}
 		return bootstrap{}, missing
 	} else if p == nil { // it is created once the other site has accepted the token
-		p, err = &state.Pool{}, confusable.Check(r.Pool, maps.Keys(st.Pools))
+		p = &state.Pool{}
+		err = confusable.Check(r.Pool, maps.Keys(st.Pools))
 	}
 	if err != nil {
 		return token, err
@@ -481,7 +483,8 @@ func (c *Pairing) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 	defer cancel()
 	for range joinTries {
 		self := statelog.Get(c.stateLog, func(st *state.State) state.SiteIdentity { return st.Identity(c.node.Site) })
-		r.Site, r.Number = self.Name, self.Number
+		r.Site = self.Name
+		r.Number = self.Number
 		reply, err := requestJoin(ctx, nc, r)
 		if err != nil {
 			return reply, fault.New(fault.CodeOf(err), "import token: join site %s at %s: %w", token.Site, redact.URL(token.URL), err)

@@ -111,7 +111,9 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 		if err != nil {
 			return err
 		}
-		result.Role, result.Promoting, result.Drill = d.Role, d.Promoting, d.DrillSince != 0
+		result.Role = d.Role
+		result.Promoting = d.Promoting
+		result.Drill = d.DrillSince != 0
 		if history != "" {
 			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
 			theirs, err := at.Identity(ctx)
@@ -123,7 +125,8 @@ func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 		if d.Role == events.Master && !result.Unserved {
 			status, _ := api.DirectoryStatus.Call(ctx, api.ToHost(nc, d.ID), api.Nothing{}) // without it, it may take writes
 			if status.Replaced != nil {
-				result.Replaced, result.Position = true, status.Position
+				result.Replaced = true
+				result.Position = status.Position
 			}
 		}
 		if d.Role == events.Master || d.Promoting {

@@ -100,7 +100,8 @@ func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
 // applyRequest records a pending request. An acquire makes its recipient a host, and marks all other hosts as replaced.
 func (o *Occupancy) applyRequest(r Request) {
 	if o.Pending == nil {
-		o.Pending, o.Hosts = map[string]Request{}, map[Occupant]Host{}
+		o.Pending = map[string]Request{}
+		o.Hosts = map[Occupant]Host{}
 	}
 	o.Pending[r.Assignment.Operation] = r
 	occupant := occupantOf(r.Assignment)
@@ -164,7 +165,8 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	if !ok {
 		return
 	}
-	o, occupant := a.occupancy(f.Assignment), occupantOf(f.Assignment)
+	o := a.occupancy(f.Assignment)
+	occupant := occupantOf(f.Assignment)
 	current := o.Hosts[occupant].Assignment == f.Assignment
 	if f.Code != "" {
 		o.recordFailure(r, fault.Code(f.Code), f.Message, f.At)
@@ -187,7 +189,8 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 		a.Copies[f.Node] = max(a.Copies[f.Node], copyRank)
 		return
 	}
-	a.EverAcquired, a.Removed = true, false
+	a.EverAcquired = true
+	a.Removed = false
 	a.Copies[f.Node] = copyRank + f.Epoch
 	a.Owned = f.Role == events.Master
 }
@@ -198,7 +201,9 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 	if !ok {
 		return
 	}
-	o, code, message := a.occupancy(f.Assignment), fault.Code(f.Code), f.Message
+	o := a.occupancy(f.Assignment)
+	code := fault.Code(f.Code)
+	message := f.Message
 	_, isHost := o.Hosts[occupantOf(f.Assignment)]
 	switch {
 	case r.Discard && code == "":
@@ -215,7 +220,8 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 	case !isHost && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
 		return
 	case code == "" && !f.Quiesced:
-		code, message = fault.Timeout, "the directory was released, but is not quiesced yet"
+		code = fault.Timeout
+		message = "the directory was released, but is not quiesced yet"
 	}
 	if code != "" {
 		o.recordFailure(r, code, message, f.At)
@@ -245,6 +251,9 @@ func (o *Occupancy) recordFailure(r Request, code fault.Code, message string, at
 
 // sameTask reports whether two requests differ only in operation ID and time.
 func sameTask(a, b Request) bool {
-	a.Assignment.Operation, b.Assignment.Operation, a.At, b.At = "", "", 0, 0
+	a.Assignment.Operation = ""
+	b.Assignment.Operation = ""
+	a.At = 0
+	b.At = 0
 	return a == b
 }

@@ -282,7 +282,8 @@ func (s *State) activeDirectories() []*Directory {
 func (s *State) CheckRetirable(node string, at events.Instant) error {
 	remaining := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
 	for _, d := range s.activeDirectories() {
-		want, c := d.Cluster.fitDefault(remaining), s.clusterOf(d.ID, at)
+		want := d.Cluster.fitDefault(remaining)
+		c := s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
 		elsewhere := filter(c.members, func(m *member) bool {
 			return m.node != node && (m.isHealthy() || (m.seat.Copy && m.state == api.MemberPending))

@@ -137,7 +137,10 @@ func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 		return false
 	}
 	was := p.Peers[f.Peer]
-	was.URL, was.Authority, was.PairingKeys, was.Bandwidth = f.URL, f.Authority, f.PairingKeys, f.Bandwidth
+	was.URL = f.URL
+	was.Authority = f.Authority
+	was.PairingKeys = f.PairingKeys
+	was.Bandwidth = f.Bandwidth
 	return was == *f
 }
 
@@ -255,8 +258,11 @@ func (c *Compaction) records() (all []events.Fact) {
 		all = append(all, &events.PathExcluded{Pool: at.Pool, Path: at.Path})
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Assignments)) {
-		f, d := s.Assignments[id].restated(id), c.described[id]
-		f.Pool, f.Path, f.ClonedFrom = d.name.Pool, d.name.Path, d.clonedFrom
+		f := s.Assignments[id].restated(id)
+		d := c.described[id]
+		f.Pool = d.name.Pool
+		f.Path = d.name.Path
+		f.ClonedFrom = d.clonedFrom
 		all = append(all, f)
 	}
 	return all

@@ -98,7 +98,8 @@ func (v *view) promotesElsewhere() bool {
 // nodeWithIntactCopy applies when a forced promotion would use a copy with quarantined images. It returns a live node
 // whose copy is at the same position and has no quarantined images, or "".
 func (v *view) nodeWithIntactCopy() string {
-	taken, measures := v.owner.Node, v.s.NodeMeasures[v.d.ID]
+	taken := v.owner.Node
+	measures := v.s.NodeMeasures[v.d.ID]
 	if v.promotesElsewhere() {
 		taken = v.bestCopyNode(events.Master)
 	}

@@ -53,10 +53,14 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 	}
 	d := v.decide()
 	if f := v.defaultChange(); f != nil {
-		d.Rule, d.Fact, d.Stream = "apply the default", f, events.StreamDirectories
+		d.Rule = "apply the default"
+		d.Fact = f
+		d.Stream = events.StreamDirectories
 	}
 	if f := v.cluster.quorumChange(); f != nil { // first, so that a new owner finds it
-		d.Rule, d.Fact, d.Stream = "quorum", f, events.StreamDirectories
+		d.Rule = "quorum"
+		d.Fact = f
+		d.Stream = events.StreamDirectories
 	}
 	for _, seat := range v.copySeats() {
 		if d.Fact == nil {
@@ -72,7 +76,9 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 // orElse adopts the step of another decision, if it has one, and the earlier wake time.
 func (d *Decision) orElse(next Decision) {
 	if d.Wake = Earlier(d.Wake, next.Wake); next.Fact != nil {
-		d.Rule, d.Fact, d.Stream = next.Rule, next.Fact, next.Stream
+		d.Rule = next.Rule
+		d.Fact = next.Fact
+		d.Stream = next.Stream
 	}
 }
 
@@ -96,11 +102,13 @@ func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 		if r.then == nil {
 			return d
 		}
-		d.Fact, d.Stream = r.then(v), events.StreamDirectories
+		d.Fact = r.then(v)
+		d.Stream = events.StreamDirectories
 		if request, ok := requestOf(d.Fact); ok {
 			d.Stream = events.StreamNotifications
 			if at := seat.notBefore(request); at > seat.now {
-				d.Fact, d.Wake = nil, at
+				d.Fact = nil
+				d.Wake = at
 			}
 		}
 		return d
@@ -239,14 +247,16 @@ func (v *view) acquire() events.Fact {
 	if v.owner.Role == events.Master && v.isPromoting() {
 		f.Promote, f.Above = events.TagPromoted, v.forgottenTag()
 		if v.d.Intent.Force {
-			f.Promote, f.Replace = events.TagForced, v.d.Intent.Replace
+			f.Promote = events.TagForced
+			f.Replace = v.d.Intent.Replace
 		}
 		if v.d.Rescue.Above > 0 { // a resync may have replaced the rescue's tags by lower ones
 			f.Above = max(f.Above, v.a.Tag)
 		}
 	}
 	if r := v.d.Rescue; v.owner.Role == events.Master && v.a.Tag < r.Above { // no owner has claimed a tag since
-		f.Above, f.Rescued = max(f.Above, r.Above), f.Promote == ""
+		f.Above = max(f.Above, r.Above)
+		f.Rescued = f.Promote == ""
 		f.Reset = f.Rescued && r.Reset
 	}
 	f.Elsewhere = f.Role == events.Slave && v.hasCopyElsewhere(f.Node)
@@ -254,7 +264,8 @@ func (v *view) acquire() events.Fact {
 		f.History = v.history()
 	}
 	if r := v.d.Resync; v.owner.Role == events.Slave && r.Wanted > 0 {
-		f.Resync, f.KeepRefused = r.Wanted, r.KeepRefused
+		f.Resync = r.Wanted
+		f.KeepRefused = r.KeepRefused
 	}
 	return f
 }
@@ -282,14 +293,16 @@ func (v *view) demoteTarget() events.Fact {
 
 func (v *view) removeFromHost() events.Fact {
 	f := v.owner.releaseOf(v.owner.anyHost())
-	f.Remove, f.IfEmpty = true, v.d.IfEmpty
+	f.Remove = true
+	f.IfEmpty = v.d.IfEmpty
 	return f
 }
 
 func (v *view) removeCopy() events.Fact {
 	target, _ := v.owner.target()
 	f := v.owner.release(target, v.owner.Role)
-	f.Remove, f.IfEmpty = true, v.d.IfEmpty
+	f.Remove = true
+	f.IfEmpty = v.d.IfEmpty
 	return f
 }
 

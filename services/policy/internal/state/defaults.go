@@ -95,7 +95,8 @@ func (s *State) Requested(d *Directory, r api.ClusterSettings) Cluster {
 	override(&c.SoftSlave, r.SoftSlave)
 	override(&c.SoftMaster, r.SoftMaster)
 	if r.Masters != nil {
-		c.Masters, c.DefaultMasters = *r.Masters, 0
+		c.Masters = *r.Masters
+		c.DefaultMasters = 0
 		return c
 	}
 	return s.fit(d, c)
@@ -157,7 +158,8 @@ func (s *State) AwaitsCopies(id events.DirectoryID, now events.Instant) bool {
 
 // DefaultWarning explains why a directory has fewer masters than its default, or returns "".
 func (s *State) DefaultWarning(d *Directory) string {
-	c, nodes := s.Intended(d), s.withSeatsOf(d, s.copyNodes())
+	c := s.Intended(d)
+	nodes := s.withSeatsOf(d, s.copyNodes())
 	if c.Masters >= c.DefaultMasters {
 		return ""
 	}

@@ -124,7 +124,8 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 		out.Reason = v.whyStalled()
 	case "mapping":
 	default:
-		out.InstanceID, out.LastShuffled = v.owner.incarnation(), api.UnixTime(float64(v.d.Mapping.Owner.At)/float64(time.Second))
+		out.InstanceID = v.owner.incarnation()
+		out.LastShuffled = api.UnixTime(float64(v.d.Mapping.Owner.At) / float64(time.Second))
 	}
 	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
 	// between them, however far the acknowledgements lag.

@@ -118,7 +118,9 @@ func (s *State) BeginDrill(r api.DrillBeginRequest, now events.Instant) (events.
 		return nil, fault.New(fault.Usage, "a drill's time limit, and the age at which it is overdue, are between 0 and a year")
 	}
 	f := giveUp(s.Drills[r.Plan], now) // or else drills that are all killed would seem to run forever
-	f.Plan, f.At, f.OverdueAfter = r.Plan, now, cmp.Or(r.OverdueAfter, f.OverdueAfter, api.DefaultDrillOverdueAfter)
+	f.Plan = r.Plan
+	f.At = now
+	f.OverdueAfter = cmp.Or(r.OverdueAfter, f.OverdueAfter, api.DefaultDrillOverdueAfter)
 	f.Deadline = events.InstantOf(now.Time().Add(cmp.Or(r.Limit, api.DefaultDrillLimit)))
 	return &f, nil
 }
@@ -135,8 +137,12 @@ func (s *State) EndDrill(r api.DrillEndRequest, now events.Instant) (events.Fact
 	}
 	r.Detail = plainLine(r.Detail)
 	f := s.Drills[r.Plan]
-	f.Plan, f.At, f.OverdueAfter = r.Plan, now, cmp.Or(f.OverdueAfter, api.DefaultDrillOverdueAfter)
-	f.Last, f.Ended, f.Deadline = &r.DrillResult, now, 0
+	f.Plan = r.Plan
+	f.At = now
+	f.OverdueAfter = cmp.Or(f.OverdueAfter, api.DefaultDrillOverdueAfter)
+	f.Last = &r.DrillResult
+	f.Ended = now
+	f.Deadline = 0
 	if r.Passed {
 		f.Passed = now
 	}
@@ -176,7 +182,8 @@ func (s *State) CloneForDrill(r api.DrillCloneRequest, id events.DirectoryID, no
 	if err != nil {
 		return nil, err
 	}
-	source.Drill, source.Plan = true, r.Plan
+	source.Drill = true
+	source.Plan = r.Plan
 	return &events.DirectoryCreated{Directory: id, Pool: name.Pool, Path: name.Path, At: now, ClonedFrom: source}, nil
 }
 

@@ -51,7 +51,8 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 // dropForgotten drops all but the latest of the removed directories, where nothing is left to do, and raises the floor
 // above them.
 func (c *Compaction) dropForgotten(site *State, pinned map[events.DirectoryID]bool) {
-	s, order := c.state, map[events.DirectoryID]uint64{}
+	s := c.state
+	order := map[events.DirectoryID]uint64{}
 	for _, k := range c.kept {
 		if f, ok := k.fact.(*events.DirectoryForgotten); ok {
 			order[f.Directory] = max(order[f.Directory], k.order)

@@ -53,7 +53,9 @@ func (s *State) WasFreed(name events.DirectoryName) bool {
 
 // applyRemoval begins a removal. Only that of a living directory's replica excludes the name.
 func (s *State) applyRemoval(d *Directory, f *events.DirectoryRemoved) {
-	d.Removing, d.IfEmpty, d.Removal = true, f.IfEmpty, Removal{f.At, f.Ended}
+	d.Removing = true
+	d.IfEmpty = f.IfEmpty
+	d.Removal = Removal{f.At, f.Ended}
 	if _, tree := s.Trees.nearest(d.Name, 0); tree.Followed && d.Intent.Role == events.Slave && f.Ended == nil {
 		s.Trees.Excluded[d.Name] = true
 	}
@@ -229,6 +231,8 @@ func (s *State) applyRename(d *Directory, f *events.DirectoryRenamed) {
 	}
 	delete(s.Names, d.Name)
 	s.Renamed[d.Name] = append(s.Renamed[d.Name], d.ID)
-	d.Name, d.RenamedAfter, s.Names[to] = to, f.Epoch, d.ID
+	d.Name = to
+	d.RenamedAfter = f.Epoch
+	s.Names[to] = d.ID
 	s.Trees.Local[d.ID] = Origin{to, s.Trees.Local[d.ID].Created}
 }

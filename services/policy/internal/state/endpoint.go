@@ -24,7 +24,8 @@ func (s *State) Endpoint(node string, own api.Endpoint, at events.Instant) api.E
 	}
 	secure := slices.DeleteFunc(listed, func(address string) bool { return !strings.HasPrefix(address, "tls://") })
 	if all.Authority != "" && len(secure) > 0 {
-		all.URL, all.Auth = peers.List(secure, urlBytesMax), true
+		all.URL = peers.List(secure, urlBytesMax)
+		all.Auth = true
 	}
 	return all
 }

@@ -40,7 +40,8 @@ func (s *State) KeptList(pool string, now events.Instant) []api.Directory {
 // Keep returns the fact that removes a replica and keeps its copy, or that brings it back.
 func (d *Directory) Keep(removed bool, now events.Instant) events.Fact {
 	settings := d.Settings
-	settings.Removed, settings.Paused = removed, removed
+	settings.Removed = removed
+	settings.Paused = removed
 	return settings.Fact(d, now)
 }
 

@@ -138,7 +138,8 @@ func (s *State) evolveMapping(fact events.Fact) {
 func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
 	if s.wanted() && s.Node == f.Node {
-		next.Replaces, next.Failed = s.Replaces, s.Failed
+		next.Replaces = s.Replaces
+		next.Failed = s.Failed
 		if s.Epoch > s.Fenced {
 			next.Since = s.Since
 		}

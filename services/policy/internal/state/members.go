@@ -93,7 +93,8 @@ func (c *clusterView) spareFailing() {
 	for _, m := range failing {
 		if !m.isMaster() || len(filter(c.members, (*member).isVoter)) > needed {
 			r := c.v.s.Reports[c.v.d.ID][m.node]
-			m.state, m.err = api.MemberFaulty, r.Failing
+			m.state = api.MemberFaulty
+			m.err = r.Failing
 			m.leaving = m.leaving || c.dueOrWakeAt(r.At+events.Instant(replaceDelay))
 		}
 	}
@@ -127,7 +128,8 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
 	if r := s.Reports[id][seat.Node]; m.isHealthy() && since != 0 { // the report is current
-		m.damaged, m.failing = r.Damaged, r.Failing != ""
+		m.damaged = r.Damaged
+		m.failing = r.Failing != ""
 	}
 	// A failure that begins in the future, because a clock was set back, does not count as lost.
 	lost := m.isBroken() && since != 0 && c.dueOrWakeAt(since+events.Instant(replaceDelay))
@@ -234,7 +236,8 @@ func (c *clusterView) describe() *api.Cluster {
 // Only existing seats count as masters, so adding masters never costs the quorum. A faulty or gone master is hidden
 // from the rule, so a surplus master or one that is being replaced does not raise the quorum.
 func ResolveQuorum(c *api.Cluster) {
-	nodes, seats := make([]quorum.Node, len(c.Nodes)), 0
+	nodes := make([]quorum.Node, len(c.Nodes))
+	seats := 0
 	var silent, empty []string
 	for i, m := range c.Nodes {
 		n := quorum.Node{
@@ -244,7 +247,8 @@ func ResolveQuorum(c *api.Cluster) {
 		seats += boolToInt(m.Role == events.Master)
 		switch {
 		case m.Role == events.Master && n.Faulty:
-			n.Role, silent = quorum.None, append(silent, m.Node+" is "+string(m.State))
+			n.Role = quorum.None
+			silent = append(silent, m.Node+" is "+string(m.State))
 		case m.Role == events.Master && n.Absent:
 			empty = append(empty, m.Node)
 		case m.Role.Soft() && m.Role != (Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}).softRole(m.Node): // a former soft copy that is about to change its role
@@ -254,19 +258,26 @@ func ResolveQuorum(c *api.Cluster) {
 	}
 	masters := min(c.Masters, seats)
 	r, _ := quorum.Resolve(masters, nodes) // fails only for the role super-root, which no member has
-	c.Outcome, c.Quorum, c.Flags = r.Outcome, r.Quorum, append([]quorum.Flag{}, r.Flags...)
+	c.Outcome = r.Outcome
+	c.Quorum = r.Quorum
+	c.Flags = append([]quorum.Flag{}, r.Flags...)
 	if seats < c.Masters { // a client that waits for this flag relies on all configured masters
 		c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f == quorum.MastersSynced })
 	}
-	c.Reason, c.Position, c.Focus, c.SoftFocus = "", nil, nil, ""
+	c.Reason = ""
+	c.Position = nil
+	c.Focus = nil
+	c.SoftFocus = ""
 	if r.SoftFocus >= 0 {
 		c.SoftFocus = c.Nodes[r.SoftFocus].Node
 	}
 	switch {
 	case r.Outcome == events.OutcomeAgreed:
-		c.Position, c.Focus = &r.Position, &c.Nodes[r.Focus].Node
+		c.Position = &r.Position
+		c.Focus = &c.Nodes[r.Focus].Node
 	case seats == 0, seats == 1 && len(empty) == 1: // the very first copy is being created
-		c.Outcome, c.Flags = events.OutcomeWait, []quorum.Flag{}
+		c.Outcome = events.OutcomeWait
+		c.Flags = []quorum.Flag{}
 	case r.Outcome == events.OutcomeAbsent:
 		c.Reason = "a majority of the masters has no complete copy: there is none at " + strings.Join(empty, ", ")
 	case r.Outcome == events.OutcomeNoQuorum:
@@ -276,7 +287,9 @@ func ResolveQuorum(c *api.Cluster) {
 
 // MarkNoQuorum marks a cluster whose log has no quorum: only a soft master is writable, whatever the copies agree on.
 func MarkNoQuorum(c *api.Cluster) {
-	c.Outcome, c.Position, c.Focus = events.OutcomeNoQuorum, nil, nil
+	c.Outcome = events.OutcomeNoQuorum
+	c.Position = nil
+	c.Focus = nil
 	c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f != quorum.ReadSoft && f != quorum.WriteSoft })
 }
 
@@ -293,7 +306,8 @@ func (c *clusterView) quorumChange() events.Fact {
 	if c == nil {
 		return nil
 	}
-	current, d := QuorumResult{Outcome: events.OutcomeAgreed}, c.v.d
+	current := QuorumResult{Outcome: events.OutcomeAgreed}
+	d := c.v.d
 	if d.Cluster.Masters > 1 && len(filter(c.members, (*member).isMaster)) > 1 {
 		current = c.quorumResult()
 	}

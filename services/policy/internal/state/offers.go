@@ -181,7 +181,8 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 		primaryRow := row
 		primaryRow.Site = d.Peer.Site
 		if v.Followed && differ(localHistory, d.History) {
-			primaryRow.Followed, primaryRow.Reason = false, "another directory of this name is followed here"
+			primaryRow.Followed = false
+			primaryRow.Reason = "another directory of this name is followed here"
 		}
 		primaryRow.Followers = o.followers(d.History, primaryRow.Followed, self)
 		rows = append(rows, primaryRow)

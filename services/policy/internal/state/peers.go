@@ -121,7 +121,8 @@ func (s *State) Relation(site string, now events.Instant) (r Relation) {
 	}
 	for name, p := range s.Pools {
 		if f, ok := p.Peers[site]; ok {
-			r.Shared, r.RemoteNames[name] = append(r.Shared, name), f.PoolThere()
+			r.Shared = append(r.Shared, name)
+			r.RemoteNames[name] = f.PoolThere()
 			newest(f)
 		}
 	}
@@ -402,7 +403,8 @@ func (s *State) CheckLocalCopy(pool, of string) error {
 // of a new pool, and after the site has lost its pool records.
 func (s *State) hasOnlyCopies(pool, of string) bool {
 	for path := range s.PathsIn(pool) {
-		id, original := s.Names[events.DirectoryName{Pool: pool, Path: path}], s.Names[events.DirectoryName{Pool: of, Path: path}]
+		id := s.Names[events.DirectoryName{Pool: pool, Path: path}]
+		original := s.Names[events.DirectoryName{Pool: of, Path: path}]
 		if history := s.HistoryOf(id); s.Directories[id].Owned || history == "" || history != s.HistoryOf(original) {
 			return false
 		}
@@ -451,7 +453,8 @@ func (v *view) checkPromotable() error {
 	for pool := range v.s.Pools {
 		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]
 		if d != nil && d != v.d && (d.Owned || d.Intent.Role == events.Master) && history != "" && v.s.HistoryOf(d.ID) == history {
-			other, second = d.Name, true
+			other = d.Name
+			second = true
 		}
 	}
 	if !second {

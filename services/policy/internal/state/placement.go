@@ -63,7 +63,8 @@ func (v *view) throttleEnd() events.Instant {
 
 func (v *view) isBetterElsewhere() bool {
 	p := v.s.Spreads[events.ServiceReplayer]
-	from, to := p.share(v.d.Mapping.Owner.Node), v.leastLoaded(events.ServiceReplayer, v.d.Mapping.Owner.Node)
+	from := p.share(v.d.Mapping.Owner.Node)
+	to := v.leastLoaded(events.ServiceReplayer, v.d.Mapping.Owner.Node)
 	return from.Alive && to.Node != "" && (v.sharesNodeWithOriginal() || p.shouldMove(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
 }
 
@@ -219,9 +220,11 @@ func (p Spread) uneven() bool {
 			continue
 		}
 		if nodes++; nodes == 1 {
-			least, most = h.Weight, h.Weight
+			least = h.Weight
+			most = h.Weight
 		}
-		least, most = min(least, h.Weight), max(most, h.Weight)
+		least = min(least, h.Weight)
+		most = max(most, h.Weight)
 	}
 	return most > least+1
 }
@@ -241,7 +244,9 @@ func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) boo
 // overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
 // nodes have one more than the others, and nodes that already have the extra one keep it.
 func (p Spread) overfull(directories int) bool {
-	nodes, total, full := 0, 0, 0
+	nodes := 0
+	total := 0
+	full := 0
 	for _, h := range p {
 		if !h.Alive {
 			continue
@@ -264,7 +269,8 @@ const marginDivisor = 10
 func (s *State) moveCandidates(p Spread) []*Directory {
 	nodes, weight := p.live()
 	var candidates []*Directory
-	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
+	uneven := p.uneven()
+	copies := nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
 	for _, h := range p {
 		surplus := uneven && h.Weight*uint64(nodes) > weight
 		if !h.Alive || (!surplus && !copies) {

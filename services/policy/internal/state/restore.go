@@ -43,19 +43,34 @@ func (s *State) clearStream(stream string) {
 	empty := NewState()
 	switch stream {
 	case events.StreamPools:
-		s.Site, s.Pools, s.Removed, s.Invited = empty.Site, empty.Pools, empty.Removed, empty.Invited
+		s.Site = empty.Site
+		s.Pools = empty.Pools
+		s.Removed = empty.Removed
+		s.Invited = empty.Invited
 	case events.StreamDirectories:
 		for _, d := range s.Directories {
 			s.addAllLoads(d, -1)
 		}
-		s.Directories, s.Names, s.Mapped, s.Renamed = empty.Directories, empty.Names, empty.Mapped, empty.Renamed
-		s.Forgotten, s.Epochs, s.Schedules, s.Drills = empty.Forgotten, empty.Epochs, empty.Schedules, empty.Drills
-		s.Trees.Marks, s.Trees.Excluded, s.Trees.Local = empty.Trees.Marks, empty.Trees.Excluded, empty.Trees.Local
+		s.Directories = empty.Directories
+		s.Names = empty.Names
+		s.Mapped = empty.Mapped
+		s.Renamed = empty.Renamed
+		s.Forgotten = empty.Forgotten
+		s.Epochs = empty.Epochs
+		s.Schedules = empty.Schedules
+		s.Drills = empty.Drills
+		s.Trees.Marks = empty.Trees.Marks
+		s.Trees.Excluded = empty.Trees.Excluded
+		s.Trees.Local = empty.Trees.Local
 	case events.StreamInstances:
 		for k := range s.Instances {
 			s.changeShare(k, func(h *Share) { h.Alive = false })
 		}
-		s.Traits, s.Instances, s.Silent, s.Gone, s.Addresses = empty.Traits, empty.Instances, empty.Silent, empty.Gone, empty.Addresses
+		s.Traits = empty.Traits
+		s.Instances = empty.Instances
+		s.Silent = empty.Silent
+		s.Gone = empty.Gone
+		s.Addresses = empty.Addresses
 	case events.StreamNotifications:
 		s.Assignments = empty.Assignments
 	}
@@ -98,7 +113,10 @@ func (d *Directory) restate(f *events.DirectoryRestated) {
 	for _, seat := range f.Copies {
 		d.Mapping.setCopy(Seat(seat))
 	}
-	d.Owned, d.SoftMasters, d.History, d.Resync = f.Owned, f.SoftMasters, f.History, Resync{}
+	d.Owned = f.Owned
+	d.SoftMasters = f.SoftMasters
+	d.History = f.History
+	d.Resync = Resync{}
 	if f.Resync != nil {
 		d.Resync = Resync(*f.Resync)
 	}
@@ -118,7 +136,10 @@ func (a *Assignments) restated(id events.DirectoryID) *events.AssignmentsRestate
 
 // restate applies the record of a directory's answered requests. The pending ones stay: the snapshot has them as facts.
 func (a *Assignments) restate(f *events.AssignmentsRestated) {
-	a.Tag, a.Owned, a.EverAcquired, a.Removed = f.Tag, f.Owned, f.EverAcquired, f.Removed
+	a.Tag = f.Tag
+	a.Owned = f.Owned
+	a.EverAcquired = f.EverAcquired
+	a.Removed = f.Removed
 	a.DiscardFailure = failureOf(f.DiscardFailure)
 	clear(a.Copies)
 	maps.Copy(a.Copies, f.Copies)

@@ -301,7 +301,8 @@ func (s *State) ensureAssignments(d events.DirectoryID) *Assignments {
 func (s *State) evolvePool(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.SiteNumbered:
-		s.Site, s.Compacted = SiteIdentity{f.Site, f.Name, f.Number}, f.Compacted
+		s.Site = SiteIdentity{f.Site, f.Name, f.Number}
+		s.Compacted = f.Compacted
 	case *events.PlacementConfigured:
 		s.reweigh(func() { s.Placement = placementOf(f) })
 	case *events.PoolCreated:
@@ -357,7 +358,8 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 		s.changeDirectory(f.Directory, func(d *Directory) { s.applyRename(d, f) })
 	case *events.RemovalRefused:
 		s.changeDirectory(f.Directory, func(d *Directory) {
-			d.Removing, d.IfEmpty = false, false
+			d.Removing = false
+			d.IfEmpty = false
 			d.Refusal = Refusal{seq, f.Operation, f.Code, f.Message}
 		})
 	case *events.DirectoryForgotten:
@@ -368,7 +370,8 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 			if d.Resync.Wanted > 0 && d.Resync.Rebinds { // it may not have been carried out
 				d.History = ""
 			}
-			d.Resync.Wanted, d.Proposal = 0, Proposal{}
+			d.Resync.Wanted = 0
+			d.Proposal = Proposal{}
 		})
 	case *events.DemotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {

@@ -90,7 +90,8 @@ func (c *clusterView) successor() string {
 		return ""
 	}
 	role := c.owner.seat.Role
-	candidates, order := c.candidates(role), c.takeOverOrder(role)
+	candidates := c.candidates(role)
+	order := c.takeOverOrder(role)
 	switch {
 	case c.ownerIsUnfit():
 		if c.owner.failing {

@@ -36,7 +36,8 @@ func (s *State) Transitions(now events.Instant) map[events.DirectoryID]api.Trans
 func (d *Directory) transition(now events.Instant) api.Transition {
 	t, began := api.BeingAdded, d.Tracked
 	if d.Removing {
-		t, began = api.BeingRemoved, d.Removal.At
+		t = api.BeingRemoved
+		began = d.Removal.At
 	} else if d.Intent.Role == events.Master {
 		began = d.Created
 	}

@@ -48,7 +48,8 @@ func newView(s *State, id events.DirectoryID, now events.Instant, operation stri
 // copySeat returns the standby's seat at a node.
 func (v *view) copySeat(node string) *seatView {
 	seat := v.owner
-	seat.Seat, seat.occupancy = v.d.Mapping.copyAt(node), cmp.Or(v.a.Others[node], &Occupancy{})
+	seat.Seat = v.d.Mapping.copyAt(node)
+	seat.occupancy = cmp.Or(v.a.Others[node], &Occupancy{})
 	return &seat
 }
 
@@ -257,7 +258,8 @@ func (s *State) ImageSource(id events.DirectoryID, image events.SourceImage, now
 	}
 	source, err := s.CloneSource(id, api.ResolvedPoint{Time: now})
 	if err == nil {
-		source.Drill, source.Image = false, &image
+		source.Drill = false
+		source.Image = &image
 	}
 	return source, err
 }

@@ -75,7 +75,8 @@ func (c *Directories) Apply(fact events.Fact) {
 	var settings Settings
 	switch f := fact.(type) {
 	case *events.DirectoryConfigured:
-		id, settings = f.Directory, Settings{
+		id = f.Directory
+		settings = Settings{
 			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
 			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0), Retain: f.Retain, Removed: f.Removed,
 			Ended: *cmp.Or(f.Ended, &events.DirectoryEnd{}),
@@ -85,7 +86,9 @@ func (c *Directories) Apply(fact events.Fact) {
 		c.mu.Lock()
 		settings = c.byID[id]
 		c.mu.Unlock()
-		settings.Paused, settings.Removed, settings.Ended = false, false, events.DirectoryEnd{}
+		settings.Paused = false
+		settings.Removed = false
+		settings.Ended = events.DirectoryEnd{}
 	case *events.ClusterConfigured:
 		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
 		return
@@ -141,7 +144,10 @@ func (c *Directories) restore(snapshot *events.StreamSnapshot) {
 			restored.vacated[seat] = since
 		}
 	}
-	c.byID, c.members, c.vacated, c.trees = restored.byID, restored.members, restored.vacated, restored.trees
+	c.byID = restored.byID
+	c.members = restored.members
+	c.vacated = restored.vacated
+	c.trees = restored.trees
 	c.changed.Notify()
 }
 

@@ -31,9 +31,13 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 	if resyncDue && head.Position.Tag() != received.Position.Tag() { // the head was for the staging copy, which a promotion drops
 		return a
 	}
-	a.Known, a.Synchronous = h.dating != undated, !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
+	a.Known = h.dating != undated
+	a.Synchronous = !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
 	if s := h.successor(claim); s != nil && !s.Recreated { // nothing was ever heard of its writes
-		a.Site, a.LastSeen, a.Synchronous, a.Measured = s.Site, min(a.LastSeen, s.At), false, false
+		a.Site = s.Site
+		a.LastSeen = min(a.LastSeen, s.At)
+		a.Synchronous = false
+		a.Measured = false
 	}
 	if head.Position > received.Position {
 		a.Entries = head.Entries - min(received.Entries, head.Entries)
@@ -42,7 +46,8 @@ func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *even
 		if received.Position <= h.setBackBefore {
 			period += h.setBack
 		}
-		a.Seconds, a.Known = max(0, period.Seconds()), a.Known && period > -clockTolerance
+		a.Seconds = max(0, period.Seconds())
+		a.Known = a.Known && period > -clockTolerance
 		until := a.LastSeen
 		if h.seen() {
 			until = h.head.At + events.Instant(h.confirmedFor())

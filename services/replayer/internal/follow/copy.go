@@ -114,7 +114,8 @@ func (c *Copy) received() events.Mark {
 // awaitsSource reports whether the copy can apply nothing until more arrives: it has applied all that it has received,
 // except perhaps the beginning of a write that takes several messages.
 func (c *Copy) awaitsSource() bool {
-	p, received := c.Applier.Progress(), c.received().Position
+	p := c.Applier.Progress()
+	received := c.received().Position
 	return received <= p.Applied || (received <= p.Due && !p.Busy)
 }
 
@@ -170,7 +171,8 @@ func (in *Inbox) begin(p events.Position) {
 	in.mu.Lock()
 	later := p.Tag() > in.end.Position.Tag()
 	if later {
-		in.safeBefore, in.safe = p.Tag(), events.At(p.Tag(), 0)-1
+		in.safeBefore = p.Tag()
+		in.safe = events.At(p.Tag(), 0) - 1
 		in.changed.Notify()
 	}
 	in.mu.Unlock()

@@ -44,9 +44,11 @@ func (st *Status) Query(ctx context.Context) (api.Status, error) {
 
 // WithProgress returns job, which is the running one, with the progress and state that only this process has.
 func (st *Status) WithProgress(job api.Job) api.Job {
-	settings, progress := st.dir.Settings(), st.Jobs.Meter.Load()
+	settings := st.dir.Settings()
+	progress := st.Jobs.Meter.Load()
 	done, size := progress.Extent()
-	job.End, job.Bandwidth = max(size, 1), settings.SyncRate
+	job.End = max(size, 1)
+	job.Bandwidth = settings.SyncRate
 	job.Cur = min(done, job.End-1)
 	switch {
 	case job.State == events.JobIsFinalizing:
@@ -77,7 +79,8 @@ func (st *Status) describe() api.Status {
 	st.mu.Lock()
 	own := st.openCopy
 	s.State, s.Progress = string(st.retry.shown(st.state, time.Now())), st.progress.progress(time.Now())
-	s.Failures, s.Recoveries = st.counts.failures, st.counts.recoveries
+	s.Failures = st.counts.failures
+	s.Recoveries = st.counts.recoveries
 	if st.err != nil {
 		s.SetError(st.err)
 	}
@@ -163,9 +166,11 @@ func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 func (st *Status) describeHalt(s *api.Status) {
 	switch {
 	case st.paused:
-		s.State, s.Progress = string(Stopped), nil
+		s.State = string(Stopped)
+		s.Progress = nil
 		if st.openCopy != nil { // otherwise the error explains why the copy cannot be opened
-			s.Error, s.Diagnosis = "", nil
+			s.Error = ""
+			s.Diagnosis = nil
 		}
 	case st.queued:
 		s.Place = st.queue.Ahead(st.dir.ID) + 1

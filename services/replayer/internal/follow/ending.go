@@ -59,7 +59,11 @@ func (st *Status) describeEnd(s *api.Status) {
 	}
 	s.Ending = s.Ended == nil && st.ending()
 	if st.openCopy != nil && (s.Ended != nil || s.Ending) {
-		s.State, s.Error, s.Split, s.Outage, s.Lag.SilentFor = string(Stopped), "", nil, nil, 0
+		s.State = string(Stopped)
+		s.Error = ""
+		s.Split = nil
+		s.Outage = nil
+		s.Lag.SilentFor = 0
 	}
 	s.Absent = s.State == string(Errored) && (s.Absent || isAbsence(st.err))
 }

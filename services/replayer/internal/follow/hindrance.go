@@ -14,7 +14,8 @@ const explainInterval = 3 * time.Second
 
 // hindrance returns why a replica with the status s does not follow or keep up, or nil.
 func (st *Status) hindrance(s api.Status) *api.Hindrance {
-	settings, src := st.dir.Settings(), st.Primary.snapshot().source
+	settings := st.dir.Settings()
+	src := st.Primary.snapshot().source
 	if s.Ended != nil || s.Ending || s.Absent || settings.Removed {
 		return nil
 	}
@@ -24,9 +25,11 @@ func (st *Status) hindrance(s api.Status) *api.Hindrance {
 	case s.State != string(Replaying) || src == nil:
 		return nil
 	case src.rate.holdsBack():
-		h.Kind, h.Bandwidth = api.HindranceLimited, settings.SyncRate
+		h.Kind = api.HindranceLimited
+		h.Bandwidth = settings.SyncRate
 	case st.feedThrottled():
-		h.Kind, h.Source = api.HindranceCapped, src.Site
+		h.Kind = api.HindranceCapped
+		h.Source = src.Site
 		h.Bandwidth = st.dir.Service.Followers.Peers.Bandwidths()[src.SiteID]
 	case settings.Delay > 0 && s.Lag.Entries > 0 && s.Lag.Seconds <= st.dir.lagAllowed().Seconds():
 		h.Kind = api.HindranceDelayed

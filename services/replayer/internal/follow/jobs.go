@@ -93,11 +93,13 @@ func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bo
 	switch {
 	case job == nil:
 		j.begin(t)
-		job, j.record.CancelledAt = j.record.Running(), 0
+		job = j.record.Running()
+		j.record.CancelledAt = 0
 	case job.LacksPoint == lacksPoint && !job.Decided:
 		return
 	}
-	job.LacksPoint, job.Decided = lacksPoint, false
+	job.LacksPoint = lacksPoint
+	job.Decided = false
 	j.storeOrRetry(ctx)
 }
 
@@ -150,7 +152,9 @@ func (j *Jobs) EndCopying(ctx context.Context, ending events.JobEnding, cause er
 func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	job, here, name := j.newest(), j.dir.Here(), j.dir.Name.String()
+	job := j.newest()
+	here := j.dir.Here()
+	name := j.dir.Name.String()
 	if job.ID != id {
 		return api.Job{}, fault.New(fault.Busy, "job %s of %s has ended", id, name)
 	}
@@ -218,7 +222,8 @@ func (j *Jobs) begin(t events.JobType) {
 }
 
 func (j *Jobs) endRunning(ending events.JobEnding, cause error) {
-	job, reason := j.record.Running(), ""
+	job := j.record.Running()
+	reason := ""
 	_, job.Bytes = j.Meter.Load().Extent()
 	if cause != nil {
 		reason = cause.Error()

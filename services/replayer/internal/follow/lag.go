@@ -62,7 +62,8 @@ func PrimaryHead(head *events.HeadAdvanced, now time.Time) (origin *events.HeadA
 		return head, now
 	}
 	translated := *head
-	translated.Logged, translated.At = head.Origin.Logged, head.Origin.At
+	translated.Logged = head.Origin.Logged
+	translated.At = head.Origin.At
 	return &translated, now.Add(-max(0, head.Origin.Age))
 }
 
@@ -126,7 +127,8 @@ func (st *Status) RunAlarms(ctx context.Context) {
 		now := time.Now()
 		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
 		if sample := st.sampleProgress(); sample != lastSample || idle || s.lag.Entries == 0 || st.IsHalted() || st.awaitsTurn() {
-			lastSample, progressedAt = sample, now
+			lastSample = sample
+			progressedAt = now
 		}
 		if ctx.Err() != nil { // a hung disk delayed the sample, and another node reports by now
 			return
@@ -134,9 +136,11 @@ func (st *Status) RunAlarms(ctx context.Context) {
 		s.noProgress = now.Sub(progressedAt)
 		var changes []alarmEvent
 		raised, changes = raised.next(s, st.dir.Timeouts.Stall)
-		interval, idle = alarmInterval, false
+		interval = alarmInterval
+		idle = false
 		if raised == (alarms{}) && s.lag == (api.Lag{}) {
-			interval, idle = alarmIdleInterval, st.idle()
+			interval = alarmIdleInterval
+			idle = st.idle()
 		}
 		for _, change := range changes {
 			st.dir.Log.Warn("replication alarm", "what", string(change.kind), "detail", change.detail)
@@ -174,7 +178,8 @@ func (st *Status) awaitsTurn() bool {
 	if src := st.Primary.snapshot().source; src != nil && src.throttled.Load() > 0 && st.Progress(time.Now()) != nil {
 		return true
 	}
-	own, journal := st.Copy(), st.currentFeed()
+	own := st.Copy()
+	journal := st.currentFeed()
 	return journal != nil && journal.MayWaitForOthers() && own != nil && own.awaitsSource()
 }
 

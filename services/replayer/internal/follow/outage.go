@@ -95,7 +95,8 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 	if st.halted() || s.Split != nil || s.FullDisk != "" || st.state == Disconnected || st.state == SplitBrain {
 		return
 	}
-	primary, source := cmp.Or(s.Primary, s.LastPrimary), cmp.Or(h.lastSite, h.headSite)
+	primary := cmp.Or(s.Primary, s.LastPrimary)
+	source := cmp.Or(h.lastSite, h.headSite)
 	if s.Outage = outageOf(st.err, s.Lag.SilentFor > 0, primary, source); s.Outage == nil {
 		if s.State == string(Stopped) && s.Lag.SilentFor > 0 && !errors.Is(st.err, ErrMirroringOff) {
 			s.State = overview.Stalled // the retry after a refusal gets no reply
@@ -104,12 +105,15 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 	}
 	if absence := st.absentAt[s.Outage.Site]; absence != nil && st.state != Resyncing { // its source is another replica
 		s.State, s.Error, s.Outage, s.Absent = string(Errored), absence.Error(), nil, true
-		s.Primary, s.Owner, s.LastPrimary = "", "", primary
+		s.Primary = ""
+		s.Owner = ""
+		s.LastPrimary = primary
 		return
 	}
 	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
 	if st.err == nil && h.head != nil && h.head.Origin != nil && !slices.ContainsFunc(st.dir.Peers(), isPrimary) {
-		s.Outage.Site, s.Outage.Relay = primary, source
+		s.Outage.Site = primary
+		s.Outage.Relay = source
 	}
 	s.Outage.Since = stampOf(h.lastSeen())
 	if st.state != Resyncing { // scripts wait for Resyncing to end, so do not hide it

@@ -45,7 +45,8 @@ func (t *PrimaryTracker) SetSource(s *Source) {
 		if s.Site != t.state.lastSite {
 			t.state.found = nil
 		}
-		t.state.lastSite, t.state.sourceHead = s.Site, nil
+		t.state.lastSite = s.Site
+		t.state.sourceHead = nil
 	}
 }
 
@@ -54,7 +55,8 @@ func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state.advanceHeadTimes()
-	t.state.feed, t.state.sourceHeadAt = heads, time.Time{}
+	t.state.feed = heads
+	t.state.sourceHeadAt = time.Time{}
 	if t.dir.Wakeup.Notify(); heads != nil {
 		heads.NotifyWhenQuiet(t.dir.Wakeup)
 	}
@@ -126,7 +128,8 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 		o.Margin = max(o.Margin, state.contact.margin+state.linkDelay())
 	}
 	if state.head != nil {
-		o.Logged, o.At = state.head.Logged, state.head.At
+		o.Logged = state.head.Logged
+		o.At = state.head.At
 	}
 	if o.At != 0 {
 		o.At += events.Instant(state.confirmedFor())
@@ -182,7 +185,8 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 		fact := t.headFact()
 		changed := fact.Head.Position != saved.Head.Position || fact.Reads != saved.Reads
 		if t.snapshot().dating == undated { // the next process would trust the time
-			fact, changed = events.HeadHeard{}, false
+			fact = events.HeadHeard{}
+			changed = false
 		}
 		if changed || (ended && fact.Head.Position != 0) { // also save when an idle primary was last seen
 			saved = fact
@@ -205,7 +209,8 @@ func (t *PrimaryTracker) headFact() events.HeadHeard {
 		fact.Earliest = earliest
 	}
 	if state.head != nil {
-		fact.Head, fact.Reads = state.head.Logged, state.head.Reads
+		fact.Head = state.head.Logged
+		fact.Reads = state.head.Reads
 		if state.head.Origin != nil {
 			fact.Primary = cmp.Or(state.head.Origin.Site, state.namedPrimary)
 		}
@@ -323,7 +328,8 @@ func (p *primaryState) recordContact(origin *events.HeadAdvanced, seenAt time.Ti
 	}
 	if o := origin.Origin; o != nil {
 		before := time.Duration(max(len(o.Through)-1, 0)) * host.RelayDelayMax
-		next.margin, next.reliable = cmp.Or(max(o.Margin, 0), before)+host.RelayDelayMax, o.Margin > 0
+		next.margin = cmp.Or(max(o.Margin, 0), before) + host.RelayDelayMax
+		next.reliable = o.Margin > 0
 	}
 	p.contact = next
 }
@@ -346,7 +352,9 @@ func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
 	if saved.Primary != "" {
 		p.head.Origin = &events.Origin{Site: saved.Primary}
 	}
-	p.headSite, p.namedPrimary, p.earliest = saved.Source, saved.Primary, saved.Earliest
+	p.headSite = saved.Source
+	p.namedPrimary = saved.Primary
+	p.earliest = saved.Earliest
 	p.divergedAt = saved.DivergedAt
 	age := now.Sub(saved.At.Time())
 	p.headAt, p.dating = now.Add(-max(0, age)), byClock // derived from now, so that it also ages by elapsed time
@@ -390,16 +398,21 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	} else {
 		p.recordContact(origin, seenAt)
 	}
-	p.sourceHeadAt, p.sourceHead, p.echo = at, head, echo
+	p.sourceHeadAt = at
+	p.sourceHead = head
+	p.echo = echo
 	if echo || !p.isNews(origin, seenAt) {
 		return
 	}
 	p.recordSetBack(origin, seenAt, applied)
-	p.dating, p.earliest = measured, 0
+	p.dating = measured
+	p.earliest = 0
 	if isFromRestartedRelay(origin) { // whose clock may be slow
-		p.dating, p.earliest = byClock, origin.Logged.Time
+		p.dating = byClock
+		p.earliest = origin.Logged.Time
 	}
-	p.head, p.headAt = origin, seenAt
+	p.head = origin
+	p.headAt = seenAt
 	if p.caughtUp.After(seenAt) {
 		p.caughtUp = seenAt
 	}
@@ -437,7 +450,8 @@ func (p *primaryState) recordSetBack(origin *events.HeadAdvanced, seenAt time.Ti
 		return
 	}
 	if lost := seenAt.Sub(p.headAt) - origin.At.Sub(p.head.At); lost > clockTolerance {
-		p.setBack, p.setBackBefore = p.setBack+lost, origin.Logged.Position
+		p.setBack += lost
+		p.setBackBefore = origin.Logged.Position
 	}
 }
 

@@ -74,7 +74,8 @@ func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 // applied and no layer is merged.
 func (d *Donor) read(missing missingObject) (store.ObjectCopy, error) {
 	object, err := d.Store.Reader().CopyObject(missing.layer, missing.index, nil)
-	object.AtLeast, object.AtMost = missing.donorAt, max(missing.donorAt, object.Version)
+	object.AtLeast = missing.donorAt
+	object.AtMost = max(missing.donorAt, object.Version)
 	return object, err
 }
 

@@ -60,7 +60,8 @@ func (r *Reporter) Position(mark events.Mark) events.PositionCommitted {
 
 // Report sends a position to a source, and records whether another copy reports under the same name.
 func (r *Reporter) Report(ctx context.Context, src *Source, position events.PositionCommitted) error {
-	position.Client, position.Site = src.Follower, src.FollowerSite
+	position.Client = src.Follower
+	position.Site = src.FollowerSite
 	duplicated, err := src.report(ctx, position, r.readRevision(src))
 	if err == nil {
 		r.status.setDuplicated(duplicated)

@@ -199,11 +199,13 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 		}
 		switch code := fault.CodeOf(err); {
 		case code == fault.NotReady && !retried:
-			interval, retried = LaggingSourceDelay, true
+			interval = LaggingSourceDelay
+			retried = true
 		case err != nil && code != fault.Timeout && !(code == fault.NotReady && s.Source.Registration.Feeds):
 			return fmt.Errorf("site %s: %w", s.Source.Site, err)
 		default:
-			interval, retried = normal, false
+			interval = normal
+			retried = false
 		}
 	}
 }

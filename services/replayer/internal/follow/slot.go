@@ -88,8 +88,11 @@ func (s *Slot) Release() {
 	if !s.joined {
 		return
 	}
-	s.joined, s.granted = false, false
-	running, record, released := s.background.Context(), s.record(), make(chan struct{})
+	s.joined = false
+	s.granted = false
+	running := s.background.Context()
+	record := s.record()
+	released := make(chan struct{})
 	s.released = released
 	s.background.Go(func() {
 		defer close(released)

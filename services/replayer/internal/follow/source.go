@@ -144,7 +144,8 @@ func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, erro
 
 // openFeed requests a feed from the source's host.
 func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.Part) (*feed.Feed, api.FeedReply, error) {
-	r.Follower, r.Site = s.Follower, s.FollowerSite
+	r.Follower = s.Follower
+	r.Site = s.FollowerSite
 	return s.Link.Feeds.Open(ctx, r, partial, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 		reply, err := api.SyncFeed.Call(ctx, s, r)
 		if err == nil {

@@ -126,7 +126,9 @@ func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	changed = st.blockage.published != state && state != ""
-	st.blockage.published, st.blockage.split, st.blockage.splitAt = state, nil, time.Now()
+	st.blockage.published = state
+	st.blockage.split = nil
+	st.blockage.splitAt = time.Now()
 	var split *SplitError
 	if errors.As(err, &split) {
 		st.blockage.split = split.Split
@@ -153,8 +155,12 @@ func (st *Status) eventSubject(event events.Lifecycle) string {
 // no peers. It publishes the recovery, even if an earlier process published the problem.
 func (st *Status) ClearBlockage(ctx context.Context, site string) {
 	st.mu.Lock()
-	published, from, loaded := st.blockage.published, st.blockage.splitFrom, st.blockage.loaded
-	st.blockage.published, st.blockage.split, st.blockage.loaded = "", nil, true
+	published := st.blockage.published
+	from := st.blockage.splitFrom
+	loaded := st.blockage.loaded
+	st.blockage.published = ""
+	st.blockage.split = nil
+	st.blockage.loaded = true
 	st.mu.Unlock()
 	self := st.dir.Service.Followers.Self()
 	if !loaded && published == "" {
@@ -199,5 +205,6 @@ func (c *failureCounts) succeeded() {
 	if c.failing {
 		c.recoveries++
 	}
-	c.tries, c.failing = 0, false
+	c.tries = 0
+	c.failing = false
 }

@@ -106,7 +106,8 @@ func (st *Status) CountFailure(err error) {
 func (st *Status) SetOpened(own *Copy) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.openCopy, st.outgoing = own, nil
+	st.openCopy = own
+	st.outgoing = nil
 }
 
 // SetOutgoing records how far the copy that a resync replaces has come. Until the swap a fail-over gets that copy, so the

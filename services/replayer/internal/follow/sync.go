@@ -224,7 +224,8 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 		}
 	}
 	c.meter = newMeter(have, uint64(len(missing)), bytes, time.Now())
-	c.meter.done, c.meter.size = done, size
+	c.meter.done = done
+	c.meter.size = size
 	return missing, nil
 }
 

@@ -23,15 +23,19 @@ const (
 // publishes rarely, and only significant changes. It also publishes the final state, because the copy may stay here
 // when the directory moves.
 func (st *Status) ReportUsage(ctx context.Context) {
-	poller, interval, idle := st.dir.Wakeup.Poller(), usageSyncingInterval, false
+	poller := st.dir.Wakeup.Poller()
+	interval := usageSyncingInterval
+	idle := false
 	var reported, last *events.DirectoryMeasured
 	var counted, written uint64 // bytes of the history, now and at the last report
 	var since time.Time         // the time of the last report
 	for ended := false; !ended; {
 		ended = !poller.Next(ctx, interval, idle)
-		interval, idle = usageSyncingInterval, st.idle()
+		interval = usageSyncingInterval
+		idle = st.idle()
 		if measured, historyBytes := st.usage(); measured != nil {
-			last, counted = measured, historyBytes
+			last = measured
+			counted = historyBytes
 		} else {
 			idle = false
 		}
@@ -50,7 +54,9 @@ func (st *Status) ReportUsage(ctx context.Context) {
 			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
 		}
 		if (last.Worth(before) || (ended && last.Applied != reported.Applied)) && st.dir.publishUsage(ctx, last) {
-			reported, written, since = last, counted, time.Now()
+			reported = last
+			written = counted
+			since = time.Now()
 		}
 		idle = idle && usageStable(*last, reported)
 	}

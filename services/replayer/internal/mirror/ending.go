@@ -19,7 +19,8 @@ var errRemoved = errors.New("it has removed the directory")
 // checkRemoval takes the result of src.refreshState, and returns errRemoved instead while the copy is ending. Only the
 // word of the site that was followed counts: a former primary's removal must not hide the silence of the present one.
 func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr error) error {
-	own, last := s.Status.Copy(), s.Last()
+	own := s.Status.Copy()
+	last := s.Last()
 	if own == nil || ((last == nil || last.SiteID != src.SiteID) && cmp.Or(s.Status.Primary.LastSite(), src.Site) != src.Site) {
 		return resolveErr
 	}
@@ -53,7 +54,8 @@ func (s *Selector) untilRemoved(ctx context.Context, src *Remote, session func(c
 	src.OnInterrupted = func() {
 		watch.Go(func() {
 			probe := &Remote{Source: src.OnSameLink(""), Peer: src.Peer}
-			probe.Site, probe.SiteID = src.Site, src.SiteID
+			probe.Site = src.Site
+			probe.SiteID = src.SiteID
 			if err := s.checkRemoval(ctx, probe, probe.refreshState(ctx, s.Dir.Name)); errors.Is(err, errRemoved) {
 				cancel(err)
 			}

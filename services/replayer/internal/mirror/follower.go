@@ -59,7 +59,8 @@ type Config struct {
 
 // NewFollower returns the follower of a directory that was assigned to this node in epoch.
 func NewFollower(dir *follow.Directory, epoch uint64, c Config) *Follower {
-	parts, limiter := follow.NewParts(dir, c.Queue, c.Background), follow.NewRateLimiter(0)
+	parts := follow.NewParts(dir, c.Queue, c.Background)
+	limiter := follow.NewRateLimiter(0)
 	dir.Mark = func() events.Mark { return parts.Status.Marks().Applied }
 	dir.Retention = c.Vaults.Status
 	parts.Slot.SetEpoch(epoch)

@@ -210,7 +210,8 @@ func (s *Selector) sameDirectory(ctx context.Context, src *Remote) bool {
 	if own == nil {
 		return true
 	}
-	remote, local := src.fetchHistoryID(ctx, s.Dir.Log), own.Store.Identity().History
+	remote := src.fetchHistoryID(ctx, s.Dir.Log)
+	local := own.Store.Identity().History
 	return remote == "" || local == "" || remote == local
 }
 

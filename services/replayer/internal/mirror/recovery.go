@@ -80,7 +80,8 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}
 	defer func() { _ = old.Close() }() // it was only read
-	due, lacksPoint := f.Dir.ResyncDue(old), errors.Is(cause, store.ErrNoRestorePoint) || errors.Is(cause, store.ErrNoParcel)
+	due := f.Dir.ResyncDue(old)
+	lacksPoint := errors.Is(cause, store.ErrNoRestorePoint) || errors.Is(cause, store.ErrNoParcel)
 	if !due && !outdated && !lacksPoint {
 		return false
 	}

@@ -122,7 +122,8 @@ type departure struct{ cancel context.CancelCauseFunc }
 // Begin records a departure. The returned context ends when the directory is about to register at peer again.
 func (d *Departures) Begin(ctx context.Context, name events.DirectoryName, peer string) (inner context.Context, end func()) {
 	inner, cancel := context.WithCancelCause(ctx)
-	key, l := departureKey{name, peer}, &departure{cancel}
+	key := departureKey{name, peer}
+	l := &departure{cancel}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.pending == nil {

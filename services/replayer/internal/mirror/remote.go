@@ -75,7 +75,8 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		return follow.MarkAbsent(err)
 	}
 	r.removed = at.RemovedHistories
-	r.Directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
+	r.Directory = at.ID
+	r.candidate = candidate{primary: at.Role == events.Master}
 	var status api.Status
 	if !r.primary || r.hasRivals {
 		// A site that does not reply counts as not replaced, and as having no contact with a primary.
@@ -88,7 +89,8 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 		r.SetPrimary()
 	default:
 		r.candidate.applied = status.Applied
-		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.SilentFor == 0 && status.Split == nil, status.Primary
+		r.candidate.inContact = status.Primary != "" && status.Lag.SilentFor == 0 && status.Split == nil
+		r.candidate.primarySite = status.Primary
 	}
 	return nil
 }

@@ -84,7 +84,8 @@ const waitLogInterval = 10 * time.Minute
 func (r *Resync) logWait(err error) {
 	log := r.Dir.Log.Debug
 	if time.Since(r.loggedAt) >= waitLogInterval && !errors.Is(err, follow.ErrReconnect) {
-		log, r.loggedAt = r.Dir.Log.Warn, time.Now()
+		log = r.Dir.Log.Warn
+		r.loggedAt = time.Now()
 	}
 	log("the resync waits", "error", err)
 }

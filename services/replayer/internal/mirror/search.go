@@ -75,7 +75,8 @@ func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remo
 
 // updateSuccessor asks the other peers whether one was promoted over src. A known successor stays while it is silent.
 func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *Remote) {
-	known, silent := s.Status.Primary.Successor(own), false
+	known := s.Status.Primary.Successor(own)
+	silent := false
 	for _, peer := range s.Dir.Peers() {
 		if peer.Peer == src.SiteID {
 			continue

@@ -27,7 +27,9 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images.ReadOnly = true
 	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
 	server := source.New(own.Copy, own.Consistent)
-	server.FullDisk, server.OnCopied, server.OnCompared = f.Status.FullDisk, own.History.FollowerCopied, f.Selector.onCompared
+	server.FullDisk = f.Status.FullDisk
+	server.OnCopied = own.History.FollowerCopied
+	server.OnCompared = f.Selector.onCompared
 	queries := api.Amend(api.JournalStatus, f.Dir.ID, images.Handlers(), f.addSilence(own, time.Now()))
 	return slices.Concat(queries, images.Refusals(), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
@@ -210,7 +212,8 @@ func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
 // awaitFirstSync ends the job of a copy that is being filled as soon as the copy is complete, or returns when ctx ends.
 func (f *Follower) awaitFirstSync(ctx context.Context, own *follow.Copy) {
 	for {
-		changed, filled := own.Applier.Changed(), own.Filled.Watch()
+		changed := own.Applier.Changed()
+		filled := own.Filled.Watch()
 		f.Status.FinishFirstSync(ctx, own)
 		if !own.Filling.Load() || ctx.Err() != nil {
 			return
@@ -228,7 +231,8 @@ var errResynced = errors.New("it is being resynced")
 // health returns the health of the follower's copy, or the zero value while the copy is being opened. It calls Complete
 // only on a copy that is being filled, because that call blocks on a hung write.
 func (f *Follower) health() host.Health {
-	own, failure := f.Status.Copy(), f.Status.Err()
+	own := f.Status.Copy()
+	failure := f.Status.Err()
 	switch stuck := own.Stalled(); {
 	case stuck != nil:
 		return host.Faulty(stuck)
@@ -267,7 +271,8 @@ func (f *Follower) monitorStandbys(ctx context.Context) {
 // disconnectLaggingStandbys disconnects each standby that lags this copy's commit position by more than half of the
 // journal's limit.
 func (f *Follower) disconnectLaggingStandbys(ctx context.Context) (err error) {
-	own, s := f.Status.Copy(), f.Dir.Service
+	own := f.Status.Copy()
+	s := f.Dir.Service
 	if own == nil || f.Dir.Token.Revoked() {
 		return nil
 	}

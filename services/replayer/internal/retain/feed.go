@@ -108,7 +108,10 @@ func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 	})
 	defer f.update(func(d *directory) {
 		if d.replica == f.replica { // an abandoned follower may end after its successor has begun
-			d.replica, d.active, d.starved, d.stalled = nil, false, nil, nil
+			d.replica = nil
+			d.active = false
+			d.starved = nil
+			d.stalled = nil
 		}
 	})
 	if !f.awaitConsistent(ctx, own) {
@@ -175,7 +178,8 @@ func (f *feeder) follow(ctx context.Context) error {
 func (f *feeder) roundAndRest(ctx context.Context) error {
 	watch := f.replica.Store.Watch(nil)
 	defer watch.Stop()
-	changed, repaired := f.replica.Applier.Changed(), f.replica.Repairs.Changed()
+	changed := f.replica.Applier.Changed()
+	repaired := f.replica.Repairs.Changed()
 	scrubs, scrubChanged := f.dir.Scrubs.Jobs()
 	bytes, err := f.round(ctx, f.vault)
 	if err != nil {
@@ -217,7 +221,8 @@ func (f *feeder) roundAndRest(ctx context.Context) error {
 // times as much as its entries. It notes when those arrive, so that the times of points are no less exact.
 func (f *feeder) gather(ctx context.Context, urgent func() bool) error {
 	for {
-		applied, now := f.replica.Store.Applied(), time.Now()
+		applied := f.replica.Store.Applied()
+		now := time.Now()
 		_, tick := intervals(f.dir.Settings().Retain)
 		little := applied.Position > f.at.Position && applied.Bytes < f.at.Bytes+gatherBytes
 		if !little || now.Sub(f.since)+roundInterval > tick/2 || f.tight() || urgent() {
@@ -281,7 +286,10 @@ func (f *feeder) fill(ctx context.Context) (err error) {
 		return err
 	}
 	f.update(func(d *directory) { d.needed, d.stalled = 0, nil })
-	f.next, f.since, f.arrivals, f.failures = 0, time.Now(), nil, 0
+	f.next = 0
+	f.since = time.Now()
+	f.arrivals = nil
+	f.failures = 0
 	err = v.store.FillFrom(ctx, f.replica.Store, f.charge)
 	for err == nil && !v.store.Consistent() {
 		_, err = f.round(ctx, v)
@@ -399,7 +407,8 @@ func (f *feeder) round(ctx context.Context, v *vault) (bytes int, err error) {
 			f.replica.Applier.RequestTrim()
 		}
 	}
-	f.since, f.arrivals = began, nil
+	f.since = began
+	f.arrivals = nil
 	return bytes, nil
 }
 
@@ -429,7 +438,8 @@ func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 		return nil
 	})
 	if !at.Same(f.at) {
-		f.at, f.next = at, 0
+		f.at = at
+		f.next = 0
 	}
 	switch {
 	case fault.CodeOf(err) == fault.Corrupt:
@@ -471,7 +481,10 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 		if err := f.apply(ctx, v, step, stored.Sequence, cost); err != nil {
 			return err
 		}
-		step, cost, f.at, f.next = nil, 0, end, stored.Sequence+1
+		step = nil
+		cost = 0
+		f.at = end
+		f.next = stored.Sequence + 1
 		if tight = f.tight(); last || tight || bytes >= checkpointBytes {
 			return errEnough
 		}

@@ -165,7 +165,8 @@ func (m *Manager) Close(ctx context.Context) {
 // Run sets, ages and drops points, and frees their space, until ctx ends. The settings must be loaded.
 func (m *Manager) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		changed, added := m.settings.Changed(), m.added.Watch()
+		changed := m.settings.Changed()
+		added := m.added.Watch()
 		var next <-chan time.Time
 		var delays []time.Duration
 		for _, id := range m.directories() {
@@ -187,7 +188,9 @@ func (m *Manager) Run(ctx context.Context) {
 
 // tick advances a directory's vaults if that is due, or its retention has changed. It returns the time until the next.
 func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration {
-	d, keep, now := m.state(id), m.settings.Settings(id).Retain, time.Now()
+	d := m.state(id)
+	keep := m.settings.Settings(id).Retain
+	now := time.Now()
 	point, interval := intervals(max(keep, 0))
 	elapsed := now.Sub(d.ticked)
 	if elapsed < interval && keep == d.keep {
@@ -200,7 +203,8 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 	}
 	var failed error
 	for _, v := range slices.Backward(d.vaults) {
-		expired, err := keep < 0, error(nil)
+		expired := keep < 0
+		err := error(nil)
 		if !expired {
 			err = v.use(func(st *store.Store) (err error) {
 				expired, err = st.Vault().Advance(t)
@@ -222,7 +226,9 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 // compact takes a step of compaction in each vault of a directory, and returns the time until the next.
 // Once there is nothing left, it rests until the next tick.
 func (m *Manager) compact(ctx context.Context, id events.DirectoryID) time.Duration {
-	d, began, again := m.state(id), time.Now(), false
+	d := m.state(id)
+	began := time.Now()
+	again := false
 	if d.compacted {
 		return pointIntervalMax
 	}
@@ -312,7 +318,8 @@ func page(all []api.RetainedPoint, r api.VaultRequest) (points []api.RetainedPoi
 		if bytes >= pageBytes {
 			return points, true
 		}
-		points, bytes = append(points, p), bytes+pointBytes+len(strings.Join(p.LastWith, ""))
+		points = append(points, p)
+		bytes = bytes + pointBytes + len(strings.Join(p.LastWith, ""))
 	}
 	return points, false
 }

@@ -139,14 +139,16 @@ const lastWithMax = 32
 
 // describe describes a point, and what it has that next lacks.
 func describe(id api.VaultID, p store.VaultPoint, next *store.RestorePoint) api.RetainedPoint {
-	images, snapshots := map[events.ImageID]bool{}, map[events.SnapshotID]bool{}
+	images := map[events.ImageID]bool{}
+	snapshots := map[events.SnapshotID]bool{}
 	for _, img := range next.Images {
 		images[img.ID] = true
 	}
 	for _, s := range next.Snapshots {
 		snapshots[s.ID] = true
 	}
-	gone, names := []string{}, map[events.ImageID]string{}
+	gone := []string{}
+	names := map[events.ImageID]string{}
 	for _, img := range p.Content.Images {
 		if names[img.ID] = img.Name; !images[img.ID] {
 			gone = append(gone, img.Name)

@@ -212,7 +212,8 @@ func (w *worker) awaitApplied(ctx context.Context, position events.Position) eve
 func (w *worker) setLog(l *softlog.Log) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.open, w.err = l, nil
+	w.open = l
+	w.err = nil
 }
 
 // recordError records why the log is not open or not delivered. It logs only the first error in a row.

@@ -45,7 +45,8 @@ func (c histories) surplus() surplus {
 	s := surplus{exists: lost, ahead: lost && r.Kind == lineage.Ahead, common: r.Common.Position}
 	if c.applied != (events.Mark{}) {
 		if lineage.Compare(lineage.History{ID: c.standby.ID, Tags: c.standby.Tags, End: c.applied}, c.owner).Kind == lineage.Diverged {
-			s.exists, s.applied = true, c.applied.Position
+			s.exists = true
+			s.applied = c.applied.Position
 		}
 	}
 	// A resync discards writes in favor of another site's history, never of one that this site continued.
@@ -191,7 +192,8 @@ func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJour
 		if err := errors.Join(ctx.Err(), checkNotLost(m)); err != nil {
 			return err
 		}
-		mark, run = m.Ends(), append(run, m)
+		mark = m.Ends()
+		run = append(run, m)
 		if batch, ok := m.(*events.Batch); ok && batch.Open() {
 			return nil
 		}

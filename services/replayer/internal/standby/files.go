@@ -36,13 +36,15 @@ func (r *reader) followFiles(ctx context.Context, files *bus.Files) (idle bool, 
 		case found && !provenBy(safe, logged, m):
 			return false, nil
 		case found:
-			polls, misses = 0, 0
+			polls = 0
+			misses = 0
 			err = r.own.Accept(ctx, host.Message{Decoded: m, Data: data, Sequence: next}, r.whileFull)
 		case polls < filePolls:
 			polls++
 			wait.Sleep(ctx, filePollInterval)
 		default:
-			polls, misses = 0, misses+1
+			polls = 0
+			misses++
 			err = r.readOne(ctx, safe.Position)
 		}
 	}

@@ -56,7 +56,8 @@ func (h *OwnerHeads) record(head events.HeadAdvanced, newest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if newest || head.Safe.Position > h.head.Safe.Position {
-		h.head, h.at = head, time.Now()
+		h.head = head
+		h.at = time.Now()
 		wait.Wake(h.arrived)
 	}
 }

@@ -39,7 +39,8 @@ type healthReporter struct {
 func (h *healthReporter) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.opened, h.blockedBy = host.Health{Condition: condition, Cause: cause}, nil
+	h.opened = host.Health{Condition: condition, Cause: cause}
+	h.blockedBy = nil
 	wait.Wake(h.changed)
 }
 
@@ -96,7 +97,8 @@ func (h *healthReporter) evaluate(now time.Time) host.Health {
 	if own == nil || v.Condition != events.CopySound {
 		return v
 	}
-	v, marks := follow.HealthOf(own, h.status.Shortage()), own.Applier.Marks()
+	v = follow.HealthOf(own, h.status.Shortage())
+	marks := own.Applier.Marks()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if marks.Applied.Position >= max(head.Logged.Position, marks.Logged.Position) {
@@ -149,7 +151,8 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 		return nil
 	}
 	record, known := h.dir.Service.Followers.Own(h.dir.ID)
-	own, connected := h.status.Copy(), known && record.State == events.ClientConnected
+	own := h.status.Copy()
+	connected := known && record.State == events.ClientConnected
 	head, _ := h.heads.newest()
 	mark, reached := record.Mark, head.Logged.Bytes
 	if own != nil {

@@ -45,7 +45,8 @@ type reader struct {
 func (r *reader) run(ctx context.Context) error {
 	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
 		r.pressed = time.Time{} // the copy may have advanced since that checkpoint
-		head, logged := r.newestHead(), r.own.Applier.Marks().Logged
+		head := r.newestHead()
+		logged := r.own.Applier.Marks().Logged
 		r.own.Applier.SetSourceHead(head.Safe)
 		var again <-chan time.Time
 		var err error
@@ -59,7 +60,8 @@ func (r *reader) run(ctx context.Context) error {
 				backoff.Reset()
 				continue
 			}
-			err, again = r.checkContinues(ctx, logged), time.After(wait.Jitter(backoff.Next()))
+			err = r.checkContinues(ctx, logged)
+			again = time.After(wait.Jitter(backoff.Next()))
 		case head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged):
 			err = r.checkContinues(ctx, logged) // the head is stale, or the owner was rewound or resynced
 		}
@@ -110,7 +112,8 @@ func (r *reader) checkContinues(ctx context.Context, logged events.Mark) error {
 // read reads at least one message of a journal that is safe up to safe.
 func (r *reader) read(ctx context.Context, safe events.Mark) error {
 	if time.Since(r.since) > readIdleTimeout {
-		r.singleReads, r.since = 0, time.Now()
+		r.singleReads = 0
+		r.since = time.Now()
 	}
 	if r.singleReads++; r.singleReads <= singleReadsMax && safe.Bytes <= r.own.Applier.Marks().Logged.Bytes+singleReadBytesMax {
 		return r.readOne(ctx, safe.Position)

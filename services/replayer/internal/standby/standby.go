@@ -71,7 +71,8 @@ type Config struct {
 
 // New returns the standby of a directory.
 func New(dir *follow.Directory, role events.Role, c Config) *Standby {
-	status, heads := follow.NewStatus(dir, nil), newOwnerHeads(dir)
+	status := follow.NewStatus(dir, nil)
+	heads := newOwnerHeads(dir)
 	sb := &Standby{Dir: dir, Status: status, Heads: heads, soft: c.Soft, lost: c.Lost}
 	sb.Repairer = &Repairer{dir: dir, status: status, heads: heads, links: c.Links, lanes: c.Lanes}
 	sb.health = &healthReporter{
@@ -145,7 +146,8 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			locked++
 			err = fmt.Errorf("%w: %w", errUnavailable, err)
 		}
-		waits, wasAhead := errors.Is(err, errUnavailable), errors.Is(last, applier.ErrAhead)
+		waits := errors.Is(err, errUnavailable)
+		wasAhead := errors.Is(last, applier.ErrAhead)
 		last = err
 		switch {
 		case errors.Is(err, follow.ErrJournalChanged):
@@ -160,7 +162,8 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			}
 			cause := sb.Repairer.Rebuild(ctx)
 			if cause == nil || errors.Is(cause, follow.ErrIncomplete) {
-				last, loop.Failures = nil, 0
+				last = nil
+				loop.Failures = 0
 			}
 			if cause == nil {
 				return host.ReopenNow()
@@ -311,7 +314,8 @@ const openPollInterval = 20 * time.Millisecond
 
 // describe returns the copy's status. It sends no request.
 func (sb *Standby) describe(context.Context) (api.Status, error) {
-	s, now := sb.Dir.Status(*sb.role.Load()), time.Now()
+	s := sb.Dir.Status(*sb.role.Load())
+	now := time.Now()
 	v := sb.health.effective(sb.health.evaluate(now))
 	sb.health.mu.Lock()
 	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
@@ -334,7 +338,10 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	}
 	s.Progress = sb.Status.Progress(now)
 	marks := sb.Status.Marks()
-	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
+	s.Position = marks.Logged
+	s.Safe = marks.Safe
+	s.Applied = marks.Applied
+	s.Committed = marks.Committed
 	if own != nil {
 		own.Describe(&s)
 	}

@@ -286,7 +286,8 @@ func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (u
 // Leave removes a directory from the queue, unless a later host has published a record. A record from an interrupted
 // Join may still be in flight; the stream rejects it after this one.
 func (q *Queue) Leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error {
-	f.Standing, f.At = events.SyncLeft, events.InstantOf(time.Now())
+	f.Standing = events.SyncLeft
+	f.At = events.InstantOf(time.Now())
 	last, _, _ := q.watchEntry(f.Directory)
 	for last.epoch <= f.Epoch {
 		_, err := b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
@@ -312,7 +313,8 @@ func readEntry(ctx context.Context, b *bus.Bus, id events.DirectoryID) (entry, e
 	at := entry{sequence: m.Sequence}
 	if fact, err := events.Unmarshal(m.Data); err == nil {
 		if f, ok := fact.(*events.SyncQueued); ok {
-			at.epoch, at.state = f.Epoch, f.Standing
+			at.epoch = f.Epoch
+			at.state = f.Standing
 		}
 	}
 	return at, nil

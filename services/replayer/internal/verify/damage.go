@@ -37,7 +37,8 @@ func (m *digestPair) damaged() api.DamagedSide {
 	var replica, source bool
 	for _, block := range m.differing() {
 		here, there := m.states(block).damaged()
-		replica, source = replica || here, source || there
+		replica = replica || here
+		source = source || there
 	}
 	switch {
 	case replica && source:

@@ -128,7 +128,8 @@ func (v *verification) compareObjects(ctx context.Context, list listFunc) error 
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(Concurrency + 1)
 	group.Go(func() error {
-		pending, views := rows{}, v.storeViews()
+		pending := rows{}
+		views := v.storeViews()
 		for from := uint64(0); from < store.ObjectsMax; {
 			complete, err := list(ctx, pending)
 			if err != nil {

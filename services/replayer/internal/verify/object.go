@@ -128,7 +128,9 @@ func (c *comparison) request() api.VerifyObjectRequest {
 // mismatch returns a mismatch of the whole object.
 func (c *comparison) mismatch(side api.DamagedSide, detail string) api.Mismatch {
 	m := c.view.mismatch(side, detail)
-	m.Object, m.Offset, m.Length = c.index, c.index*c.view.objectSize, c.view.objectSize
+	m.Object = c.index
+	m.Offset = c.index * c.view.objectSize
+	m.Length = c.view.objectSize
 	return m
 }
 
@@ -154,7 +156,8 @@ func (c *comparison) reportMismatch(ctx context.Context, first digestPair) error
 	out := c.mismatch(m.damaged(), "")
 	out.Offset += blocks[0] * store.BlockSize
 	out.Length = (blocks[len(blocks)-1] - blocks[0] + 1) * store.BlockSize
-	out.Blocks, out.Bytes = uint64(len(blocks)), uint64(len(blocks))*store.BlockSize
+	out.Blocks = uint64(len(blocks))
+	out.Bytes = uint64(len(blocks)) * store.BlockSize
 	if m.local.Bad.Count()+m.source.Bad.Count() > 0 {
 		out.Detail = "it fails its checksum, or cannot be read"
 	}

@@ -111,7 +111,8 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for silenceStart := time.Now(); ; {
-		changed, passed := v.own.Applier.Changed(), v.own.Applier.Marks().Applied.Position >= upTo
+		changed := v.own.Applier.Changed()
+		passed := v.own.Applier.Marks().Applied.Position >= upTo
 		if wait.Fired(done) {
 			return true, nil
 		}

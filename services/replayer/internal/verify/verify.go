@@ -167,7 +167,9 @@ func (v *verification) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	v.found.Position, v.found.Images, v.found.Snapshots = outline.Mark.Position, len(outline.Images), len(outline.Snapshots)
+	v.found.Position = outline.Mark.Position
+	v.found.Images = len(outline.Images)
+	v.found.Snapshots = len(outline.Snapshots)
 	v.views = viewsOf(outline)
 	for _, image := range v.own.Store.QuarantinedImages() {
 		v.skipQuarantined(image.ID, api.DamagedReplica, "it is quarantined here; "+needsResync)
@@ -194,12 +196,14 @@ func (v *verification) run(ctx context.Context) error {
 
 // count returns the number of objects in the views, and the stored bytes that they show.
 func (v *verification) count(ctx context.Context) (objects, bytes uint64, err error) {
-	reader, views := v.own.Store.Reader(), v.storeViews()
+	reader := v.own.Store.Reader()
+	views := v.storeViews()
 	for index, having := range reader.ObjectsOf(views, 0) {
 		if ctx.Err() != nil {
 			break
 		}
-		objects, bytes = objects+uint64(len(having)), bytes+reader.StoredBytes(views, index)
+		objects += uint64(len(having))
+		bytes += reader.StoredBytes(views, index)
 	}
 	return objects, bytes, ctx.Err()
 }

@@ -60,7 +60,8 @@ func openS3(c Config, place string) (*s3, error) {
 	if err != nil {
 		return nil, err
 	}
-	access, secret := strings.TrimSpace(c.AccessKey), strings.TrimSpace(c.SecretKey)
+	access := strings.TrimSpace(c.AccessKey)
+	secret := strings.TrimSpace(c.SecretKey)
 	if access == "" || secret == "" {
 		return nil, errors.New("S3 needs access_key and secret_key")
 	}
@@ -266,7 +267,8 @@ func (s *s3) Prepare(ctx context.Context) error {
 
 // Put implements [repo.Storage]. Buckets with Object Lock demand the MD5 sum. The signature covers the other.
 func (s *s3) Put(ctx context.Context, name string, data []byte) error {
-	weak, strong := md5.Sum(data), sha256.Sum256(data)
+	weak := md5.Sum(data)
+	strong := sha256.Sum256(data)
 	return s.retry(ctx, func() error {
 		_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(data), int64(len(data)),
 			base64.StdEncoding.EncodeToString(weak[:]), hex.EncodeToString(strong[:]), minio.PutObjectOptions{DisableContentSha256: true})
