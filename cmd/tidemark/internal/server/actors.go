@@ -32,12 +32,20 @@ func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	var failures failures
 	stop, cancel := context.WithCancel(ctx)
 	defer cancel()
-	group.Add(func() error { <-stop.Done(); return errStop }, func(error) { cancel() })
+	waitForStop := func() error {
+		<-stop.Done()
+		return errStop
+	}
+	group.Add(waitForStop, func(error) { cancel() })
+
 	for _, a := range actors {
 		// The stop signal must not cancel all actors at once.
 		actorCtx, end := context.WithCancel(context.WithoutCancel(ctx))
-		s := &runningActor{actor: a, ctx: actorCtx, cancel: end, log: log, ended: make(chan struct{}), abandoned: make(chan struct{})}
-		group.Add(func() error { return failures.add(s.execute()) }, s.interrupt)
+		running := &runningActor{
+			actor: a, ctx: actorCtx, cancel: end, log: log,
+			ended: make(chan struct{}), abandoned: make(chan struct{}),
+		}
+		group.Add(func() error { return failures.add(running.execute()) }, running.interrupt)
 	}
 	if err := group.Run(); errors.Is(err, errStop) {
 		log.Info("stopped")

@@ -96,7 +96,8 @@ func (cfg *Config) requiresAuth() bool {
 		return false
 	}
 	host, err := SplitAddress(cfg.natsListen)
-	return cfg.auth.required || cfg.public.configured() || (err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured())
+	servesTLSBeyondHost := err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured()
+	return cfg.auth.required || cfg.public.configured() || servesTLSBeyondHost
 }
 
 // credentials are what a process needs to authenticate its clients, and itself to its peers.
@@ -149,6 +150,7 @@ func openCredentials(cfg *Config) (c credentials, err error) {
 	return c, c.deriveAuthority(cfg, "")
 }
 
+// openSiteKey returns the site's key for its peers: the file of --site-key, or else the key in the data folder.
 func (c *credentials) openSiteKey(cfg *Config) (*keys.Key, error) {
 	if cfg.auth.siteKey == "" {
 		return c.openKey(cfg, siteKey, cfg.cluster.listen != "")
@@ -168,15 +170,19 @@ func (c *credentials) openSiteKey(cfg *Config) (*keys.Key, error) {
 func (c *credentials) openKey(cfg *Config, name string, propose bool) (*keys.Key, error) {
 	file := filepath.Join(cfg.data, name+keyExtension)
 	key, err := keys.Load(file)
+	missing := errors.Is(err, fs.ErrNotExist)
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && propose:
+	case missing && propose:
 		c.proposed[name] = true
 		return keys.New()
-	case errors.Is(err, fs.ErrNotExist):
+	case missing:
 		return keys.LoadOrCreate(file)
 	case err == nil || errors.As(err, new(*fs.PathError)):
 		return key, err
-	case propose:
+	}
+
+	// The file exists, but holds no usable key.
+	if propose {
 		return nil, fmt.Errorf("%w; remove %s, and this node takes the key from the others", err, file)
 	}
 	return nil, fmt.Errorf("%w; restore it from a backup, or remove it to get a new key, which no peer or client knows", err)
@@ -266,7 +272,8 @@ func (c *credentials) keyring() map[string]*keys.Key {
 // offerKeys makes this node's keys available to the other nodes of the cluster.
 func (p *process) offerKeys(inUse bool) error {
 	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.auth.siteKey != ""}
-	ring.Proposed, ring.Authority = map[string]string{}, p.creds.authority.PEM()
+	ring.Proposed = map[string]string{}
+	ring.Authority = p.creds.authority.PEM()
 	for name, key := range p.creds.keyring() {
 		seed, err := key.Seed()
 		if err != nil {
@@ -296,16 +303,19 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 			continue
 		}
 		key, err := keys.Parse([]byte(seed))
+		givenByFlag := name == siteKey && p.cfg.auth.siteKey != ""
 		switch {
 		case err != nil:
 			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
-		case p.creds.proposed[name]: // it has no file yet
+		case p.creds.proposed[name]: // this node's key has no file yet, so the site's key replaces it
 		case key.Public() == own.Public():
 			continue
-		case p.evidence.Founded() || (name == siteKey && p.cfg.auth.siteKey != ""):
-			p.log.Warn("this node has another key than the others, so servers that know only theirs refuse it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
+		case p.evidence.Founded() || givenByFlag:
+			p.log.Warn("this node has another key than the others, so servers that know only theirs refuse it: give all the same file",
+				"key", name+keyExtension, "other_node", ring.Node)
 			continue
 		}
+
 		if err := privatefile.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n"); err != nil {
 			return fmt.Errorf("keep the site's key of %s: %w", name, err)
 		}
@@ -315,6 +325,7 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 			p.creds.own[name] = key
 		}
 	}
+
 	clear(p.creds.proposed)
 	if err := p.creds.deriveAuthority(&p.cfg, ring.Authority); err != nil {
 		return err
@@ -392,14 +403,16 @@ func maySubscribe(ctx context.Context, nc *nats.Conn, subject string) (bool, err
 		return false, fmt.Errorf("listen at %s: %w", subject, err)
 	}
 	lastErr := nc.LastError()
-	return !errors.Is(lastErr, nats.ErrPermissionViolation) || !strings.Contains(lastErr.Error(), strconv.Quote(subject)), nil
+	denied := errors.Is(lastErr, nats.ErrPermissionViolation) && strings.Contains(lastErr.Error(), strconv.Quote(subject))
+	return !denied, nil
 }
 
 // checkSiteKey rejects a node whose key differs from the site's key at its peers, because replication of its
 // directories would stop. The process that embeds NATS provides the site's key. The check passes if there is no such
 // process, or no peer requires a key.
 func (p *process) checkSiteKey(ctx context.Context) error {
-	if p.nats != nil || (!p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy)) {
+	usesPeers := p.cfg.serves(serviceReplayer) || p.cfg.serves(serviceJournal) || p.cfg.serves(servicePolicy)
+	if p.nats != nil || !usesPeers {
 		return nil
 	}
 	info, err := api.LogInfo.Call(ctx, api.ToSite(p.bus.Conn()), api.Nothing{})
@@ -453,8 +466,9 @@ func (cfg *Config) guestbookFile() (string, error) {
 	}
 	file := data + ".guests"
 	if offered := os.Getenv(defaultGuestbook); offered != "" {
-		_, statErr := os.Stat(file)
-		if _, err := os.Stat(filepath.Dir(offered)); err == nil && statErr != nil {
+		_, besideDataErr := os.Stat(file)
+		_, offeredFolderErr := os.Stat(filepath.Dir(offered))
+		if offeredFolderErr == nil && besideDataErr != nil {
 			file = offered
 		}
 	}
@@ -539,7 +553,7 @@ func (p *process) certificates() []*certificate.Certificate {
 // watchCertificates reloads the certificates when their files change, and answers requests about them, until ctx ends.
 func (p *process) watchCertificates(ctx context.Context) error {
 	log := p.log.With("part", "certificates")
-	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, api.Certificates.Handle(func(context.Context, api.Nothing) ([]api.Certificate, error) {
+	list := func(context.Context, api.Nothing) ([]api.Certificate, error) {
 		var all []api.Certificate
 		for _, c := range p.certificates() {
 			reason, refused := c.Validity().Problem(time.Now())
@@ -548,7 +562,8 @@ func (p *process) watchCertificates(ctx context.Context) error {
 			})
 		}
 		return all, nil
-	}))
+	}
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, api.Certificates.Handle(list))
 	if err != nil {
 		return fmt.Errorf("answer requests about certificates: %w", err)
 	}

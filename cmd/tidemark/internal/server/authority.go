@@ -26,7 +26,8 @@ func (cfg *Config) hasAuthority() bool {
 
 func (cfg *Config) authorityFile() string { return filepath.Join(cfg.data, certificate.AuthorityFile) }
 
-// storedAuthority returns the content of the authority's file, or "" if it cannot be read. It is then written again.
+// storedAuthority returns the content of the authority's file, or "" if the file cannot be read. storeAuthority then
+// writes the file again.
 func (cfg *Config) storedAuthority() string {
 	text, _ := textfile.File(cfg.authorityFile(), authorityBytesMax)
 	return text
@@ -36,11 +37,12 @@ func (cfg *Config) storedAuthority() string {
 func (cfg *Config) certificateHosts() []string {
 	local, _, _ := net.SplitHostPort(cfg.natsListen) // checked with the flags
 	hosts := append(cfg.advertisedHosts(), cfg.public.host, local, "localhost", "127.0.0.1", "::1")
-	return slices.Compact(slices.Sorted(slices.Values(slices.DeleteFunc(hosts, isWildcard))))
+	hosts = slices.DeleteFunc(hosts, isWildcard)
+	return slices.Compact(slices.Sorted(slices.Values(hosts)))
 }
 
-// deriveAuthority derives the authority from the site's key, and has it sign the certificate of NATS. offered is the
-// authority's certificate at another node, or empty.
+// deriveAuthority derives the site's certificate authority from the site's key, and signs the certificate of NATS with
+// it. offered is the authority's certificate at another node, or empty.
 func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 	if !cfg.hasAuthority() {
 		return nil
@@ -65,7 +67,8 @@ func (c *credentials) deriveAuthority(cfg *Config, offered string) error {
 }
 
 // storeAuthority writes the authority's certificate next to the users' keys, where clients look for it. Without an
-// authority it removes the file, which would make them refuse the server, unless the file is the operator's.
+// authority it removes the file, because clients that trust it would refuse the server. A certificate that the operator
+// has put there stays.
 func (p *process) storeAuthority() error {
 	file := p.cfg.authorityFile()
 	text := p.creds.authority.PEM()

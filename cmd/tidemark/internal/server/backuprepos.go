@@ -37,7 +37,7 @@ func (b *backupFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&b.given, "backup-repo", nil, "`NAME=FILE`: a backup repository, and the TOML or YAML file with its URL and secrets; may be repeated")
 }
 
-// check reads the files, and contacts no repository: a site must start while one is away.
+// check reads the repositories' files. It contacts no repository, because a site must start while one is unreachable.
 func (b *backupFlags) check() error {
 	paths, err := parseRepos(b.given)
 	b.files = map[string]*repoFile{}
@@ -94,7 +94,8 @@ func (f *repoFile) moveTo(path string) {
 	f.path = path
 }
 
-// access is a [backup.ReadAccess].
+// access is a [backup.ReadAccess]. It reads the file at each call, and opens the storage again only if the settings
+// have changed.
 func (f *repoFile) access() (*backup.Access, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,16 +108,20 @@ func (f *repoFile) access() (*backup.Access, error) {
 		if err != nil {
 			return nil, fault.New(fault.Usage, "%s: %w", f.path, err)
 		}
-		f.settings, f.current = settings, &backup.Access{Storage: storage, Password: settings.password, OldPassword: settings.oldPassword}
+		f.settings = settings
+		f.current = &backup.Access{Storage: storage, Password: settings.password, OldPassword: settings.oldPassword}
 	}
 	return f.current, nil
 }
 
+// readRepoFile returns the settings in a repository's file. A relative ca_file starts at that file's folder.
 func readRepoFile(path string) (s repoSettings, err error) {
 	text, err := fileio.ReadSecret(path)
 	if err != nil {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
+
+	// The keys are declared as flags, so that config.Apply can check and assign them.
 	var caFile string
 	keys := pflag.NewFlagSet("", pflag.ContinueOnError)
 	for key, value := range map[string]*string{
@@ -132,6 +137,7 @@ func readRepoFile(path string) (s repoSettings, err error) {
 	if _, err = config.Apply(keys, nil, file); err != nil {
 		return s, errors.New(strings.Replace(err.Error(), "`tidemark config show` lists the keys", "the keys are "+repoKeys, 1))
 	}
+
 	if s.password == "" {
 		return s, errors.New(path + ": password is missing")
 	}

@@ -80,8 +80,14 @@ func (cfg *Backups) Run(ctx context.Context, file string, timeouts program.Timeo
 		}
 	}
 	exports, err := backupserve.Open(ctx, backupserve.Config{
-		Connect: reader.connect, ParseMoment: flagvalue.ParseBackupMoment, From: strings.TrimSpace(cfg.from), CacheBytes: uint64(cfg.cache), Log: log,
-		Scratch: cfg.scratch, FS: vfs.OS(), Free: diskspace.Free,
+		Connect:     reader.connect,
+		ParseMoment: flagvalue.ParseBackupMoment,
+		From:        strings.TrimSpace(cfg.from),
+		CacheBytes:  uint64(cfg.cache),
+		Log:         log,
+		Scratch:     cfg.scratch,
+		FS:          vfs.OS(),
+		Free:        diskspace.Free,
 	})
 	if err != nil {
 		return fmt.Errorf("serve %s: %w", file, err)
@@ -98,6 +104,7 @@ func (cfg *Backups) serve(ctx context.Context, exports nbd.Exports, timeouts pro
 		Exports: exports, Log: log.With("part", "nbd"), TLS: tls.Config(), HangsUp: true,
 		Limits: nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
+
 	var actors []actor
 	var listeners []net.Listener
 	defer func() {
@@ -111,13 +118,16 @@ func (cfg *Backups) serve(ctx context.Context, exports nbd.Exports, timeouts pro
 			return err
 		}
 		listeners = append(listeners, l)
-		actors = append(actors, actor{"NBD on " + address, func(ctx context.Context) error { return server.Serve(ctx, l) }, timeouts.NBDStop})
+		serve := func(ctx context.Context) error { return server.Serve(ctx, l) }
+		actors = append(actors, actor{name: "NBD on " + address, run: serve, stopTimeout: timeouts.NBDStop})
 	}
 	if tls != nil {
-		actors = append(actors, actor{"certificates", func(ctx context.Context) error {
+		watch := func(ctx context.Context) error {
 			return certificate.Watch(ctx, log.With("part", "certificates"), []*certificate.Certificate{tls})
-		}, timeouts.OtherStop})
+		}
+		actors = append(actors, actor{name: "certificates", run: watch, stopTimeout: timeouts.OtherStop})
 	}
+
 	if _, err := fmt.Fprintln(out, "ready nbd="+addresses(listeners)); err != nil {
 		return fmt.Errorf("print the ready line: %w", err)
 	}
@@ -135,14 +145,16 @@ type repoReader struct {
 	opened  *repo.Reader
 }
 
+// connect returns the open repository. It opens the repository at the first call, and again after its file has changed.
 func (r *repoReader) connect(ctx context.Context) (backupserve.Repository, error) {
 	if err := r.opening.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
 	defer r.opening.Release(1)
 	access, err := r.file.access()
+	unusableOrUnchanged := access == nil || access == r.access
 	switch {
-	case r.opened != nil && (access == nil || access == r.access): // a file that is gone stops no guest
+	case r.opened != nil && unusableOrUnchanged: // the loss of the file must not stop a guest
 		return r.opened, nil
 	case err != nil:
 		return nil, err

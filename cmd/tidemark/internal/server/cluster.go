@@ -97,11 +97,12 @@ func (c *clusterFlags) checkAddresses() error {
 	return nil
 }
 
-// nodeAddress normalizes HOST:PORT for comparison.
+// nodeAddress normalizes HOST:PORT for comparison. It returns false if the address is malformed or has port 0.
 func nodeAddress(address string) (string, bool) {
 	host, port, err := net.SplitHostPort(strings.ToLower(address))
 	number, portErr := strconv.ParseUint(port, 10, 16)
-	if err != nil || portErr != nil || number == 0 || strings.ContainsAny(host, " \t/@") {
+	validPort := portErr == nil && number != 0
+	if err != nil || !validPort || strings.ContainsAny(host, " \t/@") {
 		return "", false
 	}
 	if host == "localhost" {
@@ -120,7 +121,12 @@ func (cfg *Config) checkClusterSecret() error {
 	}
 	for i, address := range append([]string{c.listen}, c.join...) {
 		if host, err := SplitAddress(address); err == nil && !isLoopback(host) {
-			return fault.New(fault.Usage, "--cluster-%s %s is beyond this host, and the nodes would speak without credentials or TLS: %s", []string{"listen", "join"}[min(i, 1)], address, remedy)
+			flag := "join"
+			if i == 0 {
+				flag = "listen"
+			}
+			return fault.New(fault.Usage, "--cluster-%s %s is beyond this host, and the nodes would speak without credentials or TLS: %s",
+				flag, address, remedy)
 		}
 	}
 	if cfg.requiresAuth() {
@@ -133,7 +139,8 @@ func (cfg *Config) checkClusterSecret() error {
 // other.
 func (cfg *Config) nameClusterSite() error {
 	home, _ := site.ReadHome(cfg.data) // startup reports an unreadable file
-	if cfg.site = cmp.Or(cfg.site, home.Name); cfg.site == "" {
+	cfg.site = cmp.Or(cfg.site, home.Name)
+	if cfg.site == "" {
 		return fault.New(fault.Usage, "--cluster-listen needs --site at a node's first start: give all nodes the same name")
 	}
 	if home.Name != "" && home.Name != cfg.site {
@@ -153,7 +160,10 @@ func (cfg *Config) natsCluster() *natsd.Cluster {
 	if c.listen == "" {
 		return nil
 	}
-	cluster := &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
+	cluster := &natsd.Cluster{
+		Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret,
+		FailureTimeout: cfg.failureTimeout(),
+	}
 	if book, err := cfg.guestbookFile(); err == nil { // the stamp must also stay out of backups
 		cluster.ExternalStamp = book + ".stamp"
 	}
@@ -208,14 +218,18 @@ func (p *process) watchCluster(ctx context.Context) {
 	p.clusterWait.hasLeader = make(chan struct{})
 	go func() {
 		var stopExplaining func()
-		for logWait := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
+		logWait := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority")
+		for {
 			awaited, err := m.Awaited(ctx)
-			if stuck := len(awaited) > 0 && slices.ContainsFunc(m.Troubles(), hasAdvice); stuck && stopExplaining == nil {
-				stopExplaining, _ = p.explainWait(ctx) // it fails while the server is replaced, and is tried again
+			// While the wait may need an operator, commands can ask this node for the reason.
+			stuck := len(awaited) > 0 && slices.ContainsFunc(m.Troubles(), hasAdvice)
+			if stuck && stopExplaining == nil {
+				stopExplaining, _ = p.explainWait(ctx) // this fails while the server is replaced; the next round retries
 			} else if !stuck && stopExplaining != nil {
 				stopExplaining()
 				stopExplaining = nil
 			}
+
 			if err != nil {
 				p.cancel(err)
 				return
@@ -226,6 +240,7 @@ func (p *process) watchCluster(ctx context.Context) {
 			logWait(strings.Join(awaited, "; "))
 			wait.Sleep(ctx, waitPollInterval) // Awaited checks ctx
 		}
+
 		close(p.clusterWait.hasLeader)
 		if wait.Receive(ctx, m.Removed()) {
 			p.log.Warn("this node was removed from its site for good, and stops")
@@ -239,10 +254,10 @@ func hasAdvice(t api.ServerTrouble) bool { return t.Advice != "" }
 // explainWait lets commands ask a starting node why its site waits for a vote, which can last until an operator acts.
 func (p *process) explainWait(ctx context.Context) (stop func(), err error) {
 	own, err := p.ownUsers(p.cfg.site)
-	if err == nil {
-		err = p.nats.SetFirstUsers(own)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := p.nats.SetFirstUsers(own); err != nil {
 		return nil, err
 	}
 	return p.nats.ServeList(ctx)
@@ -273,12 +288,16 @@ func (p *process) awaitCluster(ctx context.Context) error {
 // retryAcrossElections repeats a startup step until the replicated streams answer or the step fails permanently.
 func (p *process) retryAcrossElections(ctx context.Context, step func(context.Context) error) error {
 	logWait := p.waitLogger("waiting for the site's streams")
-	for limit, began := firstAttemptTimeout, time.Now(); ; limit += time.Second {
+	limit := firstAttemptTimeout
+	began := time.Now()
+	for {
 		try, cancel := context.WithTimeout(ctx, limit)
 		err := step(try)
 		cancel()
+
 		code := fault.CodeOf(err)
-		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || (code == fault.NotReady && time.Since(began) < notReadyGrace)
+		mayBeLagging := code == fault.NotReady && time.Since(began) < notReadyGrace
+		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || mayBeLagging
 		if !transient {
 			return err
 		}
@@ -288,8 +307,8 @@ func (p *process) retryAcrossElections(ctx context.Context, step func(context.Co
 		if !wait.Sleep(ctx, waitPollInterval) {
 			return ctx.Err()
 		}
-		if code != fault.Timeout {
-			limit -= time.Second // only a timeout extends the limit
+		if code == fault.Timeout {
+			limit += time.Second
 		}
 	}
 }

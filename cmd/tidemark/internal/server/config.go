@@ -195,7 +195,8 @@ func hostName() string {
 // checkServices rejects unknown services, and sorts cfg.services into stopping order.
 func (cfg *Config) checkServices() error {
 	for i, s := range cfg.services {
-		if cfg.services[i] = strings.TrimSpace(s); !slices.Contains(AllServices(), cfg.services[i]) {
+		cfg.services[i] = strings.TrimSpace(s)
+		if !slices.Contains(AllServices(), cfg.services[i]) {
 			return fault.New(fault.Usage, "--services: unknown service %q: the services are %s", s, strings.Join(AllServices(), ", "))
 		}
 	}
@@ -223,16 +224,19 @@ func (cfg *Config) checkDurability() error {
 // checkAddresses rejects malformed addresses, and unprotected addresses that other machines can reach. It clears
 // cfg.nbd if the process hosts no directories.
 func (cfg *Config) checkAddresses() error {
-	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
+	if !cfg.hostsDirectories() {
 		cfg.nbd = nil // the process has no images to serve
 	}
 	if cfg.NATSURL == "" && !cfg.public.configured() {
-		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
+		allowed := cfg.insecure || cfg.auth.natsTLS.configured()
+		const protection = "--nats-tls-cert and --nats-tls-key, which also demand a user's key"
+		if err := checkListener("nats-listen", cfg.natsListen, protection, allowed); err != nil {
 			return fmt.Errorf("%w (--listen HOST opens NATS to other hosts, and makes certificates and keys itself)", err)
 		}
 	}
 	if cfg.http != "" {
-		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", cfg.insecure || cfg.auth.httpToken != "" || cfg.auth.httpTLS.configured()); err != nil {
+		allowed := cfg.insecure || cfg.auth.httpToken != "" || cfg.auth.httpTLS.configured()
+		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", allowed); err != nil {
 			return err
 		}
 	}
@@ -245,6 +249,11 @@ func (cfg *Config) checkAddresses() error {
 }
 
 func (cfg *Config) serves(service string) bool { return slices.Contains(cfg.services, service) }
+
+// hostsDirectories reports whether the process runs a service that keeps copies of directories.
+func (cfg *Config) hostsDirectories() bool {
+	return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer)
+}
 
 // advertised returns the URL at which other sites reach this site's NATS, given the listening URL.
 func (cfg *Config) advertised(listening string) string {
@@ -298,45 +307,77 @@ type flagNeed struct {
 // flagNeeds lists the preconditions. The first that matches a flag applies. --nbd has none: a process without images
 // opens no NBD listener, as its ready line shows.
 func flagNeeds() []flagNeed {
-	hostsDirectories := func(cfg *Config) bool { return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer) }
-	return []flagNeed{
-		{[]string{"webhook-"}, func(cfg *Config) bool { return len(cfg.webhooks.urls) > 0 }, "there is no --webhook"},
-		{
-			[]string{"webhook"},
-			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
-			"webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
-		},
-		{[]string{"notify", "heartbeat"}, func(cfg *Config) bool { return cfg.serves(serviceNotifier) }, "this process does not run the notifier: give it to the one that does"},
-		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
-		{
-			[]string{"journal-", "freezer", "host-gateway"},
-			func(cfg *Config) bool { return cfg.serves(serviceJournal) },
-			"this process does not run the journal service: give it to the one that does",
-		},
-		{[]string{"guestbook"}, func(cfg *Config) bool { return cfg.serves(servicePolicy) }, "this process does not run the policy service: give it to the one that does"},
-		{[]string{"http-name"}, func(cfg *Config) bool {
-			return cfg.http != "" && cfg.auth.httpToken == "" && !cfg.auth.httpTLS.configured()
-		}, "with a token or TLS, HTTP answers under every name"},
-		{[]string{"http-"}, func(cfg *Config) bool { return cfg.http != "" }, "--http is empty: nothing is served by HTTP"},
-		{[]string{"nats-monitor"}, func(cfg *Config) bool { return cfg.NATSURL != "" }, "NATS is embedded: name the outside server with --nats-url"},
-		{[]string{"cluster-secret-file"}, func(cfg *Config) bool { return cfg.cluster.listen != "" }, "there is no --cluster-listen"},
-		{[]string{"failure-timeout"}, func(cfg *Config) bool {
-			return cfg.cluster.listen != "" || cfg.durability == durabilityQuorum
-		}, "it is for clusters, and there is neither --cluster-listen nor --durability quorum"},
-		{[]string{"auth", "nats-tls-"}, func(cfg *Config) bool { return cfg.NATSURL == "" }, "NATS is not embedded: the server at --nats-url authenticates its clients"},
+	runs := func(service string) func(*Config) bool {
+		return func(cfg *Config) bool { return cfg.serves(service) }
 	}
+	servesOpenHTTP := func(cfg *Config) bool {
+		return cfg.http != "" && cfg.auth.httpToken == "" && !cfg.auth.httpTLS.configured()
+	}
+	return []flagNeed{{
+		flags: []string{"webhook-"},
+		met:   func(cfg *Config) bool { return len(cfg.webhooks.urls) > 0 },
+		what:  "there is no --webhook",
+	}, {
+		flags: []string{"webhook"},
+		met:   runs(serviceNotifier),
+		what:  "webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
+	}, {
+		flags: []string{"notify", "heartbeat"},
+		met:   runs(serviceNotifier),
+		what:  "this process does not run the notifier: give it to the one that does",
+	}, {
+		flags: []string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections", "backup-repo"},
+		met:   (*Config).hostsDirectories,
+		what:  "this process runs neither journal nor replayer: give it to one that does",
+	}, {
+		flags: []string{"journal-", "freezer", "host-gateway"},
+		met:   runs(serviceJournal),
+		what:  "this process does not run the journal service: give it to the one that does",
+	}, {
+		flags: []string{"guestbook"},
+		met:   runs(servicePolicy),
+		what:  "this process does not run the policy service: give it to the one that does",
+	}, {
+		flags: []string{"http-name"},
+		met:   servesOpenHTTP,
+		what:  "with a token or TLS, HTTP answers under every name",
+	}, {
+		flags: []string{"http-"},
+		met:   func(cfg *Config) bool { return cfg.http != "" },
+		what:  "--http is empty: nothing is served by HTTP",
+	}, {
+		flags: []string{"nats-monitor"},
+		met:   func(cfg *Config) bool { return cfg.NATSURL != "" },
+		what:  "NATS is embedded: name the outside server with --nats-url",
+	}, {
+		flags: []string{"cluster-secret-file"},
+		met:   func(cfg *Config) bool { return cfg.cluster.listen != "" },
+		what:  "there is no --cluster-listen",
+	}, {
+		flags: []string{"failure-timeout"},
+		met:   func(cfg *Config) bool { return cfg.cluster.listen != "" || cfg.durability == durabilityQuorum },
+		what:  "it is for clusters, and there is neither --cluster-listen nor --durability quorum",
+	}, {
+		flags: []string{"auth", "nats-tls-"},
+		met:   func(cfg *Config) bool { return cfg.NATSURL == "" },
+		what:  "NATS is not embedded: the server at --nats-url authenticates its clients",
+	}}
 }
 
 // checkUsed rejects given flags that this process would ignore.
 func (cfg *Config) checkUsed(given *pflag.FlagSet) (err error) {
 	given.VisitAll(func(f *pflag.Flag) {
-		for _, n := range flagNeeds() {
-			if err == nil && f.Changed && n.matches(f.Name) {
-				if !n.met(cfg) {
-					err = fault.New(fault.Usage, "--%s would be ignored: %s", f.Name, n.what)
-				}
-				return
+		if err != nil || !f.Changed {
+			return
+		}
+		for _, need := range flagNeeds() {
+			if !need.matches(f.Name) {
+				continue
 			}
+			if !need.met(cfg) {
+				err = fault.New(fault.Usage, "--%s would be ignored: %s", f.Name, need.what)
+			}
+			return // only the first match applies
 		}
 	})
 	return err
@@ -357,9 +398,12 @@ func (cfg *Config) CheckStart() error {
 	return cmp.Or(cfg.checkData(), cfg.checkMonitor())
 }
 
+// checkData rejects a data folder that belongs to another site than --site names.
 func (cfg *Config) checkData() error {
 	// An error is inconclusive: often only the service's user can read the folder.
-	if home, err := site.ReadHome(cfg.data); err == nil && cfg.site != "" && home.Name != "" && home.Name != cfg.site {
+	home, err := site.ReadHome(cfg.data)
+	namesDiffer := cfg.site != "" && home.Name != "" && home.Name != cfg.site
+	if err == nil && namesDiffer {
 		return fault.New(fault.Usage, "--site %q: %s belongs to site %q", cfg.site, cfg.data, home.Name)
 	}
 	return nil
@@ -377,7 +421,9 @@ func (cfg *Config) lacksFolder(folder string) bool {
 
 func (cfg *Config) checkMonitor() error {
 	for _, monitor := range cfg.monitors() {
-		if u, err := url.Parse(monitor); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
+		u, err := url.Parse(monitor)
+		isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+		if !isHTTP || u.Host == "" {
 			return fault.New(fault.Usage, "--nats-monitor %q: write it like http://127.0.0.1:8222", redact.URL(cfg.natsMonitor))
 		}
 	}

@@ -28,11 +28,12 @@ func lockParts(data string, parts []string) (*locks, error) {
 	}
 	l := &locks{}
 	for _, part := range parts {
-		f, err := lockFile(filepath.Join(dir, part))
+		file := filepath.Join(dir, part)
+		f, err := lockFile(file)
 		if err != nil {
 			l.release()
 			if errors.Is(err, vfs.ErrLocked) {
-				return nil, fault.New(fault.Busy, "another process%s runs %s on %s: stop it, or use another --data", lockOwner(filepath.Join(dir, part)), part, data)
+				return nil, fault.New(fault.Busy, "another process%s runs %s on %s: stop it, or use another --data", lockOwner(file), part, data)
 			}
 			return nil, fmt.Errorf("lock the data folder: %w", err)
 		}
@@ -99,7 +100,8 @@ func probeFileSystems(log *slog.Logger, data, part string) {
 			log.Warn("the file system could not be probed", "folder", folder, "type", found.Type, "error", err)
 			continue
 		}
-		log.Info("probed the file system", "folder", folder, "type", found.Type, "copy_on_write", found.CopyOnWrite, "lacks", append([]vfs.Feature{}, found.Lacks...))
+		log.Info("probed the file system", "folder", folder, "type", found.Type, "copy_on_write", found.CopyOnWrite,
+			"lacks", append([]vfs.Feature{}, found.Lacks...))
 		for _, feature := range found.Lacks {
 			log.Warn("the file system lacks a feature", "folder", folder, "feature", feature, "effect", effectOfLacking(feature))
 		}

@@ -20,7 +20,7 @@ import (
 // A doubt is a value that is well-formed, but cannot mean what the operator intends. `config check` refuses it. A
 // process only warns, because earlier releases started with it.
 
-// doubts collects them. Each begins with its flag.
+// doubts collects the doubts about a configuration. The message of each begins with its flag.
 type doubts []error
 
 func (d *doubts) add(flag, value string, why error) {
@@ -35,17 +35,20 @@ func (cfg *Config) Doubts() []error {
 	d.addURLs("advertise", cfg.advertise, true)
 	d.addURLs("nats-url", cfg.NATSURL, false)
 	d.addURLs("nats-monitor", cfg.natsMonitor, false)
+
 	listeners := []listener{{"http", cfg.http}, {"cluster-listen", cfg.cluster.listen}}
 	switch public := cfg.public; {
 	case public.configured():
-		listeners = append(listeners, listener{"listen", net.JoinHostPort(public.host, public.port)})
-		if !overlap(listeners[len(listeners)-1].address, cfg.natsListen) { // or else one socket serves both
+		address := net.JoinHostPort(public.host, public.port)
+		listeners = append(listeners, listener{"listen", address})
+		if !overlap(address, cfg.natsListen) { // or else one socket serves both
 			listeners = append(listeners, listener{"nats-listen", cfg.natsListen})
 		}
 	case cfg.NATSURL == "":
 		listeners = append(listeners, listener{"nats-listen", cfg.natsListen})
 	}
 	d.addListeners(listeners, cfg)
+
 	for _, address := range cfg.cluster.join {
 		host, _, _ := net.SplitHostPort(address) // it is validated
 		d.add("cluster-join", address, checkHost(host, true))
@@ -79,13 +82,17 @@ func (d *doubts) addURLs(flag, list string, forOthers bool) {
 	}
 }
 
+// checkURLHost returns why the host or port of a URL cannot be what the operator means, or nil. forOthers is set if other
+// hosts connect to the URL.
 func checkURLHost(u *url.URL, forOthers bool) error {
 	if strings.Count(u.Host, ":") > 1 && u.Host[0] != '[' {
 		if _, err := netip.ParseAddr(u.Hostname()); err == nil || strings.Contains(u.Host, "::") {
 			return fmt.Errorf("an IPv6 address needs brackets, like %s://[2001:db8::1]:4222", u.Scheme)
 		}
 	}
-	if port, err := strconv.ParseUint(u.Port(), 10, 16); (err != nil || port == 0) && (u.Port() != "" || strings.HasSuffix(u.Host, ":")) {
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	hasPort := u.Port() != "" || strings.HasSuffix(u.Host, ":")
+	if hasPort && (err != nil || port == 0) {
 		return errors.New("the port is 1 to 65535")
 	}
 	if (u.Scheme == "nats" || u.Scheme == "tls") && strings.Trim(u.Path, "/") != "" {
@@ -100,13 +107,16 @@ func checkURLHost(u *url.URL, forOthers bool) error {
 // checkHost checks an IP address or the form of a name, which it does not look up. An empty host passes.
 func checkHost(host string, forOthers bool) error {
 	ip, err := netip.ParseAddr(host)
-	switch ip = ip.Unmap(); {
+	isIP := err == nil
+	ip = ip.Unmap()
+	broadcast := netip.AddrFrom4([4]byte{255, 255, 255, 255})
+	switch {
 	case host == "":
-	case err == nil && ip.IsUnspecified() && forOthers:
+	case isIP && ip.IsUnspecified() && forOthers:
 		return fmt.Errorf("%s stands for all addresses of a listener, and others cannot connect to it: write this host's name or address", host)
-	case err == nil && (ip.IsMulticast() || ip == netip.AddrFrom4([4]byte{255, 255, 255, 255})):
+	case isIP && (ip.IsMulticast() || ip == broadcast):
 		return fmt.Errorf("%s is not the address of one host", host)
-	case err == nil:
+	case isIP:
 	case regexp.MustCompile(`^[0-9.]+$`).MatchString(host):
 		return fmt.Errorf("%s is no IPv4 address: write four numbers from 0 to 255, without leading zeroes", host)
 	case len(host) > 254 || !regexp.MustCompile(`^(\w([\w-]{0,61}\w)?(\.|$))+$`).MatchString(host):
@@ -118,21 +128,25 @@ func checkHost(host string, forOthers bool) error {
 // listener is an address with the flag that names it.
 type listener struct{ flag, address string }
 
-// addListeners checks listeners, those of cfg's --nbd, and what they need: the data folder and the names of HTTP.
+// addListeners adds the doubts about the given listeners and those of --nbd, including any two that overlap. It also
+// checks the data folder and the values of --http-name.
 func (d *doubts) addListeners(all []listener, cfg *Config) {
-	if info, err := os.Stat(cfg.data); errors.Is(err, syscall.ENOTDIR) || (err == nil && !info.IsDir()) {
+	info, err := os.Stat(cfg.data)
+	if errors.Is(err, syscall.ENOTDIR) || (err == nil && !info.IsDir()) {
 		*d = append(*d, fmt.Errorf("--data: %s is not a folder", cfg.data))
 	}
 	for _, name := range cfg.auth.httpNames {
 		d.add("http-name", name, checkHost(name, false))
 	}
+
 	for _, address := range cfg.nbd {
 		all = append(all, listener{"nbd", address})
 	}
 	all = slices.DeleteFunc(all, func(l listener) bool { return l.address == "" })
 	for i, l := range all {
 		path, isUnix := strings.CutPrefix(l.address, UnixPrefix)
-		switch host, _, _ := net.SplitHostPort(l.address); { // it is validated
+		host, _, _ := net.SplitHostPort(l.address) // it is validated
+		switch {
 		case !isUnix:
 			d.add(l.flag, l.address, checkHost(host, false))
 		case strings.Contains(path, ","+UnixPrefix), strings.Contains(path, ", "):
@@ -183,5 +197,7 @@ func overlap(a, b string) bool {
 	}
 	hostA, portA := split(a)
 	hostB, portB := split(b)
-	return portA != "" && portA == portB && (hostA == hostB || hostA == "" || hostB == "")
+	samePort := portA != "" && portA == portB
+	eitherTakesAll := hostA == "" || hostB == ""
+	return samePort && (hostA == hostB || eitherTakesAll)
 }

@@ -84,8 +84,8 @@ func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.
 		if ctx.Err() != nil && previous != nil {
 			return info, previous // ctx ended during this attempt; the previous error is more informative
 		}
-		again := rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
-		if !again || !wait.Sleep(ctx, embedderRetryDelay) {
+		retry := rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
+		if !retry || !wait.Sleep(ctx, embedderRetryDelay) {
 			return info, err
 		}
 		previous = err
@@ -142,14 +142,15 @@ func queryServer(ctx context.Context, monitor string) (varz, error) {
 	if err != nil || v.JetStream.Config.SyncAlways {
 		return v, err
 	}
-	now, _ := queryMonitor[jsz](ctx, monitor, "/jsz") // without it, nothing shows that the server syncs
-	if now.Disabled {
+	jetStream, _ := queryMonitor[jsz](ctx, monitor, "/jsz") // after an error, the server counts as not syncing
+	if jetStream.Disabled {
 		return v, errors.New("the server does not run JetStream")
 	}
-	v.JetStream.Config = now.Config
+	v.JetStream.Config = jetStream.Config
 	return v, nil
 }
 
+// queryMonitor fetches one JSON page from a NATS server's monitoring endpoint.
 func queryMonitor[Page any](ctx context.Context, monitor, path string) (Page, error) {
 	var v Page
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+path, nil)
@@ -202,23 +203,32 @@ func (p *process) adoptSiteDurability(ctx context.Context, b *bus.Bus) error {
 			return err
 		})
 	}
+
+	// The cluster consists of external servers. The site uses quorum if all its streams are replicated.
 	var replicated, single []string
 	err := p.retryAcrossElections(ctx, func(ctx context.Context) (err error) {
 		replicated, single, err = siteStreamsOf(ctx, b)
 		return err
 	})
-	if err == nil && len(replicated) > 0 && len(single) == 0 {
-		err = p.cfg.raiseDurability()
-	}
-	switch {
-	case err != nil || p.cfg.durability != durabilityQuorum:
+	if err != nil {
 		return err
+	}
+	if len(replicated) > 0 && len(single) == 0 {
+		if err := p.cfg.raiseDurability(); err != nil {
+			return err
+		}
+	}
+
+	switch {
+	case p.cfg.durability != durabilityQuorum:
+		return nil
 	case len(single) > 0:
 		return fault.New(fault.NotReady, "--durability quorum: the stream %s has fewer than %d replicas: raise all streams of the site (`nats stream edit --replicas %d`), or say --durability sync", single[0], natsd.Replicas, natsd.Replicas)
 	case p.cfg.natsMonitor == "":
 		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.NATSURL))
 	}
-	unproven, err := checkClusterSyncs(p.cfg.queryMonitors(ctx), cluster, len(replicated) > 0)
+	founded := len(replicated) > 0
+	unproven, err := checkClusterSyncs(p.cfg.queryMonitors(ctx), cluster, founded)
 	for _, why := range unproven {
 		p.log.Warn("a NATS server does not show that it syncs", "error", why)
 	}
@@ -247,7 +257,8 @@ func (cfg *Config) monitors() []string {
 		return nil
 	}
 	// Only a comma before a scheme is a separator: any other may be part of a password.
-	return strings.Split(regexp.MustCompile(`\s*,\s*(https?://)`).ReplaceAllString(cfg.natsMonitor, "\n$1"), "\n")
+	onePerLine := regexp.MustCompile(`\s*,\s*(https?://)`).ReplaceAllString(cfg.natsMonitor, "\n$1")
+	return strings.Split(onePerLine, "\n")
 }
 
 // monitorReply is the response of one server's monitoring endpoint.
@@ -257,6 +268,7 @@ type monitorReply struct {
 	err error
 }
 
+// queryMonitors queries all servers of --nats-monitor at once, and returns their replies in the flag's order.
 func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 	ctx, cancel := context.WithTimeout(ctx, cfg.Timeouts.Monitor)
 	defer cancel()
@@ -295,8 +307,11 @@ func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (unreac
 		proven[m.ServerID] = true
 		size = max(size, m.JetStream.Meta.Size)
 	}
+
+	majorityProven := 2*len(proven) > max(size, len(all))
+	mayStartWithoutSome := founded && majorityProven
 	switch {
-	case len(unreachable) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):
+	case len(unreachable) > 0 && !mayStartWithoutSome:
 		return nil, unreachable[0]
 	case size < natsd.Replicas:
 		return nil, fault.New(fault.NotReady, "--durability quorum: the NATS cluster has %s with JetStream, and needs %d", quantity.Count(size, "server", "servers"), natsd.Replicas)

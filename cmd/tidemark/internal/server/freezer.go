@@ -30,7 +30,8 @@ func (s *freezerSocket) register(f *pflag.FlagSet) {
 
 // Set implements pflag.Value.
 func (s *freezerSocket) Set(path string) error {
-	if path = strings.TrimPrefix(path, UnixPrefix); path == "" || len(path) > UnixPathMax {
+	path = strings.TrimPrefix(path, UnixPrefix)
+	if path == "" || len(path) > UnixPathMax {
 		return fmt.Errorf("the path of a socket has 1 to %d bytes", UnixPathMax)
 	}
 	*s = freezerSocket(path)
@@ -72,8 +73,11 @@ func (cfg *Freezer) Run(ctx context.Context, timeouts freezer.Timeouts, log *slo
 			return err
 		}
 	}
-	c.Spare, c.Env, c.Log = append(c.Spare, unitFolders()...), hookEnvironment(os.Environ()), log
+	c.Spare = append(c.Spare, unitFolders()...)
+	c.Env = hookEnvironment(os.Environ())
+	c.Log = log
 	c.Timeouts = cmp.Or(timeouts, freezer.DefaultTimeouts())
+
 	server, err := freezer.Open(c)
 	if err != nil {
 		return err
@@ -89,6 +93,7 @@ func (cfg *Freezer) Run(ctx context.Context, timeouts freezer.Timeouts, log *slo
 	return server.Serve(ctx, l)
 }
 
+// listen returns the socket that the service manager passed, or else opens the socket of --socket.
 func (cfg *Freezer) listen(ctx context.Context) (net.Listener, error) {
 	switch passed, err := passedListeners(); {
 	case err != nil:

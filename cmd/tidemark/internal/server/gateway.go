@@ -81,7 +81,10 @@ func (cfg *Gateway) Validate(flags *pflag.FlagSet) (err error) {
 	if cfg.logLevel, err = telemetry.ParseLevel(cfg.level); err != nil {
 		return fault.New(fault.Usage, "--log-level: %w", err)
 	}
-	cfg.client = gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Timeout: cfg.ownerTimeout, Writeback: strings.EqualFold(cfg.cache, CacheWriteback)}
+	cfg.client = gateway.Config{
+		Gateway: true, Data: cfg.data, Name: cfg.name, Timeout: cfg.ownerTimeout,
+		Writeback: strings.EqualFold(cfg.cache, CacheWriteback),
+	}
 	switch {
 	case cfg.data == "":
 		return fault.New(fault.Usage, "say where to keep the front logs: --data DIR, or the key data in a configuration file")
@@ -93,9 +96,12 @@ func (cfg *Gateway) Validate(flags *pflag.FlagSet) (err error) {
 	if cfg.client.Sites, err = cfg.sites.resolve(); err != nil {
 		return err
 	}
+
+	// The first error of the following checks is reported.
 	err = cmp.Or(cfg.client.Check(), cfg.nbdTLS.check())
 	if cfg.inSite {
-		cfg.settings, err = cfg.settingsForSite(flags), cmp.Or(err, checkSiteSocket("in-site", cfg.data))
+		cfg.settings = cfg.settingsForSite(flags)
+		err = cmp.Or(err, checkSiteSocket("in-site", cfg.data))
 	}
 	for _, address := range cfg.nbd {
 		err = cmp.Or(err, checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()))
@@ -121,9 +127,11 @@ func limitProcessors() {
 	}
 }
 
-// listen returns the sockets that the service manager passed, and opens those of --nbd.
+// listen returns the sockets that the service manager passed, and opens those of --nbd. If there are neither, it opens
+// DATA/nbd.sock. After an error it closes them all.
 func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) {
-	if all, err = passedListeners(); err == nil && len(all)+len(cfg.nbd) == 0 {
+	all, err = passedListeners()
+	if err == nil && len(all) == 0 && len(cfg.nbd) == 0 {
 		cfg.nbd = []string{UnixPrefix + filepath.Join(cfg.data, "nbd.sock")}
 		err = checkNBD(cfg.nbd[0], false)
 	}
@@ -170,7 +178,9 @@ func (cfg *Gateway) Run(ctx context.Context, timeouts program.Timeouts, log *slo
 
 // serve runs the gateway in this process until ctx ends. It opens the NBD sockets unless stay has them.
 func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, guard *memory.Guard, stay insite.Stay) error {
-	cfg.client.Log, cfg.client.Budget, cfg.client.Separate = log, guard.Budget(), stay.Separate
+	cfg.client.Log = log
+	cfg.client.Budget = guard.Budget()
+	cfg.client.Separate = stay.Separate
 	cfg.client.Apart = stay.Apart
 	cfg.client.Freezer = freezer.At(string(cfg.freezer), cfg.data)
 	client, err := gateway.Open(cfg.client)
@@ -178,6 +188,7 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 		return err
 	}
 	defer closeGateway(ctx, client, log)
+
 	web, err := cfg.http.listen(ctx)
 	if err != nil {
 		return err
@@ -191,31 +202,38 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 			return err
 		}
 	}
+
 	metrics := telemetry.NewRegistry(Version().Version)
 	metrics.MustRegister(client.Collector())
 	server := nbd.New(nbd.Config{
-		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics, TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
+		Exports: client.Exports(), Log: log.With("part", "nbd"), Registerer: metrics,
+		TLS: cfg.nbdCertificate.Config(), HangsUp: true, Memory: guard,
 		Private: cfg.serveHelpers(client, log),
 		Limits:  nbd.Limits{DrainTimeout: timeouts.NBDDrain, HandshakeTimeout: timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor
 	for _, l := range listeners {
-		actors = append(actors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error { return server.Serve(ctx, l) }, timeouts.NBDStop})
+		serve := func(ctx context.Context) error { return server.Serve(ctx, l) }
+		actors = append(actors, actor{name: "NBD on " + l.Addr().String(), run: serve, stopTimeout: timeouts.NBDStop})
 	}
-	certificates := slices.DeleteFunc([]*certificate.Certificate{cfg.nbdCertificate, cfg.http.tls}, func(c *certificate.Certificate) bool { return c == nil })
+	certificates := []*certificate.Certificate{cfg.nbdCertificate, cfg.http.tls}
+	certificates = slices.DeleteFunc(certificates, func(c *certificate.Certificate) bool { return c == nil })
 	if len(certificates) > 0 {
 		certificate.Register(metrics, certificates)
-		actors = append(actors, actor{"certificates", func(ctx context.Context) error {
+		watch := func(ctx context.Context) error {
 			return certificate.Watch(ctx, log.With("part", "certificates"), certificates)
-		}, timeouts.OtherStop})
+		}
+		actors = append(actors, actor{name: "certificates", run: watch, stopTimeout: timeouts.OtherStop})
 	}
+
 	line := fmt.Sprintf("ready client=%v nbd=%s", client.ID(), addresses(listeners))
 	for _, s := range client.Sites() {
 		line += " nats=" + s.URL
 	}
 	if web != nil {
 		line += " http=" + web.Addr().String()
-		actors = append(actors, actor{"HTTP", func(ctx context.Context) error { return cfg.http.serve(ctx, web, client, metrics, log) }, timeouts.OtherStop})
+		serve := func(ctx context.Context) error { return cfg.http.serve(ctx, web, client, metrics, log) }
+		actors = append(actors, actor{name: "HTTP", run: serve, stopTimeout: timeouts.OtherStop})
 	}
 	if err := stay.Ready(line); err != nil {
 		return err
@@ -223,7 +241,8 @@ func (cfg *Gateway) serve(ctx context.Context, timeouts program.Timeouts, log *s
 	return runActors(ctx, log, actors)
 }
 
-// serveHelpers answers the helpers of block devices. The first one makes the gateway a part of a device's path.
+// serveHelpers returns the handler of requests from the helpers of block devices. Once the gateway serves a device, it
+// is in the kernel's I/O path, so the handler marks the process as an I/O flusher.
 func (cfg *Gateway) serveHelpers(client *gateway.Client, log *slog.Logger) func(context.Context, []byte) ([]byte, nbd.Device) {
 	mark := sync.OnceFunc(func() {
 		if err := ioflusher.Set(); err != nil {
@@ -232,7 +251,7 @@ func (cfg *Gateway) serveHelpers(client *gateway.Client, log *slog.Logger) func(
 	})
 	return func(ctx context.Context, request []byte) ([]byte, nbd.Device) {
 		reply, device := client.ServeHelper(ctx, request)
-		if device != nil && !cfg.client.InSite { // which serves only read-only devices
+		if device != nil && !cfg.client.InSite { // a gateway in the site's process serves only read-only devices
 			mark()
 		}
 		return reply, device

@@ -27,6 +27,7 @@ type gatewayHTTP struct {
 	tls   *certificate.Certificate // nil: none
 }
 
+// register defines --http, and the --http-* flags of serve.
 func (h *gatewayHTTP) register(f *pflag.FlagSet) {
 	ofServe := pflag.NewFlagSet("serve", pflag.ContinueOnError)
 	h.flags.Register(ofServe)
@@ -76,7 +77,7 @@ func (h *gatewayHTTP) serve(ctx context.Context, l net.Listener, client *gateway
 	})
 }
 
-// checkAnyConnected passes although some sites are down: a gateway has several to outlast that.
+// checkAnyConnected passes if at least one site is connected. A gateway has several sites so that some may be down.
 func checkAnyConnected(sites []gateway.SiteStatus) error {
 	if slices.ContainsFunc(sites, func(s gateway.SiteStatus) bool { return s.State == gateway.Connected }) {
 		return nil
@@ -84,7 +85,8 @@ func checkAnyConnected(sites []gateway.SiteStatus) error {
 	return errors.New("no site is connected: the log says why")
 }
 
-// checkNoneRefused fails for any refusal, which does not pass by itself and would make a fail-over end in errors.
+// checkNoneRefused fails if any site refuses the gateway's key or has a certificate that the gateway refuses. A refusal
+// does not end by itself, and would make a fail-over to that site end in errors.
 func checkNoneRefused(sites []gateway.SiteStatus, showURLs bool) error {
 	var problems []string
 	for i, s := range sites {

@@ -46,7 +46,10 @@ func (cfg *Gateway) settingsForSite(flags *pflag.FlagSet) insite.Settings {
 		creds = append(creds, s.Creds)
 		cas = append(cas, s.CA)
 	}
-	all["context"], all["nats-url"], all["creds"], all["nats-ca"] = nil, urls, creds, cas
+	all["context"] = nil
+	all["nats-url"] = urls
+	all["creds"] = creds
+	all["nats-ca"] = cas
 	return all
 }
 
@@ -63,18 +66,23 @@ func gatewayOf(settings insite.Settings) (_ *Gateway, err error) {
 	return cfg, cmp.Or(err, cfg.Validate(flags))
 }
 
-// offerToSite is [Gateway.Run] with --in-site.
-func (cfg *Gateway) offerToSite(ctx context.Context, timeouts program.Timeouts, log *slog.Logger, stay insite.Stay, serve func(context.Context, insite.Stay) error) (err error) {
+// offerToSite is [Gateway.Run] with --in-site. It opens the NBD sockets, and offers them with the gateway's settings to
+// the site's process. serve runs the gateway in this process instead.
+func (cfg *Gateway) offerToSite(
+	ctx context.Context, timeouts program.Timeouts, log *slog.Logger, stay insite.Stay, serve func(context.Context, insite.Stay) error,
+) (err error) {
 	var first sync.Once
 	g := &insite.Gateway{
 		Settings: cfg.settings, Log: log, LogFile: os.Stderr, Serve: serve,
-		StartDelay: insite.StartDelay, ReturnDelay: insite.ReturnDelay, SilenceTimeout: insite.SilenceTimeout, StopTimeout: timeouts.ServiceStop,
+		StartDelay: insite.StartDelay, ReturnDelay: insite.ReturnDelay,
+		SilenceTimeout: insite.SilenceTimeout, StopTimeout: timeouts.ServiceStop,
 		Status: func(where string) { _, _ = daemon.SdNotify(false, "STATUS="+where) }, // the log has it too
 		Ready: func(line string) (err error) {
 			first.Do(func() { err = stay.Ready(line) })
 			return err
 		},
 	}
+
 	if err := os.MkdirAll(cfg.data, 0o700); err != nil {
 		return fmt.Errorf("prepare the data folder: %w", err)
 	}
@@ -91,6 +99,7 @@ func (cfg *Gateway) offerToSite(ctx context.Context, timeouts program.Timeouts, 
 		defer socket.Close()
 		g.Sockets = append(g.Sockets, socket)
 	}
+
 	paths := lists.Map(listeners, func(l net.Listener) string { return l.Addr().String() })
 	if names := guest.GuestsNeedingSeparation(paths); len(names) > 0 {
 		g.StayApart = gateway.NeededBy(names[0])
@@ -117,7 +126,8 @@ func fileOf(l net.Listener) (*os.File, error) {
 	return socket.File()
 }
 
-// hostGateway runs the gateway of --host-gateway whenever that offers it, until ctx ends.
+// hostGateway runs the gateway of --host-gateway in this process whenever the gateway's own process offers it, until ctx
+// ends.
 func (p *process) hostGateway(ctx context.Context) error {
 	return insite.Site{
 		Socket: insite.Socket(p.cfg.hostGateway), Log: p.log.With("part", "gateway"),
@@ -128,7 +138,8 @@ func (p *process) hostGateway(ctx context.Context) error {
 				return err
 			}
 			cfg.client.InSite = true
-			return cfg.serve(ctx, p.cfg.Timeouts.Timeouts, telemetry.NewLogger(log, telemetry.LogJSON, cfg.logLevel), p.cfg.memory, stay)
+			logger := telemetry.NewLogger(log, telemetry.LogJSON, cfg.logLevel)
+			return cfg.serve(ctx, p.cfg.Timeouts.Timeouts, logger, p.cfg.memory, stay)
 		},
 	}.Run(ctx)
 }

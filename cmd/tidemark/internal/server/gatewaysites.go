@@ -36,30 +36,37 @@ func (s siteFlags) resolve() ([]gateway.Site, error) {
 	url := variable("TIDEMARK_NATS_URL")
 	creds := variable("TIDEMARK_CREDS")
 	ca := variable("TIDEMARK_NATS_CA")
-	switch direct := len(s.urls)+len(s.creds)+len(s.cas) > 0; {
-	case len(s.contexts) > 0 && direct:
+	byFlags := len(s.urls) > 0 || len(s.creds) > 0 || len(s.cas) > 0
+	byVariables := url != "" || creds != "" || ca != ""
+	switch {
+	case len(s.contexts) > 0 && byFlags:
 		return nil, fault.New(fault.Usage, "--context has a site's addresses, key and authority: give it for each site, or give --nats-url, --creds and --nats-ca, but not both")
 	case len(s.contexts) > 0:
 		return sitesOfContexts(s.contexts)
-	case direct || url+creds+ca != "":
+	case byFlags || byVariables: // no context applies
 	case variable(contexts.Variable) != "":
 		return sitesOfContexts([]string{variable(contexts.Variable)})
 	default:
-		if selected, err := contexts.UserStore().LoadSelected(); err != nil {
+		selected, err := contexts.UserStore().LoadSelected()
+		if err != nil {
 			return nil, err
-		} else if selected.Name != "" {
+		}
+		if selected.Name != "" {
 			return sitesOfContexts([]string{selected.Name})
 		}
 	}
-	or := func(given []string, otherwise string) []string {
+
+	givenOr := func(given []string, otherwise string) []string {
 		if len(given) == 0 {
 			return []string{otherwise}
 		}
 		return given
 	}
-	return sitesOfURLs(or(s.urls, cmp.Or(url, admin.DefaultURL)), or(s.creds, creds), or(s.cas, ca))
+	urls := givenOr(s.urls, cmp.Or(url, admin.DefaultURL))
+	return sitesOfURLs(urls, givenOr(s.creds, creds), givenOr(s.cas, ca))
 }
 
+// sitesOfURLs returns a site for each URL. creds and cas each have one value for all sites, or one for each site.
 func sitesOfURLs(urls, creds, cas []string) (all []gateway.Site, _ error) {
 	switch {
 	case len(creds) != 1 && len(creds) != len(urls):

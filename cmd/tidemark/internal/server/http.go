@@ -55,7 +55,8 @@ func (p *process) serveHTTP(ctx context.Context) error {
 func (p *process) serveStartupProbes(ctx context.Context) error {
 	p.clusterWait.stopHTTP = func() {}
 	tcp, ok := p.http.(*net.TCPListener)
-	if !ok || (p.cfg.natsCluster() == nil && p.cfg.replicas() == 1) {
+	inCluster := p.cfg.natsCluster() != nil || p.cfg.replicas() != 1
+	if !ok || !inCluster {
 		return nil
 	}
 	file, err := tcp.File() // a duplicate descriptor, so that closing it leaves the listener open
@@ -66,8 +67,10 @@ func (p *process) serveStartupProbes(ctx context.Context) error {
 	if err := errors.Join(err, file.Close()); err != nil {
 		return fmt.Errorf("serve HTTP: %w", err)
 	}
+
+	waiting := func() error { return errors.New("waiting for other nodes: the log says for which") }
 	cfg := p.httpConfig(p.cfg.site)
-	cfg.Ready = []telemetry.Check{{Name: "cluster", Test: func() error { return errors.New("waiting for other nodes: the log says for which") }}}
+	cfg.Ready = []telemetry.Check{{Name: "cluster", Test: waiting}}
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
 	go func() {

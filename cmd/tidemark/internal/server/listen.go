@@ -102,11 +102,11 @@ func listen(ctx context.Context, address string) (net.Listener, error) {
 	}
 	// Set the mode before the socket is bound, so that other users can never connect.
 	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
-		var err error
-		if e := raw.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), socketMode) }); e != nil {
-			return e
+		var chmodErr error
+		if err := raw.Control(func(fd uintptr) { chmodErr = syscall.Fchmod(int(fd), socketMode) }); err != nil {
+			return err
 		}
-		return err
+		return chmodErr
 	}}
 	l, err := config.Listen(ctx, "unix", path)
 	if err != nil {

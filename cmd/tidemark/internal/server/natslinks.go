@@ -51,7 +51,9 @@ func brokenLinks(pages []routez) (found []api.NATSFault) {
 		for _, b := range pages[i+1:] {
 			if !a.reaches(b) || !b.reaches(a) {
 				found = append(found, api.NATSFault{
-					Kind: api.LinkBroken, Of: a.Name + "-" + b.Name, Cause: "the link between the NATS servers " + a.Name + " and " + b.Name + " is broken",
+					Kind:  api.LinkBroken,
+					Of:    a.Name + "-" + b.Name,
+					Cause: "the link between the NATS servers " + a.Name + " and " + b.Name + " is broken",
 				})
 			}
 		}

@@ -14,15 +14,18 @@ import (
 )
 
 // watchNATS repeats the checks of durability.go until ctx ends, because a server can restart with other settings, and an
-// operator can edit a stream. The hosts of directories report what it finds. It stops nothing: guests come first.
+// operator can edit a stream. The hosts of directories report the faults that it finds. A fault stops no service, so
+// that guests keep running.
 func (p *process) watchNATS(ctx context.Context) error {
-	var streams sync.WaitGroup // without a quorum they do not answer, which must not delay the check of the servers
+	// Without a quorum the streams do not answer. They are checked apart, so that they cannot delay the check of the servers.
+	var streams sync.WaitGroup
 	defer streams.Wait()
 	streams.Go(func() {
 		for wait.Sleep(ctx, p.cfg.Timeouts.NATSCheck) {
 			p.bus.CheckStreams(ctx, p.cfg.Timeouts.Monitor)
 		}
 	})
+
 	names := map[string]string{} // by URL, for a server that no longer answers
 	var logged []api.NATSFault
 	for running := true; running; running = wait.Sleep(ctx, p.cfg.Timeouts.NATSCheck) {
@@ -53,7 +56,7 @@ func (p *process) checkServers(ctx context.Context, names map[string]string) []a
 	nc := p.bus.Conn()
 	use := serverUse{server: nc.ConnectedServerId(), cluster: nc.ConnectedClusterName(), syncs: p.cfg.durability != durabilityRelaxed}
 	all := p.cfg.queryMonitors(ctx)
-	if nc.ConnectedServerId() != use.server { // it has restarted meanwhile, with a new id
+	if nc.ConnectedServerId() != use.server { // the server has restarted meanwhile, with a new id
 		use.server = ""
 	}
 	for i, m := range all {
@@ -74,7 +77,11 @@ func (p *process) checkEmbedder(ctx context.Context) []api.NATSFault {
 	if err != nil || info.Sync != string(natsd.SyncNever) { // without an answer, no sync is answered either
 		return nil
 	}
-	return []api.NATSFault{{Kind: api.ServerUnsynced, Of: redact.URL(p.cfg.NATSURL), Cause: "the process that embeds it runs with --durability relaxed"}}
+	return []api.NATSFault{{
+		Kind:  api.ServerUnsynced,
+		Of:    redact.URL(p.cfg.NATSURL),
+		Cause: "the process that embeds it runs with --durability relaxed",
+	}}
 }
 
 // serverUse describes how a process uses external servers.
@@ -86,10 +93,10 @@ type serverUse struct {
 // serverFaults returns the faults that the replies of all monitoring endpoints show.
 func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
 	ours := func(m monitorReply) bool { return m.err == nil && (use.cluster == "" || m.Cluster.Name == use.cluster) }
-	led := slices.ContainsFunc(all, func(m monitorReply) bool { return ours(m) && m.JetStream.Meta.Leader != "" })
-	answered := map[string]bool{}
-	size := 0
-	unknown := 0
+	hasLeader := slices.ContainsFunc(all, func(m monitorReply) bool { return ours(m) && m.JetStream.Meta.Leader != "" })
+	answered := map[string]bool{} // by server ID
+	size := 0                     // of the cluster, as its servers report it
+	unknown := 0                  // endpoints that are silent, or belong to another cluster
 	for _, m := range all {
 		add := func(kind api.NATSFaultKind, cause string) {
 			if m.ServerName != "" && m.ServerName != m.ServerID { // a server without a name is called by its id
@@ -114,15 +121,20 @@ func serverFaults(all []monitorReply, use serverUse) (found []api.NATSFault) {
 		if use.syncs && !m.JetStream.Config.SyncAlways {
 			add(api.ServerUnsynced, "it runs without `sync_interval: always`")
 		}
-		if led && m.JetStream.Meta.Leader == "" {
+		if hasLeader && m.JetStream.Meta.Leader == "" {
 			add(api.ServerSilent, "it knows no leader, although the other servers have one")
 		}
 	}
-	switch named := len(answered) + unknown; {
+
+	// Check that --nats-monitor covers all servers.
+	named := len(answered) + unknown
+	ownServerMissing := use.server != "" && !answered[use.server]
+	switch {
 	case !use.syncs:
 	case named < size:
-		found = append(found, api.NATSFault{Kind: api.ServerUnchecked, Cause: fmt.Sprintf("--nats-monitor names %d of the %d NATS servers", named, size)})
-	case unknown == 0 && use.server != "" && !answered[use.server]:
+		cause := fmt.Sprintf("--nats-monitor names %d of the %d NATS servers", named, size)
+		found = append(found, api.NATSFault{Kind: api.ServerUnchecked, Cause: cause})
+	case unknown == 0 && ownServerMissing:
 		found = append(found, api.NATSFault{Kind: api.ServerUnchecked, Cause: "--nats-monitor does not name the server that --nats-url reaches"})
 	}
 	return found

@@ -48,22 +48,33 @@ func (p *process) serveNBD(ctx context.Context) error {
 	}
 	started := make(chan struct{})
 	start := sync.OnceFunc(func() { close(started) })
+	exports := func() nbd.Exports {
+		return waitingExports{exportsMux: p.exports, primaries: p.primariesReady, replicas: p.replicasReady}
+	}
 	server := nbd.New(nbd.Config{
-		Exports: startingExports{started, func() nbd.Exports { return waitingExports{p.exports, p.primariesReady, p.replicasReady} }},
+		Exports: startingExports{started: started, exports: exports},
 		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(), Memory: p.cfg.memory,
-		Limits: nbd.Limits{HandshakeTimeout: p.cfg.Timeouts.NBDHandshake, DrainTimeout: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
+		Limits: nbd.Limits{
+			HandshakeTimeout: p.cfg.Timeouts.NBDHandshake, DrainTimeout: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections,
+		},
 	})
+
 	for _, l := range p.nbd {
 		serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 		ended := make(chan error, 1)
 		go func() { ended <- server.Serve(serving, l) }()
-		wait := sync.OnceValue(func() error { return <-ended })
-		p.undo = append(p.undo, func() { stop(); _ = wait() }) // report the startup error instead
-		p.nbdActors = append(p.nbdActors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error {
+		awaitEnd := sync.OnceValue(func() error { return <-ended })
+		p.undo = append(p.undo, func() {
+			stop()
+			_ = awaitEnd() // the startup error is reported instead
+		})
+
+		takeOver := func(ctx context.Context) error {
 			start()
 			defer context.AfterFunc(ctx, stop)()
-			return wait()
-		}, p.cfg.Timeouts.NBDStop})
+			return awaitEnd()
+		}
+		p.nbdActors = append(p.nbdActors, actor{name: "NBD on " + l.Addr().String(), run: takeOver, stopTimeout: p.cfg.Timeouts.NBDStop})
 	}
 	return nil
 }

@@ -24,10 +24,13 @@ const (
 	listenRetryInterval = time.Second
 )
 
-// mayStartOffline reports whether the process may start without --listen. At a new site the cause is more likely a typing
-// error, a cluster serves nothing without a network, and tokens need the port.
+// mayStartOffline reports whether the process may start although the address of --listen is not available.
 func (cfg *Config) mayStartOffline(founded bool) bool {
-	return founded && cfg.public.configured() && cfg.public.port != "0" && cfg.natsCluster() == nil
+	if !founded {
+		return false // at a new site, the cause is more likely a typing error
+	}
+	hasFixedPort := cfg.public.configured() && cfg.public.port != "0" // tokens need the port
+	return hasFixedPort && cfg.natsCluster() == nil                   // a cluster serves nothing without a network
 }
 
 // planOffline decides where to listen while --listen is not available.
@@ -57,15 +60,16 @@ func (p *process) startAddresses(ctx context.Context) (natsAddresses, error) {
 	return plan, err
 }
 
-// openShortcuts lets this host's gateway reach the addresses that the site puts into tokens. The gateway of a cluster must
-// be free to choose its node.
+// openShortcuts lets this host's gateway reach the addresses that the site puts into tokens without the network. A node
+// of a cluster opens no shortcut, because its gateway must be free to choose another node.
 func (p *process) openShortcuts(ctx context.Context) {
 	if p.member() != nil {
 		return
 	}
 	for _, address := range peers.Addresses(p.ownEndpoint().URL) {
 		u, _ := url.Parse(address) // checked with the flags
-		stop, err := localsite.OpenShortcut(ctx, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222")), p.nats.Serve)
+		hostPort := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
+		stop, err := localsite.OpenShortcut(ctx, hostPort, p.nats.Serve)
 		if err == nil {
 			p.listeners = append(p.listeners, stop)
 		} else {

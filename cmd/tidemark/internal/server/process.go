@@ -48,11 +48,14 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) (err 
 		return err
 	}
 	if cluster := cfg.natsCluster(); cluster != nil {
-		standIn, err := natsd.StandIn(ctx, natsd.Config{Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats")})
-		if err != nil && !errors.Is(err, context.Canceled) {
-			return err
-		} else if err != nil {
+		standIn, err := natsd.StandIn(ctx, natsd.Config{
+			Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats"),
+		})
+		if errors.Is(err, context.Canceled) {
 			return nil // stopped during startup
+		}
+		if err != nil {
+			return err
 		}
 		if standIn != nil {
 			defer standIn.Stop()
@@ -138,14 +141,18 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	p.primariesReady = make(chan struct{})
 	p.replicasReady = make(chan struct{})
 	defer func() { p.locks.release() }()
-	for _, step := range []func(context.Context) error{
+
+	steps := []func(context.Context) error{
 		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.awaitSite, p.awaitCluster, p.connect, p.join, p.createServices,
-	} {
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
 				p.undo[i]()
 			}
-			if refused := (*fault.Error)(nil); errors.As(context.Cause(ctx), &refused) {
+			// If p.cancel has ended the start, its cause says more than the step's error.
+			var refused *fault.Error
+			if errors.As(context.Cause(ctx), &refused) {
 				return refused
 			}
 			if ctx.Err() != nil && errors.Is(err, context.Canceled) {
@@ -173,12 +180,14 @@ func (p *process) open(ctx context.Context) error {
 		return err
 	}
 	probeFileSystems(p.log, p.cfg.data, parts[0])
+
 	if p.nbdTLS, err = p.cfg.nbdTLS.open(); err != nil {
 		return err
 	}
 	if p.creds, err = openCredentials(&p.cfg); err != nil {
 		return err
 	}
+
 	for _, address := range p.cfg.nbd {
 		l, err := listen(ctx, address)
 		if err != nil {
@@ -225,8 +234,12 @@ func (p *process) startNATS(ctx context.Context) error {
 	}
 	p.nats = server
 	p.undo = append(p.undo, server.Stop)
-	if err := p.openListeners(ctx, addresses); err != nil || p.member() == nil {
+
+	if err := p.openListeners(ctx, addresses); err != nil {
 		return err
+	}
+	if p.member() == nil {
+		return nil
 	}
 	p.watchCluster(ctx)
 	return p.offerKeys(p.evidence.Founded())
@@ -236,7 +249,10 @@ func (p *process) startNATS(ctx context.Context) error {
 // and adopts the site's durability.
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
-	cfg := bus.Config{Name: earlier.NodeConnection(p.cfg.node), URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
+	cfg := bus.Config{
+		Name: earlier.NodeConnection(p.cfg.node), URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA,
+		Log: p.log.With("part", "bus"), Space: disks,
+	}
 	cfg.Replicas = p.cfg.replicas()
 	cfg.Memory = p.cfg.memory
 	if p.nats != nil {
@@ -255,6 +271,7 @@ func (p *process) connect(ctx context.Context) error {
 	}
 	p.bus = b
 	p.undo = append(p.undo, b.Close)
+
 	if p.nats == nil {
 		go detour.Keep(ctx, b.Conn())
 		if err := p.checkPermissions(ctx, cfg); err != nil {
@@ -292,7 +309,8 @@ func (p *process) serveLogRequests(ctx context.Context) (err error) {
 	}
 	// The site's other processes need these answers until they have stopped, so this process's stop signal must not end
 	// them.
-	p.stopLogRequests, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.creds.dialer.Public())...)
+	handlers := p.nats.Handlers(p.creds.dialer.Public())
+	p.stopLogRequests, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, handlers...)
 	if err != nil {
 		return fmt.Errorf("answer requests about the log: %w", err)
 	}
@@ -323,15 +341,21 @@ func (p *process) join(ctx context.Context) error {
 		}
 		return p.checkSiteKey(ctx)
 	}
-	var err error
 	if p.cfg.replicas() == 1 {
-		err = enter(ctx)
-	} else if err = p.retryAcrossElections(ctx, enter); err == nil && p.member() != nil {
-		err = p.serveLogRequests(ctx)
+		if err := enter(ctx); err != nil {
+			return err
+		}
+	} else {
+		if err := p.retryAcrossElections(ctx, enter); err != nil {
+			return err
+		}
+		if p.member() != nil { // the node has the site's key only now
+			if err := p.serveLogRequests(ctx); err != nil {
+				return err
+			}
+		}
 	}
-	if err != nil {
-		return err
-	}
+
 	incarnation, err := site.NewID()
 	if err != nil {
 		return err

@@ -43,22 +43,33 @@ func parseListen(given, defaultPort string) (host, port string, err error) {
 	} else if strings.HasPrefix(given, "[") && strings.HasSuffix(given, "]") {
 		host = given[1 : len(given)-1]
 	}
-	const label = `[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?`
-	ip, notIP := netip.ParseAddr(host)
-	switch number, err := strconv.ParseUint(port, 10, 16); {
+	number, portErr := strconv.ParseUint(port, 10, 16)
+	ip, ipErr := netip.ParseAddr(host)
+	isIP := ipErr == nil
+
+	switch {
 	case strings.Contains(given, "://"):
 		return "", "", errors.New("it is a host, not a URL")
-	case err != nil:
+	case portErr != nil:
 		return "", "", errors.New("its port is no number up to 65535")
-	case notIP == nil && ip.Zone() != "":
+	case isIP && ip.Zone() != "":
 		return "", "", errors.New("other hosts cannot use an address with a zone")
-	case notIP == nil:
+	case isIP:
 		return ip.Unmap().String(), fmt.Sprint(number), nil
-	case len(host) > 253 || !regexp.MustCompile(`(?i)^(`+label+`\.)*`+label+`\.?$`).MatchString(host) || strings.Trim(host, "0123456789.") == "":
+	case !isHostName(host):
 		return "", "", errors.New("it names no host")
 	default:
 		return strings.ToLower(host), fmt.Sprint(number), nil
 	}
+}
+
+// isHostName reports whether host has the form of a DNS name. Digits and dots alone are no name.
+func isHostName(host string) bool {
+	const label = `[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?`
+	if len(host) > 253 || strings.Trim(host, "0123456789.") == "" {
+		return false
+	}
+	return regexp.MustCompile(`(?i)^(` + label + `\.)*` + label + `\.?$`).MatchString(host)
 }
 
 func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }
@@ -66,7 +77,8 @@ func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUns
 // checkPublic validates --listen, together with the flags that it depends on.
 func (cfg *Config) checkPublic() (err error) {
 	f := &cfg.public
-	if f.given = strings.TrimSpace(f.given); !f.configured() {
+	f.given = strings.TrimSpace(f.given)
+	if !f.configured() {
 		return nil
 	}
 	if cfg.NATSURL != "" {
@@ -75,6 +87,7 @@ func (cfg *Config) checkPublic() (err error) {
 	if err := checkListener("nats-listen", cfg.natsListen, "", true); err != nil {
 		return err
 	}
+
 	localHost, localPort, _ := net.SplitHostPort(cfg.natsListen) // just checked
 	if f.host, f.port, err = parseListen(f.given, localPort); err != nil {
 		return fault.New(fault.Usage, "--listen %q: %w: write it like east.example.org, 10.0.0.1:4222 or [fd00::1]:4222", f.given, err)
@@ -83,7 +96,8 @@ func (cfg *Config) checkPublic() (err error) {
 		return fault.New(fault.Usage,
 			"--listen %s is every address of this host, and a token must name one: give the name or address at which others reach it, or add --advertise tls://HOST:%s", f.given, f.port)
 	}
-	if same := localPort == f.port && (localHost == f.host || isWildcard(localHost)); !same && !isLoopback(localHost) {
+	sameAddress := localPort == f.port && (localHost == f.host || isWildcard(localHost))
+	if !sameAddress && !isLoopback(localHost) {
 		return fault.New(fault.Usage, "--nats-listen %s: with --listen it is only for this host: leave it out, or give an address like %s", cfg.natsListen, defaultNATSListen)
 	}
 	for _, host := range cfg.advertisedHosts() {
@@ -128,8 +142,10 @@ func (cfg *Config) planAddresses(resolved []netip.Addr) natsAddresses {
 		host = localHost
 	}
 	plan := natsAddresses{bound: net.JoinHostPort(host, f.port), relayed: cfg.natsListen}
-	same := strings.Replace(localHost, "localhost", "127.0.0.1", 1) == host
-	if !isLoopback(localHost) || (localPort == f.port && (same || isWildcard(host))) {
+
+	sameHost := strings.Replace(localHost, "localhost", "127.0.0.1", 1) == host
+	boundTakesLocalClients := localPort == f.port && (sameHost || isWildcard(host))
+	if !isLoopback(localHost) || boundTakesLocalClients {
 		plan.relayed = ""
 	}
 	return plan
@@ -143,7 +159,9 @@ func bindHost(name string, resolved []netip.Addr) string {
 	}
 	var best netip.Addr
 	for _, ip := range resolved {
-		if ip = ip.Unmap(); ip.IsGlobalUnicast() && (!best.IsValid() || (ip.Is4() && !best.Is4())) {
+		ip = ip.Unmap()
+		better := !best.IsValid() || (ip.Is4() && !best.Is4()) // the first address wins, but IPv4 goes before IPv6
+		if ip.IsGlobalUnicast() && better {
 			best = ip
 		}
 	}
@@ -163,10 +181,13 @@ func (p *process) natsAddresses(ctx context.Context) (plan natsAddresses, err er
 		return plan, err
 	}
 	ctx = context.WithoutCancel(ctx) // its deadline is for the lookup
-	if err = f.explain(plan.bound, checkAddressFree(ctx, plan.bound)); err == nil && plan.relayed != "" && f.localGiven {
-		err = checkAddressFree(ctx, plan.relayed)
+	if err := checkAddressFree(ctx, plan.bound); err != nil {
+		return plan, f.explain(plan.bound, err)
 	}
-	return plan, err
+	if plan.relayed != "" && f.localGiven { // openLocal only warns if the default address is taken
+		return plan, checkAddressFree(ctx, plan.relayed)
+	}
+	return plan, nil
 }
 
 // resolvePublic looks up the host of --listen, and decides where to listen.
@@ -196,9 +217,11 @@ func (f publicFlags) explain(address string, err error) error {
 // gossipAddress returns the HOST:PORT that a cluster tells its clients for this node, so that they find it when theirs
 // fails. The host must be in the certificate. It is empty without --listen.
 func (cfg *Config) gossipAddress() string {
-	if f := cfg.public; !f.configured() {
+	f := cfg.public
+	if !f.configured() {
 		return ""
-	} else if !isWildcard(f.host) {
+	}
+	if !isWildcard(f.host) {
 		return net.JoinHostPort(f.host, f.port)
 	}
 	u, _ := url.Parse(peers.Addresses(cfg.advertise)[0]) // checked with the flags
@@ -245,14 +268,14 @@ func (p *process) closeRelay() {
 	}
 }
 
-// openLocal opens the way for this host's commands: the listener at --nats-listen, and the announcement that leads
-// them to the operator's key.
+// openLocal lets this host's commands connect without flags. It opens the listener at --nats-listen if the plan has one,
+// and announces where the operator's key is.
 func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
-	address, _, _ := net.SplitHostPort(p.cfg.natsListen) // checked with the flags
-	if isWildcard(address) {
-		address = "127.0.0.1"
+	host, _, _ := net.SplitHostPort(p.cfg.natsListen) // checked with the flags
+	if isWildcard(host) {
+		host = "127.0.0.1"
 	}
-	address = net.JoinHostPort(address, p.natsPort())
+	address := net.JoinHostPort(host, p.natsPort())
 	if plan.relayed != "" {
 		relayed, err := p.openRelay(ctx)
 		if err != nil && !p.cfg.public.localGiven {
@@ -263,6 +286,7 @@ func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
 		}
 		address = relayed
 	}
+
 	key, err := filepath.Abs(filepath.Join(p.cfg.data, userOperator+keyExtension))
 	stopAnnouncing := func() {}
 	if err == nil {
@@ -274,7 +298,8 @@ func (p *process) openLocal(ctx context.Context, plan natsAddresses) error {
 	if err != nil {
 		p.log.Warn("commands at this host need --creds", "error", err)
 	}
-	p.localURL, p.listeners = "nats://"+address, append(p.listeners, stopAnnouncing)
+	p.localURL = "nats://" + address
+	p.listeners = append(p.listeners, stopAnnouncing)
 	return nil
 }
 
@@ -297,7 +322,8 @@ func (p *process) ownEndpoint() api.Endpoint {
 	if !p.cfg.public.configured() {
 		return api.Endpoint{URL: p.cfg.advertised(p.nats.URL()), Auth: p.cfg.requiresAuth()}
 	}
-	return api.Endpoint{URL: withTLS(cmp.Or(p.cfg.advertise, p.publicURL())), Auth: true, Authority: p.creds.authority.PEM()}
+	address := withTLS(cmp.Or(p.cfg.advertise, p.publicURL()))
+	return api.Endpoint{URL: address, Auth: true, Authority: p.creds.authority.PEM()}
 }
 
 // withTLS gives the addresses of a list the scheme with which clients insist on TLS.
@@ -311,8 +337,8 @@ func withTLS(list string) string {
 	return strings.Join(all, ",")
 }
 
-// endpoint returns how other hosts reach this process's NATS server. A process that embeds none takes that from the one
-// that does, if that has --listen.
+// endpoint returns how other hosts reach this process's NATS server. A process without an embedded server asks the process
+// that embeds it, which knows an endpoint only if it runs with --listen.
 func (p *process) endpoint(ctx context.Context) api.Endpoint {
 	if p.nats != nil {
 		return p.ownEndpoint()

@@ -23,7 +23,7 @@ import (
 )
 
 // repoLoader gives a process the repositories that its configuration and its folder of repositories name. It reads only
-// files that the host's administrator has chosen: a request can make it look, but names nothing.
+// files that the host's administrator has chosen: a request can trigger a reload, but cannot name a file.
 type repoLoader struct {
 	configured func() ([]string, error) // the values of --backup-repo, as they are now
 	folder     string
@@ -51,7 +51,7 @@ func (cfg *Config) openRepositories(log *slog.Logger) *backup.Repositories {
 		configured: cfg.BackupRepos, folder: filepath.Join(cfg.data, hints.RepositoriesFolder), log: log,
 		into: backup.NewRepositories(), files: map[string]*repoFile{},
 	}
-	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
+	if !cfg.hostsDirectories() {
 		return l.into
 	}
 	if l.configured == nil {
@@ -70,7 +70,8 @@ func (l *repoLoader) add(name string, file *repoFile) {
 	l.into.Add(backup.NewRepository(name, file.access))
 }
 
-// load implements [backup.Repositories].Load. A wrong file changes nothing, and does not hold up the others.
+// load implements [backup.Repositories].Load. It returns the problems by repository, and under "" those of no single
+// repository. A wrong file changes nothing, and does not hold up the others.
 func (l *repoLoader) load() map[string]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -84,6 +85,8 @@ func (l *repoLoader) load() map[string]string {
 			problems[name] = err.Error()
 		}
 	}
+
+	// Log the new problems. Only the log gets the details of a ConfigError, which may quote a secret.
 	detailed := maps.Clone(problems)
 	if invalid, ok := errors.AsType[ConfigError](incomplete); ok {
 		detailed[""] = invalid.Err.Error()
@@ -97,9 +100,11 @@ func (l *repoLoader) load() map[string]string {
 	return problems
 }
 
-// adopt adds a repository, or else gives it another file if mayMove is set.
+// adopt adds the repository called name, whose file must be the only one among paths. If the repository is known already
+// and mayMove is set, it uses that file from now on.
 func (l *repoLoader) adopt(name string, paths []string, mayMove bool) error {
-	if paths = slices.CompactFunc(paths, isSameFile); len(paths) > 1 {
+	paths = slices.CompactFunc(paths, isSameFile)
+	if len(paths) > 1 {
 		return fmt.Errorf("both %s and %s describe %s: remove one", paths[0], paths[1], name)
 	}
 	file := &repoFile{path: paths[0]}
@@ -121,14 +126,16 @@ func isSameFile(a, b string) bool {
 	return errA == nil && errB == nil && os.SameFile(one, other)
 }
 
-// paths returns the files of each name, as far as they are known despite the error.
+// paths returns the files that describe each repository, from the configuration and from the folder. After an error it
+// still returns those that it has found.
 func (l *repoLoader) paths() (map[string][]string, error) {
 	paths := map[string][]string{}
-	given, unread := l.configured()
-	named, wrong := parseRepos(given)
+	given, readErr := l.configured()
+	named, parseErr := parseRepos(given)
 	for name, path := range named {
 		paths[name] = []string{path}
 	}
+
 	entries, err := os.ReadDir(l.folder)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
@@ -136,22 +143,25 @@ func (l *repoLoader) paths() (map[string][]string, error) {
 	for _, e := range entries {
 		extension := filepath.Ext(e.Name())
 		path := filepath.Join(l.folder, e.Name())
-		switch name := strings.TrimSuffix(e.Name(), extension); {
-		case e.Name()[0] == '.' || !slices.Contains([]string{".toml", ".yaml", ".yml"}, strings.ToLower(extension)): // as of an editor
+		name := strings.TrimSuffix(e.Name(), extension)
+		hidden := e.Name()[0] == '.'
+		isConfig := slices.Contains([]string{".toml", ".yaml", ".yml"}, strings.ToLower(extension))
+		switch {
+		case hidden || !isConfig: // such as an editor's temporary file
 		case isRepoName(name):
 			paths[name] = append(paths[name], path)
 		default:
 			err = fmt.Errorf("%q: a repository has %s", path, repoNameRule)
 		}
 	}
-	return paths, errors.Join(unread, wrong, err)
+	return paths, errors.Join(readErr, parseErr, err)
 }
 
 // reloadOnHangup reloads the repositories at each SIGHUP until ctx ends. If the signal means that the process has lost its
 // terminal, it stops the process instead.
 func (p *process) reloadOnHangup(ctx context.Context) {
 	hasTerminal := func() bool { return slices.ContainsFunc([]int{0, 1, 2}, term.IsTerminal) }
-	attached := hasTerminal() && !signal.Ignored(syscall.SIGHUP) // as under nohup
+	attached := hasTerminal() && !signal.Ignored(syscall.SIGHUP) // nohup ignores the signal
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP) // never stopped: a late signal must not cut the shutdown short
 	go func() {

@@ -82,16 +82,20 @@ func (p *process) createServices(context.Context) error {
 			owner := journal.New(journal.Deps{
 				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
-				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Scrubs: scrubs, Load: load, Servers: p.servers(),
-				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
+				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(),
+				FS: files, Scrubs: scrubs, Load: load, Servers: p.servers(),
+				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(),
+				NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
 				Repositories: p.repositories, Freezer: freezer.At(string(p.cfg.freezer), p.cfg.data),
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner
 		case serviceReplayer:
 			follower := replayer.New(replayer.Deps{
-				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
-				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Scrubs: scrubs, Load: load, Timeouts: p.cfg.Timeouts.Replayer,
+				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer,
+				Lost:            natsd.DivergedStores(p.natsDir()),
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
+				FS: files, Scrubs: scrubs, Load: load, Timeouts: p.cfg.Timeouts.Replayer,
 				Repositories: p.repositories,
 			})
 			p.exports = append(p.exports, follower.Exports())
@@ -105,7 +109,8 @@ func (p *process) createServices(context.Context) error {
 			})
 		case serviceNotifier:
 			s = notifier.New(notifier.Deps{
-				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.Timeouts.Notifier,
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics,
+				Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.Timeouts.Notifier,
 				Notify: p.cfg.notify.config, Assessed: p.recordAssessment,
 			})
 		}

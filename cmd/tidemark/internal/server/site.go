@@ -66,7 +66,8 @@ func (p *process) examine(context.Context) error {
 	if clustered, err := natsd.Clustered(p.natsDir()); clustered || err != nil {
 		return err
 	}
-	return p.evidence.Demand(p.streamsLocation(), func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) })
+	hasStream := func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) }
+	return p.evidence.Demand(p.streamsLocation(), hasStream)
 }
 
 // natsDir returns the folder of the embedded NATS server.
@@ -82,7 +83,7 @@ func (p *process) streamsLocation() string {
 
 // joinSite reads or creates the site's identity, and records it in the data folder.
 func (p *process) joinSite(ctx context.Context) (site.Site, error) {
-	if p.nats == nil || p.member() != nil {
+	if p.nats == nil || p.member() != nil { // otherwise examine has checked the streams
 		if err := p.evidence.Demand(p.streamsLocation(), site.HeldBy(ctx, p.bus)); err != nil {
 			return site.Site{}, err
 		}
@@ -99,7 +100,7 @@ func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 	if err != nil {
 		return identity, err
 	}
-	return identity, site.Remember(p.cfg.data, identity, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
+	return identity, site.Remember(p.cfg.data, identity, p.cfg.hostsDirectories())
 }
 
 // startAndRepair starts the embedded NATS server. It rebuilds streams with unreadable messages before any service reads
@@ -109,13 +110,14 @@ func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Cluster != nil { // it answers nothing until the other nodes run, and they repair its streams
+	if cfg.Cluster != nil { // the server answers nothing until the other nodes run, and they repair its streams
 		return server, nil
 	}
 	damaged, err := streamrepair.Damaged(ctx, server, data, cfg.Log)
 	if err != nil || len(damaged) == 0 {
 		return stopOnError(server, err)
 	}
+
 	server.Stop()
 	if manual := streamrepair.NeedOperator(damaged); len(manual) > 0 {
 		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can rebuild",
@@ -173,9 +175,12 @@ func (p *process) checkNodeName(ctx context.Context) error {
 	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
 		return err
 	}
-	if (p.nats != nil && p.member() == nil) || (!p.cfg.serves(serviceJournal) && !p.cfg.serves(serviceReplayer)) {
+	embedsOnlyServer := p.nats != nil && p.member() == nil
+	if embedsOnlyServer || !p.cfg.hostsDirectories() {
 		return nil
 	}
+
+	// Each running process answers a roll call with a heartbeat.
 	nc := p.bus.Conn()
 	sub, err := nc.SubscribeSync(events.HeartbeatsSubject(p.cfg.node))
 	if err != nil {
@@ -185,6 +190,7 @@ func (p *process) checkNodeName(ctx context.Context) error {
 	if err := nc.Publish(events.RollCallSubject, nil); err != nil {
 		return fmt.Errorf("publish the roll call: %w", err)
 	}
+
 	listening, cancel := context.WithTimeout(ctx, rollCallTimeout)
 	defer cancel()
 	for {
@@ -206,8 +212,11 @@ func (p *process) checkNodeName(ctx context.Context) error {
 // does not count.
 func (p *process) isNameConflict(m *nats.Msg) bool {
 	fact, err := events.Unmarshal(m.Data)
-	h, ok := fact.(*events.Heartbeat)
-	return err == nil && ok && h.Node == p.cfg.node && !h.Leaving && h.Data != p.dataID
+	heartbeat, ok := fact.(*events.Heartbeat)
+	if err != nil || !ok {
+		return false
+	}
+	return heartbeat.Node == p.cfg.node && !heartbeat.Leaving && heartbeat.Data != p.dataID
 }
 
 const (
@@ -222,7 +231,7 @@ const (
 func (p *process) awaitDirectories(ctx context.Context) {
 	ready := sync.OnceFunc(func() { close(p.primariesReady) })
 	defer ready()
-	if !slices.Contains(p.cfg.services, serviceJournal) && !slices.Contains(p.cfg.services, serviceReplayer) {
+	if !p.cfg.hostsDirectories() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Directories)
@@ -236,7 +245,8 @@ func (p *process) awaitDirectories(ctx context.Context) {
 		if len(list) == 0 {
 			return
 		}
-		if !slices.ContainsFunc(list, func(d api.Directory) bool { return d.Role != events.Slave }) {
+		primaryPending := slices.ContainsFunc(list, func(d api.Directory) bool { return d.Role != events.Slave })
+		if !primaryPending {
 			ready()
 		}
 		if !wait.Sleep(ctx, directoryPollInterval) {
@@ -249,7 +259,8 @@ func (p *process) awaitDirectories(ctx context.Context) {
 // isSettled reports whether this node has no more startup work for a directory.
 func (p *process) isSettled(ctx context.Context, d api.Directory) bool {
 	elsewhere := d.Node != "" && d.Node != p.node.Name
-	if elsewhere || d.Error != "" || !slices.Contains(p.cfg.services, events.ServiceOf(d.Role)) {
+	runsService := slices.Contains(p.cfg.services, events.ServiceOf(d.Role))
+	if elsewhere || d.Error != "" || !runsService {
 		return true
 	}
 	if d.State != overview.Mapped {
@@ -262,5 +273,6 @@ func (p *process) isSettled(ctx context.Context, d api.Directory) bool {
 		return false
 	}
 	// A replica is served in any state. "replaying" is normal for it, but means that an owner is still recovering.
-	return d.Role == events.Slave || (status.State != string(journal.Opening) && status.State != string(journal.Replaying))
+	recovering := status.State == string(journal.Opening) || status.State == string(journal.Replaying)
+	return d.Role == events.Slave || !recovering
 }
