@@ -31,7 +31,6 @@
 package bus
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,12 +132,22 @@ func Connect(cfg Config) (*Bus, error) {
 	if err != nil {
 		return nil, &ConnectError{redact.URL(cfg.URL), redact.Error(err)}
 	}
+
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(requestTimeout), jetstream.WithPublishAsyncTimeout(requestTimeout))
 	if err != nil {
 		nc.Close()
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
-	b := &Bus{nc: nc, syncer: cfg.Syncer, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, peerUser: cfg.PeerUser, cfg: cfg}
+	b := &Bus{
+		nc:        nc,
+		syncer:    cfg.Syncer,
+		dial:      cfg.Dial,
+		key:       cfg.Key,
+		log:       cfg.Log,
+		pullBytes: pullBytes,
+		peerUser:  cfg.PeerUser,
+		cfg:       cfg,
+	}
 	b.js = retryingJS{js, b}
 	b.clustered() // check now, while the connection is up
 	if b.syncer == nil {
@@ -148,17 +157,22 @@ func Connect(cfg Config) (*Bus, error) {
 		b.pullBytes = cfg.PullBytes
 	}
 	b.pullBytes = memory.Cap(b.pullBytes, cfg.Memory.Budget().ReadAhead)
-	b.space = errFullSpace{cmp.Or[Space](cfg.Space, (*diskspace.Disks)(nil))}
+	space := cfg.Space
+	if space == nil {
+		space = (*diskspace.Disks)(nil) // nil disks admit everything
+	}
+	b.space = errFullSpace{space}
 	return b, nil
 }
 
+// options returns all options of a bus's connection.
 func options(cfg Config) ([]nats.Option, error) {
 	connect, err := connectOptions(cfg)
 	ping := pingInterval
 	if cfg.Dial != nil {
 		ping = nats.DefaultPingInterval // an in-process connection cannot die silently
 	}
-	if !cfg.PeerUser { // whose deliveries can have far more messages in flight
+	if !cfg.PeerUser { // a peer user's deliveries can have far more messages in flight
 		connect = append(connect, nats.SyncQueueLen(replyQueueMax))
 	}
 	return append([]nats.Option{
@@ -178,6 +192,7 @@ func (b *Bus) ConnectOptions() (url string, options []nats.Option, err error) {
 	return b.cfg.URL, options, err
 }
 
+// connectOptions returns the options that authenticate the user and verify the server.
 func connectOptions(cfg Config) ([]nats.Option, error) {
 	opts := slices.Concat(cfg.Options, cfg.Key.Options())
 	if cfg.Creds != "" {
@@ -195,9 +210,11 @@ func connectOptions(cfg Config) ([]nats.Option, error) {
 		opts = append(opts, keys.Trusting(trust))
 	} else if cfg.Creds != "" {
 		// TLS is required even on loopback, where another user could hold the port and pass the key's signature on.
-		if trust, err := certificate.Beside(cfg.Creds); err != nil {
+		trust, err := certificate.Beside(cfg.Creds)
+		if err != nil {
 			return nil, err
-		} else if trust != nil {
+		}
+		if trust != nil {
 			opts = append(opts, nats.Secure(trust))
 		}
 	}
@@ -235,11 +252,14 @@ func (b *Bus) Close() { b.nc.Close() }
 // EnsureStreams creates the streams that are missing.
 func (b *Bus) EnsureStreams(ctx context.Context, streams []events.Stream) error {
 	for _, s := range streams {
-		if _, err := b.js.Stream(ctx, s.Name); err == nil {
+		_, err := b.js.Stream(ctx, s.Name)
+		if err == nil {
 			continue
-		} else if !errors.Is(err, jetstream.ErrStreamNotFound) {
+		}
+		if !errors.Is(err, jetstream.ErrStreamNotFound) {
 			return fmt.Errorf("look for stream %s: %w", s.Name, err)
 		}
+
 		// If another process has just created the stream, its configuration stays.
 		cfg := withReplicas(streamConfig(s), b.Replicas())
 		if _, err := b.js.CreateStream(ctx, cfg); err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
@@ -288,7 +308,9 @@ const (
 func Reach(url string, options ...nats.Option) (nc *nats.Conn, err error) {
 	for try := range connectAttempts {
 		time.Sleep(time.Duration(try) * connectDelay)
-		if nc, err = nats.Connect(url, options...); err == nil || (!errors.Is(err, nats.ErrAuthorization) && !Hangup(err)) {
+		nc, err = nats.Connect(url, options...)
+		mayBeReloading := errors.Is(err, nats.ErrAuthorization) || Hangup(err)
+		if !mayBeReloading {
 			break
 		}
 	}

@@ -61,7 +61,7 @@ func (b *Bus) term(stream string) context.Context {
 	e := &b.elections
 	e.listen.Do(func() {
 		go e.endOnReconnect(b.nc, b.nc.StatusChanged(nats.CONNECTED, nats.CLOSED))
-		if b.peerUser { // it may subscribe only for the streams that it reads
+		if b.peerUser { // a peer user may subscribe only to the advisories of the streams that it reads; see roam
 			return
 		}
 		for _, subject := range []string{events.ElectedSubject("*"), events.DeletedSubject("*")} {
@@ -70,6 +70,7 @@ func (b *Bus) term(stream string) context.Context {
 			}
 		}
 	})
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	t, known := e.terms[stream]
@@ -97,6 +98,7 @@ func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
 	}
 }
 
+// onAdvisory ends the term of the stream that an advisory of an election or a deletion names in its subject.
 func (e *elections) onAdvisory(m *nats.Msg) {
 	stream := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
 	if m.Subject == events.DeletedSubject(stream) {
@@ -114,8 +116,9 @@ func (e *elections) onAdvisory(m *nats.Msg) {
 func withReplicas(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
 	cfg.Replicas = replicas
 	cfg.Placement = nil
-	// Only facts are published in batches.
-	cfg.AllowAtomicPublish = replicas > 1 && slices.ContainsFunc(events.SiteStreams(), func(s events.Stream) bool { return s.Name == cfg.Name })
+	// Only facts are published in batches, and they go to the site's own streams.
+	hasName := func(s events.Stream) bool { return s.Name == cfg.Name }
+	cfg.AllowAtomicPublish = replicas > 1 && slices.ContainsFunc(events.SiteStreams(), hasName)
 	return cfg
 }
 

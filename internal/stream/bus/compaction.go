@@ -35,7 +35,8 @@ func (b *Bus) PurgePoint(ctx context.Context, stream string, before uint64) (uin
 		tail = append(tail, stored{m.Sequence, size})
 		bytes += size
 		for bytes-tail[0].bytes >= PurgeSlack {
-			tail, bytes = tail[1:], bytes-tail[0].bytes
+			bytes -= tail[0].bytes
+			tail = tail[1:]
 		}
 	})
 	if err != nil || bytes < PurgeSlack {
@@ -61,6 +62,7 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 	if err := b.checkPurgeSpace(); err != nil && below >= 2 {
 		return fmt.Errorf("purge stream %s: %w", stream, err)
 	}
+
 	bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if err := s.Purge(bounded, purgeOptions(subject, below)...); err != nil {
@@ -113,12 +115,13 @@ func ownLimit(cfg jetstream.StreamConfig) int64 {
 	return own
 }
 
-// limitFor returns the limit that leaves room for needed bytes, and for the facts that arrive meanwhile.
+// limitFor returns the limit that leaves room for needed bytes, and for the facts that arrive meanwhile. own is the
+// stream's limit before any raise, and current is its limit now.
 func limitFor(own, current, needed int64) int64 {
 	switch {
-	case own <= 0, needed <= own/2:
+	case own <= 0, needed <= own/2: // the stream has no limit, or needs no raise
 		return own
-	case needed+own/8 <= current:
+	case needed+own/8 <= current: // the current limit leaves enough room
 		return current
 	}
 	return max(current, min(needed+own/4, own+raiseMax))
@@ -138,17 +141,22 @@ func (b *Bus) MakeRoom(ctx context.Context, stream string, more uint64) (State, 
 	if limit == cfg.MaxBytes {
 		return state, nil
 	}
-	cfg.MaxBytes, cfg.AllowDirect = limit, true // see retryingJS.Stream
+
+	cfg.MaxBytes = limit
+	cfg.AllowDirect = true // retryingJS.Stream has cleared it in the cached configuration
 	metadata := map[string]string{}
 	maps.Copy(metadata, cfg.Metadata)
-	if delete(metadata, raisedKey); limit != own {
+	delete(metadata, raisedKey)
+	if limit != own {
 		metadata[raisedKey] = fmt.Sprint(own, limit)
 	}
 	cfg.Metadata = metadata
+
 	bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if _, err := b.js.UpdateStream(bounded, cfg); err != nil {
-		return state, b.limitError("resize", events.Stream{Name: stream, MaxBytes: limit}, b.explainSilence(err, "STREAM.UPDATE."+stream))
+		err = b.explainSilence(err, "STREAM.UPDATE."+stream)
+		return state, b.limitError("resize", events.Stream{Name: stream, MaxBytes: limit}, err)
 	}
 	return state, b.Sync(ctx, stream)
 }

@@ -70,9 +70,11 @@ func (d *direct) chooseForAppend(n int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	busy := now.Sub(d.last) < directGap && now.Sub(d.dialFailed) >= directRetryDelay
+	mayDial := now.Sub(d.dialFailed) >= directRetryDelay
+	busy := now.Sub(d.last) < directGap
 	d.last = now
-	return (busy || d.conn != nil) && n <= events.MessageBytesMax
+	useful := d.conn != nil || (busy && mayDial)
+	return useful && n <= events.MessageBytesMax
 }
 
 // append stores a message after sequence last. After any error but a [jetstream.APIError] from the server, the message
@@ -89,11 +91,13 @@ func (d *direct) append(ctx context.Context, subject string, data []byte, last u
 			return fmt.Errorf("%w: %w", errNotConnected, err)
 		}
 	}
+
 	d.replyTimer.Reset(appendTimeout)
 	stop := context.AfterFunc(ctx, d.closer())
 	err := d.exchange(subject, data, last)
 	stillOpen := stop() && d.replyTimer.Stop() // false: ctx or the timer has closed the connection
 	d.last = time.Now()
+
 	var refused *jetstream.APIError
 	lost := err != nil && !errors.As(err, &refused)
 	if lost || !stillOpen {
@@ -107,6 +111,7 @@ func (d *direct) append(ctx context.Context, subject string, data []byte, last u
 
 // exchange sends a message and reads the reply.
 func (d *direct) exchange(subject string, data []byte, last uint64) error {
+	// The protocol line is "HPUB subject inbox headerBytes totalBytes". The header names the expected stream and sequence.
 	b := append(d.out[:0], "HPUB "...)
 	b = append(b, subject...)
 	b = append(b, ' ')
@@ -122,6 +127,7 @@ func (d *direct) exchange(subject string, data []byte, last uint64) error {
 	b = append(b, headerLast...)
 	b = append(b, expected...)
 	d.out = append(b, headerEnd...)
+
 	if err := d.send(data); err != nil {
 		return err
 	}
@@ -139,16 +145,16 @@ const readBytes = 64 << 10
 // server's reads, because it would otherwise shrink them.
 func (d *direct) send(data []byte) error {
 	if len(data) >= 3*readBytes {
-		n := readBytes - len(d.out)
-		d.out = append(d.out, data[:n]...)
+		head := readBytes - len(d.out)
+		d.out = append(d.out, data[:head]...)
 		if _, err := d.conn.Write(d.out); err != nil {
 			return err
 		}
-		middle := (len(data) - n) / readBytes * readBytes
-		if _, err := d.conn.Write(data[n : n+middle]); err != nil {
+		middle := (len(data) - head) / readBytes * readBytes // rounded down to whole reads
+		if _, err := d.conn.Write(data[head : head+middle]); err != nil {
 			return err
 		}
-		data = data[n+middle:]
+		data = data[head+middle:]
 		d.out = d.out[:0]
 	}
 	d.out = append(append(d.out, data...), "\r\n"...)
@@ -164,13 +170,16 @@ const (
 
 // checkAck returns nil if a reply confirms that the message was stored at seq.
 func (d *direct) checkAck(payload []byte, seq uint64) error {
+	// Compare the reply with the usual acknowledgement, and decode it only if it differs.
 	want := append(d.out[:0], `{"stream":"`...) // d.out has been sent, so it can be reused
 	want = append(want, d.stream...)
 	want = append(want, `","seq":`...)
 	want = strconv.AppendUint(want, seq, 10)
-	if d.out = append(want, '}'); bytes.Equal(payload, d.out) {
+	d.out = append(want, '}')
+	if bytes.Equal(payload, d.out) {
 		return nil
 	}
+
 	var ack struct {
 		Stream string              `json:"stream"`
 		Seq    uint64              `json:"seq"`
@@ -198,7 +207,8 @@ func (d *direct) readReply() ([]byte, error) {
 		}
 		switch {
 		case bytes.HasPrefix(line, []byte("MSG ")):
-			size, err := strconv.Atoi(string(bytes.TrimSpace(line[bytes.LastIndexByte(line, ' '):])))
+			lastField := bytes.TrimSpace(line[bytes.LastIndexByte(line, ' '):])
+			size, err := strconv.Atoi(string(lastField))
 			if err != nil || size < 0 || size > replyBytes/2 {
 				return nil, fmt.Errorf("answer %q", line)
 			}
@@ -227,7 +237,9 @@ func (d *direct) open() error {
 	if err != nil {
 		return err
 	}
-	d.conn, d.reader, d.inbox = conn, bufio.NewReaderSize(conn, replyBytes), d.newInbox()
+	d.conn = conn
+	d.reader = bufio.NewReaderSize(conn, replyBytes)
+	d.inbox = d.newInbox()
 	d.replyTimer = time.AfterFunc(appendTimeout, d.closer())
 	defer d.replyTimer.Stop()
 	if err := d.handshake(); err != nil {
@@ -238,6 +250,7 @@ func (d *direct) open() error {
 	return nil
 }
 
+// handshake logs in, subscribes to d.inbox, and waits for the PONG that shows that the server has processed both.
 func (d *direct) handshake() error {
 	line, err := d.reader.ReadSlice('\n') // the server's INFO
 	if err != nil {

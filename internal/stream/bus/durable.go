@@ -90,7 +90,10 @@ func (d *Durable) Next(ctx context.Context) (Delivery, error) {
 	}
 	return Delivery{
 		Message: Message{meta.Sequence.Stream, msg.Subject(), msg.Data()},
-		Tries:   meta.NumDelivered, Stored: meta.Timestamp, msg: msg, durable: d,
+		Tries:   meta.NumDelivered,
+		Stored:  meta.Timestamp,
+		msg:     msg,
+		durable: d,
 	}, nil
 }
 

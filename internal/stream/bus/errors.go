@@ -103,11 +103,13 @@ func (b *Bus) publishError(err error) error {
 // server reserves the limits of all its streams, and refuses to reserve more than it has.
 func (b *Bus) limitError(what string, s events.Stream, err error) error {
 	if full := b.publishError(err); errors.Is(full, ErrFull) {
-		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: raise max_file_store in its configuration, or lower --journal-max-bytes: %w",
+		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: "+
+			"raise max_file_store in its configuration, or lower --journal-max-bytes: %w",
 			what, s.Name, s.MaxBytes>>20, full)
 	}
 	if codeOf(err) == codeNoPlacement && b.Replicas() > 1 { // an offline node counts, if the cluster's leader has seen it
-		return fmt.Errorf("%s stream %s: it needs %d nodes with room that have run since the others were started: start the one that is away, or a new one: %w", what, s.Name, b.Replicas(), err)
+		return fmt.Errorf("%s stream %s: it needs %d nodes with room that have run since the others were started: "+
+			"start the one that is away, or a new one: %w", what, s.Name, b.Replicas(), err)
 	}
 	return fmt.Errorf("%s stream %s: %w", what, s.Name, err)
 }

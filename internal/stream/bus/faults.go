@@ -69,8 +69,9 @@ func unsafeSettings(have jetstream.StreamConfig, want events.Stream, replicas in
 			found = append(found, fmt.Sprintf(format, args...))
 		}
 	}
-	note(max(have.Replicas, 1) < replicas, "it has %d of the %d replicas that durability quorum promises", max(have.Replicas, 1), replicas)
-	if want.Rolling { // it only informs, and drops messages anyway
+	haveReplicas := max(have.Replicas, 1)
+	note(haveReplicas < replicas, "it has %d of the %d replicas that durability quorum promises", haveReplicas, replicas)
+	if want.Rolling { // a rolling stream only informs, and drops messages anyway
 		return found
 	}
 	note(have.Storage != jetstream.FileStorage, "its storage is memory")
@@ -100,6 +101,7 @@ func (f *faults) forget(stream string) {
 	delete(f.streams, stream)
 }
 
+// nextStreams takes the next few streams that are due for a check. Once all have been taken, all are due again.
 func (f *faults) nextStreams() (next []events.Stream) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -111,6 +113,7 @@ func (f *faults) nextStreams() (next []events.Stream) {
 	return next
 }
 
+// record replaces the result of a stream's last check with the unsafe settings that were found, if any.
 func (f *faults) record(stream string, unsafe []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

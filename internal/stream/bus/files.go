@@ -20,17 +20,18 @@ type Files struct {
 }
 
 // Files returns a reader from a sequence on, which the caller must close. It returns nil if this process has no server,
-// or that has no message up to the sequence.
+// or if the server's files have no message up to the sequence.
 func (l *Log) Files(from uint64) *Files {
 	server, ok := l.bus.syncer.(fileServer)
 	if !ok {
 		return nil
 	}
-	f := &Files{reader: server.Reader(l.name)}
-	if f.first, ok = f.reader.SeekBlock(from); !ok {
+	reader := server.Reader(l.name)
+	first, ok := reader.SeekBlock(from)
+	if !ok {
 		return nil
 	}
-	return f
+	return &Files{reader: reader, first: first}
 }
 
 // Close releases the file that is open.
@@ -53,11 +54,14 @@ func (l *Log) FirstOfBlock(sequence uint64) (first uint64, ends events.Mark, ok 
 	if l.bus.clustered() {
 		return 0, ends, false
 	}
-	if files := l.Files(sequence); files != nil {
-		defer files.Close()
-		if m, _, ok := files.Read(files.first); ok {
-			return files.first, m.Ends(), true
-		}
+	files := l.Files(sequence)
+	if files == nil {
+		return 0, ends, false
 	}
-	return 0, ends, false
+	defer files.Close()
+	m, _, ok := files.Read(files.first)
+	if !ok {
+		return 0, ends, false
+	}
+	return files.first, m.Ends(), true
 }

@@ -94,22 +94,30 @@ const AnyStream = ""
 func NewFold(b *Bus, mu sync.Locker, cfg FoldConfig) *Fold {
 	known := make(chan struct{})
 	return &Fold{
-		bus: b, cfg: cfg, known: known, setKnown: sync.OnceFunc(func() { close(known) }), committing: make(chan struct{}, 1),
-		mu: mu, folded: map[string]uint64{}, changed: map[string]chan struct{}{},
+		bus:        b,
+		cfg:        cfg,
+		known:      known,
+		setKnown:   sync.OnceFunc(func() { close(known) }),
+		committing: make(chan struct{}, 1),
+		mu:         mu,
+		folded:     map[string]uint64{},
+		changed:    map[string]chan struct{}{},
 	}
 }
 
 // Follow folds the sources until ctx ends, and then returns nil. It returns early with a reader's error if the
 // configured [Recovery] does not cover it.
 func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
-	var read atomic.Int64
+	var sourcesRead atomic.Int64
 	group, inner := errgroup.WithContext(ctx)
 	for _, source := range sources {
-		r := &foldReader{fold: f, source: source, log: cmp.Or(f.cfg.Log, f.bus.log), caughtUp: sync.OnceFunc(func() {
-			if read.Add(1) == int64(len(sources)) {
+		// The state is known when the last reader has caught up.
+		caughtUp := sync.OnceFunc(func() {
+			if sourcesRead.Add(1) == int64(len(sources)) {
 				f.setKnown()
 			}
-		})}
+		})
+		r := &foldReader{fold: f, source: source, log: cmp.Or(f.cfg.Log, f.bus.log), caughtUp: caughtUp}
 		r.factReader = factReader{bus: f.bus, stream: source.Stream, decode: r.decodeOrCount, apply: r.evolve}
 		group.Go(func() error { return r.run(inner) })
 	}
@@ -236,9 +244,14 @@ func (r *foldReader) recovers(err error) bool {
 	if recovery := r.fold.cfg.Recovery; recovery != Resume {
 		return recovery == Skip
 	}
-	return r.source.Newest != "" || (r.next > 0 && !errors.Is(err, ErrGap))
+	if r.source.Newest != "" {
+		return true
+	}
+	startKnown := r.next > 0
+	return startKnown && !errors.Is(err, ErrGap)
 }
 
+// read folds the source until ctx ends or the reader fails.
 func (r *foldReader) read(ctx context.Context) error {
 	f, source := r.fold, r.source
 	if source.Newest != "" {
@@ -275,6 +288,7 @@ func (r *foldReader) seek(ctx context.Context) error {
 	return r.advance(max(from, r.next)-1, nil)
 }
 
+// evolve folds the fact at a sequence, and reports when the reader has reached the end that the stream had at its start.
 func (r *foldReader) evolve(seq uint64, fact events.Fact) error {
 	r.fold.advance(r.source, seq, fact)
 	if seq >= r.end {
@@ -335,17 +349,16 @@ func (f *Fold) commit(ctx context.Context, stream string, decide func() (events.
 			return 0, err
 		}
 		seq, err := f.bus.PublishAfter(ctx, stream, last, fact) // the commit point
-		switch {
-		case err == nil:
+		if err == nil {
 			f.reportPublished(seq, fact)
-		case !f.reportOvertaken(err):
+		} else if !f.reportOvertaken(err) {
 			return 0, err
 		}
 		// The message after last is this fact, or that of the faster writer.
 		if err := f.readBack(ctx, stream, last+1); err != nil {
 			return 0, err
 		}
-		if seq > 0 {
+		if seq > 0 { // zero: another writer was faster, so decide again
 			return seq, nil
 		}
 	}
@@ -378,6 +391,7 @@ func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) er
 	if err != nil {
 		return err
 	}
+
 	for _, batch := range batches {
 		seq := folded[batch.Stream]
 		stored, err := f.bus.PublishAll(ctx, batch.Stream, seq, batch.Facts) // the commit point
@@ -389,7 +403,7 @@ func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) er
 			return ctx.Err()
 		}
 		if f.reportOvertaken(err) {
-			seq++
+			seq++ // fold the faster writer's message too
 		}
 		batch.Done(stored, err)
 		if err := f.readBack(ctx, batch.Stream, seq); err != nil {
@@ -427,9 +441,9 @@ func (f *Fold) reportPublished(seq uint64, fact events.Fact) {
 
 // reportOvertaken returns whether err is [ErrOvertaken], and calls the OnOvertaken hook if so.
 func (f *Fold) reportOvertaken(err error) bool {
-	is := errors.Is(err, ErrOvertaken)
-	if is && f.cfg.OnOvertaken != nil {
+	overtaken := errors.Is(err, ErrOvertaken)
+	if overtaken && f.cfg.OnOvertaken != nil {
 		f.cfg.OnOvertaken()
 	}
-	return is
+	return overtaken
 }

@@ -116,7 +116,8 @@ const silenceTimeout = 2 * time.Second
 
 var errSilent = errors.New("nothing came")
 
-// checkStored returns a [*GapError] if the stream has no message at a sequence.
+// checkStored returns a [*GapError] if the stream has no message at a sequence. If the request for the message fails, it
+// returns nil, so that the reader starts again.
 func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -127,7 +128,7 @@ func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error 
 	case err == nil:
 		return nil
 	case errors.Is(streamError(err), ErrNotFound):
-		return &GapError{stream, seq, s.CachedInfo().State.LastSeq + 1}
+		return &GapError{Stream: stream, Want: seq, Got: s.CachedInfo().State.LastSeq + 1}
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
@@ -141,14 +142,14 @@ func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error 
 func (b *Bus) read(ctx context.Context, r readSpec, next *uint64, restarted bool, f func(Message) error) error {
 	stream := r.stream
 	in, stop, err := b.startReader(ctx, r, *next)
-	switch {
-	case err == nil:
-	case restarted && ctx.Err() == nil:
-		return &brokenError{err}
-	default:
+	if err != nil {
+		if restarted && ctx.Err() == nil {
+			return &brokenError{err}
+		}
 		return fmt.Errorf("read stream %s: %w", stream, streamError(err))
 	}
 	defer stop()
+
 	for ; ; *next++ {
 		msg, err := b.nextMessage(ctx, in, r, *next)
 		switch {
@@ -161,7 +162,7 @@ func (b *Bus) read(ctx context.Context, r readSpec, next *uint64, restarted bool
 			return &brokenError{err}
 		}
 		if msg.sequence != *next {
-			return &GapError{stream, *next, msg.sequence}
+			return &GapError{Stream: stream, Want: *next, Got: msg.sequence}
 		}
 		if err := f(Message{*next, msg.subject, msg.data}); err != nil {
 			return err
@@ -183,7 +184,9 @@ const (
 
 // consume starts an ordered pull consumer, and returns its iterator and the number of messages already waiting. stop
 // ends it and deletes the consumer.
-func (b *Bus) consume(ctx context.Context, stream string, ahead int, cfg jetstream.OrderedConsumerConfig) (it jetstream.MessagesContext, pending uint64, stop func(), err error) {
+func (b *Bus) consume(
+	ctx context.Context, stream string, ahead int, cfg jetstream.OrderedConsumerConfig,
+) (it jetstream.MessagesContext, pending uint64, stop func(), err error) {
 	cfg.InactiveThreshold = consumerRetention
 	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessagesWithBytesLimit(pullMessages, cmp.Or(ahead, b.pullBytes))}
 	if b.dial != nil {
@@ -223,7 +226,9 @@ func (b *Bus) deleteConsumer(ctx context.Context, stream string, info *jetstream
 func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence uint64) (delivered, error) {
 	stored := sequence <= r.last
 	_, notified := in.(*roaming) // a roaming reader is notified when its stream is deleted
-	for stored || (!r.created.IsZero() && !notified) {
+	mayBeReplacedUnnoticed := !r.created.IsZero() && !notified
+	// In both cases silence may mean a fault, so the reader waits in steps of silenceTimeout, and checks in between.
+	for stored || mayBeReplacedUnnoticed {
 		bounded, cancel := context.WithTimeout(ctx, silenceTimeout)
 		msg, err := in.next(bounded)
 		silent := err != nil && ctx.Err() == nil && bounded.Err() != nil
@@ -231,7 +236,8 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence
 		if !silent {
 			return msg, err
 		}
-		switch more, err := in.awaitInFlight(ctx); {
+		more, err := in.awaitInFlight(ctx)
+		switch {
 		case err != nil:
 			return delivered{}, err
 		case more:
@@ -239,8 +245,10 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence
 		case stored:
 			return delivered{}, errSilent
 		}
+
 		// Other errors of this check are left for the reader to detect.
-		switch info, err := b.checkSameStream(ctx, r); {
+		info, err := b.checkSameStream(ctx, r)
+		switch {
 		case errors.Is(err, ErrNotFound):
 			return delivered{}, err
 		case err == nil:
@@ -297,9 +305,11 @@ func (b *Bus) State(ctx context.Context, stream string) (State, error) {
 
 func stateOf(info *jetstream.StreamInfo) State {
 	state := State{
-		First: max(info.State.FirstSeq, 1), // a stream that never held anything reports 0
-		Last:  info.State.LastSeq, Bytes: info.State.Bytes, MaxBytes: uint64(max(info.Config.MaxBytes, 0)),
-		granted: grantedIn(info.Config),
+		First:    max(info.State.FirstSeq, 1), // a stream that never held anything reports 0
+		Last:     info.State.LastSeq,
+		Bytes:    info.State.Bytes,
+		MaxBytes: uint64(max(info.Config.MaxBytes, 0)),
+		granted:  grantedIn(info.Config),
 	}
 	if state.First <= state.Last {
 		state.Since = info.State.FirstTime
@@ -332,10 +342,14 @@ func (b *Bus) Matching(ctx context.Context, stream string, to uint64, filters ..
 	for _, filter := range filters {
 		for from := uint64(1); from <= to; {
 			m, err := s.GetMsg(ctx, from, jetstream.WithGetMsgSubject(filter))
-			if errors.Is(err, jetstream.ErrMsgNotFound) || (err == nil && m.Sequence > to) {
+			if errors.Is(err, jetstream.ErrMsgNotFound) {
 				break
-			} else if err != nil {
+			}
+			if err != nil {
 				return nil, fmt.Errorf("next message of %s: %w", filter, streamError(err))
+			}
+			if m.Sequence > to {
+				break
 			}
 			all = append(all, Message{m.Sequence, m.Subject, m.Data})
 			from = m.Sequence + 1
@@ -357,6 +371,7 @@ func (b *Bus) Streams(ctx context.Context) ([]string, error) {
 	})
 }
 
+// streamError makes the error for a missing stream or message match [ErrNotFound], and returns others unchanged.
 func streamError(err error) error {
 	if errors.Is(err, jetstream.ErrStreamNotFound) || errors.Is(err, jetstream.ErrMsgNotFound) {
 		return fmt.Errorf("%w: %w", ErrNotFound, err)
@@ -371,13 +386,14 @@ func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.F
 			return err
 		}
 	}
+	// The watch cancels itself as soon as it has caught up.
 	watching, stop := context.WithCancel(ctx)
 	defer stop()
 	err := b.Watch(watching, stream, filter, stop, func(_ uint64, fact events.Fact) error {
 		f(fact)
 		return nil
 	})
-	if watching.Err() == nil {
+	if watching.Err() == nil { // the watch failed before that
 		return err
 	}
 	return ctx.Err()
@@ -402,6 +418,7 @@ func (b *Bus) Watch(ctx context.Context, stream, filter string, caughtUp func(),
 	if b.clustered() {
 		return b.watchRoaming(ctx, stream, filter, caughtUp, take)
 	}
+
 	it, pending, stop, err := b.consume(ctx, stream, 0, jetstream.OrderedConsumerConfig{
 		DeliverPolicy:  jetstream.DeliverLastPerSubjectPolicy,
 		FilterSubjects: []string{filter},

@@ -29,6 +29,7 @@ const (
 
 func headroom(kept uint64) uint64 { return kept/headroomPart + headroomMin }
 
+// grantedIn returns the bytes that a stream's configuration grants to history; zero if it records no valid grant.
 func grantedIn(cfg jetstream.StreamConfig) uint64 {
 	granted, err := strconv.ParseUint(cfg.Metadata[grantedKey], 10, 62)
 	if err != nil {
@@ -47,7 +48,13 @@ func (l *Log) KeptBelow() uint64 { return l.keptBelow.Load() }
 // Crowded reports whether the log keeps more history than its disk or its server has space for.
 func (l *Log) Crowded() bool {
 	kept := l.Kept()
-	return kept > 0 && (l.excessHistory() > 0 || (l.limit.Load() > 0 && kept > l.granted.Load()))
+	if kept == 0 {
+		return false
+	}
+	if l.excessHistory() > 0 { // the disk lacks space
+		return true
+	}
+	return l.limit.Load() > 0 && kept > l.granted.Load()
 }
 
 // excessHistory returns how many bytes must be freed on a log disk before it has space for history; zero if it has.
@@ -63,8 +70,10 @@ func (l *Log) excessHistory() uint64 {
 // bytes the log may keep: fewer if the disk or the server cannot spare them.
 func (l *Log) Grant(ctx context.Context, has, wants uint64) (uint64, error) {
 	if excess := l.excessHistory(); excess > 0 {
-		wants = min(wants, has-min(has, excess+trimExtra))
+		leftAfterTrim := has - min(has, excess+trimExtra)
+		wants = min(wants, leftAfterTrim)
 	}
+	// Ask for less and less headroom, until the server accepts the limit.
 	for _, more := range []uint64{headroom(wants), headroom(wants) / 8, 0} {
 		if wants <= l.granted.Load() {
 			break
@@ -131,14 +140,19 @@ func (b bounds) total() uint64 {
 func (l *Log) setBoundsOrShrinkGrant(ctx context.Context, b bounds) error {
 	err := l.setBounds(ctx, b)
 	l.sizing.Lock()
-	given := l.serverLimit
+	serverLimit := l.serverLimit
 	l.sizing.Unlock()
-	b.granted = 0
-	b.least = 0
-	if !l.limitTooHigh(err) || l.granted.Load() == 0 || b.total() > given {
+	if !l.limitTooHigh(err) || l.granted.Load() == 0 {
 		return err
 	}
-	b.granted = given - b.total()
+
+	// Stay within the limit that the server has already accepted, and grant to history what the journal leaves of it.
+	b.granted = 0
+	b.least = 0
+	if b.total() > serverLimit {
+		return err
+	}
+	b.granted = serverLimit - b.total()
 	return l.setBounds(ctx, b)
 }
 
@@ -153,9 +167,8 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 		}
 		cfg = now.CachedInfo().Config
 	}
-	cfg.MaxBytes = int64(b.total())
-	cfg.AllowDirect = true
-	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, -1)
+	cfg.MaxBytes = cmp.Or(int64(b.total()), -1) // for the server, -1 is no limit
+	cfg.AllowDirect = true                      // retryingJS.Stream has cleared it in the cached configuration
 	metadata := map[string]string{}
 	maps.Copy(metadata, cfg.Metadata)
 	metadata[grantedKey] = strconv.FormatUint(b.granted, 10)
@@ -163,10 +176,12 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 		delete(metadata, grantedKey)
 	}
 	cfg.Metadata = metadata
+
 	l.sizing.Lock()
-	l.limitVersion += 1 + l.limitVersion%2
+	l.limitVersion += 1 + l.limitVersion%2 // the next odd number: the outcome is not known yet
 	l.sizing.Unlock()
 	_, err := l.bus.js.UpdateStream(ctx, cfg)
+
 	l.sizing.Lock()
 	defer l.sizing.Unlock()
 	if err == nil {
@@ -176,7 +191,7 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 		l.serverLimit = b.total()
 	}
 	if err == nil || l.limitTooHigh(err) {
-		l.limitVersion++
+		l.limitVersion++ // even again: the server has either set the limit or refused it
 	}
 	return err
 }

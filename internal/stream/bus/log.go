@@ -80,7 +80,8 @@ func (l *Log) Since() events.Instant { return events.Instant(l.since.Load()) }
 // cacheState records a state that was requested when limitVersion had the given value. It is called under sizing.
 func (l *Log) cacheState(s State, version uint64) {
 	l.held.Store(s.Bytes)
-	if !l.stretched.Load() && version == l.limitVersion && version%2 == 0 && s.MaxBytes != l.serverLimit { // an operator has changed the limit
+	limitSettled := version == l.limitVersion && version%2 == 0             // no change of the limit overlapped the request
+	if !l.stretched.Load() && limitSettled && s.MaxBytes != l.serverLimit { // an operator has changed the limit
 		if s.granted >= s.MaxBytes {
 			s.granted = 0
 		}
@@ -108,7 +109,8 @@ func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 		return nil, err
 	}
 	if have := max(l.stream.CachedInfo().Config.Replicas, 1); have < b.Replicas() {
-		return nil, fault.New(fault.NotReady, "stream %s has %d of the %d replicas that --durability quorum promises: raise it with `nats stream edit %[1]s --replicas %[3]d`", s.Name, have, b.Replicas())
+		return nil, fault.New(fault.NotReady, "stream %s has %d of the %d replicas that --durability quorum promises: "+
+			"raise it with `nats stream edit %[1]s --replicas %[3]d`", s.Name, have, b.Replicas())
 	}
 	b.faults.watch(s)
 	return l, l.applyLimit(ctx, s)
@@ -212,7 +214,10 @@ const stretchBytes = 4 << 30
 // limit stays as it is. Only the goroutine that calls [Log.Limit] may call it.
 func (l *Log) Stretch(ctx context.Context, on bool) error {
 	limit := l.limit.Load()
-	if on == l.stretched.Load() || limit == 0 || (on && l.stretchRefused.Load()) {
+	if on == l.stretched.Load() || limit == 0 {
+		return nil
+	}
+	if on && l.stretchRefused.Load() {
 		return nil
 	}
 	err := l.resize(ctx, limit, on)
@@ -254,7 +259,9 @@ func (l *Log) Frozen() error {
 		return nil
 	}
 	return fmt.Errorf("append to %s: %w: %w", l.name, ErrFull, &diskspace.FullError{
-		Where: l.bus.serverName(), Problem: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is repaired, unless it is embedded and only lacked space",
+		Where: l.bus.serverName(),
+		Problem: "answers, and stores nothing: its disk is full, or fails, as its log says; " +
+			"restart it when that is repaired, unless it is embedded and only lacked space",
 	})
 }
 
@@ -285,6 +292,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		l.countAppended(subject, data)
 		return last + 1, nil
 	}
+
 	defer l.frozen.Store(false)
 	for try := 0; ; try++ {
 		err := l.appendOnce(ctx, subject, data, last)
@@ -296,26 +304,31 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		case errors.Is(err, nats.ErrMaxPayload), try == 0 && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
+
+		// This attempt or an earlier one may have stored the message despite the error, so look it up.
 		stored, lookupErr := l.isStored(ctx, last+1, data)
+		refused := errors.Is(err, ErrOvertaken)
+		absent := !stored && lookupErr == nil
 		switch {
 		case stored:
 			l.addToTail(last+1, subject, data)
 			return last + 1, nil
 		case lookupErr != nil && ctx.Err() != nil:
 			return 0, l.undecided(err)
-		case errors.Is(err, ErrOvertaken) && lookupErr == nil:
+		case refused && absent:
 			return 0, fmt.Errorf("append to %s after message %d: %w", l.name, last, l.whyOvertaken(ctx, last))
-		case errors.Is(lookupErr, ErrOvertaken):
+		case errors.Is(lookupErr, ErrOvertaken): // another writer's message is in its place
 			return 0, fmt.Errorf("append to %s: %w", l.name, ErrOvertaken)
-		case errors.Is(err, ErrOvertaken):
+		case refused: // and the lookup has failed
 			return 0, fmt.Errorf("append to %s: %w: %w", l.name, ErrOvertaken, ErrUnverified)
-		case lookupErr == nil && errors.Is(err, ErrFull):
+		case absent && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
+
 		if err := l.checkExists(ctx); err != nil {
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
-		l.frozen.Store(lookupErr == nil && errors.Is(err, context.DeadlineExceeded))
+		l.frozen.Store(absent && errors.Is(err, context.DeadlineExceeded))
 		l.bus.log.Warn("retrying an append", "stream", l.name, "sequence", last+1, "error", err)
 		if !wait.Sleep(ctx, reconnectDelay) {
 			return 0, l.undecided(ctx.Err())
@@ -477,11 +490,16 @@ func (l *Log) Trim(ctx context.Context, below uint64) error {
 	if err := l.bus.syncer.Trimmed(ctx, l.name); err != nil {
 		return err
 	}
+
+	// The trim took the oldest messages, so the bytes that it freed come out of the history first.
 	left, err := l.State(ctx)
-	if kept := l.kept.Load(); err == nil {
-		l.kept.Store(kept - min(kept, held-min(held, left.Bytes)))
+	if err != nil {
+		return err
 	}
-	return err
+	freed := held - min(held, left.Bytes)
+	kept := l.kept.Load()
+	l.kept.Store(kept - min(kept, freed))
+	return nil
 }
 
 // purge drops all messages below a sequence, and returns when their space is free.

@@ -30,12 +30,14 @@ func (b *Bus) otherServers(ctx context.Context, stream string) ([]*jetstream.Pee
 	return nil, nil
 }
 
-// LacksServer reports whether a site with so many running nodes is known to be unable to create streams. It only reads.
+// LacksServer reports whether a site with the given number of running nodes is known to be unable to create streams. It
+// changes nothing.
 func (b *Bus) LacksServer(ctx context.Context, running int) (bool, error) {
 	others, err := b.otherServers(ctx, events.StreamPools)
 	// For a server that it has never seen, NATS has a sentence in place of the name. No name has a space.
 	unseen := func(p *jetstream.PeerInfo) bool { return p.Offline && strings.Contains(p.Name, " ") }
-	return running <= len(others) && slices.ContainsFunc(others, unseen), err
+	someNodeDown := running <= len(others) // others lacks the leader
+	return someNodeDown && slices.ContainsFunc(others, unseen), err
 }
 
 // CheckReplaceable returns an error if a directory's journal could not be created again after its deletion.
@@ -47,11 +49,16 @@ func (b *Bus) CheckReplaceable(ctx context.Context, name events.DirectoryName, i
 	if errors.Is(err, ErrNotFound) { // there is nothing to lose
 		return nil
 	}
-	if err != nil || !slices.ContainsFunc(others, func(p *jetstream.PeerInfo) bool { return p.Offline }) {
+	if err != nil {
 		return err
 	}
+	if !slices.ContainsFunc(others, func(p *jetstream.PeerInfo) bool { return p.Offline }) {
+		return nil
+	}
+
+	// A server of the journal is offline, so try whether the cluster can create a stream.
 	trial := events.Stream{Name: trialPrefix + string(id), MaxBytes: 1}
-	if err := b.RemoveLog(ctx, trial.Name); err != nil { // one that a crash has left proves nothing
+	if err := b.RemoveLog(ctx, trial.Name); err != nil { // a trial stream that a crash has left proves nothing
 		return err
 	}
 	if err := b.EnsureStreams(ctx, []events.Stream{trial}); err != nil {

@@ -36,6 +36,7 @@ func (b *Bus) PublishWhile(ctx context.Context, stream, subject string, last uin
 	return b.publish(ctx, stream, f, &condition{subject, last})
 }
 
+// publish stores a fact and syncs it. The condition c may be nil.
 func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *condition) (uint64, error) {
 	data, err := events.Marshal(f)
 	if err != nil {
@@ -55,6 +56,7 @@ func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *cond
 	return seq, nil
 }
 
+// storeOne stores a message, without a sync, and returns its sequence. c is the condition that m carries, or nil.
 func (b *Bus) storeOne(ctx context.Context, stream string, c *condition, m *nats.Msg) (uint64, error) {
 	if b.clustered() {
 		return b.storeReplicated(ctx, stream, c, m)
@@ -114,7 +116,7 @@ func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, fa
 // the sequence that it expects. So each fact also has a unique id, and names the id of its predecessor.
 func (b *Bus) sendChained(stream string, last uint64, facts []events.Fact) ([]jetstream.PubAckFuture, error) {
 	answers := make([]jetstream.PubAckFuture, 0, len(facts))
-	before := ""
+	previousID := ""
 	batch := nuid.Next()
 	for i, f := range facts {
 		data, err := events.Marshal(f)
@@ -126,10 +128,10 @@ func (b *Bus) sendChained(stream string, last uint64, facts []events.Fact) ([]je
 			jetstream.WithExpectStream(stream), jetstream.WithExpectLastSequence(last + uint64(i)),
 			jetstream.WithMsgID(id), jetstream.WithRetryAttempts(0),
 		}
-		if before != "" {
-			opts = append(opts, jetstream.WithExpectLastMsgID(before))
+		if previousID != "" {
+			opts = append(opts, jetstream.WithExpectLastMsgID(previousID))
 		}
-		before = id
+		previousID = id
 		answer, err := b.js.PublishMsgAsync(&nats.Msg{Subject: f.Subject(), Data: data}, opts...)
 		if err != nil {
 			return answers, fmt.Errorf("publish %s: %w", f.Kind(), err)

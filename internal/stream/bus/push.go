@@ -94,6 +94,7 @@ func newPushed(nc *nats.Conn, sub subscription, to string, ahead int) *pushed {
 	return &pushed{nc: nc, sub: sub, to: to, window: windowInitial, ahead: ahead, lastSeen: time.Now()}
 }
 
+// next implements [incoming]. It handles control messages on the way, and returns errMissed if a message was lost.
 func (p *pushed) next(ctx context.Context) (delivered, error) {
 	for {
 		if p.received > p.window {
@@ -103,14 +104,17 @@ func (p *pushed) next(ctx context.Context) (delivered, error) {
 		if err != nil {
 			return delivered{}, err
 		}
-		if status := msg.Header.Get(statusHeader); status == statusControl {
+		status := msg.Header.Get(statusHeader)
+		if status == statusControl {
 			if err := p.control(msg); err != nil {
 				return delivered{}, err
 			}
 			continue
-		} else if status != "" {
+		}
+		if status != "" {
 			return delivered{}, fmt.Errorf("delivery ended with status %s", status)
 		}
+
 		meta, err := msg.Metadata()
 		if err != nil {
 			return delivered{}, err
@@ -160,7 +164,7 @@ func (p *pushed) awaitInFlight(ctx context.Context) (bool, error) {
 // control answers a flow control request, unless that would double the window beyond p.ahead. For a heartbeat it checks
 // that all sent messages have arrived, and that the delivery is not stalled.
 func (p *pushed) control(msg *nats.Msg) error {
-	if msg.Reply != "" {
+	if msg.Reply != "" { // a flow control request
 		if p.window*2 > p.ahead {
 			return nil
 		}
@@ -168,7 +172,8 @@ func (p *pushed) control(msg *nats.Msg) error {
 		p.received = 0
 		return p.nc.Publish(msg.Reply, nil)
 	}
-	if last, err := strconv.ParseUint(msg.Header.Get(lastConsumerHeader), 10, 64); err == nil && last != p.seen {
+	lastSent, err := strconv.ParseUint(msg.Header.Get(lastConsumerHeader), 10, 64)
+	if err == nil && lastSent != p.seen {
 		return errMissed
 	}
 	if msg.Header.Get(stalledHeader) != "" {
@@ -177,11 +182,19 @@ func (p *pushed) control(msg *nats.Msg) error {
 	return nil
 }
 
+// deliveryConfig describes a push consumer that sends each message once to the subject to, beginning at the sequence from.
 func deliveryConfig(to string, from uint64) jetstream.ConsumerConfig {
 	return jetstream.ConsumerConfig{
-		DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: from,
-		AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1, MemoryStorage: true, Replicas: 1,
-		DeliverSubject: to, FlowControl: true, IdleHeartbeat: heartbeatInterval, InactiveThreshold: consumerRetention,
+		DeliverPolicy:     jetstream.DeliverByStartSequencePolicy,
+		OptStartSeq:       from,
+		AckPolicy:         jetstream.AckNonePolicy,
+		MaxDeliver:        1,
+		MemoryStorage:     true,
+		Replicas:          1,
+		DeliverSubject:    to,
+		FlowControl:       true,
+		IdleHeartbeat:     heartbeatInterval,
+		InactiveThreshold: consumerRetention,
 	}
 }
 

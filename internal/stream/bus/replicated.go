@@ -36,10 +36,10 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 		switch {
 		case noResponders(err):
 			err = l.bus.explainNoResponders(ctx, l.name)
-		case unsettled(err):
+		case unsettled(err): // the next attempt decides
 		case errors.Is(err, ErrOvertaken):
 			err = l.checkRefusal(ctx, data, last)
-		case errors.Is(err, ErrFull) && mayBeStored:
+		case errors.Is(err, ErrFull) && mayBeStored: // an earlier attempt may have stored the message
 			if stored, lookupErr := l.isStored(ctx, last+1, data); stored || lookupErr != nil {
 				err = lookupErr
 			}
@@ -128,8 +128,10 @@ func (b *Bus) conflictingMessage(ctx context.Context, stream string, cond *condi
 		return nil, streamError(err)
 	}
 	m, err := s.GetLastMsgForSubject(ctx, cond.subject)
-	switch none := errors.Is(err, jetstream.ErrMsgNotFound); {
-	case none && cond.last == 0, err == nil && m.Sequence == cond.last:
+	none := errors.Is(err, jetstream.ErrMsgNotFound)
+	conditionHolds := (none && cond.last == 0) || (err == nil && m.Sequence == cond.last)
+	switch {
+	case conditionHolds: // the message that caused the refusal is not committed
 		return nil, errUnsettled
 	case none:
 		return nil, ErrOvertaken
@@ -145,23 +147,30 @@ func (b *Bus) storeReplicated(ctx context.Context, stream string, cond *conditio
 	messages[0].Header.Set(jetstream.MsgIDHeader, id)
 	err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
 		ack, err := b.sendAtomic(ctx, messages)
-		switch code := codeOf(err); {
+		code := codeOf(err)
+		conflict := cond != nil && (code == codeWrongLastSequence || code == codeSameIDInBatch)
+		switch {
 		case err == nil:
-			seq = ack.Sequence + 1 - uint64(len(messages))
+			seq = ack.Sequence + 1 - uint64(len(messages)) // the acknowledgement is that of the last message
 			return nil
 		case noResponders(err):
 			return b.explainNoResponders(ctx, stream)
-		case cond == nil || (code != codeWrongLastSequence && code != codeSameIDInBatch):
+		case !conflict:
 			return err
 		}
+
+		// The conflicting message is either another writer's, or this one from an earlier attempt.
 		m, err := b.conflictingMessage(ctx, stream, cond)
 		switch {
-		case errors.Is(err, ErrRolledBack), err == nil && m.Header.Get(jetstream.MsgIDHeader) != id:
+		case errors.Is(err, ErrRolledBack):
 			return ErrOvertaken
-		case err == nil:
-			seq = m.Sequence
+		case err != nil:
+			return err
+		case m.Header.Get(jetstream.MsgIDHeader) != id:
+			return ErrOvertaken
 		}
-		return err
+		seq = m.Sequence
+		return nil
 	})
 	return seq, b.publishError(err)
 }

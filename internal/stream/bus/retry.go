@@ -42,10 +42,11 @@ func unsettled(err error) bool {
 	case codeNoLeader, codeNotLeader, codeStreamOffline, codeWrongLastSequenceBusy, codeSameIDBusy, codeBatchIncomplete, codeBatchesBusy:
 		return true
 	}
-	return noResponders(err) || slices.ContainsFunc([]error{
+	transient := []error{
 		errUnsettled, errDirect, ErrNoQuorum, context.DeadlineExceeded, context.Canceled,
 		nats.ErrTimeout, nats.ErrReconnectBufExceeded, nats.ErrConnectionReconnecting, nats.ErrDisconnected,
-	}, func(target error) bool { return errors.Is(err, target) })
+	}
+	return noResponders(err) || slices.ContainsFunc(transient, func(target error) bool { return errors.Is(err, target) })
 }
 
 // noResponders reports whether a request found no subscriber.
@@ -58,43 +59,51 @@ func noResponders(err error) bool {
 // overloaded.
 func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(context.Context) error) error {
 	began := time.Now()
-	limit := attemptTimeout
-	for failed := false; ; failed = true {
+	timeout := attemptTimeout
+	for failedBefore := false; ; failedBefore = true {
+		// A new leader ends both the attempt and the pause after it.
 		term := b.term(stream)
-		during, cancel := context.WithCancel(ctx)
+		duringTerm, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(term, cancel)
 		if b.peerUser { // its link may be slow
-			limit = max(time.Since(began), requestTimeout)
+			timeout = max(time.Since(began), requestTimeout)
 		}
-		bounded, done := context.WithTimeout(during, limit)
-		err := try(bounded)
-		if err == nil {
+		attempt, endAttempt := context.WithTimeout(duringTerm, timeout)
+		err := try(attempt)
+
+		var again bool
+		switch {
+		case err == nil:
 			b.elections.known.confirm(stream)
+		case unsettled(err):
+			again = true
+		case errors.Is(err, jetstream.ErrStreamNotFound):
+			again = b.elections.known.doubt(stream, time.Now())
 		}
-		again := (err != nil && unsettled(err)) ||
-			(errors.Is(err, jetstream.ErrStreamNotFound) && b.elections.known.doubt(stream, time.Now()))
-		if again && bounded.Err() == nil {
-			wait.Sleep(during, min(max(time.Since(began)/2, pauseMin), pauseMax))
+		if again && attempt.Err() == nil {
+			pause := min(max(time.Since(began)/2, pauseMin), pauseMax)
+			wait.Sleep(duringTerm, pause)
 		}
-		done()
+		endAttempt()
 		stop()
 		cancel()
 		if !again {
 			return err
 		}
-		limit = min(max(time.Since(began)/2, attemptTimeout), requestTimeout)
-		if term.Err() != nil {
+
+		timeout = min(max(time.Since(began)/2, attemptTimeout), requestTimeout)
+		if term.Err() != nil { // the stream may have a new leader
 			wait.Sleep(ctx, electedDelay)
 			began = time.Now()
-			limit = electedAttemptTimeout
+			timeout = electedAttemptTimeout
 		}
-		switch {
-		case ctx.Err() == nil:
-		case !failed && errors.Is(ctx.Err(), context.Canceled):
+		if ctx.Err() == nil {
+			continue
+		}
+		if !failedBefore && errors.Is(ctx.Err(), context.Canceled) {
 			return ctx.Err()
-		default:
-			return fmt.Errorf("%w: %w", ErrNoQuorum, ctx.Err())
 		}
+		return fmt.Errorf("%w: %w", ErrNoQuorum, ctx.Err())
 	}
 }
 
@@ -136,14 +145,15 @@ func fromCurrentLeader(info *jetstream.StreamInfo) bool {
 	}
 	inContact := 1
 	for _, other := range group.Replicas { // all but the server that replies
-		if other.Name == group.Leader {
+		if other.Name == group.Leader { // so a follower has replied
 			return false
 		}
 		if other.Active > 0 && other.Active < contactTimeout { // zero: never
 			inContact++
 		}
 	}
-	return group.Leader != "" && 2*inContact > min(info.Config.Replicas, len(group.Replicas)+1)
+	members := min(info.Config.Replicas, len(group.Replicas)+1)
+	return group.Leader != "" && 2*inContact > members
 }
 
 // A JetStream request without responders is resent every responderDelay, for responderTimeout. A server whose users
@@ -154,8 +164,8 @@ const (
 )
 
 // retried sends a request about a stream until it finds a responder: a request without one changed nothing, and may be
-// resent. In a cluster it is resent until there is a reply, so it must be idempotent, and at once when the stream, if
-// one is named, has a new leader.
+// resent. In a cluster the request is resent until there is a reply, so it must be idempotent. If a stream is named, a
+// new leader of that stream makes the next attempt come at once.
 func retried[T any](ctx context.Context, b *Bus, stream string, request func(context.Context) (T, error)) (answer T, err error) {
 	if b.clustered() {
 		err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
@@ -188,10 +198,10 @@ type retryingJS struct {
 
 // Stream implements [jetstream.JetStream]. In a cluster the stream's cached state has passed [fromCurrentLeader].
 func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
-	known := r.bus.clustered()
+	clustered := r.bus.clustered()
 	s, err := retried(ctx, r.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
 		s, err := r.JetStream.Stream(ctx, name)
-		if err == nil && known && !fromCurrentLeader(s.CachedInfo()) {
+		if err == nil && clustered && !fromCurrentLeader(s.CachedInfo()) {
 			return nil, errUnsettled
 		}
 		return s, err
@@ -199,11 +209,12 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 	if err != nil {
 		return nil, err
 	}
-	if !known && s.CachedInfo().Config.Replicas > 1 {
+	if !clustered && s.CachedInfo().Config.Replicas > 1 {
+		// Only this reply shows that the site is a cluster, so ask again with the check of the leader.
 		r.bus.knownClustered.Store(true)
 		return r.Stream(ctx, name)
 	}
-	if known && !r.bus.peerUser { // a peer hears of no deletion
+	if clustered && !r.bus.peerUser { // a peer hears of no deletion
 		r.bus.elections.known.add(name)
 	}
 	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
@@ -218,9 +229,10 @@ const rejoinTimeout = 3 * time.Second
 
 // CreateStream implements [jetstream.JetStream].
 func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
+	create := func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) }
 	for began := time.Now(); ; {
-		// The stream's first election comes just before the reply, and is no reason to retry.
-		s, err := retried(ctx, r.bus, "", func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) })
+		// No stream is named for the retry: the stream's first election comes just before the reply, and is no reason to retry.
+		s, err := retried(ctx, r.bus, "", create)
 		offline := codeOf(err) == codeNoPlacement && strings.Contains(err.Error(), "peer offline")
 		if !offline || time.Since(began) > rejoinTimeout || !wait.Sleep(ctx, rejoinTimeout/10) {
 			return s, err
@@ -230,7 +242,9 @@ func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig
 
 // UpdateStream implements [jetstream.JetStream].
 func (r retryingJS) UpdateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
-	s, err := retried(ctx, r.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.UpdateStream(ctx, cfg) })
+	s, err := retried(ctx, r.bus, cfg.Name, func(ctx context.Context) (jetstream.Stream, error) {
+		return r.JetStream.UpdateStream(ctx, cfg)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -245,7 +259,9 @@ func (r retryingJS) OrderedConsumer(ctx context.Context, stream string, cfg jets
 }
 
 // CreateOrUpdateConsumer implements [jetstream.JetStream].
-func (r retryingJS) CreateOrUpdateConsumer(ctx context.Context, stream string, cfg jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+func (r retryingJS) CreateOrUpdateConsumer(
+	ctx context.Context, stream string, cfg jetstream.ConsumerConfig,
+) (jetstream.Consumer, error) {
 	return retried(ctx, r.bus, stream, func(ctx context.Context) (jetstream.Consumer, error) {
 		return r.JetStream.CreateOrUpdateConsumer(ctx, stream, cfg)
 	})

@@ -88,7 +88,7 @@ func (r *roaming) open(ctx context.Context) error {
 		if r.inbox, err = listen(b.nc, to, term.Done()); err != nil {
 			return err
 		}
-		if r.from == 0 && r.pending == 0 {
+		if r.from == 0 && r.pending == 0 { // no subject has a message, so a later delivery begins after the stream's current end
 			r.from = info.State.LastSeq + 1
 		}
 		ahead := min(cmp.Or(r.spec.ahead, b.pullBytes), windowMax) // a route's pings queue after this data
@@ -107,7 +107,7 @@ func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64
 		jetstream.ConsumerConfig
 		Direct bool `json:"direct"`
 	}
-	cfg := direct{deliveryConfig(to, r.from), true}
+	cfg := direct{ConsumerConfig: deliveryConfig(to, r.from), Direct: true}
 	cfg.Name = nuid.Next()
 	cfg.FilterSubject = r.filter
 	cfg.InactiveThreshold = roamingRetention
@@ -118,7 +118,9 @@ func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64
 	if err != nil {
 		return 0, err
 	}
-	reply, err := r.bus.nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+"CONSUMER.CREATE."+r.spec.stream+"."+cfg.Name, request)
+
+	subject := jetstream.DefaultAPIPrefix + "CONSUMER.CREATE." + r.spec.stream + "." + cfg.Name
+	reply, err := r.bus.nc.RequestWithContext(ctx, subject, request)
 	if err != nil {
 		return 0, err
 	}
@@ -208,6 +210,7 @@ type inbox struct {
 	closed    chan struct{}
 }
 
+// listen subscribes to the subject of a delivery. The caller must close the inbox.
 func listen(nc *nats.Conn, subject string, termEnded <-chan struct{}) (*inbox, error) {
 	in := &inbox{messages: make(chan *nats.Msg), termEnded: termEnded, closed: make(chan struct{})}
 	sub, err := nc.Subscribe(subject, func(m *nats.Msg) {

@@ -22,13 +22,14 @@ func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(M
 		return false, fmt.Errorf("read stream %s: %w", stream, streamError(err))
 	}
 	held := s.CachedInfo().State
-	expected := held.Msgs
+	expected := held.Msgs // how many messages arrive if none is damaged
 	if from > held.FirstSeq {
 		expected = held.LastSeq + 1 - min(from, held.LastSeq+1)
 	}
 	if expected == 0 {
 		return false, nil
 	}
+
 	next := max(held.FirstSeq, from, 1)
 	in, stop, err := b.startReader(ctx, readSpec{stream: stream}, next)
 	if err != nil {
@@ -50,6 +51,7 @@ func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(M
 		case err != nil:
 			return false, fmt.Errorf("read stream %s: %w", stream, err)
 		}
+
 		if m.sequence > held.LastSeq {
 			return read < expected, nil
 		}
@@ -134,10 +136,12 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 		next = m.Sequence + 1
 		inFlight = append(inFlight, ack)
 		if len(inFlight) > copiesMax {
-			err, inFlight = b.awaitStored(ctx, inFlight[0]), inFlight[1:]
+			err = b.awaitStored(ctx, inFlight[0])
+			inFlight = inFlight[1:]
 		}
 		return err
 	})
+
 	for _, ack := range inFlight {
 		err = errors.Join(err, b.awaitStored(ctx, ack))
 	}
@@ -175,8 +179,10 @@ func (b *Bus) Drop(ctx context.Context, stream, subject string) error {
 	if err != nil {
 		return fmt.Errorf("drop %s of stream %s: %w", subject, stream, streamError(err))
 	}
+
 	_, err = s.GetMsg(ctx, 1, jetstream.WithGetMsgSubject(">"))
-	if err = streamError(err); !errors.Is(err, ErrNotFound) {
+	err = streamError(err)
+	if !errors.Is(err, ErrNotFound) { // a readable message remains, or the lookup has failed
 		return err
 	}
 	return b.RemoveLog(ctx, stream)

@@ -67,7 +67,7 @@ func (b *Bus) NewestSnapshot(ctx context.Context, stream string) (Snapshot, erro
 		} else if err != nil {
 			return Snapshot{}, err
 		}
-		if end.Sequence == tried {
+		if end.Sequence == tried { // the last snapshot is damaged, and no newer one has ended
 			return b.searchSnapshot(ctx, stream)
 		}
 		s, err := b.readSnapshot(ctx, stream, end)
@@ -78,8 +78,8 @@ func (b *Bus) NewestSnapshot(ctx context.Context, stream string) (Snapshot, erro
 	}
 }
 
-// searchSnapshot is [Bus.NewestSnapshot] for a stream whose last end completes no snapshot. A user with the right to
-// publish must not be able to stop a service permanently.
+// searchSnapshot is [Bus.NewestSnapshot] for a stream whose last end message completes no snapshot. It tries the earlier
+// ones, newest first, because a user with the right to publish must not be able to stop a service permanently.
 func (b *Bus) searchSnapshot(ctx context.Context, stream string) (Snapshot, error) {
 	state, err := b.State(ctx, stream)
 	if err != nil {
@@ -102,7 +102,7 @@ func (b *Bus) searchSnapshot(ctx context.Context, stream string) (Snapshot, erro
 		}
 		err = errors.Join(err, readErr)
 	}
-	if state.First == 1 {
+	if state.First == 1 { // nothing was purged, so a reader needs no snapshot
 		return Snapshot{}, nil
 	}
 	return Snapshot{}, fmt.Errorf("stream %s has no readable snapshot: %w", stream, errors.Join(ErrGap, err))
@@ -127,9 +127,13 @@ func (b *Bus) readSnapshot(ctx context.Context, stream string, last Message) (Sn
 		return Snapshot{}, err
 	}
 	end, ok := fact.(*events.StreamSnapshotEnded)
-	if !ok || end.Stream != stream || end.Begun == 0 || end.Begun >= last.Sequence || max(end.PurgeBelow, end.Barrier) > end.Begun {
+	valid := ok && end.Stream == stream &&
+		0 < end.Begun && end.Begun < last.Sequence &&
+		max(end.PurgeBelow, end.Barrier) <= end.Begun
+	if !valid {
 		return Snapshot{}, fmt.Errorf("message %d ends no snapshot: %w", last.Sequence, events.ErrCorrupt)
 	}
+
 	s := Snapshot{End: *end, Sequence: last.Sequence}
 	var parts []*events.StreamSnapshotPart
 	err = b.ReadTo(ctx, stream, end.Begun, last.Sequence, func(m Message) error {
@@ -145,9 +149,10 @@ func (b *Bus) readSnapshot(ctx context.Context, stream string, last Message) (Sn
 		}
 		return nil
 	})
-	if err == nil {
-		s.Kept, err = events.JoinSnapshot(end, parts)
+	if err != nil {
+		return Snapshot{}, err
 	}
+	s.Kept, err = events.JoinSnapshot(end, parts)
 	if err != nil {
 		return Snapshot{}, err
 	}
@@ -167,8 +172,8 @@ type factReader struct {
 	end  uint64 // the stream's last sequence when the start was looked up
 }
 
-// start moves the reader to the stream's newest snapshot or, without one, to its first message. It must get a state
-// from before the call: if that was purged, the snapshot is found.
+// start moves the reader to the stream's newest snapshot or, without one, to its first message. The caller requests state
+// before the call: if state shows a purge, the snapshot that allowed the purge is then certain to be found.
 func (r *factReader) start(ctx context.Context, state State) error {
 	r.end = state.Last
 	s, err := r.newestSnapshot(ctx)
@@ -215,6 +220,8 @@ func (r *factReader) follow(ctx context.Context) error {
 		if !errors.Is(err, ErrGap) {
 			return err
 		}
+
+		// A purge may have overtaken the reader, which then continues from the newest snapshot.
 		s, lookupErr := r.newestSnapshot(ctx)
 		switch {
 		case lookupErr != nil:
@@ -256,7 +263,10 @@ func (b *Bus) ReadFacts(ctx context.Context, stream string, f func(seq uint64, f
 	return err
 }
 
-func (b *Bus) followFacts(ctx context.Context, stream string, state State, caughtUp func() error, f func(uint64, events.Fact) error) error {
+// followFacts is [Bus.FollowFacts] for a stream in the given state. An error of caughtUp ends it.
+func (b *Bus) followFacts(
+	ctx context.Context, stream string, state State, caughtUp func() error, f func(uint64, events.Fact) error,
+) error {
 	catchingUp := true
 	r := &factReader{bus: b, stream: stream}
 	r.decode = func(m Message) events.Fact {

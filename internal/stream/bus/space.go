@@ -168,5 +168,7 @@ func accountSpace(account *jetstream.AccountInfo, replicas int) (free, total uin
 	if limit <= 0 {
 		return math.MaxInt64, 0
 	}
-	return uint64(limit) - min(used/uint64(replicas), uint64(limit)), uint64(limit)
+	usedPerReplica := used / uint64(replicas)
+	total = uint64(limit)
+	return total - min(usedPerReplica, total), total
 }

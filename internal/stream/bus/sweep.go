@@ -41,14 +41,20 @@ type catchUp struct {
 func (b *Bus) newCatchUp(ctx context.Context, stream, filter string, caughtUp func()) *catchUp {
 	ctx, cancel := context.WithCancel(ctx)
 	var looking sync.WaitGroup
-	c := &catchUp{done: sync.OnceFunc(func() { cancel(); caughtUp() }), stop: func() { cancel(); looking.Wait() }}
+	c := &catchUp{
+		done: sync.OnceFunc(func() { cancel(); caughtUp() }),
+		stop: func() { cancel(); looking.Wait() },
+	}
 	c.next.Store(1)
 	looking.Go(func() {
 		for wait.Sleep(ctx, silenceTimeout) {
-			if s, err := b.js.Stream(ctx, stream); err == nil {
-				if _, err := s.GetMsg(ctx, c.next.Load(), jetstream.WithGetMsgSubject(filter)); errors.Is(err, jetstream.ErrMsgNotFound) {
-					c.done()
-				}
+			s, err := b.js.Stream(ctx, stream)
+			if err != nil {
+				continue
+			}
+			_, err = s.GetMsg(ctx, c.next.Load(), jetstream.WithGetMsgSubject(filter))
+			if errors.Is(err, jetstream.ErrMsgNotFound) {
+				c.done()
 			}
 		}
 	})

@@ -108,7 +108,8 @@ func (r *RemoteSyncer) request(ctx context.Context, request api.LogSyncRequest) 
 	for {
 		err := r.requestOnce(ctx, request)
 		code := fault.CodeOf(err)
-		if err == nil || ctx.Err() != nil || (code != fault.Timeout && code != fault.NotReady) {
+		temporary := code == fault.Timeout || code == fault.NotReady
+		if err == nil || ctx.Err() != nil || !temporary {
 			return err
 		}
 		if !wait.Sleep(ctx, reconnectDelay) {

@@ -42,11 +42,16 @@ func (t *tails) add(l *Log, m Message, most int) {
 	if _, repeated := t.messages[key]; repeated {
 		return
 	}
-	t.messages[key], t.order, t.bytes = m, append(t.order, key), t.bytes+len(m.Data)+messageBytes
+	t.messages[key] = m
+	t.order = append(t.order, key)
+	t.bytes += len(m.Data) + messageBytes
+
 	for t.bytes > most {
-		t.bytes -= len(t.messages[t.order[0]].Data) + messageBytes
-		delete(t.messages, t.order[0])
-		t.order[0], t.order = tailKey{}, t.order[1:]
+		oldest := t.order[0]
+		t.bytes -= len(t.messages[oldest].Data) + messageBytes
+		delete(t.messages, oldest)
+		t.order[0] = tailKey{} // so that the array does not keep the log alive
+		t.order = t.order[1:]
 	}
 }
 
@@ -66,11 +71,13 @@ type tail struct {
 
 // addToTail keeps a copy of a message that the stream has stored, if a reader may want it.
 func (l *Log) addToTail(sequence uint64, subject string, data []byte) {
-	if l.tail.followed.Load() {
-		l.bus.tails.add(l, Message{sequence, subject, bytes.Clone(data)}, memory.Cap(tailBytesMax, l.Memory().Budget().Tails))
-		l.tail.last.Store(sequence)
-		l.tail.grown.Notify()
+	if !l.tail.followed.Load() {
+		return
 	}
+	most := memory.Cap(tailBytesMax, l.Memory().Budget().Tails)
+	l.bus.tails.add(l, Message{sequence, subject, bytes.Clone(data)}, most)
+	l.tail.last.Store(sequence)
+	l.tail.grown.Notify()
 }
 
 var errInTail = errors.New("the next message is in the tail")
@@ -83,21 +90,23 @@ func (l *Log) FollowBurst(ctx context.Context, from uint64, ahead int, f func(Me
 		return l.FollowBy(ctx, from, ahead, f)
 	}
 	l.tail.followed.Store(true)
-	for next, caughtUp := max(from, 1), false; ; {
+	next := max(from, 1)
+	caughtUp := false
+	for {
 		grown := l.tail.grown.Watch()
 		last := l.tail.last.Load()
-		m, ok := l.bus.tails.get(l, next)
+		m, inTail := l.bus.tails.get(l, next)
 		var err error
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case ok:
+		case inTail:
 			err = f(m)
 			next++
 			caughtUp = true
-		case caughtUp && next > last:
+		case caughtUp && next > last: // the message has not been appended yet
 			wait.Receive(ctx, grown)
-		default:
+		default: // the tail has dropped the message, or never had it
 			next, err = l.followToTail(ctx, next, ahead, f)
 			caughtUp = true
 		}
@@ -115,7 +124,10 @@ func (l *Log) followToTail(ctx context.Context, next uint64, ahead int, f func(M
 		}
 		next = m.Sequence + 1
 		last := l.tail.last.Load()
-		if _, ok := l.bus.tails.get(l, next); ok || (last > 0 && (m.Sequence == last || m.Sequence == last+1)) { // its append may not have returned
+		_, inTail := l.bus.tails.get(l, next)
+		// A message can be read before its append has returned and added it to the tail, so it may be one past last.
+		reachedEnd := last > 0 && (m.Sequence == last || m.Sequence == last+1)
+		if inTail || reachedEnd {
 			return errInTail
 		}
 		return nil

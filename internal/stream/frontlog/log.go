@@ -98,6 +98,8 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 			return m.sequence, nil
 		}
 	}
+
+	// The message goes to the journal itself, after all that are queued.
 	if err := l.Drain(ctx); err != nil {
 		return 0, err
 	}
@@ -120,8 +122,11 @@ func (l *Log) ExpectMore() {
 func (l *Log) AnswersAtOnce(bytes int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	demand := l.demand
-	return l.state == open && l.queueTakes(bytes) && demand.advance(l.cfg.Site.mode, bytes, 1) == frameFirst
+	if l.state != open || !l.queueTakes(bytes) {
+		return false
+	}
+	demand := l.demand // a copy, because advance counts the message
+	return demand.advance(l.cfg.Site.mode, bytes, 1) == frameFirst
 }
 
 // Answer is Append without waiting for the journal. If that is not possible, it stores nothing and returns false.
@@ -171,6 +176,7 @@ func (l *Log) writeFrame(m message, early bool) bool {
 	if !usable {
 		return false
 	}
+
 	err := r.Put(ring.Frame{Sequence: m.sequence, Safe: cover.safe, Flushed: cover.durable(), Subject: m.subject, Message: m.data})
 	if err != nil {
 		if !errors.Is(err, ring.ErrFull) {
@@ -178,6 +184,7 @@ func (l *Log) writeFrame(m message, early bool) bool {
 		}
 		return false
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cover.add(m.sequence, cover.safe)
@@ -271,7 +278,7 @@ func (l *Log) queueTakes(bytes int) bool {
 func (l *Log) awaitLogged(ctx context.Context, sequence uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, stuckTimeout)
 	defer cancel()
-	why := bus.ErrUndecided
+	why := bus.ErrUndecided // or the last error of the queue's append, once there is one
 	err := l.await(ctx, func() (bool, error) {
 		why = cmp.Or(l.stuck, why)
 		return len(l.queue) == 0 || l.queue[0].sequence > sequence, l.failure
@@ -319,7 +326,8 @@ func (l *Log) appendQueued(ctx context.Context) error {
 		l.mu.Unlock()
 		_, err := l.cfg.Journal.Append(ctx, m.subject, m.data, m.sequence-1)
 		l.mu.Lock()
-		if l.stuck = err; err == nil {
+		l.stuck = err
+		if err == nil {
 			l.queue = slices.Delete(l.queue, 0, 1)
 		}
 		l.broadcast()
@@ -327,6 +335,7 @@ func (l *Log) appendQueued(ctx context.Context) error {
 		if err == nil {
 			continue
 		}
+
 		if refusalOf(err) != "" || !wait.Sleep(ctx, retryDelay) {
 			return err
 		}
@@ -342,10 +351,10 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	l.mu.Lock()
 	l.demand.countFlush()
 	switch {
-	case sequence <= l.cover.durable():
+	case sequence <= l.cover.durable(): // nothing needs a sync
 		l.mu.Unlock()
 		done(nil)
-	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "":
+	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "": // a sync of the ring is enough
 		l.waiters = append(l.waiters, done)
 		if len(l.queue) > 0 {
 			wait.Wake(l.wake)
@@ -365,7 +374,8 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 // that flush is in transit.
 func (l *Log) ExpectFlush() {
 	l.mu.Lock()
-	r, expected := l.ring, l.state == open && !l.syncing && l.demand.flushesEach()
+	r := l.ring
+	expected := l.state == open && !l.syncing && l.demand.flushesEach()
 	if expected {
 		l.flushing.Add(1)
 		defer l.flushing.Done()
@@ -385,22 +395,25 @@ func (l *Log) flush() {
 		waiters := l.waiters
 		r := l.ring
 		cover := l.cover
-		l.waiters, l.syncing = nil, len(waiters) > 0
+		l.waiters = nil
+		l.syncing = len(waiters) > 0
 		l.mu.Unlock()
 		if len(waiters) == 0 {
 			return
 		}
+
 		if err == nil && cover.flushed < cover.covered {
 			if err = r.Sync(); err != nil {
 				l.fail(err)
 			}
 		}
-		if err != nil {
+		if err != nil { // the journal's sync answers the flushes instead
 			for _, done := range waiters {
 				l.cfg.WhenSafe(done)
 			}
 			continue
 		}
+
 		l.mu.Lock()
 		l.cover.flushed = cover.covered
 		l.counts.Flushes += uint64(len(waiters))

@@ -44,13 +44,18 @@ type demand struct {
 	hadRing bool // a ring is open, or has been
 }
 
-func (d *demand) countFlush() { d.flushed, d.each = flushReach, d.flushed >= flushReach-1 }
+// countFlush records a flush by a client.
+func (d *demand) countFlush() {
+	d.each = d.flushed >= flushReach-1 // at most one message has counted down since the last flush
+	d.flushed = flushReach
+}
 
 // flushesEach reports whether the last message was the first after a flush, as was the one before.
 func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1 }
 
 func (d *demand) countQueued() { d.deep = max(d.deep, queuedReach) }
 
+// needsRing reports whether enough messages have qualified for a frame to justify a ring.
 func (d *demand) needsRing() bool {
 	return d.framed >= busyMin || (!d.hadRing && d.framed >= demandMin)
 }
@@ -65,7 +70,7 @@ func (d *demand) window() time.Duration {
 
 // advance counts a message, and returns the route that it would take if there were a ring.
 func (d *demand) advance(mode Mode, bytes, entries int) route {
-	flushed := d.flushed > 0
+	flushExpected := d.flushed > 0
 	deep := d.deep > 0 || entries > shallowMax
 	d.flushed = max(d.flushed-1, 0)
 	d.deep = max(d.deep-1, 0)
@@ -78,7 +83,7 @@ func (d *demand) advance(mode Mode, bytes, entries int) route {
 	case mode == Answers && !deep:
 		d.framed++
 		return frameFirst
-	case flushed:
+	case flushExpected:
 		d.framed++
 		return journalFirst
 	}
@@ -101,7 +106,8 @@ func (c *coverage) add(sequence, safe uint64) {
 	if sequence != c.last+1 {
 		c.first = sequence
 	}
-	if c.last = sequence; c.first <= safe+1 {
+	c.last = sequence
+	if c.first <= safe+1 { // all messages before the run are safe in the journal
 		c.covered = sequence
 	}
 }

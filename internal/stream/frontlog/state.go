@@ -46,7 +46,8 @@ func (l *Log) enter(to state) bool {
 	if !slices.Contains(transitions[l.state], to) {
 		return false
 	}
-	if l.state = to; to == closed && l.closeErr == nil {
+	l.state = to
+	if to == closed && l.closeErr == nil {
 		l.cfg.Site.rings.Release(l.cfg.Journal.Name(), l)
 	}
 	l.broadcast()
@@ -93,8 +94,10 @@ func (l *Log) runRing() {
 	defer site.release()
 	var closeErr error
 	if r := l.makeRing(); r != nil {
-		closeErr = l.closeRing(site.ctx, r, l.serve(site.ctx, r))
+		queueErr := l.serve(site.ctx, r)
+		closeErr = l.closeRing(site.ctx, r, queueErr)
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ring = nil
@@ -133,29 +136,32 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.cover = coverage{safe: l.cover.safe, flushed: l.cover.flushed}
 	serving := l.enter(open)
 	l.mu.Unlock()
+
 	idleCheck := time.NewTicker(idleTimeout)
 	defer idleCheck.Stop()
 	for serving {
-		due := false
+		checkDue := false
 		select {
 		case <-l.wake:
 			err = l.appendQueued(ctx)
 		case <-idleCheck.C:
-			due = true
+			checkDue = true
 		case <-ctx.Done():
 		}
 		l.mu.Lock()
 		switch {
 		case err != nil || ctx.Err() != nil:
 			l.enter(closing)
-		case due && !l.demand.needsRing():
+		case checkDue && !l.demand.needsRing():
 			l.enter(releasing)
-		case due:
+		case checkDue:
 			l.demand.framed = 0
 		}
 		serving = l.state == open
 		l.mu.Unlock()
 	}
+
+	// The ring accepts no more frames, but the last one may still add to the queue.
 	l.awaitFrame()
 	if err != nil {
 		return err
@@ -163,7 +169,7 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	return l.appendQueued(ctx)
 }
 
-// awaitFrame waits until a call of frame that is in progress has finished.
+// awaitFrame waits until a call of writeFrame that is in progress has finished.
 func (l *Log) awaitFrame() {
 	l.framing.Lock()
 	defer l.framing.Unlock()

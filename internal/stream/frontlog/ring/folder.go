@@ -70,6 +70,7 @@ func (f *Folder) Make(stream string, created time.Time) (*Ring, error) {
 	return &Ring{folder: f, header: h, file: file}, nil
 }
 
+// newNumber returns a random number for a ring. It is never zero, which stands for no ring.
 func newNumber() uint64 {
 	var random [8]byte
 	_, _ = rand.Read(random[:]) // it does not fail
@@ -107,6 +108,7 @@ func (f *Folder) replace(h Header, size int64) (_ vfs.File, err error) {
 			err = errors.Join(err, file.Close(), f.remove(h.Stream+unfinished))
 		}
 	}()
+
 	_, err = file.WriteAt(h.encode(), 0)
 	zeroes := make([]byte, zeroBytes)
 	for at := int64(pageBytes); at < size && err == nil; at += zeroBytes {
@@ -115,6 +117,7 @@ func (f *Folder) replace(h Header, size int64) (_ vfs.File, err error) {
 	if err := errors.Join(err, file.Truncate(size), file.Sync()); err != nil {
 		return nil, err
 	}
+
 	if err := f.fs.Rename(name+unfinished, name); err != nil {
 		return nil, err
 	}
@@ -190,7 +193,8 @@ func (f *Folder) DropReceipt(stream string) error {
 // refuse moves a ring whose frames are not applied to the refused folder, and logs an error. After Overtaken it leaves
 // a receipt, so that the directory can still be opened.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
-	kept := filepath.Join(f.dir, refusedFolder, fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())))
+	name := fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())) // a damaged header has no number
+	kept := filepath.Join(f.dir, refusedFolder, name)
 	f.log.Error("a front log is refused: its writes are not applied, and it is kept", "stream", stream, "why", why, "file", kept)
 	if err := f.makeFolder(refusedFolder); err != nil {
 		return err
@@ -201,6 +205,7 @@ func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	if err := f.fs.SyncDir(filepath.Dir(kept)); err != nil {
 		return err
 	}
+
 	if why != Overtaken {
 		return errors.Join(f.remove(stream), f.fs.SyncDir(f.path("")))
 	}
@@ -230,11 +235,12 @@ func (f *Folder) Unsettled(exists func(stream string) bool) (streams []string, e
 		return nil, nil
 	}
 	for _, name := range names {
-		h, unread := f.header(name)
+		h, headerErr := f.header(name)
+		isReceipt := headerErr == nil && h.Closed
 		switch {
-		case strings.HasSuffix(name, unfinished), unread == nil && h.Closed && !exists(name):
+		case strings.HasSuffix(name, unfinished), isReceipt && !exists(name):
 			err = errors.Join(err, f.remove(name))
-		case events.TakesWrites(name) && (unread != nil || !h.Closed):
+		case events.TakesWrites(name) && !isReceipt:
 			streams = append(streams, name)
 		}
 	}

@@ -53,9 +53,12 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	if h.Stream != stream || h.Created != state.Created {
 		return f.refuse(stream, h, Foreign)
 	}
+
 	held, missing, gap := divide(frames, state.Last)
-	why := Gap
-	if !gap {
+	var why Refusal
+	if gap {
+		why = Gap
+	} else {
 		why, err = compare(ctx, j, inDoubt(held, state.First), missing)
 	}
 	if err == nil && why == "" {
@@ -64,6 +67,7 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	if err := errors.Join(err, j.Sync(ctx)); err != nil { // after a kill, the journal's earlier messages are not synced either
 		return err
 	}
+
 	if why != "" {
 		return f.refuse(stream, h, why)
 	}
@@ -84,7 +88,8 @@ func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 		end++
 		last++
 	}
-	return frames[:begin], frames[begin:end], slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Flushed > last })
+	gap = slices.ContainsFunc(frames[end:], func(f Frame) bool { return f.Flushed > last })
+	return frames[:begin], frames[begin:end], gap
 }
 
 // inDoubt returns the frames to compare with a journal that begins at first: all that are not known to be safe. Trimmed

@@ -36,20 +36,24 @@ func (r *Ring) Number() uint64 { return r.header.Number }
 
 // Put writes a frame: it survives the death of the process. After any error but [ErrFull] it may be there or not.
 func (r *Ring) Put(f Frame) error {
+	// The frames whose messages are safe in the journal may be overwritten.
 	free := slices.IndexFunc(r.needed, func(p frameOffset) bool { return p.sequence > f.Safe })
 	if free < 0 {
 		free = len(r.needed)
 	}
 	r.needed = slices.Delete(r.needed, 0, free)
+
 	r.pages = f.encode(r.pages, r.header.Number)
 	at := r.next
 	size := uint64(len(r.pages))
 	if left := lapBytes - at%lapBytes; size > left {
-		at += left
+		at += left // a frame does not wrap around, so it begins the next lap
 	}
-	if len(r.needed) > 0 && at+size > r.needed[0].at+lapBytes {
+	overwritesNeeded := len(r.needed) > 0 && at+size > r.needed[0].at+lapBytes
+	if overwritesNeeded {
 		return ErrFull
 	}
+
 	if _, err := r.file.WriteAt(r.pages, int64(pageBytes+at%lapBytes)); err != nil {
 		return fmt.Errorf("write to the front log: %w", err)
 	}
@@ -153,6 +157,7 @@ func (h Header) encode() []byte {
 // Is reports whether a file begins like a ring.
 func Is(beginning []byte) bool { return bytes.HasPrefix(beginning, []byte(magic)) }
 
+// decodeHeader decodes the first page of a file; the package comment has the layout.
 func decodeHeader(file []byte) (Header, error) {
 	if len(file) < pageBytes || !Is(file) {
 		return Header{}, fmt.Errorf("%w: it has no header", ErrDamaged)
@@ -166,8 +171,10 @@ func decodeHeader(file []byte) (Header, error) {
 		return Header{}, fmt.Errorf("front log of format %d: %w", fields[0], events.ErrFormat)
 	}
 	return Header{
-		Closed: fields[1] != 0, Number: order.Uint64(fields[2:]), Created: events.Instant(order.Uint64(fields[10:])),
-		Stream: string(file[headerBytes:end]),
+		Closed:  fields[1] != 0,
+		Number:  order.Uint64(fields[2:]),
+		Created: events.Instant(order.Uint64(fields[10:])),
+		Stream:  string(file[headerBytes:end]),
 	}, nil
 }
 
@@ -188,15 +195,19 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	if len(pages) < frameBytes || order.Uint64(pages) != ring {
 		return Frame{}, 0
 	}
-	message := frameBytes + uint64(order.Uint16(pages[32:]))
-	end := message + uint64(order.Uint32(pages[34:]))
-	if end-message > events.MessageBytesMax || !record.HasTrailer(pages, end, 0) {
+	messageAt := frameBytes + uint64(order.Uint16(pages[32:])) // after the subject
+	end := messageAt + uint64(order.Uint32(pages[34:]))
+	if end-messageAt > events.MessageBytesMax || !record.HasTrailer(pages, end, 0) {
 		return Frame{}, 0
 	}
-	return Frame{
-		Sequence: order.Uint64(pages[8:]), Safe: order.Uint64(pages[16:]), Flushed: order.Uint64(pages[24:]),
-		Subject: string(pages[frameBytes:message]), Message: pages[message:end:end],
-	}, wholePages(int(end) + record.TrailerBytes)
+	f := Frame{
+		Sequence: order.Uint64(pages[8:]),
+		Safe:     order.Uint64(pages[16:]),
+		Flushed:  order.Uint64(pages[24:]),
+		Subject:  string(pages[frameBytes:messageAt]),
+		Message:  pages[messageAt:end:end],
+	}
+	return f, wholePages(int(end) + record.TrailerBytes)
 }
 
 // Decode scans a whole file: there is no pointer to the frames, so none can be stale. It returns the frames of all
