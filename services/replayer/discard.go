@@ -29,7 +29,8 @@ import (
 // without them a folder is not a copy. So a crash leaves either the whole copy, or remnants that the next discard or
 // acquire deletes.
 func (s *Service) discard(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
-	fsys, dir := s.deps.FS, s.deps.Node.ReplicaDir(id)
+	fsys := s.deps.FS
+	dir := s.deps.Node.ReplicaDir(id)
 	if !s.isHosting(id) {
 		if err := s.shared.Replace(id, name); err != nil { // finish a pending swap first
 			return err
@@ -50,7 +51,8 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 	if err := errors.Join(store.Destroy(fsys, dir), store.DropAll(fsys, dir)); err != nil {
 		return fmt.Errorf("discard the old copy of %s: %w", name, err)
 	}
-	s.deps.Log.Info("an old copy was deleted: another node has all of its data", "directory", name.String(), "position", localHistory.End.Position.String())
+	s.deps.Log.Info("an old copy was deleted: another node has all of its data",
+		"directory", name.String(), "position", localHistory.End.Position.String())
 	return nil
 }
 
@@ -114,8 +116,10 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, lo
 	if err != nil {
 		return fault.New(fault.NotReady, "the directory's current host does not answer: %w", err)
 	}
-	if status.Node == s.deps.Node.Name || status.Role != events.Slave || status.State != string(follow.Replaying) {
-		return fault.New(fault.NotReady, "node %s, which has the directory as a %s, does not follow its primary now (%s)", status.Node, overview.RoleName(status.Role), status.State)
+	follows := status.Role == events.Slave && status.State == string(follow.Replaying)
+	if status.Node == s.deps.Node.Name || !follows {
+		return fault.New(fault.NotReady, "node %s, which has the directory as a %s, does not follow its primary now (%s)",
+			status.Node, overview.RoleName(status.Role), status.State)
 	}
 	if len(status.Quarantined)+len(status.Unreadable) > 0 {
 		return fault.New(fault.Busy, "the copy at node %s has quarantined or unreadable images: see `tidemark status`", status.Node)
@@ -151,10 +155,10 @@ func checkTrashExpired(r *store.Store) error {
 // conflict images or unexpired trash, or cannot be opened.
 func (s *Service) checkReplacedCopy(folder string) error {
 	r, err := store.Open(s.deps.FS, folder)
-	if err == nil && len(r.Images()) == 0 {
-		return errors.Join(checkTrashExpired(r), r.Close())
-	}
 	if err == nil {
+		if len(r.Images()) == 0 {
+			return errors.Join(checkTrashExpired(r), r.Close())
+		}
 		_ = r.Close() // it was only read
 	}
 	return fault.New(fault.Busy, "it has writes that a resync discarded, which are kept as conflict images")

@@ -22,12 +22,16 @@ func registerMetrics(reg prometheus.Registerer, s *Service) {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Slave) }
 	m := &metrics{
 		followers: s.followers.All,
-		seconds:   desc("tidemark_replication_lag_seconds", "How long this copy has lagged its primary; it grows while the primary is silent."),
-		bytes:     desc("tidemark_replication_backlog_bytes", "Bytes of entries that the primary had when it was heard last and this copy lacks."),
-		entries:   desc("tidemark_replication_backlog_entries", "Entries that the primary had when it was heard last and this copy lacks."),
-		silent:    desc("tidemark_replication_unheard_seconds", "For how long the primary was not heard, if that is longer than it should be; else 0."),
-		target:    desc("tidemark_target_rpo_seconds", "How far this copy may lag; 0: no target is set."),
-		delay:     desc("tidemark_replication_delay_seconds", "How far this copy is held back on purpose."),
+		seconds: desc("tidemark_replication_lag_seconds",
+			"How long this copy has lagged its primary; it grows while the primary is silent."),
+		bytes: desc("tidemark_replication_backlog_bytes",
+			"Bytes of entries that the primary had when it was heard last and this copy lacks."),
+		entries: desc("tidemark_replication_backlog_entries",
+			"Entries that the primary had when it was heard last and this copy lacks."),
+		silent: desc("tidemark_replication_unheard_seconds",
+			"For how long the primary was not heard, if that is longer than it should be; else 0."),
+		target: desc("tidemark_target_rpo_seconds", "How far this copy may lag; 0: no target is set."),
+		delay:  desc("tidemark_replication_delay_seconds", "How far this copy is held back on purpose."),
 		mismatches: desc("tidemark_verify_mismatches",
 			"Objects, and things other than data, that the last comparison with the source found to differ and did not repair."),
 		damaged: desc("tidemark_verify_mismatched_bytes",
@@ -35,14 +39,19 @@ func registerMetrics(reg prometheus.Registerer, s *Service) {
 		verifiedTime: desc("tidemark_verify_timestamp_seconds", "When this copy was last compared with its source."),
 	}
 	if reg != nil {
-		reg.MustRegister(m, host.NewMetrics(events.Slave, stateLabels(), s.statuses, mirror.FeatureGauges()...), host.NewStandbyMetrics(s.standbyBlocks))
+		replicas := host.NewMetrics(events.Slave, stateLabels(), s.statuses, mirror.FeatureGauges()...)
+		standbys := host.NewStandbyMetrics(s.standbyBlocks)
+		reg.MustRegister(m, replicas, standbys)
 	}
 }
 
 // stateLabels returns the states that a status can show.
 func stateLabels() []string {
 	all := []string{"stalled"}
-	for _, s := range []follow.State{follow.Syncing, follow.Replaying, follow.Stopped, follow.Errored, follow.SplitBrain, follow.Disconnected, follow.Resyncing} {
+	states := []follow.State{
+		follow.Syncing, follow.Replaying, follow.Stopped, follow.Errored, follow.SplitBrain, follow.Disconnected, follow.Resyncing,
+	}
+	for _, s := range states {
 		all = append(all, string(s))
 	}
 	return all

@@ -100,6 +100,7 @@ func New(deps Deps) *Service {
 	shared := host.NewService(events.ServiceReplayer, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Load = cmp.Or(deps.Load, shared.Load)
 	shared.Durability = deps.Durability
+
 	s := &Service{
 		deps:    deps,
 		shared:  shared,
@@ -124,6 +125,7 @@ func New(deps Deps) *Service {
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
+
 	s.shared.Statuses = s.statuses
 	s.shared.Needed = s.checkDiscard
 	s.shared.OwnerOf = s.directories.Owner
@@ -158,11 +160,15 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	defer s.vaults.Close(ctx)
 	group, inner := errgroup.WithContext(ctx)
-	defer s.shared.Events.Start(ctx)()
+	stopEvents := s.shared.Events.Start(ctx)
+	defer stopEvents()
 	defer s.links.Close()
 	defer s.shared.Feeds.Close()
-	defer s.followers.Begin(inner)()
-	defer s.standbys.Begin(inner)()
+	endFollowers := s.followers.Begin(inner)
+	defer endFollowers()
+	endStandbys := s.standbys.Begin(inner)
+	defer endStandbys()
+
 	group.Go(func() error { return s.directories.Watch(inner, s.deps.Bus) })
 	group.Go(func() error { return s.dismissLoop(inner) })
 	group.Go(func() error { return s.links.Caps.Run(inner, s.deps.Bus.Conn(), &s.shared.Followers.Admissions) })
@@ -172,7 +178,10 @@ func (s *Service) Run(ctx context.Context) error {
 			return nil
 		}
 		s.soft.Resume(inner)
-		group.Go(func() error { s.vaults.Run(inner); return nil })
+		group.Go(func() error {
+			s.vaults.Run(inner)
+			return nil
+		})
 		return s.shared.Run(inner, s, func() { close(s.started) })
 	})
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
@@ -222,10 +231,13 @@ func (s *Service) directory(dir *host.Directory) *follow.Directory {
 // stopOutdated stops a follower that predates the resync request or the name in r, or that was fenced.
 func (s *Service) stopOutdated(r *events.AcquireRequested) {
 	f := s.followers.Get(r.Directory)
-	if f == nil || (f.Dir.Resync.Number >= r.Resync && f.Dir.Name.Path == r.Path && !f.Dir.Token.Revoked()) {
+	if f == nil {
 		return
 	}
-	s.followers.Stop(f)
+	predates := f.Dir.Resync.Number < r.Resync || f.Dir.Name.Path != r.Path
+	if predates || f.Dir.Token.Revoked() {
+		s.followers.Stop(f)
+	}
 }
 
 // Release implements [agent.Host]: the node stops following. When it returns, all messages that the source has reported
@@ -246,6 +258,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		mark, err := s.releaseStandby(ctx, r)
 		return mark, true, err
 	}
+
 	defer s.shared.Release(r.Directory, name)
 	f := s.followers.Get(r.Directory)
 	var mark events.Mark
@@ -276,9 +289,12 @@ func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 		return
 	}
 	f.Dir.Cancel()
-	if own, stuck := f.AwaitStuck(); stuck == nil {
+	own, stuck := f.AwaitStuck()
+	if stuck == nil {
 		s.followers.Stop(f)
-	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
+		return
+	}
+	if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
 		own.Applier.Abandon(stuck)
 	}
 }

@@ -32,7 +32,8 @@ func (s *Service) acquireStandby(ctx context.Context, r *events.AcquireRequested
 		dir := s.directory(host.NewDirectory(s.shared, r))
 		return standby.New(dir, r.Role, standby.Config{Links: s.links, Lanes: s.lanes, Soft: s.soft, Lost: s.deps.Lost})
 	})
-	if sb.SetRole(r.Role); r.Role == events.SoftMaster {
+	sb.SetRole(r.Role)
+	if r.Role == events.SoftMaster {
 		s.soft.Start(r.Directory)
 	}
 	select {
@@ -77,6 +78,7 @@ func (s *Service) releaseStandby(ctx context.Context, r *events.ReleaseRequested
 	if err := standby.Remove(ctx, s.directory(dir), s.deps.Lost); err != nil {
 		return mark, err
 	}
+
 	position := dir.Position(events.Slave, events.Mark{})
 	position.State = events.ClientRemoved
 	err := errors.Join(dir.Report(ctx, host.Health{Condition: events.CopyAbsent}), dir.Token.Announce(ctx, position))

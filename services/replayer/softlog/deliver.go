@@ -40,31 +40,36 @@ type Deliverer struct {
 func (d *Deliverer) Deliver(ctx context.Context) error {
 	l, req := d.Log, d.Request
 	req.Protocol = clientproto.Protocol
-	req.State.Line = l.epoch
+	epoch := l.epoch
 	if w := l.oldest(); w != nil {
-		req.State.Line = w.Epoch
+		epoch = w.Epoch
 	}
+	req.State.Line = epoch
 	if err := l.Sync(); err != nil { // a new epoch makes the owner forget the last one's outcomes
 		return err
 	}
+
 	conn, reply, err := d.dial(ctx, req)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, conn.Close)()
-	if err := d.settle(req.State.Line, reply.Last, reply.Outcomes, reply.State.Seen); err != nil {
+	stopClosing := context.AfterFunc(ctx, conn.Close)
+	defer stopClosing()
+	// The reply has the outcomes of the writes that an earlier connection has delivered.
+	if err := d.settle(epoch, reply.Last, reply.Outcomes, reply.State.Seen); err != nil {
 		return err
 	}
 	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and other clients go first
 		return err
 	}
+
 	data := make([]byte, events.PayloadMax)
 	for {
 		lingering, cancel := context.WithTimeout(ctx, lingerTimeout)
 		l.AwaitUndelivered(lingering)
 		cancel()
-		batch, err := l.batch(req.State.Line)
+		batch, err := l.batch(epoch)
 		if err != nil {
 			return err
 		}
@@ -72,10 +77,12 @@ func (d *Deliverer) Deliver(ctx context.Context) error {
 			return call(conn, clientproto.Leave)
 		}
 		outcomes, err := exchange(conn, batch, data)
-		if err == nil {
-			err = d.settle(req.State.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
-		}
 		if err != nil {
+			return err
+		}
+		lastNumber := batch[len(batch)-1].Number
+		lastVersion := outcomes[len(outcomes)-1].Version
+		if err := d.settle(epoch, lastNumber, outcomes, lastVersion); err != nil {
 			return err
 		}
 	}
@@ -100,13 +107,14 @@ func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, a
 	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
 		version := never // if the owner has forgotten the outcome, this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
-		if i >= 0 && !outcomes[i].Refused {
+		refused := i >= 0 && outcomes[i].Refused
+		if i >= 0 && !refused {
 			version = outcomes[i].Version
 		}
 		if err := d.Log.settle(w.Number, version, at); err != nil {
 			return err
 		}
-		d.Settled(i >= 0 && outcomes[i].Refused)
+		d.Settled(refused)
 	}
 	return nil
 }
@@ -128,10 +136,11 @@ func exchange(conn *transport.Conn, batch []*write, data []byte) (outcomes []cli
 			return nil, err
 		}
 		done, err := clientproto.DecodeDone(body)
-		if i := done.Number - first; err != nil || i >= uint64(len(batch)) || outcomes[i].Number != 0 {
+		i := done.Number - first
+		if err != nil || i >= uint64(len(batch)) || outcomes[i].Number != 0 { // an outcome must be of this batch, and come once
 			return nil, clientproto.ErrMalformed
 		}
-		outcomes[done.Number-first] = done.Outcome
+		outcomes[i] = done.Outcome
 	}
 	return outcomes, nil
 }
@@ -195,15 +204,16 @@ func (l *Log) oldest() *write {
 // them, and the outcomes of all earlier writes.
 func (l *Log) batch(epoch uint64) ([]*write, error) {
 	l.mu.RLock()
-	all := l.writes[l.settled:]
+	undelivered := l.writes[l.settled:]
 	n := 0
 	bytes := uint64(0)
-	for ; n < min(len(all), clienttable.OutcomesMax) && all[n].Epoch == epoch && bytes < batchBytes; n++ {
-		bytes += all[n].dataBytes()
+	for n < min(len(undelivered), clienttable.OutcomesMax) && undelivered[n].Epoch == epoch && bytes < batchBytes {
+		bytes += undelivered[n].dataBytes()
+		n++
 	}
-	all = slices.Clone(all[:n])
+	batch := slices.Clone(undelivered[:n])
 	l.mu.RUnlock()
-	return all, l.Sync()
+	return batch, l.Sync()
 }
 
 // request encodes an undelivered write for the owner, with data as the buffer. The outcomes up to answered are known.
@@ -211,18 +221,22 @@ func (l *Log) batch(epoch uint64) ([]*write, error) {
 func (w *write) request(answered uint64, data []byte) (clientproto.Soft, error) {
 	e := events.Entry{Request: events.Request{Number: w.Number, Answered: answered}, Before: make([]events.Position, len(w.before))}
 	for i, b := range w.before {
-		if e.Before[i] = b.Version; b.Earlier != 0 {
+		e.Before[i] = b.Version
+		if b.Earlier != 0 {
 			e.Before[i] = clientproto.Back(w.Number - b.Earlier)
 		}
 	}
 	var err error
 	switch w.Kind {
 	case written:
-		e.Event, err = events.Written{Image: w.Image, Offset: w.Offset, Data: data[:w.Length]}, w.read(data[:w.Length], w.Offset)
+		err = w.read(data[:w.Length], w.Offset)
+		e.Event = events.Written{Image: w.Image, Offset: w.Offset, Data: data[:w.Length]}
 	case zeroed:
 		e.Event = events.Zeroed{Image: w.Image, Offset: w.Offset, Length: w.Length}
 	default:
 		e.Event = events.Discarded{Image: w.Image, Offset: w.Offset, Length: w.Length}
 	}
-	return clientproto.Soft{Name: w.name, Size: w.Size, ObjectSize: w.ObjectSize, ImageVersion: w.ImageVersion, Request: events.EncodeEntry(e)}, err
+	return clientproto.Soft{
+		Name: w.name, Size: w.Size, ObjectSize: w.ObjectSize, ImageVersion: w.ImageVersion, Request: events.EncodeEntry(e),
+	}, err
 }

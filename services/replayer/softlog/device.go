@@ -55,6 +55,7 @@ func (d *device) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) 
 	d.change(ctx, k, z.Offset, z.Length, nil, z.FUA, done)
 }
 
+// change logs a write or a zeroing, and calls done. With fua it syncs the log first.
 func (d *device) change(ctx context.Context, k kind, offset, length uint64, data []byte, fua bool, done func(error)) {
 	err := d.image.Use(ctx, func(base Base) error {
 		if err := d.image.Admits(base); err != nil {
@@ -92,7 +93,8 @@ func (d *device) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return d.view(ctx, func(base Base) error { return d.log.overlay.read(base, p, off) })
 }
 
-// Extents implements [nbd.Device].
+// Extents implements [nbd.Device]. It describes only the start of the range: either the overlay's piece at off, or the
+// copy's extents up to the next piece.
 func (d *device) Extents(ctx context.Context, off, length uint64) (all []nbd.Extent, err error) {
 	err = d.view(ctx, func(base Base) error {
 		shown := d.log.overlay.next(base.ID(), base.ObjectSize(), off, off+length)
@@ -110,7 +112,7 @@ func (d *device) Extents(ctx context.Context, off, length uint64) (all []nbd.Ext
 	return all, err
 }
 
-// Bitmaps implements [nbd.Device]. Those of the copy would miss the log's writes.
+// Bitmaps implements [nbd.Device]. It offers none, because the copy's bitmaps would miss the log's writes.
 func (*device) Bitmaps(context.Context) []nbd.Bitmap { return nil }
 
 // Ended implements [nbd.Device].

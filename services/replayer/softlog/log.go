@@ -106,7 +106,8 @@ func (l *Log) endSessions() {
 	}
 }
 
-// change logs a change of a range, split into writes that each fit one entry.
+// change logs a change of a range, split into writes that each fit one entry. by is the state of the writer's session,
+// and since is the copy's position when that session began.
 func (l *Log) change(by *sessions, since events.Position, base Base, k kind, offset, length uint64, data []byte) error {
 	h := head{Kind: k, Image: base.ID(), ImageVersion: base.Version(), Size: base.Size(), ObjectSize: base.ObjectSize()}
 	step := (events.ObjectsPerEntryMax - 1) * h.ObjectSize
@@ -121,16 +122,21 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 	case offset+length > h.Size:
 		return errOutOfRange
 	case l.bytes()+int64(len(data)) > l.limit || len(l.writes)+int(length/step) >= WritesMax:
-		return fault.New(fault.NoSpace, "the soft master's log is full, with %d writes in %d bytes: it takes more once the owner has them", len(l.writes), l.bytes())
+		return fault.New(fault.NoSpace,
+			"the soft master's log is full, with %d writes in %d bytes: it takes more once the owner has them", len(l.writes), l.bytes())
 	}
+
 	for end := offset + length; offset < end; offset += h.Length {
 		h.Offset = offset
 		h.Length = min(end-offset, step)
-		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errChangedElsewhere) {
+		err := l.add(h, base, since, data[:h.dataBytes()])
+		if errors.Is(err, errChangedElsewhere) {
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			code := fault.Internal
-			if err = diskspace.WrapFull(err, l.folder); diskspace.FullDisk(err) != "" {
+			err = diskspace.WrapFull(err, l.folder)
+			if diskspace.FullDisk(err) != "" {
 				code = fault.NoSpace
 			}
 			return fault.New(code, "write to the soft master's log: %w", err)
@@ -152,20 +158,24 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	w.before = make([]before, count)
 	for i := range w.before {
 		key := objectKey{w.Image, first + uint64(i)}
-		switch o := l.overlay[key]; {
-		case o == nil:
+		switch logged := l.overlay[key]; {
+		case logged == nil: // the writer sees the copy
 			version := base.ObjectVersion(key.index)
-			if version > since && version != l.ownVersions[key] && !base.Shared() {
+			changedElsewhere := version > since && version != l.ownVersions[key]
+			if changedElsewhere && !base.Shared() {
 				return errors.Join(errChangedElsewhere, l.losses.Record(loss.Image{ID: w.Image}, version, errChangedElsewhere.Error()))
 			}
 			w.before[i].Version = version
-		case o.last.version != 0:
-			w.before[i].Version = o.last.version
-		default:
-			w.before[i].Earlier = o.last.Number
+		case logged.last.version != 0: // it sees a settled write
+			w.before[i].Version = logged.last.version
+		default: // it sees an undelivered write, which has no version yet
+			w.before[i].Earlier = logged.last.Number
 		}
 	}
-	l.buf = append(append(framed(l.buf, &w.head, w.before), w.name...), data...)
+
+	l.buf = framed(l.buf, &w.head, w.before)
+	l.buf = append(l.buf, w.name...)
+	l.buf = append(l.buf, data...)
 	s, err := l.append(l.buf)
 	if err != nil {
 		return err
@@ -196,10 +206,14 @@ func (l *Log) track(w *write, s *segment, end int64) {
 
 // findWrite returns the write of a number; nil if it is retired.
 func (l *Log) findWrite(number uint64) *write {
-	if back := l.last - number; number <= l.last && back < uint64(len(l.writes)) {
-		return l.writes[uint64(len(l.writes))-1-back]
+	if number > l.last {
+		return nil
 	}
-	return nil
+	back := l.last - number // how many writes follow it
+	if back >= uint64(len(l.writes)) {
+		return nil
+	}
+	return l.writes[uint64(len(l.writes))-1-back]
 }
 
 func (l *Log) bytes() (n int64) {
@@ -278,7 +292,7 @@ func (l *Log) settle(number uint64, version, at events.Position) error {
 			return err
 		}
 	}
-	l.buf = framed(l.buf, &outcome{settled, number, version})
+	l.buf = framed(l.buf, &outcome{Kind: settled, Number: number, Version: version})
 	if _, err := l.append(l.buf); err != nil {
 		return err
 	}
@@ -322,10 +336,14 @@ func (l *Log) Retire(applied events.Position) {
 	for l.settled > 0 && (l.writes[0].version == never || l.writes[0].version <= applied) {
 		w := l.writes[0]
 		l.overlay.remove(w)
-		for first, count := w.objects(); count > 0 && w.version != never; count-- {
-			l.ownVersions[objectKey{w.Image, first + count - 1}] = w.version
+		if w.version != never {
+			first, count := w.objects()
+			for i := range count {
+				l.ownVersions[objectKey{w.Image, first + i}] = w.version
+			}
 		}
-		l.writes[0], l.writes = nil, l.writes[1:]
+		l.writes[0] = nil
+		l.writes = l.writes[1:]
 		l.settled--
 	}
 }
@@ -341,7 +359,8 @@ func (l *Log) Trim() error {
 func (l *Log) trim(idle int64) error {
 	for len(l.segments) > 0 {
 		s := l.segments[0]
-		if s.last > l.last-uint64(len(l.writes)) || (s == l.newest() && s.end.Load() < idle) {
+		lastRetired := l.last - uint64(len(l.writes))
+		if s.last > lastRetired || (s == l.newest() && s.end.Load() < idle) {
 			break
 		}
 		// Later writes need the outcomes of these writes. Also, files must disappear durably oldest first.

@@ -51,7 +51,8 @@ func (l *Log) load(log *slog.Logger) error {
 		if !isSegment || err != nil {
 			continue
 		}
-		if len(torn) > 0 || (l.files != 0 && number != l.files+1) {
+		skipsFile := l.files != 0 && number != l.files+1
+		if len(torn) > 0 || skipsFile { // only the last file may be torn
 			return fault.New(fault.Corrupt, "what comes before %s is damaged or missing", name)
 		}
 		s := &segment{name: filepath.Join(l.folder, name), last: l.last}
@@ -60,11 +61,13 @@ func (l *Log) load(log *slog.Logger) error {
 		}
 		l.files = number
 		l.segments = append(l.segments, s)
-		if torn, err = s.scan(func(record []byte, end int64) error { return l.replay(record, s, end, gone) }); err != nil {
+		torn, err = s.scan(func(record []byte, end int64) error { return l.replay(record, s, end, gone) })
+		if err != nil {
 			return err
 		}
 		s.synced = s.end.Load()
 	}
+
 	for _, w := range l.writes[l.settled:] {
 		for i, b := range w.before {
 			if version, known := gone[b.Earlier]; known {
@@ -80,20 +83,25 @@ func (l *Log) load(log *slog.Logger) error {
 	return l.cutTornEnd(torn, log)
 }
 
-// replay loads one record.
+// replay loads one record of the file s, which ends at the byte end. The outcome of a write that is in no file any more
+// goes to gone.
 func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]events.Position) error {
 	if kind(record[0]) != settled {
 		w, err := decodeWrite(record)
-		if err != nil || w.Number <= l.last || (len(l.writes) > 0 && w.Number != l.last+1) {
+		if err != nil || !l.isNextNumber(w.Number) {
 			return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
 		}
 		l.track(w, s, end)
 		return nil
 	}
+
 	var o outcome
 	_, err := binary.Decode(record, binary.LittleEndian, &o)
-	switch w := l.findWrite(o.Number); {
-	case err != nil || o.Version == 0 || (w != nil && (l.settled == len(l.writes) || w != l.writes[l.settled])):
+	w := l.findWrite(o.Number)
+	// An outcome of a write that is in the files must be for the oldest undelivered one.
+	outOfOrder := w != nil && (l.settled == len(l.writes) || w != l.writes[l.settled])
+	switch {
+	case err != nil || o.Version == 0 || outOfOrder:
 		return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
 	case w == nil && o.Number > l.last && len(l.writes) > 0:
 		return fault.New(fault.Corrupt, "%s settles write %d, which is missing", s.name, o.Number)
@@ -104,6 +112,12 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 		l.settleOldest(o.Version)
 	}
 	return nil
+}
+
+// isNextNumber reports whether a write with this number may come next in the files. Numbers are consecutive from the first
+// write on, which may have any later number because the files before it were deleted.
+func (l *Log) isNextNumber(number uint64) bool {
+	return number > l.last && (len(l.writes) == 0 || number == l.last+1)
 }
 
 // cutTornEnd truncates the last file after its records and syncs them, which a killed process may not have done. The

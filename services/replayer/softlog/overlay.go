@@ -39,7 +39,9 @@ func (v overlay) add(w *write) {
 		if v[key] == nil {
 			v[key] = &object{}
 		}
-		v[key].cover(piece{max(w.Offset, index*w.ObjectSize), min(w.Offset+w.Length, (index+1)*w.ObjectSize), w})
+		from := max(w.Offset, index*w.ObjectSize)
+		to := min(w.Offset+w.Length, (index+1)*w.ObjectSize)
+		v[key].cover(piece{from: from, to: to, of: w})
 	}
 }
 
@@ -48,13 +50,14 @@ func (o *object) cover(p piece) {
 	first := o.search(p.from)
 	last := o.search(p.to)
 	with := []piece{p}
-	if first < len(o.pieces) && o.pieces[first].from < p.from {
-		with = []piece{{o.pieces[first].from, p.from, o.pieces[first].of}, p}
+	if first < len(o.pieces) && o.pieces[first].from < p.from { // the beginning of that piece stays visible
+		with = []piece{{from: o.pieces[first].from, to: p.from, of: o.pieces[first].of}, p}
 	}
-	if last < len(o.pieces) {
+	if last < len(o.pieces) { // and so does the end of this one
 		o.pieces[last].from = max(o.pieces[last].from, p.to)
 	}
-	o.last, o.pieces = p.of, slices.Replace(o.pieces, first, last, with...)
+	o.last = p.of
+	o.pieces = slices.Replace(o.pieces, first, last, with...)
 }
 
 // remove removes w, which must be the oldest write.
@@ -73,7 +76,9 @@ func (v overlay) remove(w *write) {
 // read fills p with an image's bytes from offset on. It reads the copy only where the overlay has nothing, so that a
 // bad block no longer fails reads once it is overwritten.
 func (v overlay) read(base Base, p []byte, offset uint64) error {
-	for at, end := offset, offset+uint64(len(p)); at < end; {
+	end := offset + uint64(len(p))
+	for at := offset; at < end; {
+		// The copy provides [at, from), and the overlay's next piece [from, to).
 		shown := v.next(base.ID(), base.ObjectSize(), at, end)
 		from := max(shown.from, at)
 		to := min(shown.to, end)

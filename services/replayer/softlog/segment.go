@@ -86,7 +86,8 @@ func (w *write) read(p []byte, offset uint64) error {
 		clear(p)
 		return nil
 	}
-	_, err := w.segment.file.ReadAt(p, w.end-int64(w.Offset+w.Length-offset))
+	beforeEnd := int64(w.Offset + w.Length - offset) // the data end where the record does
+	_, err := w.segment.file.ReadAt(p, w.end-beforeEnd)
 	return err
 }
 
@@ -99,23 +100,35 @@ func framed(buf []byte, parts ...any) []byte {
 	return buf
 }
 
+// decodeWrite decodes the record of a write, without its data. It returns errRecord if the record is inconsistent.
 func decodeWrite(record []byte) (*write, error) {
 	w := &write{}
 	n, err := binary.Decode(record, binary.LittleEndian, &w.head)
-	if err != nil || w.Kind < written || w.Kind > zeroed || w.ObjectSize == 0 || w.Length == 0 || w.Offset > w.Size || w.Length > w.Size-w.Offset {
+	if err != nil {
 		return nil, errRecord
 	}
+	knownKind := w.Kind >= written && w.Kind <= zeroed
+	withinImage := w.Offset <= w.Size && w.Length <= w.Size-w.Offset
+	if !knownKind || !withinImage || w.ObjectSize == 0 || w.Length == 0 {
+		return nil, errRecord
+	}
+
 	_, count := w.objects()
 	if count > events.ObjectsPerEntryMax {
 		return nil, errRecord
 	}
 	w.before = make([]before, count)
 	record = record[n:]
-	if n, err = binary.Decode(record, binary.LittleEndian, w.before); err != nil || w.dataBytes() > events.PayloadMax ||
-		uint64(len(record)-n) != uint64(w.NameBytes)+w.dataBytes() {
+	n, err = binary.Decode(record, binary.LittleEndian, w.before)
+	if err != nil {
 		return nil, errRecord
 	}
-	w.name = string(record[n:][:w.NameBytes])
+
+	nameAndData := record[n:]
+	if w.dataBytes() > events.PayloadMax || uint64(len(nameAndData)) != uint64(w.NameBytes)+w.dataBytes() {
+		return nil, errRecord
+	}
+	w.name = string(nameAndData[:w.NameBytes])
 	return w, nil
 }
 
@@ -179,7 +192,7 @@ func (s *segment) seal() error {
 		return err
 	}
 	s.syncing.Lock()
-	s.synced = -1
+	s.synced = -1 // forces the sync, although no record was added
 	s.syncing.Unlock()
 	return s.sync()
 }
@@ -199,7 +212,8 @@ func (s *segment) scan(take func(record []byte, end int64) error) (rest []byte, 
 		if body, rest = framing().Cut(rest, 0); body == nil {
 			return rest, nil
 		}
-		if err := take(body, s.end.Add(int64(record.HeaderBytes+len(body)))); err != nil {
+		end := s.end.Add(int64(record.HeaderBytes + len(body)))
+		if err := take(body, end); err != nil {
 			return nil, err
 		}
 	}

@@ -90,7 +90,10 @@ func (c *Directories) Apply(fact events.Fact) {
 		settings.Removed = false
 		settings.Ended = events.DirectoryEnd{}
 	case *events.ClusterConfigured:
-		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
+		c.updateMembership(f.Directory, func(s *membership) {
+			s.clustered = true
+			s.softMaster = f.SoftMaster
+		})
 		return
 	case *events.CopyUnmapped:
 		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, true)
@@ -100,7 +103,10 @@ func (c *Directories) Apply(fact events.Fact) {
 		return
 	case *events.DirectoryMapped:
 		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
-		c.updateMembership(f.Directory, func(s *membership) { s.mirrored, s.owner = f.Role == events.Slave, f.Node })
+		c.updateMembership(f.Directory, func(s *membership) {
+			s.mirrored = f.Role == events.Slave
+			s.owner = f.Node
+		})
 		return
 	case *events.DirectoryForgotten:
 		id = f.Directory
@@ -119,6 +125,8 @@ func (c *Directories) Apply(fact events.Fact) {
 	default:
 		return
 	}
+
+	// The cases that have not returned replace the settings of the directory id.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byID[id] == settings {
@@ -159,10 +167,16 @@ func (c *Directories) updateMembership(id events.DirectoryID, change func(*membe
 	before := c.members[id]
 	after := before
 	change(&after)
-	if c.members[id] = after; after == (membership{}) {
+	c.members[id] = after
+	if after == (membership{}) {
 		delete(c.members, id)
 	}
-	if before.owner = after.owner; after != before && (c.byID[id] != (Settings{}) || (after.clustered && after.mirrored) || before.softMaster != "" || after.softMaster != "") {
+
+	before.owner = after.owner // a change of the owner alone is not signalled
+	hasSettings := c.byID[id] != (Settings{})
+	replicaWithStandbys := after.clustered && after.mirrored
+	concernsSoftMaster := before.softMaster != "" || after.softMaster != ""
+	if after != before && (hasSettings || replicaWithStandbys || concernsSoftMaster) {
 		c.changed.Notify()
 	}
 }
@@ -171,7 +185,8 @@ func (c *Directories) updateMembership(id events.DirectoryID, change func(*membe
 func (c *Directories) SetVacated(seat events.SeatID, lost bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if delete(c.vacated, seat); lost {
+	delete(c.vacated, seat)
+	if lost {
 		c.vacated[seat] = time.Now()
 	}
 }

@@ -9,52 +9,63 @@ import (
 
 // sourceAhead returns an upper bound of what a forced promotion would lose. The copy ends at received, and its newest
 // claim may be nil. The difference from the source's last head is such a bound only if that head continues the copy.
-func sourceAhead(h *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
+func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
 	switch {
 	case b.split != nil:
 		seen := stampOf(b.splitAt)
-		a := api.Ahead{Entries: b.split.Theirs.Entries, Bytes: b.split.Theirs.Bytes, Site: b.split.Peer, LastSeen: seen, Known: true}
-		if a.Measured = a.Entries == 0; !a.Measured {
-			a.Seconds = seen.Sub(divergedAt(b.split, seen)).Seconds()
+		ahead := api.Ahead{Entries: b.split.Theirs.Entries, Bytes: b.split.Theirs.Bytes, Site: b.split.Peer, LastSeen: seen, Known: true}
+		ahead.Measured = ahead.Entries == 0
+		if !ahead.Measured {
+			ahead.Seconds = seen.Sub(divergedAt(b.split, seen)).Seconds()
 		}
-		return a
+		return ahead
 	case claim != nil && claim.Note().ReplacedBy != "":
 		return api.Ahead{Site: claim.Note().ReplacedBy, ReplacedAt: claim.Note().PromotedAt}
-	case h.head == nil:
+	case primary.head == nil:
 		return api.Ahead{}
 	}
-	head := h.head.Logged
-	a := api.Ahead{Site: cmp.Or(h.headOrigin(), h.headSite), LastSeen: stampOf(h.lastContact()), Measured: h.dating == measured}
-	if !a.Measured {
-		a.LastSeen = h.earliestStamp()
+
+	head := primary.head.Logged
+	ahead := api.Ahead{
+		Site:     cmp.Or(primary.headOrigin(), primary.headSite),
+		LastSeen: stampOf(primary.lastContact()),
+		Measured: primary.dating == measured,
+	}
+	if !ahead.Measured {
+		ahead.LastSeen = primary.earliestStamp()
 	}
 	if resyncDue && head.Position.Tag() != received.Position.Tag() { // the head was for the staging copy, which a promotion drops
-		return a
+		return ahead
 	}
-	a.Known = h.dating != undated
-	a.Synchronous = !resyncDue && h.head.Confirmed != 0 && h.head.Confirmed <= received.Position
-	if s := h.successor(claim); s != nil && !s.Recreated { // nothing was ever heard of its writes
-		a.Site = s.Site
-		a.LastSeen = min(a.LastSeen, s.At)
-		a.Synchronous = false
-		a.Measured = false
+
+	ahead.Known = primary.dating != undated
+	hasAllConfirmed := primary.head.Confirmed != 0 && primary.head.Confirmed <= received.Position
+	ahead.Synchronous = !resyncDue && hasAllConfirmed
+	if successor := primary.successor(claim); successor != nil && !successor.Recreated { // nothing was ever heard of its writes
+		ahead.Site = successor.Site
+		ahead.LastSeen = min(ahead.LastSeen, successor.At)
+		ahead.Synchronous = false
+		ahead.Measured = false
 	}
-	if head.Position > received.Position {
-		a.Entries = head.Entries - min(received.Entries, head.Entries)
-		a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
-		period := head.Time.Sub(received.Time)
-		if received.Position <= h.setBackBefore {
-			period += h.setBack
-		}
-		a.Seconds = max(0, period.Seconds())
-		a.Known = a.Known && period > -clockTolerance
-		until := a.LastSeen
-		if h.seen() {
-			until = h.head.At + events.Instant(h.confirmedFor())
-		}
-		a.Idle = max(0, until.Sub(head.Time).Seconds())
+	if head.Position <= received.Position {
+		return ahead
 	}
-	return a
+
+	// The primary has logged entries that the copy lacks.
+	ahead.Entries = head.Entries - min(received.Entries, head.Entries)
+	ahead.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
+	period := head.Time.Sub(received.Time)
+	if received.Position <= primary.setBackBefore { // the primary's clock was set back within that period
+		period += primary.setBack
+	}
+	ahead.Seconds = max(0, period.Seconds())
+	ahead.Known = ahead.Known && period > -clockTolerance
+	idleUntil := ahead.LastSeen
+	if primary.seen() {
+		idleUntil = primary.head.At + events.Instant(primary.confirmedFor())
+	}
+	ahead.Idle = max(0, idleUntil.Sub(head.Time).Seconds())
+	return ahead
 }
 
 // divergedAt returns the earliest time that either site's clock gives for a split, and at most latest.

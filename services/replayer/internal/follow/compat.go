@@ -63,7 +63,8 @@ func (s *Session) handleHeadV010(data []byte) error {
 	if err := s.handleHead(head, time.Now()); err != nil {
 		return err
 	}
-	if !s.reading.Load() || !s.Copy.Inbox.markSafe(head.Safe.Position) {
+	awaitsClaim := s.reading.Load() && s.Copy.Inbox.markSafe(head.Safe.Position)
+	if !awaitsClaim {
 		s.Bookmark.claimAwaitedSince = time.Time{}
 		return nil
 	}
@@ -141,7 +142,10 @@ func (b *Bookmark) resumeSequence(ctx context.Context, src *Source, mark events.
 		return src.resumeAt.sequence, nil // readJournal checks that the message is still there
 	}
 	src.resumeAt = location{}
-	if at := b.stored; at.sequence > 0 && at.siteID == src.SiteID && at.stream == src.Registration.Stream && at.ends.Same(mark) && JournalHas(ctx, src.Journal, at.sequence, at.ends) {
+	at := b.stored
+	sameJournal := at.siteID == src.SiteID && at.stream == src.Registration.Stream
+	endsAtMark := at.sequence > 0 && at.ends.Same(mark)
+	if sameJournal && endsAtMark && JournalHas(ctx, src.Journal, at.sequence, at.ends) {
 		return at.sequence + 1, nil // where the object copy began
 	}
 	return applier.Find(ctx, src.Journal, mark)

@@ -36,7 +36,10 @@ func (n *wakeSignal) notify() { wait.Wake(n.channel()) }
 // confirming reports whether the source blocks flushes until a copy like this one confirms them.
 func (s *Session) confirming() bool {
 	head := s.Head()
-	return head != nil && head.Confirm && !s.Copy.Borrowed() && s.Source.SiteID != s.Dir.Service.Node.Site.UUID
+	if head == nil || !head.Confirm {
+		return false
+	}
+	return !s.Copy.Borrowed() && s.Source.SiteID != s.Dir.Service.Node.Site.UUID
 }
 
 // syncForSource starts a sync of the journal if flushes wait for it and all safe messages are stored.
@@ -44,7 +47,9 @@ func (s *Session) syncForSource() {
 	if !s.confirming() {
 		return
 	}
-	if next, more := s.Copy.Inbox.Oldest(); !more || next.Decoded.Ends().Position > s.Head().Safe.Position {
+	next, more := s.Copy.Inbox.Oldest()
+	allSafeStored := !more || next.Decoded.Ends().Position > s.Head().Safe.Position
+	if allSafeStored {
 		s.Copy.Applier.WhenSafe(func(error) {}) // a failure ends the copy
 	}
 }
@@ -57,7 +62,8 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 	defer func() { _ = sending.Wait() }() // none returns an error
 	var sent api.Confirmation
 	var resend wakeSignal
-	for complete := false; ; {
+	complete := false
+	for {
 		var moved <-chan struct{}
 		if s.confirming() {
 			moved = s.Copy.Applier.Changed()
@@ -65,7 +71,8 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 			if confirmation := s.Confirmation(complete); confirmation != sent {
 				sent = confirmation
 				sending.Go(func() error {
-					if s.Source.confirm(ctx, confirmation) != nil && wait.Sleep(ctx, confirmRetryDelay) {
+					err := s.Source.confirm(ctx, confirmation)
+					if err != nil && wait.Sleep(ctx, confirmRetryDelay) {
 						resend.notify()
 					}
 					return nil
@@ -88,7 +95,8 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 // include a restore that the copy cannot apply.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
 	confirmation := api.Confirmation{Follower: s.Source.Follower, Site: s.Source.FollowerSite}
-	switch safe, sure := s.Copy.Applier.SafeReachable(); {
+	safe, sure := s.Copy.Applier.SafeReachable()
+	switch {
 	case s.Dir.Service.Durability == bus.Relaxed:
 		confirmation.Unfit = api.UnfitRelaxed
 	case !complete:
@@ -107,5 +115,6 @@ func (s *Session) Confirmation(complete bool) api.Confirmation {
 func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
 	defer cancel()
-	return api.SyncConfirm.Do(ctx, api.AsFollower(api.ToHost(s.Link.Talk.Conn(), s.Directory), events.RevisionNewest), confirmation)
+	target := api.AsFollower(api.ToHost(s.Link.Talk.Conn(), s.Directory), events.RevisionNewest)
+	return api.SyncConfirm.Do(ctx, target, confirmation)
 }

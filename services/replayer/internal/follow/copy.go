@@ -48,7 +48,8 @@ func (c *Copy) AwaitReplay(ctx context.Context) error {
 
 // storeOldest moves the inbox's oldest message into the journal.
 func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
-	noting := func(ctx context.Context, store func() error) error {
+	// recordingRefusals is whileFull, but also records whether the journal had space for the message.
+	recordingRefusals := func(ctx context.Context, store func() error) error {
 		return whileFull(ctx, func() error {
 			err := store()
 			if err == nil || errors.Is(err, bus.ErrFull) {
@@ -57,8 +58,9 @@ func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull h
 			return err
 		})
 	}
-	if err := c.Accept(ctx, oldest, noting); err != nil {
-		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // the other writer may be an earlier attempt, stored late
+	if err := c.Accept(ctx, oldest, recordingRefusals); err != nil {
+		// The writer that has overtaken this append may be an earlier attempt, stored late.
+		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken)
 		return err
 	}
 	c.Inbox.drop()
@@ -160,7 +162,12 @@ type Inbox struct {
 func (in *Inbox) reset(mark events.Mark) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.messages, in.bytes, in.end, in.safe, in.safeBefore, in.safeTag = nil, 0, mark, mark.Position, 0, 0
+	in.messages = nil
+	in.bytes = 0
+	in.end = mark
+	in.safe = mark.Position
+	in.safeBefore = 0
+	in.safeTag = 0
 	in.changed.Notify()
 }
 
@@ -172,7 +179,7 @@ func (in *Inbox) begin(p events.Position) {
 	later := p.Tag() > in.end.Position.Tag()
 	if later {
 		in.safeBefore = p.Tag()
-		in.safe = events.At(p.Tag(), 0) - 1
+		in.safe = events.At(p.Tag(), 0) - 1 // the last position before that claim
 		in.changed.Notify()
 	}
 	in.mu.Unlock()
@@ -190,7 +197,8 @@ var errClaimBlocked = fmt.Errorf("the inbox has no space for the claim that make
 func (in *Inbox) put(ctx context.Context, r host.Message, budget int) error {
 	blocked := false
 	err := in.wait(ctx, func() bool {
-		if in.bytes > 0 && in.bytes+len(r.Data) > memory.Cap(inboxBytesMax, budget) {
+		full := in.bytes > 0 && in.bytes+len(r.Data) > memory.Cap(inboxBytesMax, budget)
+		if full {
 			blocked = in.claimPending(in.safeTag) && in.messages[0].Decoded.Ends().Position > in.safe
 			return blocked
 		}

@@ -67,6 +67,7 @@ func (st *Status) Describe() api.Status {
 	return s
 }
 
+// describe is Describe without the hindrance, which is derived from its result.
 func (st *Status) describe() api.Status {
 	s := st.dir.Status(events.Slave)
 	if job := st.Jobs.latest.Load(); job != nil && job.Type != "" && job.Ending == "" {
@@ -75,10 +76,12 @@ func (st *Status) describe() api.Status {
 	if st.dir.Retention != nil {
 		s.Retention = st.dir.Retention(st.dir.ID)
 	}
+
 	full := st.Shortage()
 	st.mu.Lock()
 	own := st.openCopy
-	s.State, s.Progress = string(st.retry.shown(st.state, time.Now())), st.progress.progress(time.Now())
+	s.State = string(st.retry.shown(st.state, time.Now()))
+	s.Progress = st.progress.progress(time.Now())
 	s.Failures = st.counts.failures
 	s.Recoveries = st.counts.recoveries
 	if st.err != nil {
@@ -86,25 +89,30 @@ func (st *Status) describe() api.Status {
 	}
 	st.describeHalt(&s)
 	s.Broken = s.State == string(Errored) && errors.As(st.err, new(BrokenError))
-	if s.FullDisk = diskspace.FullDisk(full); full != nil && s.Error == "" {
+	s.FullDisk = diskspace.FullDisk(full)
+	if full != nil && s.Error == "" {
 		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
 	}
-	h := st.Primary.snapshot()
-	s.Primary = h.primary()
+	primary := st.Primary.snapshot()
+	s.Primary = primary.primary()
 	s.Owner = s.Primary
 	if own == nil && st.outgoing != nil { // a resync replaces a copy that has failed
-		s.Lag = st.lag(&h, *st.outgoing, nil, time.Now())
+		s.Lag = st.lag(&primary, *st.outgoing, nil, time.Now())
 	}
 	st.describeEnd(&s)
 	st.mu.Unlock()
 	if own == nil {
 		return s
 	}
+
+	// The copy is read without mu.
 	own.Describe(&s)
 	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
 	s.Tag = s.Applied.Position.Tag()
 	s.Unpromotable = !own.Store.Complete() || st.dir.followsOwnSite()
-	applied, tag, resyncDue := s.Applied, own.Store.Tag(), st.dir.ResyncDue(own.Store)
+	applied := s.Applied
+	tag := own.Store.Tag()
+	resyncDue := st.dir.ResyncDue(own.Store)
 	if !own.Store.Complete() { // an incomplete copy has no position
 		applied = events.Mark{}
 		if s.State == string(Replaying) {
@@ -112,25 +120,29 @@ func (st *Status) describe() api.Status {
 		}
 	}
 	received := st.receivedBytes()
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	h = st.Primary.snapshot()
-	s.Lag = st.catchUp.annotate(st.lag(&h, applied, tag, time.Now()), time.Now())
+	primary = st.Primary.snapshot()
+	lag := st.lag(&primary, applied, tag, time.Now())
+	s.Lag = st.catchUp.annotate(lag, time.Now())
 	s.Arrived = min(received-min(applied.Bytes, received), s.Lag.Bytes)
 	if s.Lag.Entries > 0 && st.journalFeed != nil { // what waits here, for a delay or the disk, does not wait for the link
 		s.Lag.Capped = st.journalFeed.CapHoldsBack(s.Lag.Bytes - s.Arrived)
 		s.Lag.LinkFull = st.journalFeed.LinkHoldsBack(s.Lag.Bytes - s.Arrived)
 	}
-	s.Ahead, s.Successor = new(sourceAhead(&h, &st.blockage, own.promotable(full != nil), tag, resyncDue)), h.successor(tag)
+	ahead := sourceAhead(&primary, &st.blockage, own.promotable(full != nil), tag, resyncDue)
+	s.Ahead = &ahead
+	s.Successor = primary.successor(tag)
 	if s.Primary == "" {
-		s.LastPrimary = st.lastPrimary(&h, tag)
+		s.LastPrimary = st.lastPrimary(&primary, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
 	}
 	if s.Demoted && st.blockage.split == nil && len(st.dir.Peers()) > 1 {
 		s.Ahead.Known = false // the heads of another replica do not tell whether a third site has become primary
 	}
 	s.Now = events.InstantOf(time.Now()) // not before the last contact
-	st.describeProblems(&h, &s)
+	st.describeProblems(&primary, &s)
 	st.describeEnd(&s)
 	return s
 }
@@ -138,7 +150,8 @@ func (st *Status) describe() api.Status {
 // describeProblems overrides the state for a split brain, a stall or an outage, and adds the cause. The caller holds
 // mu.
 func (st *Status) describeProblems(h *primaryState, s *api.Status) {
-	if s.Split = st.blockage.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
+	s.Split = st.blockage.split
+	if s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
 		s.State = string(SplitBrain) // until an attempt finds otherwise
 		s.Error = host.SplitSummary(s.Split)
 	}
@@ -146,13 +159,16 @@ func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 	if s.Split != nil && (st.paused || unreached) {
 		s.Split = overview.SparingUse(s.Split.WithSilentPeer())
 	}
-	if s.State == string(Replaying) && (!h.seen() || h.headStale()) && s.Lag.SilentFor == 0 {
+
+	lacksHead := !h.seen() || h.headStale()
+	if s.State == string(Replaying) && lacksHead && s.Lag.SilentFor == 0 {
 		s.State = string(Stopped) // the lag is unknown until a head arrives, within a second
 	}
 	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.SilentFor > 0) {
 		s.State = overview.Stalled
 	}
 	st.describeOutage(h, s)
+
 	switch {
 	case s.Error != "":
 	case st.duplicated.Load():
@@ -174,7 +190,9 @@ func (st *Status) describeHalt(s *api.Status) {
 		}
 	case st.queued:
 		s.Place = st.queue.Ahead(st.dir.ID) + 1
-		s.State, s.Error = string(st.state), api.QueuedText(s.Place) // a retry that got this far has succeeded
+		// A retry that got this far has succeeded, so the state and the error of the previous attempt are not shown.
+		s.State = string(st.state)
+		s.Error = api.QueuedText(s.Place)
 	}
 }
 
@@ -186,7 +204,8 @@ func (st *Status) Lag(now time.Time) api.Lag {
 	if own == nil {
 		applied = st.Marks().Applied
 	} else if own.Store.Complete() {
-		applied, tag = st.Marks().Applied, own.Store.Tag()
+		applied = st.Marks().Applied
+		tag = own.Store.Tag()
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -213,7 +232,8 @@ func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaim
 	}
 	// Without a head, as after a take-over, only the copy's last entry bounds its age. That would be a false alarm for an
 	// idle directory whose first head is about to arrive.
-	if h.head == nil && applied.Time != 0 && (st.halted() || l.SilentFor > 0) {
+	noHeadExpected := st.halted() || l.SilentFor > 0
+	if h.head == nil && applied.Time != 0 && noHeadExpected {
 		l.Seconds = max(l.Seconds, now.Sub(applied.Time.Time()).Seconds())
 	}
 	if st.halted() {

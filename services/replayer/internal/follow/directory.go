@@ -140,7 +140,8 @@ func (d *Directory) DropLocal(ctx context.Context, r *store.Store) error {
 
 // OpenStaging opens the staging copy, and creates an empty one if there is none.
 func (d *Directory) OpenStaging() (*store.Store, error) {
-	fsys, dir := d.Service.FS, store.StagingDir(d.Folder())
+	fsys := d.Service.FS
+	dir := store.StagingDir(d.Folder())
 	staging, err := store.Open(fsys, dir)
 	switch {
 	case errors.Is(err, store.ErrNotFound):

@@ -15,8 +15,8 @@ const (
 	// endingGrace is how long a replica that has heard of its directory's removal waits for policy to end it. After that
 	// it shows its errors again.
 	endingGrace = 30 * time.Second
-	// A replica whose directory no peer has waits for the absenceShare-th part of the time for which that has been so, up
-	// to absenceDelayMax.
+	// While no peer has the directory, a replica waits between attempts for the length of that absence divided by
+	// absenceShare, but at most for absenceDelayMax.
 	absenceShare    = 4
 	absenceDelayMax = 5 * time.Minute
 )
@@ -34,9 +34,9 @@ func (st *Status) SetEnding(ctx context.Context, removed bool) {
 	if !news {
 		return
 	}
-	if m, _ := st.usage(); m != nil {
-		m.Ending = true
-		st.dir.publishUsage(ctx, m) // policy also checks without it, only later
+	if usage, _ := st.usage(); usage != nil {
+		usage.Ending = true
+		st.dir.publishUsage(ctx, usage) // policy also checks without it, only later
 	}
 }
 
@@ -82,7 +82,8 @@ func (c *Copy) isEmpty(s api.Status) bool {
 // isAbsence reports whether err means that every peer has answered, and has no directory of the name.
 func isAbsence(err error) bool {
 	failed := siteErrors(err)
-	return len(failed) > 0 && !slices.ContainsFunc(failed, func(e SiteError) bool { return !errors.As(e.Err, new(AbsentError)) })
+	otherFailure := func(e SiteError) bool { return !errors.As(e.Err, new(AbsentError)) }
+	return len(failed) > 0 && !slices.ContainsFunc(failed, otherFailure)
 }
 
 // AbsentError is the [fault.NotFound] with which a site says that it has no directory of the name.

@@ -51,17 +51,25 @@ func (e *SplitError) Is(target error) bool { return target == applier.ErrDiverge
 func MustStartOver(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
-	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
-		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, store.ErrNoParcel) || errors.Is(err, applier.ErrDiverged) ||
-		errors.As(err, &diverged) || errors.As(err, &mismatch)
+	switch {
+	case errors.Is(err, ErrStartOver):
+	case errors.Is(err, ErrDisconnected), errors.Is(err, applier.ErrTrimmed): // the journal no longer continues the copy
+	case errors.Is(err, store.ErrNoRestorePoint), errors.Is(err, store.ErrNoParcel): // the copy cannot apply an entry
+	case errors.Is(err, store.ErrSyncDiverged), errors.Is(err, applier.ErrDiverged):
+	case errors.As(err, &diverged), errors.As(err, &mismatch):
+	default:
+		return false
+	}
+	return true
 }
 
 // IsBroken reports whether a copy has failed in a way that reopening does not fix.
 func IsBroken(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
-	return errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
-		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
+	journalUnfit := errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack)
+	cannotApply := errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch)
+	return journalUnfit || cannotApply || fault.CodeOf(err) == fault.Corrupt
 }
 
 // BrokenError marks an error for which [IsBroken] holds as one of this copy. A source can reply with such errors too.

@@ -27,18 +27,23 @@ func reopenFeed(ctx context.Context, src *Source, cause error, open func() (*fee
 	if src.OnInterrupted != nil {
 		src.OnInterrupted()
 	}
-	for began := time.Now(); ; wait.Sleep(ctx, handoverRetryInterval) {
+
+	began := time.Now()
+	for {
 		reopened, err := open()
-		switch code := fault.CodeOf(err); {
+		code := fault.CodeOf(err)
+		transient := code == fault.NotReady || code == fault.Timeout
+		switch {
 		case err == nil:
 			return reopened, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case errors.Is(err, ErrReconnect):
 			return nil, err
-		case code != fault.NotReady && code != fault.Timeout, time.Since(began) > src.Timeouts.Handover, src.Ended.Err() != nil:
+		case !transient, time.Since(began) > src.Timeouts.Handover, src.Ended.Err() != nil:
 			return nil, fmt.Errorf("site %s: %w: %s", src.Site, ErrReconnect, err.Error()) // the selection classifies the error
 		}
+		wait.Sleep(ctx, handoverRetryInterval)
 	}
 }
 
@@ -95,12 +100,12 @@ func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.
 		}
 		if reply.End != (events.Mark{}) {
 			journal.Close()
-			return nil, &shorterError{mark, reply.End}
+			return nil, &shorterError{copyEnd: mark, sourceEnd: reply.End}
 		}
 		s.Source.journalCreated = reply.Made
 		return journal, nil
 	case api.FeedShorter:
-		return nil, &shorterError{mark, reply.End}
+		return nil, &shorterError{copyEnd: mark, sourceEnd: reply.End}
 	case api.FeedTrimmed:
 		return nil, fmt.Errorf("it begins after %v: %w", mark.Position, applier.ErrTrimmed)
 	case api.FeedDiverged:
@@ -124,9 +129,10 @@ func (e *shorterError) Is(target error) bool {
 
 // readFeed receives the messages of the source's journal until ctx ends, or the feed ends and cannot be reopened.
 func (s *Session) readFeed(ctx context.Context, journal *feed.Feed) (err error) {
+	open := func() (*feed.Feed, error) { return s.openJournalFeed(ctx, s.Copy.Inbox.Last()) }
 	for err == nil {
 		if err = s.readMessages(ctx, journal); err != nil && ctx.Err() == nil {
-			journal, err = reopenFeed(ctx, s.Source, err, func() (*feed.Feed, error) { return s.openJournalFeed(ctx, s.Copy.Inbox.Last()) })
+			journal, err = reopenFeed(ctx, s.Source, err, open)
 		}
 	}
 	return err
@@ -163,11 +169,13 @@ const headPollInterval = 20 * time.Millisecond
 // [ErrReconnect] if the head lists this copy as disconnected.
 func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 	applied := s.Copy.Applier.Marks().Applied
-	if s.Copy.Borrowed() { // that the new copy of a resync has caught up makes the old one no newer
+	if s.Copy.Borrowed() { // during a resync the lag is that of the old copy, however far the staging copy has come
 		applied = s.Status.Marks().Applied
 	}
 	s.Status.Primary.recordHead(applied.Position, head, at)
-	if before := s.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {
+	before := s.head.Swap(head)
+	wasConfirming := before != nil && before.Confirm
+	if head.Confirm && !wasConfirming {
 		s.confirmRequested.notify()
 	}
 	s.Copy.Applier.SetSourceHead(head.Safe)

@@ -64,7 +64,8 @@ func (p Pace) Next(backlog, limit uint64, now time.Time, timeout time.Duration) 
 		return Pace{Slow: p.Slow}
 	}
 	since := cmp.Or(p.aboveSince, now)
-	return Pace{since, p.Slow || now.Sub(since) >= timeout || backlog > limit/2}
+	slow := p.Slow || now.Sub(since) >= timeout || backlog > limit/2
+	return Pace{aboveSince: since, Slow: slow}
 }
 
 // ProbeDisk takes one sample of the disk's progress. c is nil while no copy is open.

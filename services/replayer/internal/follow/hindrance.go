@@ -16,12 +16,15 @@ const explainInterval = 3 * time.Second
 func (st *Status) hindrance(s api.Status) *api.Hindrance {
 	settings := st.dir.Settings()
 	src := st.Primary.snapshot().source
-	if s.Ended != nil || s.Ending || s.Absent || settings.Removed {
+	isGone := s.Ended != nil || s.Ending || settings.Removed
+	if isGone || s.Absent {
 		return nil
 	}
-	h := &api.Hindrance{Kind: stoppedBy(s, settings.Paused, errors.Join(st.Err(), st.Shortage()))}
+
+	cause := errors.Join(st.Err(), st.Shortage())
+	h := &api.Hindrance{Kind: stoppedBy(s, settings.Paused, cause)}
 	switch {
-	case h.Kind != "":
+	case h.Kind != "": // the replica does not follow at all; the other cases only slow it down
 	case s.State != string(Replaying) || src == nil:
 		return nil
 	case src.rate.holdsBack():
@@ -75,7 +78,8 @@ func stoppedBy(s api.Status, paused bool, err error) api.HindranceKind {
 // Explain calls tell periodically while the replica has a hindrance, and once more when that has ended, until ctx ends.
 func (st *Status) Explain(ctx context.Context, tell func(api.Explanation)) {
 	hindered := false
-	for poller := st.dir.Wakeup.Poller(); poller.Next(ctx, explainInterval, !hindered && st.idle()); {
+	poller := st.dir.Wakeup.Poller()
+	for poller.Next(ctx, explainInterval, !hindered && st.idle()) {
 		s := st.Describe()
 		if hindered || s.Hindrance != nil {
 			tell(api.Explanation{History: s.History, Hindrance: s.Hindrance})

@@ -165,10 +165,13 @@ func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, err
 	case job.Type == events.JobVerify:
 		j.endVerification()
 	case !usable || j.abortResync == nil:
-		return api.Job{}, fault.New(fault.Busy, "job %s of %s cannot be cancelled, because no copy here could go on without it: `%s` gives the replica up",
+		return api.Job{}, fault.New(fault.Busy,
+			"job %s of %s cannot be cancelled, because no copy here could go on without it: `%s` gives the replica up",
 			job.Type, name, here.Command("mirror", "remove", name))
 	default:
-		j.record.CancelledRequest, j.record.CancelledAt = j.dir.Resync.Number, j.abortResync()
+		position := j.abortResync()
+		j.record.CancelledRequest = j.dir.Resync.Number
+		j.record.CancelledAt = position
 	}
 	j.endRunning(events.JobCancelled, nil)
 	return j.newest(), j.Store(ctx)
@@ -221,10 +224,11 @@ func (j *Jobs) begin(t events.JobType) {
 	j.record.Begin(t, events.InstantOf(time.Now()))
 }
 
+// endRunning records the end of the running job, with its size and its cause, if any.
 func (j *Jobs) endRunning(ending events.JobEnding, cause error) {
 	job := j.record.Running()
-	reason := ""
 	_, job.Bytes = j.Meter.Load().Extent()
+	reason := ""
 	if cause != nil {
 		reason = cause.Error()
 	}

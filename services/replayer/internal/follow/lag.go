@@ -36,6 +36,8 @@ func (v lagSample) lag(now time.Time) api.Lag {
 	}
 	l.Entries = v.head.Entries - min(v.applied.Entries, v.head.Entries)
 	l.Bytes = v.head.Bytes - min(v.applied.Bytes, v.head.Bytes)
+
+	// The copy's age is the time from its last entry to the primary's head, plus the time since that head.
 	age := quiet
 	if v.applied.Time != 0 {
 		age += max(0, v.headTime.Sub(v.applied.Time))
@@ -96,24 +98,30 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	var changes []alarmEvent
 	late := s.lag.Seconds - s.settings.Delay.Seconds()
 	over := s.settings.TargetRPO > 0 && !s.settings.HasEnded() && late > s.settings.TargetRPO.Seconds()
-	switch detail := fmt.Sprintf("%.1f s of lag, %d entries, %d bytes; the target is %s",
-		s.lag.Seconds, s.lag.Entries, s.lag.Bytes, s.settings.TargetRPO); {
+	detail := fmt.Sprintf("%.1f s of lag, %d entries, %d bytes; the target is %s",
+		s.lag.Seconds, s.lag.Entries, s.lag.Bytes, s.settings.TargetRPO)
+	switch {
 	case over && !a.rpo:
 		changes = append(changes, alarmEvent{events.RPOExceeded, detail})
 	case !over && a.rpo:
 		changes = append(changes, alarmEvent{events.RPORestored, detail})
 	}
+
 	silence := time.Duration(s.lag.SilentFor * float64(time.Second))
-	stalled := silence > stall || (s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay)
+	silent := silence > stall
+	stuck := s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay
+	stalled := silent || stuck
 	switch {
-	case stalled && !a.stalled && silence > stall:
-		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("no message from the primary for %s", silence.Round(time.Second))})
-	case stalled && !a.stalled:
-		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("it lags by %d entries, and nothing was applied for %s", s.lag.Entries, s.noProgress.Round(time.Second))})
+	case silent && !a.stalled:
+		detail = fmt.Sprintf("no message from the primary for %s", silence.Round(time.Second))
+		changes = append(changes, alarmEvent{events.Stalled, detail})
+	case stuck && !a.stalled:
+		detail = fmt.Sprintf("it lags by %d entries, and nothing was applied for %s", s.lag.Entries, s.noProgress.Round(time.Second))
+		changes = append(changes, alarmEvent{events.Stalled, detail})
 	case !stalled && a.stalled:
 		changes = append(changes, alarmEvent{events.Resumed, ""})
 	}
-	return alarms{over, stalled}, changes
+	return alarms{rpo: over, stalled: stalled}, changes
 }
 
 // RunAlarms raises and clears alarms until ctx ends. It needs nothing from the source, because it has to detect a
@@ -123,10 +131,15 @@ func (st *Status) RunAlarms(ctx context.Context) {
 	raised := alarms{rpo: st.dir.Ongoing(ctx, "", events.RPOExceeded), stalled: st.dir.Ongoing(ctx, "", events.Stalled)}
 	var lastSample progressSample
 	progressedAt := time.Now()
-	for poller, interval, idle := st.dir.Wakeup.Poller(), alarmInterval, false; poller.Next(ctx, interval, idle); {
+	poller := st.dir.Wakeup.Poller()
+	interval, idle := alarmInterval, false
+	for poller.Next(ctx, interval, idle) {
 		now := time.Now()
 		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
-		if sample := st.sampleProgress(); sample != lastSample || idle || s.lag.Entries == 0 || st.IsHalted() || st.awaitsTurn() {
+		sample := st.sampleProgress()
+		progressed := sample != lastSample
+		nothingToDo := idle || s.lag.Entries == 0
+		if progressed || nothingToDo || st.IsHalted() || st.awaitsTurn() {
 			lastSample = sample
 			progressedAt = now
 		}
@@ -134,6 +147,7 @@ func (st *Status) RunAlarms(ctx context.Context) {
 			return
 		}
 		s.noProgress = now.Sub(progressedAt)
+
 		var changes []alarmEvent
 		raised, changes = raised.next(s, st.dir.Timeouts.Stall)
 		interval = alarmInterval
@@ -142,6 +156,7 @@ func (st *Status) RunAlarms(ctx context.Context) {
 			interval = alarmIdleInterval
 			idle = st.idle()
 		}
+
 		for _, change := range changes {
 			st.dir.Log.Warn("replication alarm", "what", string(change.kind), "detail", change.detail)
 			st.dir.Emit(change.kind, change.detail)
@@ -175,12 +190,15 @@ func (st *Status) sampleProgress() progressSample {
 // awaitsTurn reports whether the copy only waits for its turn on the link, or under the peer's cap. That is no stall,
 // although many other directories can make it long.
 func (st *Status) awaitsTurn() bool {
-	if src := st.Primary.snapshot().source; src != nil && src.throttled.Load() > 0 && st.Progress(time.Now()) != nil {
+	src := st.Primary.snapshot().source
+	objectsThrottled := src != nil && src.throttled.Load() > 0
+	if objectsThrottled && st.Progress(time.Now()) != nil {
 		return true
 	}
 	own := st.Copy()
 	journal := st.currentFeed()
-	return journal != nil && journal.MayWaitForOthers() && own != nil && own.awaitsSource()
+	journalQueued := journal != nil && journal.MayWaitForOthers()
+	return journalQueued && own != nil && own.awaitsSource()
 }
 
 // Stalled reports whether the stall alarm is raised.

@@ -58,7 +58,10 @@ func siteErrors(err error) (all []SiteError) {
 // isSilence reports whether err means that a site did not reply, as opposed to a refusal. A request is cancelled when
 // its link ends.
 func isSilence(err error) bool {
-	return fault.CodeOf(err) == fault.Timeout || errors.Is(err, errLost) || errors.Is(err, context.Canceled) || errors.Is(err, nats.ErrConnectionClosed)
+	return fault.CodeOf(err) == fault.Timeout ||
+		errors.Is(err, errLost) ||
+		errors.Is(err, context.Canceled) ||
+		errors.Is(err, nats.ErrConnectionClosed)
 }
 
 // outageOf returns the silent site that blocks a replica, or nil. err is the error of the last attempt to follow, and
@@ -79,7 +82,7 @@ func outageOf(err error, silent bool, primary, source string) *api.Outage {
 		}
 	}
 	switch {
-	case len(failed) > 0:
+	case len(failed) > 0: // each of those sites has replied
 		return nil
 	case errors.Is(err, errLost), silent && isSilence(err): // a timeout alone may have a local cause
 		return &api.Outage{Site: cmp.Or(source, primary)}
@@ -92,32 +95,44 @@ func outageOf(err error, silent bool, primary, source string) *api.Outage {
 // describeOutage shows a replica as stalled while a site is silent, at every step of the retry loop. The caller holds
 // mu.
 func (st *Status) describeOutage(h *primaryState, s *api.Status) {
-	if st.halted() || s.Split != nil || s.FullDisk != "" || st.state == Disconnected || st.state == SplitBrain {
+	blocked := s.Split != nil || st.state == SplitBrain || st.state == Disconnected
+	if st.halted() || blocked || s.FullDisk != "" {
 		return
 	}
+
 	primary := cmp.Or(s.Primary, s.LastPrimary)
 	source := cmp.Or(h.lastSite, h.headSite)
-	if s.Outage = outageOf(st.err, s.Lag.SilentFor > 0, primary, source); s.Outage == nil {
-		if s.State == string(Stopped) && s.Lag.SilentFor > 0 && !errors.Is(st.err, ErrMirroringOff) {
+	silent := s.Lag.SilentFor > 0
+	s.Outage = outageOf(st.err, silent, primary, source)
+	if s.Outage == nil {
+		if s.State == string(Stopped) && silent && !errors.Is(st.err, ErrMirroringOff) {
 			s.State = overview.Stalled // the retry after a refusal gets no reply
 		}
 		return
 	}
-	if absence := st.absentAt[s.Outage.Site]; absence != nil && st.state != Resyncing { // its source is another replica
-		s.State, s.Error, s.Outage, s.Absent = string(Errored), absence.Error(), nil, true
+
+	// The site that seems silent may have answered that it has no such directory, while the copy follows another replica.
+	if absence := st.absentAt[s.Outage.Site]; absence != nil && st.state != Resyncing {
+		s.State = string(Errored)
+		s.Error = absence.Error()
+		s.Outage = nil
+		s.Absent = true
 		s.Primary = ""
 		s.Owner = ""
 		s.LastPrimary = primary
 		return
 	}
+
 	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
-	if st.err == nil && h.head != nil && h.head.Origin != nil && !slices.ContainsFunc(st.dir.Peers(), isPrimary) {
+	relayed := h.head != nil && h.head.Origin != nil
+	if st.err == nil && relayed && !slices.ContainsFunc(st.dir.Peers(), isPrimary) {
 		s.Outage.Site = primary
 		s.Outage.Relay = source
 	}
 	s.Outage.Since = stampOf(h.lastSeen())
 	if st.state != Resyncing { // scripts wait for Resyncing to end, so do not hide it
-		s.State, s.Error = overview.Stalled, overview.OutageText(*s.Outage, time.Now())
+		s.State = overview.Stalled
+		s.Error = overview.OutageText(*s.Outage, time.Now())
 	}
 }
 
@@ -145,7 +160,8 @@ func (e UnreachableError) Unwrap() error { return e.error }
 // failed, it returns an [UnreachableError] that omits [ErrOtherDirectory].
 func JoinSiteErrors(errs []error) error {
 	isOther := func(err error) bool { return errors.Is(err, ErrOtherDirectory) }
-	if !slices.ContainsFunc(errs, func(err error) bool { return !isOther(err) && fault.CodeOf(err) != fault.NotFound }) {
+	mayHaveIt := func(err error) bool { return !isOther(err) && fault.CodeOf(err) != fault.NotFound }
+	if !slices.ContainsFunc(errs, mayHaveIt) {
 		return errors.Join(errs...)
 	}
 	return UnreachableError{errors.Join(slices.DeleteFunc(errs, isOther)...)}

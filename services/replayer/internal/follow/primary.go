@@ -57,7 +57,8 @@ func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
 	t.state.advanceHeadTimes()
 	t.state.feed = heads
 	t.state.sourceHeadAt = time.Time{}
-	if t.dir.Wakeup.Notify(); heads != nil {
+	t.dir.Wakeup.Notify()
+	if heads != nil {
 		heads.NotifyWhenQuiet(t.dir.Wakeup)
 	}
 }
@@ -109,7 +110,8 @@ func (t *PrimaryTracker) SetDiverged(split *api.Split) {
 // isEcho reports whether a head only repeats what this site relayed about the primary. Without this check, sites that
 // follow each other would consider the primary alive forever.
 func (t *PrimaryTracker) isEcho(head *events.HeadAdvanced) bool {
-	return head.Origin != nil && slices.Contains(head.Origin.Through, t.dir.Service.Node.Site.UUID) && !t.dir.followsOwnSite()
+	cameThroughHere := head.Origin != nil && slices.Contains(head.Origin.Through, t.dir.Service.Node.Site.UUID)
+	return cameThroughHere && !t.dir.followsOwnSite()
 }
 
 // Origin returns the primary's state for a follower to relay in its heads. It returns nil if there is no primary
@@ -180,7 +182,8 @@ const headSaveInterval = 5 * time.Second
 // saveHeads saves the source's head until ctx ends, so that its last position is known after a restart.
 func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 	var saved events.HeadHeard
-	for poller, first := t.dir.Wakeup.Poller(), true; ; first = false {
+	poller := t.dir.Wakeup.Poller()
+	for first := true; ; first = false {
 		ended := !poller.Next(ctx, headSaveInterval, !first)
 		fact := t.headFact()
 		changed := fact.Head.Position != saved.Head.Position || fact.Reads != saved.Reads
@@ -203,8 +206,13 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 // headFact returns the record that saves the primary's last head in POSITIONS.
 func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
-	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Followers.Self(), Source: state.headSite, At: stampOf(state.lastSeen())}
-	fact.DivergedAt = state.divergedAt
+	fact := events.HeadHeard{
+		Directory:  t.dir.ID,
+		Client:     t.dir.Service.Followers.Self(),
+		Source:     state.headSite,
+		At:         stampOf(state.lastSeen()),
+		DivergedAt: state.divergedAt,
+	}
 	if earliest := state.earliestStamp(); earliest < fact.At {
 		fact.Earliest = earliest
 	}
@@ -296,13 +304,18 @@ type contact struct {
 
 // lastContact returns a time up to which the primary has certainly logged no more than its known head.
 func (p *primaryState) lastContact() time.Time {
-	c, seen := p.contact, p.lastSeen()
-	if at := later(c.proven, c.claimed.Add(p.confirmedFor()-c.margin-p.linkDelay())); !c.claimed.IsZero() && at.Before(seen) {
+	seen := p.lastSeen()
+	if p.contact.claimed.IsZero() {
+		return seen
+	}
+	certain := p.contact.claimed.Add(p.confirmedFor() - p.contact.margin - p.linkDelay())
+	if at := later(p.contact.proven, certain); at.Before(seen) {
 		return at
 	}
 	return seen
 }
 
+// linkDelay returns the delay of the feed that keeps the primary's head current, or zero if there is none.
 func (p *primaryState) linkDelay() time.Duration {
 	if !p.keptCurrent() {
 		return 0
@@ -319,17 +332,26 @@ func (p *primaryState) recordContact(origin *events.HeadAdvanced, seenAt time.Ti
 		}
 		return
 	}
+
 	next := contact{claimed: seenAt, reliable: true, proven: p.contact.proven}
+	otherTag := p.head != nil && origin.Logged.Position.Tag() != p.head.Logged.Position.Tag()
 	switch {
-	case news && p.head != nil && origin.Logged.Position.Tag() != p.head.Logged.Position.Tag(): // it may be another primary
+	case news && otherTag: // it may be another primary
 		next.proven = time.Time{}
 	case p.contact.reliable:
 		next.proven = p.lastContact()
 	}
-	if o := origin.Origin; o != nil {
-		before := time.Duration(max(len(o.Through)-1, 0)) * host.RelayDelayMax
-		next.margin = cmp.Or(max(o.Margin, 0), before) + host.RelayDelayMax
-		next.reliable = o.Margin > 0
+
+	if relayed := origin.Origin; relayed != nil {
+		// Each relay may date the contact too late by RelayDelayMax. The last relay reports the margin of those before it,
+		// unless it is of an earlier release.
+		earlierMargin := relayed.Margin
+		if earlierMargin <= 0 {
+			earlierRelays := max(len(relayed.Through)-1, 0)
+			earlierMargin = time.Duration(earlierRelays) * host.RelayDelayMax
+		}
+		next.margin = earlierMargin + host.RelayDelayMax
+		next.reliable = relayed.Margin > 0
 	}
 	p.contact = next
 }
@@ -357,7 +379,8 @@ func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
 	p.earliest = saved.Earliest
 	p.divergedAt = saved.DivergedAt
 	age := now.Sub(saved.At.Time())
-	p.headAt, p.dating = now.Add(-max(0, age)), byClock // derived from now, so that it also ages by elapsed time
+	p.headAt = now.Add(-max(0, age)) // derived from now, so that it also ages by elapsed time
+	p.dating = byClock
 	if age < -clockTolerance {
 		p.dating = undated
 	}
@@ -372,7 +395,10 @@ func (p *primaryState) earliestStamp() events.Instant {
 	if s := p.successor(nil); s != nil && !s.Recreated {
 		at = min(at, s.At)
 	}
-	return min(at, cmp.Or(p.earliest, at))
+	if p.earliest != 0 {
+		at = min(at, p.earliest)
+	}
+	return at
 }
 
 // stampOf returns a time of day for t whose age by the local clock is no less than the time that has elapsed, even if the
@@ -384,7 +410,9 @@ func stampOf(t time.Time) events.Instant {
 // clockStepSince returns how far the local clock was set forward since t was read from it.
 func clockStepSince(t time.Time) time.Duration {
 	now := time.Now()
-	return (now.Round(0).Sub(t) - now.Sub(t)).Round(clockTolerance / 10) // the two readings are not simultaneous
+	byWallClock := now.Round(0).Sub(t) // Round(0) strips the monotonic reading
+	elapsed := now.Sub(t)
+	return (byWallClock - elapsed).Round(clockTolerance / 10) // the two readings are not simultaneous
 }
 
 // record processes a head that arrived at a time when the copy had applied up to applied.
@@ -392,6 +420,7 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	if p.head != nil && applied >= p.head.Logged.Position { // it stayed caught up for as long as the previous head was current
 		p.caughtUp = later(p.caughtUp, p.lastSeen())
 	}
+
 	origin, seenAt := PrimaryHead(head, at)
 	if echo {
 		p.advanceHeadTimes()
@@ -404,6 +433,8 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	if echo || !p.isNews(origin, seenAt) {
 		return
 	}
+
+	// The head replaces the known one of the primary.
 	p.recordSetBack(origin, seenAt, applied)
 	p.dating = measured
 	p.earliest = 0
@@ -436,8 +467,13 @@ func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) boo
 	if isFromRestartedRelay(origin) {
 		return origin.Logged.Position != 0 && (p.head == nil || origin.Logged.Position > p.head.Logged.Position)
 	}
-	return !p.seen() || !seenAt.Before(p.headAt) || origin.Logged.Position > p.head.Logged.Position ||
-		(p.source != nil && p.source.Site == p.headSite)
+	if !p.seen() {
+		return true
+	}
+	older := seenAt.Before(p.headAt)
+	reachesFurther := origin.Logged.Position > p.head.Logged.Position
+	sameSite := p.source != nil && p.source.Site == p.headSite
+	return !older || reachesFurther || sameSite
 }
 
 // recordSetBack notes if the primary's clock has lost time since its last head. Its stamps then understate for how long
@@ -455,8 +491,10 @@ func (p *primaryState) recordSetBack(origin *events.HeadAdvanced, seenAt time.Ti
 	}
 }
 
+// recordOwnClaim is [PrimaryTracker.RecordOwnClaim] for the site with the UUID self.
 func (p *primaryState) recordOwnClaim(claim *events.TagClaimed, self string) {
-	if claim == nil || claim.Site != self || claim.Reason != events.TagDemoted || p.seen() {
+	ownDemotion := claim != nil && claim.Site == self && claim.Reason == events.TagDemoted
+	if !ownDemotion || p.seen() {
 		return
 	}
 	p.dating = undated
@@ -487,8 +525,11 @@ func (p *primaryState) confirmedFor() time.Duration {
 	if !p.keptCurrent() {
 		return 0
 	}
-	if h := p.sourceHead; h != nil && h.Origin != nil && (h.Origin.At == 0 || h.Origin.Age > api.SilenceGrace) {
-		return 0 // the relay is alive, but does not hear the primary
+	if p.sourceHead != nil && p.sourceHead.Origin != nil {
+		relayed := p.sourceHead.Origin
+		if relayed.At == 0 || relayed.Age > api.SilenceGrace {
+			return 0 // the relay is alive, but does not hear the primary
+		}
 	}
 	return max(0, p.feed.LastSeen().Sub(p.sourceHeadAt))
 }
@@ -542,14 +583,17 @@ func (p *primaryState) seen() bool { return p.head != nil && p.head.At != 0 }
 // headStale reports whether the source's position is unknown because its feed has ended or sent no head yet. A process
 // there may have released the directory, and another may have logged more already.
 func (p *primaryState) headStale() bool {
-	return p.source != nil && p.source.Registration.Feeds && (p.feed == nil || p.sourceHeadAt.IsZero())
+	hasFeeds := p.source != nil && p.source.Registration.Feeds
+	return hasFeeds && (p.feed == nil || p.sourceHeadAt.IsZero())
 }
 
 // lagSample returns the input for computing the lag.
 func (p *primaryState) lagSample(applied events.Mark) lagSample {
 	v := lagSample{seenAt: p.lastSeen(), caughtUp: p.caughtUp, applied: applied, began: p.began}
 	if p.head != nil {
-		v.known, v.head, v.headTime = true, p.head.Logged, p.head.At
+		v.known = true
+		v.head = p.head.Logged
+		v.headTime = p.head.At
 		if v.headTime == 0 { // an earlier process received the head, perhaps long after its last entry was written
 			v.headTime = max(v.head.Time, cmp.Or(p.earliest, stampOf(p.headAt)))
 		} else {

@@ -167,6 +167,7 @@ func (m *Meter) progress(now time.Time) *rpc.Progress {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.counted
+	// The rate is measured from the newest sample that is older than meterWindow, or else from the oldest one.
 	first := m.samples[0]
 	for _, r := range m.samples[1:] {
 		if now.Sub(r.at) > meterWindow {
@@ -209,7 +210,8 @@ func (c *catchUp) annotate(l api.Lag, now time.Time) api.Lag {
 	if c.meter == nil || l.Bytes < catchUpBytesMin {
 		return l
 	}
-	if l.Rate = c.meter.progress(now).Rate; l.Rate > 0 {
+	l.Rate = c.meter.progress(now).Rate
+	if l.Rate > 0 {
 		l.Left = float64(l.Bytes) / l.Rate
 	}
 	return l

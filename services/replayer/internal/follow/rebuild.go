@@ -42,7 +42,10 @@ func (d *Donor) Applied() events.Mark {
 // source. The range stays empty if the donor's files may contain parts of changes that its versions do not show: after
 // a crash, during a first sync, or in a quarantined image.
 func (d *Donor) setTrustedRange(source lineage.History) {
-	if d != nil && d.Store != nil && !d.Store.Recovering() && d.Store.Complete() && d.Store.CheckIntact() == nil {
+	if d == nil || d.Store == nil {
+		return
+	}
+	if !d.Store.Recovering() && d.Store.Complete() && d.Store.CheckIntact() == nil {
 		d.trustedAfter, d.common = lineage.ExactVersions(host.HistoryOf(d.Store), source)
 	}
 }
@@ -62,12 +65,16 @@ func (d *Donor) VersionsReliable() bool { return d != nil && d.Store != nil && d
 // has reports whether the donor's object is identical to the i-th object in the source's page. Within a shared history,
 // equal versions have equal content.
 func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
-	if !d.VersionsReliable() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != store.DigestSize*len(page.Objects) {
+	described := len(page.Versions) == len(page.Objects) && len(page.Bitmaps) == store.DigestSize*len(page.Objects)
+	if !d.VersionsReliable() || !described {
 		return false
 	}
 	fingerprint, err := d.Store.Reader().FingerprintObject(id.layer, id.index)
-	return err == nil && d.trusts(fingerprint.Version) && uint64(fingerprint.Version) == page.Versions[i] &&
-		fingerprint.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
+	if err != nil || !d.trusts(fingerprint.Version) {
+		return false
+	}
+	sameVersion := uint64(fingerprint.Version) == page.Versions[i]
+	return sameVersion && fingerprint.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
 
 // read returns an object for which [Donor.has] returned true. The donor does not change after that check: no entry is

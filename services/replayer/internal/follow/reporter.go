@@ -44,7 +44,8 @@ func (r *Reporter) Committed(ctx context.Context, mark events.Mark) error {
 		if r.quarantined.Load() {
 			ctx = rpc.WithQuarantined(ctx)
 		}
-		err = errors.Join(err, r.Report(rpc.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
+		ctx = rpc.WithLagAllowed(ctx, r.dir.lagAllowed())
+		err = errors.Join(err, r.Report(ctx, src, position))
 	}
 	return err
 }
@@ -84,7 +85,8 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 		quarantined bool
 	}
 	var reported *values
-	for poller := r.dir.Wakeup.Poller(); ; {
+	poller := r.dir.Wakeup.Poller()
+	for {
 		changed, stop := own.History.StartedOr(r.dir.Config.Changed())
 		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed(), quarantined: len(own.Damage().Quarantined) > 0}
 		current.starts, _ = own.History.Starts(ctx, src.SiteID) // empty after an error; the source then keeps the previous starts
@@ -92,10 +94,12 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 		if reported == nil || (current != *reported && ctx.Err() == nil) {
 			r.starts.Store(&current.starts)
 			r.quarantined.Store(current.quarantined)
-			reported, err = &current, r.Committed(ctx, own.Applier.Marks().Committed)
+			reported = &current
+			err = r.Committed(ctx, own.Applier.Marks().Committed)
 		}
 		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
-		if stop(); !again {
+		stop()
+		if !again {
 			return err
 		}
 	}
@@ -106,7 +110,9 @@ func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	if own.Store.Applied() == (events.Mark{}) {
 		return false
 	}
-	if tag := own.Store.Tag(); tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite() {
+	tag := own.Store.Tag()
+	promotedSince := tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite()
+	if promotedSince {
 		return false
 	}
 	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Followers.Self())

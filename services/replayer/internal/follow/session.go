@@ -71,7 +71,8 @@ func (s *Session) Run(ctx context.Context) error {
 func (s *Session) Supervise(ctx context.Context, work func(context.Context) error) error {
 	group, inner := errgroup.WithContext(ctx)
 	// Leaving the source cancels the requests that wait on a link that may be dead.
-	defer context.AfterFunc(inner, s.Source.Leave)()
+	stopLeaving := context.AfterFunc(inner, s.Source.Leave)
+	defer stopLeaving()
 	if s.Source.Registration.Feeds {
 		group.Go(func() error { return s.receiveHeads(inner) })
 	} else {
@@ -154,10 +155,13 @@ var ErrJournalChanged = fmt.Errorf("the source's journal has changed: %w", ErrRe
 // isPrefix reports whether the source's journal is a prefix of long. cause is the error that found the source's
 // journal shorter. A copy that is ahead of its source has diverged unless this holds.
 func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool {
-	if shorter := (*shorterError)(nil); errors.As(cause, &shorter) {
+	var shorter *shorterError
+	if errors.As(cause, &shorter) {
 		_, err := applier.Find(ctx, long, shorter.sourceEnd)
 		return err == nil
 	}
+
+	// A source without feeds does not report its end, so it is read from its journal.
 	short := src.Journal
 	state, err := short.State(ctx)
 	if err != nil || state.Last < state.First {
@@ -184,7 +188,8 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 	if s.Source.Registration.Feeds {
 		normal = admissionFeedInterval
 	}
-	for interval, retried := AdmissionInterval, false; ; {
+	interval, retried := AdmissionInterval, false
+	for {
 		wait.Sleep(ctx, wait.Until(interval))
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
@@ -197,11 +202,13 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 		if check.Disconnected {
 			return fmt.Errorf("site %s: %w", s.Source.Site, ErrDisconnected)
 		}
-		switch code := fault.CodeOf(err); {
+		code := fault.CodeOf(err)
+		tolerated := code == fault.Timeout || (code == fault.NotReady && s.Source.Registration.Feeds)
+		switch {
 		case code == fault.NotReady && !retried:
 			interval = LaggingSourceDelay
 			retried = true
-		case err != nil && code != fault.Timeout && !(code == fault.NotReady && s.Source.Registration.Feeds):
+		case err != nil && !tolerated:
 			return fmt.Errorf("site %s: %w", s.Source.Site, err)
 		default:
 			interval = normal
@@ -226,12 +233,14 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 		return ErrReconnect
 	}
 	if claim, ok := message.(*events.TagClaimed); ok && claim.Reason == events.TagLost {
-		return fmt.Errorf("the primary continued after losing journal entries; its images may contain some of those writes: %w", ErrDisconnected)
+		return fmt.Errorf("the primary continued after losing journal entries; its images may contain some of those writes: %w",
+			ErrDisconnected)
 	}
 	if err := s.Source.rate.take(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	err = s.Copy.Inbox.put(ctx, host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, s.Dir.Service.Memory.Budget().Inbox)
+	received := host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}
+	err = s.Copy.Inbox.put(ctx, received, s.Dir.Service.Memory.Budget().Inbox)
 	if errors.Is(err, errClaimBlocked) {
 		s.Bookmark.claimMissed.Store(true)
 	}
@@ -253,7 +262,10 @@ func (s *Session) storeSafe(ctx context.Context) error {
 		if err := s.Copy.storeOldest(ctx, message, s.Status.WhileFull); err != nil {
 			return err
 		}
-		s.Bookmark.stored = location{s.Source.SiteID, s.Source.Registration.Stream, message.Sequence, message.Decoded.Ends(), created}
+		s.Bookmark.stored = location{
+			siteID: s.Source.SiteID, stream: s.Source.Registration.Stream,
+			sequence: message.Sequence, ends: message.Decoded.Ends(), created: created,
+		}
 		s.syncForSource()
 		claim, isClaim := message.Decoded.(*events.TagClaimed)
 		if isClaim && claim.Reason == events.TagDemoted && s.Source.IsPrimary() {

@@ -53,11 +53,13 @@ func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 			return err
 		}
 	}
-	if r.Syncing() || s.space.dropped > 0 { // it may have stopped for lack of space; do not take a slot from a node that has space
+	// The copy may have stopped for lack of space. It must not take a slot from a node that has space.
+	if r.Syncing() || s.space.dropped > 0 {
 		if err := s.status.WhileFull(ctx, func() error { return s.CheckSpace(r) }); err != nil {
 			return err
 		}
 	}
+
 	s.status.setQueued(true)
 	defer s.status.setQueued(false)
 	s.joined = true
@@ -136,7 +138,9 @@ func (g *SpaceGuard) Check(disk fillDisk, used func() uint64, timeout time.Durat
 		return nil
 	}
 	var full *diskspace.FullError
-	if !errors.As(err, &full) || full.Problem != "" || disk.Check(diskspace.Data) == nil { // dropping helps only if writers lack free bytes
+	// Dropping the copy helps only if writers lack free bytes.
+	lacksBytes := errors.As(err, &full) && full.Problem == ""
+	if !lacksBytes || disk.Check(diskspace.Data) == nil {
 		g.shortSince = time.Time{}
 		return err
 	}

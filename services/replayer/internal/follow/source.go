@@ -71,7 +71,10 @@ func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *R
 	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, peer: peer, rate: rate, Timeouts: timeouts}
 	var end context.CancelFunc
 	s.Ended, end = context.WithCancel(joined.Ended)
-	s.Leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
+	s.Leave = sync.OnceFunc(func() {
+		end()
+		links.Leave(joined)
+	})
 	s.bytesAtDial = s.linkBytes()
 	return s, nil
 }
@@ -112,7 +115,8 @@ func (s *Source) Register(ctx context.Context, committed events.Mark, copying bo
 	defer cancel()
 	reply, err := source.SyncBegin.Call(ctx, s,
 		api.SyncBeginRequest{Follower: s.Follower, Site: s.FollowerSite, Mark: committed, Copying: copying})
-	if s.SetRegistration(reply); err != nil {
+	s.SetRegistration(reply)
+	if err != nil {
 		return err
 	}
 	if s.Registration.Disconnected {
@@ -227,14 +231,21 @@ func (s *Source) RequestContext(ctx context.Context, limit time.Duration) (conte
 		return ctx, cancel
 	}
 	ctx, stop := context.WithTimeout(ctx, s.timeout(limit))
-	return ctx, sync.OnceFunc(func() { stop(); cancel(); done() })
+	return ctx, sync.OnceFunc(func() {
+		stop()
+		cancel()
+		done()
+	})
 }
 
 // bind returns a context that also ends when the source does.
 func (s *Source) bind(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(s.Ended, cancel)
-	return ctx, func() { stop(); cancel() }
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
 // Send sends a request to the directory's host at the source. It always has a timeout, because a source that restarts
@@ -290,7 +301,8 @@ type objectID struct {
 // fetchStart requests the source's position and metadata, from which a first sync starts.
 func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 	var start store.SyncStart
-	copied, err := fetch(ctx, s, api.SyncStart, api.SyncStartRequest{Hold: s.Registration.Hold, PartBytes: s.partBytes()}, objectID{}, metadataBytesMax, func(int) {})
+	request := api.SyncStartRequest{Hold: s.Registration.Hold, PartBytes: s.partBytes()}
+	copied, err := fetch(ctx, s, api.SyncStart, request, objectID{}, metadataBytesMax, func(int) {})
 	if err == nil {
 		start, err = store.DecodeSyncStart(copied.Data)
 	}
@@ -307,7 +319,8 @@ func (s *Source) fetchObject(ctx context.Context, id objectID, have store.Object
 		Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes(), States: s.Registration.States,
 	}
 	if len(have.Data) > 0 {
-		request.Have, request.Digests = source.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
+		request.Have = source.EncodeBitmap(have.Blocks)
+		request.Digests = store.AppendDigests(nil, have.Data)
 	}
 	return fetch(ctx, s, api.SyncObject, request, id, store.ObjectSizeMax, onPart)
 }
@@ -320,7 +333,8 @@ func (s *Source) partBytes() int {
 	}
 	size := min(s.Link.Window.Limit()/8, events.ObjectPartBytesMax)
 	if rate := s.Link.SyncLane.Rate(); rate > 0 {
-		size = min(size, max(int64(rate/cappedPartsPerSecond), cappedPartBytesMin))
+		underCap := max(int64(rate/cappedPartsPerSecond), cappedPartBytesMin)
+		size = min(size, underCap)
 	}
 	return int(size)
 }
@@ -356,11 +370,16 @@ const partsInFlightMax = 16
 
 // fetch requests one object of at most bytesMax bytes and assembles its parts. It requests them as fast as the rate
 // limit and the link's window allow.
-func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body], request Body, id objectID, bytesMax int, onPart func(bytes int)) (store.ObjectCopy, error) {
+func fetch[Body any](
+	ctx context.Context, s *Source, kind api.SeriesRequest[Body], request Body, id objectID, bytesMax int, onPart func(bytes int),
+) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
-	window, size := s.Link.Window, int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
+
+	// Each requested part reserves size bytes of the window, which are given back when it arrives or the fetch ends.
+	window := s.Link.Window
+	size := int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
 	if err := s.reserve(ctx, size); err != nil {
 		return object, err
 	}
@@ -369,7 +388,11 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 		window.Give(size, 0)
 		return object, err
 	}
-	defer func() { parts.Close(); window.Give(size*int64(parts.Pending()), 0) }()
+	defer func() {
+		parts.Close()
+		window.Give(size*int64(parts.Pending()), 0)
+	}()
+
 	for next := uint32(0); ; next++ {
 		part, err := nextPart(ctx, parts, s.partTimeout())
 		if err != nil {
@@ -377,6 +400,7 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 			return object, err
 		}
 		window.Give(size, int64(len(part.Data)))
+
 		if store.LayerID(part.Layer) != id.layer || part.Index != id.index || part.Part != next {
 			return object, fault.New(fault.Corrupt, "the source sent part %d of object %d of layer %d instead", part.Part, part.Index, part.Layer)
 		}
@@ -388,6 +412,7 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 			return object, fault.New(fault.Corrupt, "the source sent more than an object can hold")
 		}
 		onPart(len(part.Data))
+
 		s.Link.SyncLane.Refund(size - int64(len(part.Data)))
 		if err := parts.KeepAlive(func() error { return s.rate.take(ctx, len(part.Data)) }); err != nil {
 			return object, err
@@ -395,7 +420,8 @@ func fetch[Body any](ctx context.Context, s *Source, kind api.SeriesRequest[Body
 		if next+1 == part.Parts {
 			return object, nil
 		}
-		if err := s.requestParts(ctx, parts, int(part.Parts-next-1), size); err != nil {
+		remaining := int(part.Parts - next - 1)
+		if err := s.requestParts(ctx, parts, remaining, size); err != nil {
 			return object, err
 		}
 	}

@@ -79,9 +79,9 @@ type blockage struct {
 func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Duration) time.Duration {
 	state, event, isStuck := NeedsOperator(err)
 	st.CountFailure(err)
-	if rarely := st.AbsenceDelay(err); rarely > 0 { // it has been logged
+	if absenceDelay := st.AbsenceDelay(err); absenceDelay > 0 { // an earlier attempt has logged the absence
 		st.Enter(Errored, err)
-		return max(delay, rarely)
+		return max(delay, absenceDelay)
 	}
 	if errors.Is(err, ErrMirroringOff) {
 		st.Enter(Stopped, err)
@@ -119,7 +119,9 @@ func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 // reports whether the state differs, in which case the caller emits an event. The caller also calls [Status.Enter].
 func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	if own := st.Copy(); own != nil && state == SplitBrain {
-		if tag := own.Store.Tag(); tag != nil && tag.Site == st.dir.Service.Node.Site.UUID && tag.Note().ReplacedBy != "" {
+		tag := own.Store.Tag()
+		replacedHere := tag != nil && tag.Site == st.dir.Service.Node.Site.UUID && tag.Note().ReplacedBy != ""
+		if replacedHere {
 			state = "" // no event: a fail-back passes through this between its demotion and its resync
 		}
 	}
@@ -162,6 +164,8 @@ func (st *Status) ClearBlockage(ctx context.Context, site string) {
 	st.blockage.split = nil
 	st.blockage.loaded = true
 	st.mu.Unlock()
+
+	// At the first call, the lifecycle events show whether an earlier process has published a problem.
 	self := st.dir.Service.Followers.Self()
 	if !loaded && published == "" {
 		from = site
@@ -191,10 +195,12 @@ func (c *failureCounts) failed(err error) {
 	code := fault.CodeOf(err)
 	_, _, permanent := NeedsOperator(err)
 	permanent = permanent || errors.Is(err, ErrDisconnected)
-	if c.failing || errors.Is(err, ErrMirroringOff) || (!permanent && (code == fault.Busy || code == fault.NotReady)) {
+	transient := !permanent && (code == fault.Busy || code == fault.NotReady)
+	if c.failing || transient || errors.Is(err, ErrMirroringOff) {
 		return
 	}
-	if c.tries++; permanent || c.tries >= failedAttemptsMax {
+	c.tries++
+	if permanent || c.tries >= failedAttemptsMax {
 		c.failing = true
 		c.failures++
 	}

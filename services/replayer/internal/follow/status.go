@@ -67,8 +67,10 @@ func (st *Status) Enter(to State, err error) {
 			st.dir.Log.Error("impossible transition", "error", bad)
 		}
 	}
+
 	st.retry = retry{}
-	if (st.state == Errored || st.state == Disconnected) && to == Stopped && err != nil {
+	failed := st.state == Errored || st.state == Disconnected
+	if failed && to == Stopped && err != nil {
 		st.retry = retry{after: st.state, began: time.Now()}
 	}
 	st.state = to
@@ -76,7 +78,8 @@ func (st *Status) Enter(to State, err error) {
 		st.counts.succeeded()
 		st.absentSince = time.Time{}
 	}
-	if to == Replaying || to == Syncing || to == Resyncing || err != nil {
+	working := to == Replaying || to == Syncing || to == Resyncing
+	if working || err != nil {
 		st.err = err
 	}
 }

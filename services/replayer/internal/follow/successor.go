@@ -23,7 +23,8 @@ func (t *PrimaryTracker) Successor(own *Copy) *events.Successor {
 	return state.successor(own.Store.Tag())
 }
 
-// successor prefers the note in the copy's last claim, which outlasts a restart. last may be nil.
+// successor returns the site that was promoted over the primary, or nil. It prefers the note in the copy's last claim,
+// which outlasts a restart, then the source's head, and then the result of this site's own search. last may be nil.
 func (p *primaryState) successor(last *events.TagClaimed) *events.Successor {
 	var noted, told *events.Successor
 	if last != nil && last.Reason != events.TagDemoted {

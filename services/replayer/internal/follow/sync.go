@@ -46,11 +46,14 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	if !resumed {
 		err = s.beginSync(ctx, start)
 	} else if !CanResumeSync(s.Copy.Store.Tag(), start.Tags) {
-		err = fmt.Errorf("site %s has a different history of %s than the site from which copying began: %w", s.Source.Site, s.Dir.Name, ErrStartOver)
+		err = fmt.Errorf("site %s has a different history of %s than the site from which copying began: %w",
+			s.Source.Site, s.Dir.Name, ErrStartOver)
 	}
 	if err != nil {
 		return nil, err
 	}
+
+	// If the previous hold has expired, the source may have merged layers since the interruption.
 	layers := s.Copy.Store.Layers()
 	if resumed && !s.Source.renewHold(ctx, s.Bookmark.hold) {
 		if err := start.Continues(layers); err != nil {
@@ -62,16 +65,20 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 			return nil, err
 		}
 	}
+
 	s.Bookmark.hold = s.Source.Registration.Hold
 	old.setTrustedRange(host.HistoryOf(s.Copy.Store))
 	if old == nil {
 		s.Dir.Emit(events.SyncStarted, "from site "+s.Source.Site)
 	}
-	copier := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Space, budget: s.Dir.Service.Memory.Budget()}
+	copier := &objectCopier{
+		store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Space, budget: s.Dir.Service.Memory.Budget(),
+	}
 	if err := copier.run(ctx, start.WithoutEmpty(layers), s.Status.SetProgress); err != nil {
 		return nil, err
 	}
 	s.Slot.Release()
+
 	// Any layer that the source dropped during the copy was dropped at or before this position.
 	status, err := api.DirectoryStatus.Call(ctx, s.Source, api.Nothing{})
 	if err != nil {
@@ -159,12 +166,14 @@ func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show
 		return err
 	}
 	show(c.meter)
+
 	saving, stop := context.WithCancel(ctx)
 	saved := make(chan error, 1)
 	go func() { saved <- c.checkpointLoop(saving) }()
 	var renewing sync.WaitGroup
 	renewing.Go(func() { c.renewHold(saving, holdRenewInterval) })
 	defer renewing.Wait()
+
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(memory.Cap(copyConcurrency, c.budget.Fetches))
 	for _, id := range missing {
@@ -193,7 +202,8 @@ func (c *objectCopier) renewHold(ctx context.Context, interval time.Duration) {
 // source has dropped meanwhile, because replay drops it here too.
 func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]missingObject, error) {
 	var missing []missingObject
-	var have, bytes, done, size uint64
+	var syncedObjects, syncedBytes uint64 // what this copy has from an earlier attempt
+	var fetchBytes, totalBytes uint64
 	for _, layer := range layers {
 		if !c.store.NeedsLayer(layer.ID) {
 			continue
@@ -204,10 +214,10 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 				if i < len(page.Bytes) {
 					object.size = page.Bytes[i]
 				}
-				size += object.size
+				totalBytes += object.size
 				if _, synced := c.store.Synced(layer.ID, index); synced {
-					have++
-					done += object.size
+					syncedObjects++
+					syncedBytes += object.size
 					continue
 				}
 				if c.donor.has(object.objectID, page, i) {
@@ -215,7 +225,7 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 				}
 				missing = append(missing, object)
 				if object.donorAt == 0 && i < len(page.Bytes) {
-					bytes += page.Bytes[i]
+					fetchBytes += page.Bytes[i]
 				}
 			}
 		})
@@ -223,9 +233,9 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 			return nil, fmt.Errorf("list objects of layer %d: %w", layer.ID, err)
 		}
 	}
-	c.meter = newMeter(have, uint64(len(missing)), bytes, time.Now())
-	c.meter.done = done
-	c.meter.size = size
+	c.meter = newMeter(syncedObjects, uint64(len(missing)), fetchBytes, time.Now())
+	c.meter.done = syncedBytes
+	c.meter.size = totalBytes
 	return missing, nil
 }
 
@@ -233,7 +243,8 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 func (c *objectCopier) forEachPage(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
 	for from := uint64(0); ; {
 		page, err := api.SyncObjects.Call(ctx, c.source, api.SyncObjectsRequest{
-			Hold: c.source.Registration.Hold, Layer: uint32(layer), From: from, Imprints: c.donor.VersionsReliable(), Most: c.source.objectsPerPage(),
+			Hold: c.source.Registration.Hold, Layer: uint32(layer), From: from,
+			Imprints: c.donor.VersionsReliable(), Most: c.source.objectsPerPage(),
 		})
 		if err != nil {
 			return err
@@ -289,14 +300,17 @@ func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.
 		c.serial.Lock()
 		defer c.serial.Unlock()
 	}
-	object, err := c.source.fetchObject(ctx, missing.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
-	if err == nil {
-		err = object.RestoreOmitted(have)
+
+	onPart := func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) }
+	object, err := c.source.fetchObject(ctx, missing.objectID, have, onPart)
+	if err != nil {
+		return object, err
 	}
-	if err == nil {
-		sameVersion := have.Version == object.Version && c.donor.trusts(have.Version)
-		err = object.RepairFrom(have, missing.index*missing.layerRecord.ObjectSize, sameVersion)
+	if err := object.RestoreOmitted(have); err != nil {
+		return object, err
 	}
+	sameVersion := have.Version == object.Version && c.donor.trusts(have.Version)
+	err = object.RepairFrom(have, missing.index*missing.layerRecord.ObjectSize, sameVersion)
 	return object, err
 }
 

@@ -45,15 +45,18 @@ func (st *Status) ReportUsage(ctx context.Context) {
 		if last.Complete {
 			interval = usageInterval
 		}
+
 		before := reported
-		if ended && reported != nil { // however recent the last report is
+		if ended && reported != nil { // the final report is not held back, however recent the last one is
 			undated := *reported
-			undated.At, before = 0, &undated
+			undated.At = 0
+			before = &undated
 		}
 		if reported != nil && counted > written {
 			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
 		}
-		if (last.Worth(before) || (ended && last.Applied != reported.Applied)) && st.dir.publishUsage(ctx, last) {
+		due := last.Worth(before) || (ended && last.Applied != reported.Applied)
+		if due && st.dir.publishUsage(ctx, last) {
 			reported = last
 			written = counted
 			since = time.Now()
@@ -64,10 +67,11 @@ func (st *Status) ReportUsage(ctx context.Context) {
 
 // usageStable reports whether a complete copy needs no further report for as long as nothing is written.
 func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured) bool {
-	m.At += events.Instant(events.MeasureEvery)
+	m.At += events.Instant(events.MeasureEvery) // as it would be measured later
 	zeroRate := m
 	zeroRate.Rate = 0
-	return m.Complete && m.Aside == 0 && !m.Worth(reported) && !zeroRate.Worth(reported)
+	healthy := m.Complete && m.Aside == 0
+	return healthy && !m.Worth(reported) && !zeroRate.Worth(reported)
 }
 
 // usage measures the copy, and also returns the bytes written in its whole history. A copy that is not open is measured
@@ -78,18 +82,24 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 	now := time.Now()
 	silent, known := st.primarySilent(now)
 	st.mu.Lock()
-	own, resyncing, copied, closed := st.openCopy, st.state == Resyncing, st.progress.progress(now), st.closedUsage
+	own := st.openCopy
+	resyncing := st.state == Resyncing
+	copied := st.progress.progress(now)
+	closed := st.closedUsage
 	written = st.closedMarks.Applied.Bytes
 	st.mu.Unlock()
+
 	m = &events.DirectoryMeasured{
 		Directory: st.dir.ID, Client: st.dir.Service.Followers.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
 		Unheard: silent && known, History: st.dir.Resync.History,
 	}
 	switch {
-	case own != nil && own.Store.Complete() && !known:
+	case own != nil && own.Store.Complete() && !known: // the previous report stays valid
 	case own != nil:
 		applied := own.Applier.Marks().Applied
-		m.Bytes, m.Complete, m.Applied = own.Store.ChangedSince(0)*objectBytes, own.Store.Complete(), applied.Position
+		m.Bytes = own.Store.ChangedSince(0) * objectBytes
+		m.Complete = own.Store.Complete()
+		m.Applied = applied.Position
 		m.Aside = len(own.Store.QuarantinedImages())
 		m.History = cmp.Or(own.Store.Identity().History, m.History)
 		return m, applied.Bytes
@@ -134,5 +144,7 @@ func (st *Status) primarySilent(now time.Time) (silent, known bool) {
 	}
 	h := st.Primary.snapshot()
 	seen := h.seen() || h.lastSite != ""
-	return silent || !seen, seen || now.Sub(h.began) > st.dir.Timeouts.Stall
+	silent = silent || !seen
+	known = seen || now.Sub(h.began) > st.dir.Timeouts.Stall
+	return silent, known
 }

@@ -21,9 +21,16 @@ var errRemoved = errors.New("it has removed the directory")
 func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr error) error {
 	own := s.Status.Copy()
 	last := s.Last()
-	if own == nil || ((last == nil || last.SiteID != src.SiteID) && cmp.Or(s.Status.Primary.LastSite(), src.Site) != src.Site) {
+	if own == nil {
 		return resolveErr
 	}
+	wasLastSource := last != nil && last.SiteID == src.SiteID
+	if !wasLastSource {
+		if lastPrimary := s.Status.Primary.LastSite(); lastPrimary != "" && lastPrimary != src.Site {
+			return resolveErr
+		}
+	}
+
 	history := cmp.Or(s.Dir.Resync.History, own.Store.Identity().History)
 	removed := slices.Contains(src.removed, history)
 	if history != "" && errors.As(resolveErr, new(follow.AbsentError)) {
@@ -32,10 +39,12 @@ func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr err
 		all, _ := api.RemovedAt(reqCtx, src.Link.Talk.Conn(), src.Peer, history) // without an answer, it is merely absent
 		removed = slices.ContainsFunc(all, func(d api.SharedDirectory) bool { return d.Path == s.Dir.Name.Path })
 	}
-	if removed || (resolveErr == nil && src.primary) {
+
+	isPrimary := resolveErr == nil && src.primary
+	if removed || isPrimary {
 		s.Status.SetEnding(ctx, removed)
 	}
-	if removed && last != nil && last.SiteID == src.SiteID {
+	if removed && wasLastSource {
 		s.last.CompareAndSwap(last, nil) // a request to unregister there would get no answer
 	}
 	if removed && s.Status.IsEnding() {
@@ -56,7 +65,8 @@ func (s *Selector) untilRemoved(ctx context.Context, src *Remote, session func(c
 			probe := &Remote{Source: src.OnSameLink(""), Peer: src.Peer}
 			probe.Site = src.Site
 			probe.SiteID = src.SiteID
-			if err := s.checkRemoval(ctx, probe, probe.refreshState(ctx, s.Dir.Name)); errors.Is(err, errRemoved) {
+			resolveErr := probe.refreshState(ctx, s.Dir.Name)
+			if err := s.checkRemoval(ctx, probe, resolveErr); errors.Is(err, errRemoved) {
 				cancel(err)
 			}
 		})

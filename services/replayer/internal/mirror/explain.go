@@ -35,7 +35,10 @@ func (s *Selector) explain(ctx context.Context) {
 		for _, peer := range s.Dir.Peers() {
 			l := cmp.Or(listeners[peer.Peer], new(listener))
 			listeners[peer.Peer] = l
-			if (primary != "" && peer.Site != primary) || !l.TryLock() {
+			if primary != "" && peer.Site != primary {
+				continue
+			}
+			if !l.TryLock() { // the previous request to this peer is still under way
 				continue
 			}
 			telling.Go(func() {
@@ -62,7 +65,8 @@ func (s *Selector) tell(ctx context.Context, peer events.PeerAdded, e api.Explan
 		return err
 	}
 	defer src.Close()
-	if last := s.Last(); last != nil && s.Status.Primary.SiteID() == peer.Peer { // no cap covers requests, so save one
+	// No bandwidth cap covers requests, so reuse the directory's ID at the last source instead of asking for it.
+	if last := s.Last(); last != nil && s.Status.Primary.SiteID() == peer.Peer {
 		src.Directory = last.Directory
 	} else {
 		at, err := src.resolve(ctx, s.Dir.Name)

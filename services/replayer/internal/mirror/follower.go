@@ -65,9 +65,17 @@ func NewFollower(dir *follow.Directory, epoch uint64, c Config) *Follower {
 	dir.Retention = c.Vaults.Status
 	parts.Slot.SetEpoch(epoch)
 	return &Follower{
-		Parts: parts, RateLimiter: limiter, Verifier: verify.New(dir, parts.Status), Backups: c.Repositories.NewRunner(dir.Directory),
-		Selector: &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background, compared: make(chan struct{}, 1)},
-		vaults:   c.Vaults, journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
+		Parts:       parts,
+		RateLimiter: limiter,
+		Verifier:    verify.New(dir, parts.Status),
+		Backups:     c.Repositories.NewRunner(dir.Directory),
+		Selector: &Selector{
+			Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background,
+			compared: make(chan struct{}, 1),
+		},
+		vaults:          c.Vaults,
+		journalBytesMax: c.JournalBytesMax,
+		opened:          make(chan struct{}),
 	}
 }
 
@@ -96,6 +104,7 @@ func (f *Follower) Run(ctx context.Context) {
 	}
 	defer stopJobs()
 	defer f.Slot.Release()
+
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	taskCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
@@ -105,6 +114,7 @@ func (f *Follower) Run(ctx context.Context) {
 	tasks.Go(func() { f.Selector.explain(taskCtx) })
 	tasks.Go(func() { f.Status.ReportUsage(taskCtx) })
 	tasks.Go(func() { f.Status.Jobs.RetryStore(taskCtx) })
+
 	loop := host.ReopenLoop{Backoff: wait.Backoff{First: config.RetryBackoffMin, Max: f.Dir.Timeouts.ReopenBackoff}}
 	loop.Run(ctx, f.openAndServe, f.afterOpening)
 	f.Status.Enter(follow.Stopped, nil)
@@ -119,6 +129,7 @@ func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 		f.recordClose(err)
 		return host.StopReopening()
 	}
+
 	if errors.Is(err, errDiscarded) {
 		err = f.discard()
 	}
@@ -131,6 +142,7 @@ func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 			return f.reopenNow()
 		}
 	}
+
 	err = f.withHint(err)
 	f.Status.Enter(follow.Errored, err)
 	if f.Dir.Token.Revoked() {
@@ -143,6 +155,7 @@ func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 			return f.reopenNow()
 		}
 	}
+
 	f.Dir.Log.Error("this node's copy failed", "error", err)
 	f.Status.CountFailure(err)
 	f.Dir.EmitFailed(err)
@@ -176,7 +189,10 @@ func (f *Follower) stayFenced(ctx context.Context, err error) {
 
 // recordClose records a failure to close the copy cleanly. The next opening replays the journal.
 func (f *Follower) recordClose(err error) {
-	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
+	if err == nil || errors.Is(err, context.Canceled) {
+		return
+	}
+	if errors.Is(err, errRewound) || errors.Is(err, errReplaced) { // the copy was closed on purpose, to be reopened
 		return
 	}
 	f.closeErr = err
@@ -214,6 +230,8 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	if !own.Store.Complete() {
 		f.Dir.ReportIncomplete(ctx)
 	}
+
+	// An operator ends this opening by discarding the copy, or by cancelling its resync.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stopDiscards, err := f.Dir.Serve(context.WithoutCancel(ctx), f.discardHandler(own, cancel))
@@ -228,6 +246,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	defer f.Status.Jobs.SetAbortResync(nil)
 	f.Status.SetOpened(own)
 	f.markOpened()
+
 	group, inner := errgroup.WithContext(ctx)
 	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) {
 		if head.Origin = f.Status.Primary.Origin(own, now); head.Origin != nil {
@@ -235,7 +254,8 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 		}
 	})
 	group.Go(func() error { return own.AwaitReplay(inner) })
-	defer own.Features.Start(inner, group, host.Opened)()
+	stopOpened := own.Features.Start(inner, group, host.Opened)
+	defer stopOpened()
 	stopRecovered := func() {}
 	group.Go(func() error {
 		f.awaitFirstSync(inner, own)
@@ -244,6 +264,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 		}
 		return nil
 	})
+
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
 		if err == nil {
@@ -251,6 +272,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 		}
 		return err
 	})
+
 	own.End()
 	cancel(nil)
 	if errors.Is(context.Cause(ctx), follow.ErrCancelled) {
@@ -279,14 +301,17 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 	if f.Reporter.RemainsDisconnected(own) {
 		return f.disconnect(ctx, own, follow.ErrDisconnected)
 	}
+
 	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: config.RetryBackoffMax}
-	for retries := handoverRetries(0); ctx.Err() == nil; {
+	var retries handoverRetries
+	for ctx.Err() == nil {
 		started := time.Now()
 		err := f.followOne(ctx, own)
 		f.Status.Primary.SetSource(nil)
 		if ctx.Err() != nil || !errors.Is(err, follow.ErrReconnect) {
 			f.Slot.Release()
 		}
+
 		if errors.Is(err, errRewound) { // the copy must be reopened
 			return err
 		}
@@ -307,9 +332,13 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if f.Dir.ResyncDue(own.Store) && follow.MustStartOver(err) {
 			return fmt.Errorf("a resync was requested: %w: %w", err, follow.ErrStartOver)
 		}
-		if errors.Is(err, follow.ErrDisconnected) || (errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil) {
+		if errors.Is(err, follow.ErrDisconnected) {
 			return f.disconnect(ctx, own, err)
 		}
+		if errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil {
+			return f.disconnect(ctx, own, err) // which runs the automatic resync
+		}
+
 		if time.Since(started) > config.RetryBackoffMax {
 			backoff.Reset()
 		}
@@ -318,7 +347,8 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 			continue
 		}
 		if !errors.Is(err, follow.ErrReconnect) {
-			wait.Sleep(ctx, wait.Jitter(f.Status.AttemptFailed(ctx, err, backoff.Next())))
+			delay := f.Status.AttemptFailed(ctx, err, backoff.Next())
+			wait.Sleep(ctx, wait.Jitter(delay))
 		}
 		f.Status.Enter(follow.Stopped, err)
 	}
@@ -380,6 +410,7 @@ func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) e
 		if err != nil || !paused || ctx.Err() != nil {
 			return err
 		}
+
 		f.Dir.Log.Info("paused", "ended", f.Dir.Settings().HasEnded())
 		f.Status.SetPaused(true)
 		resumed, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return !s.Halted() })
@@ -393,7 +424,8 @@ func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) e
 // watchSettings applies the configured rate limit until ctx ends. Once the directory has standbys, it starts a task that
 // monitors them.
 func (f *Follower) watchSettings(ctx context.Context, tasks *sync.WaitGroup) {
-	for monitoring := false; ; {
+	monitoring := false
+	for {
 		changed := f.Dir.Config.Changed()
 		f.RateLimiter.Set(f.Dir.Settings().SyncRate)
 		if !monitoring && f.Dir.Config.Clustered(f.Dir.ID) {
@@ -516,8 +548,12 @@ func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, e
 		return log, err
 	}
 	empty, startsHistory, err := inspectStart(ctx, log)
-	if startsHistory || (empty && !f.Dir.Resync.HostedElsewhere) || err != nil {
+	if err != nil {
 		return log, err
+	}
+	emptyAndOurs := empty && !f.Dir.Resync.HostedElsewhere
+	if startsHistory || emptyAndOurs {
+		return log, nil
 	}
 	return nil, errNoCopyYet
 }
@@ -525,8 +561,11 @@ func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, e
 // inspectStart reports whether a log is empty, and whether it starts with the first claim of a history.
 func inspectStart(ctx context.Context, log *bus.Log) (empty, startsHistory bool, err error) {
 	state, err := log.State(ctx)
-	if err != nil || state.Last < state.First {
-		return err == nil, false, err
+	if err != nil {
+		return false, false, err
+	}
+	if state.Last < state.First {
+		return true, false, nil
 	}
 	m, err := log.Get(ctx, state.First)
 	if err != nil {

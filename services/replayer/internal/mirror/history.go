@@ -48,7 +48,9 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	case err != nil:
 		return err
 	}
+
 	relation := lineage.Compare(local, remote)
+	// givenUp means that the source follows no primary, and has a history that ours has left by a forced promotion.
 	givenUp := src.hasRivals && src.authority() == lineage.Isolated && overruled(relation, remote, src.SiteID)
 	switch lineage.Decide(local, remote, relation, src.authority()) {
 	case lineage.Rewind:
@@ -101,7 +103,8 @@ func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
 	followers := s.Dir.Service.Followers.Others(s.Dir.ID)
 	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(followers, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
-		return p.Peer == src.SiteID || (!follows && p.Site != primary)
+		hasCopy := follows || p.Site == primary
+		return p.Peer == src.SiteID || !hasCopy
 	})
 }
 
@@ -112,7 +115,8 @@ var errAhead = errors.New("the source has to catch up")
 // either. aheadErr is the result of compare. It returns a [*claimsError] if the source will never get this copy's
 // claims. Otherwise it gives the source some time to catch up, and returns [follow.ErrReconnect].
 func awaitSource(ctx context.Context, aheadErr error) error {
-	if claims := (*claimsError)(nil); errors.As(aheadErr, &claims) {
+	var claims *claimsError
+	if errors.As(aheadErr, &claims) {
 		return claims
 	}
 	wait.Sleep(ctx, follow.LaggingSourceDelay)
@@ -225,13 +229,15 @@ func (s *Selector) otherDirectoryError(site string) error {
 // one.
 func (s *Selector) unambiguous(chosen *Remote, b Binding, histories []siteHistory) (*Remote, error) {
 	histories = slices.DeleteFunc(histories, func(n siteHistory) bool { return n.history == "" })
-	i := slices.IndexFunc(histories, func(n siteHistory) bool { return n.history != histories[0].history })
-	if b.history != "" || i < 0 {
+	differing := slices.IndexFunc(histories, func(n siteHistory) bool { return n.history != histories[0].history })
+	if b.history != "" || differing < 0 {
 		return chosen, nil
 	}
 	chosen.Close()
+	first, other := histories[0].site, histories[differing].site
+	followFirst := s.Dir.Here().Step("mirror", "resync", "--from", first, s.Dir.Name.String())
 	return nil, hints.Fault(fault.Busy, "sites %s and %s have different directories of this name; `%s` follows the one at site %s",
-		histories[0].site, histories[i].site, s.Dir.Here().Step("mirror", "resync", "--from", histories[0].site, s.Dir.Name.String()), histories[0].site)
+		first, other, followFirst, first)
 }
 
 // divergence returns the split brain between a copy and a source that have these histories.

@@ -33,7 +33,8 @@ func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 	if _, err := own.Applier.Commit(ctx); err != nil {
 		return ignoreCancel(ctx, err)
 	}
-	defer own.Store.Compactor().PinLayers()()
+	unpin := own.Store.Compactor().PinLayers()
+	defer unpin()
 	old := &follow.Donor{Store: own.Store, Intact: own.Store.Complete(), Automatic: !f.Dir.ResyncDue(own.Store)}
 	return f.NewResync(old).run(ctx)
 }
@@ -65,7 +66,10 @@ func (f *Follower) outdated(cause error) bool {
 	if f.everOpened() {
 		return false
 	}
-	return errors.Is(cause, errNoCopyYet) || (f.Dir.Resync.HostedElsewhere && (follow.IsBroken(cause) || errors.Is(cause, bus.ErrGap)))
+	if errors.Is(cause, errNoCopyYet) {
+		return true
+	}
+	return f.Dir.Resync.HostedElsewhere && (follow.IsBroken(cause) || errors.Is(cause, bus.ErrGap))
 }
 
 // resyncBroken resyncs a copy that has failed and cannot be served, if a resync was requested, or the copy is outdated
@@ -85,7 +89,8 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 	if !due && !outdated && !lacksPoint {
 		return false
 	}
-	return f.replaceFailedCopy(ctx, cause, &follow.Donor{Store: old, Outdated: outdated, LacksRestorePoint: lacksPoint, Automatic: !due && !outdated})
+	donor := &follow.Donor{Store: old, Outdated: outdated, LacksRestorePoint: lacksPoint, Automatic: !due && !outdated}
+	return f.replaceFailedCopy(ctx, cause, donor)
 }
 
 // resyncUnreadable is resyncBroken for a copy that cannot even be opened. Its last resync number is unknown, so a
@@ -110,7 +115,8 @@ func (f *Follower) replaceFailedCopy(ctx context.Context, cause error, old *foll
 	f.Status.Jobs.BeginCopying(ctx, events.JobResync, old.LacksRestorePoint)
 	f.Dir.ReportIncomplete(ctx)
 	f.markOpened()
-	return errors.Is(f.unlessPaused(ctx, f.NewResync(old).run), errReplaced)
+	err := f.unlessPaused(ctx, f.NewResync(old).run)
+	return errors.Is(err, errReplaced)
 }
 
 // errCannotKeep is why a resync with keep does not start.
@@ -187,6 +193,7 @@ func (f *Follower) autoResync(ctx context.Context, own *follow.Copy) error {
 		if f.Status.ResyncCancelled(own) {
 			return errResyncCancelled
 		}
+
 		f.Status.Enter(follow.Stopped, nil)
 		f.Dir.Log.Warn("resyncing automatically: the source no longer retains the messages that this copy needs")
 		if own.Unsynced() { // it has nothing to lose or to reuse
@@ -198,6 +205,8 @@ func (f *Follower) autoResync(ctx context.Context, own *follow.Copy) error {
 		if err != nil {
 			return err
 		}
+
+		// The settings have ceased to allow the resync, or ctx has ended.
 		if !f.Dir.Settings().AutoResync {
 			f.Status.Jobs.End(ctx, events.JobCancelled, errors.New("automatic resync was turned off"), events.JobResync)
 		}

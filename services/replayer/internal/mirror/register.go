@@ -37,13 +37,17 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 			err = s.retryRegister(ctx, own, src)
 		}
 	}
-	if err == nil {
-		err = src.OpenJournalIfV010(ctx)
+	if err != nil {
+		return err
 	}
-	if previous := s.Last(); err == nil && previous != nil && previous.SiteID != src.SiteID {
+
+	if err := src.OpenJournalIfV010(ctx); err != nil {
+		return err
+	}
+	if previous := s.Last(); previous != nil && previous.SiteID != src.SiteID {
 		s.leaveFormer(previous)
 	}
-	return err
+	return nil
 }
 
 // resumeReply is the reply of a source to a repeated registration.
@@ -57,7 +61,8 @@ type resumeReply struct {
 // shortcut does not apply or fails; join then compares and registers.
 func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *resumeReply {
 	last := s.Last()
-	if own == nil || own.Unsynced() || last == nil || last.SiteID != src.SiteID {
+	sameSource := last != nil && last.SiteID == src.SiteID
+	if own == nil || own.Unsynced() || !sameSource {
 		return nil
 	}
 	tip := host.TipOf(own.Store)
@@ -87,7 +92,7 @@ func (s *Selector) retryRegister(ctx context.Context, own *follow.Copy, src *Rem
 		err = src.Register(ctx, after, false)
 	}
 	if errors.Is(err, follow.ErrDisconnected) && !src.primary {
-		if src.inContact && !src.hasRivals { // no other peer can supply them
+		if src.inContact && !src.hasRivals { // no other peer can supply the missing messages
 			return hints.Errorf("%w; `%s` brings it back", errJournalTooShort, hints.Resync(s.Dir.Name, s.Dir.Here(), src.primarySite))
 		}
 		return errJournalTooShort
@@ -123,7 +128,7 @@ type departure struct{ cancel context.CancelCauseFunc }
 func (d *Departures) Begin(ctx context.Context, name events.DirectoryName, peer string) (inner context.Context, end func()) {
 	inner, cancel := context.WithCancelCause(ctx)
 	key := departureKey{name, peer}
-	l := &departure{cancel}
+	mine := &departure{cancel}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.pending == nil {
@@ -132,12 +137,12 @@ func (d *Departures) Begin(ctx context.Context, name events.DirectoryName, peer 
 	if before := d.pending[key]; before != nil {
 		before.cancel(ErrFollowsAgain) // or it could remove a later registration
 	}
-	d.pending[key] = l
+	d.pending[key] = mine
 	return inner, func() {
 		cancel(nil)
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if d.pending[key] == l {
+		if d.pending[key] == mine {
 			delete(d.pending, key)
 		}
 	}

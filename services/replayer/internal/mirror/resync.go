@@ -56,7 +56,8 @@ func (r *Resync) run(ctx context.Context) error {
 			return err
 		case errors.Is(err, follow.ErrSlotGranted):
 			continue
-		case errors.Is(err, follow.ErrIncomplete) && r.old.LacksRestorePoint && r.old.Automatic: // the old copy would only fail again
+		case errors.Is(err, follow.ErrIncomplete) && r.old.LacksRestorePoint && r.old.Automatic:
+			// The resync keeps trying, because the old copy would only fail again.
 			r.logWait(err)
 			delay = r.Dir.Timeouts.StuckBackoff
 		case errors.Is(err, follow.ErrIncomplete):
@@ -115,13 +116,14 @@ func (r *Resync) attempt(ctx context.Context) error {
 
 // newSession returns the session that replicates from src into the staging copy, which borrows the source's journal.
 func (r *Resync) newSession(staging *store.Store, src *Remote) *follow.Session {
-	next := &follow.Copy{Copy: host.Borrow(r.Dir.Directory, staging, src.Journal, func(ctx context.Context, mark events.Mark) error {
+	onCommit := func(ctx context.Context, mark events.Mark) error {
 		if err := r.Dir.Token.Check(ctx); err != nil {
 			return err
 		}
 		r.report(ctx, src, mark)
 		return nil
-	})}
+	}
+	next := &follow.Copy{Copy: host.Borrow(r.Dir.Directory, staging, src.Journal, onCommit)}
 	s := r.selector.NewSession(next, src)
 	r.Status.Enter(follow.Resyncing, nil)
 	if mark, sequence := staging.Committed(); sequence > 0 {
@@ -205,8 +207,9 @@ func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since tim
 		if head := r.Status.Primary.HeadSince(since); head != nil {
 			target = cmp.Or(target, head.Safe.Position)
 			applied := next.Applier.Marks().Applied
-			near := applied.Bytes+swapBacklogBytesMax >= head.Logged.Bytes || time.Since(since) > r.Dir.Timeouts.Level
-			if next.Store.Complete() && applied.Position >= target && near {
+			smallBacklog := applied.Bytes+swapBacklogBytesMax >= head.Logged.Bytes
+			nearEnough := smallBacklog || time.Since(since) > r.Dir.Timeouts.Level
+			if next.Store.Complete() && applied.Position >= target && nearEnough {
 				return follow.ErrCaughtUp
 			}
 		}
@@ -233,9 +236,10 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	if err := r.old.CheckReplacement(staging); err != nil {
 		return err
 	}
-	var before []store.QuarantinedImage
+
+	var quarantinedBefore []store.QuarantinedImage
 	if r.old.Store != nil {
-		before = r.old.Store.QuarantinedImages()
+		quarantinedBefore = r.old.Store.QuarantinedImages()
 	}
 	keep, err := r.keepConflicts(staging)
 	if err != nil {
@@ -247,6 +251,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	if err := staging.BecomeReplacement(r.Dir.Resync.Number, keep); err != nil {
 		return err
 	}
+
 	r.Status.Jobs.EndCopying(ctx, events.JobCompleted, nil)
 	r.Status.SetProgress(nil)
 	detail := fmt.Sprintf("%s: %d bytes travelled", r.trigger(), s.Source.Transferred())
@@ -254,7 +259,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 		detail += "; the discarded writes are kept in images named NAME.conflict-" + keep
 	}
 	r.Dir.Emit(events.ResyncEnded, detail)
-	r.Dir.Damage().ReportRestored(before, staging.QuarantinedImages())
+	r.Dir.Damage().ReportRestored(quarantinedBefore, staging.QuarantinedImages())
 	return errReplaced
 }
 
@@ -262,24 +267,28 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 // which the old copy is retained. The name is empty if that was not requested or there are none. A copy that was never
 // complete has no data that a client could have seen.
 func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
-	if r.old.Outdated && r.old.Store != nil && r.old.Store.Complete() && !r.Dir.ResyncDue(r.old.Store) {
+	completeButOutdated := r.old.Outdated && r.old.Store != nil && r.old.Store.Complete()
+	if completeButOutdated && !r.Dir.ResyncDue(r.old.Store) {
 		return r.keepOutdated(staging)
 	}
 	if !r.Dir.Resync.Keep || !r.old.VersionsReliable() {
 		return "", nil
 	}
+
 	local := host.HistoryOf(r.old.Store)
 	relation := lineage.Compare(local, host.HistoryOf(staging))
 	if relation.Kind == lineage.Same || relation.Kind == lineage.Lagging {
 		return "", nil
 	}
 	images := r.old.Store.ImagesChangedSince(relation.Common.Position)
+	// An image needs no conflict image if the new copy has the same writes to it (see findSurplus).
 	if s := r.surplus; s != nil && s.Through <= staging.Applied().Position {
 		images = slices.DeleteFunc(images, func(id events.ImageID) bool { return !s.Concerns(id) })
 	}
 	if len(images) == 0 {
 		return "", nil
 	}
+
 	name = local.End.Position.String()
 	// Positions are unique, so a copy already retained under this name has the same content.
 	exists, err := r.Dir.Service.FS.Exists(store.RefusedDir(r.Dir.Folder(), name))
@@ -345,9 +354,12 @@ var errReplaced = errors.New("another copy replaces this one")
 // restore point, or if mayStandInForPrimary allows it.
 func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, error) {
 	src, err := r.selector.Connect(ctx, nil, r.selector.fillBinding(r.old.Store))
-	if err == nil && !src.primary && !r.old.Outdated && !r.old.AcceptsAnySource() && !r.mayStandInForPrimary(ctx, src) {
-		src.Close()
-		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", r.Dir.Name)
+	if err == nil {
+		needsPrimary := !src.primary && !r.old.Outdated && !r.old.AcceptsAnySource()
+		if needsPrimary && !r.mayStandInForPrimary(ctx, src) {
+			src.Close()
+			err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", r.Dir.Name)
+		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the resync waits for a primary: %w", err)
@@ -355,18 +367,20 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 	if err = cmp.Or(r.dateDivergence(ctx, src), src.checkCovers(ctx, r.old)); err != nil {
 		return src.closeOnError(err)
 	}
+
 	r.selector.departures.cancel(r.Dir.Name, src.SiteID)
 	committed, _ := staging.Committed()
-	if err = r.Slot.Await(ctx, src.Source, staging); err == nil {
-		r.surplus = r.findSurplus(ctx, src) // once the staging copy is registered, the source trims its journal
-		err = src.Register(ctx, committed, follow.Unsynced(staging))
+	if err := r.Slot.Await(ctx, src.Source, staging); err != nil {
+		return src.closeOnError(err)
 	}
-	if err == nil && !follow.Unsynced(staging) { // its registration looks like that of a copy that can be promoted
+	r.surplus = r.findSurplus(ctx, src) // once the staging copy is registered, the source trims its journal
+	if err := src.Register(ctx, committed, follow.Unsynced(staging)); err != nil {
+		return src.closeOnError(err)
+	}
+	if !follow.Unsynced(staging) { // without a report, its registration looks like that of a copy that can be promoted
 		r.report(ctx, src, committed)
 	}
-	if err == nil { // the staging copy borrows it
-		err = src.OpenJournal(ctx)
-	}
+	err = src.OpenJournal(ctx) // the staging copy borrows the source's journal
 	return src.closeOnError(err)
 }
 
@@ -388,13 +402,19 @@ func (r *Resync) mayStandInForPrimary(ctx context.Context, src *Remote) bool {
 	if err != nil || len(remote.Tags) == 0 {
 		return false
 	}
-	if demoted := remote.Tags[len(remote.Tags)-1].Reason == events.TagDemoted; demoted || !r.old.Intact {
-		return demoted && !r.old.Intact
+	demoted := remote.Tags[len(remote.Tags)-1].Reason == events.TagDemoted
+	if !r.old.Intact {
+		return demoted
 	}
+	if demoted {
+		return false
+	}
+
 	primaryIsNotPeer := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
 	kind := lineage.Compare(local, remote).Kind
 	rebound := kind == lineage.OtherDirectory && remote.ID == r.Dir.Resync.History
-	return kind == lineage.Lagging || ((kind == lineage.Diverged || rebound) && primaryIsNotPeer)
+	discardedOurs := kind == lineage.Diverged || rebound
+	return kind == lineage.Lagging || (discardedOurs && primaryIsNotPeer)
 }
 
 // CheckResumable checks that src has every message that an interrupted staging copy may have partly applied. No journal

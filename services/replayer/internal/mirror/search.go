@@ -35,7 +35,8 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 		if !wait.Sleep(ctx, wait.Until(s.Dir.Timeouts.SourceSearch)) {
 			return nil
 		}
-		switch current, err := src.currentState(ctx, s.Dir.Name); {
+		current, err := src.currentState(ctx, s.Dir.Name)
+		switch {
 		case err != nil: // the reader of heads detects a source that is down
 		case current.primary:
 			s.Dir.Log.Info("the site that is followed has become primary", "site", src.Site)
@@ -54,7 +55,9 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remote) error {
 	for wait.Sleep(ctx, wait.Until(successorIntervalMin)) {
 		// A session that begins just after a demotion may have been told that its source is still primary.
-		if tag := own.Store.Tag(); len(s.Dir.Peers()) > 1 || (tag != nil && tag.Reason == events.TagDemoted) {
+		tag := own.Store.Tag()
+		demoted := tag != nil && tag.Reason == events.TagDemoted
+		if len(s.Dir.Peers()) > 1 || demoted {
 			if current, err := src.currentState(ctx, s.Dir.Name); err == nil && !current.primary {
 				return follow.ErrReconnect
 			}
@@ -76,7 +79,7 @@ func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remo
 // updateSuccessor asks the other peers whether one was promoted over src. A known successor stays while it is silent.
 func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *Remote) {
 	known := s.Status.Primary.Successor(own)
-	silent := false
+	knownIsSilent := false
 	for _, peer := range s.Dir.Peers() {
 		if peer.Peer == src.SiteID {
 			continue
@@ -86,9 +89,12 @@ func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *R
 			s.Status.Primary.SetSuccessor(found)
 			return
 		}
-		silent = silent || (err != nil && fault.CodeOf(err) != fault.NotFound && known != nil && known.Site == peer.Site)
+		isKnown := known != nil && known.Site == peer.Site
+		if isKnown && err != nil && fault.CodeOf(err) != fault.NotFound {
+			knownIsSilent = true
+		}
 	}
-	if !silent {
+	if !knownIsSilent {
 		s.Status.Primary.SetSuccessor(nil)
 	}
 }
@@ -111,9 +117,9 @@ func (s *Selector) successorAt(ctx context.Context, peer events.PeerAdded, own *
 	if err != nil {
 		return nil, err
 	}
-	r := lineage.Compare(followed, theirs)
-	promotion, found := lists.Find(r.Theirs.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
-	if !found || (r.Kind != lineage.Lagging && r.Kind != lineage.Diverged) {
+	relation := lineage.Compare(followed, theirs)
+	promotion, forced := lists.Find(relation.Theirs.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
+	if !forced || (relation.Kind != lineage.Lagging && relation.Kind != lineage.Diverged) {
 		return nil, nil
 	}
 	return &events.Successor{Site: peer.Site, At: promotion.Mark.Time}, nil
@@ -135,7 +141,8 @@ func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candi
 		err = other.refreshState(ctx, s.Dir.Name)
 		s.Status.RecordAnswer(peer, err)
 		state := other.candidate
-		beats := err == nil && (state.primary || (!current.inContact && state.beats(current))) && s.sameDirectory(ctx, other)
+		outranks := state.primary || (!current.inContact && state.beats(current))
+		beats := err == nil && outranks && s.sameDirectory(ctx, other)
 		other.Close()
 		if beats {
 			return true

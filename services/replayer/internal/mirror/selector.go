@@ -45,12 +45,18 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 	var rejected []string // UUIDs of the sites that cannot be followed
 	var firstErr, otherDirectoryErr error
 	var claims *claimsError // the claims to drop in order to follow one of them
-	for ; err == nil && (src.primary || firstErr == nil); src, err = s.Connect(ctx, own, binding, rejected...) {
+	// Each round tries the best site that is not rejected yet.
+	for ; err == nil; src, err = s.Connect(ctx, own, binding, rejected...) {
+		if firstErr != nil && !src.primary { // after such a failure, only another primary is tried
+			break
+		}
 		peer := src.SiteID
-		if src, err = src.closeOnError(s.join(ctx, own, src)); err == nil {
+		joinErr := s.join(ctx, own, src)
+		if src, err = src.closeOnError(joinErr); err == nil {
 			return src, nil
 		}
-		if errors.Is(err, errOverruled) && len(rejected)+1 < len(s.Dir.Peers()) {
+
+		if errors.Is(err, errOverruled) && len(rejected)+1 < len(s.Dir.Peers()) { // another peer is left to try
 			rejected = append(rejected, peer)
 			continue
 		}
@@ -68,6 +74,7 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 		rejected = append(rejected, peer)
 	}
 	src.Close()
+
 	switch {
 	case claims != nil:
 		return nil, s.rewind(ctx, own, claims.after)
@@ -94,7 +101,8 @@ func (s *Selector) NewSession(own *follow.Copy, src *Remote) *follow.Session {
 
 // watchPeer ends a session when its source is no longer a peer or mirroring is disabled.
 func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
-	for poller := s.Dir.Wakeup.Poller(); ; {
+	poller := s.Dir.Wakeup.Poller()
+	for {
 		if !s.Dir.Service.Followers.Peers.Has(s.Dir.Name.Pool, src.SiteID) {
 			return fault.New(fault.NotReady, "site %s is no longer a peer of pool %s", src.Site, s.Dir.Name.Pool)
 		}
@@ -139,7 +147,8 @@ func (s *Selector) noPeerHint(b Binding) error {
 		return fmt.Errorf("import a new token of the pool %s, or remove this copy", sourcePool)
 	}
 	if b.empty {
-		return hints.Errorf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", s.Dir.Here().Step("mirror", "remove", s.Dir.Name.String()))
+		remove := s.Dir.Here().Step("mirror", "remove", s.Dir.Name.String())
+		return hints.Errorf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", remove)
 	}
 	return hints.Errorf("`%s` makes this site its primary", s.Dir.Here().Step("mirror", "promote", s.Dir.Here().NameOf(s.Dir.Name)))
 }
@@ -173,6 +182,7 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 			late.source.Close()
 		}
 	}()
+
 	ownerAsked := slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == binding.owner })
 	var deadline <-chan time.Time
 	var histories []siteHistory
@@ -187,7 +197,9 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 			histories = append(histories, siteHistory{a.source.Site, a.source.history})
 			found, a.source = better(found, a.source)
 			a.source.Close()
-			if found.primary && (found.owner || !ownerAsked) && (!binding.filling || binding.history != "") {
+			mayAwaitOwner := ownerAsked && !found.owner
+			historyOpen := binding.filling && binding.history == "" // the other peers may have a different directory
+			if found.primary && !mayAwaitOwner && !historyOpen {
 				return found, nil
 			}
 			if deadline == nil {
@@ -217,16 +229,20 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 	if err != nil {
 		return nil, err
 	}
+
+	// Opening the bookmark and resuming share a round trip with the query for the source's state.
 	var pending sync.WaitGroup
 	pending.Go(func() { s.bookmark.Preopen(ctx, src.Source) })
 	resumed := make(chan *resumeReply, 1)
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	pending.Go(func() { resumed <- s.resume(inner, own, src) })
-	if err = s.checkRemoval(ctx, src, src.refreshState(ctx, s.Dir.Name)); err != nil {
+	resolveErr := src.refreshState(ctx, s.Dir.Name)
+	if err = s.checkRemoval(ctx, src, resolveErr); err != nil {
 		cancel()
 	}
 	pending.Wait()
+
 	src.CheckNode()
 	src.owner = src.SiteID == binding.owner
 	if src.replaced && !src.owner && binding.owner != "" {

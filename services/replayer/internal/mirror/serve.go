@@ -25,15 +25,23 @@ import (
 func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	images := own.Catalog()
 	images.ReadOnly = true
-	images.Journal = &host.Journal{Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition}
+	images.Journal = &host.Journal{
+		Log: own.Journal, Info: api.Journal{Durability: f.Dir.Service.Durability}, Condition: f.Status.JournalCondition,
+	}
 	server := source.New(own.Copy, own.Consistent)
 	server.FullDisk = f.Status.FullDisk
 	server.OnCopied = own.History.FollowerCopied
 	server.OnCompared = f.Selector.onCompared
 	queries := api.Amend(api.JournalStatus, f.Dir.ID, images.Handlers(), f.addSilence(own, time.Now()))
-	return slices.Concat(queries, images.Refusals(), server.Handlers(), source.ComparisonHandlers(own.Copy, own.Consistent),
+	return slices.Concat(
+		queries,
+		images.Refusals(),
+		server.Handlers(),
+		source.ComparisonHandlers(own.Copy, own.Consistent),
 		host.Contents{Catalog: images, Copy: own.Copy, Consistent: own.Consistent}.Handlers(),
-		own.Reports(own.History.StartsChanged).Handlers(), own.Features.Handlers())
+		own.Reports(own.History.StartsChanged).Handlers(),
+		own.Features.Handlers(),
+	)
 }
 
 // addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most
@@ -44,10 +52,15 @@ func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.Jour
 		s := f.Dir.Service
 		for _, c := range s.Followers.Others(f.Dir.ID) {
 			i := slices.IndexFunc(j.Followers, func(listed api.JournalFollower) bool { return listed.ID == c.Client })
-			if i < 0 || c.Site == s.Node.Site.UUID || c.Site == f.Status.Primary.SiteID() || c.Reads == 0 {
+			if i < 0 || c.Site == s.Node.Site.UUID {
 				continue
 			}
-			if quiet := min(time.Since(opened), time.Since(own.Heads.Journal().LastSeen(c.Client))); quiet > f.Dir.Timeouts.Stall {
+			usesNoFeed := c.Reads == 0
+			if c.Site == f.Status.Primary.SiteID() || usesNoFeed {
+				continue
+			}
+			quiet := min(time.Since(opened), time.Since(own.Heads.Journal().LastSeen(c.Client)))
+			if quiet > f.Dir.Timeouts.Stall {
 				j.Followers[i].SilentFor = quiet.Seconds()
 			}
 		}
@@ -106,7 +119,8 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 	}
 	trash.Frozen = f.Dir.HasEnded
 	restore := api.TrashRestore.Handle(f.Dir.ID, func(context.Context, api.TrashRestoreRequest) (api.Image, error) {
-		return api.Image{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.Dir.Name)
+		return api.Image{}, fault.New(fault.NotPrimary,
+			"directory %s is not primary at this site: promote it, or restore the image in a directory that is", f.Dir.Name)
 	})
 	stop, err := f.Dir.Serve(ctx, append(trash.Handlers(), restore)...)
 	if err != nil {
@@ -122,13 +136,15 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 // jobHandlers returns the handlers for the directory's jobs, which work whether or not the copy is open.
 func (f *Follower) jobHandlers() []rpc.Handler {
 	closed := host.Catalog{ID: f.Dir.ID, Name: f.Dir.Name}
-	core := host.Jobs{OfCopy: f.copyJobs, Execute: f.controlJob, Current: func() host.Catalog {
+	currentCatalog := func() host.Catalog {
 		if own := f.Status.Copy(); own != nil {
 			return own.Catalog()
 		}
 		return closed
-	}}
-	return job.Table{ID: f.Dir.ID, Name: f.Dir.Name, Sources: append([]job.Source{core}, f.featureJobs()...)}.Handlers()
+	}
+	core := host.Jobs{OfCopy: f.copyJobs, Execute: f.controlJob, Current: currentCatalog}
+	sources := append([]job.Source{core}, f.featureJobs()...)
+	return job.Table{ID: f.Dir.ID, Name: f.Dir.Name, Sources: sources}.Handlers()
 }
 
 // copyJobs lists the copy's jobs, with the progress of the running one.
@@ -151,12 +167,15 @@ func (f *Follower) copyJobs(ctx context.Context) ([]api.Job, error) {
 func (f *Follower) controlJob(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error) {
 	switch {
 	case !job.Type.OfCopy():
-		return api.Job{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: job %s accepts %s only at the primary", f.Dir.Name, job.Type, r.Verb)
+		return api.Job{}, fault.New(fault.NotPrimary,
+			"directory %s is not primary at this site: job %s accepts %s only at the primary", f.Dir.Name, job.Type, r.Verb)
 	case r.Verb != events.JobCancel:
-		return api.Job{}, fault.New(fault.Usage, "%s of job %s is a setting of directory %s: send %s", r.Verb, job.Type, f.Dir.Name, api.MirrorSet)
+		return api.Job{}, fault.New(fault.Usage,
+			"%s of job %s is a setting of directory %s: send %s", r.Verb, job.Type, f.Dir.Name, api.MirrorSet)
 	}
 	own := f.Status.Copy()
-	return f.Status.Jobs.Cancel(ctx, job.ID, own != nil && !own.Filling.Load())
+	complete := own != nil && !own.Filling.Load()
+	return f.Status.Jobs.Cancel(ctx, job.ID, complete)
 }
 
 // recoverJob determines the outcome of an interrupted resync once the copy is open, and records a cancelled request as
@@ -189,21 +208,22 @@ func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
 // beginJob records the job that an open copy needs, even while it is paused or has no source. It drops a staging copy
 // that is no longer needed.
 func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
-	jobs, due := f.Status.Jobs, f.Dir.ResyncDue(own.Store)
+	jobs := f.Status.Jobs
+	due := f.Dir.ResyncDue(own.Store)
 	if own.Store.Complete() {
 		jobs.End(ctx, events.JobCompleted, nil, events.JobFirstSync)
 	}
-	unwanted := !due && (!f.Dir.Settings().AutoResync || f.Status.ResyncCancelled(own))
+	resyncUnwanted := !due && (!f.Dir.Settings().AutoResync || f.Status.ResyncCancelled(own))
 	switch {
 	case !own.Store.Complete():
 		own.Filling.Store(true)
 		jobs.BeginCopying(ctx, events.JobFirstSync, false)
 	case due:
 		jobs.BeginCopying(ctx, events.JobResync, false)
-	case unwanted:
+	case resyncUnwanted:
 		jobs.EndCopying(ctx, events.JobCancelled, follow.ErrResyncObsolete)
 	}
-	if !unwanted {
+	if !resyncUnwanted {
 		return nil
 	}
 	return store.DropStaging(f.Dir.Service.FS, f.Dir.Folder())
@@ -233,10 +253,13 @@ var errResynced = errors.New("it is being resynced")
 func (f *Follower) health() host.Health {
 	own := f.Status.Copy()
 	failure := f.Status.Err()
-	switch stuck := own.Stalled(); {
+	stuck := own.Stalled()
+	switch {
 	case stuck != nil:
 		return host.Faulty(stuck)
-	case own != nil && own.Filling.Load() && !own.Store.Complete(), own == nil && f.noCopyYet.Load():
+	case own != nil && own.Filling.Load() && !own.Store.Complete():
+		return host.Health{Condition: events.CopyAbsent}
+	case own == nil && f.noCopyYet.Load():
 		return host.Health{Condition: events.CopyAbsent}
 	case own != nil:
 		return follow.HealthOf(own, f.Status.Shortage())
@@ -262,7 +285,8 @@ func (f *Follower) ReportCondition(ctx context.Context) error {
 func (f *Follower) monitorStandbys(ctx context.Context) {
 	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(follow.ConditionInterval)) {
 		f.Status.Copy().ProbeDisk()
-		if err := errors.Join(f.ReportCondition(ctx), f.disconnectLaggingStandbys(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {
+		err := errors.Join(f.ReportCondition(ctx), f.disconnectLaggingStandbys(ctx))
+		if err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {
 			f.Dir.Log.Warn("monitoring the directory's copies failed", "error", err)
 		}
 	}
@@ -278,8 +302,9 @@ func (f *Follower) disconnectLaggingStandbys(ctx context.Context) (err error) {
 	}
 	_, limit := own.Journal.Size()
 	committed := own.Applier.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
+	lagBytesMax := cmp.Or(limit, follow.UnlimitedBytes) / 2
 	for _, c := range s.Followers.Copies(f.Dir.ID) {
-		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, follow.UnlimitedBytes)/2 {
+		if c.State == events.ClientConnected && committed > c.Mark.Bytes+lagBytesMax {
 			_, failed := s.Followers.Disconnect(ctx, s.Bus, f.Dir.ID, c.Client)
 			err = errors.Join(err, failed)
 		}

@@ -1,7 +1,6 @@
 package retain
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,12 +50,14 @@ var (
 // Follow feeds the newest vault of an open replica, whenever that is to retain its past, until ctx ends.
 func (m *Manager) Follow(ctx context.Context, dir *follow.Directory, own *follow.Copy) {
 	for ctx.Err() == nil {
-		if changed := m.settings.Changed(); dir.Settings().Retain <= 0 {
+		changed := m.settings.Changed()
+		if dir.Settings().Retain <= 0 {
 			wait.Receive(ctx, changed)
 			continue
 		}
 		retaining, stop := dir.Until(ctx, func(s config.Settings) bool { return s.Retain <= 0 })
-		(&feeder{manager: m, dir: dir, replica: own.Copy}).run(retaining, own)
+		f := &feeder{manager: m, dir: dir, replica: own.Copy}
+		f.run(retaining, own)
 		stop()
 	}
 }
@@ -100,9 +101,13 @@ func firstArrived(step []events.JournalMessage, arrivals []arrival, since, now t
 
 func (f *feeder) update(change func(*directory)) { f.manager.update(f.dir.ID, change) }
 
+// run feeds the newest vault until ctx ends. It retries after a failure, and turns to a new vault when the present one
+// cannot be continued.
 func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 	f.update(func(d *directory) {
-		if d.replica, d.needed = f.replica, 0; len(d.vaults) > 0 {
+		d.replica = f.replica
+		d.needed = 0
+		if len(d.vaults) > 0 {
 			f.vault = d.vaults[len(d.vaults)-1]
 		}
 	})
@@ -117,8 +122,10 @@ func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 	if !f.awaitConsistent(ctx, own) {
 		return
 	}
+
 	f.since = time.Now()
-	for backoff := (wait.Backoff{First: roundInterval, Max: retryDelayMax}); ctx.Err() == nil; {
+	backoff := wait.Backoff{First: roundInterval, Max: retryDelayMax}
+	for ctx.Err() == nil {
 		began := time.Now()
 		err := f.follow(ctx)
 		if time.Since(began) > retryDelayMax {
@@ -127,19 +134,25 @@ func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 		if errors.As(err, new(storeError)) && !errors.Is(diskspace.WrapFull(err, ""), diskspace.ErrFull) {
 			f.failures++
 		}
+		vaultEnded := errors.Is(err, errEnded) || errors.Is(err, errNoPoints) || errors.Is(err, errClosed)
 		switch {
 		case ctx.Err() != nil:
-		case f.vault != nil && (f.failures >= failuresMax || errors.Is(err, errEnded) || errors.Is(err, errNoPoints) || errors.Is(err, errClosed)):
+		case f.vault != nil && (vaultEnded || f.failures >= failuresMax):
 			f.dir.Log.Info("later points go to a new vault", "vault", f.vault.number, "reason", err)
 			f.vault = nil
 			f.update(func(d *directory) { d.active = false })
 		default:
 			f.dir.Log.Error("no new points are retained", "error", err)
-			f.update(func(d *directory) { d.active, d.stalled = false, err })
+			f.update(func(d *directory) {
+				d.active = false
+				d.stalled = err
+			})
 			wait.Sleep(ctx, backoff.Next())
 		}
 	}
-	if f.vault != nil && f.dir.Settings().Retain > 0 { // the next opening may replace the journal
+
+	// The vault catches up once more, because the next opening may replace the journal.
+	if f.vault != nil && f.dir.Settings().Retain > 0 {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastRoundTimeout)
 		defer cancel()
 		_, _ = f.round(ctx, f.vault) // if it fails, the vault continues from its checkpoint
@@ -151,7 +164,8 @@ func (f *feeder) awaitConsistent(ctx context.Context, own *follow.Copy) bool {
 	if !own.Store.Complete() { // no vault continues a first sync, whose journal must not pile up
 		f.update(func(d *directory) { d.needed = applier.Everything })
 	}
-	for backoff := (wait.Backoff{First: settleInterval, Max: roundInterval}); !own.Consistent(); {
+	backoff := wait.Backoff{First: settleInterval, Max: roundInterval}
+	for !own.Consistent() {
 		if !wait.Sleep(ctx, backoff.Next()) {
 			return false
 		}
@@ -163,7 +177,10 @@ func (f *feeder) awaitConsistent(ctx context.Context, own *follow.Copy) bool {
 func (f *feeder) follow(ctx context.Context) error {
 	if f.vault == nil {
 		if err := f.fill(ctx); err != nil {
-			f.update(func(d *directory) { d.needed, d.starved = applier.Everything, nil })
+			f.update(func(d *directory) {
+				d.needed = applier.Everything
+				d.starved = nil
+			})
 			return fmt.Errorf("copy the replica into a new vault: %w", err)
 		}
 	}
@@ -186,15 +203,23 @@ func (f *feeder) roundAndRest(ctx context.Context) error {
 		return err
 	}
 	f.failures = 0
+
 	damage, err := f.damage()
-	if err == nil && !slices.ContainsFunc(scrubs, func(j api.Job) bool { return j.Ending == "" }) { // a scrub may correct more
-		err = f.checkCorrections()
-	}
 	if err != nil {
 		return err
 	}
-	f.update(func(d *directory) { d.active, d.stalled = true, damage })
-	if bytes >= stepBytes {
+	scrubbing := slices.ContainsFunc(scrubs, func(j api.Job) bool { return j.Ending == "" })
+	if !scrubbing { // a scrub may correct more
+		if err := f.checkCorrections(); err != nil {
+			return err
+		}
+	}
+	f.update(func(d *directory) {
+		d.active = true
+		d.stalled = damage
+	})
+
+	if bytes >= stepBytes { // the round had much to do, so the next follows at once
 		return nil
 	}
 	pause := roundInterval
@@ -214,7 +239,8 @@ func (f *feeder) roundAndRest(ctx context.Context) error {
 		}
 		f.since = time.Now()
 	}
-	return f.gather(ctx, func() bool { return watch.Operated() || wait.Fired(repaired) || wait.Fired(scrubChanged) })
+	urgent := func() bool { return watch.Operated() || wait.Fired(repaired) || wait.Fired(scrubChanged) }
+	return f.gather(ctx, urgent)
 }
 
 // gather delays a round with little to do, until half a tick after the last one, because its checkpoint would write many
@@ -225,7 +251,8 @@ func (f *feeder) gather(ctx context.Context, urgent func() bool) error {
 		now := time.Now()
 		_, tick := intervals(f.dir.Settings().Retain)
 		little := applied.Position > f.at.Position && applied.Bytes < f.at.Bytes+gatherBytes
-		if !little || now.Sub(f.since)+roundInterval > tick/2 || f.tight() || urgent() {
+		overdue := now.Sub(f.since)+roundInterval > tick/2
+		if !little || overdue || f.tight() || urgent() {
 			return nil
 		}
 		f.arrivals = append(f.arrivals, arrival{applied.Position, now})
@@ -270,7 +297,14 @@ func (f *feeder) damage() (damage, err error) {
 		damage = damageOf(st)
 		return nil
 	})
-	if damage != nil && (damageOf(f.replica.Store) == nil || (errors.Is(damage, store.ErrQuarantined) && f.replica.Store.CheckIntact() == nil)) {
+	if damage == nil {
+		return nil, err
+	}
+	replicaIsBetter := damageOf(f.replica.Store) == nil
+	if !replicaIsBetter && errors.Is(damage, store.ErrQuarantined) {
+		replicaIsBetter = f.replica.Store.CheckIntact() == nil
+	}
+	if replicaIsBetter {
 		return nil, fmt.Errorf("%w: %w", errEnded, damage)
 	}
 	return damage, err
@@ -285,29 +319,44 @@ func (f *feeder) fill(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	f.update(func(d *directory) { d.needed, d.stalled = 0, nil })
+	f.update(func(d *directory) {
+		d.needed = 0
+		d.stalled = nil
+	})
 	f.next = 0
 	f.since = time.Now()
 	f.arrivals = nil
 	f.failures = 0
-	err = v.store.FillFrom(ctx, f.replica.Store, f.charge)
-	for err == nil && !v.store.Consistent() {
-		_, err = f.round(ctx, v)
+
+	if err := f.copyReplica(ctx, v); err != nil {
+		return errors.Join(err, v.destroy(ctx))
 	}
-	if err == nil {
-		err = f.repairReplica(ctx, v.store.Integrity().Damaged())
+	keep := f.dir.Settings().Retain
+	if keep <= 0 { // retention was turned off meanwhile
+		return errors.Join(context.Canceled, v.destroy(ctx))
 	}
-	if err == nil {
-		err = recordReach(v.store, v.store.Applied().Position)
+	if err := v.store.BecomeVault(keep, events.InstantOf(time.Now())); err != nil { // this commits the vault
+		return errors.Join(err, v.destroy(ctx))
 	}
-	if keep := f.dir.Settings().Retain; err == nil && keep > 0 {
-		if err = v.store.BecomeVault(keep, events.InstantOf(time.Now())); err == nil { // this commits the vault
-			f.vault = v
-			f.manager.add(f.dir.ID, v)
-			return nil
+	f.vault = v
+	f.manager.add(f.dir.ID, v)
+	return nil
+}
+
+// copyReplica copies the replica into the empty store of v, and replays the journal until that store is consistent.
+func (f *feeder) copyReplica(ctx context.Context, v *vault) error {
+	if err := v.store.FillFrom(ctx, f.replica.Store, f.charge); err != nil {
+		return err
+	}
+	for !v.store.Consistent() {
+		if _, err := f.round(ctx, v); err != nil {
+			return err
 		}
 	}
-	return errors.Join(cmp.Or(err, context.Canceled), v.destroy(ctx))
+	if err := f.repairReplica(ctx, v.store.Integrity().Damaged()); err != nil {
+		return err
+	}
+	return recordReach(v.store, v.store.Applied().Position)
 }
 
 // create makes the empty store of the next vault. A store that has appeared in its folder, as from a backup of the disk,
@@ -317,7 +366,8 @@ func (f *feeder) create() (*vault, error) {
 	if all := f.manager.state(f.dir.ID).vaults; len(all) > 0 {
 		number = all[len(all)-1].number + 1
 	}
-	for service := f.dir.Service; ; number++ {
+	service := f.dir.Service
+	for ; ; number++ {
 		v := f.manager.newVault(f.dir.ID, number)
 		st, err := store.Create(service.FS, v.folder, store.Identity{Directory: f.dir.ID, Name: f.dir.Name})
 		switch {
@@ -371,12 +421,15 @@ func (f *feeder) tight() bool { return f.dir.Service.Space.FitsBackground(stepBy
 // awaitSpace is charge for a vault that has points. That may use more of the disk than replication, because the space that
 // both wait for may be in the journal, which is trimmed only as far as the vault is. Replication waits whenever the vault does.
 func (f *feeder) awaitSpace(ctx context.Context, bytes int) error {
-	for disks := f.dir.Service.Space; ; {
+	disks := f.dir.Service.Space
+	for {
+		// The bytes count against the disk only during the check.
 		account := disks.Account()
 		account.Set(int64(bytes))
 		full := disks.Check(diskspace.Data)
 		account.Set(0)
-		if f.update(func(d *directory) { d.starved = full }); full == nil {
+		f.update(func(d *directory) { d.starved = full })
+		if full == nil {
 			disks.Wrote(bytes)
 			return nil
 		}
@@ -389,18 +442,20 @@ func (f *feeder) awaitSpace(ctx context.Context, bytes int) error {
 
 // round applies to a vault what the replica has applied by now, and returns how many bytes of the journal that is.
 func (f *feeder) round(ctx context.Context, v *vault) (bytes int, err error) {
-	began, target := time.Now(), f.replica.Store.Applied()
-	for level := false; !level; {
+	began := time.Now()
+	target := f.replica.Store.Applied()
+	for reached := false; !reached; {
 		if err := f.seek(ctx, v, target); err != nil {
 			return 0, err
 		}
 		if !f.at.Same(target) {
 			read, err := f.read(ctx, v, target)
-			if bytes += read; err != nil {
+			if err != nil {
 				return 0, err
 			}
+			bytes += read
 		}
-		if level, err = f.commit(ctx, v, target); err != nil {
+		if reached, err = f.commit(ctx, v, target); err != nil {
 			return 0, err
 		}
 		if f.tight() {
@@ -413,9 +468,10 @@ func (f *feeder) round(ctx context.Context, v *vault) (bytes int, err error) {
 }
 
 // commit takes a checkpoint, after which the journal may be trimmed. It reports whether the vault has reached target.
-func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (level bool, err error) {
+func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (reached bool, err error) {
 	err = v.use(func(st *store.Store) error {
-		if level = st.Applied().Same(target); level { // before a crash it was not ahead of the replica either
+		reached = st.Applied().Same(target)
+		if reached { // before a crash it was not ahead of the replica either
 			st.FinishRecovery()
 		}
 		finishRecovery(st)
@@ -425,14 +481,16 @@ func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (leve
 		}
 		return err
 	})
-	return level, err
+	return reached, err
 }
 
 // seek finds the vault's place in the journal. It returns errEnded if no messages lead from there to target.
 func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 	var at events.Mark
 	err := v.use(func(st *store.Store) error {
-		if at, f.redo = st.Applied(), 0; st.Recovering() {
+		at = st.Applied()
+		f.redo = 0
+		if st.Recovering() {
 			f.redo, _ = reach(st)
 		}
 		return nil
@@ -462,22 +520,34 @@ func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 
 // read applies the messages up to target, or about checkpointBytes of them.
 func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes int, err error) {
-	var step []events.JournalMessage
-	cost, end, tight := 0, f.at, f.tight()
+	var step []events.JournalMessage // the messages that are read and not applied yet
+	cost := 0                        // the bytes that they may take in the vault
+	end := f.at
+	tight := f.tight()
 	err = f.replica.Journal.ReadTo(ctx, f.next, f.replica.Applier.LastSequence(), func(stored bus.Message) error {
 		m, err := events.DecodeJournal(stored.Data)
 		if err != nil || !m.Follows(end) {
 			return errors.Join(fmt.Errorf("%w at message %d", errEnded, stored.Sequence), err)
 		}
-		step, bytes, end = append(step, m), bytes+len(stored.Data), m.Ends()
-		b, isBatch := m.(*events.Batch)
-		if cost += len(stored.Data); isBatch {
-			cost += f.growth(v, b)
+		step = append(step, m)
+		bytes += len(stored.Data)
+		end = m.Ends()
+		cost += len(stored.Data)
+		batch, isBatch := m.(*events.Batch)
+		if isBatch {
+			cost += f.growth(v, batch)
 		}
+
+		// A step ends with the last message, or when it is large enough and not in the middle of a run.
 		last := end.Position >= target.Position || end.Position == f.redo
-		if large := cost >= stepBytes || (tight && cost >= tightStepBytes); !last && ((isBatch && b.Open()) || !large) {
-			return nil
+		large := cost >= stepBytes || (tight && cost >= tightStepBytes)
+		if !last {
+			insideRun := isBatch && batch.Open()
+			if insideRun || !large {
+				return nil
+			}
 		}
+
 		if err := f.apply(ctx, v, step, stored.Sequence, cost); err != nil {
 			return err
 		}
@@ -485,7 +555,8 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 		cost = 0
 		f.at = end
 		f.next = stored.Sequence + 1
-		if tight = f.tight(); last || tight || bytes >= checkpointBytes {
+		tight = f.tight()
+		if last || tight || bytes >= checkpointBytes {
 			return errEnough
 		}
 		return nil
@@ -500,13 +571,13 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 	return 0, err
 }
 
-// apply applies one step, which may take so many bytes.
+// apply applies one step, whose last message has the given sequence. The step may take so many bytes in the vault.
 func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessage, sequence uint64, bytes int) (err error) {
 	end := step[len(step)-1].Ends().Position
 	switch {
 	case v != f.vault: // it is being filled, and must not hold up replication
 		err = f.charge(uint64(bytes))
-	case end > f.redo: // the others were admitted before
+	case end > f.redo: // a step that is replayed after a crash has got its space before
 		err = f.awaitSpace(ctx, bytes)
 	}
 	if err != nil {

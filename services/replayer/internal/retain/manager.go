@@ -43,7 +43,11 @@ const (
 
 // intervals returns the time between two points of a retention, and between two ticks. Zero is an unknown retention.
 func intervals(keep time.Duration) (point, tick time.Duration) {
-	point = min(max(cmp.Or(keep/pointsMin, pointIntervalMax), pointIntervalMin), pointIntervalMax)
+	point = keep / pointsMin
+	if point == 0 {
+		point = pointIntervalMax
+	}
+	point = min(max(point, pointIntervalMin), pointIntervalMax)
 	return point, max(point/ticksPerInterval, tickIntervalMin)
 }
 
@@ -80,7 +84,8 @@ func (d *directory) explain(v *vault, err error) error {
 	case err == nil:
 		return nil
 	case len(d.vaults) > 0 && v != d.vaults[len(d.vaults)-1]:
-		return fmt.Errorf("the older vault %d fails, and does not expire meanwhile; to give up its points, delete %s: %w", v.number, v.folder, err)
+		return fmt.Errorf("the older vault %d fails, and does not expire meanwhile; to give up its points, delete %s: %w",
+			v.number, v.folder, err)
 	}
 	return fmt.Errorf("vault %d: %w", v.number, err)
 }
@@ -120,7 +125,9 @@ func (m *Manager) newVault(id events.DirectoryID, number uint32) *vault {
 // add adds a vault to those that age.
 func (m *Manager) add(id events.DirectoryID, v *vault) {
 	m.update(id, func(d *directory) {
-		d.vaults = slices.SortedFunc(slices.Values(append(slices.Clone(d.vaults), v)), func(a, b *vault) int { return cmp.Compare(a.number, b.number) })
+		vaults := append(slices.Clone(d.vaults), v)
+		slices.SortFunc(vaults, func(a, b *vault) int { return cmp.Compare(a.number, b.number) })
+		d.vaults = vaults
 	})
 	m.added.Notify()
 }
@@ -171,7 +178,9 @@ func (m *Manager) Run(ctx context.Context) {
 		var delays []time.Duration
 		for _, id := range m.directories() {
 			if len(m.state(id).vaults) > 0 {
-				delays = append(delays, min(m.tick(ctx, id), m.compact(ctx, id)))
+				untilTick := m.tick(ctx, id)
+				untilCompaction := m.compact(ctx, id)
+				delays = append(delays, min(untilTick, untilCompaction))
 			}
 		}
 		if len(delays) > 0 {
@@ -196,22 +205,27 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 	if elapsed < interval && keep == d.keep {
 		return interval - elapsed
 	}
+
 	hosted := m.settings.OwnerSettings(id).Retain > 0 && m.settings.Owner(id) == m.service.Node.Name
 	t := store.Tick{Elapsed: min(elapsed, 2*interval), Keep: keep, Interval: point, Current: hosted} // a pause is no running time
 	if m.settings.OwnerSettings(id).HasEnded() {                                                     // its points stay until the operator has chosen
 		t.Elapsed = 0
 	}
+
 	var failed error
 	for _, v := range slices.Backward(d.vaults) {
 		expired := keep < 0
-		err := error(nil)
+		var err error
 		if !expired {
 			err = v.use(func(st *store.Store) (err error) {
 				expired, err = st.Vault().Advance(t)
 				return err
 			})
 		}
-		if t.Current = t.Current && err != nil; expired || errors.Is(err, errNoPoints) { // an unreadable vault supersedes none
+		if err == nil { // this vault supersedes the older ones, which an unreadable vault does not
+			t.Current = false
+		}
+		if expired || errors.Is(err, errNoPoints) {
 			err = m.remove(ctx, id, v)
 		}
 		failed = cmp.Or(failed, d.explain(v, err))
@@ -219,7 +233,12 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 	if failed != nil && d.failed == nil {
 		m.service.Log.Error("retained points cannot be maintained", "id", id, "error", failed)
 	}
-	m.update(id, func(d *directory) { d.ticked, d.keep, d.failed, d.compacted = now, keep, failed, false })
+	m.update(id, func(d *directory) {
+		d.ticked = now
+		d.keep = keep
+		d.failed = failed
+		d.compacted = false
+	})
 	return interval
 }
 
@@ -257,7 +276,8 @@ func (m *Manager) Needed(id events.DirectoryID) events.Position {
 // Admit returns an error while a replica must not store further entries, because its vault has no space for them.
 func (m *Manager) Admit(id events.DirectoryID) error {
 	d := m.state(id)
-	if d.replica == nil || (len(d.vaults) == 0 && d.starved == nil) {
+	hasVault := len(d.vaults) > 0 || d.starved != nil
+	if d.replica == nil || !hasVault {
 		return nil
 	}
 	return cmp.Or(d.starved, m.service.Space.FitsBackground(0))
@@ -287,6 +307,7 @@ func (m *Manager) Handlers() []rpc.Handler {
 	}
 }
 
+// list serves [api.VaultList]. Before the first page, it lets the newest vault catch up with the replica.
 func (m *Manager) list(ctx context.Context, r api.VaultRequest) (out api.Vaults, _ error) {
 	if r.Vault == 0 {
 		m.settle(ctx, r.Directory)
@@ -294,7 +315,8 @@ func (m *Manager) list(ctx context.Context, r api.VaultRequest) (out api.Vaults,
 	var all []api.RetainedPoint
 	for _, v := range m.state(r.Directory).vaults {
 		points, err := v.list()
-		if all = append(all, points...); err != nil {
+		all = append(all, points...)
+		if err != nil {
 			out.Errors = append(out.Errors, err.Error())
 		}
 	}
@@ -312,14 +334,15 @@ const (
 func page(all []api.RetainedPoint, r api.VaultRequest) (points []api.RetainedPoint, more bool) {
 	bytes := 0
 	for _, p := range all {
-		if cmp.Or(cmp.Compare(p.Number, r.Vault), cmp.Compare(p.Position, r.After)) <= 0 {
+		listedBefore := p.Number < r.Vault || (p.Number == r.Vault && p.Position <= r.After)
+		if listedBefore {
 			continue
 		}
 		if bytes >= pageBytes {
 			return points, true
 		}
 		points = append(points, p)
-		bytes = bytes + pointBytes + len(strings.Join(p.LastWith, ""))
+		bytes += pointBytes + len(strings.Join(p.LastWith, ""))
 	}
 	return points, false
 }
@@ -332,24 +355,28 @@ func (m *Manager) settle(ctx context.Context, id events.DirectoryID) {
 	if d.replica == nil {
 		return
 	}
-	for shown := d.replica.Store.Applied().Position; d.needed < shown && d.starved == nil && wait.Sleep(ctx, settleInterval); {
+	shown := d.replica.Store.Applied().Position
+	for d.needed < shown && d.starved == nil && wait.Sleep(ctx, settleInterval) {
 		wait.Wake(d.awaited)
 		d = m.state(id)
 	}
 }
 
+// clone serves [api.VaultClone].
 func (m *Manager) clone(ctx context.Context, r api.VaultCloneRequest, _ func(rpc.Progress)) (api.Nothing, error) {
 	vaults := m.state(r.Directory).vaults
 	i := slices.IndexFunc(vaults, func(v *vault) bool { return v.number == r.Vault })
-	// It only links files, and is needed most when an attack has filled the disk.
-	return api.Nothing{}, history.BuildClone(m.service, "the retained point", r.PastCloneRequest, diskspace.Admitted, func(folder string, id store.Identity) (failed error) {
+	build := func(folder string, id store.Identity) error {
 		if i < 0 {
 			return fault.New(fault.NotFound, "node %s no longer retains it", m.service.Node.Name)
 		}
+		var cloneErr error // not returned to use, because it is no reason to reopen the vault
 		err := vaults[i].use(func(st *store.Store) error {
-			failed = st.Vault().Clone(ctx, r.Position, folder, id) // no reason to reopen the vault
+			cloneErr = st.Vault().Clone(ctx, r.Position, folder, id)
 			return nil
 		})
-		return cmp.Or(err, failed)
-	})
+		return cmp.Or(err, cloneErr)
+	}
+	// A clone counts as admitted already, because it only links files, and is needed most when an attack has filled the disk.
+	return api.Nothing{}, history.BuildClone(m.service, "the retained point", r.PastCloneRequest, diskspace.Admitted, build)
 }

@@ -40,7 +40,8 @@ func (v *vault) use(f func(*store.Store) error) error {
 	}
 	err := f(v.store)
 	if err != nil {
-		err, v.store = storeError{errors.Join(err, v.store.Close())}, nil
+		err = storeError{errors.Join(err, v.store.Close())}
+		v.store = nil
 	}
 	return err
 }
@@ -53,7 +54,11 @@ func (e storeError) Unwrap() error { return e.error }
 // recordReach durably records that a vault may be applied up to a position, unless it may already go further. It uses the
 // store's due marker, with a position for the sequence, because a vault can outlast a journal.
 func recordReach(st *store.Store, to events.Position) error {
-	if at, known := reach(st); (known && at >= to) || (!known && st.Recovering()) {
+	at, known := reach(st)
+	if known && at >= to {
+		return nil
+	}
+	if !known && st.Recovering() { // it may have been applied up to any position
 		return nil
 	}
 	return st.Markers().RecordDue(uint64(to))
@@ -73,6 +78,7 @@ func finishRecovery(st *store.Store) {
 	}
 }
 
+// open opens the store, unless it is open. The caller holds mu.
 func (v *vault) open() error {
 	switch {
 	case v.closed:
@@ -100,9 +106,11 @@ func (v *vault) open() error {
 func (v *vault) close(ctx context.Context) (err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.closed = true; v.store != nil {
+	v.closed = true
+	if v.store != nil {
 		_, err = v.store.Checkpoint(context.WithoutCancel(ctx))
-		err, v.store = errors.Join(err, v.store.Close()), nil
+		err = errors.Join(err, v.store.Close())
+		v.store = nil
 	}
 	return err
 }
@@ -150,7 +158,8 @@ func describe(id api.VaultID, p store.VaultPoint, next *store.RestorePoint) api.
 	gone := []string{}
 	names := map[events.ImageID]string{}
 	for _, img := range p.Content.Images {
-		if names[img.ID] = img.Name; !images[img.ID] {
+		names[img.ID] = img.Name
+		if !images[img.ID] {
 			gone = append(gone, img.Name)
 		}
 	}

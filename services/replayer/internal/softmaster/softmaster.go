@@ -100,8 +100,8 @@ func (s *Manager) Resume(ctx context.Context) {
 		})
 	}
 	for _, name := range names {
-		if id := events.DirectoryID(name); events.Token(name) == name {
-			s.ensureWorker(id)
+		if events.Token(name) == name { // any other name is no directory's ID
+			s.ensureWorker(events.DirectoryID(name))
 		}
 	}
 	s.mu.Lock()
@@ -117,7 +117,8 @@ func (s *Manager) ensureWorker(id events.DirectoryID) *worker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.workers[id] == nil {
-		w := &worker{cfg: s.cfg, id: id, log: s.cfg.Service.Log.With("soft_log", s.cfg.Service.Node.SoftDir(id)), settled: make(chan struct{}, 1)}
+		log := s.cfg.Service.Log.With("soft_log", s.cfg.Service.Node.SoftDir(id))
+		w := &worker{cfg: s.cfg, id: id, log: log, settled: make(chan struct{}, 1)}
 		s.workers[id] = w
 		s.cfg.Background.Go(func() { w.run(s.cfg.Background.Context(), s.forget) })
 	}
@@ -178,7 +179,8 @@ func (w *worker) retire(ctx context.Context, l *softlog.Log) {
 		if !w.cfg.assigned(w.id) {
 			l.EndSessions()
 			writes, _ := l.Undelivered()
-			if l.Retire(applier.Everything); writes == 0 {
+			l.Retire(applier.Everything)
+			if writes == 0 {
 				return
 			}
 		} else if awaited, waits := l.Awaited(); waits {
@@ -266,16 +268,22 @@ var errOrphan = errors.New("their directory no longer exists at this site")
 
 // deliver sends the log's writes to the directory's current owner until ctx ends.
 func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
-	node, id := w.cfg.Service.Node, fnv.New64a()
-	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // writing to a hash never fails
+	// The client's ID is a hash of the node, so it is the same after a restart. Its lowest bit keeps it from being zero.
+	node := w.cfg.Service.Node
+	hash := fnv.New64a()
+	_, _ = hash.Write([]byte(node.Name + " " + node.DataID)) // writing to a hash never fails
+	client := events.ClientID(hash.Sum64() | 1)
+
 	delay := config.RetryBackoffMin
 	deliverer := softlog.Deliverer{
 		Log: l, Conn: w.cfg.Service.Bus.Conn(), Directory: w.id,
-		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: api.SoftMasterPrefix + node.Name, Incarnation: node.Incarnation},
+		Request: api.AttachRequest{Client: client, Name: api.SoftMasterPrefix + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			if w.err, delay = nil, config.RetryBackoffMin; refused {
+			w.err = nil
+			delay = config.RetryBackoffMin
+			if refused {
 				w.refused++
 			}
 			wait.Wake(w.settled)
@@ -296,7 +304,8 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 		} else if !w.cfg.assigned(w.id) {
 			l.AwaitUndelivered(ctx)
 		}
-		if delay = wait.Delay(delay, retryBackoffMax, 1); !w.cfg.Directories.Clustered(w.id) {
+		delay = wait.Delay(delay, retryBackoffMax, 1)
+		if !w.cfg.Directories.Clustered(w.id) {
 			delay = orphanRetryInterval
 		}
 		wait.Sleep(ctx, wait.Jitter(delay))
@@ -310,15 +319,18 @@ const pollInterval = 20 * time.Millisecond
 // longer shows a write that the owner has refused.
 func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *store.Image, r *store.Store) (nbd.Device, error) {
 	for {
-		switch l, err := s.ensureWorker(id).current(); {
+		l, err := s.ensureWorker(id).current()
+		switch {
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
-			device, err := l.Export(info, image, baseImage{s.cfg, id, image.ID(), l}, r.Applied().Position, r.Clients().Cleared(image.ID()))
+			base := baseImage{cfg: s.cfg, directory: id, id: image.ID(), log: l}
+			device, err := l.Export(info, image, base, r.Applied().Position, r.Clients().Cleared(image.ID()))
 			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, pollInterval) {
 				return device, err
 			}
 		case err != nil: // the copy alone would lack acknowledged writes
-			return nil, errors.Join(fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err), nbd.ErrWithheld)
+			notServed := fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err)
+			return nil, errors.Join(notServed, nbd.ErrWithheld)
 		case !wait.Sleep(ctx, pollInterval):
 			return nil, fault.New(fault.NotReady, "the soft master's log of %s is being opened", info.Name)
 		}
@@ -333,9 +345,10 @@ type baseImage struct {
 	log       *softlog.Log
 }
 
-// Use implements [softlog.Image].
+// Use implements [softlog.Image]. It waits up to Timeouts.Reseat for a copy that is not served, or is closed meanwhile.
 func (i baseImage) Use(ctx context.Context, f func(softlog.Base) error) error {
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		if !i.cfg.assigned(i.directory) {
 			return softlog.ErrRevoked
 		}

@@ -37,20 +37,26 @@ type surplus struct {
 // surplus compares the two histories. Histories that cannot be compared count as diverged, because files may be deleted
 // only with proof that the owner has all their writes.
 func (c histories) surplus() surplus {
-	r := lineage.Compare(c.standby, c.owner)
-	lost := !r.Ours.ClaimsOnly()
-	if r.Kind == lineage.Ahead {
-		lost = lost && c.logged < c.standby.End.Position
+	relation := lineage.Compare(c.standby, c.owner)
+	ahead := relation.Kind == lineage.Ahead
+	lost := !relation.Ours.ClaimsOnly()
+	if ahead && c.logged >= c.standby.End.Position { // the owner has the rest in its journal
+		lost = false
 	}
-	s := surplus{exists: lost, ahead: lost && r.Kind == lineage.Ahead, common: r.Common.Position}
+	s := surplus{exists: lost, ahead: lost && ahead, common: relation.Common.Position}
+
 	if c.applied != (events.Mark{}) {
-		if lineage.Compare(lineage.History{ID: c.standby.ID, Tags: c.standby.Tags, End: c.applied}, c.owner).Kind == lineage.Diverged {
+		uncommitted := lineage.History{ID: c.standby.ID, Tags: c.standby.Tags, End: c.applied}
+		if lineage.Compare(uncommitted, c.owner).Kind == lineage.Diverged {
 			s.exists = true
 			s.applied = c.applied.Position
 		}
 	}
+
 	// A resync discards writes in favor of another site's history, never of one that this site continued.
-	if c.resynced && (r.Kind == lineage.OtherDirectory || len(r.Theirs.Tags) == 0 || r.Theirs.Tags[0].Site != c.site) {
+	ownerTags := relation.Theirs.Tags
+	continuedHere := relation.Kind != lineage.OtherDirectory && len(ownerTags) > 0 && ownerTags[0].Site == c.site
+	if c.resynced && !continuedHere {
 		return surplus{}
 	}
 	return s
@@ -79,7 +85,13 @@ func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (su
 	if err != nil {
 		return surplus{}, err
 	}
-	c := histories{standby: host.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
+
+	c := histories{
+		standby:  host.HistoryOf(old),
+		logged:   owner.Position.Position,
+		resynced: resynced > old.Resynced(),
+		site:     dir.Service.Node.Site.UUID,
+	}
 	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.Request)
 	defer cancel()
 	if c.owner, err = ownerOf(dir).History(ctx, c.standby); err != nil {
@@ -87,13 +99,18 @@ func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (su
 	}
 	c.applied, _ = safeAfterCheckpoint(old)
 	s := c.surplus()
+
 	// An owner that had neither files nor a journal has restarted the history. This copy may be all that is left.
-	if r := lineage.Compare(c.standby, c.owner); owner.Role == events.Master && r.Kind == lineage.Diverged && r.Common.Position == 0 && c.standby.End.Entries > 0 {
-		return s, fault.New(fault.Busy, "the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
+	relation := lineage.Compare(c.standby, c.owner)
+	nothingInCommon := relation.Kind == lineage.Diverged && relation.Common.Position == 0
+	if owner.Role == events.Master && nothingInCommon && c.standby.End.Entries > 0 {
+		return s, fault.New(fault.Busy,
+			"the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
 			owner.Node, dir.Folder())
 	}
 	if s.ahead {
-		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v", errUnavailable, owner.Node, c.standby.End.Position)
+		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v",
+			errUnavailable, owner.Node, c.standby.End.Position)
 	}
 	return s, nil
 }
@@ -197,7 +214,8 @@ func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJour
 		if batch, ok := m.(*events.Batch); ok && batch.Open() {
 			return nil
 		}
-		err, run = r.ApplyRun(run, sequence), nil
+		err = r.ApplyRun(run, sequence)
+		run = nil
 		return err
 	})
 	_, checkpointErr := r.Checkpoint(context.WithoutCancel(ctx))

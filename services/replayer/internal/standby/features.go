@@ -21,7 +21,8 @@ func (sb *Standby) features(own *host.Copy) host.Features {
 
 // runTrash keeps removed images for as long as the owner does, until ctx ends.
 func (sb *Standby) runTrash(ctx context.Context, own *host.Copy) {
-	silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
+	// The standby publishes no events about damage in the trash, because the owner does.
+	silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup}
 	trash := host.NewTrash(own.Catalog(), own.Ages, sb.Dir.Folder(), silent)
 	trash.Keep = func() (time.Duration, <-chan struct{}) {
 		changed := sb.Dir.Config.Changed()

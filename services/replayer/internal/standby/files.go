@@ -26,13 +26,17 @@ const (
 // followFiles reads from the files of the node's server until the directory is idle, or they prove useless.
 func (r *reader) followFiles(ctx context.Context, files *bus.Files) (idle bool, err error) {
 	defer files.Close()
-	for polls, misses := 0, 0; misses < fileMissesMax && err == nil; err = cmp.Or(err, ctx.Err()) {
-		logged, next := r.own.Applier.Marks().Logged, r.own.Applier.LastSequence()+1
+	polls, misses := 0, 0
+	for misses < fileMissesMax && err == nil {
+		logged := r.own.Applier.Marks().Logged
+		next := r.own.Applier.LastSequence() + 1
 		safe, ok := r.awaitSafeAfter(ctx, logged.Position)
 		if !ok {
 			return true, ctx.Err()
 		}
-		switch m, data, found := files.Read(next); {
+
+		m, data, found := files.Read(next)
+		switch {
 		case found && !provenBy(safe, logged, m):
 			return false, nil
 		case found:
@@ -47,6 +51,7 @@ func (r *reader) followFiles(ctx context.Context, files *bus.Files) (idle bool, 
 			misses++
 			err = r.readOne(ctx, safe.Position)
 		}
+		err = cmp.Or(err, ctx.Err())
 	}
 	return false, err
 }

@@ -157,7 +157,8 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.Request)
 	defer cancel()
 	mark, sequence := r.Committed()
-	if sequence = max(sequence, hint); sequence == 0 || !follow.JournalHas(ctx, journal, sequence, mark) {
+	sequence = max(sequence, hint)
+	if sequence == 0 || !follow.JournalHas(ctx, journal, sequence, mark) {
 		if sequence, err = h.find(ctx, journal, mark, sequence); err != nil {
 			return nil, classifyReadError(err)
 		}
@@ -174,7 +175,7 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, knownSequence uint64) (uint64, error) {
 	next, err := applier.Find(ctx, journal, mark)
 	if _, last := journal.Opened(); err != nil || last > 0 {
-		return max(next, 1) - 1, err
+		return max(next, 1) - 1, err // the sequence before next, but never below zero
 	}
 	// A journal that never had a message matches any mark. Only the owner's position shows where it begins.
 	owner, err := h.queryOwner(ctx)
@@ -187,7 +188,8 @@ func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mar
 		if state, err := journal.State(ctx); err != nil || state.Last > 0 {
 			return 0, errors.New("it has just received its first message")
 		}
-		return 0, fmt.Errorf("the recreated journal begins at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, applier.ErrDiverged)
+		return 0, fmt.Errorf("the recreated journal begins at %v, and the copy is at %v: %w",
+			owner.Position.Position, mark.Position, applier.ErrDiverged)
 	}
 	return 0, nil
 }

@@ -93,27 +93,32 @@ func (h *healthReporter) effective(files host.Health) host.Health {
 func (h *healthReporter) evaluate(now time.Time) host.Health {
 	own := h.status.Copy()
 	head, _ := h.heads.newest()
-	v := h.lastOpening()
-	if own == nil || v.Condition != events.CopySound {
-		return v
+	files := h.lastOpening()
+	if own == nil || files.Condition != events.CopySound {
+		return files
 	}
-	v = follow.HealthOf(own, h.status.Shortage())
+	files = follow.HealthOf(own, h.status.Shortage())
 	marks := own.Applier.Marks()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if marks.Applied.Position >= max(head.Logged.Position, marks.Logged.Position) {
 		h.caughtUp = now
 	}
 	// Compare with the logged mark, not the applied one, which a delay may hold back.
-	h.pace = h.pace.Next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes), now, h.dir.Timeouts.Slow)
-	switch stuck := own.Stalled(); {
-	case v.Cause != nil:
+	lagBytes := head.Safe.Bytes - min(head.Safe.Bytes, marks.Logged.Bytes)
+	limit := cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes)
+	h.pace = h.pace.Next(lagBytes, limit, now, h.dir.Timeouts.Slow)
+
+	stuck := own.Stalled()
+	switch {
+	case files.Cause != nil: // a fault of the files takes precedence
 	case stuck != nil:
 		return host.Faulty(stuck)
 	case h.pace.Slow:
 		return host.Faulty(follow.ErrSlow)
 	}
-	return v
+	return files
 }
 
 // run publishes changes until ctx ends. It stops the standby when the seat is fenced.
@@ -121,10 +126,11 @@ func (h *healthReporter) run(ctx context.Context) {
 	reported := sync.OnceFunc(func() { close(h.reported) })
 	for ctx.Err() == nil {
 		again := wait.After(follow.ConditionInterval)
-		if v := h.evaluate(time.Now()); v.Condition != "" {
-			err := h.updateRegistration(ctx, v.Condition)
-			if v = h.effective(v); err == nil {
-				err = h.dir.Report(ctx, v)
+		if health := h.evaluate(time.Now()); health.Condition != "" {
+			err := h.updateRegistration(ctx, health.Condition)
+			health = h.effective(health) // updateRegistration may have changed dropped
+			if err == nil {
+				err = h.dir.Report(ctx, health)
 			}
 			if err == nil {
 				reported()
@@ -162,14 +168,22 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
 		}
 	}
-	wanted := (connected || own != nil) && follow.JournalShouldWait(connected, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes))
-	if wanted != connected || (known && record.Reads != events.RevisionNewest) {
-		if err := h.announce(ctx, mark, wanted, wanted && !connected); err != nil {
+
+	lagBytes := reached - min(reached, mark.Bytes)
+	limit := cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes)
+	wanted := (connected || own != nil) && follow.JournalShouldWait(connected, condition, lagBytes, limit)
+	ofOtherRelease := known && record.Reads != events.RevisionNewest
+	if wanted != connected || ofOtherRelease {
+		reconnect := wanted && !connected
+		if err := h.announce(ctx, mark, wanted, reconnect); err != nil {
 			return err
 		}
 	}
+
+	wasDisconnected := known && !connected
+	isDisconnected := !wanted && condition != events.CopyAbsent
 	h.mu.Lock()
-	dropped := h.dropped || (known && !connected) || (!wanted && condition != events.CopyAbsent)
+	dropped := h.dropped || wasDisconnected || isDisconnected
 	h.mu.Unlock()
 	if dropped && wanted && own != nil {
 		dropped = !journalContinues(ctx, own, mark, h.dir.Timeouts.OwnerRequest)
@@ -202,13 +216,15 @@ func (h *healthReporter) join(ctx context.Context, committed events.Mark) error 
 
 // announceCommitted publishes a commit position, without changing whether the journal waits for the copy.
 func (h *healthReporter) announceCommitted(ctx context.Context, mark events.Mark) error {
-	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Followers.Self()), false)
+	connected := !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Followers.Self())
+	return h.announce(ctx, mark, connected, false)
 }
 
 // announce publishes a position. register readmits a follower that the journal had stopped waiting for.
 func (h *healthReporter) announce(ctx context.Context, mark events.Mark, connected, register bool) error {
 	position := h.dir.Position(events.Slave, mark)
-	if position.Registered = register; !connected {
+	position.Registered = register
+	if !connected {
 		position.State = events.ClientDisconnected
 	}
 	return h.dir.Token.Announce(ctx, position)

@@ -43,11 +43,14 @@ type reader struct {
 // run reads until ctx ends. It returns [follow.ErrJournalChanged] if the journal no longer continues the copy, and also
 // fails on errJournalLost or a corrupt message. It retries after other errors.
 func (r *reader) run(ctx context.Context) error {
-	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
+	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}
+	for ctx.Err() == nil {
 		r.pressed = time.Time{} // the copy may have advanced since that checkpoint
 		head := r.newestHead()
 		logged := r.own.Applier.Marks().Logged
 		r.own.Applier.SetSourceHead(head.Safe)
+		headContradictsCopy := head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged)
+
 		var again <-chan time.Time
 		var err error
 		switch {
@@ -62,7 +65,7 @@ func (r *reader) run(ctx context.Context) error {
 			}
 			err = r.checkContinues(ctx, logged)
 			again = time.After(wait.Jitter(backoff.Next()))
-		case head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged):
+		case headContradictsCopy:
 			err = r.checkContinues(ctx, logged) // the head is stale, or the owner was rewound or resynced
 		}
 		if err != nil {
@@ -99,7 +102,8 @@ func (r *reader) checkContinues(ctx context.Context, logged events.Mark) error {
 		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
 		defer cancel()
 		var next uint64
-		if next, err = applier.Find(ctx, journal, logged); err == nil && max(next, 1) != r.own.Applier.LastSequence()+1 {
+		next, err = applier.Find(ctx, journal, logged)
+		if err == nil && max(next, 1) != r.own.Applier.LastSequence()+1 {
 			return follow.ErrJournalChanged
 		}
 	}
@@ -115,7 +119,8 @@ func (r *reader) read(ctx context.Context, safe events.Mark) error {
 		r.singleReads = 0
 		r.since = time.Now()
 	}
-	if r.singleReads++; r.singleReads <= singleReadsMax && safe.Bytes <= r.own.Applier.Marks().Logged.Bytes+singleReadBytesMax {
+	r.singleReads++
+	if r.singleReads <= singleReadsMax && safe.Bytes <= r.own.Applier.Marks().Logged.Bytes+singleReadBytesMax {
 		return r.readOne(ctx, safe.Position)
 	}
 	if files := r.own.Journal.Files(r.own.Applier.LastSequence() + 1); files != nil {
@@ -156,7 +161,8 @@ func (r *reader) consume(ctx context.Context, from uint64, safe events.Position)
 		}
 		idle.Stop()
 		defer idle.Reset(readIdleTimeout)
-		if bytes += len(m.Data); bytes > consumerBytesMax {
+		bytes += len(m.Data)
+		if bytes > consumerBytesMax {
 			return follow.ErrReconnect
 		}
 		return r.own.Accept(ctx, message, r.whileFull)
@@ -207,7 +213,7 @@ func replayTo(ctx context.Context, own *follow.Copy, to events.Position) error {
 		if err := own.CheckStagingSpace(); err != nil {
 			return err
 		}
-		if end.Entry() != 0 {
+		if end.Entry() != 0 { // only a claim, which is entry 0, can tell of lost entries
 			return nil
 		}
 		m, err := own.Journal.Get(ctx, own.Applier.LastSequence()+1)

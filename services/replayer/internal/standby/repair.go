@@ -1,7 +1,6 @@
 package standby
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,6 +91,7 @@ func (rp *Repairer) Rebuild(ctx context.Context) error {
 		return err
 	}
 	defer leave()
+
 	rp.filling.Store(true)
 	defer rp.filling.Store(false)
 	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
@@ -105,10 +105,13 @@ func (rp *Repairer) Rebuild(ctx context.Context) error {
 	case isFull(err) && rp.madeProgress():
 		err = errors.Join(rp.freeSpace(ctx), err)
 	}
+
 	if errors.Is(err, applier.ErrAhead) { // a server may reply with stale state
 		return err
 	}
-	if follow.MustStartOver(err) || applier.IsJournalError(err) || errors.Is(err, follow.ErrIncomplete) || errors.Is(err, errJournalLost) || fault.CodeOf(err) == fault.Corrupt {
+	journalUnusable := applier.IsJournalError(err) || errors.Is(err, errJournalLost)
+	badContent := errors.Is(err, follow.ErrIncomplete) || fault.CodeOf(err) == fault.Corrupt
+	if follow.MustStartOver(err) || journalUnusable || badContent {
 		err = errors.Join(err, store.DropStaging(fsys, folder))
 	}
 	return err
@@ -136,7 +139,10 @@ func (rp *Repairer) replace(ctx context.Context) (err error) {
 		Open:    rp.openStaging,
 		Connect: rp.connect,
 		CatchUp: func(ctx context.Context, s *follow.Session) error {
-			return cmp.Or(rp.fill(ctx, s, old), follow.ErrCaughtUp)
+			if err := rp.fill(ctx, s, old); err != nil {
+				return err
+			}
+			return follow.ErrCaughtUp
 		},
 		Swap: func(ctx context.Context, s *follow.Session) error { return rp.swap(ctx, s.Copy.Store, old) },
 	}.Run(ctx)
@@ -203,7 +209,9 @@ func (rp *Repairer) openStaging() (*store.Store, error) {
 		}
 		staging, err = rp.dir.OpenStaging()
 	}
-	rp.ownsStaging = rp.ownsStaging || err == nil
+	if err == nil {
+		rp.ownsStaging = true
+	}
 	return staging, err
 }
 
@@ -211,25 +219,34 @@ func (rp *Repairer) openStaging() (*store.Store, error) {
 // separate connections, so that they delay no other traffic of this node.
 func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.Session, error) {
 	s := rp.dir.Service
-	src, err := follow.Dial(ctx, rp.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, rp.dir.Timeouts)
+	thisSite := events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}
+	src, err := follow.Dial(ctx, rp.links, thisSite, nil, rp.dir.Timeouts)
 	if err != nil {
 		return nil, err
 	}
-	src.Directory, src.Follower, src.FollowerSite = rp.dir.ID, s.Followers.Self(), s.Node.Site.UUID
+	src.Directory = rp.dir.ID
+	src.Follower = s.Followers.Self()
+	src.FollowerSite = s.Node.Site.UUID
+
 	committed, _ := staging.Committed()
-	if err = src.Register(ctx, committed, follow.Unsynced(staging)); err == nil {
-		if src.Journal, err = rp.heads.openJournal(ctx); err == nil {
-			return &follow.Session{
-				Parts: follow.Parts{Dir: rp.dir, Status: rp.status, Slot: &follow.Slot{}}, Bookmark: &rp.bookmark,
-				Copy: &follow.Copy{Copy: host.Borrow(rp.dir.Directory, staging, src.Journal, nil)}, Source: src,
-			}, nil
+	err = src.Register(ctx, committed, follow.Unsynced(staging))
+	if err == nil {
+		src.Journal, err = rp.heads.openJournal(ctx)
+	}
+	if err != nil {
+		src.Leave()
+		if errors.Is(err, follow.ErrDisconnected) {
+			return nil, err
 		}
+		return nil, noOwner(err)
 	}
-	src.Leave()
-	if errors.Is(err, follow.ErrDisconnected) {
-		return nil, err
-	}
-	return nil, noOwner(err)
+
+	return &follow.Session{
+		Parts:    follow.Parts{Dir: rp.dir, Status: rp.status, Slot: &follow.Slot{}},
+		Bookmark: &rp.bookmark,
+		Copy:     &follow.Copy{Copy: host.Borrow(rp.dir.Directory, staging, src.Journal, nil)},
+		Source:   src,
+	}, nil
 }
 
 // fill copies the owner's objects, and replays only until they are consistent, because a delay may hold back the rest.
@@ -267,9 +284,14 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 // there is an owner to rebuild from. Damaged blocks are no reason to rebuild: the owner may have none that are better.
 // journalRecreated is set after a resync of the owner, for example; run then copies the owner's resync number.
 func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
-	copied := !journalRecreated || rp.copyResyncNumber(ctx, own.Store) == nil
+	needsResyncNumber := journalRecreated
+	if needsResyncNumber {
+		needsResyncNumber = rp.copyResyncNumber(ctx, own.Store) != nil
+	}
 	for wait.Sleep(ctx, wait.Until(damageCheckInterval)) {
-		copied = copied || rp.copyResyncNumber(ctx, own.Store) == nil
+		if needsResyncNumber {
+			needsResyncNumber = rp.copyResyncNumber(ctx, own.Store) != nil
+		}
 		rp.heads.recoverLostHead(ctx, own.Applier.Marks().Logged.Position)
 		cause := follow.CheckQuarantine(own.Store)
 		if cause == nil || time.Since(rp.RebuiltAt) <= rebuildIntervalMin {
@@ -285,7 +307,7 @@ func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated 
 // checkSpace calls [follow.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
 func (rp *Repairer) checkSpace() error {
 	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
-	err := rp.space.Check(rp.dir.Service.Space, func() uint64 {
+	stagingBytes := func() uint64 {
 		staging, err := store.Open(fsys, store.StagingDir(folder))
 		if err != nil {
 			return 0
@@ -295,7 +317,8 @@ func (rp *Repairer) checkSpace() error {
 			return 0
 		}
 		return staging.Compactor().Used()
-	}, rp.dir.Timeouts.Crowded, time.Now())
+	}
+	err := rp.space.Check(rp.dir.Service.Space, stagingBytes, rp.dir.Timeouts.Crowded, time.Now())
 	if errors.Is(err, follow.ErrStartOver) {
 		err = errors.Join(err, store.DropStaging(fsys, folder))
 	}

@@ -147,12 +147,14 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			err = fmt.Errorf("%w: %w", errUnavailable, err)
 		}
 		waits := errors.Is(err, errUnavailable)
-		wasAhead := errors.Is(last, applier.ErrAhead)
+		// A server may reply with stale state, so a copy counts as ahead of the journal only if it is found so twice in a row.
+		firstFoundAhead := errors.Is(err, applier.ErrAhead) && !errors.Is(last, applier.ErrAhead)
 		last = err
+
 		switch {
 		case errors.Is(err, follow.ErrJournalChanged):
 			sb.Heads.forget()
-		case waits, errors.Is(err, applier.ErrAhead) && !wasAhead: // a server may reply with stale state
+		case waits, firstFoundAhead:
 			sb.health.setBlocked(err)
 		default: // the files are at fault
 			loop.Failures++
@@ -181,12 +183,16 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 
 // needsRebuild reports whether reopening will not help a copy that has failed that many times in a row.
 func needsRebuild(err error, failures int) bool {
-	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errJournalLost) || errors.Is(err, store.ErrSyncDiverged) {
+	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, store.ErrSyncDiverged) {
 		return true
 	}
-	return applier.IsJournalError(err) || follow.IsBroken(err) || (failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err))
+	if errors.Is(err, errJournalLost) || applier.IsJournalError(err) || follow.IsBroken(err) {
+		return true
+	}
+	return failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
 }
 
+// isFull reports whether err means that the disk is full.
 func isFull(err error) bool { return diskspace.FullDisk(diskspace.WrapFull(err, "")) != "" }
 
 // sleep waits before the next attempt. With forOwner, it returns early when a head arrives.
@@ -215,7 +221,9 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 		return errors.Join(err, r.Close())
 	}
 	safe, _ := safeAfterCheckpoint(r)
-	_, found := r.Committed()
+	_, foundSequence := r.Committed() // locate has recorded it
+	journalRecreated := foundSequence != knownSequence
+
 	own := &follow.Copy{Copy: host.NewStandbyCopy(sb.Dir.Directory, r, journal, applier.Config{
 		Delay: sb.Dir.OwnerDelay, Clock: sb.Heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
@@ -231,14 +239,16 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 	sb.Status.SetOpened(own)
 	defer sb.Status.SetClosed(false)
 	defer own.End()
+
 	var ended error // the applier's error takes precedence, because this one may be its consequence
-	if err := own.Applier.RunWhile(ctx, func(ctx context.Context) error {
-		if ended = sb.recover(ctx, own, safe); ended == nil {
-			ended = sb.serve(ctx, own, found != knownSequence)
+	err = own.Applier.RunWhile(ctx, func(ctx context.Context) error {
+		ended = sb.recover(ctx, own, safe)
+		if ended == nil {
+			ended = sb.serve(ctx, own, journalRecreated)
 		}
 		return nil
-	}); err != nil {
-		return err
+	})
+	if err != nil {
 	}
 	return ended
 }
@@ -267,7 +277,8 @@ func (sb *Standby) openStore() (*store.Store, error) {
 // safe), and checkpoints. If that succeeds, it reports the copy healthy.
 func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Mark) error {
 	if own.Store.Complete() {
-		defer time.AfterFunc(replayGrace, sb.health.presumeHealthy).Stop()
+		presumption := time.AfterFunc(replayGrace, sb.health.presumeHealthy)
+		defer presumption.Stop()
 	}
 	if err := sb.health.join(ctx, own.Applier.Marks().Committed); err != nil {
 		return fmt.Errorf("%w: %w", errUnavailable, err)
@@ -294,7 +305,8 @@ func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Ma
 
 // serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
 func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
-	stop, err := sb.Dir.Serve(ctx, append(source.ComparisonHandlers(own.Copy, own.Consistent), own.Features.Handlers()...)...)
+	handlers := append(source.ComparisonHandlers(own.Copy, own.Consistent), own.Features.Handlers()...)
+	stop, err := sb.Dir.Serve(ctx, handlers...)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUnavailable, err)
 	}
@@ -305,7 +317,8 @@ func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated
 	group.Go(func() error { return own.Compaction.Run(inner) })
 	group.Go(func() error { return own.Repairs.Run(inner) })
 	group.Go(func() error { return sb.Repairer.run(inner, own, journalRecreated) })
-	defer own.Features.Start(inner, group, host.Recovered)()
+	stopFeatures := own.Features.Start(inner, group, host.Recovered)
+	defer stopFeatures()
 	return group.Wait()
 }
 
@@ -316,26 +329,29 @@ const openPollInterval = 20 * time.Millisecond
 func (sb *Standby) describe(context.Context) (api.Status, error) {
 	s := sb.Dir.Status(*sb.role.Load())
 	now := time.Now()
-	v := sb.health.effective(sb.health.evaluate(now))
+	health := sb.health.effective(sb.health.evaluate(now))
 	sb.health.mu.Lock()
 	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
 	sb.health.mu.Unlock()
-	if cause := cmp.Or(blocked, v.Cause); cause != nil {
+	if cause := cmp.Or(blocked, health.Cause); cause != nil {
 		s.Error = cause.Error()
 	}
+
 	own := sb.Status.Copy()
-	switch filling := sb.Repairer.filling.Load(); {
-	case v.Condition == events.CopyAbsent:
+	filling := sb.Repairer.filling.Load()
+	switch {
+	case health.Condition == events.CopyAbsent:
 		s.State = string(follow.Syncing)
 	case filling:
 		s.State = string(follow.Resyncing)
-	case v.Condition == events.CopyFaulty:
+	case health.Condition == events.CopyFaulty:
 		s.State = string(follow.Errored)
 	case own == nil || !own.Consistent():
 		s.State = string(follow.Stopped)
 	default:
 		s.State = string(follow.Replaying)
 	}
+
 	s.Progress = sb.Status.Progress(now)
 	marks := sb.Status.Marks()
 	s.Position = marks.Logged
@@ -345,7 +361,9 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	if own != nil {
 		own.Describe(&s)
 	}
-	s.Tag, s.FullDisk = s.Applied.Position.Tag(), diskspace.FullDisk(sb.Status.Shortage())
+	s.Tag = s.Applied.Position.Tag()
+	s.FullDisk = diskspace.FullDisk(sb.Status.Shortage())
+
 	head, at := sb.Heads.newest()
 	if s.Position.Position > head.Logged.Position {
 		head.Logged = s.Position
@@ -400,7 +418,8 @@ func (sb *Standby) handlers() []rpc.Handler {
 			if kept := sb.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)
 			}
-			return api.Nothing{}, fault.New(fault.NotReady, "the copy of %s at node %s is not open: try again later", sb.Dir.Name, sb.Dir.Service.Node.Name)
+			return api.Nothing{}, fault.New(fault.NotReady,
+				"the copy of %s at node %s is not open: try again later", sb.Dir.Name, sb.Dir.Service.Node.Name)
 		}),
 	}
 }
@@ -416,20 +435,29 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	if err != nil {
 		return nil, err
 	}
+
+	// A soft copy is read however far it lags, except during a restore, which the owner may have finished.
 	role := *sb.role.Load()
-	if _, restoring := own.Store.Jobs().Find(store.Job.Restores); !role.Soft() || restoring { // the owner may have finished it
+	_, restoring := own.Store.Jobs().Find(store.Job.Restores)
+	if !role.Soft() || restoring {
 		if err := sb.awaitCaughtUp(ctx, own); err != nil {
 			return nil, err
 		}
 	}
 	if image, ok := own.Store.Lookup(name.Image); ok && image.Local() {
-		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
+		return nil, fault.New(fault.NotPrimary,
+			"image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
+
 	export, err := own.OpenReadOnly(name, func() {})
-	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && sb.Dir.Config.IsSoftMaster(sb.Dir.ID, sb.Dir.Service.Node.Name) {
+	if err != nil || role != events.SoftMaster {
+		return export, err
+	}
+	image, isImage := export.Content.(*store.Image)
+	if isImage && sb.Dir.Config.IsSoftMaster(sb.Dir.ID, sb.Dir.Service.Node.Name) {
 		return sb.soft.Export(ctx, sb.Dir.ID, export.Info(), image, own.Store)
 	}
-	return export, err
+	return export, nil
 }
 
 // isOpening reports whether a copy that is not served is about to be.

@@ -77,7 +77,8 @@ func New() *Queue {
 
 // queued reports whether the directory is in the queue.
 func (e entry) queued() bool {
-	return (e.state == events.SyncWaits || e.state == events.SyncClaims) && e.epoch >= e.epochMin && !e.forgotten
+	fenced := e.epoch < e.epochMin
+	return (e.state == events.SyncWaits || e.state == events.SyncClaims) && !fenced && !e.forgotten
 }
 
 // Watch keeps the fold up to date until ctx ends.
@@ -110,7 +111,10 @@ func (q *Queue) apply(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.SyncQueued:
 		if e := q.entries[f.Directory]; seq > e.sequence {
-			q.setEntry(f.Directory, entry{seq, f.Epoch, f.Standing, e.epochMin, e.forgotten})
+			e.sequence = seq
+			e.epoch = f.Epoch
+			e.state = f.Standing
+			q.setEntry(f.Directory, e)
 		}
 	case *events.PositionsFenced:
 		if e := q.entries[f.Directory]; f.Node == "" { // only owners queue
@@ -273,6 +277,8 @@ func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (u
 			seq, err = b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
 		}
 	}
+
+	// Wait until the fold has the record.
 	for err == nil {
 		e, _, changed := q.watchEntry(f.Directory)
 		if e.sequence >= seq {

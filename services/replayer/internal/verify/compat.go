@@ -47,6 +47,7 @@ func (v *verification) listV020() listFunc {
 func (v *verification) listImageV020(ctx context.Context, i int, from uint64, into rows) (next uint64, err error) {
 	image := v.views[i]
 	if image.clone { // most of what it shows is known from its parent, so look only for objects that this copy lacks
+		// The loop skips the run of objects that this copy has without a gap.
 		for index := range v.own.Store.Reader().ObjectsOf([]store.View{image.View}, from) {
 			if index != from {
 				break
@@ -121,11 +122,16 @@ func compareV020(ctx context.Context, objects row) func(*comparison, *store.Obje
 // which costs it no read.
 func (c *comparison) isKnownV020(ctx context.Context, known []store.ObjectDigest) (bool, error) {
 	local, err := c.localDigest()
-	if err != nil || local.Bad.Count() > 0 || !slices.ContainsFunc(known, func(d store.ObjectDigest) bool {
-		return d.Content == local.Content && (d.Version == local.Version || local.Read == 0)
-	}) {
+	if err != nil || local.Bad.Count() > 0 {
 		return false, err
 	}
+	matches := func(d store.ObjectDigest) bool {
+		return d.Content == local.Content && (d.Version == local.Version || local.Read == 0)
+	}
+	if !slices.ContainsFunc(known, matches) {
+		return false, nil
+	}
+
 	var empty store.ObjectCopy
 	_, err = c.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
 		empty, err = src.FetchBlocks(ctx, c.contentRequest(nil))

@@ -69,7 +69,9 @@ func (s states) damaged() (replica, source bool) {
 	if s.local == store.BlockBad || s.source == store.BlockBad {
 		return s.local == store.BlockBad, s.source == store.BlockBad
 	}
-	return s == states{store.BlockUnproven, store.BlockGood}, s == states{store.BlockGood, store.BlockUnproven}
+	replica = s.local == store.BlockUnproven && s.source == store.BlockGood
+	source = s.local == store.BlockGood && s.source == store.BlockUnproven
+	return replica, source
 }
 
 // remedy is what a repair does about a differing block.
@@ -82,7 +84,8 @@ const (
 	offer            // the source is offered this copy's block
 )
 
-// remedy never replaces a good block by one that is not, nor a bad block by one that nothing proves.
+// remedy returns what a repair does about the block. It never replaces a good block by one that is not good, nor a bad
+// block by one that nothing proves.
 func (s states) remedy() remedy {
 	switch {
 	case s.source == store.BlockBad:

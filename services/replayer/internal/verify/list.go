@@ -44,7 +44,9 @@ func viewsOf(outline store.Outline) (views []*view) {
 	}
 	for _, s := range outline.Snapshots {
 		img := images[s.Image]
-		views = append(views, &view{View: store.View{Image: img.ID, Snapshot: s.ID}, image: img.Name, snapshot: s.Name, objectSize: img.ObjectSize})
+		views = append(views, &view{
+			View: store.View{Image: img.ID, Snapshot: s.ID}, image: img.Name, snapshot: s.Name, objectSize: img.ObjectSize,
+		})
 	}
 	for _, img := range outline.Images {
 		views = append(views, &view{View: store.View{Image: img.ID}, image: img.Name, objectSize: img.ObjectSize, clone: img.Parent != 0})
@@ -126,7 +128,7 @@ func notAdvancing(next, from uint64) error {
 // are compared here.
 func (v *verification) compareObjects(ctx context.Context, list listFunc) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(Concurrency + 1)
+	group.SetLimit(Concurrency + 1) // one more for the goroutine that lists
 	group.Go(func() error {
 		pending := rows{}
 		views := v.storeViews()
@@ -179,7 +181,8 @@ func (v *verification) compareRow(ctx context.Context, index uint64, objects row
 		if c.view.skipped.Load() {
 			continue
 		}
-		switch err := compare(&c, objects[i]); {
+		err := compare(&c, objects[i])
+		switch {
 		case isRemoved(err):
 			c.view.skipped.Store(true)
 			continue

@@ -69,7 +69,8 @@ func (c *comparison) sourceDigest(ctx context.Context, src *follow.Source, rerea
 	if c.sourceV020 {
 		d, err = c.sourceDigestV020(ctx, src)
 	} else {
-		d, err = repair.VerifyObject.Call(ctx, overBulk(src), api.VerifyDigestRequest{VerifyObjectRequest: c.request(), Run: c.name, Reread: reread})
+		request := api.VerifyDigestRequest{VerifyObjectRequest: c.request(), Run: c.name, Reread: reread}
+		d, err = repair.VerifyObject.Call(ctx, overBulk(src), request)
 	}
 	if err == nil {
 		err = c.checkBlocks(&d)
@@ -97,22 +98,25 @@ func (c *comparison) alignAt(ctx context.Context, m *digestPair, release func())
 		m.aligned = true // a snapshot never changes
 		return true, nil
 	}
-	w, err := c.digester.DigestAt(c.view.Image, c.index, m.source.Version)
+
+	// The digester takes the digest at the moment when the replay gives the object the source's version.
+	watch, err := c.digester.DigestAt(c.view.Image, c.index, m.source.Version)
 	if err != nil {
 		return false, err
 	}
-	defer w.Stop()
+	defer watch.Stop()
 	release()
-	m.aligned, err = c.await(ctx, w.Done(), m.source.AtMost)
+	m.aligned, err = c.await(ctx, watch.Done(), m.source.AtMost)
 	if err != nil {
 		return false, err
 	}
 	if m.aligned {
-		m.local = w.Object
+		m.local = watch.Object
 		c.read += m.local.Read
-		return true, w.Err()
+		return true, watch.Err()
 	}
-	return w.Since <= m.source.AtLeast, nil
+	// The copy never had that version, unless the watch began too late to see it.
+	return watch.Since <= m.source.AtLeast, nil
 }
 
 func (c *comparison) localDigest() (store.ObjectDigest, error) {
@@ -153,6 +157,7 @@ func (c *comparison) reportMismatch(ctx context.Context, first digestPair) error
 		}
 		return nil
 	}
+
 	out := c.mismatch(m.damaged(), "")
 	out.Offset += blocks[0] * store.BlockSize
 	out.Length = (blocks[len(blocks)-1] - blocks[0] + 1) * store.BlockSize

@@ -62,6 +62,7 @@ func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release
 	}
 }
 
+// sleep waits for d, and returns the error of ctx if that has ended.
 func sleep(ctx context.Context, d time.Duration) error {
 	wait.Sleep(ctx, d)
 	return ctx.Err()
@@ -70,7 +71,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 // query calls send with the current source. It retries for up to v.silence while the source is unreachable, and
 // indefinitely while the copy is paused.
 func (v *verification) query(ctx context.Context, send queryFunc) (at events.Position, err error) {
-	for started := time.Now(); ; {
+	started := time.Now()
+	for {
 		var src *follow.Source
 		if src, err = v.status.Source(); err == nil {
 			at, err = send(ctx, src)
@@ -110,7 +112,8 @@ func isTransient(err error) bool {
 func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (closed bool, err error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for silenceStart := time.Now(); ; {
+	silenceStart := time.Now()
+	for {
 		changed := v.own.Applier.Changed()
 		passed := v.own.Applier.Marks().Applied.Position >= upTo
 		if wait.Fired(done) {

@@ -72,23 +72,29 @@ func (c *comparison) layer() (store.ReferencedLayer, error) {
 	return store.ReferencedLayer{}, fmt.Errorf("%v: %w", c.view.View, store.ErrNotFound)
 }
 
+// contentRequest returns the request for some blocks of the object. Its bitmap has a bit for each block of the object.
 func (c *comparison) contentRequest(blocks store.BlockSet) api.VerifyContentRequest {
-	words := make([]uint64, (c.view.objectSize/store.BlockSize+63)/64)
+	objectBlocks := c.view.objectSize / store.BlockSize
+	words := make([]uint64, (objectBlocks+63)/64)
 	copy(words, blocks)
 	return api.VerifyContentRequest{VerifyObjectRequest: c.request(), Blocks: words}
 }
 
-// fetch requests blocks from the source. It leaves out those that were written since they were compared. So the
-// comparison tells the state of the others.
-func (c *comparison) fetch(ctx context.Context, src *follow.Source, here store.ReferencedLayer, m *digestPair, blocks store.BlockSet) (store.Offer, error) {
+// fetch requests blocks from the source. It leaves out the blocks that were written since they were compared, so the
+// states that the comparison has found hold for the rest.
+func (c *comparison) fetch(
+	ctx context.Context, src *follow.Source, here store.ReferencedLayer, m *digestPair, blocks store.BlockSet,
+) (store.Offer, error) {
 	content, err := src.FetchBlocks(ctx, c.contentRequest(blocks))
 	if err != nil {
 		return store.Offer{}, err
 	}
-	fetched, err := store.UnprovenOffer(store.Showing{Layer: here.Layer, Owner: here.Owner, ObjectSize: here.ObjectSize, Index: c.index}, content)
+	showing := store.Showing{Layer: here.Layer, Owner: here.Owner, ObjectSize: here.ObjectSize, Index: c.index}
+	fetched, err := store.UnprovenOffer(showing, content)
 	if err != nil {
 		return store.Offer{}, err
 	}
+
 	var unchanged store.BlockSet
 	i := 0
 	for b := range fetched.All() {
@@ -131,7 +137,9 @@ func (c *comparison) overwrite(ctx context.Context, here store.ReferencedLayer, 
 // write calls take, which writes fetched blocks and may wait for this copy to reach their version. It ends that wait if
 // the source falls silent, or if this copy passes the version without having it, as a quarantined image does. It counts
 // and announces the repaired blocks.
-func (c *comparison) write(ctx context.Context, here store.ReferencedLayer, fetched *store.Offer, take func(context.Context) (store.Repaired, error)) error {
+func (c *comparison) write(
+	ctx context.Context, here store.ReferencedLayer, fetched *store.Offer, take func(context.Context) (store.Repaired, error),
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
@@ -146,7 +154,8 @@ func (c *comparison) write(ctx context.Context, here store.ReferencedLayer, fetc
 	return err
 }
 
-// recognise takes the source's unproven blocks for bad ones here, if they pass their checksums or those never had any.
+// recognise replaces bad blocks here by the source's unproven ones, if the fetched data pass the checksums here or the
+// bad blocks never had any.
 func (c *comparison) recognise(ctx context.Context, here store.ReferencedLayer, m *digestPair) error {
 	blocks := m.needing(recognise)
 	if blocks == nil {

@@ -40,6 +40,7 @@ func (r Result) isOfReplacedCopy(fsys vfs.FS, folder string) bool {
 	return err == nil && !exists
 }
 
+// save writes the result to the folder if differences remain, and otherwise removes the file.
 func (r Result) save(fsys vfs.FS, folder string) error {
 	name := filepath.Join(folder, resultName)
 	if r.Mismatches == 0 {

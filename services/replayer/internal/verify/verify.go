@@ -65,11 +65,13 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	}
 	defer vr.busy.Store(false)
 	if !own.Consistent() || vr.status.IsIn(follow.Resyncing) {
-		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
+		return api.Verified{}, fault.New(fault.NotReady,
+			"the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
 	}
 	if _, err := vr.status.Source(); errors.Is(err, follow.ErrPaused) {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	vr.status.FinishFirstSync(ctx, own)
@@ -81,13 +83,16 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 			cancel(nil)
 		}
 	}()
+
 	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress, silence: vr.dir.Timeouts.Verify}
 	if r.SilenceSeconds > 0 && r.SilenceSeconds < v.silence.Seconds() {
 		v.silence = time.Duration(r.SilenceSeconds * float64(time.Second))
 	}
-	v.name, v.digester = rand.Text(), own.Store.NewDigester()
+	v.name = rand.Text()
+	v.digester = own.Store.NewDigester()
 	v.pace = job.NewMeter(job.Rule{}, v.limit)
 	v.found.Mismatches = []api.Mismatch{}
+
 	vr.dir.Emit(events.VerifyStarted, "")
 	started := time.Now()
 	err := v.run(ctx)
@@ -101,6 +106,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	if err != nil {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
+
 	result := Result{At: time.Now(), Mismatches: v.found.MismatchesTotal - v.found.Repaired, Bytes: v.damaged}
 	if err := result.save(vr.dir.Service.FS, vr.dir.Folder()); err != nil {
 		vr.dir.Log.Warn("the result of a verification cannot be saved, so a restart forgets it", "error", err)
@@ -143,7 +149,8 @@ type verification struct {
 
 // ending returns the job's outcome. The job has failed if a difference remains.
 func (v *verification) ending(ctx context.Context, err error) (events.JobEnding, error) {
-	switch left := v.found.MismatchesTotal - v.found.Repaired; {
+	left := v.found.MismatchesTotal - v.found.Repaired
+	switch {
 	case err != nil && ctx.Err() != nil:
 		return events.JobFailed, errors.New("the copy was closed: verify again")
 	case err != nil:
@@ -158,7 +165,8 @@ func (v *verification) summary(err error) string {
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprintf("%d objects at %v, %d differed, %d repaired", v.found.Objects, v.found.Position, v.found.MismatchesTotal, v.found.Repaired)
+	return fmt.Sprintf("%d objects at %v, %d differed, %d repaired",
+		v.found.Objects, v.found.Position, v.found.MismatchesTotal, v.found.Repaired)
 }
 
 // run compares the metadata, and then the objects.
@@ -175,12 +183,15 @@ func (v *verification) run(ctx context.Context) error {
 		v.skipQuarantined(image.ID, api.DamagedReplica, "it is quarantined here; "+needsResync)
 	}
 	v.views = slices.DeleteFunc(v.views, func(w *view) bool { return w.skipped.Load() })
+
 	objects, bytes, err := v.count(ctx)
 	if err != nil {
 		return err
 	}
-	v.total, v.meter = objects, follow.NewJobMeter(bytes)
+	v.total = objects
+	v.meter = follow.NewJobMeter(bytes)
 	v.status.Jobs.Meter.Store(v.meter)
+
 	list := v.list()
 	if v.sourceV020 {
 		list = v.listV020()
@@ -214,12 +225,15 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 		var remote store.Outline
 		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
 			remote, err = src.FetchOutline(ctx, v.site())
-			v.sourceSite, v.sourceV020 = src.Site, !src.HasChecksums.Load()
+			v.sourceSite = src.Site
+			v.sourceV020 = !src.HasChecksums.Load()
 			return remote.Mark.Position, err
 		})
 		if err != nil {
 			return store.Outline{}, err
 		}
+
+		// Take this copy's outline at the source's position. If the copy is past that already, ask again.
 		w, passed := v.own.Store.Waiters().OutlineAt(remote.Mark.Position)
 		release()
 		if passed {
