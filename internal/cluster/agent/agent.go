@@ -130,14 +130,15 @@ type agent struct {
 
 // runIncarnations runs one incarnation after the other until ctx ends, and releases all directories between two.
 func (a *agent) runIncarnations(ctx context.Context) error {
-	for started := false; ; {
+	restarting := false // after the first incarnation, a failed announcement is retried
+	for {
 		log := a.log.With("node", a.node.Name, "incarnation", a.node.Incarnation)
 		renewer, err := a.takeLease(ctx, log)
 		if err != nil {
 			return nil //nolint:nilerr // ctx has ended
 		}
 		acquired, err := a.runIncarnation(ctx, renewer, log)
-		if err != nil && started && ctx.Err() == nil {
+		if err != nil && restarting && ctx.Err() == nil {
 			log.Warn("not announced", "error", err) // the connection was lost again
 			wait.Sleep(ctx, retryDelay)
 			continue
@@ -145,7 +146,8 @@ func (a *agent) runIncarnations(ctx context.Context) error {
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
-		started = true
+
+		restarting = true
 		log.Warn("this incarnation was declared dead; releasing all directories", "directories", len(acquired))
 		a.releaseAll(ctx, acquired, log)
 		if err := a.awaitAlone(ctx, log); err != nil {
@@ -165,7 +167,10 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requests := newDispatcher(a.node, a.service, a.host, log)
-	defer func() { cancel(); requests.closeAndWait() }()
+	defer func() {
+		cancel()
+		requests.closeAndWait()
+	}()
 	heartbeat := func(leaving bool) { a.heartbeat(leaving, renewer, log) }
 
 	control, err := a.bus.Conn().Subscribe(events.ControlSubject(a.node.Name, a.service), func(m *nats.Msg) { requests.handle(ctx, m) })
@@ -182,6 +187,7 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 	if err := a.bus.Conn().Flush(); err != nil {
 		return nil, fmt.Errorf("announce %s at %s: %w", a.service, a.node.Name, err)
 	}
+
 	heartbeat(false)
 	endLease := renewer.Keep(ctx, func() bool { return a.heartbeat(false, renewer, log) })
 	a.sendHeartbeats(ctx, renewer.Lease().Ended(), heartbeat)
@@ -205,6 +211,7 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 	return nil, nil
 }
 
+// heartbeat sends one heartbeat, and reports whether that succeeded.
 func (a *agent) heartbeat(leaving bool, renewer *lease.Renewer, log *slog.Logger) (sent bool) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
@@ -224,7 +231,10 @@ func (a *agent) awaitClosed(heartbeat func(leaving bool)) {
 		return
 	}
 	closed := make(chan struct{})
-	go func() { host.AwaitClosed(); close(closed) }()
+	go func() {
+		host.AwaitClosed()
+		close(closed)
+	}()
 	tick := time.NewTicker(heartbeatInterval)
 	defer tick.Stop()
 	for {
@@ -286,7 +296,10 @@ func (a *agent) releaseAll(ctx context.Context, acquired []*events.AcquireReques
 // traits describes this node. Nodes that share one server report no address: the one by which a second machine reaches
 // that server may be useless elsewhere.
 func (a *agent) traits() events.Traits {
-	t := events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true, FailureTimeout: a.node.FailureTimeout}
+	t := events.Traits{
+		Zone: a.node.Zone, FailureTimeout: a.node.FailureTimeout,
+		Seats: true, Soft: true, PairingKeys: true, Drills: true, Ends: true,
+	}
 	if a.bus.Replicas() > 1 {
 		t.URL = redact.URL(a.node.URL)
 		t.Authority = a.node.Authority
@@ -345,7 +358,9 @@ func (a *agent) reportRival(ctx context.Context, log *slog.Logger, rival, winner
 	log.Error("another process has this node's name", "its_incarnation", rival, "detail", detail)
 	ctx, cancel := context.WithTimeout(ctx, eventTimeout)
 	defer cancel()
-	event := &events.LifecycleNoted{Node: a.node.Name, What: events.InstanceDuplicated, With: a.service, Detail: detail, At: events.InstantOf(time.Now())}
+	event := &events.LifecycleNoted{
+		Node: a.node.Name, What: events.InstanceDuplicated, With: a.service, Detail: detail, At: events.InstantOf(time.Now()),
+	}
 	if _, err := a.bus.Publish(ctx, events.StreamLifecycle, event); err != nil {
 		log.Warn("lifecycle event not published", "error", err)
 	}

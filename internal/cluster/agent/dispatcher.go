@@ -82,8 +82,11 @@ func (d *dispatcher) handle(ctx context.Context, m *nats.Msg) {
 	if d.closed {
 		return
 	}
+
+	// A duplicate delivery only waits for the answer to the first.
 	c, known := d.calls[r.assignment.Operation]
-	if !known && len(d.calls)-len(d.done) >= waitingMax {
+	inProgress := len(d.calls) - len(d.done)
+	if !known && inProgress >= waitingMax {
 		d.respond(m, r.encodeAnswer(events.Mark{}, false, fault.New(fault.Busy, "%d requests wait already", waitingMax)))
 		return
 	}
@@ -123,6 +126,7 @@ func (d *dispatcher) check(fact events.Fact) (*request, error) {
 	return r, nil
 }
 
+// refuse answers a request that is not run. r is nil if the message is no request.
 func (d *dispatcher) refuse(m *nats.Msg, r *request, err error) {
 	d.mu.Lock()
 	d.refused++
@@ -159,6 +163,7 @@ func (d *dispatcher) run(ctx context.Context, r *request, c *call, before *call)
 	if ctx.Err() != nil {
 		return
 	}
+
 	log := d.log.With("directory", r.assignment.Directory, "operation", r.assignment.Operation, "epoch", r.assignment.Epoch)
 	log.Debug("control request", "kind", r.kind)
 	d.markAcquiring(r)

@@ -47,7 +47,8 @@ func connections(ctx context.Context, nc *nats.Conn, subject string) ([]connecti
 		more, err := nextAnswer(ctx, answers, gatherTimeout)
 		if errors.Is(err, context.DeadlineExceeded) {
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		all = append(all, more...)
@@ -55,6 +56,7 @@ func connections(ctx context.Context, nc *nats.Conn, subject string) ([]connecti
 	return all, ctx.Err()
 }
 
+// nextAnswer waits for the next server's answer, and returns the connections that it lists.
 func nextAnswer(ctx context.Context, answers *nats.Subscription, timeout time.Duration) ([]connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -82,7 +82,8 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	o.queue = append(o.queue, q)
 	var lost []queued
 	if extra := len(o.queue) - queueMax; extra > 0 {
-		lost, o.queue = o.queue[:extra:extra], o.queue[extra:]
+		lost = o.queue[:extra:extra]
+		o.queue = o.queue[extra:]
 	}
 	o.mu.Unlock()
 	for _, l := range lost {
@@ -128,6 +129,7 @@ func (o *Outbox) run(ctx context.Context, ending <-chan struct{}) {
 			}
 			close(q.stored)
 		}
+		// New events take precedence over ending.
 		select {
 		case <-o.wake:
 			continue
@@ -185,8 +187,11 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 	}
 	if other, paired := counterpart(event); paired {
 		opposite, err := newestStored(ctx, o.bus, other)
-		if err != nil || same.sequence > opposite.sequence {
+		if err != nil {
 			return err
+		}
+		if same.sequence > opposite.sequence { // the stream already shows the condition in this state
+			return nil
 		}
 	}
 	if repeat, err := o.isRepeat(ctx, event, same); repeat || err != nil {
@@ -203,14 +208,18 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 // with no opening in between.
 func (o *Outbox) isRepeat(ctx context.Context, event events.LifecycleNoted, before storedEvent) (bool, error) {
 	isFailure := event.What == events.Failed || event.What == events.LostTail
-	if !isFailure || before.sequence == 0 || before.event.Node != event.Node || before.event.Detail != event.Detail ||
-		event.At.Sub(before.event.At).Abs() >= repeatInterval {
+	if !isFailure || before.sequence == 0 {
+		return false, nil
+	}
+	sameFailure := before.event.Node == event.Node && before.event.Detail == event.Detail
+	recent := event.At.Sub(before.event.At).Abs() < repeatInterval
+	if !sameFailure || !recent {
 		return false, nil
 	}
 	opened := event
 	opened.What = events.Opened
-	since, err := newestStored(ctx, o.bus, opened)
-	return err == nil && since.sequence < before.sequence, err
+	lastOpened, err := newestStored(ctx, o.bus, opened)
+	return err == nil && lastOpened.sequence < before.sequence, err
 }
 
 // counterpart returns the event that ends this one, or that this one ends.

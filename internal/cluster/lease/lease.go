@@ -62,7 +62,12 @@ func (l *Lease) Good() bool { return l == nil || l.GoodAt(time.Now()) }
 // so the term must last by both.
 func (l *Lease) GoodAt(now time.Time) bool {
 	start := l.start.Load()
-	return start != nil && max(now.Sub(*start), now.Round(0).Sub(start.Round(0))) < events.LeaseTerm
+	if start == nil {
+		return false
+	}
+	monotonic := now.Sub(*start)
+	wall := now.Round(0).Sub(start.Round(0)) // Round(0) strips the monotonic reading
+	return max(monotonic, wall) < events.LeaseTerm
 }
 
 // Renewed starts a new term at the time when a stored renewal was sent. It does nothing after End, or if the current

@@ -28,13 +28,14 @@ func newPacer(nc *nats.Conn) pacer {
 	if err != nil {
 		return pacer{stop: func() {}} // each renewal then comes at the end of its window
 	}
-	return pacer{heard, func() { _ = sub.Unsubscribe() }} // fails only with the connection
+	return pacer{heard: heard, stop: func() { _ = sub.Unsubscribe() }} // fails only with the connection
 }
 
 // window returns the earliest and the latest time for the renewal that follows one at last. A window opens skewMax
 // before each multiple of renewInterval. Whatever the wall clock does, it closes at most renewInterval after last.
 func window(last time.Time) (opens, closes time.Time) {
-	pause := renewInterval - time.Duration(last.Add(skewMax).UnixNano())%renewInterval
+	sinceOpened := time.Duration(last.Add(skewMax).UnixNano()) % renewInterval // from the previous window's opening to last
+	pause := renewInterval - sinceOpened
 	return last.Add(pause), last.Add(min(pause+skewMax, renewInterval))
 }
 

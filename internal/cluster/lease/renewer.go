@@ -53,23 +53,29 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Ren
 	if cfg.Servers != nil {
 		r.state.Route = cfg.Servers.Route(ctx)
 	}
+
 	var seen Record
-	since := time.Now()
+	unchangedSince := time.Now()
 	reported := false
 	for {
-		record, err := Read(ctx, cfg.Bus, cfg.Node, cfg.Service)
-		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || (cfg.Former != "" && record.Incarnation == cfg.Former)
-		if err == nil && record != seen {
-			if !vacant && !reported && record.Incarnation == seen.Incarnation {
-				reported = true
-				rival(record.Incarnation)
+		if record, err := Read(ctx, cfg.Bus, cfg.Node, cfg.Service); err == nil {
+			ofThisProcess := record.Incarnation == cfg.Incarnation || (cfg.Former != "" && record.Incarnation == cfg.Former)
+			vacant := record.Sequence == 0 || record.Ended || ofThisProcess
+			if record != seen {
+				renewedByRival := !vacant && record.Incarnation == seen.Incarnation
+				if renewedByRival && !reported {
+					reported = true
+					rival(record.Incarnation)
+				}
+				seen = record
+				unchangedSince = time.Now()
 			}
-			seen = record
-			since = time.Now()
-		}
-		if err == nil && (vacant || time.Since(since) >= events.LeaseWait) && r.renew(ctx, record.Sequence, func() {}) == nil {
-			r.state.Taken = r.state.Stored
-			return r, nil
+
+			mayTake := vacant || time.Since(unchangedSince) >= events.LeaseWait
+			if mayTake && r.renew(ctx, record.Sequence, func() {}) == nil {
+				r.state.Taken = r.state.Stored
+				return r, nil
+			}
 		}
 		if !wait.Sleep(ctx, retryInterval) {
 			return nil, ctx.Err()
@@ -124,7 +130,8 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 	pace := newPacer(r.cfg.Bus.Conn())
 	defer pace.stop()
 	pace.await(ctx, time.Now())
-	for lapsed := false; ctx.Err() == nil; {
+	lapsed := false // as last logged
+	for ctx.Err() == nil {
 		start := time.Now()
 		err := r.renew(ctx, r.state.Stored, func() { heartbeat() })
 		if errors.Is(err, bus.ErrOvertaken) && !r.catchUp(ctx) {
@@ -137,6 +144,7 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 		} else {
 			r.extendAlone(ctx, others, heartbeat)
 		}
+
 		switch good := r.lease.Good(); {
 		case good && lapsed:
 			r.cfg.Log.Info("the lease is good again")
@@ -145,6 +153,7 @@ func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 			r.cfg.Log.Warn("the lease has lapsed: reads of images that this service owns wait", "error", err)
 			lapsed = true
 		}
+
 		if err == nil {
 			pace.await(ctx, start)
 		} else {
@@ -166,7 +175,9 @@ func (r *Renewer) renew(ctx context.Context, last uint64, announce func()) error
 	go r.publish(ctx, last, &events.LeaseRenewed{
 		Node: r.cfg.Node, Service: r.cfg.Service, Incarnation: r.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
 	})
-	for due := time.After(RequestTimeout); ; {
+
+	due := time.After(RequestTimeout)
+	for {
 		select {
 		case res := <-r.results:
 			if res.err == nil && (res.attempt == attempt || res.sequence > r.state.Stored) {
@@ -197,7 +208,7 @@ func (r *Renewer) publish(ctx context.Context, last uint64, f *events.LeaseRenew
 	defer cancel()
 	sequence, err := r.cfg.Bus.PublishOver(ctx, events.StreamPositions, last, f)
 	select {
-	case r.results <- result{f.Attempt, sequence, err}:
+	case r.results <- result{attempt: f.Attempt, sequence: sequence, err: err}:
 	case <-ctx.Done():
 	}
 }
@@ -215,7 +226,7 @@ func (r *Renewer) recordStored(sequence, attempt uint64) {
 func (r *Renewer) catchUp(ctx context.Context) bool {
 	record, err := Read(ctx, r.cfg.Bus, r.cfg.Node, r.cfg.Service)
 	switch {
-	case err != nil:
+	case err != nil: // a failed read proves nothing
 	case record.Supersedes(r.cfg.Incarnation, r.state.Stored):
 		return false
 	case record.Sequence > r.state.Stored:
@@ -255,6 +266,7 @@ type otherRoutes struct {
 	stop   func()
 }
 
+// watchOthers collects routes until the result's stop is called. Without an embedded server it collects none.
 func watchOthers(cfg Config) *otherRoutes {
 	o := &otherRoutes{stop: func() {}}
 	if cfg.Servers == nil {

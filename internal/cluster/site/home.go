@@ -39,8 +39,10 @@ type storedHome struct {
 	Checksum uint32 `json:"checksum,omitempty"`
 }
 
+// stored returns the record with its checksum.
 func (h Home) stored() storedHome {
-	return storedHome{h, crc32.ChecksumIEEE(fmt.Appendf(nil, "%q %q %d %t", h.Site, h.Name, h.Number, h.Copies))}
+	fields := fmt.Appendf(nil, "%q %q %d %t", h.Site, h.Name, h.Number, h.Copies)
+	return storedHome{Home: h, Checksum: crc32.ChecksumIEEE(fields)}
 }
 
 // ReadHome returns a data folder's record of its site. It is zero for a new folder, and for one that only release 0.1.0
@@ -59,8 +61,11 @@ func readHome(dir string) (storedHome, error) {
 		return storedHome{}, fmt.Errorf("read which site the data folder belongs to: %w", err)
 	}
 	var h storedHome
-	if err := json.Unmarshal(text, &h); err != nil || h.Site == "" || (h.Checksum != 0 && h != h.stored()) {
-		return storedHome{}, fault.New(fault.Corrupt, "%s does not say which site the data folder belongs to: remove it, and it is recreated", filepath.Join(dir, homeFile))
+	err = json.Unmarshal(text, &h)
+	failsChecksum := h.Checksum != 0 && h != h.stored()
+	if err != nil || h.Site == "" || failsChecksum {
+		return storedHome{}, fault.New(fault.Corrupt,
+			"%s does not say which site the data folder belongs to: remove it, and it is recreated", filepath.Join(dir, homeFile))
 	}
 	return h, nil
 }
@@ -85,7 +90,9 @@ func Remember(dir string, s Site, copies bool) error {
 	if err != nil {
 		return err
 	}
-	if err := privatefile.Replace(filepath.Join(dir, homeFile), string(text)+"\n"); err != nil && h.Home != known.Home { // a full disk may do without the checksum
+	err = privatefile.Replace(filepath.Join(dir, homeFile), string(text)+"\n")
+	onlyAddsChecksum := h.Home == known.Home // a full disk may do without that
+	if err != nil && !onlyAddsChecksum {
 		return fmt.Errorf("note which site the data folder belongs to: %w", err)
 	}
 	return nil

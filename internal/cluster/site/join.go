@@ -33,14 +33,14 @@ func Examine(dir string) (Evidence, error) {
 	if err != nil {
 		return Evidence{}, err
 	}
-	e := Evidence{dir, home, len(copies)}
+	e := Evidence{Dir: dir, Home: home, Copies: len(copies)}
 	if !home.Copies {
 		return e, nil
 	}
 	folder := filepath.Join(dir, copiesFolder)
 	marker := filepath.Join(folder, copiesMarker)
 	_, err = os.Lstat(marker)
-	if errors.Is(err, fs.ErrNotExist) && e.Copies > 0 { // only the operator knows that they are not old ones below a mount point
+	if errors.Is(err, fs.ErrNotExist) && e.Copies > 0 { // only the operator knows that the copies are not old ones below a mount point
 		return e, fault.New(fault.NotReady, "%s has copies, but not the marker %s. If only that file was lost, run `%s`. Otherwise mount or restore the copies of %s, or if they are gone for good, remove %s",
 			folder, copiesMarker, hints.Words("touch", marker), e.site(), filepath.Join(dir, homeFile))
 	}
@@ -67,7 +67,7 @@ func (e Evidence) site() string {
 func (e Evidence) Demand(store string, has func(stream string) (bool, error)) error {
 	// An interrupted first start leaves neither evidence nor a stream that is created later. That stream is checked first,
 	// because another process may be creating them all just now.
-	later, err := has(events.StreamInstances)
+	hasLaterStream, err := has(events.StreamInstances)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,8 @@ func (e Evidence) Demand(store string, has func(stream string) (bool, error)) er
 			missing = append(missing, s)
 		}
 	}
-	if len(missing) == 0 || (!later && !e.Founded()) {
+	siteExisted := hasLaterStream || e.Founded()
+	if len(missing) == 0 || !siteExisted {
 		return nil
 	}
 	return e.lostDataError("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))
@@ -132,8 +133,9 @@ func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error
 			e.Dir, e.Home.Name, e.Home.Site, store, known.Name, known.UUID)
 	}
 	directories, err := b.State(ctx, events.StreamDirectories)
-	if err == nil && directories.First > directories.Last && e.Copies > 0 {
-		return e.lostDataError("%s has no directories any more (stream %s), and %s has copies of %d", store, events.StreamDirectories, e.Dir, e.Copies)
+	if err == nil && directories.First > directories.Last && e.Copies > 0 { // the stream is empty
+		return e.lostDataError("%s has no directories any more (stream %s), and %s has copies of %d",
+			store, events.StreamDirectories, e.Dir, e.Copies)
 	}
 	return err
 }

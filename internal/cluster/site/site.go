@@ -121,7 +121,7 @@ func newSite(name string) (Site, error) {
 func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 	m, err := b.Last(ctx, events.StreamPools, (&events.SiteNumbered{}).Subject())
 	var current Site
-	cause := err
+	cause := err // why the last message gave no identity
 	switch {
 	case err == nil:
 		if current, cause = identity(m.Data); cause == nil {
@@ -129,12 +129,15 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 		}
 	case !errors.Is(err, bus.ErrNotFound) || b.Replicas() == 1:
 		return Site{}, err
-	} // in a cluster "not found" may come from a lagging replica, and a second site would be created
+	}
+
+	// The whole stream is read if its last identity is invalid. It is also read in a cluster, where "not found" may come
+	// from a lagging replica, and a second site would be created.
 	known := false
 	err = b.ReadFacts(ctx, events.StreamPools, func(seq uint64, fact events.Fact) {
 		for _, fact := range events.Expand(seq, fact) {
 			if f, ok := fact.(*events.SiteNumbered); ok {
-				current = Site{f.Site, f.Name, f.Number}
+				current = Site{UUID: f.Site, Name: f.Name, Number: f.Number}
 				known = true
 			}
 		}
@@ -158,7 +161,7 @@ func identity(msg []byte) (Site, error) {
 	if !ok {
 		return Site{}, fmt.Errorf("a %s says nothing of the site: %w", fact.Kind(), events.ErrCorrupt)
 	}
-	return Site{f.Site, f.Name, f.Number}, nil
+	return Site{UUID: f.Site, Name: f.Name, Number: f.Number}, nil
 }
 
 func publishAfter(ctx context.Context, b *bus.Bus, last uint64, s Site) error {
