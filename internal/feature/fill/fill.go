@@ -95,7 +95,9 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 	for i, image := range images {
 		drafts[i].Image = image
 	}
-	for _, step := range []struct {
+
+	// All images take a step before any takes the next.
+	steps := []struct {
 		stage Stage
 		do    func(*draft) error
 	}{
@@ -104,7 +106,8 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 		{Building, func(d *draft) error { return f.enableFeatures(ctx, d) }},
 		{RemovingSnapshots, func(d *draft) error { return f.removeSnapshots(opening, d.uuid) }},
 		{Naming, func(d *draft) error { return f.name(opening, d) }},
-	} {
+	}
+	for _, step := range steps {
 		for i := range drafts {
 			if err := step.do(&drafts[i]); err != nil {
 				failure := Failure{Stage: step.stage, Name: drafts[i].Names[0], UUID: drafts[i].uuid}
@@ -122,20 +125,27 @@ func (f *Filler) Run(ctx, opening context.Context, images ...Image) (Failure, er
 // logged after the cleanup.
 func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	if d.Written != "" {
-		d.uuid = d.Written // without d.temporary, so that a failure keeps it: its siblings may have their names
+		// d.temporary stays empty, so that discard keeps the image after a failure: its siblings may already have their names.
+		d.uuid = d.Written
 		return nil
 	}
-	created := *d // a creation that fails passes its UUID on to the next image
+
+	// d gets the UUID only on success, because a creation that fails passes its UUID on to the next image.
+	created := *d
+	nameTemporarily := func(uuid string) string {
+		created.uuid = uuid
+		created.temporary = d.Temporary(uuid)
+		return created.temporary
+	}
 	err := f.Operate(ctx, func() error {
-		return f.Images.CreateAs(opening, api.ImageCreateRequest{Image: d.Names[0], Size: d.Size, ObjectSize: d.ObjectSize}, func(uuid string) string {
-			created.uuid, created.temporary = uuid, d.Temporary(uuid)
-			return created.temporary
-		})
+		request := api.ImageCreateRequest{Image: d.Names[0], Size: d.Size, ObjectSize: d.ObjectSize}
+		return f.Images.CreateAs(opening, request, nameTemporarily)
 	})
 	if err != nil {
 		return err
 	}
 	*d = created
+
 	for key, value := range d.Metadata {
 		if err := operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value}); err != nil {
 			return err
@@ -144,12 +154,19 @@ func (f *Filler) create(ctx, opening context.Context, d *draft) error {
 	return nil
 }
 
+// write writes an image's content, unless an earlier run has done so, and then sets its receipt.
 func (f *Filler) write(ctx context.Context, d *draft) error {
 	if d.Written != "" {
 		return nil
 	}
-	if err := cmp.Or(f.writeContent(ctx, d), ctx.Err()); err != nil || d.Receipt == nil {
+	if err := f.writeContent(ctx, d); err != nil {
 		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if d.Receipt == nil {
+		return nil
 	}
 	key, value := d.Receipt(d.uuid)
 	return operate(ctx, f.Operate, f.Images.SetMetadata, api.MetadataRequest{Image: d.uuid, Key: key, Value: value})
@@ -193,13 +210,15 @@ func (f *Filler) removeSnapshots(ctx context.Context, name string) error {
 		return err
 	}
 	for _, s := range image.Snapshots() {
-		if err := operate(ctx, f.Free, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name}); fault.Ignore(fault.NotFound, err) != nil {
+		err := operate(ctx, f.Free, f.RemoveSnapshot, api.SnapRequest{Image: name, Snapshot: s.Name})
+		if fault.Ignore(fault.NotFound, err) != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// name gives an image its final names. The rename comes last, because it commits the image.
 func (f *Filler) name(ctx context.Context, d *draft) error {
 	for _, other := range d.Names[1:] {
 		if err := operate(ctx, f.Operate, f.Images.Link, api.ImageNameRequest{Image: d.uuid, NewName: other}); err != nil {
@@ -226,6 +245,7 @@ func (f *Filler) Remove(ctx context.Context, image string) error {
 	return fault.Ignore(fault.NotFound, operate(ctx, f.Free, f.Images.Purge, api.ImageRequest{Image: image}))
 }
 
+// operate runs an operation with its request through a gate.
 func operate[Request any](ctx context.Context, gate Gate, operation func(context.Context, Request) error, r Request) error {
 	return gate(ctx, func() error { return operation(ctx, r) })
 }
@@ -234,19 +254,21 @@ func operate[Request any](ctx context.Context, gate Gate, operation func(context
 func WriteSparse(ctx context.Context, device nbd.Device, p []byte, offset uint64) (err error) {
 	results := make(chan error, len(p)/store.BlockSize+1)
 	writes := 0
+
 	var zeroes [store.BlockSize]byte
 	isZero := func(at int) bool { return bytes.HasPrefix(zeroes[:], p[at:min(at+store.BlockSize, len(p))]) }
 	for from := 0; from < len(p); from += store.BlockSize {
-		to := from
+		to := from // the end of the run of blocks with data that begins at from
 		for to < len(p) && !isZero(to) {
 			to = min(to+store.BlockSize, len(p))
 		}
 		if to > from {
 			device.Write(ctx, p[from:to], offset+uint64(from), false, func(err error) { results <- err })
-			from = to
+			from = to // the loop then skips the block at to, which is all zeroes
 			writes++
 		}
 	}
+
 	for range writes {
 		if failed := <-results; err == nil {
 			err = failed

@@ -88,9 +88,15 @@ type imageOperation struct {
 
 func newActivitySummary(r api.ActivityRequest) *activitySummary {
 	return &activitySummary{
-		step: cmp.Or(r.Step, time.Minute), image: r.Image, latest: map[events.ImageID]int{},
-		images: map[events.ImageID]string{}, selected: map[events.ImageID]bool{}, snapshots: map[events.SnapshotID]string{},
-		jobs: map[events.Position]string{}, jobImages: map[events.Position][]events.ImageID{}, started: map[events.Position]events.Event{},
+		step:      cmp.Or(r.Step, time.Minute),
+		image:     r.Image,
+		latest:    map[events.ImageID]int{},
+		images:    map[events.ImageID]string{},
+		selected:  map[events.ImageID]bool{},
+		snapshots: map[events.SnapshotID]string{},
+		jobs:      map[events.Position]string{},
+		jobImages: map[events.Position][]events.ImageID{},
+		started:   map[events.Position]events.Event{},
 	}
 }
 
@@ -127,9 +133,9 @@ func (a *activitySummary) collectNames(st *store.Store) {
 	}
 }
 
-// add processes the next batch. counts is false for a batch before the span, which may only supply names and start
+// add processes the next batch. inSpan is false for a batch before the span, which may only supply names and start
 // operations.
-func (a *activitySummary) add(b *events.Batch, counts bool) {
+func (a *activitySummary) add(b *events.Batch, inSpan bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
 		case events.OperationStarted:
@@ -137,13 +143,14 @@ func (a *activitySummary) add(b *events.Batch, counts bool) {
 		case events.OperationFinished:
 			intent := a.started[e.Started]
 			delete(a.started, e.Started)
-			if what := a.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
+			what := a.describe(intent, b.Position(i)) // also before the span, because it records names
+			if what != "" && e.Failure == "" && inSpan {
 				at := api.ResolvedPoint{Time: b.End.Time, Position: b.Position(i)}
 				operation := api.Operation{ResolvedPoint: at, Before: at.Position - 1, What: what}
 				a.operations = append(a.operations, imageOperation{a.imagesOf(intent, at.Position), operation})
 			}
 		default:
-			if counts {
+			if inSpan {
 				a.count(e, b.Position(i), b.End.Time)
 			}
 		}
@@ -159,12 +166,12 @@ func (a *activitySummary) count(e events.Event, position events.Position, at eve
 	if a.image == "" {
 		image = 0
 	}
-	begins := at - at%events.Instant(a.step)
+	stepBegins := at - at%events.Instant(a.step)
 	i, known := a.latest[image]
-	if !known || a.counts[i].Time != begins {
+	if !known || a.counts[i].Time != stepBegins {
 		i = len(a.counts)
-		a.latest[image] = len(a.counts)
-		a.counts = append(a.counts, imageCount{image, api.Minute{Time: begins, Before: position - 1}})
+		a.latest[image] = i
+		a.counts = append(a.counts, imageCount{image, api.Minute{Time: stepBegins, Before: position - 1}})
 	}
 	step := &a.counts[i]
 	step.Writes++
@@ -176,7 +183,7 @@ func (a *activitySummary) count(e events.Event, position events.Position, at eve
 	}
 }
 
-// name records a name of an image.
+// name records a name of an image, and selects the image if that is the requested name.
 func (a *activitySummary) name(image events.ImageID, name string) {
 	a.images[image] = name
 	a.selected[image] = a.selected[image] || name == a.image
@@ -207,7 +214,8 @@ func (a *activitySummary) imagesOf(intent events.Event, position events.Position
 func (a *activitySummary) result(directory events.DirectoryName) (api.Activity, error) {
 	out := api.Activity{Minutes: []api.Minute{}, Operations: []api.Operation{}}
 	selected := func(image events.ImageID) bool { return a.image == "" || a.selected[image] }
-	if a.image != "" && !slices.Contains(slices.Collect(maps.Values(a.selected)), true) {
+	anySelected := slices.Contains(slices.Collect(maps.Values(a.selected)), true)
+	if a.image != "" && !anySelected {
 		return out, fault.New(fault.NotFound, "%s has no image %.100q, and its history of that time names none", directory, a.image)
 	}
 	for _, c := range a.counts {

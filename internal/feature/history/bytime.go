@@ -19,16 +19,21 @@ type stretch struct {
 	end  ages.Setback // that of the last stretch has only a position
 }
 
-// stretches divides the journal at each place where its times go back across one from earliest to latest.
+// stretches divides the journal at each setback, a place where its times go back, if the repeated times overlap those
+// from earliest to latest.
 func (hm *Manager) stretches(ctx context.Context, earliest, latest events.Instant) (all []stretch, _ error) {
 	begins, err := hm.copy.Applier.LogStart(ctx)
 	var from events.Position
 	for _, s := range hm.copy.Ages.Setbacks() {
-		if s.Position > begins && s.To <= latest && earliest < s.From {
-			all, from = append(all, stretch{from, s}), s.Position
+		inJournal := s.Position > begins
+		overlaps := s.To <= latest && earliest < s.From
+		if inJournal && overlaps {
+			all = append(all, stretch{from: from, end: s})
+			from = s.Position
 		}
 	}
-	return append(all, stretch{from, ages.Setback{Position: applier.Everything}}), err
+	last := stretch{from: from, end: ages.Setback{Position: applier.Everything}}
+	return append(all, last), err
 }
 
 // candidate is the last message of a stretch up to a time.
@@ -38,12 +43,15 @@ type candidate struct {
 	highest events.Instant // the time at the end of its stretch
 }
 
-// chooseByTime returns the index of the candidate that a time means. That is the last by position, unless its clock was
-// slow for a while: it has skipped both the time and the rest of an earlier stretch, which has a nearer change.
+// chooseByTime returns the index of the candidate that a time means. That is normally the last by position. But if a clock
+// was slow for a while and then jumped forward, its stretch has skipped both the time and the rest of an earlier stretch.
+// The earlier stretch then wins if its change is nearer to the time.
 func chooseByTime(all []candidate) int {
 	chosen := len(all) - 1
 	for i := chosen - 1; i >= 0; i-- {
-		if all[i].Time > all[chosen].Time && all[chosen].next >= all[i].highest {
+		nearer := all[i].Time > all[chosen].Time
+		skipped := all[chosen].next >= all[i].highest
+		if nearer && skipped {
 			chosen = i
 		}
 	}
@@ -59,21 +67,27 @@ func (hm *Manager) positionAt(ctx context.Context, when events.Instant) (_ event
 	if err != nil {
 		return 0, "", err
 	}
+
 	var all []candidate
 	for _, s := range stretches {
-		if c, err := hm.candidateIn(ctx, s, when); err == nil {
-			all = append(all, c)
-		} else if !errors.Is(err, applier.ErrTrimmed) {
+		c, err := hm.candidateIn(ctx, s, when)
+		if errors.Is(err, applier.ErrTrimmed) {
+			continue
+		}
+		if err != nil {
 			return 0, "", err
 		}
+		all = append(all, c)
 	}
 	if len(all) == 0 {
 		return 0, "", hm.explainUnreachable(ctx, applier.ErrTrimmed)
 	}
+
 	chosen := chooseByTime(all)
 	if len(stretches) > 1 {
-		s := stretches[len(stretches)-2].end
-		note = fmt.Sprintf("the clocks disagreed: at %v, the times of %s go back by %s", s.Position, hm.copy.Dir.Name, quantity.Seconds(s.From.Sub(s.To).Seconds()))
+		setback := stretches[len(stretches)-2].end // the newest
+		note = fmt.Sprintf("the clocks disagreed: at %v, the times of %s go back by %s",
+			setback.Position, hm.copy.Dir.Name, quantity.Seconds(setback.From.Sub(setback.To).Seconds()))
 	}
 	for i, c := range all {
 		if i != chosen {
@@ -83,6 +97,7 @@ func (hm *Manager) positionAt(ctx context.Context, when events.Instant) (_ event
 	return all[chosen].Position, note, nil
 }
 
+// candidateIn returns the last message of a stretch up to a time, or [applier.ErrTrimmed] if the journal has none.
 func (hm *Manager) candidateIn(ctx context.Context, s stretch, when events.Instant) (candidate, error) {
 	sequence, err := applier.LocateTime(ctx, hm.copy.Journal, s.from, s.end.Position, when)
 	if err != nil {
@@ -92,13 +107,16 @@ func (hm *Manager) candidateIn(ctx context.Context, s stretch, when events.Insta
 	if err != nil {
 		return candidate{}, err
 	}
-	c := candidate{m.Ends(), events.InstantOf(time.Now()), s.end.From}
+	c := candidate{Mark: m.Ends(), next: events.InstantOf(time.Now()), highest: s.end.From}
+	// chooseByTime needs the time of the following message only for a stretch that has an earlier one.
 	if s.from != 0 && sequence < hm.copy.Applier.LastSequence() {
-		if m, err = hm.message(ctx, sequence+1); err == nil {
-			c.next = m.Ends().Time
+		following, err := hm.message(ctx, sequence+1)
+		if err != nil {
+			return c, err
 		}
+		c.next = following.Ends().Time
 	}
-	return c, err
+	return c, nil
 }
 
 // readBetween calls each for the messages from earliest to latest, and for the one before those of each stretch.
@@ -113,10 +131,11 @@ func (hm *Manager) readBetween(ctx context.Context, earliest, latest events.Inst
 		if errors.Is(err, applier.ErrTrimmed) {
 			continue
 		}
-		if found = true; err == nil {
-			err = hm.read(ctx, first, last, each)
-		}
 		if err != nil {
+			return err
+		}
+		found = true
+		if err := hm.read(ctx, first, last, each); err != nil {
 			return err
 		}
 	}
@@ -126,6 +145,8 @@ func (hm *Manager) readBetween(ctx context.Context, earliest, latest events.Inst
 	return nil
 }
 
+// sequencesIn returns the sequences of a stretch's last messages up to earliest and up to latest. If the stretch has none
+// up to earliest, first is that of its first message in the journal.
 func (hm *Manager) sequencesIn(ctx context.Context, s stretch, earliest, latest events.Instant) (first, last uint64, err error) {
 	log := hm.copy.Journal
 	if last, err = applier.LocateTime(ctx, log, s.from, s.end.Position, latest); err != nil {
@@ -135,7 +156,7 @@ func (hm *Manager) sequencesIn(ctx context.Context, s stretch, earliest, latest 
 	if errors.Is(err, applier.ErrTrimmed) { // the stretch begins later
 		first, err = applier.Locate(ctx, log, s.from)
 	}
-	if errors.Is(err, applier.ErrTrimmed) {
+	if errors.Is(err, applier.ErrTrimmed) { // the beginning of the stretch was trimmed
 		state, err := log.State(ctx)
 		return state.First, last, err
 	}

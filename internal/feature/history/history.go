@@ -59,7 +59,8 @@ func NewManager(c *host.Copy) *Manager { return &Manager{copy: c} }
 // drops restore points early only when its own disk is full.
 func (hm *Manager) Feature(stage host.Stage, c host.Catalog, record Record, changes ...rpc.Handler) host.Feature {
 	return host.Feature{
-		Stage: stage, Run: host.Task(func(ctx context.Context) { hm.run(ctx, record) }),
+		Stage:    stage,
+		Run:      host.Task(func(ctx context.Context) { hm.run(ctx, record) }),
 		Handlers: append(hm.handlers(c), changes...),
 		Describe: func(s *api.Status) { s.Retained = hm.latest.Load() },
 	}
@@ -68,8 +69,10 @@ func (hm *Manager) Feature(stage host.Stage, c host.Catalog, record Record, chan
 // Gauges returns the metrics of [api.RetainedHistory].
 func Gauges(role events.Role) host.Gauges {
 	bytes := host.Desc("tidemark_history_bytes", "About how many bytes the kept history of the directory takes at this node.", role)
-	reach := host.Desc("tidemark_history_reach_seconds", "How far back any point in time of the directory can be reached at this node.", role)
-	capacity := host.Desc("tidemark_history_room_seconds", "How much history fits into its space at the present rate; 0: nothing is written.", role)
+	reach := host.Desc("tidemark_history_reach_seconds",
+		"How far back any point in time of the directory can be reached at this node.", role)
+	capacity := host.Desc("tidemark_history_room_seconds",
+		"How much history fits into its space at the present rate; 0: nothing is written.", role)
 	return host.Gauges{Descs: []*prometheus.Desc{bytes, reach, capacity}, Collect: func(s *api.Status, gauge host.SetGauge) {
 		past := cmp.Or(s.Retained, &api.RetainedHistory{})
 		seconds := 0.0
@@ -106,7 +109,8 @@ func (hm *Manager) handlers(c host.Catalog) []rpc.Handler {
 	}
 }
 
-// Info describes the current history, with what its marks hold. The limits of a history do not count that.
+// Info describes the current history, including the bytes that its marks hold. Those bytes do not count towards the
+// limits of a history.
 func (hm *Manager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	r, err := hm.retention(ctx)
 	out := hm.describe(r)
@@ -116,7 +120,10 @@ func (hm *Manager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	usage, err := hm.copy.Store.Usage(ctx)
 	out.MarkBytes = usage.Bytes(store.ForMark)
 	// The estimate for the other restore points may include blocks that a mark holds too.
-	out.Bytes += max(r.layers, out.MarkBytes+usage.Bytes(store.ForRestorePoint)) - r.layers
+	measured := out.MarkBytes + usage.Bytes(store.ForRestorePoint)
+	if measured > r.layers {
+		out.Bytes += measured - r.layers
+	}
 	return out, err
 }
 
@@ -126,10 +133,18 @@ func (hm *Manager) retention(ctx context.Context) (r retention, err error) {
 	copying := !c.Store.Complete() // read first, because a sync may end in the meantime
 	keep, points, _ := c.Store.RestorePoints().Points()
 	r = retention{
-		copying: copying, keep: keep, points: unnamed(points), head: c.Applier.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Space.Spare(), followers: hm.followerStarts(""), ranSince: c.Ages.Since,
+		copying:   copying,
+		keep:      keep,
+		points:    unnamed(points),
+		head:      c.Applier.Marks().Logged,
+		now:       events.InstantOf(time.Now()),
+		layers:    c.Store.RestorePoints().Bytes(),
+		spare:     c.Dir.Service.Space.Spare(),
+		followers: hm.followerStarts(""),
+		ranSince:  c.Ages.Since,
 	}
 	r.retainsGarbage = len(r.points) > 0 && c.Store.RestorePoints().RetainsGarbage(r.points[len(r.points)-1])
+
 	// Query the log only if either end has changed, because there may be thousands of idle logs.
 	now := journalBounds{head: r.head.Position, since: c.Journal.Since()}
 	if known := hm.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
@@ -143,11 +158,16 @@ func (hm *Manager) retention(ctx context.Context) (r retention, err error) {
 	return r, err
 }
 
+// describe returns the status of a history: its size, its marks, how far back it reaches, and how fast it grows.
 func (hm *Manager) describe(r retention) api.RetainedHistory {
 	_, points, _ := hm.copy.Store.RestorePoints().Points()
 	out := api.RetainedHistory{
-		Name: hm.copy.Dir.Name.String(), KeepSeconds: r.keep.Keep.Seconds(), KeepBytes: r.keep.KeepBytes,
-		Bytes: r.bytes(), Points: len(points), Marks: []api.NamedPoint{},
+		Name:        hm.copy.Dir.Name.String(),
+		KeepSeconds: r.keep.Keep.Seconds(),
+		KeepBytes:   r.keep.KeepBytes,
+		Bytes:       r.bytes(),
+		Points:      len(points),
+		Marks:       []api.NamedPoint{},
 	}
 	for _, point := range points {
 		if point.Name != "" {
@@ -159,10 +179,14 @@ func (hm *Manager) describe(r retention) api.RetainedHistory {
 		return out
 	}
 	out.Reaches = &api.ResolvedPoint{Time: oldest.Time, Position: oldest.Position}
+
 	// The rate is measured over the last day, or over the whole history if that is shorter.
-	from := r.points[max(0, slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }))]
-	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.bytesSince(from) > bookkeepingBytes {
-		out.Rate = float64(r.bytes()) / float64(max(r.bytesSince(oldest), 1)) * float64(r.bytesSince(from)) / age
+	inLastDay := func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }
+	from := r.points[max(0, slices.IndexFunc(r.points, inLastDay))]
+	age := r.now.Sub(from.Time).Seconds()
+	if age > 0 && r.bytesSince(from) > bookkeepingBytes {
+		spacePerJournalByte := float64(r.bytes()) / float64(max(r.bytesSince(oldest), 1)) // the layers take space too
+		out.Rate = spacePerJournalByte * float64(r.bytesSince(from)) / age
 		out.CapacitySeconds = float64(r.capacity()) / max(out.Rate, 1)
 	}
 	return out
@@ -181,6 +205,7 @@ func (hm *Manager) run(ctx context.Context, record Record) {
 		started := hm.started.Watch()
 		var written <-chan struct{}
 		var idle <-chan time.Time
+		// Without a history to maintain, or a status to clear, neither writes nor time wake the loop.
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || hm.latest.Load() != nil {
 			written = c.Applier.Changed()
 			idle = wait.After(historyIdleInterval)
@@ -189,7 +214,7 @@ func (hm *Manager) run(ctx context.Context, record Record) {
 			}
 		}
 		select {
-		case <-written:
+		case <-written: // pause, so that a busy directory is not checked after every write
 			select {
 			case <-time.After(historyCheckInterval):
 			case <-started:
@@ -254,21 +279,32 @@ func (hm *Manager) Check(ctx context.Context, record Record) error {
 	if err != nil {
 		return err
 	}
-	known := hm.describe(r)
-	known.NearlyFull = r.alarmOn(hm.alarmed)
-	if hm.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
+
+	status := hm.describe(r)
+	status.NearlyFull = r.alarmOn(hm.alarmed)
+	hm.latest.Store(&status)
+	if len(r.points) == 0 && r.keep.Keep == 0 { // no history is retained
 		hm.latest.Store(nil)
 	}
 	hm.updateAlarm(r)
-	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() || (hm.Frozen != nil && hm.Frozen()) {
+
+	_, restoring := c.Store.Jobs().Find(store.Job.Restores)
+	if restoring || !c.Store.Consistent() {
 		return nil
 	}
+	if hm.Frozen != nil && hm.Frozen() {
+		return nil
+	}
+
 	if record == nil {
-		if r.keep.KeepBytes = 0; r.excessPoints() == 0 {
+		// A replica follows the primary's entries, and drops points by itself only when its own disk is full.
+		r.keep.KeepBytes = 0
+		excess := r.excessPoints()
+		if excess == 0 {
 			return nil
 		}
 		defer c.Dir.Wakeup.Notify() // compaction reclaims their layers
-		return c.Store.RestorePoints().Drop(r.obsolete()[:r.excessPoints()])
+		return c.Store.RestorePoints().Drop(r.obsolete()[:excess])
 	}
 	if drop := r.obsolete(); len(drop) > 0 {
 		if err := record(ctx, events.RestorePointsDropped{Points: drop[:min(len(drop), events.ObjectsPerEntryMax)]}); err != nil {
@@ -333,14 +369,20 @@ func (r retention) age(p *store.RestorePoint) time.Duration {
 	return ages.Of(p.Time, r.now, r.ranSince(p.Position))
 }
 
+// unnamed returns the restore points that are not marks.
 func unnamed(points []*store.RestorePoint) []*store.RestorePoint {
 	return slices.DeleteFunc(slices.Clone(points), func(p *store.RestorePoint) bool { return p.Name != "" })
 }
 
 // oldestUsable returns the oldest restore point from which the journal can be replayed to the present, or nil.
 func (r retention) oldestUsable() *store.RestorePoint {
-	if i := slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return !p.Partial && p.Position > r.begins }); i >= 0 && !r.copying {
-		return r.points[i]
+	if r.copying {
+		return nil
+	}
+	for _, p := range r.points {
+		if !p.Partial && p.Position > r.begins {
+			return p
+		}
 	}
 	return nil
 }
@@ -376,7 +418,7 @@ func (r retention) bytes() uint64 {
 
 // capacity returns how many bytes the history may take.
 func (r retention) capacity() uint64 {
-	disk := r.bytes() + min(r.spare, 1<<62)
+	disk := r.bytes() + min(r.spare, 1<<62) // bounded, so that the sum cannot overflow
 	if r.keep.KeepBytes == 0 {
 		return disk
 	}
@@ -401,16 +443,22 @@ func (r retention) pointDue() bool {
 		return true
 	}
 	last := r.points[len(r.points)-1]
-	age, bytes := max(r.now.Sub(last.Time), r.ranSince(last.Position)), r.bytesSince(last) // either clock may ask for a point
+	age := max(r.now.Sub(last.Time), r.ranSince(last.Position)) // either clock may ask for a point
+	bytes := r.bytesSince(last)
+	aged := age >= r.keep.Keep/pointParts
+	spaced := age >= pointIntervalMin
+	full := r.bytes() >= r.capacity()
 	switch {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
-		return true
-	case r.retainsGarbage && (age >= r.keep.Keep/pointParts || (age >= pointIntervalMin && r.bytes() >= r.capacity())):
+		return true // this copy or a follower cannot replay from the newest point
+	case r.retainsGarbage && (aged || (spaced && full)):
 		return true // the newest point is never dropped, and there may be no further write
 	case bytes <= bookkeepingBytes:
 		return false
 	}
-	return bytes >= max(r.capacity()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || (age >= pointIntervalMin && bytes >= pointBytes)
+	fillsPart := bytes >= max(r.capacity()/pointParts, 1<<20)
+	slowToReplay := bytes >= pointBytes
+	return fillsPart || aged || (spaced && slowToReplay)
 }
 
 // excessPoints returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
@@ -421,33 +469,43 @@ func (r retention) excessPoints() (n int) {
 	if len(r.points) == 0 || bytes < capacity {
 		return 0
 	}
-	all := float64(r.bytesSince(r.points[0]) + 1)
-	for n = 1; n < len(r.points)-1 && bytes*float64(r.bytesSince(r.points[n]))/all >= capacity; {
-		n++
+	journalBytes := float64(r.bytesSince(r.points[0]) + 1)
+	newest := len(r.points) - 1 // is never dropped
+	for n = 1; n < newest; n++ {
+		left := bytes * float64(r.bytesSince(r.points[n])) / journalBytes // if the first n points are dropped
+		if left < capacity {
+			break
+		}
 	}
-	return min(n, len(r.points)-1)
+	return min(n, newest)
 }
 
 // obsolete returns the restore points to drop, oldest first: for space, for age, and to thin them out. Thinning keeps a
 // point that ends a restore, or that is some copy's first usable one.
 func (r retention) obsolete() (drop []events.Position) {
-	old := r.excessPoints()
-	for old+1 < len(r.points) && r.age(r.points[old+1]) >= r.keep.Keep {
-		old++
+	// A point expires only when the next one is old enough, so that the history covers all the time to keep.
+	expired := r.excessPoints()
+	for expired+1 < len(r.points) && r.age(r.points[expired+1]) >= r.keep.Keep {
+		expired++
 	}
 	if r.keep.Keep == 0 {
-		old = len(r.points)
+		expired = len(r.points)
 	}
-	for _, p := range r.points[:old] {
+	for _, p := range r.points[:expired] {
 		drop = append(drop, p.Position)
 	}
-	for before, i := old, old+1; i+1 < len(r.points); i++ {
-		older := r.points[before]
+
+	// Between the oldest remaining point and the newest, drop each point whose neighbours are close enough to each other.
+	lastKept := expired
+	for i := expired + 1; i+1 < len(r.points); i++ {
+		older := r.points[lastKept]
 		newer := r.points[i+1]
 		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
 		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
-		if needed || gap > min(r.bytesSince(newer), r.capacity())/thinning || newer.Time.Sub(older.Time).Abs() > r.keep.Keep/thinning {
-			before = i
+		gapTooLarge := gap > min(r.bytesSince(newer), r.capacity())/thinning
+		gapTooLong := newer.Time.Sub(older.Time).Abs() > r.keep.Keep/thinning
+		if needed || gapTooLarge || gapTooLong {
+			lastKept = i
 			continue
 		}
 		drop = append(drop, r.points[i].Position)

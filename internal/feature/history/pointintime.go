@@ -45,7 +45,7 @@ func (hm *Manager) Find(ctx context.Context, c host.Catalog, m api.PointInTime) 
 	return api.ResolvedPoint{Time: path.time, Position: position, ClockNote: note}, err
 }
 
-// timeForms is for a time that was taken for a mark's name, as any text in an unknown form is.
+// timeForms has examples for the error about an unknown mark. A time in an unknown form is taken for a mark's name.
 const timeForms = "14:03, 'yesterday 14:03', '2026-12-18 14:03' or '10m ago'"
 
 // positionOf resolves a mark's name, a position, a time or the present. It does not check that the result is reachable.
@@ -89,27 +89,38 @@ type replayPath struct {
 // pathTo plans the replay to a position, and may sync the journal. It refuses a position in the middle of a restore.
 func (hm *Manager) pathTo(ctx context.Context, position events.Position) (path replayPath, err error) {
 	c := hm.copy
-	if path.point = host.PointBefore(c.Store, position); path.point == nil {
+	path.point = host.PointBefore(c.Store, position)
+	if path.point == nil {
 		return path, hm.explainUnreachable(ctx, applier.ErrTrimmed)
 	}
-	if path.time = path.point.Time; path.point.Position == position {
+	path.time = path.point.Time
+	if path.point.Position == position {
 		return path, nil
 	}
-	if job, ok := c.Store.Jobs().Find(func(j store.Job) bool {
-		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || path.point.Position < j.Concluded.Position)
-	}); ok {
+
+	restoresOnPath := func(j store.Job) bool {
+		if j.Intent.Type != events.JobRestore || j.ID() >= position {
+			return false
+		}
+		return j.Open() || path.point.Position < j.Concluded.Position
+	}
+	if job, ok := c.Store.Jobs().Find(restoresOnPath); ok {
 		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
 			return path, hm.explainUnreachable(ctx, applier.ErrTrimmed)
 		}
-		return path, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
+		return path, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that",
+			position, c.Dir.Name, job.ID())
 	}
+
 	if err := c.Applier.Sync(ctx); err != nil { // a position that may still be lost must not be offered
 		return path, err
 	}
 	if position > c.Applier.Marks().Safe.Position {
 		return path, hm.explainUnreachable(ctx, applier.ErrAhead)
 	}
-	if path.first, err = applier.Locate(ctx, c.Journal, path.point.Position); err == nil {
+
+	path.first, err = applier.Locate(ctx, c.Journal, path.point.Position)
+	if err == nil {
 		path.last, err = applier.Locate(ctx, c.Journal, position)
 	}
 	if errors.Is(err, applier.ErrAhead) { // the copy has reached the position, but its journal is empty
@@ -119,10 +130,12 @@ func (hm *Manager) pathTo(ctx context.Context, position events.Position) (path r
 		return path, hm.explainUnreachable(ctx, err)
 	}
 	last, err := hm.message(ctx, path.last)
-	if err == nil {
-		path.time, path.bytes = last.Ends().Time, last.Ends().Bytes-path.point.Bytes
+	if err != nil {
+		return path, err
 	}
-	return path, err
+	path.time = last.Ends().Time
+	path.bytes = last.Ends().Bytes - path.point.Bytes
+	return path, nil
 }
 
 // explainUnreachable turns the applier's error about a point in time into one for the user, which states what can be
@@ -146,7 +159,8 @@ func (hm *Manager) explainUnreachable(ctx context.Context, why error) error {
 		return fault.New(fault.NotFound, "the history of %s reaches back to %s (%v) here; before that there are only marks",
 			name, past.Reaches.Time.Time().UTC().Format(time.RFC3339Nano), past.Reaches.Position)
 	case past.KeepSeconds > 0:
-		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; until then there are only marks, which `%s` sets at its primary",
+		return fault.New(fault.NotFound, "the history of %s begins with the next restore point here; "+
+			"until then there are only marks, which `%s` sets at its primary",
 			name, primary.Command("mark", primary.NameOf(name), "NAME"))
 	}
 	return fault.New(fault.NotFound, "%s keeps no history, so there are only marks; `%s` at its primary begins one",
@@ -154,7 +168,9 @@ func (hm *Manager) explainUnreachable(ctx context.Context, why error) error {
 }
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
-func (hm *Manager) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
+func (hm *Manager) Fork(
+	ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress),
+) (*store.Fork, events.Instant, error) {
 	path, err := hm.pathTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
@@ -163,22 +179,27 @@ func (hm *Manager) Fork(ctx context.Context, position events.Position, folder st
 	if err != nil {
 		return nil, 0, err
 	}
-	if cured, _ := hm.copy.Catalog().TryRepair(ctx, host.RepairWait, fork.Spoilers()...); cured {
-		if err = fork.Discard(); err == nil {
-			fork, err = hm.replay(ctx, path, position, folder, id, onProgress)
+
+	// If damaged blocks have spoiled the fork and can be repaired, make the fork again.
+	if repaired, _ := hm.copy.Catalog().TryRepair(ctx, host.RepairWait, fork.Spoilers()...); repaired {
+		if err := fork.Discard(); err != nil {
+			return fork, path.time, err
 		}
+		fork, err = hm.replay(ctx, path, position, folder, id, onProgress)
 	}
 	return fork, path.time, err
 }
 
 // replay makes a fork at the path's restore point, and replays the journal into it up to a position.
-func (hm *Manager) replay(ctx context.Context, path replayPath, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, error) {
+func (hm *Manager) replay(
+	ctx context.Context, path replayPath, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress),
+) (*store.Fork, error) {
 	fork, err := hm.copy.Store.Fork(folder, id, path.point.Position, position)
 	if err != nil {
 		return nil, err
 	}
 	fork.Admit = hm.admitFork
-	if path.last != 0 {
+	if path.last != 0 { // zero: the position is that of the restore point
 		var reached events.Position
 		err = hm.read(ctx, path.first, path.last, func(m events.JournalMessage) error {
 			reached = m.Ends().Position
@@ -246,7 +267,9 @@ func (hm *Manager) clone(ctx context.Context, r api.PastCloneRequest, onProgress
 
 // BuildClone checks a request for a clone of the directory called source, and lets build make the clone's store. An
 // existing clone counts as success, because the reply to an earlier request may have been lost.
-func BuildClone(s *host.Service, source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error) error {
+func BuildClone(
+	s *host.Service, source string, r api.PastCloneRequest, use diskspace.Use, build func(folder string, id store.Identity) error,
+) error {
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
 	}

@@ -1,7 +1,6 @@
 package parcel
 
 import (
-	"cmp"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -50,13 +49,23 @@ func NewOwner(cfg Config) *Owner { return &Owner{cfg: cfg, receiver: NewReceiver
 func (o *Owner) Feature() host.Feature {
 	f := o.receiver.Feature()
 	id := o.cfg.Copy.Dir.ID
-	f.Handlers = []rpc.Handler{api.ParcelBegin.Handle(id, o.begin), api.ParcelStep.Handle(id, o.step), api.ParcelCommit.Handle(id, o.commit)}
+	f.Handlers = []rpc.Handler{
+		api.ParcelBegin.Handle(id, o.begin),
+		api.ParcelStep.Handle(id, o.step),
+		api.ParcelCommit.Handle(id, o.commit),
+	}
 	return f
 }
 
 // isUnused reports whether all images have only temporary names.
 func (o *Owner) isUnused() bool {
-	return !slices.ContainsFunc(o.cfg.Copy.Store.Images(), func(i store.ImageInfo) bool { return len(i.Names) > 1 || !o.cfg.IsTemporary(i.Name) })
+	hasFinalName := func(i store.ImageInfo) bool { return len(i.Names) > 1 || !o.cfg.IsTemporary(i.Name) }
+	return !slices.ContainsFunc(o.cfg.Copy.Store.Images(), hasFinalName)
+}
+
+// receivesFirstImages reports whether parcels are arriving, and the directory has no finished image yet.
+func (o *Owner) receivesFirstImages() bool {
+	return o.receiver.silence() < peerDelay && o.isUnused()
 }
 
 func errJournal(why string) error {
@@ -73,8 +82,11 @@ func (o *Owner) standbys() (nodes []string, _ error) {
 		}
 		nodes = append(nodes, strings.TrimPrefix(f.Client, followers.Name(site.Name, "")))
 	}
-	switch masters := o.cfg.Masters(); {
-	case masters < 2 || 1+len(nodes) < masters:
+
+	masters := o.cfg.Masters()
+	copies := 1 + len(nodes)
+	switch {
+	case masters < 2 || copies < masters:
 		return nil, errJournal("it has too few copies")
 	case o.cfg.Synchronous():
 		return nil, errJournal("it is mirrored synchronously")
@@ -119,13 +131,21 @@ func (o *Owner) commit(ctx context.Context, p api.Parcel) (none api.Nothing, _ e
 	if err := stepAll(ctx, dir.Service.Bus.Conn(), dir.ID, api.ParcelPlan{Parcel: p, Standbys: sealed}, api.ParcelSeal); err != nil {
 		return none, err
 	}
-	return none, o.cfg.Operate(ctx, func() (events.Event, error) {
+
+	// From the check of the followers until the entry is applied, guard.Register refuses new ones, which would lack the parcel.
+	intend := func() (events.Event, error) {
 		o.setCommitting(true)
-		if now, err := o.standbys(); err != nil || !slices.Equal(now, sealed) {
-			return nil, cmp.Or(err, errJournal("its copies have changed"))
+		current, err := o.standbys()
+		if err != nil {
+			return nil, err
+		}
+		if !slices.Equal(current, sealed) {
+			return nil, errJournal("its copies have changed")
 		}
 		return p.Entry(), nil
-	}, func() { o.setCommitting(false) })
+	}
+	ended := func() { o.setCommitting(false) }
+	return none, o.cfg.Operate(ctx, intend, ended)
 }
 
 func (o *Owner) setCommitting(to bool) {
@@ -143,13 +163,18 @@ type guard struct {
 	owner *Owner
 }
 
-// Register implements [source.Followers].
+// Register implements [source.Followers]. It refuses a follower that has to wait for a parcel; see [Owner.Guard].
 func (g guard) Register(ctx context.Context, f events.PositionCommitted) error {
-	o, dir := g.owner, g.owner.cfg.Copy.Dir
+	o := g.owner
+	dir := o.cfg.Copy.Dir
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.committing || (f.Site != dir.Service.Node.Site.UUID && o.receiver.silence() < peerDelay && o.isUnused()) {
-		return fault.New(fault.NotReady, "the first images of %s are being imported or restored: it can be copied when one is whole", dir.Name)
+
+	// A follower at another site would force the images that are still to come through the journal.
+	otherSite := f.Site != dir.Service.Node.Site.UUID
+	if o.committing || (otherSite && o.receivesFirstImages()) {
+		return fault.New(fault.NotReady,
+			"the first images of %s are being imported or restored: it can be copied when one is whole", dir.Name)
 	}
 	return g.Followers.Register(ctx, f)
 }

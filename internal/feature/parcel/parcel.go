@@ -47,7 +47,8 @@ const (
 
 func appendWrite(message, data []byte, offset uint64) []byte {
 	message = binary.BigEndian.AppendUint64(message, offset)
-	return append(binary.BigEndian.AppendUint32(message, uint32(len(data))), data...)
+	message = binary.BigEndian.AppendUint32(message, uint32(len(data)))
+	return append(message, data...)
 }
 
 // finishMessage fills in the head of a message.
@@ -56,12 +57,16 @@ func finishMessage(message []byte, number uint64) {
 	binary.BigEndian.PutUint32(message, record.Checksum(0, message[4:]))
 }
 
-// eachWrite checks that a message is intact and has a number, and passes on its writes.
+// eachWrite checks that a message is intact and has the given number, and passes on its writes.
 func eachWrite(message []byte, number uint64, write func(data []byte, offset uint64) error) error {
-	if len(message) < messageHeadBytes || binary.BigEndian.Uint32(message) != record.Checksum(0, message[4:]) ||
-		binary.BigEndian.Uint64(message[4:]) != number {
+	if len(message) < messageHeadBytes {
 		return errMessage(number)
 	}
+	intact := binary.BigEndian.Uint32(message) == record.Checksum(0, message[4:])
+	if !intact || binary.BigEndian.Uint64(message[4:]) != number {
+		return errMessage(number)
+	}
+
 	for rest := message[messageHeadBytes:]; len(rest) > 0; {
 		if len(rest) < writeHeadBytes {
 			return errMessage(number)
@@ -87,9 +92,10 @@ func stepAll(ctx context.Context, nc *nats.Conn, id events.DirectoryID, plan api
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	var group errgroup.Group
-	for _, node := range append([]string{""}, plan.Standbys...) {
+	for _, node := range append([]string{""}, plan.Standbys...) { // the owner's seat names no node
 		group.Go(func() error {
-			err := api.ParcelStep.Do(ctx, api.ToSeat(nc, events.SeatID{Directory: id, Node: node}), api.ParcelStepRequest{Parcel: plan.Parcel, Step: step})
+			to := api.ToSeat(nc, events.SeatID{Directory: id, Node: node})
+			err := api.ParcelStep.Do(ctx, to, api.ParcelStepRequest{Parcel: plan.Parcel, Step: step})
 			seat := "node " + node
 			if node == "" {
 				seat = "the directory's owner"

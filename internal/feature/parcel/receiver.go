@@ -45,7 +45,8 @@ func NewReceiver(c *host.Copy) *Receiver {
 // Feature returns the receiver as a feature of its copy.
 func (r *Receiver) Feature() host.Feature {
 	return host.Feature{
-		Stage: host.Recovered, Start: func(context.Context) func() { return r.close },
+		Stage:    host.Recovered,
+		Start:    func(context.Context) func() { return r.close },
 		Handlers: []rpc.Handler{api.ParcelStep.Handle(r.copy.Dir.ID, r.step)},
 	}
 }
@@ -90,10 +91,11 @@ func (r *Receiver) step(_ context.Context, request api.ParcelStepRequest) (none 
 		if request.Step == api.ParcelOpen || request.Step == api.ParcelKeep {
 			return none, nil
 		}
-		<-d.ended
+		<-d.ended // any other step ends the delivery
 	case <-d.ended:
 	}
-	if d.err == nil && !d.sealed && request.Step != api.ParcelDrop {
+	abandoned := d.err == nil && !d.sealed
+	if abandoned && request.Step != api.ParcelDrop {
 		return none, errGone()
 	}
 	return none, d.err
@@ -107,7 +109,7 @@ func (r *Receiver) find(request api.ParcelStepRequest) *delivery {
 	if d := r.open[request.ID]; d != nil || request.Step != api.ParcelOpen {
 		return d
 	}
-	if r.open == nil || request.Messages > 0 {
+	if r.open == nil || request.Messages > 0 { // the receiver is closed, or would miss the first messages
 		return nil
 	}
 	d := &delivery{steps: make(chan api.ParcelStepRequest), ended: make(chan struct{})}
@@ -134,12 +136,14 @@ func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (se
 		return false, err
 	}
 	defer func() { err = errors.Join(err, parcel.Close()) }()
+
 	messages := make(chan *nats.Msg, pendingMax+1)
 	sub, err := s.Bus.Conn().ChanSubscribe(p.Subject(r.copy.Dir.ID), messages)
 	if err != nil {
 		return false, err
 	}
 	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
+
 	check := time.NewTicker(keepInterval)
 	defer check.Stop()
 	pace := pacer{load: s.Load, drain: parcel.Drain, sleep: time.Sleep}
@@ -151,11 +155,12 @@ func (r *Receiver) receive(p api.Parcel, steps <-chan api.ParcelStepRequest) (se
 			}
 			p.Messages++
 		case request := <-steps:
-			switch heard = time.Now(); {
-			case request.Step == api.ParcelOpen, request.Step == api.ParcelKeep:
-			case request.Step != api.ParcelSeal:
+			heard = time.Now()
+			switch {
+			case request.Step == api.ParcelOpen, request.Step == api.ParcelKeep: // these only show that the sender is alive
+			case request.Step != api.ParcelSeal: // the parcel is dropped
 				return false, nil
-			case request.Parcel != p:
+			case request.Parcel != p: // p counts the messages that have arrived
 				return false, errMessage(p.Messages)
 			default:
 				return true, parcel.Seal()
@@ -195,14 +200,20 @@ type pacer struct {
 	stepped int // bytes
 }
 
+// wrote counts written bytes. After each stepBytes, if guests write, it waits for the disk and then pauses.
 func (p *pacer) wrote(bytes int, now time.Time) error {
-	if p.stepped += bytes; p.stepped < stepBytes {
+	p.stepped += bytes
+	if p.stepped < stepBytes {
 		return nil
 	}
-	if p.stepped = 0; !p.load.GuestsWrite(now) {
+	p.stepped = 0
+	if !p.load.GuestsWrite(now) {
 		return nil
 	}
+
 	err := p.drain()
-	p.sleep(p.load.SharedPause(job.Rule{PauseFactor: pauseFactor, PauseMax: pauseMax}, time.Since(now), time.Now()))
+	took := time.Since(now)
+	pause := p.load.SharedPause(job.Rule{PauseFactor: pauseFactor, PauseMax: pauseMax}, took, time.Now())
+	p.sleep(pause)
 	return err
 }

@@ -35,20 +35,21 @@ type Sender struct {
 	GaveUp func(cause error)
 }
 
-// Fill tries to give an empty image the content that write writes. Without done and without an error, the caller has to
-// write the same content through the journal. An error is that of ctx, or one of write's own.
+// Fill tries to give an empty image the content that write writes. If done is false and there is no error, the caller has
+// to write the same content through the journal. An error is that of ctx, or one of write's own.
 func (s Sender) Fill(ctx context.Context, image string, write func(context.Context, nbd.Device) error) (done bool, err error) {
 	beginning, cancel := context.WithTimeout(ctx, beginTimeout)
 	defer cancel()
 	plan, err := api.ParcelBegin.Call(beginning, api.ToHost(s.Conn, s.Directory), api.ImageRequest{Image: image})
 	if err != nil {
-		return false, ctx.Err()
+		return false, ctx.Err() // any other failure leaves the image to the journal
 	}
 	if s.step(beginning, plan, api.ParcelOpen) == nil {
 		if done, err = s.send(ctx, plan, write); done {
 			return true, nil
 		}
 	}
+
 	dropping, cancel := context.WithTimeout(context.WithoutCancel(ctx), dropTimeout)
 	defer cancel()
 	_ = s.step(dropping, plan, api.ParcelDrop) // see dropTimeout
@@ -69,6 +70,8 @@ func (s Sender) send(ctx context.Context, plan api.ParcelPlan, write func(contex
 		return false, err
 	}
 	defer func() { _ = answers.Unsubscribe() }() // fails only with the connection
+
+	// Check in the background that all copies still take the parcel.
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	sending, fail := context.WithCancelCause(ctx)
@@ -80,9 +83,11 @@ func (s Sender) send(ctx context.Context, plan api.ParcelPlan, write func(contex
 			}
 		}
 	})
+
 	d := &device{Sender: s, ctx: sending, fail: fail, plan: plan, answers: answers, message: make([]byte, messageHeadBytes)}
-	switch err = write(sending, d); {
-	case sending.Err() != nil:
+	err = write(sending, d)
+	switch {
+	case sending.Err() != nil: // the parcel has failed, or ctx has ended
 		err = context.Cause(sending)
 	case err != nil:
 		return false, err
@@ -115,7 +120,9 @@ func (d *device) Write(_ context.Context, p []byte, off uint64, _ bool, done fun
 	for len(p) > 0 && d.ctx.Err() == nil {
 		n := min(len(p), pieceBytes)
 		d.message = appendWrite(d.message, p[:n], off)
-		if p, off = p[n:], off+uint64(n); len(d.message) >= messageBytes {
+		p = p[n:]
+		off += uint64(n)
+		if len(d.message) >= messageBytes {
 			d.publish(pendingMax)
 		}
 	}
@@ -128,13 +135,15 @@ func (d *device) publish(pending int) {
 	finishMessage(d.message, d.plan.Messages)
 	err := d.Conn.PublishRequest(d.plan.Subject(d.Directory), d.answers.Subject, d.message)
 	d.message = d.message[:messageHeadBytes]
-	d.pending = d.pending + 1 + len(d.plan.Standbys)
+	d.pending += 1 + len(d.plan.Standbys) // the owner and each standby answer
 	d.plan.Messages++
+
 	ctx, cancel := context.WithTimeout(d.ctx, answerTimeout+2*keepInterval) // a step fails first, and names the node
 	defer cancel()
 	for ; err == nil && d.pending > pending; d.pending-- {
 		var answer *nats.Msg
-		if answer, err = d.answers.NextMsgWithContext(ctx); err == nil && len(answer.Data) > 0 {
+		answer, err = d.answers.NextMsgWithContext(ctx)
+		if err == nil && len(answer.Data) > 0 { // the text of a copy's error
 			err = fmt.Errorf("%.500s", answer.Data)
 		}
 	}
@@ -148,7 +157,8 @@ func (d *device) publish(pending int) {
 
 // commit sends the rest, and has the owner commit the parcel. No write may be under way.
 func (d *device) commit(ctx context.Context) error {
-	if d.publish(0); d.ctx.Err() != nil {
+	d.publish(0)
+	if d.ctx.Err() != nil {
 		return context.Cause(d.ctx)
 	}
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)

@@ -53,8 +53,15 @@ type Directory struct {
 func (sv *Service) NewDirectory(d *host.Directory) *Directory {
 	s := d.Service
 	own := Config{
-		Directory: d.Name.String(), Node: sv.node, Load: s.Load, NodeName: s.Node.Name, FS: s.FS, Folder: d.Folder(), Log: d.Log,
-		Interval: func() (time.Duration, <-chan struct{}) { return sv.pools.scrubInterval(d.Name.Pool) }, Emit: d.Emit,
+		Directory: d.Name.String(),
+		Node:      sv.node,
+		Load:      s.Load,
+		NodeName:  s.Node.Name,
+		FS:        s.FS,
+		Folder:    d.Folder(),
+		Log:       d.Log,
+		Interval:  func() (time.Duration, <-chan struct{}) { return sv.pools.scrubInterval(d.Name.Pool) },
+		Emit:      d.Emit,
 	}
 	local := own
 	local.Folder = d.Local().Folder
@@ -66,14 +73,18 @@ func (sv *Service) NewDirectory(d *host.Directory) *Directory {
 func (d *Directory) Lead(own *host.Copy, primary bool) host.Feature {
 	c := hosted{own, d}
 	return host.Feature{
-		Stage: host.Recovered, Run: host.Task(func(ctx context.Context) { c.lead(ctx, primary) }),
-		Handlers: []rpc.Handler{c.startHandler(primary)}, Describe: c.describe,
+		Stage:    host.Recovered,
+		Run:      host.Task(func(ctx context.Context) { c.lead(ctx, primary) }),
+		Handlers: []rpc.Handler{c.startHandler(primary)},
+		Describe: c.describe,
 	}
 }
 
 // Follow returns the feature of a standby's copy, which is scrubbed as the owner orders.
 func (d *Directory) Follow(own *host.Copy) host.Feature {
-	return host.Feature{Stage: host.Recovered, Run: host.Task(func(ctx context.Context) { d.Run(ctx, hosted{own, d}.scrubbed(), nil) })}
+	c := hosted{own, d}
+	run := func(ctx context.Context) { d.Run(ctx, c.scrubbed(), nil) }
+	return host.Feature{Stage: host.Recovered, Run: host.Task(run)}
 }
 
 // FollowLocal scrubs the store of local images as the owner orders, until ctx ends. nameOf returns the name that users
@@ -94,14 +105,15 @@ type hosted struct {
 	scrubs *Directory
 }
 
+// lead runs the owner's scrubber until ctx ends. For a replica or a clone it also follows the scrubs of the sources.
 func (c hosted) lead(ctx context.Context, primary bool) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	if !primary || c.Repairs.Others.Parent != nil {
-		following.Go(func() {
-			c.scrubs.FollowSources(ctx, c.Store.Integrity(), func(ctx context.Context) events.Instant { return c.repairedAtSources(ctx, primary) })
-		})
+		repairedAt := func(ctx context.Context) events.Instant { return c.repairedAtSources(ctx, primary) }
+		following.Go(func() { c.scrubs.FollowSources(ctx, c.Store.Integrity(), repairedAt) })
 	}
+
 	c.scrubs.Run(ctx, c.scrubbed(), func() (members []Member) {
 		if primary && c.Store.HasLocal() {
 			members = append(members, Member{Node: c.Dir.Service.Node.Name, Local: true, Send: c.scrubs.local.Answer})
@@ -126,14 +138,15 @@ func (c hosted) repairedAtSources(ctx context.Context, primary bool) (ended even
 		asking, cancel := context.WithTimeout(ctx, c.Repairs.Timeouts.Peer)
 		status, err := api.DirectoryStatus.Call(asking, source, api.Nothing{})
 		cancel()
-		if source.Close(); err == nil {
+		source.Close()
+		if err == nil {
 			ended = max(ended, status.Scrub.Repaired())
 		}
 	}
 	return ended
 }
 
-// checkTrusted returns an error unless exactly one copy of the directory has a name.
+// checkTrusted returns an error unless exactly one copy of the directory has the given name.
 func (c hosted) checkTrusted(name string) error {
 	names := []string{c.Dir.Service.Node.Name}
 	for _, other := range slices.Concat(c.Repairs.Others.Site(), c.Repairs.Others.Peers()) {
@@ -148,6 +161,7 @@ func (c hosted) checkTrusted(name string) error {
 	return nil
 }
 
+// memberOf returns a standby as a member of a scrub. Its errors are worded as reasons for the standby's absence.
 func memberOf(standby *repair.Source) Member {
 	return Member{Node: standby.Node, Send: func(ctx context.Context, o Order) (Report, error) {
 		report, err := SendOrder.Call(ctx, standby, o)
@@ -177,9 +191,13 @@ func (c hosted) damagedRanges(nameOf func(string) string) (texts []string) {
 	return texts
 }
 
+// scrubbed returns the copy as a pass sees it.
 func (c hosted) scrubbed() *Copy {
 	return &Copy{
-		Blocks: c.Store.Integrity(), Repairs: c.Repairs, Compare: c.compare, RestoreFiles: c.RestoreFiles,
+		Blocks:       c.Store.Integrity(),
+		Repairs:      c.Repairs,
+		Compare:      c.compare,
+		RestoreFiles: c.RestoreFiles,
 		Checkpoint: func(ctx context.Context) error {
 			_, err := c.Store.Checkpoint(ctx)
 			return err
@@ -198,8 +216,11 @@ func (c hosted) compare(ctx context.Context, o compare.Options) (compare.Result,
 		}
 	}()
 	return compare.Run(ctx, compare.Config{
-		Store: c.Store, Node: c.Dir.Service.Node.Name, Timeouts: compare.DefaultTimeouts(),
-		Site: compare.Others(others.Site(), c.Store, others.Self), Peers: compare.Others(peers, c.Store, others.Self),
+		Store:    c.Store,
+		Node:     c.Dir.Service.Node.Name,
+		Timeouts: compare.DefaultTimeouts(),
+		Site:     compare.Others(others.Site(), c.Store, others.Self),
+		Peers:    compare.Others(peers, c.Store, others.Self),
 		Repair: func(ctx context.Context) error {
 			_, err := c.Repairs.Repair(ctx, c.Store.Integrity().Damaged()...)
 			return err
@@ -244,11 +265,16 @@ func (c hosted) describe(s *api.Status) {
 // Gauges returns the metrics of [api.ScrubStatus].
 func Gauges(role events.Role) host.Gauges {
 	proven := host.Desc("tidemark_proven_bytes", "Stored bytes of this node's copy that are proven.", role)
-	unproven := host.Desc("tidemark_unproven_bytes", "Stored bytes of this node's copy that have no checksum, or only a provisional one.", role)
-	ended := host.Desc("tidemark_last_scrub_timestamp_seconds", "When the last completed scrub at this site ended; 0: there was none.", role)
-	checked := host.Desc("tidemark_last_scrub_checked_bytes", "Bytes that the last completed scrub has read, in all copies at this site.", role)
-	blocks := host.Desc("tidemark_last_scrub_blocks", "Blocks that the last completed scrub has repaired, or left damaged or differing.", role, "outcome")
-	return host.Gauges{Descs: []*prometheus.Desc{proven, unproven, ended, checked, blocks}, Collect: func(s *api.Status, gauge host.SetGauge) {
+	unproven := host.Desc("tidemark_unproven_bytes",
+		"Stored bytes of this node's copy that have no checksum, or only a provisional one.", role)
+	ended := host.Desc("tidemark_last_scrub_timestamp_seconds",
+		"When the last completed scrub at this site ended; 0: there was none.", role)
+	checked := host.Desc("tidemark_last_scrub_checked_bytes",
+		"Bytes that the last completed scrub has read, in all copies at this site.", role)
+	blocks := host.Desc("tidemark_last_scrub_blocks",
+		"Blocks that the last completed scrub has repaired, or left damaged or differing.", role, "outcome")
+	descs := []*prometheus.Desc{proven, unproven, ended, checked, blocks}
+	return host.Gauges{Descs: descs, Collect: func(s *api.Status, gauge host.SetGauge) {
 		if s.Scrub == nil {
 			return
 		}

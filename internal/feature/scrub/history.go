@@ -1,7 +1,6 @@
 package scrub
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -79,14 +78,19 @@ func (h history) with(j jobRecord, now events.Instant) history {
 	if h.newest().Number == j.Number {
 		earlier = earlier[:len(earlier)-1]
 	}
-	h.Jobs = append(slices.Clone(earlier[max(0, len(earlier)-jobsMax+1):]), j)
+	dropped := max(0, len(earlier)+1-jobsMax) // the oldest jobs make room
+	h.Jobs = append(slices.Clone(earlier[dropped:]), j)
 	h.Revision = h.nextRevision(now)
 	return h
 }
 
 // begin adds a job, by default of a new round. No job may be open.
 func (h history) begin(j jobRecord, now events.Instant) history {
-	j.Number, j.Round, j.Created = h.newest().Number+1, cmp.Or(j.Round, h.nextRevision(now)), now
+	j.Number = h.newest().Number + 1
+	if j.Round == 0 {
+		j.Round = h.nextRevision(now)
+	}
+	j.Created = now
 	return h.with(j, now)
 }
 
@@ -103,14 +107,16 @@ func (h history) end(ending events.JobEnding, why string, result *api.ScrubResul
 		h.Last = result
 	}
 	if !j.FollowsUp {
-		if h.Attempted = now; ending == events.JobCompleted {
+		h.Attempted = now
+		if ending == events.JobCompleted {
 			h.Scrubbed = now
 		}
 	}
 	return h.with(j, now)
 }
 
-// request returns the history after an operator has asked for a scrub.
+// request returns the history after an operator has asked for a scrub. The request joins and resumes an open job that was
+// requested too. It replaces an automatic job, and any job if it names a trusted copy.
 func (h history) request(r api.ScrubRequest, now events.Instant) history {
 	if j := h.newest(); j.open() && (j.Automatic || r.Trust != nil) {
 		h = h.end(events.JobCancelled, "a requested scrub has replaced it", nil, now)
@@ -119,7 +125,8 @@ func (h history) request(r api.ScrubRequest, now events.Instant) history {
 		h = h.begin(jobRecord{Trust: r.Trust}, now)
 	}
 	j := h.newest()
-	if j.Paused = false; r.Bandwidth != nil {
+	j.Paused = false
+	if r.Bandwidth != nil {
 		j.Bandwidth = *r.Bandwidth
 	}
 	return h.with(j, now)
@@ -166,7 +173,9 @@ func (h history) dueIn(every time.Duration, now events.Instant) time.Duration {
 	return every - max(0, now.Sub(h.Attempted))
 }
 
-// overdue reports whether the last completed scrub is much older than the interval, where zero means never.
+// overdue reports whether the last completed scrub is much older than the interval. With an interval of zero it never is.
 func (h history) overdue(every time.Duration, now events.Instant) bool {
-	return every > 0 && max(0, now.Sub(h.Scrubbed))-every > max(every/graceDivisor, graceMin)
+	late := max(0, now.Sub(h.Scrubbed)) - every
+	grace := max(every/graceDivisor, graceMin)
+	return every > 0 && late > grace
 }

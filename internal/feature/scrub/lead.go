@@ -57,6 +57,7 @@ func (l *leader) changeIf(seen, next history) {
 	})
 }
 
+// run conducts the running job, or waits for the next one, until ctx ends.
 func (l *leader) run(ctx context.Context) {
 	l.adoptNewest(ctx)
 	retry := wait.Backoff{First: retryDelayMin, Max: retryDelayMax}
@@ -134,10 +135,12 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 		l.changeIf(h, corrected)
 		return
 	}
+
+	// Decide whether an automatic job is due, and otherwise how long to sleep.
 	every, reconfigured := l.cfg.Interval()
 	next := jobRecord{}
 	sleep := sleepMax
-	timed := every > 0 && !h.newest().open()
+	scheduled := every > 0 && !h.newest().open()
 	if h.Revision != 0 {
 		for _, r := range l.tell(ctx, h) { // the copy that was missed may be the leader by now
 			if r.absent() {
@@ -147,14 +150,17 @@ func (l *leader) idle(ctx context.Context, h history, changed <-chan struct{}, r
 			}
 		}
 	}
-	if timed {
-		if sleep = min(sleep, h.dueIn(every, now())); sleep <= 0 {
+	if scheduled {
+		sleep = min(sleep, h.dueIn(every, now()))
+		if sleep <= 0 {
 			next = jobRecord{Automatic: true}
 		}
 	}
 	if l.outdated() && !h.newest().open() {
 		next = jobRecord{Automatic: true}
 	}
+
+	// A job that is due waits for the node's turn, and not for the timer. The nil channel is never selected.
 	turn := l.cfg.Node.leading
 	timer := time.After(sleep)
 	if next.Automatic {
@@ -187,20 +193,26 @@ func (l *leader) conduct(ctx context.Context, j jobRecord) {
 		if newest := h.newest(); newest.Number != j.Number || !newest.running() {
 			return
 		}
+
+		// The job waits for each copy that has not finished, unless that copy has been absent for absentTimeout.
 		reports := l.tell(ctx, h)
 		awaited := false
 		for _, r := range reports {
 			if _, known := lastPresent[r.Name()]; !known || !r.absent() {
 				lastPresent[r.Name()] = time.Now()
 			}
-			awaited = awaited || (!r.finished(j.Round) && time.Since(lastPresent[r.Name()]) < absentTimeout)
+			if !r.finished(j.Round) && time.Since(lastPresent[r.Name()]) < absentTimeout {
+				awaited = true
+			}
 		}
 		if !awaited && ctx.Err() == nil {
 			l.changeIf(h, concluded(h, reports, now()))
 			continue
 		}
+
+		pollInterval := min(max(time.Since(began)/pollDivisor, pollIntervalMin), pollIntervalMax)
 		select {
-		case <-time.After(min(max(time.Since(began)/pollDivisor, pollIntervalMin), pollIntervalMax)):
+		case <-time.After(pollInterval):
 		case <-changed:
 		case <-ctx.Done():
 		}

@@ -72,7 +72,8 @@ func (s *Scrubber) work(ctx context.Context, c *Copy) {
 		}
 		s.mu.Unlock()
 		if due {
-			(&worker{Scrubber: s, copy: c, pass: r.Pass, trust: j.Trust}).run(passCtx, j.Automatic)
+			w := &worker{Scrubber: s, copy: c, pass: r.Pass, trust: j.Trust}
+			w.run(passCtx, j.Automatic)
 		} else {
 			wait.Receive(ctx, changed)
 		}
@@ -99,6 +100,8 @@ type worker struct {
 	failures int // since the last progress
 }
 
+// run continues the pass, and gives it up after passAttempts failures in a row. The pass of an automatic job first waits
+// for the node's turn.
 func (w *worker) run(ctx context.Context, automatic bool) {
 	if automatic {
 		select {
@@ -108,6 +111,7 @@ func (w *worker) run(ctx context.Context, automatic bool) {
 			return
 		}
 	}
+
 	w.mu.Lock()
 	w.reading = true
 	w.mu.Unlock()
@@ -118,13 +122,16 @@ func (w *worker) run(ctx context.Context, automatic bool) {
 	w.stepBegan = time.Now()
 	w.width = 1
 	defer w.store(ctx)
+
 	for {
 		err := w.finish(ctx)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		if w.failures++; w.failures >= passAttempts {
-			w.pass.Done, w.pass.Found.NotScrubbed = true, err.Error()
+		w.failures++
+		if w.failures >= passAttempts {
+			w.pass.Done = true
+			w.pass.Found.NotScrubbed = err.Error()
 			w.publish()
 			return
 		}
@@ -132,7 +139,7 @@ func (w *worker) run(ctx context.Context, automatic bool) {
 	}
 }
 
-// limit is never paused, because a pause stops the worker.
+// limit returns the job's bandwidth for the meter. It never reports a pause, because a pause stops the worker.
 func (w *worker) limit() (job.Limit, <-chan struct{}, error) {
 	changed := w.changed.Watch()
 	return job.Limit{Bandwidth: w.history().newest().Bandwidth}, changed, nil
@@ -158,14 +165,19 @@ func (w *worker) finish(ctx context.Context) error {
 	if err := w.copy.Checkpoint(ctx); err != nil {
 		return err
 	}
+
 	totals := w.copy.Blocks.Totals()
 	found := &w.pass.Found
-	found.DamagedBlocks, found.Damaged, found.UnprovenBlocks = totals.DamagedBlocks, w.copy.Ranges(), totals.UnprovenBytes/store.BlockSize
+	found.DamagedBlocks = totals.DamagedBlocks
+	found.Damaged = w.copy.Ranges()
+	found.UnprovenBlocks = totals.UnprovenBytes / store.BlockSize
 	found.DifferingBlocks = compared.Disputed
 	found.Differing = compared.Where
 	found.NotComparedWith = compared.Missed
-	w.publish()
-	// The repairer's total lacks a repair that is just ending, and those before a restart.
+	w.publish() // adds the repairs since the last step
+
+	// The repairer's total lacks a repair that is just ending, and those before a restart. So every block that was found bad
+	// and is not damaged any more counts as repaired.
 	bad := w.pass.Bad + compared.Outvoted
 	found.RepairedBlocks = max(found.RepairedBlocks, bad-min(bad, found.DamagedBlocks))
 	if lost > 0 {
@@ -210,14 +222,18 @@ func (w *worker) checkObjects(ctx context.Context) error {
 			w.pass.Read = true
 			break
 		}
+
 		c := <-inFlight[0]
-		if inFlight = inFlight[1:]; c.err != nil {
+		inFlight = inFlight[1:]
+		if c.err != nil {
 			return c.err
 		}
 		if err := ctx.Err(); err != nil { // a paused job shows no more progress
 			return err
 		}
-		w.pass.Checked, w.pass.Bad, w.unstored = c.at, w.pass.Bad+c.Bad, w.unstored || c.Bad > 0
+		w.pass.Checked = c.at
+		w.pass.Bad += c.Bad
+		w.unstored = w.unstored || c.Bad > 0
 		if err := w.advance(ctx, c.Bytes); err != nil {
 			return err
 		}
@@ -227,7 +243,8 @@ func (w *worker) checkObjects(ctx context.Context) error {
 
 // compared is the comparison's [compare.Options.Progress].
 func (w *worker) compared(ctx context.Context, sofar compare.Result, bytes uint64) error {
-	w.pass.Compared, w.unstored = sofar, w.unstored || bytes > 0 // it changes only blocks that it has read
+	w.pass.Compared = sofar
+	w.unstored = w.unstored || bytes > 0 // the comparison changes only blocks that it has read
 	return w.advance(ctx, bytes)
 }
 
@@ -236,9 +253,11 @@ func (w *worker) advance(ctx context.Context, bytes uint64) error {
 	w.pass.Found.CheckedBytes += bytes
 	w.failures = 0
 	w.publish()
-	if time.Since(w.saved) >= min(max(time.Since(w.began)/saveDivisor, saveIntervalMin), saveIntervalMax) {
+	saveInterval := min(max(time.Since(w.began)/saveDivisor, saveIntervalMin), saveIntervalMax)
+	if time.Since(w.saved) >= saveInterval {
 		w.store(ctx)
 	}
+
 	busy := w.meter.Yield(time.Since(w.stepBegan))
 	err := w.meter.Admit(ctx, bytes)
 	w.stepBegan = time.Now()
@@ -261,7 +280,8 @@ func (w *worker) publish() {
 		w.changed.Notify()
 	} else {
 		total := w.copy.Repairs.Total()
-		w.pass.Found.RepairedBlocks, w.repaired = w.pass.Found.RepairedBlocks+total-w.repaired, total
+		w.pass.Found.RepairedBlocks += total - w.repaired
+		w.repaired = total
 	}
 	w.record.Pass = w.pass
 }

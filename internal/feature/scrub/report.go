@@ -54,8 +54,18 @@ func summarize(reports []Report, now events.Instant) (result *api.ScrubResult, f
 // describe returns a job as requests show it. reports are the copies' latest, which count only for an open job.
 func describe(name string, j jobRecord, reports []Report) api.Job {
 	out := api.Job{
-		ID: j.id(), Name: name, Type: events.JobScrub, State: events.JobIsConcluded, Ending: j.Ending, End: 1, Bandwidth: j.Bandwidth,
-		Error: j.Error, Created: j.Created, Ended: j.Ended, Automatic: j.Automatic, Scrub: j.Result,
+		ID:        j.id(),
+		Name:      name,
+		Type:      events.JobScrub,
+		State:     events.JobIsConcluded,
+		Ending:    j.Ending,
+		End:       1,
+		Bandwidth: j.Bandwidth,
+		Error:     j.Error,
+		Created:   j.Created,
+		Ended:     j.Ended,
+		Automatic: j.Automatic,
+		Scrub:     j.Result,
 	}
 	if j.Ending == events.JobCompleted && j.Result != nil {
 		out.End = max(j.Result.CheckedBytes, 1)
@@ -64,10 +74,12 @@ func describe(name string, j jobRecord, reports []Report) api.Job {
 	if !j.open() {
 		return out
 	}
+
 	var size uint64
-	begun := !j.Automatic
+	begun := !j.Automatic // only an automatic job waits for its turn
 	for _, r := range reports {
-		switch size += r.Size; {
+		size += r.Size
+		switch {
 		case r.finished(j.Round):
 			out.Cur += r.Size
 			begun = true

@@ -78,7 +78,8 @@ func (s *Scrubber) attach(c *Copy) {
 	s.mu.Lock()
 	s.load(stored, err)
 	s.record.Pass = stored.Pass
-	s.open, s.repaired = c, c.Repairs.Total()
+	s.open = c
+	s.repaired = c.Repairs.Total()
 	s.adopt(s.record.History)
 	outdated := err != nil || stored.History.Revision != s.record.History.Revision
 	s.mu.Unlock()
@@ -88,6 +89,7 @@ func (s *Scrubber) attach(c *Copy) {
 	s.measure()
 }
 
+// detach ends an opening, after any save that is in progress.
 func (s *Scrubber) detach() {
 	s.saving.Lock() // the folder may be removed next
 	defer s.saving.Unlock()
@@ -98,7 +100,7 @@ func (s *Scrubber) detach() {
 	s.told.Notify()
 }
 
-// load takes the result of [readRecord] as the record, unless there is one. The caller holds mu.
+// load takes the result of [readRecord] as the record, unless a record is loaded already. The caller holds mu.
 func (s *Scrubber) load(stored record, err error) {
 	if s.loaded {
 		return
@@ -131,7 +133,7 @@ func (s *Scrubber) history() history {
 	return s.record.History
 }
 
-// save stores the record, if the copy is open. A scrub continues without, because a full disk needs it no less.
+// save stores the record, if the copy is open. A failure does not stop the scrub, because a full disk needs scrubs no less.
 func (s *Scrubber) save() {
 	s.saving.Lock()
 	defer s.saving.Unlock()
@@ -155,7 +157,7 @@ func (s *Scrubber) adopt(h history) {
 	if s.stopPass != nil && (!is.running() || is.Round != was.Round) {
 		s.stopPass()
 	}
-	if is.open() && is.Round != s.record.Pass.Round {
+	if is.open() && is.Round != s.record.Pass.Round { // a new round begins
 		s.record.Pass = pass{Round: is.Round}
 		s.record.Outdated = false
 		if s.open != nil {
@@ -177,6 +179,7 @@ func (s *Scrubber) change(decide func(history) (history, error)) (history, error
 	if err != nil {
 		return before, err
 	}
+
 	s.save()
 	was := before.newest()
 	is := after.newest()
@@ -201,7 +204,8 @@ func (s *Scrubber) command(ctx context.Context, decide func(history) (history, e
 	for {
 		told := s.told.Watch()
 		s.mu.Lock()
-		done := s.sent >= h.Revision || s.open == nil || ctx.Err() != nil
+		othersTold := s.sent >= h.Revision
+		done := othersTold || s.open == nil || ctx.Err() != nil
 		reports := s.reports()
 		s.mu.Unlock()
 		if done {
@@ -262,7 +266,8 @@ func (s *Scrubber) Describe(status *api.Status) {
 		return
 	}
 	h, at := s.record.History, now()
-	status.Scrub.Last, status.Scrub.Overdue = h.Last, h.overdue(every, at)
+	status.Scrub.Last = h.Last
+	status.Scrub.Overdue = h.overdue(every, at)
 	if every > 0 {
 		status.Scrub.Next = at + events.Instant(h.dueIn(every, at))
 	}
@@ -310,7 +315,10 @@ func (s *Scrubber) measure() {
 func (s *Scrubber) report() Report {
 	p := s.record.Pass
 	r := Report{Round: p.Round, ScrubbedCopy: p.Found, Done: p.Done, Reading: s.reading, Size: s.size}
-	if r.Node = s.cfg.NodeName; s.open == nil && (!p.Done || p.Round != s.record.History.newest().Round) {
+	r.Node = s.cfg.NodeName
+	// A copy that is closed counts as absent, unless it has finished the current round.
+	finished := p.Done && p.Round == s.record.History.newest().Round
+	if s.open == nil && !finished {
 		r.Done = false
 		r.NotScrubbed = "it is being opened, made or rebuilt"
 	}

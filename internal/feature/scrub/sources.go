@@ -33,10 +33,12 @@ func (s *Scrubber) FollowSources(ctx context.Context, blocks Blocks, repaired fu
 		case <-ctx.Done():
 			return
 		}
+
 		ended := repaired(ctx)
-		outdated := blocks.Totals().UnprovenBytes > 0
+		hasUnproven := blocks.Totals().UnprovenBytes > 0
 		s.mu.Lock()
-		if outdated = outdated && s.open != nil && s.record.followSource(ended, now()); outdated {
+		outdated := hasUnproven && s.open != nil && s.record.followSource(ended, now())
+		if outdated {
 			s.changed.Notify()
 		}
 		s.mu.Unlock()
@@ -53,12 +55,15 @@ func (r *record) followSource(repaired, now events.Instant) bool {
 	case repaired > r.SourceRepaired:
 		r.SourceRepaired = repaired
 		r.Retries = 0
-	case r.SourceRepaired == 0 || r.Retries == sourceRetries || r.Outdated || r.History.newest().open() || last == nil,
-		now.Sub(last.Ended) < sourceRetryDelay<<(2*r.Retries):
+	case r.SourceRepaired == 0, r.Retries == sourceRetries: // there is no scrub to repeat
+		return false
+	case r.Outdated, r.History.newest().open(), last == nil: // the scrub is still to come, or has not completed
+		return false
+	case now.Sub(last.Ended) < sourceRetryDelay<<(2*r.Retries):
 		return false
 	case slices.ContainsFunc(last.Copies, func(c api.ScrubbedCopy) bool { return len(c.NotComparedWith) > 0 }):
 		r.Retries++
-	default:
+	default: // every copy has voted, so no further scrub is needed
 		r.Retries = sourceRetries
 		return false
 	}

@@ -22,7 +22,8 @@ func sampleDisks(ctx context.Context, s *host.Service) {
 				continue
 			}
 			sizes[folder] = c.Journal.Held()
-			if sum.Bytes += sizes[folder]; sizes[folder] != before[folder] {
+			sum.Bytes += sizes[folder]
+			if sizes[folder] != before[folder] { // an idle journal is not expected to use its room
 				sum.Room += journalRoom(c.Journal.Size())
 			}
 		}
@@ -55,7 +56,8 @@ func NewDiskMetrics(gauge *diskspace.Gauge) *DiskMetrics {
 		free:    desc("tidemark_disk_free_bytes", "Free bytes of that disk."),
 		reserve: desc("tidemark_disk_reserve_bytes", "Writes to images wait while fewer bytes than these are free."),
 		growth:  desc("tidemark_disk_growth_bytes_per_second", "How fast the free space shrinks; absent without steady growth."),
-		fullIn:  desc("tidemark_disk_full_in_seconds", "When the free space reaches the reserve at that rate; absent without steady growth."),
+		fullIn: desc("tidemark_disk_full_in_seconds",
+			"When the free space reaches the reserve at that rate; absent without steady growth."),
 	}
 }
 

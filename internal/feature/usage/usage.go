@@ -78,6 +78,7 @@ type logKey struct {
 	kind api.CopyKind
 }
 
+// run measures the whole data folder, or only the open copies. After an error the result has what was measured until then.
 func (m *measurement) run(ctx context.Context, openOnly bool) error {
 	m.Folder = cmp.Or(m.node.DataID, m.node.Data)
 	m.Streams = map[events.DirectoryID]uint64{}
@@ -86,23 +87,23 @@ func (m *measurement) run(ctx context.Context, openOnly bool) error {
 	if openOnly {
 		return m.addCopies(ctx, slices.Sorted(maps.Keys(m.open)))
 	}
+
 	paths, bytes, err := diskspace.List(m.node.Data)
 	m.OtherBytes += bytes
 	for _, path := range paths {
-		switch {
-		case err != nil:
-		case path == m.node.ReplicaDir(""):
-			var copies []string
-			if copies, bytes, err = diskspace.List(path); err == nil {
-				m.OtherBytes += bytes
-				err = m.addCopies(ctx, copies)
-			}
-		case path == m.node.NATSDir():
+		if err != nil {
+			break
+		}
+		switch path {
+		case m.node.ReplicaDir(""):
+			err = m.addReplicas(ctx, path)
+		case m.node.NATSDir():
 			err = m.addLogs(ctx, path, api.CopyJournal, directoryOfStream)
 		default:
 			err = m.addLogs(ctx, path, api.CopySoftLog, m.directoryOfSoftLog)
 		}
 	}
+
 	for key, bytes := range m.logs {
 		c := api.CopyUsage{ID: key.id, Kind: key.kind, Space: api.Space{JournalBytes: bytes, UsedBytes: bytes}}
 		if key.kind == api.CopySoftLog {
@@ -119,7 +120,9 @@ func (m *measurement) prepare(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	for _, c := range slices.Collect(maps.Values(m.open)) {
-		if marks := c.Applier.Marks(); (c.Kind == api.CopyPrimary || c.Kind == api.CopyLocal) && marks.Applied.Position < marks.Logged.Position {
+		marks := c.Applier.Marks()
+		takesWrites := c.Kind == api.CopyPrimary || c.Kind == api.CopyLocal
+		if takesWrites && marks.Applied.Position < marks.Logged.Position {
 			_ = c.Applier.AwaitApplied(ctx, marks.Logged.Position) // otherwise they count only in the journal
 		}
 		if c.Kind != api.CopyStandby {
@@ -158,7 +161,7 @@ func (m *measurement) addLogs(ctx context.Context, path string, kind api.CopyKin
 // copy of some writes, so only an operator deletes them.
 var leftover = regexp.MustCompile(`^nats/(aside|damaged|refused|torn)/[^/]+|^replicas/[^/]+\.aside-[^/]+`)
 
-// noteLeftover counts a file if it is in such a place.
+// noteLeftover counts a file if its path matches leftover.
 func (m *measurement) noteLeftover(path string, bytes uint64) {
 	if place := leftover.FindString(path); place != "" {
 		m.Leftovers[place] += bytes
@@ -171,18 +174,37 @@ func directoryOfStream(path string) events.DirectoryID {
 	for name := range strings.SplitSeq(path, "/") {
 		if events.TakesWrites(name) || events.IsKept(name) {
 			id := name[strings.LastIndexByte(name, '_')+1:]
-			return events.DirectoryID(id[:strings.IndexAny(id+"-", "-.")])
+			return events.DirectoryID(cutAtAny(id, "-."))
 		}
 	}
 	return ""
 }
 
+// cutAtAny returns s up to the first of the given characters, or all of s if it has none.
+func cutAtAny(s, chars string) string {
+	if i := strings.IndexAny(s, chars); i >= 0 {
+		return s[:i]
+	}
+	return s
+}
+
+// directoryOfSoftLog returns the directory whose soft log a path below the data folder belongs to; empty if there is none.
 func (m *measurement) directoryOfSoftLog(path string) events.DirectoryID {
 	below, soft := strings.CutPrefix(path, filepath.Base(m.node.SoftDir(""))+"/")
 	if !soft {
 		return ""
 	}
-	return events.DirectoryID(below[:strings.IndexAny(below+"/", "/.")])
+	return events.DirectoryID(cutAtAny(below, "/."))
+}
+
+// addReplicas adds the folder that holds the folders of all copies.
+func (m *measurement) addReplicas(ctx context.Context, path string) error {
+	copies, bytes, err := diskspace.List(path)
+	if err != nil {
+		return err
+	}
+	m.OtherBytes += bytes
+	return m.addCopies(ctx, copies)
 }
 
 func (m *measurement) addCopies(ctx context.Context, folders []string) error {
@@ -205,6 +227,8 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 	} else if _, number := store.ParseVaultDir(folder); number != 0 {
 		out.Kind = api.CopyVault
 	}
+
+	// Only the store of an open copy knows what its layers are used for.
 	c, open := m.open[folder]
 	var usage store.Usage
 	if open {
@@ -226,11 +250,12 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 			layers[file] = &usage.Layers[i]
 		}
 	}
+
 	own := uint64(0) // in files that no other copy has
 	err := diskspace.Walk(ctx, folder, func(f diskspace.File) {
 		m.noteLeftover(out.Folder, f.Bytes)
 		space := takeUses(f.Bytes, layers[f.Path], out.Kind == api.CopyKept)
-		if out.Kind == api.CopyVault {
+		if out.Kind == api.CopyVault { // all of a vault is history
 			space.HistoryBytes, space.OtherBytes = space.OtherBytes, 0
 		}
 		if f.Inode != 0 {
@@ -250,15 +275,22 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 // takeUses divides a file's allocated bytes among the uses of its layer, and deducts them there: a layer may have several
 // files. l is nil for any other file. A kept copy's images are not the directory's, so there only the trash counts.
 func takeUses(allocated uint64, l *store.LayerUsage, kept bool) (space api.Space) {
-	take := func(use store.Use) (bytes uint64) {
-		if l != nil && (!kept || use == store.ForTrash) {
-			bytes = min(allocated, l.Bytes[use])
-			allocated, l.Bytes[use] = allocated-bytes, l.Bytes[use]-bytes
+	take := func(use store.Use) uint64 {
+		if l == nil || (kept && use != store.ForTrash) {
+			return 0
 		}
+		bytes := min(allocated, l.Bytes[use])
+		allocated -= bytes
+		l.Bytes[use] -= bytes
 		return bytes
 	}
-	parts := api.Space{ImageBytes: take(store.ForImage), SnapshotBytes: take(store.ForSnapshot), MarkBytes: take(store.ForMark)}
-	parts.HistoryBytes, parts.TrashBytes = parts.MarkBytes+take(store.ForRestorePoint), take(store.ForTrash)
+
+	var parts api.Space
+	parts.ImageBytes = take(store.ForImage)
+	parts.SnapshotBytes = take(store.ForSnapshot)
+	parts.MarkBytes = take(store.ForMark)
+	parts.HistoryBytes = parts.MarkBytes + take(store.ForRestorePoint)
+	parts.TrashBytes = take(store.ForTrash)
 	parts.OtherBytes = allocated
 	space.Add(parts)
 	return space
@@ -270,11 +302,13 @@ func (m *measurement) addItems(c host.CopyInfo, removals []store.Removal, own ui
 		item := api.Removable{Kind: api.ItemImage, Name: r.Name, FreesBytes: r.Bytes, Clones: r.Clones}
 		switch {
 		case r.Use == store.ForTrash:
-			item.Kind, item.Name = api.ItemTrash, host.TrashName(r.Name, r.Removed)
+			item.Kind = api.ItemTrash
+			item.Name = host.TrashName(r.Name, r.Removed)
 		case c.Kind == api.CopyKept:
 			continue
 		case c.Kind == api.CopyLocal:
-			if item.Name = m.localName(c.ID, r.Name); item.Name == "" {
+			item.Name = m.localName(c.ID, r.Name)
+			if item.Name == "" {
 				continue
 			}
 		case r.Use == store.ForSnapshot:
@@ -294,13 +328,20 @@ func (m *measurement) addItems(c host.CopyInfo, removals []store.Removal, own ui
 	}
 }
 
-// localName returns the name of the local image whose content has a name in the local store, which is its id.
+// localName returns the name of a local image, or "" if it is not known. content is the name that the image has in the
+// local store, which is its id in the primary's store.
 func (m *measurement) localName(id events.DirectoryID, content string) string {
 	number, err := strconv.ParseUint(content, 10, 32)
-	if primary, open := m.open[m.node.ReplicaDir(id)]; open && err == nil {
-		if image, ok := primary.Store.Image(events.ImageID(number)); ok {
-			return image.Name()
-		}
+	if err != nil {
+		return ""
 	}
-	return ""
+	primary, open := m.open[m.node.ReplicaDir(id)]
+	if !open {
+		return ""
+	}
+	image, ok := primary.Store.Image(events.ImageID(number))
+	if !ok {
+		return ""
+	}
+	return image.Name()
 }

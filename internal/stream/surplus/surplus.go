@@ -69,9 +69,12 @@ func newSurplus() *Surplus {
 
 // addOurs counts an entry of our journal. Flushes and the comings and goings of clients change nothing.
 func (s *Surplus) addOurs(e *events.Entry, _ events.Position) {
-	if _, marker := e.Event.(events.Flushed); marker && (e.Notice == nil || e.Notice.What != events.ClientsConfigured) {
+	_, marker := e.Event.(events.Flushed)
+	configuresClients := e.Notice != nil && e.Notice.What == events.ClientsConfigured
+	if marker && !configuresClients {
 		return
 	}
+
 	s.Entries++
 	if image, _, _, writes := events.Range(e.Event); writes {
 		s.images[image]++
@@ -83,7 +86,7 @@ func (s *Surplus) addOurs(e *events.Entry, _ events.Position) {
 	}
 }
 
-// addTheirs takes back our entry that an entry of the other journal repeats.
+// addTheirs stops counting one of our entries if an entry of the other journal repeats it.
 func (s *Surplus) addTheirs(e *events.Entry, at events.Position) {
 	if w, bytes, ok := writeOf(e); ok && s.sought[w] {
 		delete(s.sought, w)
@@ -94,26 +97,34 @@ func (s *Surplus) addTheirs(e *events.Entry, at events.Position) {
 	}
 }
 
-// Find compares two journals after their last common position. Ours has so many bytes after it, and reaches at least to
-// end. The result is nil if that part is too large or cannot be read whole.
+// Find compares two journals after their last common position. Our journal has the given number of bytes after that
+// position, and reaches at least to end. The result is nil if that part is too large or cannot be read whole.
 func Find(ctx context.Context, ours, theirs *bus.Log, common, end events.Position, bytes uint64) *Surplus {
 	if bytes > oursBytesMax {
 		return nil
 	}
 	s := newSurplus()
-	if reached, err := scan(ctx, ours, common, s.addOurs, func(read uint64) bool { return read < 2*oursBytesMax }); err != nil || reached < end {
+	withinBound := func(read uint64) bool { return read < 2*oursBytesMax }
+	reached, err := scan(ctx, ours, common, s.addOurs, withinBound)
+	if err != nil || reached < end {
 		return nil
 	}
+
 	if len(s.sought) > 0 { // what is not found, for whatever reason, stays counted
-		_, _ = scan(ctx, theirs, common, s.addTheirs, func(read uint64) bool { return len(s.sought) > 0 && read < bytes+slackBytes })
+		mayFindMore := func(read uint64) bool { return len(s.sought) > 0 && read < bytes+slackBytes }
+		_, _ = scan(ctx, theirs, common, s.addTheirs, mayFindMore)
 	}
 	return s
 }
 
 var errPartial = errors.New("a part of the journal was not read")
 
-// scan passes a journal's entries after a position to take, for as long as more agrees. It returns where it has ended.
-func scan(ctx context.Context, log *bus.Log, after events.Position, take func(*events.Entry, events.Position), more func(read uint64) bool) (events.Position, error) {
+// scan passes a journal's entries after a position to take, while more returns true for the bytes read so far. It returns
+// the last position that it has read. It fails at a message that does not continue the previous one, or follows a loss.
+func scan(
+	ctx context.Context, log *bus.Log, after events.Position,
+	take func(*events.Entry, events.Position), more func(read uint64) bool,
+) (events.Position, error) {
 	state, err := log.State(ctx)
 	if err != nil {
 		return 0, err
@@ -129,7 +140,9 @@ func scan(ctx context.Context, log *bus.Log, after events.Position, take func(*e
 			return err
 		}
 		claim, isClaim := message.(*events.TagClaimed)
-		if previous, _ := message.Continues(); previous != after || (isClaim && claim.Reason == events.TagLost) || !more(read) {
+		followsLoss := isClaim && claim.Reason == events.TagLost
+		previous, _ := message.Continues()
+		if previous != after || followsLoss || !more(read) {
 			return errPartial
 		}
 		if batch, ok := message.(*events.Batch); ok {

@@ -72,7 +72,8 @@ type Result struct {
 }
 
 func (r Result) clone() Result {
-	r.Where, r.Missed = slices.Clone(r.Where), slices.Clone(r.Missed)
+	r.Where = slices.Clone(r.Where)
+	r.Missed = slices.Clone(r.Missed)
 	return r
 }
 
@@ -107,16 +108,20 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 			_, err := c.Store.Checkpoint(ctx) // commits the proofs
 			return cmp.result, err
 		}
+
 		cmp.result = cmp.result.clone() // the caller may retain the last one
-		outvoted := cmp.result.Outvoted
-		err := cmp.compare(ctx, batch)
-		if err == nil && cmp.result.Outvoted > outvoted {
-			err = c.Repair(ctx)
-		}
-		if err != nil {
+		outvotedBefore := cmp.result.Outvoted
+		if err := cmp.compare(ctx, batch); err != nil {
 			return cmp.result, err
 		}
-		if cmp.result.Next = next; o.Progress != nil {
+		if cmp.result.Outvoted > outvotedBefore {
+			if err := c.Repair(ctx); err != nil {
+				return cmp.result, err
+			}
+		}
+
+		cmp.result.Next = next
+		if o.Progress != nil {
 			if err := o.Progress(ctx, cmp.result, cmp.bytesRead); err != nil {
 				return cmp.result, err
 			}
@@ -124,6 +129,8 @@ func Run(ctx context.Context, c Config, o Options) (Result, error) {
 	}
 }
 
+// stagesOf returns the stages that the package comment describes. The second is left out if it has no voters, or the same
+// voters as the third.
 func stagesOf(c Config) []stage {
 	var all []*voter
 	for i, other := range slices.Concat(c.Site, c.Peers) {
@@ -175,9 +182,10 @@ func (c *comparison) pass(ctx context.Context, s stage, blocks []store.Showing) 
 		if err := r.run(ctx, blocks); err != nil {
 			return nil, err
 		}
-		blocks, open = r.changed, merge(open, r.open)
+		blocks = r.changed
+		open = merge(open, r.open)
 	}
-	for _, b := range blocks {
+	for _, b := range blocks { // these have changed during every try
 		c.result.Skipped += uint64(b.Blocks.Count())
 	}
 	return open, nil
@@ -186,7 +194,8 @@ func (c *comparison) pass(ctx context.Context, s stage, blocks []store.Showing) 
 // merge adds more to all, in which each object stays one element.
 func merge(all, more []store.Showing) []store.Showing {
 	for _, m := range more {
-		if i := slices.IndexFunc(all, func(s store.Showing) bool { return s.Layer == m.Layer && s.Index == m.Index }); i >= 0 {
+		sameObject := func(s store.Showing) bool { return s.Layer == m.Layer && s.Index == m.Index }
+		if i := slices.IndexFunc(all, sameObject); i >= 0 {
 			all[i].Blocks = all[i].Blocks.Union(m.Blocks)
 		} else {
 			all = append(all, m)

@@ -36,15 +36,19 @@ func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...sto
 		return offers, err
 	}
 	for _, w := range wanted {
-		if w.View == (store.View{}) { // it names blocks only by image or snapshot, but may have them and vote after its upgrade
+		// An earlier release names blocks only by image or snapshot. But it may have the others too, and vote after its upgrade.
+		if w.View == (store.View{}) {
 			offers = append(offers, store.Offer{Layer: w.Layer, Owner: w.Owner, Index: w.Index, Version: w.Version})
 			continue
 		}
 		offer, ok, err := s.legacyOffer(ctx, w)
-		switch code := fault.CodeOf(err); {
-		case ok:
+		if ok {
 			offers = append(offers, offer)
-		case err != nil && code != fault.NotFound && code != fault.Internal && !isGone(err): // it can tell of no other object either
+			continue
+		}
+		code := fault.CodeOf(err)
+		concernsObject := code == fault.NotFound || code == fault.Internal || isGone(err)
+		if err != nil && !concernsObject { // the source would fail for the other objects too
 			return nil, err
 		}
 	}
@@ -54,8 +58,8 @@ func (s anyRelease) Offers(ctx context.Context, depth store.Depth, wanted ...sto
 // legacyOffer makes an offer of the other copy's digests. A block with the digest of ours has the checksum of ours, and
 // only the others are fetched. ok is false if they change there meanwhile.
 func (s anyRelease) legacyOffer(ctx context.Context, w store.Showing) (offer store.Offer, ok bool, err error) {
-	theirs, err := repair.VerifyObject.Call(ctx, s.Source,
-		api.VerifyDigestRequest{VerifyObjectRequest: api.VerifyObjectRequest{Site: s.site, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index}})
+	object := api.VerifyObjectRequest{Site: s.site, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index}
+	theirs, err := repair.VerifyObject.Call(ctx, s.Source, api.VerifyDigestRequest{VerifyObjectRequest: object})
 	if err != nil || uint64(len(theirs.Blocks)) != w.ObjectSize/store.BlockSize {
 		return offer, false, err
 	}
@@ -63,26 +67,34 @@ func (s anyRelease) legacyOffer(ctx context.Context, w store.Showing) (offer sto
 	if err != nil {
 		return offer, false, err
 	}
+
+	hasTheirDigest := func(b store.OfferedBlock) bool {
+		return b.Data != nil && store.BlockDigests(nil, b.Data)[0] == theirs.Blocks[b.Block]
+	}
 	sums := make([]store.Checksum, len(theirs.Blocks))
 	var differing store.BlockSet
 	for b := range ours.All() {
-		if sums[b.Block] = b.Sum; b.Data == nil || store.BlockDigests(nil, b.Data)[0] != theirs.Blocks[b.Block] {
+		sums[b.Block] = b.Sum
+		if !hasTheirDigest(b) {
 			differing.Add(b.Block)
 		}
 	}
+
 	part := w
-	for part.Blocks = range differing.Chunks(repair.DataBlocksMax) {
+	for blocks := range differing.Chunks(repair.DataBlocksMax) {
+		part.Blocks = blocks
 		fetched, err := s.Source.Offers(ctx, store.ReadData, part)
 		if err != nil || len(fetched) != 1 || !slices.Equal(fetched[0].Blocks, part.Blocks) {
 			return offer, false, err
 		}
 		for b := range fetched[0].All() {
-			if b.Data == nil || store.BlockDigests(nil, b.Data)[0] != theirs.Blocks[b.Block] {
+			if !hasTheirDigest(b) {
 				return offer, false, nil
 			}
 			sums[b.Block] = b.Sum
 		}
 	}
+
 	offer = store.Offer{Layer: w.Layer, Owner: w.Owner, Index: w.Index, Version: theirs.Version, AtMost: theirs.AtMost, Blocks: ours.Blocks}
 	for block := range offer.Blocks.All() {
 		offer.States = append(offer.States, store.BlockUnproven)

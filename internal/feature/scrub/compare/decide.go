@@ -53,9 +53,10 @@ const (
 // Only good blocks can win if there are any. If these differ, or if there are none and the others differ, the winner
 // needs the votes of most copies, including those that say nothing, and without those that repeat another.
 func decide(votes []vote) (outcome, store.Checksum) {
-	best := slices.MaxFunc(votes, func(a, b vote) int { return int(a.kind) - int(b.kind) })
+	best := slices.MaxFunc(votes, func(a, b vote) int { return int(a.kind) - int(b.kind) }) // a vote of the strongest kind
 	winner, found := best.sum, true
-	if slices.ContainsFunc(votes, func(v vote) bool { return v.kind == best.kind && v.sum != best.sum }) {
+	contradictsBest := func(v vote) bool { return v.kind == best.kind && v.sum != best.sum }
+	if slices.ContainsFunc(votes, contradictsBest) {
 		winner, found = majority(votes, best.kind)
 	}
 	switch {

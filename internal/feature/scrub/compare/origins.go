@@ -28,8 +28,9 @@ func (v voice) source() string {
 	return v.origin.From
 }
 
-// refutes reports whether the copy shows that another, which differs, once had its bytes. That is so if it was filled from
-// the other, or together with it from a third. It then counts against the other, although it is a copy.
+// refutes reports whether the copy shows that another, which differs, once had the same bytes as the copy. That is so if
+// the copy was filled from the other, or together with the other from a third. Its vote then counts against the other,
+// although its blocks are copied.
 func (v voice) refutes(other voice) bool {
 	switch {
 	case v.source() == "" || other.peer:
@@ -38,7 +39,11 @@ func (v voice) refutes(other voice) bool {
 		return v.source() == other.name
 	}
 	a, b := v.origin, other.origin
-	return v.source() == other.source() && a.Copied == b.Copied && a.Made != 0 && b.Made != 0 && a.Made.Sub(b.Made).Abs() < togetherMax
+	if v.source() != other.source() {
+		return false
+	}
+	datesKnown := a.Made != 0 && b.Made != 0
+	return a.Copied == b.Copied && datesKnown && a.Made.Sub(b.Made).Abs() < togetherMax
 }
 
 // markRepeats marks the weak votes that may only repeat another, because one copy has the block from the other, or both
@@ -47,6 +52,7 @@ func markRepeats(votes []vote, voices []voice) {
 	for i, v := range votes {
 		votes[i].repeats = v.kind == weak && !voices[i].firsthand() && !refutesAll(i, votes, voices)
 	}
+	// If all votes for a checksum are marked, one of them counts.
 	for i, v := range votes {
 		if v.repeats && count(votes, v.sum) == 0 {
 			votes[i].repeats = false
@@ -60,7 +66,8 @@ func refutesAll(i int, votes []vote, voices []voice) (some bool) {
 		if other.kind < weak || other.sum == votes[i].sum {
 			continue
 		}
-		if some = true; !voices[i].refutes(voices[j]) {
+		some = true
+		if !voices[i].refutes(voices[j]) {
 			return false
 		}
 	}
@@ -77,10 +84,10 @@ func awaitsSource(votes []vote, voices []voice) bool {
 	hidden := false
 	for i, v := range voices {
 		switch {
-		case votes[i].kind < weak:
-		case !v.peer && v.firsthand():
+		case votes[i].kind < weak: // it has no checksum for the block
+		case !v.peer && v.firsthand(): // the block originates at this site
 			return false
-		case v.peer && (v.origin == nil || v.origin.Further):
+		case v.peer && (v.origin == nil || v.origin.Further): // the peer may have further copies
 			hidden = true
 		}
 	}

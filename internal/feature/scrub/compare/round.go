@@ -23,6 +23,7 @@ type round struct {
 	open    []store.Showing // left to the next stage
 }
 
+// run reads our own offers of the blocks, asks the voters for theirs, and settles each object.
 func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 	r.watch = r.store.Watch(blocks)
 	defer r.watch.Stop()
@@ -43,12 +44,14 @@ func (r *round) run(ctx context.Context, blocks []store.Showing) error {
 		wanted = append(wanted, s)
 		ours = append(ours, offer)
 	}
+
 	if len(wanted) > 0 {
 		r.ask(ctx, wanted)
 	}
 	if err := ctx.Err(); err != nil { // it would look as if no copy had answered
 		return err
 	}
+
 	for i, s := range wanted {
 		if err := r.settle(s, ours[i]); err != nil && !isGone(err) {
 			return err
@@ -75,6 +78,7 @@ func (r *round) ask(ctx context.Context, wanted []store.Showing) {
 
 // settle decides about the blocks of one object.
 func (r *round) settle(s store.Showing, ours store.Offer) error {
+	// right blocks are to be proven, differing ones are disputed, and open ones are left to the next stage.
 	var right, differing, open store.BlockSet
 	changed := r.watch.Changed(ours)
 	table := r.votesOn(ours)
@@ -91,29 +95,35 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 			r.result.Skipped++
 			continue
 		}
+
 		missing := r.missedIn(votes)
-		switch outcome, sum := r.decide(s, b.Block, votes, table.voices); {
-		case outcome == agreed, outcome == waiting:
-		case !read, !r.stage.last && (outcome == disputed || outcome == unopposed):
+		outcome, sum := r.decide(s, b.Block, votes, table.voices)
+		needsMoreVotes := outcome == disputed || outcome == unopposed
+		switch {
+		case outcome == agreed, outcome == waiting: // the block stays as it is
+		case !read, !r.stage.last && needsMoreVotes: // stored checksums alone change no block
 			open.Add(b.Block)
 			continue
 		case outcome == disputed:
 			differing.Add(b.Block)
 		case outcome == outvoted:
-			switch done, err := r.watch.Outvote(ours, b.Block, sum); {
-			case err != nil:
+			done, err := r.watch.Outvote(ours, b.Block, sum)
+			if err != nil {
 				return err
-			case !done:
+			}
+			if !done {
 				changed.Add(b.Block)
 				continue
 			}
 			r.result.Outvoted++
-		default:
+		default: // proven, or unopposed in the last stage
 			right.Add(b.Block)
 		}
 		r.count(missing)
 	}
-	r.changed, r.open = appendBlocks(r.changed, s, changed.Except(open)), appendBlocks(r.open, s, open)
+
+	r.changed = appendBlocks(r.changed, s, changed.Except(open))
+	r.open = appendBlocks(r.open, s, open)
 	r.report(s, differing, table)
 	return r.prove(ours, right)
 }
@@ -121,26 +131,35 @@ func (r *round) settle(s store.Showing, ours store.Offer) error {
 // decide returns the outcome for a block of an object, and the checksum that wins.
 func (r *round) decide(s store.Showing, block uint64, votes []vote, voices []voice) (outcome, store.Checksum) {
 	markRepeats(votes, voices)
-	switch outcome, sum := decide(votes); {
-	case !r.stage.last:
-		return outcome, sum
-	case outcome == unopposed && awaitsSource(votes, voices):
-		return waiting, 0
-	case outcome == disputed && r.trust.Covers(s.Name, s.Index*s.ObjectSize+block*store.BlockSize, store.BlockSize):
-		i := slices.IndexFunc(voices, func(v voice) bool { return v.name == r.trust.Copy })
-		if i >= 0 && votes[i].kind >= weak && !votes[i].bad {
-			return against(votes[0], votes[i].sum), votes[i].sum
-		}
-		return disputed, 0
-	default:
+	outcome, sum := decide(votes)
+	if !r.stage.last {
 		return outcome, sum
 	}
+
+	// No further copy will vote.
+	if outcome == unopposed && awaitsSource(votes, voices) {
+		return waiting, 0
+	}
+	offset := s.Index*s.ObjectSize + block*store.BlockSize
+	if outcome != disputed || !r.trust.Covers(s.Name, offset, store.BlockSize) {
+		return outcome, sum
+	}
+
+	// The copy that the operator trusts settles the dispute, provided that it has the block's bytes.
+	trusted := slices.IndexFunc(voices, func(v voice) bool { return v.name == r.trust.Copy })
+	if trusted < 0 || votes[trusted].kind < weak || votes[trusted].bad {
+		return disputed, 0
+	}
+	winner := votes[trusted].sum
+	return against(votes[0], winner), winner
 }
 
+// appendBlocks appends the object s with only the given blocks, unless there are none.
 func appendBlocks(all []store.Showing, s store.Showing, blocks store.BlockSet) []store.Showing {
-	if s.Blocks = blocks; blocks.Count() == 0 {
+	if blocks.Count() == 0 {
 		return all
 	}
+	s.Blocks = blocks
 	return append(all, s)
 }
 
@@ -150,7 +169,11 @@ type voteTable struct {
 	votes  []vote
 }
 
-func (t voteTable) of(block uint64) []vote { return t.votes[int(block)*len(t.voices):][:len(t.voices)] }
+// of returns the votes on a block, in the order of t.voices. The result aliases the table.
+func (t voteTable) of(block uint64) []vote {
+	first := int(block) * len(t.voices)
+	return t.votes[first : first+len(t.voices)]
+}
 
 // sides names the copies that agree on a block, like " (n1, n3 against n2)". It returns "" if no two do.
 func (t voteTable) sides(block uint64) string {
@@ -158,7 +181,8 @@ func (t voteTable) sides(block uint64) string {
 	shared := false
 	for i, v := range t.of(block) {
 		if v.kind >= weak {
-			shared, bySum[v.sum] = shared || bySum[v.sum] != nil, append(bySum[v.sum], t.voices[i].name)
+			shared = shared || bySum[v.sum] != nil
+			bySum[v.sum] = append(bySum[v.sum], t.voices[i].name)
 		}
 	}
 	if !shared {
@@ -174,11 +198,15 @@ func (t voteTable) sides(block uint64) string {
 
 // votesOn returns the votes on the blocks of our offer.
 func (r *round) votesOn(ours store.Offer) voteTable {
-	t := voteTable{voices: make([]voice, 1+len(r.answers)), votes: make([]vote, 64*len(ours.Blocks)*(1+len(r.answers)))}
+	copies := 1 + len(r.answers)
+	blocks := 64 * len(ours.Blocks) // a block set has 64 blocks per word
+	t := voteTable{voices: make([]voice, copies), votes: make([]vote, blocks*copies)}
 	t.voices[0] = voice{name: r.self, origin: ours.Origin}
 	for b := range ours.All() {
 		t.of(b.Block)[0] = voteOf(b)
 	}
+
+	// A vote that is not set here stays missed.
 	for i, a := range r.answers {
 		theirs := a.offers[place{ours.Layer, ours.Index}]
 		t.voices[1+i] = voice{name: a.from.Short, peer: a.from.peer, origin: theirs.Origin}
@@ -196,7 +224,8 @@ func (r *round) votesOn(ours store.Offer) voteTable {
 				b.Sum = votes[0].sum
 			}
 			// After a loss of journal entries, a good block that differs may be a lost write that only this copy has.
-			if ours.Version > a.after || votes[0].kind != good || votes[0].sum == b.Sum {
+			mayBeLostWrite := ours.Version <= a.after && votes[0].kind == good && votes[0].sum != b.Sum
+			if !mayBeLostWrite {
 				votes[1+i] = voteOf(b)
 			}
 		}
@@ -231,14 +260,18 @@ func (r *round) count(missing []string) {
 // report records disputed blocks.
 func (r *round) report(s store.Showing, blocks store.BlockSet, table voteTable) {
 	r.result.Disputed += uint64(blocks.Count())
+	base := s.Index * s.ObjectSize
 	for from, to := range blocks.Runs() {
-		if base := s.Index * s.ObjectSize; len(r.result.Where) < whereMax {
-			where := fmt.Sprintf("%s bytes %d-%d%s", s.Name, base+from*store.BlockSize, base+to*store.BlockSize-1, table.sides(from))
+		if len(r.result.Where) < whereMax {
+			firstByte := base + from*store.BlockSize
+			lastByte := base + to*store.BlockSize - 1
+			where := fmt.Sprintf("%s bytes %d-%d%s", s.Name, firstByte, lastByte, table.sides(from))
 			r.result.Where = append(r.result.Where, where)
 		}
 	}
 }
 
+// prove makes the given blocks of our offer good, and counts those that the store has proven.
 func (r *round) prove(ours store.Offer, blocks store.BlockSet) error {
 	if blocks.Count() == 0 {
 		return nil

@@ -17,8 +17,8 @@ const (
 	// A copy that lags is asked again after lagDelayMin at first, and after lagDelayMax at last.
 	lagDelayMin = 5 * time.Millisecond
 	lagDelayMax = 200 * time.Millisecond
-	// restFactor bounds what a copy that hangs or lags costs: after a vain wait, there is no other for so many times as
-	// long.
+	// restFactor bounds what a copy that hangs or lags costs: after a wait in vain, the copy is not waited for during
+	// restFactor times as long.
 	restFactor = 10
 	// slowFailure is how long a failed request must take to count as such a wait.
 	slowFailure = time.Second
@@ -85,7 +85,8 @@ func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showi
 	ctx, cancel := context.WithTimeout(ctx, v.timeouts.Request)
 	defer cancel()
 	a := answer{from: v, offers: map[place]account{}}
-	if v.failure = v.collect(ctx, depth, wanted, &a); v.failure != nil {
+	v.failure = v.collect(ctx, depth, wanted, &a)
+	if v.failure != nil {
 		if took := time.Since(began); took >= slowFailure {
 			v.askAgain = time.Now().Add(restFactor * took)
 		}
@@ -94,8 +95,9 @@ func (v *voter) ask(ctx context.Context, depth store.Depth, wanted []store.Showi
 	return a
 }
 
-// collect fills an answer.
+// collect fills an answer with the offers that can be compared with ours. It waits for whichever of the two copies lags.
 func (v *voter) collect(ctx context.Context, depth store.Depth, wanted []store.Showing, a *answer) (err error) {
+	// Wait until the other copy has reached our versions.
 	v.await(ctx, func() bool {
 		wanted, err = v.fetch(ctx, depth, wanted, a)
 		return err != nil || len(wanted) == 0
@@ -103,11 +105,15 @@ func (v *voter) collect(ctx context.Context, depth store.Depth, wanted []store.S
 	if err != nil {
 		return err
 	}
+
+	// Wait until this copy has reached the versions of the other.
 	var newest, upTo events.Position
 	for _, o := range a.offers {
 		newest = max(newest, o.needs)
 	}
 	v.await(ctx, func() bool { return v.store.Applied().Position >= newest })
+
+	// Drop the offers at versions that the two histories do not share.
 	id, tags, end := v.store.History()
 	if a.after, upTo, err = v.Exact(ctx, lineage.History{ID: id, Tags: tags, End: end}); err != nil {
 		return err
@@ -126,15 +132,17 @@ func (v *voter) fetch(ctx context.Context, depth store.Depth, wanted []store.Sho
 	offers, err := v.Offers(ctx, depth, wanted...)
 	for _, w := range wanted {
 		i := slices.IndexFunc(offers, func(o store.Offer) bool { return o.Layer == w.Layer && o.Index == w.Index && o.Owner == w.Owner })
+		offered := i >= 0
+		at := place{w.Layer, w.Index}
 		switch {
-		case i >= 0 && offers[i].Version == w.Version:
-			a.offers[place{w.Layer, w.Index}] = account{Offer: offers[i], needs: w.Version}
-		case i >= 0 && offers[i].Version > w.Version:
-			a.offers[place{w.Layer, w.Index}] = account{Offer: offers[i], needs: max(offers[i].Version, offers[i].AtMost)}
-		case w.View != store.View{}:
+		case offered && offers[i].Version == w.Version:
+			a.offers[at] = account{Offer: offers[i], needs: w.Version}
+		case offered && offers[i].Version > w.Version:
+			a.offers[at] = account{Offer: offers[i], needs: max(offers[i].Version, offers[i].AtMost)}
+		case w.View != store.View{}: // an image or a snapshot shows the object
 			lagging = append(lagging, w)
-		case i < 0:
-			a.offers[place{w.Layer, w.Index}] = account{dropped: true}
+		case !offered:
+			a.offers[at] = account{dropped: true}
 		}
 	}
 	return lagging, err
@@ -146,7 +154,8 @@ func (v *voter) await(ctx context.Context, done func() bool) {
 		return
 	}
 	deadline := time.Now().Add(v.timeouts.Lag)
-	for delay := (wait.Backoff{First: lagDelayMin, Max: lagDelayMax}); time.Now().Before(deadline); {
+	delay := wait.Backoff{First: lagDelayMin, Max: lagDelayMax}
+	for time.Now().Before(deadline) {
 		if !wait.Sleep(ctx, delay.Next()) || done() {
 			return
 		}
