@@ -25,18 +25,30 @@ func (srv *Server) List() []api.KnownClient {
 	keepFor := clienttable.Effective(table.Policy).KeepFor
 	for id, c := range table.Clients {
 		away, isAway := srv.away(id)
-		gap, recovering := c.Gap, slices.Contains(waitingFor, id)
-		if cc := srv.connOf(id); !isAway && cc != nil && !cc.serving.Load() {
+		gap := c.Gap
+		recovering := slices.Contains(waitingFor, id)
+		cc := srv.connOf(id)
+		if !isAway && cc != nil && !cc.serving.Load() { // connected, but not served yet
 			gap = cc.gap
 			recovering = true
 		} else if recovering {
 			gap = srv.window.after
 		}
+
 		report := srv.connOf(id).lastReport()
 		known := api.KnownClient{
-			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
-			Open: []api.OpenImage{}, SecondsAway: away.Round(time.Millisecond).Seconds(), Refused: c.Refused, Reason: c.Reason,
-			RefusedSites: report.Refused, OneSite: report.OneSite, Losses: srv.unclearedImages(report.Losses),
+			ID:            id,
+			Name:          c.Name,
+			State:         clientState(c, recovering, isAway, away, keepFor),
+			LastCommitted: c.Position,
+			LastRequest:   c.Last,
+			Open:          []api.OpenImage{},
+			SecondsAway:   away.Round(time.Millisecond).Seconds(),
+			Refused:       c.Refused,
+			Reason:        c.Reason,
+			RefusedSites:  report.Refused,
+			OneSite:       report.OneSite,
+			Losses:        srv.unclearedImages(report.Losses),
 		}
 		if gap != 0 {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
@@ -79,27 +91,40 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 func (srv *Server) Status() (s api.ClientsStatus) {
 	if w := srv.window; w.isOpen.Load() {
 		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
-		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.softDeadline), SecondsAtMost: left(w.hardDeadline), WaitingFor: []api.KnownClient{}}
+		s.Recovery = &api.Recovery{
+			After:         w.after,
+			SecondsLeft:   left(w.softDeadline),
+			SecondsAtMost: left(w.hardDeadline),
+			WaitingFor:    []api.KnownClient{},
+		}
 	}
+
 	waitingFor := srv.window.waitingFor()
 	for _, c := range srv.List() {
+		evicted := c.State == api.ClientEvicted
+		awayTooLong := c.SecondsAway >= srv.cfg.AwayTimeout.Seconds()
+		missedRecovery := c.Gap != nil && c.State == api.ClientDelayed
 		switch {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
-		case srv.evictionIsAccepted(c):
-		case c.State == api.ClientEvicted || c.SecondsAway >= srv.cfg.AwayTimeout.Seconds() || (c.Gap != nil && c.State == api.ClientDelayed):
+		case srv.evictionIsAccepted(c): // nothing is left to report
+		case evicted || awayTooLong || missedRecovery:
 			s.AbsentClients = append(s.AbsentClients, c)
 		case len(c.RefusedSites) > 0:
 			s.RefusedClients = append(s.RefusedClients, c)
 		}
-		if c.State != api.ClientEvicted { // which covers all its images
-			for _, image := range c.EvictedFrom {
-				s.Evictions = append(s.Evictions, api.Eviction{Image: image, Client: c.ID, Name: c.Name, Reason: c.Reason, Superseded: slices.Contains(c.Superseded, image)})
-			}
-			for _, image := range c.Losses {
-				if !slices.Contains(c.EvictedFrom, image) {
-					s.Losses = append(s.Losses, api.Loss{Image: image, Client: c.ID, Name: c.Name, Superseded: slices.Contains(c.Superseded, image)})
-				}
+
+		if evicted { // that state covers all its images
+			continue
+		}
+		for _, image := range c.EvictedFrom {
+			superseded := slices.Contains(c.Superseded, image)
+			s.Evictions = append(s.Evictions, api.Eviction{Image: image, Client: c.ID, Name: c.Name, Reason: c.Reason, Superseded: superseded})
+		}
+		for _, image := range c.Losses {
+			if !slices.Contains(c.EvictedFrom, image) {
+				superseded := slices.Contains(c.Superseded, image)
+				s.Losses = append(s.Losses, api.Loss{Image: image, Client: c.ID, Name: c.Name, Superseded: superseded})
 			}
 		}
 	}
@@ -135,7 +160,9 @@ func (srv *Server) dismissal(id events.ClientID) events.Notice {
 }
 
 // remove disconnects the chosen clients and journals a notice for each. It returns their previous state.
-func (srv *Server) remove(ctx context.Context, notice func(events.ClientID) events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
+func (srv *Server) remove(
+	ctx context.Context, notice func(events.ClientID) events.Notice, choose func() ([]api.KnownClient, error),
+) ([]api.KnownClient, error) {
 	var clients []api.KnownClient
 	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
 		if clients, err = choose(); err != nil {
@@ -163,18 +190,18 @@ func (srv *Server) remove(ctx context.Context, notice func(events.ClientID) even
 // Evict ends all holds of a client, or of all clients that are away.
 func (srv *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
 	notice := func(id events.ClientID) events.Notice { return eviction(id, "an operator has evicted it") }
-	return srv.remove(ctx, notice, func() ([]api.KnownClient, error) {
-		return srv.selectClients(req.Client, func(c api.KnownClient) bool {
-			_, isAway := srv.away(c.ID)
-			return isAway && c.State != api.ClientEvicted
-		})
-	})
+	awayWithHolds := func(c api.KnownClient) bool {
+		_, isAway := srv.away(c.ID)
+		return isAway && c.State != api.ClientEvicted
+	}
+	return srv.remove(ctx, notice, func() ([]api.KnownClient, error) { return srv.selectClients(req.Client, awayWithHolds) })
 }
 
 // Clear removes from the table a client that is away or evicted, or all clients that are stale or evicted.
 func (srv *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	staleOrEvicted := func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted }
 	return srv.remove(ctx, srv.dismissal, func() ([]api.KnownClient, error) {
-		clients, err := srv.selectClients(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
+		clients, err := srv.selectClients(req.Client, staleOrEvicted)
 		for _, c := range clients {
 			if _, isAway := srv.away(c.ID); !isAway && c.State != api.ClientEvicted {
 				return nil, fault.New(fault.Busy, "client %v is connected: stop it, or evict it first", c.ID)
@@ -190,14 +217,14 @@ func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time
 	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
 		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering
 	})
-	slices.SortFunc(away, func(a, b api.KnownClient) int {
+	slices.SortFunc(away, func(a, b api.KnownClient) int { // the longest absence first
 		return cmp.Or(cmp.Compare(b.SecondsAway, a.SecondsAway), cmp.Compare(a.LastCommitted, b.LastCommitted))
 	})
-	n := max(0, len(away)-int(p.KeepMost))
-	for n < len(away) && away[n].SecondsAway > p.KeepFor.Seconds() {
-		n++
+	expired := max(0, len(away)-int(p.KeepMost))
+	for expired < len(away) && away[expired].SecondsAway > p.KeepFor.Seconds() {
+		expired++
 	}
-	return away[:n]
+	return away[:expired]
 }
 
 // pruneClients removes expired clients before a new one joins. The caller holds the operation lock.
@@ -205,7 +232,8 @@ func (srv *Server) pruneClients() error {
 	all := srv.List()
 	known := len(all)
 	for _, c := range expiredClients(all, srv.table.Policy(), srv.cfg.AwayTimeout) {
-		if err := srv.logNotices(eviction(c.ID, "it was away for too long, or too many clients were away"), srv.dismissal(c.ID)); err != nil {
+		evicted := eviction(c.ID, "it was away for too long, or too many clients were away")
+		if err := srv.logNotices(evicted, srv.dismissal(c.ID)); err != nil {
 			return err
 		}
 		known--
@@ -213,6 +241,8 @@ func (srv *Server) pruneClients() error {
 	if known >= clientsMax {
 		return fault.New(fault.NoSpace, "the directory has %d clients, which is the maximum", known)
 	}
+
+	// Forget the ended connections of clients that are no longer in the table.
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
 	for id, cc := range srv.conns {
@@ -233,9 +263,13 @@ func updatedPolicy(p events.ClientPolicy, req api.ClientSetRequest) (events.Clie
 	case req.KeepMost != nil && (*req.KeepMost == 0 || *req.KeepMost > clientsMax/2):
 		return p, fault.New(fault.Usage, "1 to %d clients can be kept, not %d", clientsMax/2, *req.KeepMost)
 	}
+	// A field that the request leaves nil keeps its value.
 	return events.ClientPolicy{
-		Lenient: *cmp.Or(req.Lenient, &p.Lenient), CommitOnSharing: *cmp.Or(req.CommitOnSharing, &p.CommitOnSharing),
-		Window: *cmp.Or(req.Window, &p.Window), KeepFor: *cmp.Or(req.KeepFor, &p.KeepFor), KeepMost: *cmp.Or(req.KeepMost, &p.KeepMost),
+		Lenient:         *cmp.Or(req.Lenient, &p.Lenient),
+		CommitOnSharing: *cmp.Or(req.CommitOnSharing, &p.CommitOnSharing),
+		Window:          *cmp.Or(req.Window, &p.Window),
+		KeepFor:         *cmp.Or(req.KeepFor, &p.KeepFor),
+		KeepMost:        *cmp.Or(req.KeepMost, &p.KeepMost),
 	}, nil
 }
 
@@ -250,8 +284,15 @@ func (srv *Server) Configure(ctx context.Context, req api.ClientSetRequest) (api
 		srv.commitOnSharing.Store(srv.table.Policy().CommitOnSharing)
 		return err
 	})
+
 	p := srv.table.Policy()
-	s := api.ClientSettings{Reads: "strict", CommitOnSharing: p.CommitOnSharing, WindowSeconds: p.Window.Seconds(), KeepForSeconds: p.KeepFor.Seconds(), KeepMost: p.KeepMost}
+	s := api.ClientSettings{
+		Reads:           "strict",
+		CommitOnSharing: p.CommitOnSharing,
+		WindowSeconds:   p.Window.Seconds(),
+		KeepForSeconds:  p.KeepFor.Seconds(),
+		KeepMost:        p.KeepMost,
+	}
 	if p.Lenient {
 		s.Reads = "lenient"
 	}

@@ -20,7 +20,8 @@ import (
 func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	srv := cc.server
 	err := cc.executeBarrier(ctx, e)
-	if e.Version != 0 && (isRefusal(err) || fault.CodeOf(err) == fault.Denied) {
+	replayed := e.Version != 0
+	if replayed && (isRefusal(err) || fault.CodeOf(err) == fault.Denied) {
 		var subject clienttable.Subject
 		if e.Notice != nil {
 			subject = clienttable.Subject{Image: e.Notice.Image, Snapshot: e.Notice.Snapshot}
@@ -32,6 +33,7 @@ func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	if err == nil {
 		srv.removeOrphans(ctx)
 	}
+
 	c := srv.table.Get(cc.id)
 	if err == nil && (c == nil || c.Last != e.Request.Number) {
 		err = writer.ErrClosed // the client was cleared meanwhile
@@ -47,24 +49,28 @@ func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	cc.sendDone(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
 }
 
-// executeBarrier changes a hold or runs an operation. A nonzero e.Version marks a replay, which must still fit.
+// executeBarrier changes a hold or runs an operation. It refuses a replayed request that no longer fits the directory.
 func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
 	srv := cc.server
-	if e.Version != 0 {
+	replayed := e.Version != 0
+	if replayed {
 		if err := srv.checkReplayVersion(e); err != nil {
 			return err
 		}
-		if c := srv.table.Get(cc.id); c != nil && c.Evicted && c.EvictedAt >= srv.history().ancestry(e.Version) &&
-			(e.Notice == nil || e.Notice.Mode != events.Unheld) {
+		c := srv.table.Get(cc.id)
+		evictedSince := c != nil && c.Evicted && c.EvictedAt >= srv.history().ancestry(e.Version)
+		endsHold := e.Notice != nil && e.Notice.Mode == events.Unheld
+		if evictedSince && !endsHold {
 			return fault.New(fault.VersionMismatch, "the client was evicted")
 		}
 	}
 	if e.Notice != nil {
 		return srv.withLock(ctx, func(openCtx context.Context) error { return cc.changeHold(openCtx, e) })
 	}
+
 	cfg := &srv.cfg
 	request := e // unlink adds a notice if it creates an orphan
-	op := ops.Operation{Isolation: ops.Shared, Recovers: e.Version != 0, Client: &request}
+	op := ops.Operation{Isolation: ops.Shared, Recovers: replayed, Client: &request}
 	op.Intend = func() (events.Event, error) {
 		intent, err := cc.intend(&request)
 		switch {
@@ -73,10 +79,13 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 		case !op.Recovers:
 			return intent, srv.checkNotShrinking(request, op.Destroys)
 		}
-		if err = srv.checkNoLaterWrites(intent, &request); err == nil && op.Frees {
-			err = cc.endHoldsForReplay(intent, request)
+		if err := srv.checkNoLaterWrites(intent, &request); err != nil {
+			return intent, err
 		}
-		return intent, err
+		if op.Frees {
+			return intent, cc.endHoldsForReplay(intent, request)
+		}
+		return intent, nil
 	}
 	switch intent := e.Event.(type) {
 	case events.ImageResized:
@@ -93,6 +102,7 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 		op.Isolation = ops.Ordered
 		op.Recalls = func(id events.ImageID) bool { return intent.Group || slices.Contains(intent.Images, id) }
 	}
+
 	if _, err := cfg.Ops.Run(ctx, op); err != nil {
 		return err
 	}
@@ -105,9 +115,15 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 // checkNotShrinking refuses a resize that would shrink the image only because the image has grown since the client sent
 // the request. The caller holds the operation lock.
 func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
-	f, _ := e.Event.(events.ImageResized)
-	if image, ok := srv.cfg.Store.Image(f.Image); ok && f.Size < image.Size() && (!destroys || (len(e.Before) > 0 && e.Before[0] != image.Version())) {
-		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes", image.Name(), image.Size(), f.Size)
+	resize, _ := e.Event.(events.ImageResized)
+	image, ok := srv.cfg.Store.Image(resize.Image)
+	if !ok || resize.Size >= image.Size() {
+		return nil
+	}
+	changedSinceSent := len(e.Before) > 0 && e.Before[0] != image.Version()
+	if !destroys || changedSinceSent {
+		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes",
+			image.Name(), image.Size(), resize.Size)
 	}
 	return nil
 }
@@ -138,7 +154,8 @@ func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) erro
 	return nil
 }
 
-// endHoldsForReplay calls [clientConn.endOlderHolds] for a removal or a shrink that is about to be replayed.
+// endHoldsForReplay calls [clientConn.endOlderHolds] for a removal or a shrink that is about to be replayed. It ends no
+// hold if the store would refuse the operation, or has other versions than the request expects.
 func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
@@ -153,8 +170,10 @@ func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) err
 func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
 	st := cc.server.cfg.Store
 	switch f := e.Event.(type) {
-	case events.ImageCreated: // a replay keeps its ID if that is still free
-		if next := st.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ops.ImagesMax {
+	case events.ImageCreated:
+		next := st.NextImageID()
+		keepsID := e.Version != 0 && f.Image >= next && f.Image <= next+ops.ImagesMax // a replay whose ID is still free
+		if !keepsID {
 			f.Image = next
 		}
 		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
@@ -192,7 +211,8 @@ func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Eve
 	}
 	open := cfg.Sessions.Count(func(k ops.SessionKey) bool { return k.Image == f.Image })
 	holders := cc.server.table.Holds(func(h clienttable.Hold) bool { return h.Image == f.Image })
-	if open != 1 || len(holders) != 1 || holders[0].Client != cc.id || len(image.Snapshots()) > 0 {
+	onlyOpenHere := open == 1 && len(holders) == 1 && holders[0].Client == cc.id
+	if !onlyOpenHere || len(image.Snapshots()) > 0 {
 		return events.ImageRemoved{Image: f.Image}
 	}
 	e.Notice = &events.Notice{What: events.ImageOrphaned, Client: cc.id, Image: f.Image}
@@ -204,7 +224,11 @@ func (srv *Server) removeOrphans(ctx context.Context) {
 	cfg := &srv.cfg
 	for _, id := range srv.table.Orphans() {
 		image, ok := cfg.Store.Image(id)
-		if !ok || !ops.IsOrphan(cfg.Store, image) || len(srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
+		if !ok || !ops.IsOrphan(cfg.Store, image) {
+			continue
+		}
+		holds := srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == id })
+		if len(holds) > 0 {
 			continue
 		}
 		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Frees: true, Recovers: true}

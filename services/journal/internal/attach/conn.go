@@ -74,9 +74,17 @@ type clientConn struct {
 
 func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
 	return &clientConn{
-		server: srv, id: c.ID, name: c.Name, incarnation: req.Incarnation, known: req.State.Images, last: c.Last, ended: make(chan struct{}),
-		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
-		begun: map[events.ImageID]events.ImageCreated{},
+		server:      srv,
+		id:          c.ID,
+		name:        c.Name,
+		incarnation: req.Incarnation,
+		known:       req.State.Images,
+		last:        c.Last,
+		ended:       make(chan struct{}),
+		conflicts:   map[events.ImageID]*store.Image{},
+		handles:     map[clienttable.Subject]*handle{},
+		own:         map[events.Position]struct{}{},
+		begun:       map[events.ImageID]events.ImageCreated{},
 	}
 }
 
@@ -91,6 +99,7 @@ func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
 		context.AfterFunc(ctx, conn.Close)
 		err = cc.read(ctx)
 	}
+
 	cc.cancel()
 	cc.reads.Close()
 	cc.reads.Wait()
@@ -98,12 +107,14 @@ func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
 	cc.closeHandles()
 	cc.server.window.leave(cc.id)
 	cc.server.cfg.Dir.Log.Debug("a client's connection has ended", "client", cc.id.String(), "error", err)
-	if cc.endedAt = time.Now(); errors.Is(err, transport.ErrSilent) {
+	cc.endedAt = time.Now()
+	if errors.Is(err, transport.ErrSilent) { // the client has been away since it fell silent
 		cc.endedAt = cc.endedAt.Add(-transport.SilenceTimeout)
 	}
 	close(cc.ended)
 }
 
+// read handles the client's frames until the connection or ctx ends, or a frame is invalid.
 func (cc *clientConn) read(ctx context.Context) error {
 	for {
 		frame, err := cc.conn.Next()
@@ -131,13 +142,15 @@ func (cc *clientConn) read(ctx context.Context) error {
 // next frame is read.
 func (cc *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 	e, err := events.DecodeEntry(body)
-	switch {
-	case err != nil:
+	if err != nil {
 		return e, err
-	case e.Request.Number <= cc.last || e.Request.Answered >= e.Request.Number || cc.barrier.Load(),
-		cc.inFlight.Load() > clienttable.OutcomesMax:
+	}
+	inSequence := e.Request.Number > cc.last && e.Request.Answered < e.Request.Number
+	// No request may follow a barrier that is still running.
+	if !inSequence || cc.barrier.Load() || cc.inFlight.Load() > clienttable.OutcomesMax {
 		return e, clientproto.ErrMalformed
 	}
+
 	cc.last = e.Request.Number
 	cc.hadRequest = true
 	e.Request.Client = cc.id
@@ -152,7 +165,7 @@ func (cc *clientConn) request(ctx context.Context, body []byte) error {
 	if err != nil || cc.stopped.Load() {
 		return err
 	}
-	if !cc.serving.Load() {
+	if !cc.serving.Load() { // the client is still replaying
 		if err := cc.server.window.awaitOrder(ctx, cc.id, e.Version); err != nil {
 			return err
 		}
@@ -169,7 +182,7 @@ func (cc *clientConn) request(ctx context.Context, body []byte) error {
 
 // sendDone reports to the client that a request is logged. idle is set if no other reply is about to follow.
 func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, idle bool) {
-	if o.Version != position {
+	if o.Version != position { // a replayed request
 		cc.server.window.markRestored(o.Version)
 	}
 	d := clientproto.Done{Outcome: o, Position: position, Safe: cc.server.cfg.Applier.Marks().Safe.Position}
@@ -180,8 +193,10 @@ func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, 
 // what the journal contains. The connection stays only if last is set (no later request is in flight) and the error is
 // not transient. Once a failure has stopped the connection, others that would stop it are not sent.
 func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
-	if err = toClientError(err); (!last || clientproto.IsTransient(err)) && cc.stopped.Swap(true) {
-		return
+	err = toClientError(err)
+	endsConnection := !last || clientproto.IsTransient(err)
+	if endsConnection && cc.stopped.Swap(true) {
+		return // an earlier failure has been sent
 	}
 	cc.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
 	if cc.stopped.Load() {
@@ -191,7 +206,8 @@ func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
 
 // toClientError turns errors that are not the request's fault into NotReady, which makes the client retry.
 func toClientError(err error) error {
-	if code := fault.CodeOf(err); code == fault.Internal || code == fault.Corrupt || errors.Is(err, ops.ErrQueueFull) {
+	code := fault.CodeOf(err)
+	if code == fault.Internal || code == fault.Corrupt || errors.Is(err, ops.ErrQueueFull) {
 		return fault.New(fault.NotReady, "%w", err)
 	}
 	return err
@@ -219,17 +235,20 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	case cc.calls.Add(1) > clientproto.CallsMax:
 		return clientproto.ErrMalformed
 	}
+
 	h := cc.handle(c.Subject)
+	needsHold := c.Verb <= clientproto.AwaitRight
 	switch {
-	case h == nil && c.Verb <= clientproto.AwaitRight:
-		cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
+	case h == nil && needsHold:
+		notOpen := fault.New(fault.VersionMismatch, "the client does not have the image open any more")
+		cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: notOpen})
 	case c.Verb == clientproto.Flush:
 		h.activity.recordFlush()
 		h.device.Flush(ctx, func(err error) { cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
 	case c.Verb == clientproto.Read:
-		cc.reads.Push(readCall{h, c})
+		cc.reads.Push(readCall{handle: h, call: c})
 	default:
-		c.Body = bytes.Clone(c.Body)
+		c.Body = bytes.Clone(c.Body) // the call outlasts its frame
 		cc.working.Go(func() {
 			reply, err := cc.executeCall(ctx, h, c)
 			answer := clientproto.Answer{ID: c.ID, Err: err}
@@ -242,11 +261,13 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	return nil
 }
 
+// answer sends the answer to a call. While the connection or the directory closes, any error becomes [writer.ErrClosed].
 func (cc *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
 	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(cc.server.cfg.Ended())) {
 		answer.Err = writer.ErrClosed
 	}
-	cc.conn.Send(cc.calls.Add(-1) == 0, answer.Append)
+	idle := cc.calls.Add(-1) == 0
+	cc.conn.Send(idle, answer.Append)
 }
 
 // readCall is a read that waits in the work queue.
@@ -258,41 +279,63 @@ type readCall struct {
 // answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be
 // too new, which makes the client stricter than necessary, but they are never too old.
 func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
-	if backlog := cc.server.cfg.Journal.Memory().Budget().InFlight; backlog > 0 && c.Length > uint64(backlog/8) {
+	backlog := cc.server.cfg.Journal.Memory().Budget().InFlight
+	if backlog > 0 && c.Length > uint64(backlog/8) {
 		// Many such answers would exceed the budget, so each waits until the client has taken the earlier ones.
 		cc.largeRead.Lock()
 		defer cc.largeRead.Unlock()
 		cc.conn.AwaitBacklog(backlog)
 	}
-	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
-	if answer.Err == nil && h.Mode == events.Reading && h.Snapshot == 0 { // only such a hold allows a rollback
-		answer.Err = toClientError(cc.server.cfg.Ops.AwaitSettled(ctx))
-	}
+
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)
-	if answer.Err == nil {
-		if uint64(cap(*buffer)) < c.Length {
-			*buffer = make([]byte, c.Length)
-		}
-		answer.Err = h.device.ReadAt(ctx, (*buffer)[:c.Length], c.Offset)
-	}
-	if answer.Err == nil && h.Snapshot == 0 {
-		first, count := store.Objects(c.Offset, c.Length, h.image.ObjectSize())
-		for index := range count {
-			answer.Versions = append(answer.Versions, h.image.VisibleVersion(first+index))
-		}
-		if cc.server.commitOnSharing.Load() {
-			answer.Err = toClientError(cc.server.cfg.Applier.AwaitApplied(ctx, cc.newestForeign(answer.Versions)))
-		}
-	}
+	answer := clientproto.Answer{ID: c.ID}
+	answer.Versions, answer.Err = cc.readInto(ctx, h, c, buffer)
 	if answer.Err == nil {
 		answer.Body = (*buffer)[:c.Length]
 	}
 	cc.answer(ctx, answer)
 }
 
+// readInto reads the range of a call into buffer, which it enlarges if necessary. It returns the versions of the objects
+// read, except for a snapshot.
+func (cc *clientConn) readInto(ctx context.Context, h *handle, c clientproto.Call, buffer *[]byte) ([]events.Position, error) {
+	if err := checkCallRange(h, c, clientproto.ReadMax); err != nil {
+		return nil, err
+	}
+	if h.Mode == events.Reading && h.Snapshot == 0 { // only such a hold allows a rollback
+		if err := cc.server.cfg.Ops.AwaitSettled(ctx); err != nil {
+			return nil, toClientError(err)
+		}
+	}
+
+	if uint64(cap(*buffer)) < c.Length {
+		*buffer = make([]byte, c.Length)
+	}
+	if err := h.device.ReadAt(ctx, (*buffer)[:c.Length], c.Offset); err != nil {
+		return nil, err
+	}
+	if h.Snapshot != 0 {
+		return nil, nil
+	}
+
+	var versions []events.Position
+	first, count := store.Objects(c.Offset, c.Length, h.image.ObjectSize())
+	for index := range count {
+		versions = append(versions, h.image.VisibleVersion(first+index))
+	}
+	if cc.server.commitOnSharing.Load() { // the client must not see another client's change before that is safe
+		err := cc.server.cfg.Applier.AwaitApplied(ctx, cc.newestForeign(versions))
+		return versions, toClientError(err)
+	}
+	return versions, nil
+}
+
+// checkCallRange refuses a range that is empty, longer than limit, or not within the device.
 func checkCallRange(h *handle, c clientproto.Call, limit uint64) error {
-	if size := h.device.Info().Size; c.Length == 0 || c.Length > limit || c.Offset > size || c.Length > size-c.Offset {
+	size := h.device.Info().Size
+	inside := c.Offset <= size && c.Length <= size-c.Offset
+	if c.Length == 0 || c.Length > limit || !inside {
 		return fault.New(fault.Usage, "%d bytes at %d are not a valid range in an image of %d bytes", c.Length, c.Offset, size)
 	}
 	return nil
@@ -307,8 +350,9 @@ func (cc *clientConn) executeCall(ctx context.Context, h *handle, c clientproto.
 		return withBody(c, func(bitmap string) ([]nbd.Extent, error) { return extentsFor(ctx, h, c, bitmap) })
 	case clientproto.Bitmaps:
 		var names []string
+		withIDs := string(c.Body) == "true"
 		for _, b := range h.device.Bitmaps(ctx) {
-			if string(c.Body) == "true" {
+			if withIDs {
 				b.Name += "@" + b.ID
 			}
 			names = append(names, b.Name)
@@ -339,19 +383,25 @@ func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto
 			return clientproto.RightReply{}, toClientError(err)
 		}
 	}
-	before := h.activity.changes.Load()
+
+	changesBefore := h.activity.changes.Load()
 	err := cc.server.rights.awaitWritable(ctx, h.image, cc.id)
-	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
+	taken := fault.CodeOf(err) == fault.Busy
+	if req.Patient && taken && h.activity.idleSince(changesBefore) {
 		return clientproto.RightReply{Again: true}, nil
 	}
-	if rivals := cc.server.rights.otherWriters(h.image, cc.id); req.Identify && fault.CodeOf(err) == fault.Busy && len(rivals) > 0 {
-		return clientproto.RightReply{Rival: &clientproto.Rival{Client: rivals[0].Client.String(), Name: rivals[0].Name, Refusal: err.Error()}}, nil
+	rivals := cc.server.rights.otherWriters(h.image, cc.id)
+	if req.Identify && taken && len(rivals) > 0 {
+		rival := &clientproto.Rival{Client: rivals[0].Client.String(), Name: rivals[0].Name, Refusal: err.Error()}
+		return clientproto.RightReply{Rival: rival}, nil
 	}
 	return clientproto.RightReply{}, toClientError(err)
 }
 
 // answerLookup executes the call Lookup. h is nil unless the client holds the subject s.
-func (cc *clientConn) answerLookup(ctx context.Context, h *handle, s clienttable.Subject, req clientproto.LookupRequest) (clientproto.Opened, error) {
+func (cc *clientConn) answerLookup(
+	ctx context.Context, h *handle, s clienttable.Subject, req clientproto.LookupRequest,
+) (clientproto.Opened, error) {
 	d, err := cc.lookUp(ctx, s, req.Name)
 	opened := clientproto.Opened{Description: d, Cleared: cc.server.table.Cleared(d.Image)}
 	if err != nil || h == nil {
@@ -364,11 +414,13 @@ func (cc *clientConn) answerLookup(ctx context.Context, h *handle, s clienttable
 	if req.Content && h.Snapshot == 0 {
 		applier := cc.server.cfg.Applier // reads also show the writes that are not applied yet
 		err = applier.AwaitApplied(ctx, applier.Marks().Logged.Position)
-		opened.Content, opened.Timeline = new(h.image.ContentVersion()), cc.server.cfg.Store.Timeline(h.image)
+		opened.Content = new(h.image.ContentVersion())
+		opened.Timeline = cc.server.cfg.Store.Timeline(h.image)
 	}
 	return opened, toClientError(err)
 }
 
+// withBody decodes the JSON body of a call, and passes it to f.
 func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) (any, error) {
 	var body Body
 	if err := json.Unmarshal(c.Body, &body); err != nil {
@@ -377,6 +429,8 @@ func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) 
 	return f(body)
 }
 
+// extentsFor returns up to extentsMax extents of a call's range. They are those of the bitmap with the given name or ID,
+// or those of the device itself if bitmap is empty.
 func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap string) ([]nbd.Extent, error) {
 	if err := checkCallRange(h, c, api.ImageBytesMax); err != nil {
 		return nil, err
@@ -430,7 +484,8 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 // evicted from only some of its images still has holds, and is removed.) The caller holds the operation lock.
 func (cc *clientConn) leave(openCtx context.Context) error {
 	srv := cc.server
-	if c := srv.table.Get(cc.id); c == nil || c.FullyEvicted() || srv.connOf(cc.id) != cc {
+	c := srv.table.Get(cc.id)
+	if c == nil || c.FullyEvicted() || srv.connOf(cc.id) != cc {
 		return nil
 	}
 	defer cc.refreshHandles()
@@ -452,7 +507,8 @@ func (cc *clientConn) leaveWhenSpace(openCtx context.Context) {
 		if srv.cfg.Journal.CheckSpace(diskspace.Admitted, 0) != nil {
 			continue
 		}
-		if err := srv.withLock(openCtx, cc.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry
+		err := srv.withLock(openCtx, cc.leave)
+		if err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry
 			return
 		}
 	}

@@ -33,7 +33,8 @@ func (srv *Server) AwaitHolders(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*srv.cfg.AwayTimeout)
 	defer cancel()
-	for slices.ContainsFunc(srv.table.Holds(func(h clienttable.Hold) bool { return h.Mode > events.Reading }), reconnects) {
+	mayWrite := func(h clienttable.Hold) bool { return h.Mode > events.Reading }
+	for slices.ContainsFunc(srv.table.Holds(mayWrite), reconnects) {
 		if !wait.Sleep(ctx, rightsPollInterval) {
 			break // FreezeHosts names the client
 		}
@@ -48,7 +49,9 @@ func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, er
 	for _, h := range holds {
 		byClient[h.Client] = append(byClient[h.Client], h.Image)
 	}
-	for _, h := range slices.CompactFunc(holds, func(a, b clienttable.ClientHold) bool { return a.Client == b.Client }) {
+
+	onePerClient := slices.CompactFunc(holds, func(a, b clienttable.ClientHold) bool { return a.Client == b.Client })
+	for _, h := range onePerClient {
 		cc := srv.connOf(h.Client)
 		switch {
 		case cc == nil || wait.Fired(cc.ended) || !cc.serving.Load():
@@ -56,21 +59,25 @@ func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, er
 		case !cc.freezes.supported.Load():
 			return nil, ops.ErrHeld(srv.cfg.Copy, h, "has %s open, and is a program or an older gateway, which runs no hooks")
 		}
-		hosts = append(hosts, freeze.Host{Name: "gateway " + h.Name, Freeze: func(ctx context.Context, frozen func(), thaw <-chan struct{}) error {
+		freezeImages := func(ctx context.Context, frozen func(), thaw <-chan struct{}) error {
 			return cc.freeze(ctx, byClient[h.Client], frozen, thaw)
-		}})
+		}
+		hosts = append(hosts, freeze.Host{Name: "gateway " + h.Name, Freeze: freezeImages})
 	}
 	return hosts, nil
 }
 
 // noteUnclosed records the images that a notice of the owner takes from their writer, or that an operator clears.
 func (srv *Server) noteUnclosed(n events.Notice) {
+	endsImageHold := n.What == events.ImageHeld && n.Mode == events.Unheld && n.Snapshot == 0
 	switch {
 	case n.What == events.ImageCleared:
 		srv.cfg.Unclosed.Remove(n.Image)
-	case n.What == events.ClientEvicted, n.What == events.ClientLeft, n.What == events.ImageHeld && n.Mode == events.Unheld && n.Snapshot == 0:
-		for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return n.Image == 0 || h.Image == n.Image }) {
-			if h.Client == n.Client && (h.Mode >= events.Writing || h.HandedOver) && !srv.hasSuccessor(h.Hold) {
+	case n.What == events.ClientEvicted, n.What == events.ClientLeft, endsImageHold:
+		affected := func(h clienttable.Hold) bool { return n.Image == 0 || h.Image == n.Image } // zero means all images
+		for _, h := range srv.table.Holds(affected) {
+			wasWriter := h.Mode >= events.Writing || h.HandedOver
+			if h.Client == n.Client && wasWriter && !srv.hasSuccessor(h.Hold) {
 				srv.cfg.Unclosed.Add(h.Image)
 			}
 		}
@@ -112,15 +119,17 @@ func (f *freezes) report(c clientproto.Call) {
 	case c.Verb == clientproto.Frozen:
 		f.frozen()
 		return
-	case len(c.Body) == 0:
+	case len(c.Body) == 0: // Thawed, without an error
 		f.result <- nil
 	default:
-		f.result <- errors.New(printable(string(c.Body[:min(len(c.Body), freezeErrorMax)])))
+		text := string(c.Body[:min(len(c.Body), freezeErrorMax)])
+		f.result <- errors.New(printable(text))
 	}
 	f.result = nil
 }
 
-// freeze implements [freeze.Host].Freeze.
+// freeze implements [freeze.Host].Freeze. It orders the gateway to freeze the images, and to thaw them when thaw is
+// closed, or on return at the latest. An empty Freeze message is the order to thaw.
 func (cc *clientConn) freeze(ctx context.Context, images []events.ImageID, frozen func(), thaw <-chan struct{}) error {
 	id, result := cc.freezes.begin(frozen)
 	cc.conn.Send(true, clientproto.Freeze{ID: id, Images: images}.Append)

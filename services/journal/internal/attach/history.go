@@ -62,7 +62,8 @@ func (h history) stateForClient(seen events.Position) api.AttachState {
 // rank returns a claim's tag without the [ForcedLead] of a forced promotion. Unlike tags, ranks are comparable between
 // sites that have diverged.
 func rank(claim events.TagClaimed) events.Tag {
-	if claim.Reason == events.TagForced && claim.Tag-claim.Predecessor.Position.Tag() > ForcedLead {
+	skipped := claim.Tag - claim.Predecessor.Position.Tag()
+	if claim.Reason == events.TagForced && skipped > ForcedLead {
 		return claim.Tag - ForcedLead
 	}
 	return claim.Tag
@@ -73,9 +74,13 @@ func rank(claim events.TagClaimed) events.Tag {
 // A loss at another site does not make that site a successor.
 func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged bool) {
 	for _, t := range slices.Backward(h.tags) {
-		switch lost := t.Reason == events.TagLost; {
-		case isRoutine(t), lost && t.Tag.Site() != s.Reign.Site():
-		case lost && t.Tag > s.Reign, t.Reason == events.TagForced && rank(t) > s.Promotion:
+		lost := t.Reason == events.TagLost
+		lostElsewhere := lost && t.Tag.Site() != s.Reign.Site()
+		unseenLoss := lost && t.Tag > s.Reign
+		unseenPromotion := t.Reason == events.TagForced && rank(t) > s.Promotion
+		switch {
+		case isRoutine(t), lostElsewhere: // look further back
+		case unseenLoss, unseenPromotion:
 			end = t.Predecessor.Position
 			diverged = true
 		default:
@@ -99,7 +104,7 @@ func (h history) ancestry(version events.Position) events.Position {
 func (h history) common(s api.AttachState) (events.Position, error) {
 	end, found := h.endOf(s.Seen.Tag())
 	switch {
-	case s.History == "":
+	case s.History == "": // a new client
 		return h.end, nil
 	case s.History != h.id:
 		return 0, fault.New(fault.SplitBrain, "it is another directory than the one of this name that the client has used")
@@ -125,6 +130,8 @@ func (h history) probe(s api.AttachState) (reply api.AttachReply, err error) {
 	return reply, err
 }
 
+// lostBeyondReplay returns the reason for evicting a client that cannot replay all that the journal lacks. last is its
+// last request in the journal, and its own log has only the requests after floor.
 func lostBeyondReplay(last, floor uint64) string {
 	return fmt.Sprintf("the journal has lost its requests from %d on, and it has kept only those after %d", last+1, floor)
 }

@@ -29,6 +29,7 @@ func (cc *clientConn) handle(s clienttable.Subject) *handle {
 	return cc.handles[s]
 }
 
+// describe returns an image or a snapshot as a client sees it.
 func (cc *clientConn) describe(s clienttable.Subject) (clientproto.Description, error) {
 	image, name, err := ops.FindSubject(cc.server.cfg.Copy, s)
 	if err != nil {
@@ -57,7 +58,8 @@ func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle,
 		return nil, fault.New(fault.ReadOnly, "%s is a snapshot", name)
 	case hold.Snapshot != 0:
 		device, err := cfg.OpenSnapshot(ctx, image, name)
-		return &handle{hold, image, device, func() { _ = device.Close(ctx) }, &activity{}}, err // a snapshot has nothing to sync
+		closeDevice := func() { _ = device.Close(ctx) } // a snapshot has nothing to sync
+		return &handle{Hold: hold, image: image, device: device, close: closeDevice, activity: &activity{}}, err
 	case image.Local():
 		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
 	}
@@ -68,7 +70,7 @@ func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle,
 	if err != nil {
 		return nil, err
 	}
-	return &handle{hold, image, device, release, cc.server.rights.activityOf(image.ID())}, nil
+	return &handle{Hold: hold, image: image, device: device, close: release, activity: cc.server.rights.activityOf(image.ID())}, nil
 }
 
 // openHolds opens the client's holds as the table lists them. A hold that cannot be opened ends when the client's
@@ -103,9 +105,13 @@ func (cc *clientConn) refreshHandles(opened ...*handle) {
 		}
 		cc.handles[h.Subject] = h
 	}
+
 	for subject, h := range cc.handles {
-		if i := slices.IndexFunc(holds, func(hold clienttable.Hold) bool { return hold.Subject == subject }); i >= 0 {
-			cc.handles[subject] = &handle{holds[i], h.image, h.device, h.close, h.activity}
+		i := slices.IndexFunc(holds, func(hold clienttable.Hold) bool { return hold.Subject == subject })
+		if i >= 0 {
+			updated := *h // handles are immutable
+			updated.Hold = holds[i]
+			cc.handles[subject] = &updated
 		} else {
 			h.close()
 			delete(cc.handles, subject)
@@ -126,22 +132,29 @@ func (cc *clientConn) closeHandles() {
 // the new hold as a notice on a no-op entry. The caller holds the operation lock.
 func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error) {
 	srv := cc.server
-	n := events.Notice{What: events.ImageHeld, Client: cc.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
+	n := events.Notice{
+		What:     events.ImageHeld,
+		Client:   cc.id,
+		Image:    e.Notice.Image,
+		Snapshot: e.Notice.Snapshot,
+		Mode:     min(e.Notice.Mode, events.Caching),
+	}
 	subject := clienttable.Subject{Image: n.Image, Snapshot: n.Snapshot}
 	if e.Version != 0 && n.Mode != events.Unheld {
 		if err := cc.checkHoldReplay(ctx, &n, e); err != nil {
 			return err
 		}
 	}
+
 	var opened []*handle
 	var base []events.Position
-	takesCharge := false
+	takesCharge := false // the client becomes the image's writer
 	switch held := cc.handle(subject); {
-	case n.Mode == events.Unheld:
+	case n.Mode == events.Unheld: // close
 		if held != nil && e.Notice.Text == clientproto.Abandoned && !srv.hasSuccessor(held.Hold) {
 			srv.cfg.Unclosed.Add(n.Image)
 		}
-	case n.Mode < events.Writing:
+	case n.Mode < events.Writing: // open
 		h, err := cc.open(ctx, clienttable.Hold{Subject: subject, Mode: n.Mode})
 		if err != nil {
 			return err
@@ -149,7 +162,7 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 		opened = append(opened, h)
 	case held == nil || held.Mode < events.Reserving:
 		return errNoRight
-	default:
+	default: // grant the right to write
 		// An unshared image has one writer, and evicting the previous one ends its whole hold. On a shared image
 		// only a lease conflicts, and its client keeps the right to write.
 		conflictMin, downgradeTo := events.Writing, events.Unheld
@@ -169,11 +182,13 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 		}
 		takesCharge = held.Mode < events.Writing
 	}
+
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
 	if image, ok := srv.cfg.Store.Image(n.Image); ok {
 		logged.Before = append([]events.Position{image.Version()}, base...)
 	}
-	if err = srv.logEntry(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
+	err = srv.logEntry(logged)
+	if n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
 		go cc.closeWhenSpace() // the client does not retry
 	}
 	if takesCharge && err == nil {
@@ -193,9 +208,12 @@ func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events
 		return nil, err
 	}
 	content := image.ContentVersion()
+	// A replayed request has the image's version and then its content version in Before, as changeHold has logged them.
+	// A new request has the position at which the client handed the image over, if it did.
 	switch replayed := e.Version != 0; {
 	case replayed && len(e.Before) > 1 && content != e.Before[1]:
-		return nil, fault.New(fault.VersionMismatch, "its writes build on version %v of the content of image %s, which is at %v here", e.Before[1], image.Name(), content)
+		return nil, fault.New(fault.VersionMismatch, "its writes build on version %v of the content of image %s, which is at %v here",
+			e.Before[1], image.Name(), content)
 	case !replayed && len(e.Before) > 0 && content > e.Before[0]:
 		return nil, errHandedOver
 	}
@@ -211,11 +229,13 @@ func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Positio
 	if !srv.window.isOpen.Load() {
 		return nil
 	}
-	for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= conflictMin && h.Since < version }) {
-		if h.Client == cc.id && conflictMin >= events.Writing {
+	conflicts := func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= conflictMin && h.Since < version }
+	for _, h := range srv.table.Holds(conflicts) {
+		if h.Client == cc.id && conflictMin >= events.Writing { // a client's own right does not conflict with its new one
 			continue
 		}
-		if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: downgradeTo}); err != nil {
+		downgrade := events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: downgradeTo}
+		if err := srv.logNotices(downgrade); err != nil {
 			return err
 		}
 		if other := srv.connOf(h.Client); other != nil {
@@ -240,8 +260,10 @@ func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e e
 		n.Mode = events.Writing
 		overtaken = false
 	}
-	same := (len(e.Before) > 0 && e.Before[0] == image.Version()) || (image.Version() < e.Version && srv.history().has(image.Version()))
-	if !same || overtaken {
+	unchanged := len(e.Before) > 0 && e.Before[0] == image.Version()
+	// An earlier version that this history has means that the image itself is not from the lost part.
+	sameImage := unchanged || (image.Version() < e.Version && srv.history().has(image.Version()))
+	if !sameImage || overtaken {
 		return fault.New(fault.VersionMismatch, "image %s is not what it was at %v", name.Image, e.Version)
 	}
 	return nil

@@ -54,14 +54,15 @@ func (srv *Server) markBoot() error {
 	case srv.bootMarked:
 		return nil
 	case srv.recoveryUnlogged:
-		boot = ""
+		boot = "" // matches no boot, so the next opening recovers
 	case srv.cfg.Durable:
 		return nil
 	}
 	srv.marking.Lock()
 	defer srv.marking.Unlock()
 	err := vfs.WriteWhole(srv.cfg.Dir.Service.FS, srv.BootMarkPath(), []byte(boot))
-	if srv.bootMarked = err == nil; srv.bootMarked {
+	srv.bootMarked = err == nil
+	if srv.bootMarked {
 		srv.markedBoot = &boot
 	}
 	return err
@@ -93,10 +94,14 @@ func (srv *Server) UnmarkBoot() {
 // BeginRecovery opens the recovery window if the journal may lack acknowledged requests.
 func (srv *Server) BeginRecovery(ctx context.Context) error {
 	cfg := &srv.cfg
-	fsys, claim, table := cfg.Dir.Service.FS, cfg.Claim(), srv.table.All()
+	fsys := cfg.Dir.Service.FS
+	claim := cfg.Claim()
+	table := srv.table.All()
 	boot, err := vfs.ReadWhole(fsys, srv.BootMarkPath())
-	powerLost := claim.Reason == events.TagOpened && !errors.Is(err, fs.ErrNotExist) && string(boot) != cfg.Boot
-	if table.Recovering || (len(srv.awaitedClients()) > 0 && (powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost)) {
+	marked := !errors.Is(err, fs.ErrNotExist)
+	powerLost := claim.Reason == events.TagOpened && marked && string(boot) != cfg.Boot
+	mayLackRequests := powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost
+	if table.Recovering || (len(srv.awaitedClients()) > 0 && mayLackRequests) {
 		if err := srv.withLock(ctx, func(context.Context) error { return srv.openWindow() }); err != nil {
 			return err
 		}
@@ -110,7 +115,8 @@ func (srv *Server) BeginRecovery(ctx context.Context) error {
 // awaitedClients returns the clients that a recovery would wait for.
 func (srv *Server) awaitedClients() (ids []events.ClientID) {
 	for id, c := range srv.table.All().Clients {
-		if _, isAway := srv.away(id); isAway && c.Gap == 0 && !c.FullyEvicted() {
+		_, isAway := srv.away(id)
+		if isAway && c.Gap == 0 && !c.FullyEvicted() { // a client with a gap has missed an earlier recovery
 			ids = append(ids, id)
 		}
 	}
@@ -122,12 +128,15 @@ func (srv *Server) openWindow() error {
 	if wait.Fired(srv.window.opened) {
 		return nil
 	}
-	cfg, expected, length := &srv.cfg, srv.awaitedClients(), srv.table.Policy().Window
+	cfg := &srv.cfg
+	expected := srv.awaitedClients()
+	length := srv.table.Policy().Window
 	after := cfg.Claim().Predecessor
 	srv.window.open(after.Position, length, expected)
 	detail := fmt.Sprintf("the journal ended at %v; clients that are away are waited for %v: %v", after.Position, length, expected)
 	cfg.Dir.Log.Warn("a recovery begins", "detail", detail)
 	cfg.Dir.EmitAt("", events.Recovering, after, detail)
+
 	began := events.Notice{What: events.RecoveryBegan}
 	err := cfg.Journal.CheckSpace(diskspace.Admitted, 0)
 	if err == nil {
@@ -158,7 +167,8 @@ func (srv *Server) finishRecovery(ctx context.Context) {
 	if !wait.Receive(ctx, srv.window.opened) {
 		return
 	}
-	if srv.window.awaitReplays(ctx); ctx.Err() != nil {
+	srv.window.awaitReplays(ctx)
+	if ctx.Err() != nil {
 		return
 	}
 	defer srv.window.close()
@@ -182,12 +192,13 @@ func (srv *Server) finishRecovery(ctx context.Context) {
 // tagsMissedMax bounds how far a client's report can advance the tag: about 4,096 openings of the lost primary.
 const tagsMissedMax = 1 << 24
 
-// claimAbove claims a tag above a tag from the lost part of the history, unless the current one is above it. Replayed
-// versions must precede their new positions, and a site may have missed more tags than [ForcedLead]. The caller holds
-// the operation lock.
+// claimAbove claims a tag above lost, a tag from the lost part of the history, unless the current tag is above it
+// already. Replayed versions must precede their new positions, and a site may have missed more tags than [ForcedLead].
+// The caller holds the operation lock.
 func (srv *Server) claimAbove(lost events.Tag) error {
 	cfg := &srv.cfg
-	if tag := cfg.Claim().Tag; lost <= tag || lost-tag > tagsMissedMax || !srv.window.isOpen.Load() {
+	current := cfg.Claim().Tag
+	if lost <= current || lost-current > tagsMissedMax || !srv.window.isOpen.Load() {
 		return nil
 	}
 	if err := cfg.Writer.ClaimNext(events.TagOpened, lost); err != nil {
@@ -202,7 +213,8 @@ func (srv *Server) claimAbove(lost events.Tag) error {
 func (srv *Server) checkReplayVersion(e events.Entry) error {
 	claim := srv.cfg.Claim().Mark.Position
 	overtaken := !srv.window.isOpen.Load() && srv.history().ancestry(e.Version) < e.Version
-	if e.Version >= claim || overtaken || (len(e.Before) > 0 && slices.Max(e.Before) >= e.Version) {
+	precedesBase := len(e.Before) > 0 && slices.Max(e.Before) >= e.Version
+	if e.Version >= claim || overtaken || precedesBase {
 		return fault.New(fault.VersionMismatch, "its version %v does not fit into the history before %v", e.Version, claim)
 	}
 	return nil
@@ -234,14 +246,15 @@ func (cc *clientConn) endReplay(ctx context.Context, report clientproto.Recovery
 	cc.freezes.supported.Store(report.Freezes)
 	cc.replayed.Store(true)
 	srv.window.finish(cc.id)
-	var result clientproto.RecoveryResult
-	err := srv.window.await(ctx)
-	if err == nil {
-		err = srv.withLock(ctx, func(openCtx context.Context) (err error) {
-			result, err = cc.concludeRecovery(openCtx, report)
-			return err
-		})
+	if err := srv.window.await(ctx); err != nil {
+		return clientproto.RecoveryResult{}, toClientError(err)
 	}
+
+	var result clientproto.RecoveryResult
+	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
+		result, err = cc.concludeRecovery(openCtx, report)
+		return err
+	})
 	if err != nil {
 		return clientproto.RecoveryResult{}, toClientError(err)
 	}
@@ -254,13 +267,14 @@ func (cc *clientConn) endReplay(ctx context.Context, report clientproto.Recovery
 // concludeRecovery decides and journals which holds a client keeps. The caller holds the operation lock.
 func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
-	if err := ctx.Err(); err != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
+	if ctx.Err() != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
 		return clientproto.RecoveryResult{}, writer.ErrClosed
 	}
 	if err := srv.cfg.Applier.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
 		return clientproto.RecoveryResult{}, err
 	}
-	stale := map[events.ImageID]string{}
+
+	stale := map[events.ImageID]string{} // why the client must stop using an image
 	if len(report.Read) > 0 && !srv.table.Policy().Lenient {
 		if err := srv.cfg.Writer.Drain(ctx); err != nil { // the last replays of other clients may still be in flight
 			return clientproto.RecoveryResult{}, err
@@ -278,16 +292,22 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 			stale[h.Image] = fmt.Sprintf("image %s was handed over", cc.describeAsKnown(h.Image).Name)
 		}
 	}
+
 	notices := recoveryNotices(srv.table.Get(cc.id), report.Open, stale)
 	err := srv.logNotices(notices...)
-	if fault.CodeOf(err) == fault.NoSpace && !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld }) {
+	onlyCloses := !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld })
+	if fault.CodeOf(err) == fault.NoSpace && onlyCloses {
 		err = nil // reads must continue
 		go cc.closeWhenSpace()
 	}
 	cc.refreshHandles()
+
 	c := srv.table.Get(cc.id)
-	result := clientproto.RecoveryResult{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return cc.handle(h.Subject) == nil })}
-	result.Cleared = map[events.ImageID]events.Position{}
+	notOpen := func(h clienttable.Hold) bool { return cc.handle(h.Subject) == nil }
+	result := clientproto.RecoveryResult{
+		Holds:   slices.DeleteFunc(c.Holds, notOpen),
+		Cleared: map[events.ImageID]events.Position{},
+	}
 	for _, s := range report.Open {
 		if at := srv.table.Cleared(s.Image); at != 0 {
 			result.Cleared[s.Image] = at
@@ -335,14 +355,15 @@ func recoveryNotices(c *clienttable.Client, open []clienttable.Subject, stale ma
 		switch {
 		case h.Spoiled:
 			evict(h.Image, c.Reason)
-		case !slices.Contains(open, h.Subject):
+		case !slices.Contains(open, h.Subject): // the client has closed it, and a notice without a mode ends the hold
 			notices = append(notices, events.Notice{What: events.ImageHeld, Client: c.ID, Image: h.Image, Snapshot: h.Snapshot})
 		case stale[h.Image] != "" && h.Snapshot == 0:
 			evict(h.Image, stale[h.Image])
 		}
 	}
 	for _, s := range open {
-		if !c.Evicted && s.Snapshot == 0 && !slices.ContainsFunc(c.Holds, func(h clienttable.Hold) bool { return h.Subject == s }) {
+		held := slices.ContainsFunc(c.Holds, func(h clienttable.Hold) bool { return h.Subject == s })
+		if !held && !c.Evicted && s.Snapshot == 0 {
 			evict(s.Image, cmp.Or(c.Reason, "an image that it had open is gone"))
 		}
 	}
@@ -351,21 +372,23 @@ func recoveryNotices(c *clienttable.Client, open []clienttable.Subject, stale ma
 
 // readIsLost reports whether a version that a client has read is lost, and was not replayed.
 func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
-	version, h := events.Position(seen.Version), cc.handle(clienttable.Subject{Image: seen.Image})
+	version := events.Position(seen.Version)
+	h := cc.handle(clienttable.Subject{Image: seen.Image})
 	if h == nil || here.has(version) || cc.server.window.hasRestored(version) {
 		return false
 	}
-	if soleWriter := h.Mode == events.Caching || (h.Mode == events.Writing && !h.image.Shared()); soleWriter && version > h.Since {
+	soleWriter := h.Mode == events.Caching || (h.Mode == events.Writing && !h.image.Shared())
+	if soleWriter && version > h.Since {
 		return false // its own write, which was replayed or refused
 	}
 	// A later version from the lost tag can only have been replayed on top of it.
-	now := h.image.ObjectVersion(seen.Object)
-	return now < version || now.Tag() != version.Tag()
+	current := h.image.ObjectVersion(seen.Object)
+	return current < version || current.Tag() != version.Tag()
 }
 
 func (srv *Server) history() history {
 	cfg := &srv.cfg
-	return history{cfg.Store.Identity().History, cfg.Store.Tags(), cfg.Applier.Marks().Logged.Position}
+	return history{id: cfg.Store.Identity().History, tags: cfg.Store.Tags(), end: cfg.Applier.Marks().Logged.Position}
 }
 
 // unplaced is the version by which a request that never had a position is ordered in a replay.
@@ -390,7 +413,8 @@ func (o *replayOrder) due(id events.ClientID) bool {
 	return replays && len(o.awaited) == 0
 }
 
-// offer records a client's next request. If a later version was already replayed, it waits for the window's end.
+// offer records a client's next request. If a later version was already replayed, the client drops out of the order,
+// and its request waits for the window's end.
 func (o *replayOrder) offer(id events.ClientID, version events.Position) {
 	if _, replays := o.next[id]; replays && version >= o.passed {
 		o.next[id] = version
@@ -423,8 +447,10 @@ type recoveryWindow struct {
 
 func newRecoveryWindow() *recoveryWindow {
 	return &recoveryWindow{
-		opened: make(chan struct{}), closed: make(chan struct{}), restored: map[events.Position]struct{}{},
-		order: replayOrder{awaited: map[events.ClientID]bool{}, next: map[events.ClientID]events.Position{}},
+		opened:   make(chan struct{}),
+		closed:   make(chan struct{}),
+		restored: map[events.Position]struct{}{},
+		order:    replayOrder{awaited: map[events.ClientID]bool{}, next: map[events.ClientID]events.Position{}},
 	}
 }
 
@@ -445,7 +471,9 @@ func (w *recoveryWindow) open(after events.Position, length time.Duration, await
 		for _, id := range awaited {
 			o.awaited[id] = true
 		}
-		w.after, w.softDeadline, w.hardDeadline = after, time.Now().Add(length), time.Now().Add(3*length)
+		w.after = after
+		w.softDeadline = time.Now().Add(length)
+		w.hardDeadline = time.Now().Add(3 * length)
 		w.isOpen.Store(true)
 		close(w.opened)
 	})
@@ -541,13 +569,15 @@ func (w *recoveryWindow) close() {
 	close(w.closed)
 }
 
+// waitingFor returns the clients that are awaited or still replay, or nil if the window is not open.
 func (w *recoveryWindow) waitingFor() []events.ClientID {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.isOpen.Load() {
 		return nil
 	}
-	return slices.AppendSeq(slices.Collect(maps.Keys(w.order.awaited)), maps.Keys(w.order.next))
+	awaited := slices.Collect(maps.Keys(w.order.awaited))
+	return slices.AppendSeq(awaited, maps.Keys(w.order.next))
 }
 
 // markRestored records that a lost version is in the journal again.

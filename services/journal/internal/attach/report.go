@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 
-	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -51,7 +50,9 @@ func (srv *Server) unclearedImages(losses []api.ReportedLoss) (names []string) {
 	return names
 }
 
-// supersededImages returns [api.KnownClient].Superseded. The other writers of a shared image are other guests.
+// supersededImages returns the names of the images that a client was evicted from or has an uncleared loss of, and that
+// have another writer by now; see [api.KnownClient].Superseded. Shared images do not count, because their other writers
+// are other guests.
 func (srv *Server) supersededImages(c *clienttable.Client, losses []api.ReportedLoss) (names []string) {
 	ids := slices.Collect(maps.Keys(c.EvictedFrom))
 	for _, l := range losses {
@@ -60,7 +61,8 @@ func (srv *Server) supersededImages(c *clienttable.Client, losses []api.Reported
 		}
 	}
 	for _, id := range ids {
-		if image, ok := srv.cfg.Store.Image(id); ok && !image.Shared() && srv.rights.hasOtherWriter(image, c.ID) {
+		image, ok := srv.cfg.Store.Image(id)
+		if ok && !image.Shared() && srv.rights.hasOtherWriter(image, c.ID) {
 			names = append(names, image.Name())
 		}
 	}
@@ -71,10 +73,19 @@ func (srv *Server) supersededImages(c *clienttable.Client, losses []api.Reported
 // evictionIsAccepted reports whether an operator has cleared all that a connected client was evicted from. The client stays
 // evicted until it opens an image again, which it never does if its guests have moved.
 func (srv *Server) evictionIsAccepted(c api.KnownClient) bool {
-	if c.State != api.ClientEvicted || c.SecondsAway > 0 || len(c.EvictedFrom)+len(c.Losses) > 0 {
+	hasUncleared := len(c.EvictedFrom) > 0 || len(c.Losses) > 0
+	if c.State != api.ClientEvicted || c.SecondsAway > 0 || hasUncleared {
 		return false
 	}
 	table := srv.table.All()
 	record := table.Clients[c.ID]
-	return record != nil && slices.ContainsFunc(slices.Collect(maps.Values(table.Cleared)), func(at events.Position) bool { return at > record.EvictedAt })
+	if record == nil {
+		return false
+	}
+	for _, clearedAt := range table.Cleared {
+		if clearedAt > record.EvictedAt {
+			return true
+		}
+	}
+	return false
 }

@@ -72,16 +72,19 @@ func (r *rights) otherWriters(image *store.Image, self events.ClientID) []client
 func (r *rights) hasOtherWriter(image *store.Image, self events.ClientID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.otherWriters(image, self))+len(r.direct[image.ID()]) > 0
+	return len(r.otherWriters(image, self)) > 0 || len(r.direct[image.ID()]) > 0
 }
 
+// errTaken returns the error for an image that has another writer: the first of rivals, or else the node's NBD clients.
 func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) error {
 	by := directWriter
 	if len(rivals) > 0 {
 		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
 	}
 	name := r.copy.Dir.Name.Join(image.Name())
-	return fault.New(fault.Busy, "image %s is being written by %s: end that first, pass its right on with `%s`, or allow several writers with `%s`", image.Name(), by,
+	return fault.New(fault.Busy,
+		"image %s is being written by %s: end that first, pass its right on with `%s`, or allow several writers with `%s`",
+		image.Name(), by,
 		hints.Command("client", "hand-over", name),
 		hints.Command("image", "feature", "enable", name, events.FeatureShared))
 }
@@ -89,7 +92,9 @@ func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) e
 // conflict returns why a client cannot write to an image now, or nil. The caller holds mu.
 func (r *rights) conflict(image *store.Image, id events.ClientID) error {
 	rivals := r.otherWriters(image, id)
-	if len(rivals) > 0 || (id == directClient && r.granting == image.ID()) || (id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared()) {
+	beingGranted := id == directClient && r.granting == image.ID()
+	writtenDirectly := id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared()
+	if len(rivals) > 0 || beingGranted || writtenDirectly {
 		return r.errTaken(image, rivals)
 	}
 	return nil
@@ -104,7 +109,8 @@ func (r *rights) beginGrant(image *store.Image, id events.ClientID, mode events.
 	r.granting = image.ID()
 	if image.Shared() { // no lease if others have it open: they would not see the cached writes
 		holders := r.table.Holds(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
-		if len(holders) > 1 || r.sessions.Count(func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }) > 1 {
+		ofImage := func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }
+		if len(holders) > 1 || r.sessions.Count(ofImage) > 1 {
 			mode = events.Writing
 		}
 	}
@@ -123,8 +129,10 @@ type activity struct {
 	flushed atomic.Uint64 // how many of the changes are flushed
 }
 
+// recordChange counts a change. A FUA write also flushes all earlier changes, because the journal is synced in order.
 func (a *activity) recordChange(fua bool) {
-	if n := a.changes.Add(1); fua { // the journal is synced in order
+	n := a.changes.Add(1)
+	if fua {
 		a.flushed.Store(n)
 	}
 }
@@ -149,13 +157,15 @@ func (r *rights) activityOf(image events.ImageID) *activity {
 // awayTimeout, and ends leases on a shared image. It returns the conflict after awayTimeout if only connected writers
 // remain, and in any case after three times that.
 func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id events.ClientID) error {
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		r.mu.Lock()
 		conflict := r.conflict(image, id)
 		r.mu.Unlock()
 		if conflict == nil {
 			return nil
 		}
+
 		onlyConnected := true
 		for _, rival := range r.otherWriters(image, id) {
 			var err error
@@ -167,11 +177,14 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 			case !isAway:
 				continue
 			}
-			if onlyConnected = false; err != nil {
+			if err != nil {
 				return err
 			}
+			onlyConnected = false
 		}
-		if waited := time.Since(began); (onlyConnected && waited >= r.awayTimeout) || waited >= 3*r.awayTimeout {
+
+		waited := time.Since(began)
+		if (onlyConnected && waited >= r.awayTimeout) || waited >= 3*r.awayTimeout {
 			return conflict
 		}
 		if !wait.Sleep(ctx, rightsPollInterval) {
@@ -184,8 +197,10 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.ClientID) error {
 	srv := r.clients
 	return srv.withLock(ctx, func(context.Context) error {
-		held := slices.ContainsFunc(r.otherWriters(image, directClient), func(h clienttable.ClientHold) bool { return h.Client == id })
-		if away, _ := srv.away(id); away < r.awayTimeout || !held {
+		writers := r.otherWriters(image, directClient)
+		held := slices.ContainsFunc(writers, func(h clienttable.ClientHold) bool { return h.Client == id })
+		away, _ := srv.away(id)
+		if away < r.awayTimeout || !held {
 			return nil
 		}
 		why := fmt.Sprintf("another writer opened image %s while it was away", image.Name())
@@ -231,6 +246,7 @@ func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by ev
 	}
 }
 
+// leases returns the holds with a lease that match selects.
 func (r *rights) leases(match func(clienttable.ClientHold) bool) []clienttable.ClientHold {
 	all := r.table.Holds(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
 	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return !match(h) })
@@ -241,7 +257,8 @@ func (r *rights) leases(match func(clienttable.ClientHold) bool) []clienttable.C
 func (r *rights) recallLeases(ctx context.Context, match func(clienttable.ClientHold) bool) (release func(), err error) {
 	recall := r.changeRecalls(1)
 	release = func() { r.changeRecalls(-1) }
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		changed := r.changed.Watch()
 		pending := slices.DeleteFunc(r.leases(match), func(h clienttable.ClientHold) bool {
 			cc := r.clients.connOf(h.Client)
@@ -250,7 +267,10 @@ func (r *rights) recallLeases(ctx context.Context, match func(clienttable.Client
 		if len(pending) == 0 {
 			return release, nil
 		}
-		if away, _ := r.clients.away(pending[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= r.awayTimeout {
+
+		away, _ := r.clients.away(pending[0].Client)
+		timedOut := away >= r.awayTimeout || time.Since(began)/2 >= r.awayTimeout
+		if ctx.Err() != nil || timedOut {
 			release()
 			return nil, ops.ErrHeld(r.copy, pending[0], "may have answered writes to %s that it has not delivered")
 		}
@@ -265,10 +285,11 @@ func (r *rights) recallLeases(ctx context.Context, match func(clienttable.Client
 func (r *rights) changeRecalls(by int) (recall uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.recalls += by; by > 0 {
+	r.recalls += by
+	if by > 0 {
 		r.lastRecall++
 	}
-	previous := directClient
+	previous := directClient // the holds of a client are adjacent, and one message has all its leases
 	for _, h := range r.leases(func(clienttable.ClientHold) bool { return true }) {
 		if cc := r.clients.connOf(h.Client); cc != nil && h.Client != previous {
 			r.sendLeasesLocked(cc)
@@ -285,6 +306,7 @@ func (r *rights) sendLeases(cc *clientConn) {
 	r.sendLeasesLocked(cc)
 }
 
+// sendLeasesLocked is [rights.sendLeases] for a caller that holds mu. During a recall the list is empty.
 func (r *rights) sendLeasesLocked(cc *clientConn) {
 	if !cc.serving.Load() { // it gets them after its recovery
 		return
@@ -292,7 +314,9 @@ func (r *rights) sendLeasesLocked(cc *clientConn) {
 	leases := clientproto.Leases{Recall: r.lastRecall}
 	if c := r.table.Get(cc.id); c != nil && r.recalls == 0 {
 		for _, h := range c.Holds {
-			if image, ok := r.copy.Store.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
+			image, ok := r.copy.Store.Image(h.Image)
+			leased := h.Mode == events.Caching && !h.Spoiled
+			if ok && leased && !image.ReadOnly() {
 				leases.Images = append(leases.Images, h.Image)
 			}
 		}
@@ -354,11 +378,14 @@ func (r *rights) whenFree(ctx context.Context, image *store.Image, f func()) err
 	return try()
 }
 
+// acquireDirect gives a session a share of the right that the node's sessions have to an image. If they have none in
+// force, it installs a new one.
 func (r *rights) acquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
 	d := &DirectRight{rights: r, image: image, activity: r.activityOf(image.ID())}
 	err := r.whenFree(ctx, image, func() {
 		all := r.direct[image.ID()]
-		if i := slices.IndexFunc(all, func(d *DirectRight) bool { return d.handedOverAt.Load() == 0 }); i >= 0 {
+		inForce := func(other *DirectRight) bool { return other.handedOverAt.Load() == 0 }
+		if i := slices.IndexFunc(all, inForce); i >= 0 {
 			d = all[i]
 		} else {
 			d.install()
@@ -375,7 +402,8 @@ func (d *DirectRight) install() {
 
 func (d *DirectRight) remove() {
 	all, id := d.rights.direct, d.image.ID()
-	if all[id] = slices.DeleteFunc(all[id], func(other *DirectRight) bool { return other == d }); len(all[id]) == 0 {
+	all[id] = slices.DeleteFunc(all[id], func(other *DirectRight) bool { return other == d })
+	if len(all[id]) == 0 {
 		delete(all, id)
 	}
 }
@@ -384,18 +412,21 @@ func (d *DirectRight) remove() {
 func (d *DirectRight) Release() {
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
-	if d.sessions--; d.sessions == 0 {
+	d.sessions--
+	if d.sessions == 0 {
 		d.remove()
 	}
 }
 
 // BeginChange ensures that the right is in force, and blocks a hand-over until [DirectRight.EndChange].
 func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
-	for d.placing.RLock(); d.handedOverAt.Load() != 0; d.placing.RLock() {
+	d.placing.RLock()
+	for d.handedOverAt.Load() != 0 {
 		d.placing.RUnlock()
 		if err := d.reacquire(ctx); err != nil {
 			return err
 		}
+		d.placing.RLock()
 	}
 	d.activity.recordChange(fua)
 	return nil
@@ -413,7 +444,8 @@ func (d *DirectRight) handOver(ctx context.Context, record func(events.ImageID))
 	}
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
-	d.handedOverAt.CompareAndSwap(0, uint64(d.rights.copy.Applier.Marks().Logged.Position))
+	logged := d.rights.copy.Applier.Marks().Logged.Position
+	d.handedOverAt.CompareAndSwap(0, uint64(logged)) // an earlier hand-over keeps its position
 	record(d.image.ID())
 	d.remove()
 	return nil
@@ -433,6 +465,7 @@ func (d *DirectRight) reacquire(ctx context.Context) error {
 	if err := d.rights.whenFree(ctx, d.image, d.install); err != nil {
 		return err
 	}
+	// The other writer may have written while this one waited.
 	if err := d.rights.checkUnchangedSince(ctx, d.image, yielded); err != nil {
 		d.rights.mu.Lock()
 		defer d.rights.mu.Unlock()
@@ -446,7 +479,11 @@ func (d *DirectRight) reacquire(ctx context.Context) error {
 // CheckRead refuses to read a range that another client has changed since the right was handed over.
 func (d *DirectRight) CheckRead(offset, length uint64) error {
 	yielded := events.Position(d.handedOverAt.Load())
-	for first, count := store.Objects(offset, length, d.image.ObjectSize()); yielded != 0 && count > 0; count-- {
+	if yielded == 0 {
+		return nil
+	}
+	first, count := store.Objects(offset, length, d.image.ObjectSize())
+	for ; count > 0; count-- {
 		if d.image.VisibleVersion(first+count-1) > yielded {
 			return errHandedOver
 		}
@@ -489,18 +526,22 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 		return reply, err
 	}
 	defer release()
+
 	srv.rights.mu.Lock()
 	direct := slices.Clone(srv.rights.direct[image.ID()])
 	srv.rights.mu.Unlock()
 	for _, d := range direct {
-		reply.From, err = directWriter, errors.Join(err, d.handOver(ctx, srv.cfg.Unclosed.HandOver))
+		reply.From = directWriter
+		err = errors.Join(err, d.handOver(ctx, srv.cfg.Unclosed.HandOver))
 	}
 	if len(direct) > 0 { // any client that has the right by now is the next writer
 		return reply, err
 	}
+
 	err = srv.withLock(ctx, func(openCtx context.Context) error {
 		for _, h := range srv.rights.otherWriters(image, directClient) {
-			if err := srv.disconnect(openCtx, h.Client); err != nil { // it reconnects at once, and its recovery reports the hand-over
+			// The client reconnects at once, and learns of the hand-over from its recovery.
+			if err := srv.disconnect(openCtx, h.Client); err != nil {
 				return err
 			}
 			n := events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Reserving}

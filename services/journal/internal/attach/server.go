@@ -90,12 +90,22 @@ type Config struct {
 // NewServer returns a server that admits no client until [Server.Listen] is called.
 func NewServer(cfg Config) *Server {
 	srv := &Server{
-		cfg: cfg, table: cfg.Store.Clients(), window: newRecoveryWindow(), started: time.Now(),
-		lockSlots: make(chan struct{}, lockWaitersMax), conns: map[events.ClientID]*clientConn{},
+		cfg:       cfg,
+		table:     cfg.Store.Clients(),
+		window:    newRecoveryWindow(),
+		started:   time.Now(),
+		lockSlots: make(chan struct{}, lockWaitersMax),
+		conns:     map[events.ClientID]*clientConn{},
 	}
 	srv.rights = &rights{
-		clients: srv, table: srv.table, copy: cfg.Copy, writer: cfg.Writer, sessions: cfg.Sessions, awayTimeout: cfg.AwayTimeout,
-		direct: map[events.ImageID][]*DirectRight{}, activity: map[events.ImageID]*activity{},
+		clients:     srv,
+		table:       srv.table,
+		copy:        cfg.Copy,
+		writer:      cfg.Writer,
+		sessions:    cfg.Sessions,
+		awayTimeout: cfg.AwayTimeout,
+		direct:      map[events.ImageID][]*DirectRight{},
+		activity:    map[events.ImageID]*activity{},
 	}
 	srv.commitOnSharing.Store(srv.table.Policy().CommitOnSharing)
 	cfg.Store.HeldFiles().OnRestore(srv.restoreBootMark)
@@ -149,6 +159,7 @@ func (srv *Server) logNotices(notices ...events.Notice) error {
 	return nil
 }
 
+// logEntry appends an entry to the journal, and returns when it is safe and applied.
 func (srv *Server) logEntry(e events.Entry) error {
 	logged, err := srv.cfg.Writer.LogSafe(e)
 	if err != nil {
@@ -222,13 +233,16 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 // mayBeReplaced reports whether an owner must withhold its answer to a request, which ended with err. Without a lease it
 // cannot tell a diverged history from that of its successor. It still admits other clients, which may read snapshots.
 func mayBeReplaced(req api.AttachRequest, err error, leased bool) bool {
-	return !leased && ((req.Probe && req.NeedsLease) || fault.CodeOf(err) == fault.SplitBrain)
+	probeNeedsLease := req.Probe && req.NeedsLease
+	diverged := fault.CodeOf(err) == fault.SplitBrain
+	return !leased && (probeNeedsLease || diverged)
 }
 
 func (srv *Server) probeOrAdmit(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
 		reply, err := srv.history().probe(req.State)
-		reply.Undisputed, reply.Awaited = srv.cfg.Undisputed(), srv.cfg.Awaited()
+		reply.Undisputed = srv.cfg.Undisputed()
+		reply.Awaited = srv.cfg.Awaited()
 		return reply, err
 	}
 	if err := checkAttach(req); err != nil {
@@ -258,11 +272,13 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 		return reply, err
 	}
 	if srv.idInUse(req) {
-		return reply, fault.New(fault.Busy, "another process is connected as client %v: each needs a data folder of its own, not a copy of another", req.Client)
+		return reply, fault.New(fault.Busy,
+			"another process is connected as client %v: each needs a data folder of its own, not a copy of another", req.Client)
 	}
 	if err := errors.Join(srv.disconnect(ctx, req.Client), srv.markBoot()); err != nil {
 		return reply, err
 	}
+
 	earlier := srv.connUnderSameEviction(req)
 	c, err := srv.register(req, here)
 	if err != nil {
@@ -272,13 +288,15 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	if earlier != nil && earlier.soft == nil { // the rest of its refused writes goes where the first have gone
 		cc.begun = earlier.begun
 	}
-	if reply.Common < req.State.Seen {
+	if reply.Common < req.State.Seen { // the client has seen entries that this history lacks
 		cc.gap = reply.Common
 		if err := errors.Join(srv.suspectLoss(cc.gap), srv.claimAbove(req.State.Seen.Tag())); err != nil {
 			return reply, err
 		}
 	}
-	offered, err := transport.Make(ctx, cfg.Dir.Service.Bus.Conn(), api.HostSubject(cfg.Dir.ID, api.ClientConn), req.Inbox, cfg.NATS)
+
+	subject := api.HostSubject(cfg.Dir.ID, api.ClientConn)
+	offered, err := transport.Make(ctx, cfg.Dir.Service.Bus.Conn(), subject, req.Inbox, cfg.NATS)
 	if err != nil {
 		return reply, err
 	}
@@ -299,11 +317,13 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 // lock.
 func (srv *Server) connUnderSameEviction(req api.AttachRequest) *clientConn {
 	dismissed, _ := srv.table.Dismissed(req.Client, req.State.Line)
-	at := dismissed.EvictedAt
-	if c := srv.table.Get(req.Client); c != nil && c.Line == req.State.Line && c.Evicted {
-		at = c.EvictedAt
+	evictedAt := dismissed.EvictedAt
+	c := srv.table.Get(req.Client)
+	if c != nil && c.Line == req.State.Line && c.Evicted {
+		evictedAt = c.EvictedAt
 	}
-	if cc := srv.connOf(req.Client); cc != nil && at != 0 && at == cc.knownEviction {
+	cc := srv.connOf(req.Client)
+	if cc != nil && evictedAt != 0 && evictedAt == cc.knownEviction {
 		return cc
 	}
 	return nil
@@ -319,7 +339,12 @@ func (srv *Server) idInUse(req api.AttachRequest) bool {
 	if cc == nil || cc.incarnation == req.Incarnation || wait.Fired(cc.ended) {
 		return false
 	}
-	return !srv.window.isOpen.Load() || cc.replayed.Load() || c == nil || c.Line != req.State.Line || req.State.Seen < cc.admitted
+	stillReplaying := srv.window.isOpen.Load() && !cc.replayed.Load()
+	if !stillReplaying {
+		return true
+	}
+	hasSameLog := c != nil && c.Line == req.State.Line && req.State.Seen >= cc.admitted
+	return !hasSameLog
 }
 
 // register returns a client's record, and creates one if the client or its epoch is new. It evicts a client whose
@@ -333,8 +358,11 @@ func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.C
 		if err := srv.pruneClients(); err != nil {
 			return nil, err
 		}
-	case c.Last < req.Floor && (c.EvictedAt < srv.cfg.Claim().Mark.Position || !c.FullyEvicted()):
-		notices = append(notices, eviction(req.Client, lostBeyondReplay(c.Last, req.Floor)))
+	case c.Last < req.Floor: // neither the journal nor the client's log has the requests in between
+		alreadyEvicted := c.EvictedAt >= srv.cfg.Claim().Mark.Position && c.FullyEvicted()
+		if !alreadyEvicted {
+			notices = append(notices, eviction(req.Client, lostBeyondReplay(c.Last, req.Floor)))
+		}
 	}
 	if err := srv.logNotices(notices...); err != nil {
 		return nil, err
@@ -358,7 +386,7 @@ func (srv *Server) joinNotices(req api.AttachRequest, here history) []events.Not
 		joined.Last = max(req.Committed, req.Floor)
 	case req.Floor > 0:
 		why = lostBeyondReplay(0, req.Floor)
-	default:
+	default: // a new client, or one whose log still has all its requests
 		return []events.Notice{joined}
 	}
 	return []events.Notice{joined, eviction(req.Client, why)}

@@ -44,11 +44,13 @@ type placement struct {
 
 // change submits a change of data. If the change is refused, it may be saved in a conflict image.
 func (cc *clientConn) change(ctx context.Context, e events.Entry) {
+	replayed := e.Version != 0
+	underLease := len(e.Before) > 0
 	image, err := cc.writableImage(e)
 	if err == nil {
-		err = cc.submit(ctx, image, e, e.Version != 0)
+		err = cc.submit(ctx, image, e, replayed)
 	}
-	cc.handleUnplaced(ctx, e, err, e.Version != 0 || len(e.Before) > 0)
+	cc.handleUnplaced(ctx, e, err, replayed || underLease)
 }
 
 // handleUnplaced handles err, the reason why a change was not placed; nil does nothing. A refused change goes to a
@@ -87,7 +89,9 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 		return nil, errNoRight
 	case replayed:
 		return h.image, cc.server.checkReplayVersion(e)
-	case h.Spoiled || (len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since)):
+	case h.Spoiled:
+		return nil, errNoRight
+	case len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since): // the lease that it names has ended
 		return nil, errNoRight
 	}
 	h.activity.recordChange(false)
@@ -98,7 +102,13 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: cc, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
-	c := writer.Change{Image: image, Event: e.Event, Guard: p, Durable: cc.soft != nil, Replayed: e.Version != 0 || e.Request.Refused}
+	c := writer.Change{
+		Image:    image,
+		Event:    e.Event,
+		Guard:    p,
+		Durable:  cc.soft != nil,
+		Replayed: e.Version != 0 || e.Request.Refused,
+	}
 	_, c.Offset, c.Length, _ = events.Range(e.Event)
 	if written, ok := e.Event.(events.Written); ok {
 		c.Bytes = len(written.Data)
@@ -107,11 +117,15 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 		return err
 	}
 	p.first, _ = store.Objects(c.Offset, c.Length, image.ObjectSize())
+
 	w := cc.server.cfg.Writer
-	if w.Submit(ctx, c, p.done); !errors.Is(p.unplaced, errUnsafe) {
+	w.Submit(ctx, c, p.done)
+	if !errors.Is(p.unplaced, errUnsafe) {
 		return p.unplaced
 	}
-	// Pause the writer during the sync. Otherwise a client that keeps writing could starve this one.
+
+	// The change builds on another client's change that is not safe yet, so sync the journal and submit it again. Pause
+	// the writer during the sync. Otherwise a client that keeps writing could starve this one.
 	if err := w.Pause(); err != nil {
 		return err
 	}
@@ -124,8 +138,10 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 	return p.unplaced
 }
 
+// checkRange refuses a change that is empty, or too large for one entry.
 func checkRange(c *writer.Change) error {
-	if c.Length > 0 && c.Bytes <= events.PayloadMax && c.Offset < api.ImageBytesMax && c.Length <= api.ImageBytesMax {
+	withinLimits := c.Offset < api.ImageBytesMax && c.Length <= api.ImageBytesMax
+	if c.Length > 0 && c.Bytes <= events.PayloadMax && withinLimits {
 		if _, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize()); count <= events.ObjectsPerEntryMax {
 			return nil
 		}
@@ -149,7 +165,12 @@ func (p *placement) Admit(position events.Position, versions []events.Position) 
 		}
 		cc.recordOwn(position)
 	}
-	p.position, o.Version, o.Before = position, cmp.Or(o.Version, position), slices.Clone(versions)
+
+	p.position = position
+	if o.Version == 0 { // a replayed request keeps its original version
+		o.Version = position
+	}
+	o.Before = slices.Clone(versions)
 	cc.placed = position
 	cc.inFlight.Add(1)
 	return nil
@@ -160,6 +181,8 @@ func (p *placement) Admitted() (events.Request, events.Position, []events.Positi
 	return p.request, p.outcome.Version, p.outcome.Before
 }
 
+// mismatch returns the error for objects that have other versions than a request expects. first is the index of the
+// first object.
 func mismatch(first uint64, want, have []events.Position) error {
 	for i := range min(len(want), len(have)) {
 		if want[i] != have[i] {
@@ -169,6 +192,7 @@ func mismatch(first uint64, want, have []events.Position) error {
 	return fault.New(fault.VersionMismatch, "it names %d versions for %d objects", len(want), len(have))
 }
 
+// done is the completion of the change. It answers the client, unless the change was never placed.
 func (p *placement) done(err error) {
 	if p.position == 0 { // still in the submitting goroutine
 		p.unplaced = err
@@ -215,7 +239,8 @@ type softWrites struct {
 	}
 }
 
-// resolve replaces references to the client's earlier requests in e.Before by their versions.
+// resolve replaces references to the client's earlier requests in e.Before by their versions. A reference is a position
+// with tag 0, whose entry number says how many requests to go back.
 func (s *softWrites) resolve(e events.Entry) error {
 	for i, named := range e.Before {
 		if named == 0 || named.Tag() != 0 {
@@ -254,7 +279,10 @@ func (cc *clientConn) softWrite(ctx context.Context, body []byte) error {
 	}
 	id, _, _, _ := events.Range(e.Event)
 	if err = cc.placeSoft(ctx, id, write, e); err != nil {
-		cc.known = []clientproto.Description{{Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize}}
+		// A conflict image takes its name and size from this description.
+		cc.known = []clientproto.Description{{
+			Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize,
+		}}
 		cc.handleUnplaced(ctx, e, err, true)
 		return nil
 	}
@@ -272,9 +300,11 @@ func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cl
 	}
 	// An unwritten object has the same version in every image, and a history that has lost this image may have given its
 	// ID to another one.
-	if here := srv.history(); write.ImageVersion.Tag() >= here.tags[0].Tag && !here.has(write.ImageVersion) {
+	here := srv.history()
+	if write.ImageVersion.Tag() >= here.tags[0].Tag && !here.has(write.ImageVersion) {
 		return fault.New(fault.VersionMismatch, "the image was at version %v, which is lost", write.ImageVersion)
 	}
+
 	h, err := cc.open(ctx, clienttable.Hold{Subject: clienttable.Subject{Image: id}, Mode: events.Reserving})
 	if fault.CodeOf(err) == fault.Denied {
 		return fault.New(fault.ReadOnly, "%w", err)
@@ -282,6 +312,7 @@ func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cl
 		return err
 	}
 	defer h.close()
+
 	if h.image.Shared() {
 		srv.rights.flushLeaseOnOpen(ctx, h.image, cc.id) // this ends another client's lease
 	}
@@ -301,25 +332,32 @@ func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error
 	conflict := cc.conflicts[id]
 	create := !cc.canSaveIn(conflict, offset+length)
 	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
-	if h := cc.handle(clienttable.Subject{Image: id}); create || (h != nil && !h.Spoiled) {
+	h := cc.handle(clienttable.Subject{Image: id})
+	unspoiled := h != nil && !h.Spoiled
+	if create || unspoiled {
 		target := cc.describeAsKnown(id)
-		target.Size = max(target.Size, (offset+length+api.SectorBytes-1)/api.SectorBytes*api.SectorBytes)
+		endSector := (offset + length + api.SectorBytes - 1) / api.SectorBytes
+		target.Size = max(target.Size, endSector*api.SectorBytes)
 		if create {
 			var err error
 			if conflict, err = cc.prepareConflictImage(ctx, id, target); err != nil {
 				return err
 			}
 		}
-		text := fmt.Sprintf("request %d to image %s is refused: %v; refused writes are kept in %s", e.Request.Number, target.Name, why, conflict.Name())
-		if err := cc.server.withLock(ctx, func(context.Context) error {
+		text := fmt.Sprintf("request %d to image %s is refused: %v; refused writes are kept in %s",
+			e.Request.Number, target.Name, why, conflict.Name())
+		err := cc.server.withLock(ctx, func(context.Context) error {
 			return cc.logRefusal(clienttable.Subject{Image: id}, text, events.Request{})
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		cc.conflicts[id] = conflict
 	}
+
 	e.Request.Refused = true
-	return cc.submit(ctx, conflict, events.Entry{Request: e.Request, Event: events.About(e.Event, func(events.ImageID) events.ImageID { return conflict.ID() })}, false)
+	redirected := events.About(e.Event, func(events.ImageID) events.ImageID { return conflict.ID() })
+	return cc.submit(ctx, conflict, events.Entry{Request: e.Request, Event: redirected}, false)
 }
 
 // logRefusal journals and publishes why a request was refused. request is zero unless the notice is the only record of
@@ -352,7 +390,10 @@ func (cc *clientConn) describeAsKnown(id events.ImageID) clientproto.Description
 
 // canSaveIn reports whether a conflict image, which may be nil, can take a change that ends at an offset.
 func (cc *clientConn) canSaveIn(conflict *store.Image, end uint64) bool {
-	return conflict != nil && !cc.server.cfg.Writer.Removed(conflict) && !conflict.ReadOnly() && end <= conflict.Size()
+	if conflict == nil || cc.server.cfg.Writer.Removed(conflict) {
+		return false
+	}
+	return !conflict.ReadOnly() && end <= conflict.Size()
 }
 
 // prepareConflictImage returns the image for the refused writes to target, with metadata that name target and the
@@ -364,17 +405,25 @@ func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageI
 		return err
 	}
 	var created events.ImageCreated
-	if err := cc.server.withLock(ctx, func(context.Context) error { created = cc.begun[id]; return nil }); err != nil {
+	err := cc.server.withLock(ctx, func(context.Context) error {
+		created = cc.begun[id]
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
-	// An operator may have renamed it, and given its name to another image.
-	if begun, _ := ops.FindImage(cfg.Store, created.Name); !cc.canSaveIn(begun, target.Size) || begun.ID() != created.Image {
-		if err := run(func() (events.Event, error) {
+
+	// An operator may have renamed the begun image, and given its name to another one.
+	begun, _ := ops.FindImage(cfg.Store, created.Name)
+	reusable := cc.canSaveIn(begun, target.Size) && begun.ID() == created.Image
+	if !reusable {
+		create := func() (events.Event, error) {
 			name := host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
 			created = events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
 			cc.begun[id] = created
 			return created, cmp.Or(api.CheckImageSize(target.Size), ops.CheckImageLimit(cfg.Store))
-		}); err != nil {
+		}
+		if err := run(create); err != nil {
 			return nil, err
 		}
 	}
@@ -382,11 +431,14 @@ func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageI
 	if err != nil {
 		return nil, err
 	}
-	for _, set := range []events.MetadataSet{
+
+	metadata := []events.MetadataSet{
 		{Key: host.ConflictOfKey, Value: target.Name},
 		{Key: host.ConflictClientKey, Value: cc.id.String()},
-		{Key: host.ConflictClientNameKey, Value: cmp.Or(cc.name, cc.id.String())}, // the client may have left the table when an operator looks
-	} {
+		// The name is stored too, because the client may have left the table when an operator looks.
+		{Key: host.ConflictClientNameKey, Value: cmp.Or(cc.name, cc.id.String())},
+	}
+	for _, set := range metadata {
 		set.Image = conflict.ID()
 		if err := run(func() (events.Event, error) { return set, nil }); err != nil {
 			return nil, err

@@ -68,7 +68,9 @@ func (b *background) yield(ctx context.Context, load *job.Load, n int, drain fun
 		limited, cancel := context.WithTimeout(ctx, pauseMax)
 		defer cancel()
 		_ = drain(limited) // if the applier has failed, so does the change
-		wait.Sleep(ctx, load.SharedPause(job.Rule{PauseFactor: pauseFactor, PauseMax: pauseMax}, time.Since(began), time.Now()))
+		busy := time.Since(began)
+		pause := load.SharedPause(job.Rule{PauseFactor: pauseFactor, PauseMax: pauseMax}, busy, time.Now())
+		wait.Sleep(ctx, pause)
 		b.stepped = 0
 	}
 	b.stepped += n
@@ -86,30 +88,36 @@ func (b *background) refused(now time.Time, timeout time.Duration) time.Duration
 	return now.Sub(b.firstRefusal)
 }
 
+// admitted ends the current shortage, because a change has found space.
 func (b *background) admitted() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.lastRefusal = time.Time{}
 }
 
-// reserveChange is [Writer.reserve] for a change, or for the run that it begins.
+// reserveChange is [Writer.reserve] for a change, or for the run that it begins. Data of an expendable journal or of
+// background work needs more free space than a guest's, and background work also yields to guests.
 func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, reserveMemory func(context.Context, int) error) error {
 	switch {
 	case w.expendable && c.spaceClass() == diskspace.Data:
 		return w.reserveBackground(ctx, diskspace.History, n, growth, reserveMemory)
-	case !w.background.has(c.Image.ID()):
+	case !w.background.has(c.Image.ID()): // a guest's change
 		w.load.GuestWrote(time.Now())
-	case c.spaceClass() == diskspace.Data:
+	case c.spaceClass() == diskspace.Data: // background work that needs space
 		w.background.yield(ctx, w.load, n, w.applier.Drain)
 		return w.reserveBackground(ctx, diskspace.Background, n, growth, reserveMemory)
 	}
 	return w.reserve(ctx, c.spaceClass(), n, growth, reserveMemory)
 }
 
-// reserveBackground reserves as for a guest, and keeps that only if the disks still admit the class u. It asks
-// before too: a reservation that cannot stay would refuse guests meanwhile, and report a shortage that they do not have.
-func (w *Writer) reserveBackground(ctx context.Context, u diskspace.Use, n, growth int, reserveMemory func(context.Context, int) error) error {
-	for arrived := w.now(); ; {
+// reserveBackground reserves space as for a guest's change, and keeps the reservation only if the disks still admit the
+// class u. It also checks the disks beforehand: a reservation that has to be undone would refuse guests meanwhile, and
+// report a shortage that they do not have.
+func (w *Writer) reserveBackground(
+	ctx context.Context, u diskspace.Use, n, growth int, reserveMemory func(context.Context, int) error,
+) error {
+	arrived := w.now()
+	for {
 		full := cmp.Or(w.disks.Check(u), w.disks.FitsBackground(uint64(n+growth)))
 		if full == nil {
 			if err := w.reserve(ctx, diskspace.Data, n, growth, reserveMemory); err != nil {
@@ -121,9 +129,11 @@ func (w *Writer) reserveBackground(ctx context.Context, u diskspace.Use, n, grow
 			}
 			w.unreserve(n, growth)
 		}
+
 		now := w.now()
 		timeout := w.backgroundTimeout()
-		if max(now.Sub(arrived), w.background.refused(now, timeout)) >= timeout {
+		shortage := w.background.refused(now, timeout)
+		if now.Sub(arrived) >= timeout || shortage >= timeout {
 			return noRoomToCopy(full)
 		}
 		if err := w.awaitTrim(ctx); err != nil {
@@ -139,7 +149,8 @@ func (w *Writer) reserveBackground(ctx context.Context, u diskspace.Use, n, grow
 // be trimmed, and short enough for the work to free its space before writers time out.
 func (w *Writer) backgroundTimeout() time.Duration { return time.Duration(w.fullTimeout.Load()) / 3 }
 
-// noRoomToCopy names the journals because failed work cannot free their end, which recovery from a power failure needs.
+// noRoomToCopy returns the error of background work that has found no space. The text mentions the journals because
+// removing the failed work does not free a journal's end, which recovery from a power failure needs.
 func noRoomToCopy(full error) error {
 	return fault.New(fault.NoSpace, "there is no room to copy more: %s; even an empty directory keeps the end of its journal: `%s` shows that space, and `%s` frees it",
 		cmp.Or(diskspace.FullDisk(full), full.Error()), hints.Command("df"), hints.Command("dir", "remove", "POOL/DIR"))

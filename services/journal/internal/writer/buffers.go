@@ -16,14 +16,19 @@ const (
 )
 
 // bufferSize returns the size of the buffers of a class, in bytes.
-func bufferSize(class int) int { return (4 + class%4) << (class / 4) * (smallestBuffer / 4) }
+func bufferSize(class int) int {
+	doublings, quarters := class/4, 4+class%4
+	return (quarters * smallestBuffer / 4) << doublings
+}
 
 // bufferClass returns the smallest class that fits n bytes. The result may be bufferClasses or more.
 func bufferClass(n int) int {
 	n = max(n, smallestBuffer)
-	doubling := bits.Len(uint(n-1)) - 1
-	quarter := 1 << (doubling - 2)
-	return 4*(doubling-bits.Len(smallestBuffer)+1) + (n+quarter-1)/quarter - 4
+	power := bits.Len(uint(n-1)) - 1 // of the largest power of two below n
+	quarter := 1 << (power - 2)
+	quarters := (n + quarter - 1) / quarter // n rounded up: 5 to 8
+	doublings := power - (bits.Len(smallestBuffer) - 1)
+	return 4*doublings + quarters - 4
 }
 
 // bufferPool recycles message buffers. The garbage collector frees idle ones.
@@ -35,7 +40,10 @@ type bufferPool struct {
 
 // get returns an empty buffer of the expected size, rounded up to a multiple of the entry size n: space for part of an
 // entry would be useless.
-func (p *bufferPool) get(n int) []byte { return p.exactly(n * max(1, (int(p.expected.Load())+n-1)/n)) }
+func (p *bufferPool) get(n int) []byte {
+	entries := (int(p.expected.Load()) + n - 1) / n
+	return p.exactly(n * max(1, entries))
+}
 
 // exactly returns an empty buffer of the smallest class for n bytes.
 func (p *bufferPool) exactly(n int) []byte {
@@ -51,9 +59,14 @@ func (p *bufferPool) exactly(n int) []byte {
 
 // extend grows a message's buffer by n bytes. If the builder grew it, it would allocate a size that cannot be pooled.
 func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
-	if need := b.Size() + n; need > b.Cap() {
-		p.put(b.Move(p.exactly(max(need, min(2*b.Size(), events.BatchBytesMax)))))
+	need := b.Size() + n
+	if need <= b.Cap() {
+		return
 	}
+	doubled := min(2*b.Size(), events.BatchBytesMax)
+	larger := p.exactly(max(need, doubled))
+	old := b.Move(larger)
+	p.put(old)
 }
 
 // fit returns a sealed message in a buffer that it fills to at least three quarters, or in one of the smallest class.
@@ -61,7 +74,7 @@ func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
 // than the applier accounts for, and the largest run must stay below [applier.RunBytesMax].
 func (p *bufferPool) fit(msg []byte) []byte {
 	before := p.expected.Load()
-	p.expected.Store(max(int64(len(msg)), before-before/8))
+	p.expected.Store(max(int64(len(msg)), before-before/8)) // the estimate rises at once, and falls by an eighth at most
 	if cap(msg) <= smallestBuffer || len(msg) > cap(msg)/4*3 {
 		return msg
 	}

@@ -54,7 +54,8 @@ func SplitZero(image *store.Image, offset, length uint64, discard, durable bool)
 // SplitFill splits a fill into entries, each with a whole number of patterns.
 func SplitFill(image *store.Image, offset, length uint64, pattern []byte) []Change {
 	unit := uint64(len(pattern))
-	step := max(unit, min(fillStepBytes, (events.ObjectsPerEntryMax-1)*image.ObjectSize())/unit*unit)
+	stepMax := min(fillStepBytes, (events.ObjectsPerEntryMax-1)*image.ObjectSize()) // an unaligned range touches one more object
+	step := max(unit, stepMax/unit*unit)
 	parts := make([]Change, 0, (length+step-1)/step)
 	for length > 0 {
 		n := min(length, step)
@@ -89,9 +90,11 @@ func (w *Writer) Split(image *store.Image, event events.Event) ([]Change, error)
 		return SplitZero(image, offset, length, false, false), nil
 	case events.PatternWritten:
 		unit := uint64(len(e.Pattern))
-		if unit == 0 || unit > uint64(w.settings.PayloadBytes) || e.Length%unit != 0 || length > FillBytesMax {
+		validPattern := unit > 0 && unit <= uint64(w.settings.PayloadBytes) && e.Length%unit == 0
+		if !validPattern || length > FillBytesMax {
 			return nil, fault.New(fault.Corrupt, "a pattern of %d bytes does not fill %d", unit, e.Length)
 		}
+		// Clipping may have cut the last pattern short. That rest becomes a plain write.
 		whole := length / unit * unit
 		parts := SplitFill(image, offset, whole, e.Pattern)
 		return append(parts, w.splitWrite(image, offset+whole, e.Pattern[:length-whole], false)...), nil

@@ -91,13 +91,15 @@ func (w *Writer) RecordFlush() error {
 	defer w.mu.Unlock()
 	m := &w.marker
 	m.flushed = true
-	w.gather.cancel() // what follows a flush is no sign of the client's depth
+	w.gather.cancel() // the requests after a flush do not show how many the client keeps in flight
 	if n := len(w.queue); n > 0 {
 		w.queue[n-1].forced = true
 		w.wake()
 	}
 	if m.changed && w.failure == nil {
-		m.changed, m.wanted, m.since = false, true, w.now()
+		m.changed = false
+		m.wanted = true
+		m.since = w.now()
 	}
 	return w.failure
 }
@@ -129,15 +131,17 @@ func (w *Writer) LogLater(e events.Entry) {
 // prepareTag ensures that the next entries fit into one tag, and places the deferred entries and the flush marker
 // before them. The caller holds w.mu.
 func (w *Writer) prepareTag(entries uint32) error {
-	before := uint32(len(w.deferred))
+	extra := uint32(len(w.deferred))
 	if w.marker.wanted {
-		before++
+		extra++
 	}
-	if uint64(w.next)-1+uint64(entries+before) > uint64(w.maxEntry) {
+	lastEntry := uint64(w.next) - 1 + uint64(entries+extra)
+	if lastEntry > uint64(w.maxEntry) {
 		if err := w.queueClaim(events.TagFull, 0, completion{}); err != nil {
 			return err
 		}
 	}
+
 	for _, e := range w.deferred {
 		w.place(e, 0, completion{done: func(err error) {
 			if errors.Is(err, bus.ErrFull) {
@@ -169,8 +173,8 @@ func (w *Writer) placeOverdue() time.Duration {
 	return -1
 }
 
-// queueClaim queues a claim after all placed entries, of the next tag that exceeds both the current tag and above. The
-// caller holds w.mu.
+// queueClaim queues a claim after all placed entries. It claims the next tag that is higher than both the current tag
+// and the tag above. The caller holds w.mu.
 func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c completion) error {
 	tag, err := max(w.tag, above).Next(w.tag.Site())
 	if err != nil {

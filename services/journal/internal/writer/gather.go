@@ -30,7 +30,8 @@ type gatherer struct {
 // appended begins the gathering for the next batch. outstanding counts the changes that the last append has logged,
 // which are about to be answered, and those that were placed meanwhile.
 func (g *gatherer) appended(outstanding int, took time.Duration, now time.Time) {
-	if g.cancel(); g.skips > 0 {
+	g.cancel()
+	if g.skips > 0 {
 		g.skips--
 		return
 	}
@@ -39,7 +40,10 @@ func (g *gatherer) appended(outstanding int, took time.Duration, now time.Time) 
 }
 
 // cancel lets the next batch leave at once.
-func (g *gatherer) cancel() { g.expected, g.waited = 0, false }
+func (g *gatherer) cancel() {
+	g.expected = 0
+	g.waited = false
+}
 
 // wants reports whether a batch of this size is worth delaying.
 func (g *gatherer) wants(changes, bytes int) bool {
@@ -53,9 +57,10 @@ func (g *gatherer) delay(changes, bytes int, now time.Time) time.Duration {
 	case wants && now.Before(g.until):
 		g.waited = true
 		return g.until.Sub(now)
-	case wants && g.waited:
-		g.skips, g.penalty = g.penalty, min(2*g.penalty+1, gatherSkipsMax)
-	case g.waited:
+	case wants && g.waited: // the wait was in vain
+		g.skips = g.penalty
+		g.penalty = min(2*g.penalty+1, gatherSkipsMax)
+	case g.waited: // the wait has filled the batch
 		g.penalty = max(g.penalty-1, 0)
 	}
 	g.cancel()
@@ -85,5 +90,8 @@ func (w *Writer) gatherDelay(b *openBatch) time.Duration {
 // stillGathering reports whether Run, which has a timer set, would go on waiting after an entry was placed in b. Waking
 // it for each change would cost more than the change. The caller holds w.mu.
 func (w *Writer) stillGathering(b *openBatch) bool {
-	return w.gather.waited && len(w.queue) == 1 && !b.forced && w.gather.wants(len(b.completions), b.builder.Size())
+	if !w.gather.waited || len(w.queue) != 1 || b.forced {
+		return false
+	}
+	return w.gather.wants(len(b.completions), b.builder.Size())
 }

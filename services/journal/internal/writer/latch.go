@@ -26,7 +26,8 @@ func (s *Latch) Reset(armed bool) {
 // Close makes all further changes of data fail with refusal. It does so, and returns true, only if the latch is armed.
 func (s *Latch) Close(refusal error) bool {
 	state := s.state.Load()
-	return state != nil && state.refusal == nil && s.state.CompareAndSwap(state, &latchState{refusal})
+	armed := state != nil && state.refusal == nil
+	return armed && s.state.CompareAndSwap(state, &latchState{refusal: refusal})
 }
 
 // Unwritten reports whether the latch is armed or closed.
@@ -40,9 +41,11 @@ func (s *Latch) Err() error {
 	return nil
 }
 
-// pass admits or refuses a change.
+// pass returns the refusal of a closed latch, and otherwise nil. A guest's change turns an armed latch into a written one.
 func (s *Latch) pass(ofGuest bool) error {
-	if state := s.state.Load(); ofGuest && state != nil && state.refusal == nil {
+	state := s.state.Load()
+	armed := state != nil && state.refusal == nil
+	if ofGuest && armed {
 		s.state.CompareAndSwap(state, nil)
 	}
 	return s.Err()
@@ -53,5 +56,6 @@ func (w *Writer) passLatch(c *Change) error {
 	if w.latch == nil || !w.latch.Unwritten() {
 		return nil
 	}
-	return w.latch.pass(!c.Replayed && !w.background.has(c.Image.ID()))
+	ofGuest := !c.Replayed && !w.background.has(c.Image.ID())
+	return w.latch.pass(ofGuest)
 }

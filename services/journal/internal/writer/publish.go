@@ -35,7 +35,7 @@ func (w *Writer) Run(ctx context.Context) error {
 					return ctx.Err()
 				}
 				err = w.rewind(ctx, err, b)
-				b = nil
+				b = nil // rewind has failed its changes already
 			}
 			if err != nil {
 				w.fail(err, b)
@@ -43,6 +43,7 @@ func (w *Writer) Run(ctx context.Context) error {
 			}
 			continue
 		}
+
 		var due <-chan time.Time
 		if delay >= 0 {
 			later.Reset(delay)
@@ -73,7 +74,8 @@ func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 	}
 	if len(w.queue) > 0 {
 		var due bool
-		if due, delay = w.due(); due {
+		due, delay = w.due()
+		if due {
 			b := w.queue[0]
 			w.queue[0] = nil
 			w.queue = w.queue[1:]
@@ -90,8 +92,9 @@ func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 // due reports whether the oldest batch is due, and otherwise the time until it is. The caller holds w.mu.
 func (w *Writer) due() (bool, time.Duration) {
 	b := w.queue[0]
+	mayWait := !b.forced && len(w.queue) == 1 && w.paused <= 0 && w.failure == nil
 	switch {
-	case b.forced || len(w.queue) > 1 || w.paused > 0 || w.failure != nil:
+	case !mayWait:
 		return true, 0
 	case w.settings.delaysBatches(w.marker.flushed):
 		return w.settings.due(b.builder.Count(), b.builder.Size(), w.now().Sub(b.opened))
@@ -153,7 +156,8 @@ type sealedBatch struct {
 // seal encodes the batch that is next in the log. A second call reuses the message.
 func (w *Writer) seal(b *openBatch) (err error) {
 	if b.sealed.buffer == nil {
-		msg, _ := b.builder.Seal(b.tag, w.end.mark, w.applier.Marks().Safe.Position, events.InstantOf(w.now()))
+		safe := w.applier.Marks().Safe.Position
+		msg, _ := b.builder.Seal(b.tag, w.end.mark, safe, events.InstantOf(w.now()))
 		b.sealed.buffer = w.buffers.fit(msg)
 	}
 	if b.sealed.batch, err = events.DecodeSealed(b.sealed.buffer); err != nil {
@@ -176,7 +180,8 @@ func (b *openBatch) checkPositions(end events.Mark) error {
 
 // handToApplier advances the log's end, and passes a logged message to the applier.
 func (w *Writer) handToApplier(s sealedBatch, seq uint64) {
-	w.end.mark, w.end.inRun = s.batch.End, s.batch.Open()
+	w.end.mark = s.batch.End
+	w.end.inRun = s.batch.Open()
 	w.mu.Lock()
 	w.logged = append(w.logged, s)
 	w.mu.Unlock()
@@ -221,11 +226,11 @@ func (w *Writer) complete(b *openBatch) {
 	if durable == nil {
 		return
 	}
-	when := w.applier.WhenSafe
+	whenDurable := w.applier.WhenSafe
 	if b.onlyChanges() {
-		when = w.WhenFlushed
+		whenDurable = w.WhenFlushed
 	}
-	when(func(err error) {
+	whenDurable(func(err error) {
 		for _, done := range durable {
 			done(err)
 		}
@@ -283,7 +288,8 @@ func (w *Writer) Applied(m events.JournalMessage) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, e := range b.Entries {
-		w.dropPending(cmp.Or(e.Version, b.Position(i)), e)
+		version := cmp.Or(e.Version, b.Position(i)) // only a replayed request has a version other than its position
+		w.dropPending(version, e)
 	}
 	if len(w.logged) == 0 || w.logged[0].batch != b {
 		return // not our batch: the log ended inside a run, which our claim made void
@@ -337,7 +343,10 @@ func (w *Writer) drainFront(ctx context.Context) error {
 // onlyChanges reports whether a batch contains only changes of data. Only such a batch may use the front log: an
 // operation's entry must not be acknowledged before it is in the journal.
 func (b *openBatch) onlyChanges() bool {
-	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.isChange })
+	if b.claim != "" || b.published != nil {
+		return false
+	}
+	return !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.isChange })
 }
 
 // WhenFlushed calls done once every acknowledged change survives a power loss.
@@ -371,7 +380,10 @@ const (
 // mayPublishDirect reports whether to try direct publishing for the next change. The caller holds w.mu.
 func (w *Writer) mayPublishDirect(size int) bool {
 	idle := w.publisher == publisherNone && len(w.queue) == 0 && w.end.fullSince.IsZero()
-	return idle && !w.settings.delaysBatches(w.marker.flushed) && w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
+	if !idle || w.settings.delaysBatches(w.marker.flushed) {
+		return false
+	}
+	return w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
 }
 
 // endDirect hands publishing back to Run. The caller holds w.mu.
@@ -393,7 +405,9 @@ func (w *Writer) publishDirect(b *openBatch) {
 	}
 	w.mu.Lock()
 	if !answered {
-		w.cut = w.cut || len(w.queue) == 0
+		if len(w.queue) == 0 {
+			w.cut = true // b will be the last batch, and must take no more entries once it is sealed
+		}
 		w.queue = append([]*openBatch{b}, w.queue...)
 		b.forced = true
 	}
@@ -415,12 +429,14 @@ func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) err
 	lost := append([]*openBatch{inFlight}, w.queue...)
 	w.queue = nil
 	w.mu.Unlock()
+
 	w.undecided.drop(w.end.unseen)
 	w.end.unseen = 0
 	for _, b := range lost {
 		w.undecided.drop(b.undecided)
 	}
 	w.failBatches(err, lost)
+
 	// Once all logged entries are applied, the store has the version of every object.
 	err = w.applier.Drain(ctx)
 	w.mu.Lock()

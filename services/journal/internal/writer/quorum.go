@@ -82,8 +82,11 @@ func (w *Writer) passQuorumGate(ctx context.Context, u diskspace.Use) error {
 		masters := g.masters.Load()
 		log := g.log.Load()
 		// The copies' disks fill up together. If that has cost the quorum, only changes that free space can restore it.
-		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.CheckSpace(diskspace.DataAfterRefusal, 0)) != "" {
-			return nil
+		if log == nil && u == diskspace.Release {
+			shortage := w.log.CheckSpace(diskspace.DataAfterRefusal, 0)
+			if diskspace.FullDisk(shortage) != "" {
+				return nil
+			}
 		}
 		if err := cmp.Or(w.Err(), log.causeAfter(g.timeouts.Quorum), masters.causeAfter(g.timeouts.Quorum)); err != nil {
 			return err
@@ -142,7 +145,7 @@ func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context
 // which aborts the append, if openCtx has ended and the outage has lasted longer than an election.
 func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct{}, b *openBatch, sent time.Time) {
 	g := &w.gate
-	g.log.Store(&Outage{bus.ErrNoQuorum, sent})
+	g.log.Store(&Outage{Cause: bus.ErrNoQuorum, Since: sent})
 	defer g.log.Store(nil)
 	select {
 	case <-answered:
@@ -150,7 +153,8 @@ func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct
 	case <-time.After(time.Until(sent.Add(g.timeouts.Election))):
 	}
 	g.logger.Error("the journal does not answer: writes are blocked, and fail after the quorum timeout", "error", bus.ErrNoQuorum)
-	for overdue := time.After(time.Until(sent.Add(g.timeouts.Quorum))); ; {
+	overdue := time.After(time.Until(sent.Add(g.timeouts.Quorum)))
+	for {
 		select {
 		case <-overdue:
 			w.failUndecided(b)
@@ -177,7 +181,8 @@ func (w *Writer) failUndecided(inFlight *openBatch) {
 			}
 			return c.isChange
 		})
-		reserved, b.reserved = reserved+b.reserved, 0
+		reserved += b.reserved
+		b.reserved = 0
 	}
 	w.changed.Broadcast()
 	w.mu.Unlock()
@@ -210,6 +215,7 @@ func (w *Writer) Park(change Access, submit func()) {
 	}
 }
 
+// run submits the parked changes in order, until none is left.
 func (p *parkedQueue) run() {
 	for submit := p.next(); submit != nil; submit = p.next() {
 		submit()
@@ -217,6 +223,7 @@ func (p *parkedQueue) run() {
 	}
 }
 
+// next dequeues the oldest parked function. It returns nil, and marks the queue as empty, if there is none.
 func (p *parkedQueue) next() (submit func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -224,7 +231,8 @@ func (p *parkedQueue) next() (submit func()) {
 		p.nonEmpty.Store(false)
 		return nil
 	}
-	submit, p.submits[0] = p.submits[0], nil
+	submit = p.submits[0]
+	p.submits[0] = nil
 	p.submits = p.submits[1:]
 	return submit
 }

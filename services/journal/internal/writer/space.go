@@ -78,13 +78,13 @@ func (w *Writer) AwaitSpace(ctx context.Context, u diskspace.Use) error {
 // spaceAvailable records that there is space for class u, and so for all classes that need less free space.
 func (w *Writer) spaceAvailable(u diskspace.Use) {
 	w.spaceGate.mu.Lock()
-	was := w.spaceGate.since[u]
+	wasBlocked := !w.spaceGate.since[u].IsZero()
 	clear(w.spaceGate.since[u:])
 	if u == diskspace.Data {
 		w.spaceGate.largest = 0
 	}
 	w.spaceGate.mu.Unlock()
-	if u == diskspace.Data && !was.IsZero() {
+	if u == diskspace.Data && wasBlocked {
 		w.onFull(nil)
 	}
 }
@@ -96,7 +96,8 @@ func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arriv
 		return err
 	}
 	now := w.now()
-	waited := max(now.Sub(arrived), now.Sub(w.spaceGate.block(u, n, now)))
+	blockedSince := w.spaceGate.block(u, n, now)
+	waited := max(now.Sub(arrived), now.Sub(blockedSince))
 	timeout := time.Duration(w.fullTimeout.Load())
 	if waited >= min(fullReportDelay, timeout) {
 		w.onFull(full)
@@ -177,7 +178,8 @@ func (w *Writer) WatchSpace(ctx context.Context) error {
 // takes too long. It calls check while it waits, and stops at its error. It reports no shortage, because writers still
 // have space.
 func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks bus.Space, bytes uint64, check func(context.Context) error) error {
-	for began := w.now(); ; {
+	began := w.now()
+	for {
 		full := disks.FitsBackground(bytes)
 		if full == nil {
 			return nil

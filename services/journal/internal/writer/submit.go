@@ -20,7 +20,8 @@ func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
 		done(err)
 		return
 	}
-	switch direct, err := w.enqueue(&c, size, done); {
+	direct, err := w.enqueue(&c, size, done)
+	switch {
 	case err != nil:
 		w.unreserve(size, c.growth)
 		done(err)
@@ -41,13 +42,20 @@ func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBat
 	if err = w.admit(c, 1); err == nil {
 		w.placeChange(c, events.Part{}, size, completion{done: done, durable: c.Durable})
 	}
-	switch {
-	case goesDirect && err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges():
-		direct, w.queue[0], w.queue = w.queue[0], nil, w.queue[:0]
-	case goesDirect:
-		w.endDirect()
+	if !goesDirect {
+		return nil, err
 	}
-	return direct, err
+
+	// admit may have placed a claim or other entries before the change. Only Run may publish those.
+	onlyThisChange := err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges()
+	if !onlyThisChange {
+		w.endDirect()
+		return nil, err
+	}
+	direct = w.queue[0]
+	w.queue[0] = nil
+	w.queue = w.queue[:0]
+	return direct, nil
 }
 
 // SubmitRun places the parts of one change at consecutive positions. Either all of them take effect, or none. done is
@@ -98,17 +106,24 @@ func (w *Writer) enqueueRun(parts []Change, size int, aborted *atomic.Bool, done
 	defer w.mu.Unlock()
 	if aborted == nil {
 		w.awaitUnpaused()
-	} else if w.awaitRewound(); aborted.Load() {
-		return errPredecessorFailed
+	} else { // the caller has paused the writer itself
+		w.awaitRewound()
+		if aborted.Load() {
+			return errPredecessorFailed
+		}
 	}
 	for i := range parts {
 		if err := w.admit(&parts[i], uint32(len(parts))); err != nil {
 			return err
 		}
 	}
+
 	batchBytes := w.settings.FlushBytes
-	if n := len(w.queue); n > 0 && w.queue[n-1].claim == "" && w.queue[n-1].builder.Size()+size > batchBytes {
-		w.cut = true
+	if n := len(w.queue); n > 0 {
+		open := w.queue[n-1]
+		if open.claim == "" && open.builder.Size()+size > batchBytes {
+			w.cut = true // the run begins a new message
+		}
 	}
 	for i := range parts {
 		part := events.Part{Index: uint32(i), Count: uint32(len(parts))}
@@ -117,12 +132,12 @@ func (w *Writer) enqueueRun(parts []Change, size int, aborted *atomic.Bool, done
 			c = completion{done: done, durable: parts[i].Durable}
 		}
 		if len(parts) == 1 {
-			part = events.Part{}
+			part = events.Part{} // a single change is no run
 		}
 		w.placeChange(&parts[i], part, parts[i].size(), c)
 	}
 	if len(parts) > 1 {
-		w.cut = batchOverhead+size > batchBytes
+		w.cut = batchOverhead+size > batchBytes // a large run also ends its last message
 	}
 	return nil
 }
@@ -191,19 +206,23 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 		e.Before = w.versionsAtEnd(c)
 	} else {
 		var assigned events.Position
-		if e.Request, assigned, e.Before = c.Guard.Admitted(); assigned != version {
+		e.Request, assigned, e.Before = c.Guard.Admitted()
+		if assigned != version { // a replayed request keeps its original version
 			e.Version = assigned
 			version = assigned
 		}
 	}
+
 	first, _ := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
 	for i, before := range e.Before {
-		if before >= version { // a store skips an entry whose version an object has, and a first sync relies on their growth
+		// A store skips an entry whose version an object has already, and a first sync relies on growing versions.
+		if before >= version {
 			w.logger.Error("broken invariant: an object's version does not grow", "image", c.Image.Name(), "object", first+uint64(i),
 				"from", before.String(), "to", version.String())
 		}
 		w.pending[objectKey{c.Image.ID(), first + uint64(i)}] = version
 	}
+
 	w.marker.changed = true
 	done.isChange = true
 	b := w.place(e, size, done)
@@ -216,8 +235,8 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 
 // Removed reports whether an image is no longer in the store.
 func (w *Writer) Removed(image *store.Image) bool {
-	now, ok := w.store.Image(image.ID())
-	return !ok || now != image
+	current, ok := w.store.Image(image.ID())
+	return !ok || current != image
 }
 
 // messageBytesMax bounds a message of several entries. The entry that fills a batch may exceed Settings.FlushBytes, or
@@ -230,14 +249,17 @@ func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 	if n := len(w.queue); n > 0 && !w.cut {
 		open = w.queue[n-1]
 	}
-	if open == nil || open.builder.Size()+size > messageBytesMax || open.builder.Size() >= w.settings.FlushBytes {
-		open = &openBatch{tag: w.tag, first: events.At(w.tag, w.next), builder: events.NewBatchBuilder(w.buffers.get(batchOverhead + size))}
+	fits := open != nil && open.builder.Size()+size <= messageBytesMax && open.builder.Size() < w.settings.FlushBytes
+	if !fits {
+		buffer := w.buffers.get(batchOverhead + size)
+		open = &openBatch{tag: w.tag, first: events.At(w.tag, w.next), builder: events.NewBatchBuilder(buffer)}
 		if w.settings.FlushAge > 0 {
 			open.opened = w.now()
 		}
 		w.queue = append(w.queue, open)
 		w.cut = false
 	}
+
 	w.buffers.extend(open.builder, size)
 	open.builder.Append(e)
 	if c.done != nil {

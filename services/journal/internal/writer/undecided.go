@@ -75,6 +75,7 @@ func (u *undecided) lastBefore(read Access) uint64 {
 	return 0
 }
 
+// isDecided reports whether the change with a number from lastBefore is decided. An error says why it never will be.
 func (u *undecided) isDecided(number uint64) (bool, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -114,6 +115,8 @@ func (w *Writer) AwaitDecided(ctx context.Context, read Access) error {
 	return g.await(ctx, &w.undecided, read)
 }
 
+// await waits until those changes in u that the read must wait for are decided. It fails after Timeouts.Quorum, which
+// counts from the start of the log's outage if there is one.
 func (g *quorumGate) await(ctx context.Context, u *undecided, read Access) error {
 	number := u.lastBefore(read)
 	if number == 0 {

@@ -155,16 +155,29 @@ type Timeouts struct {
 // New returns a writer for the tag that was just claimed at the mark claim. The caller must call [Writer.Run].
 func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
-		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
-		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull, disks: cfg.Disks, load: cfg.Load,
-		expendable: cfg.Expendable, logger: cfg.Logger,
-		tag: claim.Position.Tag(), end: endState{mark: claim}, next: 1, latch: cfg.Latch,
-		now:       time.Now,
-		spaceGate: spaceGate{blocked: make(chan struct{}, 1)},
-		gate:      quorumGate{timeouts: cfg.Timeouts, logger: cfg.Logger, replicated: cfg.Replicated},
-		maxEntry:  events.MaxEntry,
-		pending:   map[objectKey]events.Position{},
-		kick:      make(chan struct{}, 1),
+		store:        cfg.Store,
+		log:          cfg.Log,
+		applier:      cfg.Applier,
+		subject:      cfg.Subject,
+		settings:     cfg.Settings,
+		front:        cfg.Front,
+		frontEnabled: cfg.FrontEnabled,
+		claim:        cfg.Claim,
+		onFull:       cfg.OnFull,
+		disks:        cfg.Disks,
+		load:         cfg.Load,
+		expendable:   cfg.Expendable,
+		logger:       cfg.Logger,
+		latch:        cfg.Latch,
+		tag:          claim.Position.Tag(),
+		next:         1,
+		end:          endState{mark: claim},
+		now:          time.Now,
+		spaceGate:    spaceGate{blocked: make(chan struct{}, 1)},
+		gate:         quorumGate{timeouts: cfg.Timeouts, logger: cfg.Logger, replicated: cfg.Replicated},
+		maxEntry:     events.MaxEntry,
+		pending:      map[objectKey]events.Position{},
+		kick:         make(chan struct{}, 1),
 	}
 	w.changed = sync.NewCond(&w.mu)
 	w.SetFullTimeout(cfg.Timeouts.Full)
@@ -229,7 +242,8 @@ func (w *Writer) Pause() error {
 	defer w.mu.Unlock()
 	w.paused++
 	w.wake() // send the batch that is being delayed
-	for (w.exclusive || len(w.queue) > 0 || w.publisher != publisherNone) && w.failure == nil {
+	busy := func() bool { return w.exclusive || len(w.queue) > 0 || w.publisher != publisherNone }
+	for busy() && w.failure == nil {
 		w.changed.Wait()
 	}
 	if w.failure != nil {
@@ -329,7 +343,8 @@ func (s Settings) delaysBatches(flushed bool) bool {
 
 // due reports whether a delayed message is due, and otherwise the time until it is.
 func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duration) {
-	if bytes >= s.FlushBytes || (s.FlushEntries > 0 && entries >= s.FlushEntries) || age >= s.FlushAge {
+	enoughEntries := s.FlushEntries > 0 && entries >= s.FlushEntries
+	if bytes >= s.FlushBytes || enoughEntries || age >= s.FlushAge {
 		return true, 0
 	}
 	return false, s.FlushAge - age
