@@ -24,13 +24,15 @@ type listing struct {
 	held     map[string]bool   // the UUIDs of the images that any backup has
 }
 
+// update returns the listing that follows l, given the backups of the series that were just read, oldest first.
 func (l listing) update(repo string, calendar schedule.Calendar, all []repo.Backup, now time.Time) listing {
 	next := listing{repo: repo, since: now, calendar: calendar, held: map[string]bool{}}
 	if l.repo == repo {
 		next.since = l.since
 	}
 	for _, b := range all {
-		next.backups = append(next.backups, good{ID: b.ID, moment: moment{b.Position, b.Time, b.Scheduled.Due}})
+		taken := moment{Position: b.Position, Time: b.Time, Due: b.Scheduled.Due}
+		next.backups = append(next.backups, good{ID: b.ID, moment: taken})
 		next.omitted = b.OmittedWhy
 		for _, image := range b.Images {
 			next.held[image.UUID] = true
@@ -46,12 +48,18 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 	if s.listed.repo == p.repo() {
 		listed = s.listed
 	}
+
+	// Go back from the last backup to the newest one that is not lost, if there is any.
 	newest := last
-	for older := listed.backups; newest.ID != "" && lost(newest.ID); {
-		if newest = (good{}); len(older) > 0 {
-			newest, older = older[len(older)-1], older[:len(older)-1]
+	older := listed.backups
+	for newest.ID != "" && lost(newest.ID) {
+		newest = good{}
+		if len(older) > 0 {
+			newest = older[len(older)-1]
+			older = older[:len(older)-1]
 		}
 	}
+
 	out := newest.describe(s.opened)
 	newest.Time, _ = newest.date(s.opened)
 	out.BackupCoverage = s.images.omitted(listed)
@@ -63,14 +71,20 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 		out.Overdue = overdue
 		out.SetError(why)
 	}
+
 	switch {
-	case out.Overdue, listed.repo == "":
+	case out.Overdue, listed.repo == "": // the reason is known already, or the repository has not been read yet
 	case newest.ID == "" && last.ID != "":
-		if out.Overdue, out.Error = true, "all its backups are damaged or were removed"; !p.BackupOnly {
-			out.SetError(hints.Errorf("%s: `%s` makes a new one", out.Error, hints.Here("schedule", "run", s.cfg.Directory.String(), p.Name)))
+		out.Overdue = true
+		out.Error = "all its backups are damaged or were removed"
+		if !p.BackupOnly {
+			run := hints.Here("schedule", "run", s.cfg.Directory.String(), p.Name)
+			out.SetError(hints.Errorf("%s: `%s` makes a new one", out.Error, run))
 		}
 	case s.images.needsBackup() && listed.tooOld(p, newest, s.unprotected[p.Name], now):
-		if out.Overdue, out.Error = true, "no recent backup can be restored"; p.BackupOnly {
+		out.Overdue = true
+		out.Error = "no recent backup can be restored"
+		if p.BackupOnly {
 			out.Error += "; if no newer snapshot of the whole directory has arrived, check the schedules of its primary"
 		}
 	case out.Error == "":
@@ -94,7 +108,9 @@ func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.
 	if newest.ID == "" && noneSince != 0 {
 		from = noneSince.Time()
 	}
-	if (newest.ID == "" && noneSince == 0) || from.Sub(now) > lateTimeout { // a date in the future must not silence it until then
+	undated := newest.ID == "" && noneSince == 0
+	inFuture := from.Sub(now) > lateTimeout // such a date must not silence the warning until then
+	if undated || inFuture {
 		from = l.since
 	}
 	return now.After(l.calendar.Deadline(from, least))
@@ -118,10 +134,11 @@ var errReturned = errors.New("its repository was away, and is back: it catches u
 // upToDate returns what to say about a failure now. A failure stays until the next attempt ends, which can take hours, and
 // must not call a repository missing meanwhile.
 func upToDate(failure error) error {
-	switch e, ok := errors.AsType[openError](failure); {
-	case !ok || e.stillAway.Load():
+	openFailure, failedToOpen := errors.AsType[openError](failure)
+	if !failedToOpen || openFailure.stillAway.Load() {
 		return failure
-	case errors.Is(failure, errRemoval):
+	}
+	if errors.Is(failure, errRemoval) {
 		return fmt.Errorf("%w: %w", errRemoval, errReturned)
 	}
 	return errReturned

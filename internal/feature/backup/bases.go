@@ -41,7 +41,8 @@ func (s *shipper) repairedSince(base repo.Backup) bool {
 	return s.opened.Store.Integrity().Corrected() > base.Started && base.Continuous.Source != s.source()
 }
 
-// listBases returns the bases that the history passes through, oldest first, and a sequence above all of the directory.
+// listBases returns the complete bases that this copy's history passes through, oldest first. It also returns a sequence
+// that exceeds those of all backups of the directory.
 func (s *shipper) listBases(ctx context.Context, to destination) (bases []repo.Backup, sequence uint64, _ error) {
 	if err := to.listing.Acquire(ctx, 1); err != nil {
 		return nil, 0, err
@@ -54,7 +55,8 @@ func (s *shipper) listBases(ctx context.Context, to destination) (bases []repo.B
 	}
 	history := s.history()
 	for _, l := range all {
-		if sequence = max(sequence, l.Sequence+1); l.State == repo.Complete && l.IsBase() && passesThrough(history, l.Backup) {
+		sequence = max(sequence, l.Sequence+1)
+		if l.State == repo.Complete && l.IsBase() && passesThrough(history, l.Backup) {
 			bases = append(bases, l.Backup)
 		}
 	}
@@ -68,7 +70,9 @@ func (s *shipper) listBases(ctx context.Context, to destination) (bases []repo.B
 // resume continues from the newest moment of this history, if the journal tells what has changed since.
 func (s *shipper) resume(ctx context.Context, to destination) error {
 	s.previous = repo.Backup{}
-	s.update(func(p *progress) { p.moment, p.base, p.current = repo.Moment{}, "", time.Time{} })
+	s.update((*progress).forgetMoment)
+
+	// Find the newest base of this plan.
 	bases, sequence, err := s.listBases(ctx, to)
 	if err != nil || len(bases) == 0 {
 		return err
@@ -79,6 +83,8 @@ func (s *shipper) resume(ctx context.Context, to destination) error {
 	if !ok || to.lost()(base.ID) {
 		return nil
 	}
+
+	// Find the newest moment of that base which this copy's history has.
 	tree, err := to.repo.ListTree(ctx, base)
 	if err != nil {
 		return err
@@ -91,19 +97,21 @@ func (s *shipper) resume(ctx context.Context, to destination) error {
 	}
 	tip := ends[len(ends)-1]
 	made, _ := s.opened.Ages.Date(tip.Position, tip.Time)
-	current := time.Now().Add(-max(0, time.Since(made.Time()))) // on the monotonic clock, so it ages if the other is set back
+	age := max(0, time.Since(made.Time()))
+	current := time.Now().Add(-age) // on the monotonic clock, so the moment ages even if the wall clock is set back
 	b := &branch{tip: tip, to: to, sequence: sequence, current: current}
 	s.previous = base
 	s.reached(b, tip.Position)
-	why := tree.Gap()
-	if why == nil {
-		b.tracker, why = s.trackSince(ctx, tip.Backup)
+
+	obstacle := tree.Gap()
+	if obstacle == nil {
+		b.tracker, obstacle = s.trackSince(ctx, tip.Backup)
 	}
-	if why == nil {
-		s.follow(b)
-	} else {
-		s.cfg.Log.Info("a continuous backup starts from a new base", "schedule", s.plan.Name, "reason", why)
+	if obstacle != nil {
+		s.cfg.Log.Info("a continuous backup starts from a new base", "schedule", s.plan.Name, "reason", obstacle)
+		return nil
 	}
+	s.follow(b)
 	return nil
 }
 
@@ -116,7 +124,9 @@ func (s *shipper) trackSince(ctx context.Context, moment repo.Backup) (*store.Tr
 			known = append(known, info.ID)
 		}
 	}
-	tracker := st.Track(known...) // first, so that it has what the reading misses
+
+	// The tracker starts before the journal is read, so that it sees the changes that the reading misses.
+	tracker := st.Track(known...)
 	mark := events.Mark{Position: moment.Position, Chain: moment.Continuous.Chain}
 	err := s.opened.Journal.ReadAfter(ctx, mark, st.Applied().Position, func(m events.JournalMessage) error {
 		if !tracker.Recall(m, moment.Position) {
@@ -135,7 +145,9 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 	if s.basing != nil || now.Before(s.nextBase) {
 		return
 	}
-	// Another copy may have had wrong bytes. Its base is trusted only while nothing can be shipped, and passes on its source.
+
+	// The new base reuses no chunks of the previous one if those may have wrong bytes: after a repair, or if they were read
+	// from another copy. Another copy's base is trusted only while no branch can be shipped, and then passes on its source.
 	to, previous := s.to, s.previous
 	if s.repairedSince(previous) || (s.branch != nil && previous.Continuous.Source != s.source()) {
 		previous = repo.Backup{}
@@ -152,20 +164,23 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 			b.tracker.Stop()
 			return nil, to.explain(err)
 		}
-		b.tip, b.sequence = to.repo.TipOf(base), base.Sequence
+		b.tip = to.repo.TipOf(base)
+		b.sequence = base.Sequence
 		return b, nil
 	})
 }
 
 // storeBase backs up the first cut of a new branch. previous may be zero.
 func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup) (repo.Backup, error) {
-	source, spool := cmp.Or(previous.Continuous.Source, s.source()), s.newSpool()
+	source := cmp.Or(previous.Continuous.Source, s.source())
+	spool := s.newSpool()
 	defer spool.close()
 	cut, err := s.cut(b, spool)
 	if err != nil {
 		return repo.Backup{}, err
 	}
 	defer cut.Close(true)
+
 	head := s.headOf(cut)
 	head.ID = repo.NewID(head.Directory, b.current)
 	head.Started = events.InstantOf(b.current)
@@ -174,11 +189,15 @@ func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup
 	for i, image := range cut.Images {
 		uuid := head.Images[i].UUID
 		head.Images[i].Snapshot = head.ID + "/" + uuid
-		contents = append(contents, cutContent{image, s.opened.Repairs, previous.ID + "/" + uuid, previous.Position})
+		contents = append(contents, cutContent{
+			image: image, repairs: s.opened.Repairs, previous: previous.ID + "/" + uuid, since: previous.Position,
+		})
 	}
+
 	meter, release := s.meter(ctx, b.to)
 	defer release()
-	if head, err = b.to.repo.Create(ctx, head, contents, meter); fault.CodeOf(err) == fault.NoSpace {
+	head, err = b.to.repo.Create(ctx, head, contents, meter)
+	if fault.CodeOf(err) == fault.NoSpace {
 		err = errors.Join(err, b.to.giveBack(ctx, b.to.repo, head))
 	} else if err == nil {
 		b.to.present.add(time.Now(), head)
@@ -194,7 +213,8 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	if errors.Is(made.err, errRestoring) {
 		return false
 	}
-	if s.baseFailures > 0 || !errors.Is(made.err, store.ErrCutSpoiled) { // one such operation needs no operator
+	// An operation that spoils a single cut needs no operator, so such a failure is reported only if it is not the first.
+	if s.baseFailures > 0 || !errors.Is(made.err, store.ErrCutSpoiled) {
 		s.report(ctx, &s.progress.basing, made.err)
 	}
 	switch {
@@ -205,7 +225,7 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	case b.to != s.to: // the repository's file has changed meanwhile
 		b.tracker.Stop()
 		return false
-	case s.branch == nil: // or that has a newer moment
+	case s.branch == nil: // a running branch would have a newer moment than this base
 		s.reached(b, b.tip.Position)
 	default:
 		b.inDoubt = s.branch.inDoubt || s.branch.tip.Position > b.tip.Position
@@ -233,21 +253,30 @@ func (s *shipper) startAudit(ctx context.Context, now time.Time) {
 	if s.branch != nil {
 		tip = s.branch.tip
 	}
-	s.audited, s.auditing = now, inBackground(func() (audit, error) {
+	s.audited = now
+	s.auditing = inBackground(func() (audit, error) {
 		bases, _, err := s.listBases(ctx, to)
-		if err == nil && found.of != nil {
+		if err != nil {
+			return found, to.explain(err)
+		}
+		if found.of != nil {
 			found.loss, err = checkTip(ctx, to, bases, tip)
+			if err != nil || found.loss != nil {
+				return found, to.explain(err)
+			}
 		}
-		if err == nil && found.loss == nil {
-			err = s.tidy(ctx, to, slices.DeleteFunc(bases, func(b repo.Backup) bool { return !s.owns(b) }), unpruned)
-		}
+
+		own := slices.DeleteFunc(bases, func(b repo.Backup) bool { return !s.owns(b) })
+		err = s.tidy(ctx, to, own, unpruned)
 		return found, to.explain(err)
 	})
 }
 
+// finishAudit records the outcome of an audit, and abandons the current branch if the audit has found its tip lost.
 func (s *shipper) finishAudit(ctx context.Context, found outcome[audit]) {
 	s.auditing = nil
-	if s.report(ctx, &s.progress.removing, found.err); found.err != nil {
+	s.report(ctx, &s.progress.removing, found.err)
+	if found.err != nil {
 		s.auditRetry = time.Now().Add(s.auditWait.Next())
 	} else {
 		s.auditRetry = time.Time{}
@@ -258,29 +287,36 @@ func (s *shipper) finishAudit(ctx context.Context, found outcome[audit]) {
 	}
 }
 
+// checkTip returns as loss why the repository cannot restore a tip, or nil if it can. The second error means that the
+// check itself has failed.
 func checkTip(ctx context.Context, to destination, bases []repo.Backup, tip repo.Tip) (loss, _ error) {
 	if !slices.ContainsFunc(bases, func(b repo.Backup) bool { return b.ID == tip.Base.ID }) {
 		return baseLost(tip.Base.ID), nil
 	}
 	tree, err := to.repo.ListTree(ctx, tip.Base)
-	if err != nil || tip.IsBase() || slices.ContainsFunc(tree.Moments(), func(m repo.Moment) bool { return m.ID == tip.ID }) {
+	if err != nil {
 		return nil, err
+	}
+	if tip.IsBase() || slices.ContainsFunc(tree.Moments(), func(m repo.Moment) bool { return m.ID == tip.ID }) {
+		return nil, nil
 	}
 	return cmp.Or(tree.Gap(), fmt.Errorf("the segment of moment %s is missing", tip.ID)), nil
 }
 
-// tidy removes the failed tries and the expired ones of some bases, and prunes if it has.
+// tidy removes the failed tries before the newest of some bases, and those bases that have expired. Then it prunes, if it
+// has removed anything or if unpruned says that an earlier removal may have left chunks.
 func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup, unpruned bool) error {
 	if len(bases) == 0 {
 		return nil
 	}
 	removed, err := to.repo.DiscardEarlier(ctx, bases[len(bases)-1])
-	if err == nil {
-		err = to.repo.Reconsider(ctx)
-	}
 	if err != nil {
 		return err
 	}
+	if err := to.repo.Reconsider(ctx); err != nil {
+		return err
+	}
+
 	for _, base := range superseded(bases, s.isOld, to.lost(), s.opened.inventory().quarantined) {
 		gone, err := s.removeIfExpired(ctx, to, base)
 		if err != nil {
@@ -296,11 +332,13 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 
 // isOld reports whether the retention is over for a moment of this history, by its position and a time that it is stamped with.
 func (s *shipper) isOld(at events.Position, stamp events.Instant) bool {
-	return ages.Of(stamp, events.InstantOf(time.Now()), s.opened.Ages.Since(at)) > s.plan.keep()+s.plan.interval()
+	age := ages.Of(stamp, events.InstantOf(time.Now()), s.opened.Ages.Since(at))
+	return age > s.plan.keep()+s.plan.interval()
 }
 
-// removeIfExpired spares a base with a moment that is recent, or that this history lacks: that is another primary's, or has
-// the only copy of writes which a fail-over has lost.
+// removeIfExpired removes a base with its segments, and reports whether it did. It spares a base with a recent moment. It
+// also spares one with a moment that this history lacks: such a moment is another primary's, or has the only copy of writes
+// which a fail-over has lost.
 func (s *shipper) removeIfExpired(ctx context.Context, to destination, base repo.Backup) (bool, error) {
 	tree, err := to.repo.ListTree(ctx, base)
 	if err != nil {

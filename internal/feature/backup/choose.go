@@ -31,6 +31,7 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 	if err != nil {
 		return out, err
 	}
+
 	s := selection{BackupChooseRequest: request, damage: r.causes()}
 	chooser := choice.Query{Until: s.Until, From: s.From}.Chooser(s.skips)
 	chooser.Covers = s.covers
@@ -40,6 +41,7 @@ func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest
 	if err := s.decide(); err != nil {
 		return out, fmt.Errorf("%w; `%s` shows the backups", err, hints.Command("backup", "list", "--repo", r.name))
 	}
+
 	for _, b := range s.chosen {
 		one := api.ChosenBackup{Backup: *r.describe(b, repo.Complete), History: b.History, AfterGap: b.AfterGap}
 		one.Damage = s.damageOf(b)
@@ -69,13 +71,16 @@ func (s *selection) warnf(format string, args ...any) {
 	s.warnings = append(s.warnings, fmt.Sprintf(format, args...))
 }
 
+// covers reports whether a directory is the scope itself, or is below it if the request is for a tree.
 func (s *selection) covers(directory string) bool {
-	return directory == s.Scope.String() || (s.Tree && strings.HasPrefix(directory, strings.TrimSuffix(s.Scope.String(), "/")+"/"))
+	scope := s.Scope.String()
+	return directory == scope || (s.Tree && strings.HasPrefix(directory, strings.TrimSuffix(scope, "/")+"/"))
 }
 
 // damageOf returns why a backup or a moment cannot be restored whole. A lost segment only ends the moments of its base.
 func (s *selection) damageOf(b repo.Backup) string {
-	if cause := s.damage[cmp.Or(b.Continuous.Base, b.ID)]; repo.LostSegment(cause) == "" {
+	id := cmp.Or(b.Continuous.Base, b.ID) // the damage of a moment is recorded for its base
+	if cause := s.damage[id]; repo.LostSegment(cause) == "" {
 		return cause
 	}
 	return ""
@@ -85,8 +90,10 @@ func (s *selection) skips(l repo.Listed) bool {
 	return s.SkipDamaged && (l.State == repo.Unreadable || s.damageOf(l.Backup) != "")
 }
 
+// decide chooses the latest backup of each directory of the scope, and notes what is left out and what to warn of.
 func (s *selection) decide() error {
-	q, directories := choice.Query{Until: s.Until, From: s.From}, choice.Directories(s.all)
+	q := choice.Query{Until: s.Until, From: s.From}
+	directories := choice.Directories(s.all)
 	usable := slices.DeleteFunc(slices.Clone(s.all), s.skips)
 	for _, directory := range directories {
 		if !s.covers(directory) {
@@ -103,17 +110,22 @@ func (s *selection) decide() error {
 			s.leaveOut(directory, q)
 		}
 	}
+
 	scope := strings.TrimSuffix(s.Scope.String(), "/")
 	for _, l := range choice.Unnamed(usable, q) {
 		if s.Tree || repo.MayBeOf(l.ID, s.Scope.String()) {
-			return fault.New(fault.Corrupt, "the directory of backup %s, perhaps in %s, has no readable backup: %s: --skip-damaged restores the others", l.ID, scope, l.WhyUnreadable())
+			return fault.New(fault.Corrupt,
+				"the directory of backup %s, perhaps in %s, has no readable backup: %s: --skip-damaged restores the others",
+				l.ID, scope, l.WhyUnreadable())
 		}
 	}
 	if len(s.chosen) == 0 {
 		return fault.New(fault.NotFound, "%s has no usable backup%s", scope, q.Text())
 	}
+
 	if unnamed := choice.Unnamed(s.all, q); s.Tree && len(unnamed) > 0 {
-		s.warnf("at least one directory is left out, that of backup %s: it has no readable backup, so its name and pool are unknown", unnamed[0].ID)
+		s.warnf("at least one directory is left out, that of backup %s: it has no readable backup, so its name and pool are unknown",
+			unnamed[0].ID)
 		for _, l := range unnamed {
 			s.leftOut = append(s.leftOut, api.LeftOut{Damaged: l.ID, Reason: l.WhyUnreadable()})
 		}
@@ -135,7 +147,8 @@ func (s *selection) decide() error {
 func (s *selection) leaveOut(directory string, q choice.Query) {
 	out := api.LeftOut{Directory: directory, Reason: "it has no usable backup" + q.Text()}
 	for _, l := range s.all {
-		if _, err := choice.Latest([]repo.Listed{l}, directory, q); fault.CodeOf(err) != fault.NotFound { // so it was skipped
+		// A backup that would be a candidate by itself can only have been skipped as damaged.
+		if _, err := choice.Latest([]repo.Listed{l}, directory, q); fault.CodeOf(err) != fault.NotFound {
 			out.Damaged = l.ID
 		}
 	}
@@ -147,13 +160,14 @@ func (s *selection) leaveOut(directory string, q choice.Query) {
 func (s *selection) review(b repo.Backup) {
 	warnOfLast := func(format string, match func(repo.Backup) bool) {
 		for _, l := range slices.Backward(s.all) {
-			if l.State == repo.Complete && (s.Until == 0 || l.Time <= s.Until) && match(l.Backup) {
+			inTime := s.Until == 0 || l.Time <= s.Until
+			if l.State == repo.Complete && inTime && match(l.Backup) {
 				s.warnf(format, b.Directory, fmt.Sprintf("%s (%s at %s)", l.ID, l.Directory, l.Site))
 				return
 			}
 		}
 	}
-	// That one is damaged, of another branch, or of a site at which the pool has another name.
+	// Such a backup is damaged, of another branch, or of a site at which the pool has another name.
 	warnOfLast("%s has a backup at a later position, which is not used: %s", func(other repo.Backup) bool {
 		return other.Position > b.Position && choice.SameDirectory(other, b)
 	})
@@ -161,10 +175,12 @@ func (s *selection) review(b repo.Backup) {
 		return other.Directory == b.Directory && other.SiteUUID() == b.SiteUUID() && !choice.SameDirectory(other, b)
 	})
 	if slices.ContainsFunc(s.chosen, func(other repo.Backup) bool { return other.Time.Sub(b.Time) > staleInterval }) {
-		s.warnf("%s was last backed up on %s, days before others: it may have been removed since", b.Directory, b.Time.Time().Format(time.DateOnly))
+		s.warnf("%s was last backed up on %s, days before others: it may have been removed since",
+			b.Directory, b.Time.Time().Format(time.DateOnly))
 	}
 	if b.Gap != "" {
-		s.warnf("%s can be restored whole only up to %s, position %s, because its continuous backup has a gap: %s", b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, b.Gap)
+		s.warnf("%s can be restored whole only up to %s, position %s, because its continuous backup has a gap: %s",
+			b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, b.Gap)
 	}
 	if b.Disorder != "" {
 		s.warnf("the clocks disagreed while %s was backed up, so %s is chosen by the order of positions: %s", b.Directory, b.ID, b.Disorder)
@@ -180,9 +196,11 @@ func (s *selection) review(b repo.Backup) {
 	}
 }
 
-// schedulesOf returns the schedules of some backups. The newest backup has the settings of a tree.
+// schedulesOf returns the schedules that some backups have recorded, each once. Several backups may record the schedule
+// of a tree: then the settings in the newest backup apply.
 func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
-	for _, b := range slices.SortedFunc(slices.Values(backups), func(a, b repo.Backup) int { return cmp.Compare(b.Started, a.Started) }) {
+	newestFirst := slices.SortedFunc(slices.Values(backups), func(a, b repo.Backup) int { return cmp.Compare(b.Started, a.Started) })
+	for _, b := range newestFirst {
 		all = append(all, lists.Map(b.Schedules, func(s repo.Schedule) api.Schedule {
 			if s.Tree != "" {
 				return api.Schedule{Name: s.Name, Tree: s.Tree, ScheduleSettings: s.Settings}
@@ -190,6 +208,7 @@ func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
 			return api.Schedule{Name: s.Name, Directory: b.Directory, ScheduleSettings: s.Settings}
 		})...)
 	}
+
 	order := func(a, b api.Schedule) int {
 		return cmp.Or(cmp.Compare(a.Directory, b.Directory), cmp.Compare(a.Tree, b.Tree), cmp.Compare(a.Name, b.Name))
 	}
@@ -197,7 +216,8 @@ func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
 	return slices.CompactFunc(all, func(a, b api.Schedule) bool { return order(a, b) == 0 })
 }
 
-// withAllMoments adds to some backups what a listing tells of their moments, and to damage those after a gap.
+// withAllMoments returns some whole backups together with the moments of those that are bases. It notes in damage, by ID,
+// the moments that are after a gap.
 func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.Listed, damage map[string]string) ([]repo.Listed, error) {
 	all := slices.Clone(whole)
 	for _, l := range whole {

@@ -38,23 +38,33 @@ func (p Plan) keep() time.Duration {
 	return time.Duration(p.Settings.Backup.ContinuousKeepSeconds) * time.Second
 }
 
-// outgrown reports whether a new base should follow a tip. Segments expire only together with their base, so one from
-// the far future is followed too.
+// outgrown reports whether a new base should follow a tip, because its base has too many segments or ranges, or is too
+// old. Segments expire only together with their base, so a base that is dated far in the future counts as old too.
 func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
-	return t.Segments() >= baseSegmentsMax || t.Ranges >= baseRangesMax || now.Sub(t.Base.Started.Time()).Abs() >= min(p.keep(), baseInterval)
+	if t.Segments() >= baseSegmentsMax || t.Ranges >= baseRangesMax {
+		return true
+	}
+	baseAge := now.Sub(t.Base.Started.Time()).Abs()
+	return baseAge >= min(p.keep(), baseInterval)
 }
 
+// auditDue reports whether an audit should follow the one at last. An active shipper audits more often than an idle one.
 func (p Plan) auditDue(last, now time.Time, active bool) bool {
-	return now.Sub(last) >= idleInterval || (active && now.Sub(last) >= min(p.keep(), auditInterval))
+	elapsed := now.Sub(last)
+	return elapsed >= idleInterval || (active && elapsed >= min(p.keep(), auditInterval))
 }
 
+// headCheckDue reports whether to read the base's head again, which was done at last. See [headIntervals].
 func (p Plan) headCheckDue(last, now time.Time) bool {
-	return p.interval() <= headIntervalMax && now.Sub(last).Round(p.interval()) >= headIntervals*p.interval()
+	interval := p.interval()
+	return interval <= headIntervalMax && now.Sub(last).Round(interval) >= headIntervals*interval
 }
 
-// superseded returns those of some bases, oldest first, that a sound and old one has followed. Nothing replaces
-// those from before a quarantine, because later ones omit that image.
-func superseded(bases []repo.Backup, old func(events.Position, events.Instant) bool, lost func(id string) bool, quarantined []repo.Image) []repo.Backup {
+// superseded returns the bases that precede the newest base which is both old and not lost. bases is sorted oldest first.
+// A base from before a quarantine is never superseded, because later ones omit the quarantined image.
+func superseded(
+	bases []repo.Backup, old func(events.Position, events.Instant) bool, lost func(id string) bool, quarantined []repo.Image,
+) []repo.Backup {
 	precedesQuarantine := func(b repo.Backup) bool {
 		return slices.ContainsFunc(quarantined, func(image repo.Image) bool { return !slices.Contains(b.Omitted, image.Names[0]) })
 	}
@@ -66,11 +76,16 @@ func superseded(bases []repo.Backup, old func(events.Position, events.Instant) b
 	return nil
 }
 
+// reaches reports whether a position is part of a history.
 func reaches(h lineage.History, at events.Position) bool { return at <= h.End.Position && !h.Lacks(at) }
 
 // passesThrough reports whether a copy's history has the moment of a backup. Two histories may have used one tag.
 func passesThrough(h lineage.History, b repo.Backup) bool {
-	return b.History == h.ID && reaches(h, b.Position) && len(b.Claims) > 0 && b.Claims[len(b.Claims)-1].Chain == claimOf(h.Tags, b.Position).Chain
+	if b.History != h.ID || !reaches(h, b.Position) || len(b.Claims) == 0 {
+		return false
+	}
+	lastClaim := b.Claims[len(b.Claims)-1]
+	return lastClaim.Chain == claimOf(h.Tags, b.Position).Chain
 }
 
 func baseLost(id string) error {
@@ -92,7 +107,15 @@ type progress struct {
 	loss, shipping, basing, removing error
 }
 
-// duringRestore keeps a moment current that has all up to the two entries which began a restore. No guest writes meanwhile.
+// forgetMoment records that no moment is known which can be restored.
+func (p *progress) forgetMoment() {
+	p.moment = repo.Moment{}
+	p.base = ""
+	p.current = time.Time{}
+}
+
+// duringRestore keeps the newest moment current while a restore runs, if that moment lacks only the two entries which began
+// the restore's job. No guest writes meanwhile.
 func (p *progress) duringRestore(job events.Position, now time.Time) {
 	if !p.current.IsZero() && p.covered+2 >= job {
 		p.current = now
@@ -109,6 +132,7 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 	if p.loss != nil {
 		return &api.ContinuousBackup{Late: true, Error: cmp.Or(p.shipping, p.basing, p.loss).Error()}
 	}
+
 	out := &api.ContinuousBackup{ID: p.moment.ID, Position: p.moment.Position}
 	age := max(0, now.Sub(p.current))
 	if !p.current.IsZero() && p.covered == end {
@@ -117,14 +141,17 @@ func (p progress) assess(interval time.Duration, end events.Position, lost func(
 	if out.ID != "" {
 		out.AgeSeconds = age.Seconds()
 	}
+
 	slow := errors.New("the uploads do not keep up with the changes, or the repository does not answer")
 	if p.makesBase {
 		slow = errors.New("it is making a base, which is a whole backup")
 	} else if p.awaitsRestore {
 		slow = errRestoring
 	}
-	gone := fault.CodeOf(p.shipping) == fault.NotFound // the repository, and so also the moment of an idle directory
-	switch out.Late = min(age, now.Sub(p.began)) > 2*interval+uploadTimeout || gone; {
+	repositoryGone := fault.CodeOf(p.shipping) == fault.NotFound // then even the moment of an idle directory is lost
+	tooOld := min(age, now.Sub(p.began)) > 2*interval+uploadTimeout
+	out.Late = tooOld || repositoryGone
+	switch {
 	case out.Late:
 		out.Error = cmp.Or(p.shipping, p.basing, slow).Error()
 	case p.basing != nil:

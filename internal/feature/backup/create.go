@@ -53,6 +53,7 @@ func (r *Runner) Create(ctx context.Context, request api.BackupRequest) (api.Job
 	return j.awaitBegin(ctx), nil
 }
 
+// create starts the job of a backup. scheduled is zero for a manual one.
 func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*task, error) {
 	now := time.Now()
 	directory := r.cfg.Directory.String()
@@ -78,6 +79,7 @@ const basePrefix = "backup-"
 
 // IsBase reports whether a snapshot is one that a backup has taken for itself, and that only spares the next one reading.
 func IsBase(s store.SnapshotInfo) bool {
+	// A repository's name may have dashes too, so cut at one dash after the other until the rest is an ID.
 	rest, ok := strings.CutPrefix(s.Name, basePrefix)
 	for ok && !repo.IsID(rest) {
 		_, rest, ok = strings.Cut(rest, "-")
@@ -86,7 +88,8 @@ func IsBase(s store.SnapshotInfo) bool {
 }
 
 func (r *Runner) noSnapshotError() error {
-	return fault.New(fault.NotFound, "there is no snapshot of the whole directory to back up: take one at the primary, with `snap create %s@NAME`", r.cfg.Directory)
+	return fault.New(fault.NotFound,
+		"there is no snapshot of the whole directory to back up: take one at the primary, with `snap create %s@NAME`", r.cfg.Directory)
 }
 
 // snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
@@ -97,6 +100,8 @@ func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *task, hea
 		return err
 	}
 	err := r.backUp(ctx, o, j, head, own)
+
+	// After a success the snapshots of earlier backups are obsolete, and after a failure only the new one is.
 	obsolete := map[string]bool{}
 	for s := range groupSnapshots(o.Store) {
 		if id, ok := strings.CutPrefix(s.Name, prefix); ok && repo.IsID(id) && s.Name != own {
@@ -131,23 +136,29 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 			return err
 		}
 	}
-	of, ok := findSnapshot(o.Store, snapshot)
-	if !ok && snapshot != "" {
+	source, ok := findSnapshot(o.Store, snapshot)
+	switch {
+	case !ok && snapshot != "":
 		return fault.New(fault.NotFound, "there is no snapshot %.300q of the whole directory here", snapshot)
-	} else if !ok {
+	case !ok:
 		return r.noSnapshotError()
+	case head.Frozen && !source.Frozen:
+		return fault.New(fault.Usage,
+			"snapshot %s was not frozen, and only a new one at the primary can be: take that with `snap create %s@NAME --freeze`",
+			source.Name, r.cfg.Directory)
 	}
-	if head.Frozen && !of.Frozen {
-		return fault.New(fault.Usage, "snapshot %s was not frozen, and only a new one at the primary can be: take that with `snap create %s@NAME --freeze`", of.Name, r.cfg.Directory)
-	}
-	contents, err := collect(&head, o.Store, o.Repairs, r.cfg.Writer+"/"+r.cfg.Node, of)
+
+	contents, err := collect(&head, o.Store, o.Repairs, r.cfg.Writer+"/"+r.cfg.Node, source)
 	if err != nil {
 		return err
 	}
-	head.Frozen, head.OmittedWhy = of.Frozen, whyOmitted(head.Omitted, o.Store.Images())
-	head.Ancestry, head.Schedules = ancestryOf(o.Store, head.Position), o.recordedSchedules()
+	head.Frozen = source.Frozen
+	head.OmittedWhy = whyOmitted(head.Omitted, o.Store.Images())
+	head.Ancestry = ancestryOf(o.Store, head.Position)
+	head.Schedules = o.recordedSchedules()
 	j.setBackup(j.repository.describe(head, repo.Unfinished))
 	close(j.prepared)
+
 	opened, err := j.repository.open(ctx)
 	if err != nil {
 		return j.repository.explain(err)
@@ -158,31 +169,38 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 	head, err = opened.Create(ctx, head, contents, meter)
 	if fault.CodeOf(err) == fault.NoSpace {
 		if kept := j.repository.giveBack(ctx, opened, head); kept != nil {
-			err = fmt.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, hints.Command("backup", "prune", "--repo", j.repository.name))
+			prune := hints.Command("backup", "prune", "--repo", j.repository.name)
+			err = fmt.Errorf("%w; what it has stored is not freed yet (%w): see `%s`", err, kept, prune)
 		}
 	}
 	if err != nil {
 		return j.repository.explain(err)
 	}
+
 	j.setBackup(j.repository.describe(head, repo.Complete))
 	j.repository.present.add(time.Now(), head)
 	r.mu.Lock()
 	r.setLast(j.repository.name, head)
 	series := o.series[head.Scheduled.Name] // nil for a manual backup
 	r.mu.Unlock()
+
+	// The backup is complete, so a failure to clean up is only logged.
 	removed, err := opened.DiscardEarlier(ctx, head)
 	if removed && series != nil {
 		series.unpruned = true
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
-		r.cfg.Log.Warn("unfinished backups were not removed", "error", err, "see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
+		r.cfg.Log.Warn("unfinished backups were not removed", "error", err,
+			"see", hints.Command("backup", "list", "--all", "--repo", j.repository.name))
 	}
 	if err := opened.Reconsider(ctx); err != nil && ctx.Err() == nil {
-		r.cfg.Log.Warn("damaged backups were not checked again", "error", err, "see", hints.Command("backup", "verify", "--repo", j.repository.name))
+		r.cfg.Log.Warn("damaged backups were not checked again", "error", err,
+			"see", hints.Command("backup", "verify", "--repo", j.repository.name))
 	}
 	return nil
 }
 
+// ancestryOf returns what a backup at a position records of the copy's history.
 func ancestryOf(st *store.Store, at events.Position) repo.Ancestry {
 	var claims []repo.Claim
 	for _, t := range st.Tags() {
@@ -190,11 +208,13 @@ func ancestryOf(st *store.Store, at events.Position) repo.Ancestry {
 			claims = append(claims, repo.Claim{Tag: t.Tag, Chain: t.Mark.Chain, After: t.Predecessor.Position})
 		}
 	}
-	return repo.Ancestry{History: st.Identity().History, Claims: claims[max(0, len(claims)-repo.ClaimsMax):], RestoredFrom: restoredFrom(targetsIn(st))}
+	newest := claims[max(0, len(claims)-repo.ClaimsMax):]
+	return repo.Ancestry{History: st.Identity().History, Claims: newest, RestoredFrom: restoredFrom(targetsIn(st))}
 }
 
-// recordedSchedules returns the schedules that protect a restored directory as this one is. That will be a primary, so
-// one that only backs up joins the schedule of its name, or else keeps a snapshot of its own.
+// recordedSchedules returns the schedules that protect a restored directory as this one is protected. The restored
+// directory will be a primary. So a plan that only backs up is merged into the schedule of the same name, or else becomes a
+// schedule that keeps at least one snapshot of its own.
 func (o *opening) recordedSchedules() (all []repo.Schedule) {
 	for _, s := range o.Store.Schedules().Schedules {
 		all = append(all, repo.Schedule{Name: s.Name, Tree: s.Tree, Settings: s.Settings})
@@ -218,7 +238,7 @@ func whyOmitted(omitted []string, images []store.ImageInfo) map[string]string {
 	}
 	for _, info := range images {
 		switch {
-		case why[info.Name] == "":
+		case why[info.Name] == "": // the image is not omitted
 		case info.Local():
 			why[info.Name] = api.OmittedLocal
 		case info.Quarantine != nil:

@@ -20,11 +20,15 @@ var errRestoring = errors.New("it waits for the end of a restore, because no gue
 // restoreAround returns the restore that had begun, and not ended, at an applied position.
 func restoreAround(st *store.Store, at events.Position) (store.Job, bool) {
 	return st.Jobs().Find(func(j store.Job) bool {
-		return j.Intent.Type == events.JobRestore && j.ID() < at && (j.Open() || at < j.Concluded.Position)
+		if j.Intent.Type != events.JobRestore {
+			return false
+		}
+		return j.ID() < at && (j.Open() || at < j.Concluded.Position)
 	})
 }
 
-// cut takes the changes of a branch, unless the copy is inside a restore. It asks afterwards, because one may begin at any time.
+// cut takes the changes of a branch, unless the copy is inside a restore. It checks for a restore after the cut, because
+// one may begin at any time.
 func (s *shipper) cut(b *branch, spool *spool) (*store.Cut, error) {
 	cut, err := b.tracker.Cut(spool)
 	if err != nil {
@@ -60,10 +64,11 @@ func (s *shipper) headOf(cut *store.Cut) repo.Backup {
 func (s *shipper) changesOf(cut *store.Cut) []repo.Change {
 	return lists.Map(cut.Images, func(image *store.CutImage) repo.Change {
 		content := cutContent{image: image, repairs: s.opened.Repairs}
-		return repo.Change{Kept: image.Kept, Data: image.Data(), Holes: image.Holes(), Read: func(ctx context.Context, p []byte, offset uint64) error {
+		read := func(ctx context.Context, p []byte, offset uint64) error {
 			defer image.Release(offset + uint64(len(p)))
 			return content.ReadAt(ctx, p, offset)
-		}}
+		}
+		return repo.Change{Kept: image.Kept, Data: image.Data(), Holes: image.Holes(), Read: read}
 	})
 }
 

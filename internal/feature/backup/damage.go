@@ -20,14 +20,15 @@ func (all *Repositories) RememberIn(fsys vfs.FS, folder string, log *slog.Logger
 	defer all.adding.Unlock()
 	all.prepare = func(r *Repository) {
 		path := filepath.Join(folder, tablePrefix+r.name+".json")
-		saved, err := vfs.ReadWhole(fsys, path)
-		err = errors.Join(err, r.table.Persist(saved, func(text []byte) bool {
+		save := func(text []byte) bool {
 			err := vfs.WriteWhole(fsys, path, text)
 			if err != nil {
 				log.Warn("the known damage of a repository cannot be saved at this node", "repo", r.name, "error", err)
 			}
 			return err == nil
-		}))
+		}
+		saved, readErr := vfs.ReadWhole(fsys, path)
+		err := errors.Join(readErr, r.table.Persist(saved, save))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			log.Warn("the known damage of a repository cannot be read at this node", "repo", r.name, "error", err)
 		}

@@ -26,15 +26,18 @@ func (all *Repositories) AddTo(s *host.Service) {
 	emit := func(with string, what events.Lifecycle, detail string) {
 		s.Events.Emit(events.LifecycleNoted{What: what, With: with, Detail: detail, Node: s.Node.Name, At: events.InstantOf(time.Now())})
 	}
-	first := all.sorted() // they are served before the service is ready
+
+	first := all.sorted() // these repositories are served before the service is ready, and later ones by serveLater
 	for _, r := range first {
 		s.Handlers = append(s.Handlers, r.handlers(emit)...)
 	}
 	s.Handlers = append(s.Handlers, api.RepoReload.Handle(func(context.Context, api.Nothing) (api.ReposLoaded, error) {
 		loaded := all.Reload()
-		loaded.Node, loaded.Folder = s.Node.Name, filepath.Join(s.Node.Data, hints.RepositoriesFolder)
+		loaded.Node = s.Node.Name
+		loaded.Folder = filepath.Join(s.Node.Data, hints.RepositoriesFolder)
 		return loaded, nil
 	}))
+
 	s.Tasks = append(s.Tasks, func(ctx context.Context) {
 		var running sync.WaitGroup
 		unfollow := all.follow(func(r *Repository) {
@@ -76,7 +79,9 @@ func (all *Repositories) NewRunner(d *host.Directory) *Runner {
 
 // Feature lets backups and restores run on the owner's copy. primary is nil at a replica. For lag and site, see
 // [Copy].
-func (r *Runner) Feature(c *host.Copy, primary *Primary, lag func() float64, site func() map[string]events.TreeScheduleSet) host.Feature {
+func (r *Runner) Feature(
+	c *host.Copy, primary *Primary, lag func() float64, site func() map[string]events.TreeScheduleSet,
+) host.Feature {
 	handlers := []rpc.Handler{
 		api.BackupCreate.Handle(c.Dir.ID, r.Create),
 		api.BackupRestore.Handle(c.Dir.ID, r.Restore),
@@ -85,9 +90,12 @@ func (r *Runner) Feature(c *host.Copy, primary *Primary, lag func() float64, sit
 	if primary == nil {
 		handlers = append(handlers, r.replicaHandlers(c.Dir)...)
 	}
-	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: func(ctx context.Context) func() {
-		return r.Attach(ctx, Copy{Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, Lag: lag, SiteSchedules: site})
-	}}
+	start := func(ctx context.Context) func() {
+		return r.Attach(ctx, Copy{
+			Store: c.Store, Repairs: c.Repairs, Journal: c.Holds, Ages: c.Ages, Primary: primary, Lag: lag, SiteSchedules: site,
+		})
+	}
+	return host.Feature{Stage: host.Recovered, Handlers: handlers, Describe: r.addStatus, Start: start}
 }
 
 // addStatus adds the open jobs, the last backups, and the schedules that only back up.
@@ -122,9 +130,13 @@ func (r *Runner) replicaHandlers(d *host.Directory) []rpc.Handler {
 
 // Gauges returns the metrics of [api.LastBackup].
 func Gauges(role events.Role) host.Gauges {
-	taken := host.Desc("tidemark_last_backup_timestamp_seconds", "When the snapshot of the last good backup was taken; 0: none is known.", role, "repo", "schedule")
-	age := host.Desc("tidemark_last_backup_age_seconds", "Age of the snapshot of the last good backup; absent while none is known.", role, "repo", "schedule")
-	moment := host.Desc("tidemark_continuous_backup_age_seconds", "Age of the newest moment that can be restored; 0: nothing has changed since; absent while none is known.", role, "repo", "schedule")
+	taken := host.Desc("tidemark_last_backup_timestamp_seconds",
+		"When the snapshot of the last good backup was taken; 0: none is known.", role, "repo", "schedule")
+	age := host.Desc("tidemark_last_backup_age_seconds",
+		"Age of the snapshot of the last good backup; absent while none is known.", role, "repo", "schedule")
+	moment := host.Desc("tidemark_continuous_backup_age_seconds",
+		"Age of the newest moment that can be restored; 0: nothing has changed since; absent while none is known.", role, "repo", "schedule")
+
 	return host.Gauges{Descs: []*prometheus.Desc{taken, age, moment}, Collect: func(s *api.Status, gauge host.SetGauge) {
 		for _, b := range s.Backups {
 			gauge(taken, float64(b.Time)/float64(time.Second), b.Repo, b.Schedule)

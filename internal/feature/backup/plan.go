@@ -28,8 +28,8 @@ type Plan struct {
 
 func (p Plan) repo() string { return p.Settings.Backup.Repo }
 
-// plans returns the plans of a copy, sorted by name. Of two with one name, that of the journal applies, unless the node
-// lacks its repository, as it may after a promotion.
+// plans returns the plans of a copy, sorted by name. If the site and the primary's journal have a schedule of the same
+// name, the journal's applies, unless the node lacks its repository, as it may after a promotion.
 func (o *opening) plans() []Plan {
 	byName := map[string]Plan{}
 	for name, s := range o.SiteSchedules() {
@@ -40,8 +40,12 @@ func (o *opening) plans() []Plan {
 		byName[name] = p
 	}
 	for _, s := range o.Store.Schedules().Schedules {
-		_, taken := byName[s.Name]
-		if repo := s.Settings.Backup.Repo; o.Primary != nil && repo != "" && (!taken || o.repositories.get(repo) != nil) {
+		repo := s.Settings.Backup.Repo
+		if o.Primary == nil || repo == "" {
+			continue
+		}
+		_, siteHasName := byName[s.Name]
+		if !siteHasName || o.repositories.get(repo) != nil {
 			byName[s.Name] = Plan{Name: s.Name, Settings: s.Settings}
 		}
 	}
@@ -66,9 +70,9 @@ func (m moment) newerThan(old moment) bool {
 }
 
 // newest returns the newest snapshot that a plan can back up. It is zero if there is none.
-func (c Copy) newest(p Plan) (m moment, s store.SnapshotInfo) {
+func (c Copy) newest(p Plan) (moment, store.SnapshotInfo) {
 	if p.BackupOnly {
-		s, _ = findSnapshot(c.Store, "")
+		s, _ := findSnapshot(c.Store, "")
 		return moment{Position: s.Position, Time: s.Created}, s
 	}
 	for _, taken := range slices.Backward(c.Store.Schedules().Snapshots) {
@@ -77,31 +81,37 @@ func (c Copy) newest(p Plan) (m moment, s store.SnapshotInfo) {
 		}
 		for s := range groupSnapshots(c.Store) {
 			if slices.Contains(taken.IDs, s.ID) {
-				return moment{s.Position, s.Created, taken.Due}, s
+				return moment{Position: s.Position, Time: s.Created, Due: taken.Due}, s
 			}
 		}
 	}
-	return moment{}, s
+	return moment{}, store.SnapshotInfo{}
 }
 
 // awaitsSnapshot reports whether a plan that only backs up should still wait at its time due: one of the primary's
 // schedules was to take a snapshot by then, which has not arrived. Without the wait, a plan with the same times would
 // always find the snapshot of the period before. The wait ends well before the plan's next time.
 func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
-	return now.Sub(due) < min(next.Sub(due)/2, arrivalTimeout) && slices.ContainsFunc(primary, func(s store.Schedule) bool {
+	longestWait := min(next.Sub(due)/2, arrivalTimeout)
+	if now.Sub(due) >= longestWait {
+		return false
+	}
+	return slices.ContainsFunc(primary, func(s store.Schedule) bool {
 		calendar, err := schedule.NewCalendar(s.Settings)
 		return err == nil && !calendar.Next(s.Done.Time()).After(due)
 	})
 }
 
-// firstSnapshotDeadline returns until when a plan that only backs up can expect no snapshot of images that are here since
-// some time. A tree's plan is older than a new directory, which needs no backup for the times before it existed.
+// firstSnapshotDeadline returns the time by which a plan that only backs up should have a first snapshot of images that
+// arrived at since. That is when the earliest of the primary's schedules should have delivered one, or else the plan's own
+// next time. A tree's plan is older than a new directory, which needs no backup for the times before it existed.
 func firstSnapshotDeadline(primary []store.Schedule, own schedule.Calendar, since time.Time) time.Time {
 	var arrivals []time.Time
 	for _, s := range primary {
 		if calendar, err := schedule.NewCalendar(s.Settings); err == nil {
 			first := calendar.Next(since)
-			arrivals = append(arrivals, first.Add(min(calendar.Next(first).Sub(first), arrivalTimeout)))
+			period := calendar.Next(first).Sub(first)
+			arrivals = append(arrivals, first.Add(min(period, arrivalTimeout)))
 		}
 	}
 	if len(arrivals) == 0 {

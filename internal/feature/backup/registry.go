@@ -75,7 +75,8 @@ func (all *Repositories) Reload() (out api.ReposLoaded) {
 	out.Problems = all.Load()
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.problems, out.Repos = out.Problems, slices.AppendSeq([]string{}, maps.Keys(all.byName))
+	all.problems = out.Problems
+	out.Repos = slices.AppendSeq([]string{}, maps.Keys(all.byName))
 	slices.Sort(out.Repos)
 	return out
 }

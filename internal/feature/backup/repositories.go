@@ -122,14 +122,15 @@ func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	r.away.Store(err != nil)
 	wasGone := r.gone.Swap(fault.CodeOf(err) == fault.NotFound)
 	if err != nil {
-		return opened, openError{err, &r.away}
+		return opened, openError{error: err, stillAway: &r.away}
 	}
-	if wasGone { // not after any failure: with an unreliable link, the retries would wake each other
+	if wasGone { // only then, and not after every failure: with an unreliable link, the retries would wake each other
 		r.readable.Notify()
 	}
 	return opened, nil
 }
 
+// openCurrent returns the last opening if its access and its key are still current, and else opens the repository again.
 func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) {
 	access, err := r.readAccess()
 	if err != nil {
@@ -144,12 +145,17 @@ func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) 
 			return opened, err
 		}
 	}
+
+	// Callers with the same access share one opening, which runs with the context of the first. If that caller has left,
+	// the others try again.
+	key := fmt.Sprintf("%p", access)
+	reopen := func() (any, error) { return r.reopen(ctx, access) }
 	for {
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case result := <-r.opening.DoChan(fmt.Sprintf("%p", access), func() (any, error) { return r.reopen(ctx, access) }):
-			if !errors.Is(result.Err, context.Canceled) { // or the caller that was first has left
+		case result := <-r.opening.DoChan(key, reopen):
+			if !errors.Is(result.Err, context.Canceled) {
 				opened, _ = result.Val.(*repo.Repository)
 				return opened, result.Err
 			}
@@ -162,7 +168,10 @@ func (r *Repository) isOpenAs(opened *repo.Repository) bool {
 	access, err := r.readAccess()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return err == nil && opened != nil && r.opened == opened && r.access == access && !r.gone.Load()
+	if err != nil || opened == nil {
+		return false
+	}
+	return r.opened == opened && r.access == access && !r.gone.Load()
 }
 
 func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Repository, error) {
@@ -171,7 +180,8 @@ func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Reposito
 		opened, err = repo.Open(ctx, access.Storage, access.OldPassword)
 	}
 	if errors.Is(err, repo.ErrNoRepository) {
-		err = hints.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, hints.Here("backup", "init", "--repo", r.name))
+		create := hints.Here("backup", "init", "--repo", r.name)
+		err = hints.Errorf("%w at its url: check that and the mount, or create one with `%s`", err, create)
 	}
 	if err == nil {
 		opened.UseDamageTable(r.table)
@@ -208,7 +218,10 @@ func (r *Repository) handlers(emit func(with string, what events.Lifecycle, deta
 	}
 }
 
-func onLong[Request, Reply any](r *Repository, request api.Request[Request, Reply], f func(context.Context, Request) (Reply, error)) rpc.Handler {
+// onLong returns the handler of a request about a repository, which adds the repository's name to errors.
+func onLong[Request, Reply any](
+	r *Repository, request api.Request[Request, Reply], f func(context.Context, Request) (Reply, error),
+) rpc.Handler {
 	return request.At(r.name).Handle(func(ctx context.Context, body Request) (Reply, error) {
 		reply, err := f(ctx, body)
 		return reply, r.explain(err)
@@ -220,8 +233,10 @@ func (r *Repository) create(ctx context.Context, request api.RepoInitRequest) (a
 	if err != nil {
 		return api.Repo{}, err
 	}
-	settings, err := repo.Init(ctx, access.Storage, access.Password, repo.Settings{ChunkBytes: int(min(request.ChunkBytes, math.MaxInt32))})
-	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes), Versioned: err == nil && r.keepsVersions(ctx)}, err
+	wanted := repo.Settings{ChunkBytes: int(min(request.ChunkBytes, math.MaxInt32))}
+	settings, err := repo.Init(ctx, access.Storage, access.Password, wanted)
+	versioned := err == nil && r.keepsVersions(ctx)
+	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes), Versioned: versioned}, err
 }
 
 // keepsVersions reports whether deleting is known to free nothing.
@@ -240,7 +255,8 @@ func (r *Repository) changePassword(ctx context.Context, _ api.Nothing) (api.Not
 		return api.Nothing{}, err
 	}
 	if access.OldPassword == "" {
-		return api.Nothing{}, fault.New(fault.Usage, "first change its file at every node: the present password goes into old_password, and the new one into password")
+		return api.Nothing{}, fault.New(fault.Usage,
+			"first change its file at every node: the present password goes into old_password, and the new one into password")
 	}
 	return api.Nothing{}, repo.ChangePassword(ctx, access.Storage, access.OldPassword, access.Password)
 }
@@ -251,12 +267,13 @@ func (r *Repository) List(ctx context.Context, request api.BackupListRequest) ([
 	if err != nil {
 		return nil, err
 	}
-	_ = opened.ReadFindings(ctx) // what was known stays, and a restore must not depend on more
+	_ = opened.ReadFindings(ctx) // after a failure the known findings stay, and a restore must not depend on newer ones
 	damage := r.causes()
 	if request.ID != "" {
 		b, err := get(ctx, opened, request.ID, request.Salvage)
 		return []api.Backup{r.describeWithImages(repo.Listed{Backup: b, State: repo.Complete}, damage)}, err
 	}
+
 	listed, err := opened.ListWithLost(ctx, request.Directory)
 	if err == nil && request.Measure {
 		err = opened.Measure(ctx, listed)
@@ -282,11 +299,11 @@ func get(ctx context.Context, from *repo.Repository, id string, salvage bool) (r
 
 // listSeries returns the complete backups of a series, in the order of their making.
 func (r *Repository) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]repo.Backup, error) {
-	opened, err := r.open(ctx) // before the turn, so that all learn at once of a repository that is gone
-	if err == nil {
-		err = r.listing.Acquire(ctx, 1)
-	}
+	opened, err := r.open(ctx) // before the wait for a turn, so that all callers learn at once of a repository that is gone
 	if err != nil {
+		return nil, r.explain(err)
+	}
+	if err := r.listing.Acquire(ctx, 1); err != nil {
 		return nil, r.explain(err)
 	}
 	defer r.listing.Release(1)
@@ -349,7 +366,8 @@ func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
 
 func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string) api.Backup {
 	b := r.describe(l.Backup, l.State)
-	if b.Damage = damage[l.ID]; l.IsLostBase() {
+	b.Damage = damage[l.ID]
+	if l.IsLostBase() {
 		b.Damage = l.Gap
 		b.Gap = ""
 	}
@@ -381,12 +399,16 @@ func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest
 		result.Versioned = err == nil && r.keepsVersions(ctx)
 	}
 	if err != nil && len(result.Removed) > 0 {
-		err = fmt.Errorf("%w; removed so far: %.200s; `%s` frees the space", err, strings.Join(result.Removed, ", "), hints.Command("backup", "prune", "--repo", r.name))
+		err = fmt.Errorf("%w; removed so far: %.200s; `%s` frees the space",
+			err, strings.Join(result.Removed, ", "), hints.Command("backup", "prune", "--repo", r.name))
 	}
 	return result, err
 }
 
-func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress)) (api.BackupsVerified, error) {
+// verify serves [api.RepoVerify].
+func (r *Repository) verify(
+	ctx context.Context, request api.BackupVerifyRequest, progress func(rpc.Progress),
+) (api.BackupsVerified, error) {
 	opened, err := r.open(ctx)
 	if err != nil {
 		return api.BackupsVerified{}, err
@@ -401,8 +423,10 @@ func (r *Repository) verify(ctx context.Context, request api.BackupVerifyRequest
 	for _, id := range v.LostBases {
 		r.table.NoteBase(id, true)
 	}
-	result := api.BackupsVerified{Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}}
-	result.Archived = v.Archived
+
+	result := api.BackupsVerified{
+		Backups: v.Backups, CheckedBytes: v.CheckedBytes, DamagedChunks: v.LostChunks, Damaged: []api.DamagedBackup{}, Archived: v.Archived,
+	}
 	if v.Unrecorded != nil {
 		result.Unrecorded = v.Unrecorded.Error()
 	}

@@ -23,6 +23,7 @@ func (r *Runner) Restore(ctx context.Context, request api.BackupRestoreRequest) 
 	return r.restore(ctx, request, false)
 }
 
+// restore starts the job of a restore. A resumable one writes only the images that earlier jobs have not finished.
 func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, resumable bool) (api.Job, error) {
 	if !repo.IsID(request.ID) {
 		return api.Job{}, fault.New(fault.NotFound, "there is no backup %.60q", request.ID)
@@ -37,6 +38,7 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		}
 		defer j.repository.pin(request.ID)()
 		close(j.prepared)
+
 		opened, err := j.repository.open(ctx)
 		if err != nil {
 			return j.repository.explain(err)
@@ -49,12 +51,16 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 		found := j.repository.describe(b, repo.Complete)
 		found.Resumable = resumable
 		j.setBackup(found)
-		work := restoration{Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.Meter, resumable: resumable}
-		work.salvage, work.lost = request.Salvage, losses{log: r.cfg.Log.With("backup", b.ID), skipped: b.Skipped}
+
+		work := restoration{
+			Primary: o.Primary, store: o.Store, from: opened, id: b.ID, meter: j.Meter, resumable: resumable,
+			salvage: request.Salvage, lost: losses{log: r.cfg.Log.With("backup", b.ID), skipped: b.Skipped},
+		}
 		if err := work.plan(ctx, b, request.Image); err != nil {
 			return err
 		}
 		close(j.begun)
+
 		if resumable {
 			if err := j.repository.resuming.Acquire(ctx, 1); err != nil {
 				return err
@@ -65,9 +71,11 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 				return err
 			}
 		}
-		known := j.repository.causes()[b.ID] != ""
-		if err = r.runRestoration(ctx, o, &work); repo.IsLost(err) {
-			return r.reportLoss(ctx, j, &work, known, err)
+
+		knownDamaged := j.repository.causes()[b.ID] != ""
+		err = r.runRestoration(ctx, o, &work)
+		if repo.IsLost(err) {
+			return r.reportLoss(ctx, j, &work, knownDamaged, err)
 		}
 		return err
 	})
@@ -134,18 +142,25 @@ func (r *restoration) plan(ctx context.Context, b repo.Backup, only string) erro
 	if err := r.Settled(ctx); err != nil {
 		return err
 	}
-	final := map[string]bool{}
+	finalNames := map[string]bool{}
 	for _, image := range r.images {
 		r.obsolete = append(r.obsolete, temporaryName(r.id, image))
 		for _, name := range image.Names {
-			final[name] = true
+			finalNames[name] = true
 		}
 		r.meter.Expect(image.Bytes)
 	}
+
+	// A whole restore needs a directory without other images. The restore of one image needs only that image's names.
+	isFinal := func(name string) bool { return finalNames[name] }
 	for _, present := range r.store.Images() {
-		replaced := slices.Contains(r.obsolete, present.Name) && len(present.Names) == 1 // with more names it would outlast its removal
-		if !replaced && (only == "" || slices.ContainsFunc(present.Names, func(name string) bool { return final[name] })) {
-			return fault.New(fault.Exists, "the directory has an image %s already: restore into a new directory", strings.Join(present.Names, " or "))
+		// The draft of an earlier attempt is replaced. With more names it would outlast its removal.
+		if slices.Contains(r.obsolete, present.Name) && len(present.Names) == 1 {
+			continue
+		}
+		if only == "" || slices.ContainsFunc(present.Names, isFinal) {
+			return fault.New(fault.Exists, "the directory has an image %s already: restore into a new directory",
+				strings.Join(present.Names, " or "))
 		}
 	}
 	return nil
@@ -161,6 +176,7 @@ func (r *restoration) describe(image repo.Image) fill.Image {
 		Temporary:  func(string) string { return temporaryName(r.id, image) },
 		Repeatable: !r.salvage, // which would list its losses twice
 		Write: func(ctx context.Context, to nbd.Device) error {
+			// A repeated write takes back the progress of the failed attempt.
 			if done, left := r.meter.Progress(); counted > 0 {
 				r.meter.Reset(done-counted, left+counted)
 			}
@@ -169,7 +185,9 @@ func (r *restoration) describe(image repo.Image) fill.Image {
 				after, _ := r.meter.Progress()
 				counted = after - before
 			}()
-			return r.read(ctx, image, func(ctx context.Context, p []byte, offset uint64) error { return fill.WriteSparse(ctx, to, p, offset) })
+
+			write := func(ctx context.Context, p []byte, offset uint64) error { return fill.WriteSparse(ctx, to, p, offset) }
+			return r.read(ctx, image, write)
 		},
 	}
 }

@@ -35,13 +35,18 @@ func (t target) draftOf(id string) string {
 }
 
 // isFinished reports whether a restore has given the image a name under which a guest may have used it.
-func (t target) isFinished() bool { return t.restoredFrom != "" && (!t.isDraft() || len(t.names) > 1) }
+func (t target) isFinished() bool { return t.restoredFrom != "" && t.hasFinalName() }
 
+// hasFinalName reports whether the image has a name other than the temporary one of a restore.
+func (t target) hasFinalName() bool { return !t.isDraft() || len(t.names) > 1 }
+
+// targetsIn returns the images of a store, each with the backup that its receipt names.
 func targetsIn(st *store.Store) []target {
 	return lists.Map(st.Images(), func(info store.ImageInfo) target {
 		t := target{uuid: st.Identity().ImageUUID(info.ID), names: info.Names, features: info.Features}
 		if image, ok := st.Image(info.ID); ok {
-			if id, uuid, _ := strings.Cut(image.Metadata()[receiptKey], " "); uuid == t.uuid && repo.IsID(id) {
+			id, uuid, _ := strings.Cut(image.Metadata()[receiptKey], " ")
+			if uuid == t.uuid && repo.IsID(id) {
 				t.restoredFrom = id
 			}
 		}
@@ -60,14 +65,16 @@ func restoredFrom(present []target) string {
 func checkTarget(present []target, id string, ownBackup bool) (done bool, _ error) {
 	const remedy = "it is left as it is; name another pool to restore beside it"
 	from := restoredFrom(present)
-	unnamed := from != "" && slices.ContainsFunc(present, func(t target) bool { return t.draftOf(from) != "" })
+	namingUnfinished := from != "" && slices.ContainsFunc(present, func(t target) bool { return t.draftOf(from) != "" })
 	switch {
-	case from == id, from != "" && ownBackup && !unnamed:
-		return !unnamed, nil
+	case from == id:
+		return !namingUnfinished, nil
+	case from != "" && ownBackup && !namingUnfinished:
+		return true, nil
 	case from != "":
 		return false, fault.New(fault.Exists, "the directory was restored from another backup, %.60s: %s", from, remedy)
 	}
-	if own, ok := lists.Find(present, func(t target) bool { return !t.isDraft() || len(t.names) > 1 }); ok {
+	if own, ok := lists.Find(present, target.hasFinalName); ok {
 		return false, fault.New(fault.Exists, "the directory has an image %s that this command has not restored: %s", own.names[0], remedy)
 	}
 	return false, nil
@@ -75,7 +82,7 @@ func checkTarget(present []target, id string, ownBackup bool) (done bool, _ erro
 
 // Resume serves [api.BackupResume].
 func (r *Runner) Resume(ctx context.Context, request api.BackupResumeRequest) (out api.BackupResumed, err error) {
-	for _, j := range r.Jobs.Open() { // first, because it may end at any time
+	for _, j := range r.Jobs.Open() { // a running job comes first, because it may end at any time
 		if j.Type == events.JobBackupRestore && j.Backup.ID == request.ID && j.Backup.Resumable {
 			return api.BackupResumed{Job: j}, nil
 		}
@@ -92,10 +99,13 @@ func (r *Runner) Resume(ctx context.Context, request api.BackupResumeRequest) (o
 	if err := o.Primary.Settled(ctx); err != nil {
 		return out, err
 	}
-	out.Done, err = checkTarget(targetsIn(o.Store), request.ID, request.History == o.Store.Identity().History)
-	if err == nil && !out.Done && !request.DryRun {
-		out.Job, err = r.restore(ctx, api.BackupRestoreRequest{Repo: request.Repo, ID: request.ID, Bandwidth: request.Bandwidth}, true)
+
+	ownBackup := request.History == o.Store.Identity().History
+	out.Done, err = checkTarget(targetsIn(o.Store), request.ID, ownBackup)
+	if err != nil || out.Done || request.DryRun {
+		return out, err
 	}
+	out.Job, err = r.restore(ctx, api.BackupRestoreRequest{Repo: request.Repo, ID: request.ID, Bandwidth: request.Bandwidth}, true)
 	return out, err
 }
 
@@ -112,35 +122,44 @@ func remainderOf(b repo.Backup, present []target, known []string) (remainder, er
 	if done, err := checkTarget(present, b.ID, false); done || err != nil {
 		return rest, err
 	}
-	naming := restoredFrom(present) != ""
+
+	naming := restoredFrom(present) != "" // an earlier job had written all images, and had begun to name them
 	drafts := map[string]bool{}
 	for _, t := range present {
 		draft := t.draftOf(b.ID)
 		drafts[draft] = true
 		switch {
-		case naming && draft == "":
+		case naming && draft == "": // nothing is left to do for this image
 		case t.restoredFrom == b.ID:
 			rest.whole[draft] = t
 		case len(t.names) == 1 && slices.ContainsFunc(known, func(id string) bool { return t.draftOf(id) != "" }):
 			rest.obsolete = append(rest.obsolete, t.uuid)
 		default:
-			return rest, fault.New(fault.Exists, "the directory has an image %s, of no backup in this repository: remove it, or name another pool", t.names[0])
+			return rest, fault.New(fault.Exists,
+				"the directory has an image %s, of no backup in this repository: remove it, or name another pool", t.names[0])
 		}
 	}
-	// Once one has its name, an image without a draft has its name too, or a user has removed it.
-	rest.images = slices.DeleteFunc(slices.Clone(b.Images), func(image repo.Image) bool { return naming && !drafts[temporaryName(b.ID, image)] })
+
+	// Once the naming has begun, an image without a draft has its final name already, or a user has removed it.
+	rest.images = slices.DeleteFunc(slices.Clone(b.Images), func(image repo.Image) bool {
+		return naming && !drafts[temporaryName(b.ID, image)]
+	})
 	return rest, nil
 }
 
-func (r *restoration) findRemainder(ctx context.Context, b repo.Backup) error {
+// findRemainder compares a backup with the directory as it is now, and records in r what is left to do.
+func (r *restoration) findRemainder(ctx context.Context, b repo.Backup) (err error) {
+	if err := r.Settled(ctx); err != nil {
+		return err
+	}
 	var known []string
-	err := r.Settled(ctx)
-	if err == nil && len(r.store.Images()) > 0 {
+	if len(r.store.Images()) > 0 {
 		known, err = r.from.RestorableIDs(ctx, b.Directory)
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		r.remainder, err = remainderOf(b, targetsIn(r.store), known)
-	}
+	r.remainder, err = remainderOf(b, targetsIn(r.store), known)
 	return err
 }
 
@@ -160,9 +179,10 @@ func (r *restoration) withReceipt(image fill.Image) fill.Image {
 	without := func(all, some []string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(one string) bool { return slices.Contains(some, one) })
 	}
-	t := r.whole[image.Temporary("")]
-	image.Written, image.Features = t.uuid, without(image.Features, t.features)
-	image.Names = slices.Concat(image.Names[:1], without(image.Names[1:], t.names))
+	written := r.whole[image.Temporary("")] // zero unless an earlier job has written the image
+	image.Written = written.uuid
+	image.Features = without(image.Features, written.features)
+	image.Names = slices.Concat(image.Names[:1], without(image.Names[1:], written.names))
 	image.Receipt = func(uuid string) (key, value string) { return receiptKey, r.id + " " + uuid }
 	return image
 }

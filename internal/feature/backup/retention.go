@@ -13,7 +13,7 @@ import (
 // inventory is the images of a directory, by what a backup does with them. They have only their UUIDs and names.
 type inventory struct{ included, local, quarantined []repo.Image }
 
-// inventory waits for the applier, so a status must not call it.
+// inventory sorts the copy's images by what a backup does with them. It waits for the applier, so a status must not call it.
 func (c Copy) inventory() (v inventory) {
 	for _, info := range c.Store.Images() {
 		image := repo.Image{UUID: c.Store.Identity().ImageUUID(info.ID), Names: namesOf(info)}
@@ -43,10 +43,14 @@ func holds(b repo.Backup, image repo.Image) bool {
 	})
 }
 
-// expired returns the IDs of the backups of a series that a schedule does not keep. The counts also apply to the sound
-// backups alone, so that one that is damaged or has only drafts displaces none. So they do to the backups of each image
-// that is present, and that the newest backup lacks.
-func expired(series []repo.Backup, s events.ScheduleSettings, present []repo.Image, damaged func(id string) bool) (ids []string, err error) {
+// expired returns the IDs of the backups of a series that a schedule does not keep. The schedule's counts apply to several
+// groups of backups, and a backup stays if any group keeps it. The groups are:
+//   - the whole series;
+//   - for each present image that the newest backup lacks, the backups that have that image;
+//   - each of these without the backups that are damaged or have only drafts, so that those displace no sound one.
+func expired(
+	series []repo.Backup, s events.ScheduleSettings, present []repo.Image, damaged func(id string) bool,
+) (ids []string, err error) {
 	calendar, err := schedule.NewCalendar(s)
 	if err != nil || len(series) == 0 {
 		return nil, err
@@ -60,12 +64,14 @@ func expired(series []repo.Backup, s events.ScheduleSettings, present []repo.Ima
 			groups = append(groups, without(series, func(b repo.Backup) bool { return !holds(b, image) }))
 		}
 	}
-	keptBy := map[string]int{}
+
+	keptBy := map[string]int{} // by ID: how many groups keep the backup
+	dueOf := func(b repo.Backup) time.Time { return b.Scheduled.Due.Time() }
 	count := func(group []repo.Backup) {
 		for _, b := range group {
 			keptBy[b.ID]++
 		}
-		for _, b := range schedule.Expired(group, func(b repo.Backup) time.Time { return b.Scheduled.Due.Time() }, s.Backup.KeepCounts, calendar.Zone()) {
+		for _, b := range schedule.Expired(group, dueOf, s.Backup.KeepCounts, calendar.Zone()) {
 			keptBy[b.ID]--
 		}
 	}

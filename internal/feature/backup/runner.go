@@ -133,7 +133,10 @@ func (g good) origin() origin {
 
 // setLast records a complete backup as the last good one of its origin. It needs the runner's lock.
 func (r *Runner) setLast(repo string, b repo.Backup) {
-	g := good{repo, b.Scheduled.Name, b.ID, moment{b.Position, b.Time, b.Scheduled.Due}}
+	g := good{
+		Repo: repo, Schedule: b.Scheduled.Name, ID: b.ID,
+		moment: moment{Position: b.Position, Time: b.Time, Due: b.Scheduled.Due},
+	}
 	r.last[g.origin()] = g
 }
 
@@ -198,6 +201,7 @@ func (r *Runner) load() {
 		return
 	}
 	r.loaded = true
+
 	var stored record
 	data, err := vfs.ReadWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName))
 	if err == nil {
@@ -206,13 +210,16 @@ func (r *Runner) load() {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		r.cfg.Log.Warn("the backup jobs of this copy cannot be read, and are forgotten", "error", err)
 	}
+
 	r.mu.Lock()
 	maps.Copy(r.unprotected, stored.Unprotected)
 	for _, g := range stored.Last {
 		r.last[g.origin()] = g
 	}
 	r.mu.Unlock()
-	r.Jobs.Recover(slices.DeleteFunc(stored.Jobs, func(j api.Job) bool { return j.Backup == nil && j.Type != events.JobClone }))
+	// Only backups, restores and clones are recovered.
+	isOther := func(j api.Job) bool { return j.Backup == nil && j.Type != events.JobClone }
+	r.Jobs.Recover(slices.DeleteFunc(stored.Jobs, isOther))
 }
 
 // save stores the record. Jobs do not depend on it, so a failure is only logged.
@@ -224,7 +231,7 @@ func (r *Runner) save() {
 	last := slices.Collect(maps.Values(r.last))
 	unprotected := maps.Clone(r.unprotected)
 	r.mu.Unlock()
-	data, err := json.Marshal(record{jobs, last, unprotected})
+	data, err := json.Marshal(record{Jobs: jobs, Last: last, Unprotected: unprotected})
 	if err == nil {
 		err = vfs.WriteWhole(r.cfg.FS, filepath.Join(r.cfg.Folder, recordName), data)
 	}
@@ -233,7 +240,7 @@ func (r *Runner) save() {
 	}
 }
 
-// work is the work of a job. Its own context ends with a cancel, and the opening's does not.
+// work is the work of a job. ctx ends when the job is cancelled, and the opening's context outlasts that.
 type work func(ctx context.Context, o *opening, j *task) error
 
 // repository returns a repository of the node, and looks in the node's files for one that is new.
@@ -246,13 +253,14 @@ func (r *Runner) repository(name string) (*Repository, error) {
 
 var errUnknownRepository = errors.New("has no repository")
 
-// knownRepository is repository for a status, which must wait for no file.
+// knownRepository is [Runner.repository] without the look at the node's files, because a status must wait for no file.
 func (r *Runner) knownRepository(name string) (*Repository, error) {
 	if found := r.cfg.Repositories.get(name); found != nil {
 		return found, nil
 	}
+	remedy := cmp.Or(r.cfg.Repositories.problem(name), hints.AddRepository(name))
 	return nil, fault.New(fault.NotFound, "node %s, which hosts %s, %w %.80q: %s",
-		r.cfg.Node, r.cfg.Directory, errUnknownRepository, name, cmp.Or(r.cfg.Repositories.problem(name), hints.AddRepository(name)))
+		r.cfg.Node, r.cfg.Directory, errUnknownRepository, name, remedy)
 }
 
 // start starts a job that yields while busy, which may be nil, reports true.
@@ -270,16 +278,21 @@ func (r *Runner) start(described api.Job, busy func() bool, do work) (*task, err
 	if err := conflicting(r.Jobs.Open(), described.Type, described.Backup.Repo); err != nil {
 		return nil, err
 	}
+
 	described.Name = r.cfg.Directory.String()
 	prepared := make(chan struct{})
 	begun := make(chan struct{})
+	taskOf := func(run *job.Run) *task {
+		return &task{Run: run, repository: repository, prepared: prepared, begun: begun}
+	}
 	run, err := r.Jobs.Start(described, yieldingWhile(busy), func(ctx, _ context.Context, run *job.Run) error {
-		return do(ctx, o, &task{run, repository, prepared, begun})
+		return do(ctx, o, taskOf(run))
 	})
-	return &task{run, repository, prepared, begun}, err
+	return taskOf(run), err
 }
 
-// awaitBegin describes a job when it is prepared, and has opened the repository or taken long to.
+// awaitBegin waits until a job is prepared, and then for at most [beginTimeout] until it has opened the repository. It
+// returns the job's description.
 func (j *task) awaitBegin(ctx context.Context) api.Job {
 	select {
 	case <-j.prepared:
@@ -295,10 +308,15 @@ func (j *task) awaitBegin(ctx context.Context) api.Job {
 	return j.Describe()
 }
 
-// conflicting returns an error if one of some jobs keeps a new one from running.
+// conflicting returns an error if one of some jobs keeps a new one from running. Of backups and restores, only backups to
+// different repositories may run side by side.
 func conflicting(jobs []api.Job, kind events.JobType, repo string) error {
 	for _, other := range jobs {
-		if other.Ending == "" && other.Backup != nil && (kind != events.JobBackup || other.Type != events.JobBackup || other.Backup.Repo == repo) {
+		if other.Ending != "" || other.Backup == nil {
+			continue
+		}
+		bothBackups := kind == events.JobBackup && other.Type == events.JobBackup
+		if !bothBackups || other.Backup.Repo == repo {
 			return fault.New(fault.Busy, "job %s of %s with repository %s %w", other.Type, other.Name, other.Backup.Repo, errJobRuns)
 		}
 	}

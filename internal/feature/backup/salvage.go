@@ -33,6 +33,7 @@ func (l *losses) add(image string, offset, length uint64) {
 	l.bytes += length
 }
 
+// flush logs the last range, and adds it to the ranges if there is room.
 func (l *losses) flush() {
 	if l.open.Length == 0 {
 		return
@@ -54,7 +55,8 @@ func (l *losses) err() error {
 	case l.skipped != nil:
 		return fault.New(fault.Corrupt, "the images are restored, but %d bytes read as zeroes (%w), and %w", l.bytes, l.cause, l.skipped)
 	}
-	return fault.New(fault.Corrupt, "the images are restored, but %d bytes are lost, and read as zeroes; the first cause: %w", l.bytes, l.cause)
+	return fault.New(fault.Corrupt, "the images are restored, but %d bytes are lost, and read as zeroes; the first cause: %w",
+		l.bytes, l.cause)
 }
 
 // read passes an image to write. A salvage adds what is lost to the losses, and does not fail for it.
@@ -63,7 +65,8 @@ func (r *restoration) read(ctx context.Context, image repo.Image, write repo.Wri
 		return r.from.Read(ctx, r.id, image, r.meter, write)
 	}
 	defer r.lost.flush()
-	err := r.from.Salvage(ctx, r.id, image, r.meter, write, func(offset, length uint64) { r.lost.add(image.Names[0], offset, length) })
+	lose := func(offset, length uint64) { r.lost.add(image.Names[0], offset, length) }
+	err := r.from.Salvage(ctx, r.id, image, r.meter, write, lose)
 	if !repo.IsLost(err) {
 		return err
 	}
@@ -88,6 +91,7 @@ func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, kno
 	if err := work.from.Survey(ctx); err != nil && ctx.Err() == nil {
 		r.cfg.Log.Warn("other backups were not checked for the damage that a restore has found", "error", err, "see", verify)
 	}
+
 	switch {
 	case work.salvage:
 		return loss

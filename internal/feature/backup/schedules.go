@@ -26,13 +26,16 @@ func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
 	if o := r.opening; o != nil {
 		for _, p := range o.plans() {
 			one := r.describePlan(o, p)
-			if last = append(last, *one.LastBackup); p.BackupOnly {
+			last = append(last, *one.LastBackup)
+			if p.BackupOnly {
 				schedules = append(schedules, one)
 			}
 		}
 	}
 	for from, g := range r.last {
-		if repository := r.cfg.Repositories.get(g.Repo); from.Schedule == "" && repository != nil && !repository.lost()(g.ID) {
+		repository := r.cfg.Repositories.get(g.Repo)
+		manual := from.Schedule == ""
+		if manual && repository != nil && !repository.lost()(g.ID) {
 			last = append(last, g.describe(r.opening))
 		}
 	}
@@ -72,9 +75,12 @@ func (g good) describe(o *opening) api.LastBackup {
 	return out
 }
 
-// describePlan needs the runner's lock.
+// describePlan returns the status of a plan, with its last backup and any trouble. It needs the runner's lock.
 func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
-	s := cmp.Or(o.series[p.Name], &series{Runner: r, opened: o})
+	s := o.series[p.Name]
+	if s == nil { // it has not been started yet
+		s = &series{Runner: r, opened: o}
+	}
 	last := r.lastOf(p).describe(o)
 	if repository, missing := r.knownRepository(p.repo()); missing != nil {
 		last.Overdue = true
@@ -84,12 +90,14 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 		last = s.assess(p, r.lastOf(p), repository.lost(), time.Now())
 		if shipper := o.shippers[p.Name]; shipper != nil {
 			last.Continuous = shipper.progress.assess(p.interval(), o.end(), repository.lost(), time.Now())
-			last.Untried = last.Untried || (shipper.progress.current.IsZero() && !last.Continuous.Late)
+			stillStarting := shipper.progress.current.IsZero() && !last.Continuous.Late
+			last.Untried = last.Untried || stillStarting
 			if last.Continuous.AgeSeconds > 0 { // the writes with which a replica has caught up are older than their arrival
 				last.Continuous.AgeSeconds += max(0, shipper.progress.lag-o.lag())
 			}
 		}
 	}
+
 	last.Repo = p.repo()
 	last.Schedule = p.Name
 	return api.Schedule{
@@ -110,7 +118,9 @@ func (r *Runner) Needs(position events.Position) error {
 		return nil
 	}
 	for name, s := range r.opening.series {
-		if position <= s.unsure || r.last[origin{Schedule: name}].Position == position {
+		mayBeBase := position <= s.unsure
+		isBase := r.last[origin{Schedule: name}].Position == position
+		if mayBeBase || isBase {
 			return fault.New(fault.Busy, "it is the base of the next backup of schedule %s", name)
 		}
 	}
@@ -127,7 +137,7 @@ func (r *Runner) Reads(position events.Position) error {
 	return nil
 }
 
-// CheckPlan returns an error if the node lacks the repository of a schedule. It does not contact that.
+// CheckPlan returns an error if the node lacks the repository of a schedule. It does not contact the repository.
 func (r *Runner) CheckPlan(settings events.ScheduleSettings) error {
 	if settings.Backup.Repo == "" {
 		return nil
@@ -153,6 +163,7 @@ func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) (ids 
 	if err != nil {
 		return nil, nil, fmt.Errorf("its backups cannot be listed: %w", err)
 	}
+
 	images := o.inventory()
 	if next != 0 {
 		all = append(all, repo.Backup{Images: images.included, Scheduled: repo.Scheduled{Due: next}})
@@ -179,7 +190,9 @@ func (r *Runner) PreviewBackupOnly(ctx context.Context, request api.ScheduleCrea
 	if err != nil {
 		return out, err
 	}
-	if out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, Plan{Name: request.Name, Settings: request.Settings, BackupOnly: true}, 0); err != nil {
+	plan := Plan{Name: request.Name, Settings: request.Settings, BackupOnly: true}
+	out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, plan, 0)
+	if err != nil {
 		out.Error = err.Error()
 	}
 	return out, nil
@@ -208,19 +221,24 @@ func (r *Runner) RunBackupOnly(ctx context.Context, request api.ScheduleRequest)
 	if err := r.CheckPlan(p.Settings); err != nil {
 		return out, err
 	}
+
 	r.Wake()
 	defer r.replanned.Notify()
-	var now events.Instant
+	var due events.Instant // stays zero unless there is a newer snapshot to back up
 	r.mu.Lock()
 	out = api.ScheduleResult{Schedule: r.describePlan(o, p), DryRun: request.DryRun, Removed: []string{}}
 	if s := o.series[p.Name]; s != nil && newest.newerThan(r.lastOf(p).moment) {
-		if out.Snapshot, now = snapshot.Name, events.InstantOf(time.Now()); !request.DryRun {
-			s.requested = now
+		out.Snapshot = snapshot.Name
+		due = events.InstantOf(time.Now())
+		if !request.DryRun {
+			s.requested = due
 		}
 	}
 	r.mu.Unlock()
+
 	if request.DryRun {
-		if out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, p, now); err != nil {
+		out.RemovedBackups, out.LastBackupOf, err = r.Preview(ctx, p, due)
+		if err != nil {
 			out.Error = err.Error()
 		}
 	}

@@ -86,7 +86,10 @@ func (r *Runner) Wake() {
 			s := &series{Runner: r, opened: o, name: p.Name, unsure: newest.Position}
 			o.series[p.Name] = s
 			ctx, retire := context.WithCancel(o.ctx)
-			o.running.Go(func() { defer retire(); s.run(ctx) })
+			o.running.Go(func() {
+				defer retire()
+				s.run(ctx)
+			})
 			o.running.Go(func() { s.runVerifications(ctx) })
 		}
 	}
@@ -108,25 +111,31 @@ func (s *series) run(ctx context.Context) {
 			return
 		}
 		s.takeInventory(p)
+
 		if g := s.goalOf(p); g != tried || again {
 			before := tried
 			readable := s.cfg.Repositories.watchReadable(p.repo())
-			err := error(nil)
-			if tried, err = s.attempt(ctx, p); ctx.Err() != nil {
+			var err error
+			tried, err = s.attempt(ctx, p)
+			if ctx.Err() != nil {
 				return
 			}
 			s.record(tried, err, tried != before)
-			switch retry, repaired, again = nil, nil, false; {
+			retry = nil
+			repaired = nil
+			again = false
+			switch {
 			case err == nil:
-				tried = goal{plan: p}
+				tried = goal{plan: p} // the goal that has nothing to back up
 				backoff.Reset()
 			case !errors.Is(err, job.ErrCancelled):
 				retry = time.After(backoff.Next())
 				repaired = readable
 			}
 		}
+
 		tick, due := s.tick(p, tried)
-		if !due {
+		if !due { // changes of the copy matter only while a time that is due waits for a snapshot
 			changed = nil
 		}
 		select {
@@ -183,7 +192,8 @@ func (s *series) upcoming(p Plan) events.Instant {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requested = min(s.requested, events.InstantOf(time.Now())) // the clock may have been set back
-	if s.next = s.requested; s.next == 0 && err == nil {
+	s.next = s.requested
+	if s.next == 0 && err == nil {
 		done := time.Unix(0, int64(cmp.Or(s.lastOf(p).Due, p.Since)))
 		s.next = events.InstantOf(s.calendar.Upcoming(done, time.Now()))
 	}
@@ -205,19 +215,22 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	return time.After(clockInterval), true
 }
 
-// awaits reports whether a time that has come waits for a snapshot. Neither a manual run nor the repetition of a failed
-// one does.
+// awaits reports whether the backup for a time that has come should still wait for a snapshot from the primary. Neither a
+// manual run nor the repetition of a failed one waits.
 func (s *series) awaits(p Plan, due events.Instant) bool {
 	s.mu.Lock()
-	urgent, isFirst := s.requested != 0 || s.overdue, s.lastOf(p).ID == ""
+	urgent := s.requested != 0 || s.overdue
+	isFirst := s.lastOf(p).ID == ""
 	since := cmp.Or(s.unprotected[p.Name], events.InstantOf(time.Now())) // the images may be newer than the inventory
 	s.mu.Unlock()
 	if urgent || due == 0 {
 		return false
 	}
+
 	primary := s.opened.Store.Schedules().Schedules
-	if newest, _ := s.opened.newest(p); isFirst && newest.Position == 0 && s.opened.inventory().needsBackup() &&
-		time.Now().Before(firstSnapshotDeadline(primary, s.calendar, since.Time())) {
+	newest, _ := s.opened.newest(p)
+	lacksFirstSnapshot := isFirst && newest.Position == 0 && s.opened.inventory().needsBackup()
+	if lacksFirstSnapshot && time.Now().Before(firstSnapshotDeadline(primary, s.calendar, since.Time())) {
 		return true
 	}
 	return awaitsSnapshot(primary, due.Time(), s.calendar.Next(due.Time()), time.Now())
@@ -230,7 +243,7 @@ func (s *series) takeInventory(p Plan) inventory {
 	return images
 }
 
-// setImages also records since when the images have had no backup.
+// setImages keeps the images for the status, and records since when they have had no backup.
 func (s *series) setImages(p Plan, images inventory, now time.Time) {
 	s.mu.Lock()
 	s.images = images
@@ -252,22 +265,25 @@ func (s *series) setImages(p Plan, images inventory, now time.Time) {
 func (s *series) goalOf(p Plan) goal {
 	var due events.Instant
 	if p.BackupOnly {
-		if due = s.upcoming(p); due.Time().After(time.Now()) || s.awaits(p, due) {
+		due = s.upcoming(p)
+		if due.Time().After(time.Now()) || s.awaits(p, due) {
 			return goal{plan: p}
 		}
 	}
+
 	newest, snapshot := s.opened.newest(p)
 	s.mu.Lock()
 	last := s.lastOf(p)
 	s.mu.Unlock()
 	switch {
-	case newest.Position == 0 && len(s.opened.Store.Images()) > 0:
+	case newest.Position == 0 && len(s.opened.Store.Images()) > 0: // if a time is due, its attempt fails for lack of a snapshot
 		return goal{plan: p, moment: moment{Due: due}}
 	case newest.Position == 0 || !newest.newerThan(last.moment):
 		return goal{plan: p}
 	}
 	newest.Due = cmp.Or(due, newest.Due)
-	return goal{p, store.SnapshotUUID(snapshot.ID, snapshot.Position, snapshot.Created), newest}
+	uuid := store.SnapshotUUID(snapshot.ID, snapshot.Position, snapshot.Created)
+	return goal{plan: p, snapshot: uuid, moment: newest}
 }
 
 // errRemoval is matched by an error that has left the backups as recent as they should be.
@@ -282,7 +298,7 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 		s.setLate()
 		all, err = s.read(ctx, repository, p)
 	}
-	if err == nil || missing != nil {
+	if err == nil || missing != nil { // the base of the next backup is known now, or there is none
 		s.mu.Lock()
 		s.unsure = 0
 		s.mu.Unlock()
@@ -292,18 +308,23 @@ func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 	if err != nil {
 		return g, err
 	}
+
 	if g.Due != 0 || g.snapshot != "" {
-		if g, err = s.backUpInTurn(ctx, repository, p, all); ctx.Err() != nil {
+		g, err = s.backUpInTurn(ctx, repository, p, all)
+		if ctx.Err() != nil {
 			return g, err
 		}
 		s.opened.released()
 		var unread error
-		if all, unread = s.read(ctx, repository, p); unread != nil { // hours may have passed
+		all, unread = s.read(ctx, repository, p) // again, because hours may have passed
+		if unread != nil {
 			return g, cmp.Or(err, fmt.Errorf("%w: %w", errRemoval, unread))
 		}
 	}
-	// Also after a failure, because a lower retention may be what makes room.
-	if unremoved := s.removeExpired(ctx, repository, p, all); unremoved != nil && err == nil {
+
+	// Expired backups are removed after a failed backup too, because a lower retention may be what makes room.
+	unremoved := s.removeExpired(ctx, repository, p, all)
+	if unremoved != nil && err == nil {
 		err = fmt.Errorf("%w: %w", errRemoval, repository.explain(unremoved))
 	}
 	return g, err
@@ -326,6 +347,7 @@ func (r *Runner) seriesOf(o *opening, p Plan) string {
 	return id
 }
 
+// list returns the complete backups of a plan that belong to this copy's history, in the order of their making.
 func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p Plan) ([]repo.Backup, error) {
 	tags := o.Store.Tags()
 	all, err := repository.listSeries(ctx, r.cfg.Directory.String(), r.seriesOf(o, p), lineage.History{Tags: tags})
@@ -344,13 +366,15 @@ func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]re
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.listed = s.listed.update(p.repo(), s.calendar, all, began)
-	if delete(s.last, origin{Schedule: p.Name}); len(all) > 0 {
+	delete(s.last, origin{Schedule: p.Name})
+	if len(all) > 0 {
 		s.setLast(p.repo(), all[len(all)-1])
 	}
 	return all, nil
 }
 
-// backUpInTurn waits for a turn at the repository, and makes the backup that is due by then, as the successor of all.
+// backUpInTurn waits until no other job conflicts, and makes the backup that is due by then. all are the earlier backups of
+// the series.
 func (s *series) backUpInTurn(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) (goal, error) {
 	for {
 		running, changed := s.Jobs.All()
@@ -366,24 +390,29 @@ func (s *series) backUpInTurn(ctx context.Context, repository *Repository, p Pla
 	}
 }
 
+// tryBackUp waits for a turn at the repository, makes the backup that is due by then, if any, and returns its goal.
 func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) (goal, error) {
 	if err := repository.scheduled.Acquire(ctx, 1); err != nil {
 		return goal{plan: p}, err
 	}
 	defer repository.scheduled.Release(1)
 	g := s.goalOf(p)
-	if now, _ := s.opened.plan(p.Name); now != p || g == (goal{plan: p}) {
+	current, _ := s.opened.plan(p.Name)
+	nothingDue := g == (goal{plan: p})
+	if current != p || nothingDue { // the wait may have been long
 		return g, nil
 	}
 	if g.snapshot == "" {
 		return g, s.noSnapshotError()
 	}
+
 	scheduled := repo.Scheduled{Name: p.Name, Series: s.seriesOf(s.opened, p), Number: 1, Due: g.Due}
 	scheduled.Claim = claimOf(s.opened.Store.Tags(), g.Position).Chain
 	if len(all) > 0 {
 		scheduled.Number += all[len(all)-1].Scheduled.Number
 	}
-	j, err := s.create(api.BackupRequest{Repo: p.repo(), Snapshot: g.snapshot, Label: p.Name, Bandwidth: p.Settings.Backup.Bandwidth}, scheduled)
+	request := api.BackupRequest{Repo: p.repo(), Snapshot: g.snapshot, Label: p.Name, Bandwidth: p.Settings.Backup.Bandwidth}
+	j, err := s.create(request, scheduled)
 	if err != nil {
 		return g, err
 	}
@@ -398,12 +427,18 @@ type jobError struct{ error }
 
 func (e jobError) Unwrap() error { return e.error }
 
+// removeExpired removes those of the series' backups that the plan no longer keeps, and prunes. It spares a backup that is
+// being restored, and removes nothing if the plan has changed meanwhile.
 func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) error {
-	ids, err := expired(all, p.Settings, s.takeInventory(p).all(), repository.damaged())
+	present := s.takeInventory(p).all()
+	ids, err := expired(all, p.Settings, present, repository.damaged())
 	ids = slices.DeleteFunc(ids, repository.pinned)
-	if now, _ := s.opened.plan(p.Name); err != nil || now != p || (len(ids) == 0 && !s.unpruned) {
+	current, _ := s.opened.plan(p.Name)
+	nothingToDo := len(ids) == 0 && !s.unpruned
+	if err != nil || current != p || nothingToDo {
 		return err
 	}
+
 	opened, err := repository.open(ctx)
 	if err != nil {
 		return err
@@ -412,37 +447,45 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	lastOf := lastBackupOf(s.cfg.Directory, all, ids)
 	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) }) // some keys learn that only from a delete
 	for _, id := range ids {
-		if err := opened.Remove(ctx, id); err == nil {
-			detail := fmt.Sprintf("%s of schedule %s", id, p.Name)
-			if images := lastOf[id]; len(images) > 0 {
-				detail += fmt.Sprintf(", its last backup of %.1000s", strings.Join(images, ", "))
+		if err := opened.Remove(ctx, id); err != nil {
+			if fault.CodeOf(err) == fault.NotFound { // it is gone already
+				continue
 			}
-			if versioned() {
-				detail += "; the bucket is versioned, so only a lifecycle rule frees its space"
-			}
-			s.cfg.Emit(p.repo(), events.BackupExpired, detail)
-		} else if fault.CodeOf(err) != fault.NotFound {
 			return err
 		}
+		detail := fmt.Sprintf("%s of schedule %s", id, p.Name)
+		if images := lastOf[id]; len(images) > 0 {
+			detail += fmt.Sprintf(", its last backup of %.1000s", strings.Join(images, ", "))
+		}
+		if versioned() {
+			detail += "; the bucket is versioned, so only a lifecycle rule frees its space"
+		}
+		s.cfg.Emit(p.repo(), events.BackupExpired, detail)
 	}
+
 	err = repository.pruneOnce(ctx, opened)
 	s.unpruned = err != nil
 	return err
 }
 
-// record records the outcome of an attempt at a goal. A failure is an event, unless it only repeats one.
+// record records the outcome of an attempt at a goal. first says that the goal is new. A failure is an event, unless it only
+// repeats one.
 func (s *series) record(g goal, err error, first bool) {
 	s.mu.Lock()
-	first = first || s.failure == nil
+	isNews := first || s.failure == nil
 	s.tried = true
-	s.late, s.failure, s.overdue = time.Time{}, err, err != nil && !errors.Is(err, errRemoval)
-	if (!s.overdue && s.requested == g.Due) || errors.Is(err, job.ErrCancelled) {
+	s.late = time.Time{}
+	s.failure = err
+	s.overdue = err != nil && !errors.Is(err, errRemoval)
+	requestServed := !s.overdue && s.requested == g.Due
+	if requestServed || errors.Is(err, job.ErrCancelled) {
 		s.requested = 0
 	}
 	s.mu.Unlock()
+
 	if err == nil {
 		s.save()
-	} else if first && !errors.As(err, new(jobError)) {
+	} else if isNews && !errors.As(err, new(jobError)) {
 		s.cfg.Log.Warn("the backups of a schedule have failed, and are tried again", "schedule", s.name, "error", err)
 		s.cfg.Emit(g.plan.repo(), events.BackupFailed, fmt.Sprintf("schedule %s: %v", s.name, err))
 	}

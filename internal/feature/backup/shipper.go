@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +36,7 @@ type shipper struct {
 	to           destination // zero until the repository was read
 	branch       *branch     // nil while a base is needed
 	previous     repo.Backup // the newest base of this history, which spares the next one reading
-	failed       bool        // the last round has
+	failed       bool        // the last round has failed
 	basing       <-chan outcome[*branch]
 	baseWait     wait.Backoff
 	baseFailures int       // in a row
@@ -104,7 +103,7 @@ func (r *Runner) wakeShippers(o *opening) {
 			})
 		}
 	}
-	for _, s := range earlier {
+	for _, s := range earlier { // their plans have changed or are gone
 		s.stop()
 	}
 }
@@ -116,7 +115,8 @@ func (s *shipper) run(ctx context.Context) {
 	ticker := time.NewTicker(s.plan.interval())
 	defer ticker.Stop()
 	verified := s.cfg.Repositories.watchReadable(s.plan.repo())
-	for s.round(ctx); ctx.Err() == nil; {
+	s.round(ctx)
+	for ctx.Err() == nil {
 		select {
 		case <-ticker.C:
 			s.round(ctx)
@@ -134,16 +134,18 @@ func (s *shipper) run(ctx context.Context) {
 	}
 }
 
+// close waits for the work in the background, and stops all trackers.
 func (s *shipper) close() {
 	defer close(s.ended)
 	if s.basing != nil {
-		s.follow((<-s.basing).value)
+		made := <-s.basing
+		s.follow(made.value) // so that its tracker is stopped below
 	}
 	if s.auditing != nil {
 		<-s.auditing
 	}
 	s.follow(nil)
-	if s.opened.ctx.Err() == nil { // or the next opening wants those entries
+	if s.opened.ctx.Err() == nil { // if the copy is being closed instead, its next opening needs the entries that are held
 		s.opened.Journal.Release(s.plan.Name)
 	}
 }
@@ -154,7 +156,8 @@ func (s *shipper) follow(b *branch) {
 		s.branch.tracker.Stop()
 		s.branch.to.present.countShippers(-1)
 	}
-	if s.branch = b; b != nil {
+	s.branch = b
+	if b != nil {
 		b.to.present.countShippers(1)
 	}
 }
@@ -163,16 +166,18 @@ func (s *shipper) follow(b *branch) {
 func (s *shipper) abandon(ctx context.Context, why error) {
 	s.follow(nil)
 	s.report(ctx, &s.progress.loss, why)
-	s.update(func(p *progress) { p.moment, p.base, p.current = repo.Moment{}, "", time.Time{} })
+	s.update((*progress).forgetMoment)
 }
 
+// round advances the backup, and records the outcome. It repeats a spoiled cut once.
 func (s *shipper) round(ctx context.Context) {
 	err := s.advance(ctx)
 	if errors.Is(err, store.ErrCutSpoiled) {
 		err = s.advance(ctx)
 	}
 	waits := errors.Is(err, errRestoring)
-	if s.update(func(p *progress) { p.awaitsRestore = waits }); waits {
+	s.update(func(p *progress) { p.awaitsRestore = waits })
+	if waits {
 		err = nil
 	}
 	s.failed = err != nil
@@ -190,19 +195,26 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	at := s.opened.Store.Applied()
 	images := s.opened.inventory()
-	switch restore, inside := restoreAround(s.opened.Store, at.Position); {
-	case inside:
+	if restore, inside := restoreAround(s.opened.Store, at.Position); inside {
 		s.update(func(p *progress) { p.duringRestore(restore.ID(), now) })
 		return errRestoring
-	case len(images.included) > 0:
-	case images.needsBackup():
-		return errors.New("all of its images are quarantined")
-	default:
-		s.update(func(p *progress) { p.current, p.covered, p.loss = now, at.Position, nil })
+	}
+	if len(images.included) == 0 {
+		if images.needsBackup() {
+			return errors.New("all of its images are quarantined")
+		}
+		s.update(func(p *progress) { // with nothing to back up, the backup is current
+			p.current = now
+			p.covered = at.Position
+			p.loss = nil
+		})
 		return nil
 	}
+
+	// Each of these steps may drop the branch.
 	if b := s.branch; b != nil && s.to.lost()(b.tip.Base.ID) {
 		s.abandon(ctx, baseLost(b.tip.Base.ID))
 	}
@@ -210,18 +222,38 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 	if s.branch != nil {
 		active, err = s.ship(ctx, s.branch, now)
 	}
-	if s.branch != nil && active && err == nil && s.plan.headCheckDue(s.headChecked, now) {
+	shipped := active && err == nil
+	if s.branch != nil && shipped && s.plan.headCheckDue(s.headChecked, now) {
 		if err := s.checkHead(ctx, now); err != nil {
 			return s.to.explain(err)
 		}
 	}
-	if b := s.branch; b == nil || s.baseFailures > 0 || s.repairedSince(b.tip.Base) || (active && err == nil && s.plan.outgrown(b.tip, now)) {
+
+	if s.needsBase(shipped, now) {
 		s.startBase(ctx, now)
 	}
-	if s.auditing == nil && (s.auditWanted.Swap(false) || s.plan.auditDue(s.audited, now, active) || (!s.auditRetry.IsZero() && now.After(s.auditRetry))) {
+	if s.auditing == nil && s.takeAudit(active, now) {
 		s.startAudit(ctx, now)
 	}
 	return s.to.explain(err)
+}
+
+// needsBase reports whether a new base should be made. shipped says that this round has stored a segment.
+func (s *shipper) needsBase(shipped bool, now time.Time) bool {
+	b := s.branch
+	if b == nil || s.baseFailures > 0 {
+		return true
+	}
+	return s.repairedSince(b.tip.Base) || (shipped && s.plan.outgrown(b.tip, now))
+}
+
+// takeAudit reports whether an audit should start: one was requested, is due, or has failed and may be repeated. It clears
+// the request.
+func (s *shipper) takeAudit(active bool, now time.Time) bool {
+	if s.auditWanted.Swap(false) || s.plan.auditDue(s.audited, now, active) {
+		return true
+	}
+	return !s.auditRetry.IsZero() && now.After(s.auditRetry)
 }
 
 // checkHead drops the branch if its base has lost its head. The storage would go on taking its segments.
@@ -229,12 +261,14 @@ func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 	s.headChecked = now
 	base := s.branch.tip.Base.ID
 	err := s.to.repo.CheckHead(ctx, base)
-	if repo.IsLost(err) {
-		s.abandon(ctx, baseLost(base))
-		var opened *repo.Repository
-		if opened, err = s.to.open(ctx); err == nil && opened != s.to.repo { // a new base is useless if the key has gone too
-			err = errors.New("it was created again, or its file has changed")
-		}
+	if !repo.IsLost(err) {
+		return err
+	}
+
+	s.abandon(ctx, baseLost(base))
+	opened, err := s.to.open(ctx) // a new base is useless if the key has gone too
+	if err == nil && opened != s.to.repo {
+		return errors.New("it was created again, or its file has changed")
 	}
 	return err
 }
@@ -242,17 +276,25 @@ func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 // connect opens the repository. It asks the storage only at first, after a failure, and when the repository's file changes.
 func (s *shipper) connect(ctx context.Context) error {
 	repository, err := s.repository(s.plan.repo())
-	if err != nil || (!s.failed && repository.isOpenAs(s.to.repo)) {
+	if err != nil {
 		return err
 	}
-	opened, err := repository.open(ctx)
-	if err == nil && opened != s.to.repo {
-		s.follow(nil)
-		if err = s.resume(ctx, destination{repository, opened}); err == nil {
-			s.to = destination{repository, opened}
-		}
+	if !s.failed && repository.isOpenAs(s.to.repo) {
+		return nil
 	}
-	return repository.explain(err)
+	opened, err := repository.open(ctx)
+	if err != nil || opened == s.to.repo {
+		return repository.explain(err)
+	}
+
+	// This is a new opening, so the branch is read from the repository again.
+	s.follow(nil)
+	to := destination{Repository: repository, repo: opened}
+	if err := s.resume(ctx, to); err != nil {
+		return repository.explain(err)
+	}
+	s.to = to
+	return nil
 }
 
 // ship appends a segment to the branch, unless nothing has changed. It drops the branch if too much has.
@@ -269,18 +311,22 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 		s.follow(nil)
 		return true, nil
 	}
+
 	head := s.headOf(cut)
 	changes := s.changesOf(cut)
 	head.Sequence = b.sequence
-	if changed = b.inDoubt || !b.tip.Shows(head, changes); changed {
+	changed = b.inDoubt || !b.tip.Shows(head, changes)
+	if changed {
 		meter, release := s.meter(ctx, b.to)
 		defer release()
 		b.tip, err = b.to.repo.Append(ctx, b.tip, head, changes, meter)
-		if b.inDoubt = err != nil; b.inDoubt {
+		b.inDoubt = err != nil
+		if b.inDoubt {
 			return true, err
 		}
 		b.to.present.noteShipped(now)
 	}
+
 	b.current = now
 	b.lag = lag
 	s.reached(b, cut.Mark.Position)
@@ -289,7 +335,8 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 
 // reached records that the tip of a branch shows the copy as it was at a position.
 func (s *shipper) reached(b *branch, covered events.Position) {
-	s.opened.Journal.Hold(s.plan.Name, b.tip.Position-1) // with the message that ends there, which proves the chain
+	// The hold includes the message that ends at the tip, because that message proves the chain.
+	s.opened.Journal.Hold(s.plan.Name, b.tip.Position-1)
 	s.update(func(p *progress) {
 		if series := s.opened.series[s.plan.Name]; series != nil && p.base == "" {
 			series.relisted.Notify() // it has something to verify
@@ -303,8 +350,10 @@ func (s *shipper) reached(b *branch, covered events.Position) {
 	})
 }
 
+// meter returns the meter of an upload: it keeps to the plan's bandwidth, yields to guests, and leaves space on the disks.
 func (s *shipper) meter(ctx context.Context, to destination) (_ repo.Meter, release func()) {
-	return to.withinSpace(ctx, s.cfg.Disks, job.NewMeter(yieldingWhile(s.cfg.Load.Busy), job.Fixed(s.plan.Settings.Backup.Bandwidth)))
+	paced := job.NewMeter(yieldingWhile(s.cfg.Load.Busy), job.Fixed(s.plan.Settings.Backup.Bandwidth))
+	return to.withinSpace(ctx, s.cfg.Disks, paced)
 }
 
 func (s *shipper) update(change func(*progress)) {
@@ -313,9 +362,9 @@ func (s *shipper) update(change func(*progress)) {
 	change(&s.progress)
 }
 
-// report sets one of the failures of the progress. The first of a row is an event.
+// report sets one of the failures of the progress to err, which may be nil. Only the first failure in a row is an event.
 func (s *shipper) report(ctx context.Context, failure *error, err error) {
-	if err != nil && cmp.Or(*failure, ctx.Err()) == nil {
+	if err != nil && *failure == nil && ctx.Err() == nil {
 		s.cfg.Log.Warn("a continuous backup has failed, and is tried again", "schedule", s.plan.Name, "error", err)
 		s.cfg.Emit(s.plan.repo(), events.BackupFailed, fmt.Sprintf("schedule %s, continuous: %v", s.plan.Name, err))
 	}

@@ -16,7 +16,8 @@ import (
 // name is empty.
 func findSnapshot(st *store.Store, name string) (newest store.SnapshotInfo, ok bool) {
 	for s := range groupSnapshots(st) {
-		if (name == "" || name == s.Name || name == store.SnapshotUUID(s.ID, s.Position, s.Created)) && s.Position > newest.Position {
+		matches := name == "" || name == s.Name || name == store.SnapshotUUID(s.ID, s.Position, s.Created)
+		if matches && s.Position > newest.Position {
 			newest = s
 			ok = true
 		}
@@ -63,6 +64,7 @@ func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name 
 				c.view = store.View{Image: info.ID, Snapshot: s.ID}
 			}
 		}
+
 		if c.snapshot == nil {
 			head.Omitted = append(head.Omitted, info.Name)
 			continue
@@ -112,7 +114,8 @@ func (c *content) NextData(offset uint64) (uint64, error) {
 			return size, c.explain(err)
 		}
 		offset = max(offset, index*c.objectSize)
-		extents, err := c.snapshot.Extents(offset, min(size, (index+1)*c.objectSize)-offset)
+		objectEnd := min(size, (index+1)*c.objectSize)
+		extents, err := c.snapshot.Extents(offset, objectEnd-offset)
 		if err != nil {
 			return size, c.explain(err)
 		}
@@ -133,11 +136,13 @@ func (c *content) Changed(snapshot string, offset, length uint64) bool {
 		return true
 	}
 	runs, err := c.snapshot.Changed(c.bases[snapshot], offset, length, 1)
-	return err != nil || runs[0] != store.ChangeRun{Length: length}
+	unchanged := store.ChangeRun{Length: length} // one run that covers the whole range
+	return err != nil || runs[0] != unchanged
 }
 
 func (c *content) Checksums(ctx context.Context, snapshot string) string {
-	digest, _ := c.reader.DigestChecksums(ctx, store.View{Image: c.view.Image, Snapshot: c.bases[snapshot].ID()}, c.copy) // a read reports the cause
+	view := store.View{Image: c.view.Image, Snapshot: c.bases[snapshot].ID()}
+	digest, _ := c.reader.DigestChecksums(ctx, view, c.copy) // after an error, a read reports the cause
 	return digest
 }
 

@@ -45,10 +45,11 @@ func (r *Repository) withinSpace(ctx context.Context, disks *diskspace.Disks, m 
 	if folder == nil {
 		return m, func() {}
 	}
-	g := &spaceGuard{Meter: m, account: disks.Account(), check: sync.OnceValues(func() (func(diskspace.Use) error, error) {
+	check := sync.OnceValues(func() (func(diskspace.Use) error, error) {
 		system, err := folder.Filesystem(ctx)
 		return disks.SharedWith(system), err
-	})}
+	})
+	g := &spaceGuard{Meter: m, account: disks.Account(), check: check}
 	return g, func() { g.account.Set(0) }
 }
 
@@ -62,18 +63,19 @@ func (g *spaceGuard) Admit(ctx context.Context, bytes uint64) error {
 		return err
 	}
 	for began := time.Now(); ; {
-		full := g.tryReserve(check, int64(bytes))
+		err := g.tryReserve(check, int64(bytes))
 		switch {
-		case !errors.Is(full, diskspace.ErrFull):
-			return full
+		case !errors.Is(err, diskspace.ErrFull):
+			return err
 		case time.Since(began) >= spaceTimeout:
-			return fault.New(fault.NoSpace, "it is on a disk that guests write to, so free space there or move it: %w", full)
+			return fault.New(fault.NoSpace, "it is on a disk that guests write to, so free space there or move it: %w", err)
 		case !wait.Sleep(ctx, spaceRetryInterval):
 			return ctx.Err()
 		}
 	}
 }
 
+// tryReserve counts some bytes as in flight, if check finds that they fit.
 func (g *spaceGuard) tryReserve(check func(diskspace.Use) error, bytes int64) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -52,12 +52,13 @@ func (v verification) trouble(p Plan, now time.Time) string {
 		from = v.Ended.Time()
 	}
 	switch {
-	case p.verifyInterval() == 0:
+	case p.verifyInterval() == 0: // the plan does not verify
 	case v.failure != nil:
 		return "verify its backups: " + upToDate(v.failure).Error()
 	case len(v.LostBases) > 0 && v.Repo == p.repo():
 		id := v.LostBases[0]
-		return fmt.Sprintf("verify backup %s, which may be of this directory: put the missing object %s back, or remove that backup", id, repo.HeadPattern(id))
+		return fmt.Sprintf("verify backup %s, which may be of this directory: put the missing object %s back, or remove that backup",
+			id, repo.HeadPattern(id))
 	case !from.IsZero() && now.Sub(from) > max(2*p.verifyInterval(), lateTimeout):
 		return "verify its backups as often as it should"
 	}
@@ -75,11 +76,15 @@ func (s *series) runVerifications(ctx context.Context) {
 		p, _ := s.opened.plan(s.name)
 		s.mu.Lock()
 		shipper := s.opened.shippers[s.name]
-		wanted := p.verifyInterval() > 0 && s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || (shipper != nil && shipper.progress.base != ""))
+		hasBase := shipper != nil && shipper.progress.base != ""
+		hasBackups := s.listed.repo == p.repo() && (len(s.listed.backups) > 0 || hasBase)
 		s.mu.Unlock()
+		wanted := p.verifyInterval() > 0 && hasBackups
 		readable := s.cfg.Repositories.watchReadable(p.repo())
+
 		var tick <-chan time.Time
-		if v = s.recheckLostBases(ctx, v); len(v.LostBases) > 0 {
+		v = s.recheckLostBases(ctx, v)
+		if len(v.LostBases) > 0 {
 			tick = time.After(watchInterval)
 		}
 		switch left := v.left(p, time.Now()); {
@@ -87,7 +92,8 @@ func (s *series) runVerifications(ctx context.Context) {
 		case left > 0:
 			tick = time.After(min(left, clockInterval))
 		default:
-			if v = s.verifyOnce(ctx, p, v); v.failure == nil {
+			v = s.verifyOnce(ctx, p, v)
+			if v.failure == nil {
 				if shipper != nil {
 					shipper.auditWanted.Store(true)
 				}
@@ -96,6 +102,7 @@ func (s *series) runVerifications(ctx context.Context) {
 			}
 			tick = time.After(backoff.Next())
 		}
+
 		select {
 		case <-tick:
 		case <-relisted:
@@ -119,8 +126,10 @@ func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verific
 	if fault.CodeOf(err) == fault.NotFound { // a backup has expired between its listing and its reading
 		result, err = s.verify(ctx, p)
 	}
+
 	if ids := slices.Sorted(maps.Keys(result.Damaged)); len(ids) > 0 {
-		s.cfg.Emit(p.repo(), events.BackupDamaged, fmt.Sprintf("%d of %d backups; %s: %s", len(ids), result.Backups, ids[0], result.Damaged[ids[0]]))
+		detail := fmt.Sprintf("%d of %d backups; %s: %s", len(ids), result.Backups, ids[0], result.Damaged[ids[0]])
+		s.cfg.Emit(p.repo(), events.BackupDamaged, detail)
 	}
 	if err == nil {
 		v = verification{Repo: p.repo(), Ended: events.InstantOf(time.Now()), LostBases: result.LostBases}
@@ -134,7 +143,7 @@ func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verific
 	return v
 }
 
-// recheckLostBases drops those that are no longer lost, so that their warning ends before the next verification.
+// recheckLostBases drops from v the bases that are no longer lost, so that their warning ends before the next verification.
 func (s *series) recheckLostBases(ctx context.Context, v verification) verification {
 	if len(v.LostBases) == 0 || time.Since(v.rechecked) < watchInterval {
 		return v
@@ -147,7 +156,8 @@ func (s *series) recheckLostBases(ctx context.Context, v verification) verificat
 	if err != nil {
 		return v
 	}
-	v.rechecked, v.LostBases = time.Now(), slices.DeleteFunc(slices.Clone(v.LostBases), func(id string) bool {
+	v.rechecked = time.Now()
+	v.LostBases = slices.DeleteFunc(slices.Clone(v.LostBases), func(id string) bool {
 		lost, err := opened.IsStillLost(ctx, id)
 		return !lost && err == nil
 	})
@@ -171,6 +181,7 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	if err != nil {
 		return none, repository.explain(err)
 	}
+
 	list := opened.List
 	if p.interval() > 0 {
 		list = opened.ListWithLost
@@ -179,17 +190,22 @@ func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ erro
 	var ids []string
 	for _, l := range all {
 		own := l.Scheduled.Series == s.seriesOf(s.opened, p) || s.ownsBase(s.opened, p, l.Backup)
-		if (l.State == repo.Complete && own) || (l.State == repo.Unreadable && !repository.present.lacks(l.ID)) || l.IsLostBase() {
+		ownComplete := l.State == repo.Complete && own
+		unreadable := l.State == repo.Unreadable && !repository.present.lacks(l.ID)
+		if ownComplete || unreadable || l.IsLostBase() {
 			ids = append(ids, l.ID)
 		}
 	}
 	if err != nil || len(ids) == 0 {
 		return none, repository.explain(err)
 	}
-	result, err := opened.Verify(ctx, ids, job.NewMeter(yieldingWhile(s.cfg.Load.Busy), job.Fixed(p.Settings.Backup.Bandwidth)))
+
+	meter := job.NewMeter(yieldingWhile(s.cfg.Load.Busy), job.Fixed(p.Settings.Backup.Bandwidth))
+	result, err := opened.Verify(ctx, ids, meter)
 	return result, repository.explain(err)
 }
 
+// readVerified returns the recorded verifications by schedule, and none if the file is missing or unreadable.
 func (s *series) readVerified() map[string]verification {
 	var all map[string]verification
 	data, err := vfs.ReadWhole(s.cfg.FS, filepath.Join(s.cfg.Folder, verifiedName))
@@ -199,6 +215,7 @@ func (s *series) readVerified() map[string]verification {
 	return all
 }
 
+// saveVerified records the series' verification, and drops those of schedules that are gone.
 func (s *series) saveVerified(v verification) {
 	s.saving.Lock()
 	defer s.saving.Unlock()

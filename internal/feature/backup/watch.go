@@ -73,7 +73,7 @@ func (r *Repository) damaged() func(id string) bool {
 	}
 }
 
-// lost is damaged, and also matches the backups that are gone.
+// lost returns a test for the backups that are known to be damaged or gone.
 func (r *Repository) lost() func(id string) bool {
 	damaged := r.damaged()
 	return func(id string) bool { return damaged(id) || r.present.lacks(id) }
@@ -107,7 +107,7 @@ func (p *presence) takeRefresh(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	due := now.Sub(p.asked) >= watchInterval
-	if p.shippers > 0 {
+	if p.shippers > 0 { // time then counts only up to the last segment, so idle shippers cause few requests
 		due = p.shipped.Sub(p.asked) >= watchInterval || now.Sub(p.asked) >= idleInterval
 	}
 	if due {
@@ -138,6 +138,7 @@ func (p *presence) replace(at time.Time, ids []string) {
 	}
 }
 
+// see notes that a backup has existed at a time, unless a later listing of all backups knows better. It needs the lock.
 func (p *presence) see(at time.Time, id string) {
 	if p.seen == nil {
 		p.seen = map[string]time.Time{}

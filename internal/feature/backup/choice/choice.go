@@ -33,6 +33,7 @@ type Query struct {
 	From string
 }
 
+// reaches reports whether a time is within Until.
 func (q Query) reaches(at events.Instant) bool {
 	return q.Until == 0 || at <= q.Until || at.Time().Truncate(time.Second).Equal(q.Until.Time())
 }
@@ -57,14 +58,21 @@ func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 	if len(ends) > 1 {
 		return repo.Backup{}, fault.New(fault.Usage, "%s %w: choose %s", directory, ErrCompeting, ends.options())
 	}
+
+	// Rather than return an older backup, fail if an unreadable one may be later.
 	for _, l := range all {
-		switch {
-		case l.State != repo.Unreadable || !repo.MayBeOf(l.ID, directory) || !q.reaches(l.Time):
-		case l.IsLostBase():
+		unreadableCandidate := l.State == repo.Unreadable && repo.MayBeOf(l.ID, directory) && q.reaches(l.Time)
+		if !unreadableCandidate {
+			continue
+		}
+		if l.IsLostBase() {
 			if len(ends) == 0 || ends[0].Time < l.Time { // the base that replaces it may have the same time
 				return repo.Backup{}, fault.New(fault.Corrupt, "backup %s may be the latest of %s: %s", l.ID, directory, l.Gap)
 			}
-		case len(ends) == 0 || ends[0].Time.Sub(l.Time) < time.Second: // its ID has all that is known of it, and begins with a time
+			continue
+		}
+		// Only the ID of this backup is known, and that gives its time in whole seconds.
+		if len(ends) == 0 || ends[0].Time.Sub(l.Time) < time.Second {
 			return repo.Backup{}, fault.New(fault.Corrupt, "backup %s is unreadable, and may be the latest of %s", l.ID, directory)
 		}
 	}
@@ -112,7 +120,10 @@ func Directories(all []repo.Listed) (names []string) {
 func Unnamed(all []repo.Listed, q Query) []repo.Listed {
 	named := Directories(all)
 	return slices.DeleteFunc(slices.Clone(all), func(l repo.Listed) bool {
-		return l.State != repo.Unreadable || !q.reaches(l.Time) || slices.ContainsFunc(named, func(name string) bool { return repo.MayBeOf(l.ID, name) })
+		if l.State != repo.Unreadable || !q.reaches(l.Time) {
+			return true
+		}
+		return slices.ContainsFunc(named, func(name string) bool { return repo.MayBeOf(l.ID, name) })
 	})
 }
 
@@ -125,7 +136,7 @@ func IsDraft(image repo.Image) bool {
 	return repo.IsDraft(name) || strings.HasSuffix(name, api.ImportSuffix) || copyPattern.MatchString(name)
 }
 
-// OnlyDrafts reports whether a schedule has backed up nothing but such images.
+// OnlyDrafts reports whether a backup has no images but drafts (see [IsDraft]), as a schedule's backup may.
 func OnlyDrafts(b repo.Backup) bool {
 	return !slices.ContainsFunc(b.Images, func(image repo.Image) bool { return !IsDraft(image) })
 }
@@ -151,8 +162,9 @@ func (all backups) ends() backups {
 	return last // each has gone back to a history that another had continued
 }
 
-// ranking returns the order of their making. A backup takes its sequence without reading segments, so a moment's counts
-// only up to just after the last whole backup of its own directory.
+// ranking returns a function that ranks backups in the order in which they were made, by their sequences. A whole backup
+// takes its sequence without reading segments, so the sequence of a moment can be too high in comparison. Such a moment
+// ranks just after the last whole backup of its own directory. The sequences are doubled to make room for that rank.
 func (all backups) ranking() func(repo.Backup) uint64 {
 	lastWhole := map[string]uint64{}
 	for _, b := range all {
@@ -170,14 +182,17 @@ func (all backups) ranking() func(repo.Backup) uint64 {
 
 // last returns the backup that stands for a site, given all of that site in any order.
 func (all backups) last(rank func(repo.Backup) uint64) repo.Backup {
-	counted := !slices.ContainsFunc(all, func(b repo.Backup) bool { return b.Sequence == 0 })
+	// Sort the backups, the last made first. Their ranks count only if every one has recorded a sequence.
+	allRanked := !slices.ContainsFunc(all, func(b repo.Backup) bool { return b.Sequence == 0 })
 	slices.SortFunc(all, func(a, b repo.Backup) int {
-		if counted && rank(a) != rank(b) {
+		if allRanked && rank(a) != rank(b) {
 			return cmp.Compare(rank(b), rank(a))
 		}
 		// Two bases may have a moment at one position, and only the later has what a repair has replaced.
 		return cmp.Or(cmp.Compare(b.Started, a.Started), cmp.Compare(b.Continuous.Base, a.Continuous.Base), cmp.Compare(b.ID, a.ID))
 	})
+
+	// A later position of the same history wins over the order of making.
 	last := all[0]
 	for _, b := range all {
 		if b.Position > last.Position && all.continues(b, last) {
@@ -187,8 +202,10 @@ func (all backups) last(rank func(repo.Backup) uint64) repo.Backup {
 	return last
 }
 
+// continuedElsewhere reports whether another site has a backup that continues old: a later one of the same history, or
+// one of a directory that was restored from old or from a continuation of it.
 func (all backups) continuedElsewhere(old repo.Backup) bool {
-	covering := map[string]bool{old.ID: true}
+	covering := map[string]bool{old.ID: true} // old, and the backups whose history passes through it
 	for _, b := range all {
 		if all.continues(b, old) {
 			covering[b.ID] = true
@@ -209,21 +226,25 @@ func (all backups) continues(b, old repo.Backup) bool {
 	case len(b.Claims) == 0:
 		return all.continuesWithoutClaims(b, old)
 	}
+
+	// Two histories may have used the same tag, so the chains of its claim must agree where both are known.
 	ours := chainOf(b, old.Position.Tag())
 	theirs := chainOf(old, old.Position.Tag())
+	sameClaim := ours == theirs || ours == 0 || theirs == 0
 	history := lineage.History{Tags: lists.Map(b.Claims, func(c repo.Claim) events.TagClaimed {
 		return events.TagClaimed{Tag: c.Tag, Predecessor: events.Mark{Position: c.After}}
 	})}
-	return !history.Lacks(old.Position) && (ours == theirs || ours == 0 || theirs == 0)
+	return !history.Lacks(old.Position) && sameClaim
 }
 
-// chainOf returns zero if the backup has not recorded that tag.
+// chainOf returns the chain of a tag's claim, or zero if the backup has not recorded that tag.
 func chainOf(b repo.Backup, tag events.Tag) events.Chain {
 	claim, _ := lists.Find(b.Claims, func(c repo.Claim) bool { return c.Tag == tag })
 	return claim.Chain
 }
 
-// options lists the values of --from that select each. A site that was built again may have its old name.
+// options lists, for each backup, the --from that selects it. A site that was built again may have its old name, so a name
+// that occurs twice is replaced by the site's UUID.
 func (all backups) options() string {
 	return strings.Join(lists.Map(all, func(b repo.Backup) string {
 		site := b.Site

@@ -28,7 +28,11 @@ func (all backups) continuesWithoutClaims(b, old repo.Backup) bool {
 		return b.Time >= old.Time // or a site has gone back to an archive, and used the position again
 	}
 	series := old.Scheduled.Series
-	return b.Scheduled.Series == series && !slices.ContainsFunc(all, func(other repo.Backup) bool {
+	if b.Scheduled.Series != series {
+		return false
+	}
+	branched := slices.ContainsFunc(all, func(other repo.Backup) bool {
 		return other.Scheduled.Series == series && other.Position > old.Position && other.Scheduled.Number <= old.Scheduled.Number
 	})
+	return !branched
 }

@@ -40,15 +40,17 @@ func sameDescription(a, b Backup) bool {
 	return bytes.Equal(textA, textB)
 }
 
-// Shows reports whether a segment would restore as the tip does. A new tag alone is no change: a replaced primary that
-// only starts again must not make a branch.
+// Shows reports whether the tip already restores what a segment with head and changes would. A new tag alone is no change:
+// a replaced primary that only starts again must not make a branch.
 func (t Tip) Shows(head Backup, changes []Change) bool {
 	for i, c := range changes {
 		if c.Kept < head.Images[i].Size || !isEmpty(c.Data) || !isEmpty(c.Holes) {
 			return false
 		}
 	}
-	head.Ancestry, head.Site, head.Writer = t.Ancestry, t.Site, t.Writer
+	head.Ancestry = t.Ancestry
+	head.Site = t.Site
+	head.Writer = t.Writer
 	return sameDescription(head, t.Backup)
 }
 
@@ -59,7 +61,8 @@ func isEmpty(all iter.Seq2[uint64, uint64]) bool {
 	return true
 }
 
-// rangesOf joins the ranges that touch.
+// rangesOf converts ascending offsets and lengths into pairs of a distance from the previous range and a length. It joins
+// the ranges that touch.
 func rangesOf(all iter.Seq2[uint64, uint64]) (out ranges) {
 	end := uint64(0)
 	for offset, length := range all {
@@ -76,35 +79,41 @@ func rangesOf(all iter.Seq2[uint64, uint64]) (out ranges) {
 // pack for each chunk's worth of data, and then the index, which commits. After an error the index may still arrive. The
 // caller appends to the same tip again, and both segments are then valid moments.
 func (r *Repository) Append(ctx context.Context, tip Tip, head Backup, changes []Change, meter Meter) (Tip, error) {
-	s := segment{run: tip.at.run, number: tip.at.number + 1, position: head.Position, time: head.Time, parent: tip.at.hash, token: randomHex(6)}
+	next := segment{
+		run: tip.at.run, number: tip.at.number + 1, position: head.Position, time: head.Time, parent: tip.at.hash, token: randomHex(6),
+	}
 	x := index{Chain: head.Continuous.Chain, HeadIn: tip.headIn, Ranges: tip.Ranges}
 	if same := sameDescription(head, tip.Backup); !same || tip.newHead {
 		x.Head = new(description(head))
-		x.HeadIn = s.number
+		x.HeadIn = next.number
 		x.HeadRepeated = same
 	}
-	p := &packer{Repository: r, prefix: s.packPrefix(), meter: meter}
 	for i, c := range changes {
 		one := imageIndex{Cleared: head.Images[i].Size - c.Kept, Holes: rangesOf(c.Holes), Data: rangesOf(c.Data)}
 		x.Images = append(x.Images, one)
-		x.Ranges = x.Ranges + 1 + len(one.Holes) + len(one.Data)
+		x.Ranges += 1 + len(one.Holes) + len(one.Data)
 	}
-	var err error
-	if x.Packs, err = p.store(ctx, x.pieces(r.ChunkBytes()), func(ctx context.Context, q piece, into []byte) error {
+
+	p := &packer{Repository: r, prefix: next.packPrefix(), meter: meter}
+	read := func(ctx context.Context, q piece, into []byte) error {
 		return changes[q.image].Read(ctx, into, q.offset)
-	}); err != nil {
+	}
+	packs, err := p.store(ctx, x.pieces(r.ChunkBytes()), read)
+	if err != nil {
 		return tip, err
 	}
+	x.Packs = packs
+
 	text, err := p.fit(ctx, x)
 	if err != nil {
 		return tip, err
 	}
-	s.packs = p.count
-	s.hash = r.shortHash(append([]byte(s.stem()), text...))
-	if _, err := r.put(ctx, s.name(), text); err != nil {
+	next.packs = p.count
+	next.hash = r.shortHash(append([]byte(next.stem()), text...))
+	if _, err := r.put(ctx, next.name(), text); err != nil {
 		return tip, err
 	}
-	return newTip(tip.Base, s, x, description(head)), nil
+	return newTip(tip.Base, next, x, description(head)), nil
 }
 
 // packer stores the packs of a segment.
@@ -162,14 +171,18 @@ func (p *packer) store(outer context.Context, packs iter.Seq[[]piece], read func
 				return err
 			})
 		})
+		// Wait until this pack is read, but not for its upload, so that the reads ascend.
 		name, ok := <-named
-		if !ok {
+		if !ok { // the goroutine has failed, and Wait returns why
 			break
 		}
 		names = append(names, name)
 	}
-	// No index will name them, and each attempt at a large segment would leave as many. What stays goes with the base.
-	if err = cmp.Or(uploads.Wait(), err); err != nil && len(names) > 1 {
+
+	// After a failure no index will name the packs, and each attempt at a large segment would leave as many again. Packs
+	// that are not deleted here are removed with the base.
+	err = cmp.Or(uploads.Wait(), err)
+	if err != nil && len(names) > 1 {
 		_ = p.deleteAll(outer, lists.Map(names, func(name string) string { return p.prefix + name }))
 	}
 	return names, err

@@ -45,6 +45,7 @@ func ownerOf(name string) string {
 // chunkName is the name of a chunk's object.
 type chunkName string
 
+// hash cuts the hash of the content out of the name, after the folder and the shard's "AB/".
 func (c chunkName) hash() string { return string(c[len(chunksFolder)+3:][:hashDigits]) }
 
 // hashKey and nameKey stand for a chunk's content and for its object in large sets.
@@ -74,11 +75,11 @@ type pass struct{ number, of int }
 
 func (p pass) covers(shard int) bool { return shard%p.of == p.number }
 
-// passes divides the shards so that each pass has a bounded share of some chunks.
+// passes divides the shards into so many passes that each has a bounded share of a number of chunks.
 func (r *Repository) passes(chunks int) []pass {
 	all := make([]pass, min(chunks/r.limits.passChunks+1, shards))
 	for i := range all {
-		all[i] = pass{i, len(all)}
+		all[i] = pass{number: i, of: len(all)}
 	}
 	return all
 }
@@ -104,7 +105,7 @@ func (r *Repository) listChunks(ctx context.Context, prefix string, each func(c 
 	return r.storage.List(ctx, prefix, func(name string) { ifChunk(name, false) })
 }
 
-// listShards calls each with the chunks of the shards that match, for one at a time.
+// listShards calls each with the chunks of the shards that match. It lists in parallel, but calls each for one chunk at a time.
 func (r *Repository) listShards(ctx context.Context, match func(shard int) bool, each func(c chunkName, archived bool)) error {
 	var prefixes []string
 	for shard := range shards {
@@ -173,6 +174,7 @@ func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, o
 	if !IsLost(lost) {
 		return content, lost
 	}
+
 	others, err := r.withHash(ctx, c.hash())
 	if err != nil {
 		return nil, err
@@ -191,6 +193,7 @@ func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, o
 
 // A record is an object with one name of a chunk on each line: an announcement, or a record of damage.
 
+// putRecord stores a record under a random name in a folder, and returns that name.
 func (r *Repository) putRecord(ctx context.Context, folder string, chunks []chunkName) (name string, err error) {
 	var text []byte
 	for _, c := range chunks {
@@ -203,7 +206,9 @@ func (r *Repository) putRecord(ctx context.Context, folder string, chunks []chun
 
 // eachRecord calls each with the records of a folder, or with the error of one that is damaged. It skips those that are
 // deleted meanwhile.
-func (r *Repository) eachRecord(ctx context.Context, folder string, each func(name string, chunks []chunkName, damage error) error) error {
+func (r *Repository) eachRecord(
+	ctx context.Context, folder string, each func(name string, chunks []chunkName, damage error) error,
+) error {
 	all, err := names(ctx, r.storage, folder)
 	if err != nil {
 		return err

@@ -51,14 +51,17 @@ func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, m
 	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
 	err := c.storeAll(ctx)
 	if err == nil {
-		if err = c.commit(ctx); fault.CodeOf(err) == fault.NoSpace {
-			_ = c.Remove(ctx, b.ID) // as below
+		err = c.commit(ctx)
+		if fault.CodeOf(err) == fault.NoSpace {
+			_ = c.Remove(ctx, b.ID) // for the reason below
 		}
 		return c.head, err
 	}
-	// A try stays in order to keep its chunks from a prune. Those that have filled the storage must go, or no backup would
-	// succeed again. A schedule tries again and again, so its tries without chunks go too.
-	if fault.CodeOf(err) == fault.NoSpace || ((b.Scheduled.Name != "" || b.IsBase()) && c.stored.Load() == 0) {
+
+	// A failed try normally stays, in order to keep its chunks from a prune. A try that has filled the storage must go, or no
+	// backup would succeed again. A schedule tries again and again, so its tries without chunks go too.
+	ofSchedule := b.Scheduled.Name != "" || b.IsBase()
+	if fault.CodeOf(err) == fault.NoSpace || (ofSchedule && c.stored.Load() == 0) {
 		_ = c.withdraw(ctx) // err says what is wrong, and a later success removes what is left
 	}
 	return b, err
@@ -73,10 +76,10 @@ func (c *creation) withdraw(ctx context.Context) error {
 	// The heads go first, because a prune accepts a missing part only from a backup that has none.
 	for _, prefix := range []string{pendingFolder + c.head.ID + ".", listsFolder + runOf(c.head.ID) + "-"} {
 		own, err := names(ctx, c.storage, prefix)
-		if err == nil {
-			err = c.deleteAll(ctx, own)
-		}
 		if err != nil {
+			return err
+		}
+		if err := c.deleteAll(ctx, own); err != nil {
 			return err
 		}
 	}
@@ -100,17 +103,21 @@ func (c *creation) storeAll(ctx context.Context) error {
 	if err := c.readAvoided(ctx); err != nil {
 		return err
 	}
+
 	bases := make([]Image, len(c.contents))
 	for i, content := range c.contents {
-		// First, so that no repair is missed: one that comes later spoils the base below, or this backup as the next one's.
+		// The checksums are taken first, so that no repair is missed. A later repair either rules out the base that is chosen
+		// below, or rules out this backup as the base of the next one.
 		image := &c.head.Images[i]
-		if image.Checksums = content.Checksums(ctx, image.Snapshot); !c.head.Full {
+		image.Checksums = content.Checksums(ctx, image.Snapshot)
+		if !c.head.Full {
 			bases[i] = baseOf(ctx, content, earlier)
 		}
 		if err := c.expect(i, bases[i]); err != nil {
 			return err
 		}
 	}
+
 	for i, base := range bases {
 		if err := c.storeImage(ctx, i, base); err != nil {
 			return fmt.Errorf("image %s: %w", c.head.Images[i].Names[0], err)
@@ -120,17 +127,18 @@ func (c *creation) storeAll(ctx context.Context) error {
 }
 
 // baseOf returns the newest image in a complete backup that was read from a snapshot which content knows. It returns
-// an empty one if there is none, or if that snapshot may have read otherwise then: wrongly, or at a copy that differs.
+// an empty image if there is none. It does so too if the snapshot's checksums are unknown or have changed: the earlier
+// backup may then have read wrong bytes, or a copy that differs.
 func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
 	for _, l := range slices.Backward(earlier) {
 		for _, image := range l.Images {
-			switch {
-			case l.State != Complete || !content.Knows(image.Snapshot):
-			case image.Checksums == "" || image.Checksums != content.Checksums(ctx, image.Snapshot):
-				return Image{}
-			default:
-				return image
+			if l.State != Complete || !content.Knows(image.Snapshot) {
+				continue
 			}
+			if image.Checksums == "" || image.Checksums != content.Checksums(ctx, image.Snapshot) {
+				return Image{}
+			}
+			return image
 		}
 	}
 	return Image{}
@@ -170,7 +178,7 @@ func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 	image := &c.head.Images[i]
 	image.Lists = []string{}
 	image.Bytes = 0
-	unchanged := cursor{repository: c.Repository, parts: base.Lists}
+	baseList := cursor{repository: c.Repository, parts: base.Lists}
 	var entries []entry
 	flush := func() error {
 		name, bytes, err := c.storePart(ctx, i, entries)
@@ -181,17 +189,22 @@ func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 		entries = entries[:0]
 		return err
 	}
+
 	err := c.eachChunk(i, base, func(offset uint64, changed bool) (err error) {
-		e := entry{offset: offset}
+		e := entry{offset: offset} // storePart reads the entries that have no chunk
 		if !changed {
-			switch e.chunk, err = unchanged.seek(ctx, offset); {
-			case IsLost(err): // the base only spares reading
+			e.chunk, err = baseList.seek(ctx, offset)
+			switch {
+			case IsLost(err): // the base only spares reading, so the chunk is read from the image
 				c.meter.Expect(c.chunkLength(image.Size, offset))
-			case err != nil || e.chunk == "":
+			case err != nil:
 				return err
+			case e.chunk == "": // the range is still all zeroes
+				return nil
 			}
 		}
-		if entries = append(entries, e); len(entries) < c.limits.partChunks {
+		entries = append(entries, e)
+		if len(entries) < c.limits.partChunks {
 			return nil
 		}
 		return flush()
@@ -203,7 +216,7 @@ func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 }
 
 // storePart reads and stores the chunks of the entries that have none, and then stores the entries as a part. It
-// returns the part's name, which is empty if all are zeroes, and the sum of its chunks.
+// returns the part's name, which is empty if all chunks are zeroes, and the sum of their lengths.
 func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name string, bytes uint64, err error) {
 	var unread []*entry
 	for j := range entries {
@@ -218,6 +231,7 @@ func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name 
 	if len(c.found.fresh) > 0 {
 		c.found.record(ctx)
 	}
+
 	entries = slices.DeleteFunc(entries, func(e entry) bool { return e.chunk == "" })
 	if err != nil || len(entries) == 0 {
 		return "", 0, err
@@ -230,6 +244,7 @@ func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name 
 	return name, bytes, err
 }
 
+// newSuffix returns RUN-N, the end of the name of the backup's next object.
 func (c *creation) newSuffix() string {
 	return fmt.Sprintf("%s-%d", runOf(c.head.ID), c.objects.Add(1))
 }
@@ -242,8 +257,11 @@ func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name c
 	}
 	err = c.withChunk(ctx, func(buffer []byte) error {
 		content := buffer[:length]
-		if err := c.contents[i].ReadAt(ctx, content, offset); err != nil || isZero(content) {
+		if err := c.contents[i].ReadAt(ctx, content, offset); err != nil {
 			return err
+		}
+		if isZero(content) {
+			return nil
 		}
 		hash := c.hash(content)
 		found, err, _ := c.uploads.Do(hash, func() (any, error) { return c.findOrUpload(ctx, hash, content) })
@@ -272,6 +290,7 @@ func (c *creation) findOrUpload(ctx context.Context, hash string, content []byte
 
 // isZero reports whether all bytes are zero.
 func isZero(p []byte) bool {
+	// If the first byte is zero and each byte equals the one before it, all are zero.
 	return len(p) == 0 || (p[0] == 0 && bytes.Equal(p[1:], p[:len(p)-1]))
 }
 

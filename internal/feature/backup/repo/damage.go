@@ -29,6 +29,8 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// Read the findings about committed backups that the table lacks.
 	added := map[string]tableEntry{}
 	for _, name := range stored {
 		id := findingID(name)
@@ -47,10 +49,14 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 		}
 		added[name] = tableEntry{Finding: f}
 	}
+
+	// Forget the findings whose backup is gone, and those that were stored and have been deleted since.
 	r.table.change(func(s *tableState) {
 		maps.Copy(s.Findings, added)
 		for name, e := range before {
-			if _, listed := slices.BinarySearch(stored, name); !h.committed[e.ID] || (!listed && !e.Unstored) {
+			_, listed := slices.BinarySearch(stored, name)
+			deleted := !listed && !e.Unstored
+			if !h.committed[e.ID] || deleted {
 				delete(s.Findings, name)
 			}
 		}
@@ -72,6 +78,7 @@ func (r *Repository) storeDamageTable(ctx context.Context) error {
 		}
 		r.table.change(func(s *tableState) { s.Chunks = s.Chunks[n:] })
 	}
+
 	var obsolete []string
 	for name, e := range s.Findings {
 		if e.Obsolete {
@@ -85,9 +92,11 @@ func (r *Repository) storeDamageTable(ctx context.Context) error {
 			return err
 		}
 		r.table.change(func(s *tableState) {
-			s.Findings[name] = tableEntry{Finding: e.Finding, Obsolete: s.Findings[name].ID == ""}
+			droppedMeanwhile := s.Findings[name].ID == ""
+			s.Findings[name] = tableEntry{Finding: e.Finding, Obsolete: droppedMeanwhile}
 		})
 	}
+
 	if err := r.deleteAll(ctx, obsolete); err != nil || len(obsolete) == 0 {
 		return err
 	}
@@ -107,7 +116,7 @@ func (r *Repository) damagedChunks(ctx context.Context) (keys, error) {
 			known[c.nameKey()] = struct{}{}
 		}
 	}
-	add(r.table.current().Chunks) // first, because they move from there to a record
+	add(r.table.current().Chunks) // the table comes first, because chunks move from there to a record
 	return known, r.eachRecord(ctx, damagedFolder, func(_ string, chunks []chunkName, _ error) error {
 		add(chunks)
 		return nil
@@ -126,7 +135,7 @@ type inspection struct {
 	fresh []chunkName // those that the table lacks
 }
 
-// inspect begins an inspection. After an error that is usable too, but may record again what is known.
+// inspect begins an inspection. The inspection is usable even with an error, but may then record known damage again.
 func (r *Repository) inspect(ctx context.Context) (_ *inspection, err error) {
 	unread := r.ReadFindings(ctx)
 	in := &inspection{Repository: r, earlier: r.table.current()}
@@ -134,16 +143,19 @@ func (r *Repository) inspect(ctx context.Context) (_ *inspection, err error) {
 	return in, cmp.Or(unread, err)
 }
 
-// onDamage may be called concurrently. Missing chunks need no record, because each backup looks for those.
+// onDamage notes a damaged chunk, and may be called concurrently. Missing chunks need no record, because each backup looks
+// for those.
 func (in *inspection) onDamage(c chunkName) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if !in.known.has(c.nameKey()) {
-		in.known[c.nameKey()], in.fresh = struct{}{}, append(in.fresh, c)
+		in.known[c.nameKey()] = struct{}{}
+		in.fresh = append(in.fresh, c)
 	}
 }
 
-// record moves the damaged chunks to the table, which takes a bounded number, and stores that.
+// record moves the newly found damaged chunks to the table, which takes a bounded number. Then it stores the table,
+// unless the storage has refused that before.
 func (in *inspection) record(ctx context.Context) {
 	if len(in.fresh) > 0 {
 		in.table.change(func(s *tableState) {
@@ -161,6 +173,6 @@ func (in *inspection) record(ctx context.Context) {
 // condemn records that a backup cannot be restored whole.
 func (in *inspection) condemn(ctx context.Context, b Backup, loss error) {
 	in.record(ctx)
-	in.table.setResult(b.ID, in.earlier, Finding{b.ID, b.Directory, b.Site, loss.Error()})
+	in.table.setResult(b.ID, in.earlier, Finding{ID: b.ID, Directory: b.Directory, Site: b.Site, Cause: loss.Error()})
 	in.record(ctx)
 }

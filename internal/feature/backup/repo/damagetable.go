@@ -55,23 +55,28 @@ func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) 
 		if len(saved) > 0 {
 			err = json.Unmarshal(saved, s)
 		}
+
+		// Drop what is malformed in the saved state.
 		s.Chunks = slices.DeleteFunc(s.Chunks, func(c chunkName) bool { return !chunkPattern.MatchString(string(c)) })
 		maps.DeleteFunc(s.Findings, func(name string, e tableEntry) bool { return e.ID == "" || findingID(name) != e.ID })
 		s.LostBases = slices.DeleteFunc(s.LostBases, func(id string) bool { return !IsID(id) })
+
 		t.save = save
 		t.saved, _ = json.Marshal(s) // texts always encode
 	})
 	return err
 }
 
+// current returns a copy of the state, which the caller may change.
 func (t *DamageTable) current() tableState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := tableState{map[string]tableEntry{}, slices.Clone(t.state.Chunks), slices.Clone(t.state.LostBases)}
+	s := tableState{Findings: map[string]tableEntry{}, Chunks: slices.Clone(t.state.Chunks), LostBases: slices.Clone(t.state.LostBases)}
 	maps.Copy(s.Findings, t.state.Findings)
 	return s
 }
 
+// change lets f change a copy of the state, publishes that, and saves it if it differs from what was last saved.
 func (t *DamageTable) change(f func(*tableState)) {
 	t.saving.Lock()
 	defer t.saving.Unlock()
@@ -80,8 +85,12 @@ func (t *DamageTable) change(f func(*tableState)) {
 	t.mu.Lock()
 	t.state = s
 	t.mu.Unlock()
+
 	text, _ := json.Marshal(s) // texts always encode
-	if t.save != nil && !bytes.Equal(text, t.saved) && t.save(text) {
+	if t.save == nil || bytes.Equal(text, t.saved) {
+		return
+	}
+	if t.save(text) {
 		t.saved = text
 	}
 }
@@ -110,18 +119,20 @@ func (t *DamageTable) NoteBase(id string, lost bool) {
 	})
 }
 
-// setResult replaces the earlier findings about a backup by those of a reading. earlier must be from before that: a
-// finding that has come since may be about newer damage.
+// setResult replaces the earlier findings about a backup by those of a reading. earlier must be the state from before that
+// reading, because a finding that has come since may be about newer damage.
 func (t *DamageTable) setResult(id string, earlier tableState, found ...Finding) {
 	t.change(func(s *tableState) {
 		for name, e := range s.Findings {
-			if earlier.Findings[name].ID == id {
-				e.Obsolete = true
-				s.Findings[name] = e
-				if e.Unstored {
-					delete(s.Findings, name)
-				}
+			if earlier.Findings[name].ID != id {
+				continue
 			}
+			if e.Unstored { // it has no object to delete
+				delete(s.Findings, name)
+				continue
+			}
+			e.Obsolete = true
+			s.Findings[name] = e
 		}
 		for _, f := range found {
 			s.Findings[findingName(id)] = tableEntry{Finding: f, Unstored: true}

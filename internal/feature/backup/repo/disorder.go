@@ -19,7 +19,7 @@ func momentsAround(b Backup, whole []Listed, trees []*Tree) (all []Moment) {
 	}
 	for _, l := range whole {
 		if l.State == Complete && l.History == b.History {
-			all = append(all, Moment{l.ID, l.Position, l.Time})
+			all = append(all, Moment{ID: l.ID, Position: l.Position, Time: l.Time})
 		}
 	}
 	for _, t := range trees {
@@ -28,6 +28,8 @@ func momentsAround(b Backup, whole []Listed, trees []*Tree) (all []Moment) {
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Moment) int { return cmp.Compare(a.Position, b.Position) })
+
+	// A moment is on a branch that b has left if one of b's claims continues from before it, and has a higher tag.
 	return slices.DeleteFunc(all, func(m Moment) bool {
 		return slices.ContainsFunc(b.Claims, func(c Claim) bool { return c.After < m.Position && m.Position.Tag() < c.Tag })
 	})
@@ -39,11 +41,15 @@ func disorder(all []Moment, chosen events.Position, reaches func(events.Instant)
 	if i < 0 {
 		return ""
 	}
+
+	// first is the first moment that is too late for the time asked for. Its stamp is in doubt if a moment at a later
+	// position, or the present, is clearly earlier.
 	first := all[i]
-	switch contradicts := func(m Moment) bool { return first.Time.Sub(m.Time) > clockSkewMax }; {
-	case !slices.ContainsFunc(all[i:], contradicts) && !contradicts(Moment{Time: now}):
+	contradicts := func(m Moment) bool { return first.Time.Sub(m.Time) > clockSkewMax }
+	if !slices.ContainsFunc(all[i:], contradicts) && !contradicts(Moment{Time: now}) {
 		return ""
-	case first.Position > chosen:
+	}
+	if first.Position > chosen {
 		return fmt.Sprintf("the next, %s, is stamped %s, but may be older than the time asked for", first.ID, timeText(first.Time))
 	}
 	return fmt.Sprintf("%s comes before it, but is stamped %s", first.ID, timeText(first.Time))

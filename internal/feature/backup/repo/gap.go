@@ -10,15 +10,19 @@ import (
 	"tidemark/events"
 )
 
-// gapAfter returns the cause of a gap that may cut off a moment which counts and is later than b, and the last such moment
-// that is listed. A missing segment has no known time, so it may count if the one before it does.
+// gapAfter looks for a gap that may cut off a moment which is later than b, and whose time reaches accepts. It returns the
+// gap's cause, and the ID of the last such moment that is listed. A missing segment has no known time, so it may be such a
+// moment if reaches accepts the segment before it.
 func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause, later string) {
 	var last events.Position
 	for _, t := range trees {
 		_, cutOff := t.split()
 		for _, s := range cutOff {
-			switch _, hasParent := t.parentOf(s); {
-			case t.base.History != b.History || s.position <= b.Position:
+			if t.base.History != b.History || s.position <= b.Position {
+				continue
+			}
+			_, hasParent := t.parentOf(s)
+			switch {
 			case reaches(s.time) && s.position >= last:
 				cause = t.Gap().Error()
 				later = s.id()
@@ -31,15 +35,18 @@ func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause
 	return cause, later
 }
 
-// before returns the parent of a segment or, if that is missing, the nearest ancestor. Only the parent has named that, so
-// numbers and positions decide. Of two with one number, the later is a second try or the branch of a newer primary.
+// before returns the parent of a segment or, if that is missing, the nearest ancestor. Only the missing parent has named
+// its own parent, so numbers and positions decide. Of two candidates with one number, the later is a second try or the branch
+// of a newer primary.
 func (t *Tree) before(s segment) segment {
 	if parent, ok := t.parentOf(s); ok {
 		return parent
 	}
 	nearest := t.segments[0]
 	for _, other := range t.segments {
-		if other.number+1 < s.number && other.position <= s.position && (other.number > nearest.number || other.position > nearest.position) {
+		mayBeAncestor := other.number+1 < s.number && other.position <= s.position
+		isNearer := other.number > nearest.number || other.position > nearest.position
+		if mayBeAncestor && isNearer {
 			nearest = other
 		}
 	}
@@ -51,15 +58,17 @@ func (r *Repository) GetToSalvage(ctx context.Context, id string) (Backup, error
 	return r.getWith(ctx, id, (*Tree).openAcrossGaps)
 }
 
+// openAcrossGaps is [Tree.open], but leaves out the segments that are missing or whose indexes are lost.
 func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error) {
 	var path []segment
 	for s := last; s.number > 0; s = t.before(s) {
 		path = append(path, s)
 	}
 	slices.Reverse(path)
+
 	a := t.newAssembly()
 	lacks := skipped{}
-	headIn := uint64(0)
+	headIn := uint64(0) // the number of the last segment whose head was read
 	err := t.r.tryIndexes(ctx, path, func(s segment, x index, err error) error {
 		if _, ok := t.parentOf(s); !ok {
 			lacks.add(t.before(s), s, missingParent(s))
@@ -74,7 +83,7 @@ func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error)
 			return err
 		case x.Head != nil:
 			headIn = s.number
-		case x.HeadIn != headIn:
+		case x.HeadIn != headIn: // its head was in a segment that was left out
 			lacks.head = true
 		}
 		return nil
@@ -105,7 +114,8 @@ func (k *skipped) err() error {
 	if k.cause == nil {
 		return nil
 	}
-	text := fmt.Sprintf("writes between %s and %s are lost, and their blocks, which are unknown, may have older data", timeText(k.from), timeText(k.to))
+	text := fmt.Sprintf("writes between %s and %s are lost, and their blocks, which are unknown, may have older data",
+		timeText(k.from), timeText(k.to))
 	if k.head {
 		text += "; if images were renamed or replaced then, later writes may be in the wrong image"
 	}

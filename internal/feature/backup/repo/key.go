@@ -97,7 +97,7 @@ func (k *key) releaseScrypt() {
 
 var errPassword = errors.New("the password is wrong, or the repository's key is damaged")
 
-// readKey returns the error errPassword for an object that the password does not open.
+// readKey reads and opens the key in an object. It returns errPassword if the password does not open that.
 func readKey(ctx context.Context, s Storage, name, password string) (k key, err error) {
 	with, err := age.NewScryptIdentity(password)
 	if err != nil {
@@ -105,17 +105,20 @@ func readKey(ctx context.Context, s Storage, name, password string) (k key, err 
 	}
 	with.SetMaxWorkFactor(workFactorMax)
 	k.name = name
-	if k.sealed, err = s.Get(ctx, name, keyBytesMax); errors.Is(err, fs.ErrNotExist) {
-		return k, errPassword // it has just been changed
+	k.sealed, err = s.Get(ctx, name, keyBytesMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		return k, errPassword // the password has just been changed
 	} else if err != nil {
 		return k, err
 	}
+
 	scrypting.Lock()
 	defer k.releaseScrypt()
 	text, err := decrypt(k.sealed, with, nil)
 	if err != nil {
 		return k, errPassword
 	}
+
 	settings, secret, _ := strings.Cut(strings.TrimPrefix(string(text), "# "), "\n")
 	if err := json.Unmarshal([]byte(settings), &k.Settings); err != nil {
 		return k, damaged(name, "it has no settings")
@@ -153,7 +156,11 @@ func keyNames(ctx context.Context, s Storage) (found []string, err error) {
 
 // Init creates a repository, and its folder or bucket if that is missing. It fails with [fault.Exists] if there is one.
 func Init(ctx context.Context, s Storage, password string, settings Settings) (Settings, error) {
-	k := key{Settings: Settings{format, cmp.Or(settings.ChunkBytes, ChunkBytesDefault), cmp.Or(settings.WorkFactor, workFactorDefault)}}
+	k := key{Settings: Settings{
+		Format:     format,
+		ChunkBytes: cmp.Or(settings.ChunkBytes, ChunkBytesDefault),
+		WorkFactor: cmp.Or(settings.WorkFactor, workFactorDefault),
+	}}
 	if err := k.check(); err != nil {
 		return k.Settings, err
 	}
@@ -163,6 +170,7 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 	if err := s.Prepare(ctx); err != nil {
 		return k.Settings, err
 	}
+
 	var err error
 	//nolint:staticcheck // Debian's age reads no other kind. A quantum computer would need the public key, which is secret here.
 	if k.identity, err = age.GenerateX25519Identity(); err != nil {
@@ -227,12 +235,17 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 		return nil, err
 	}
 	if len(found) == 0 {
-		return nil, cmp.Or(checkKeyLost(ctx, s, fault.NotFound), error(fault.New(fault.NotFound, "%w", ErrNoRepository)))
+		if err := checkKeyLost(ctx, s, fault.NotFound); err != nil {
+			return nil, err
+		}
+		return nil, fault.New(fault.NotFound, "%w", ErrNoRepository)
 	}
 	for _, name := range found {
-		if k, err := readKey(ctx, s, name, password); err == nil {
+		k, err := readKey(ctx, s, name, password)
+		if err == nil {
 			return newRepository(s, k)
-		} else if !errors.Is(err, errPassword) {
+		}
+		if !errors.Is(err, errPassword) {
 			return nil, err
 		}
 	}
@@ -262,12 +275,13 @@ func ChangePassword(ctx context.Context, s Storage, old, password string) error 
 		return err
 	}
 	r, err := Open(ctx, s, old)
-	if errors.Is(err, errPassword) {
+	if errors.Is(err, errPassword) { // the change may be complete already
 		_, err = Open(ctx, s, password)
 		return err
 	} else if err != nil {
 		return err
 	}
+
 	stored, err := r.key.store(ctx, s, password)
 	if err != nil {
 		return err
@@ -275,6 +289,8 @@ func ChangePassword(ctx context.Context, s Storage, old, password string) error 
 	if _, err := readKey(ctx, s, stored, password); err != nil { // all other copies are about to go
 		return fmt.Errorf("read %s back: %w", stored, err)
 	}
+
+	// Delete the earlier copies of the same key, under either password.
 	for _, name := range earlier {
 		k, err := readKey(ctx, s, name, old)
 		if errors.Is(err, errPassword) {

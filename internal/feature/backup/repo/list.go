@@ -147,12 +147,12 @@ func (r *Repository) listHeads(ctx context.Context, prefix string) (heads, error
 		err := r.storage.List(ctx, folder+prefix, func(name string) {
 			id, _, hasRound := strings.Cut(name[len(folder):], ".")
 			switch {
-			case !IsID(id) || hasRound != (folder == pendingFolder): // another program's
+			case !IsID(id) || hasRound != (folder == pendingFolder): // another program's file; only pending heads have a round
 			case folder == pendingFolder:
 				h.pending[id] = append(h.pending[id], name)
 			case folder == backupsFolder:
 				h.committed[id] = true
-			default:
+			default: // the backup was discarded
 				h.discarded = append(h.discarded, h.of(id)...)
 				delete(h.pending, id)
 				delete(h.committed, id)
@@ -193,6 +193,7 @@ func (r *Repository) putHead(ctx context.Context, name string, b Backup) error {
 	return err
 }
 
+// getHead reads the head in an object, and checks that it is a valid one of the backup with that ID.
 func (r *Repository) getHead(ctx context.Context, name, id string) (b Backup, err error) {
 	text, err := r.get(ctx, name, nil)
 	if err != nil {
@@ -213,6 +214,7 @@ func (r *Repository) List(ctx context.Context, directory string) ([]Listed, erro
 	return r.list(ctx, directory, requestsMax)
 }
 
+// list is [Repository.List], and reads up to so many heads at a time as requests says.
 func (r *Repository) list(ctx context.Context, directory string, requests int) ([]Listed, error) {
 	h, err := r.listHeads(ctx, "")
 	if err != nil {
@@ -221,6 +223,7 @@ func (r *Repository) list(ctx context.Context, directory string, requests int) (
 	ids := slices.DeleteFunc(h.ids(), func(id string) bool {
 		return directory != "" && !MayBeOf(id, directory)
 	})
+
 	all := make([]Listed, len(ids))
 	err = inParallelUpTo(ctx, requests, ids, func(ctx context.Context, i int, id string) error {
 		b, err := r.getHead(ctx, h.of(id)[0], id)
@@ -228,10 +231,10 @@ func (r *Repository) list(ctx context.Context, directory string, requests int) (
 		case errors.Is(err, errMissing): // it was removed, or has committed
 		case IsLost(err):
 			began, _ := time.Parse(timeLayout, id[:len(timeLayout)]) // only for the order
-			all[i] = Listed{Backup{ID: id, Time: events.InstantOf(began)}, Unreadable}
+			all[i] = Listed{Backup: Backup{ID: id, Time: events.InstantOf(began)}, State: Unreadable}
 		case err != nil:
 			return err
-		case directory != "" && b.Directory != directory:
+		case directory != "" && b.Directory != directory: // another name has the same short hash
 		case h.committed[id]:
 			all[i] = Listed{b, Complete}
 		default:
@@ -336,10 +339,10 @@ func (r *Repository) eachPart(ctx context.Context, images []Image, each func(ima
 	for _, image := range images {
 		for _, name := range image.Lists {
 			entries, err := r.getPart(ctx, name)
-			if err == nil {
-				err = each(image, entries)
-			}
 			if err != nil {
+				return err
+			}
+			if err := each(image, entries); err != nil {
 				return err
 			}
 		}

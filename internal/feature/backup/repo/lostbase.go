@@ -15,7 +15,7 @@ import (
 // by run.
 type lostBases map[string]events.Instant
 
-// id returns what stands for the ID of one. Only its end is that of the true ID.
+// id returns what stands for the ID of a lost base. Only its end is that of the true ID.
 func (l lostBases) id(run string) string { return l[run].Time().UTC().Format(timeLayout) + "-" + run }
 
 func (l lostBases) has(run string) bool {
@@ -30,13 +30,17 @@ func lostHead(run string) error {
 	return fault.New(fault.Corrupt, "a continuous backup has segments, but the head of their base, %s, is %w", HeadPattern(run), errMissing)
 }
 
-// findLostBases returns those whose runs begin with prefix. A head is stored before its segments, and the record of a
-// removal before the head is deleted. So it lists segments, heads and records in that order.
+// findLostBases returns the lost bases whose runs begin with prefix. A head is stored before its segments, and the record
+// of a removal before the head is deleted. So it lists segments, heads and records in that order.
 func (r *Repository) findLostBases(ctx context.Context, prefix string) (lostBases, error) {
 	lost := lostBases{}
 	err := r.storage.List(ctx, segmentsFolder+prefix, func(name string) {
-		if s, ok := parseSegment(name); ok {
-			lost[s.run] = min(cmp.Or(lost[s.run], s.time), s.time)
+		s, ok := parseSegment(name)
+		if !ok {
+			return
+		}
+		if first := lost[s.run]; first == 0 || s.time < first {
+			lost[s.run] = s.time
 		}
 	})
 	if err != nil || len(lost) == 0 {
@@ -88,7 +92,8 @@ func (r *Repository) listWithLost(ctx context.Context, directory string, request
 	}
 	lost, err := r.findLostBases(ctx, prefix)
 	for _, run := range slices.Sorted(maps.Keys(lost)) {
-		all = append(all, Listed{Backup{ID: lost.id(run), Time: lost[run], Gap: lostHead(run).Error()}, Unreadable})
+		base := Backup{ID: lost.id(run), Time: lost[run], Gap: lostHead(run).Error()}
+		all = append(all, Listed{Backup: base, State: Unreadable})
 	}
 	return ByTime(all), err
 }

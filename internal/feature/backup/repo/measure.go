@@ -24,9 +24,11 @@ func (r *Repository) Measure(ctx context.Context, all []Listed) error {
 	if !ok || len(sums) == 0 {
 		return nil
 	}
+
+	isWanted := func(name string) bool { return sums[ownerOf(name)] != nil }
+	add := func(name string, bytes uint64) { sums[ownerOf(name)].Add(bytes) }
 	err := inParallel(ctx, make([]struct{}, shards), func(ctx context.Context, shard int, _ struct{}) error {
-		return sizer.ListSizes(ctx, shardPrefix(shard), func(name string) bool { return sums[ownerOf(name)] != nil },
-			func(name string, bytes uint64) { sums[ownerOf(name)].Add(bytes) })
+		return sizer.ListSizes(ctx, shardPrefix(shard), isWanted, add)
 	})
 	for i, l := range all {
 		if l.State != Complete {

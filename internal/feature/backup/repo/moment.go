@@ -1,7 +1,6 @@
 package repo
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -26,7 +25,7 @@ func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(seg
 	})
 }
 
-// tryIndexes is eachIndex, but leaves it to each whether an unreadable index ends it.
+// tryIndexes is eachIndex, but passes the error of an unreadable index to each, which decides whether to go on.
 func (r *Repository) tryIndexes(ctx context.Context, all []segment, each func(segment, index, error) error) error {
 	for batch := range slices.Chunk(all, indexesMax) {
 		indexes := make([]index, len(batch))
@@ -74,27 +73,41 @@ func (t *Tree) newAssembly() *assembly {
 	return a
 }
 
-// add changes nothing if it fails.
+// add lays a segment, whose index is x, over those that were added before. It changes nothing if it fails.
 func (a *assembly) add(s segment, x index) error {
-	head := newTip(a.base, s, x, *cmp.Or(x.Head, &a.head)).Backup
+	described := a.head
+	if x.Head != nil {
+		described = *x.Head
+	}
+	head := newTip(a.base, s, x, described).Backup
+
+	// Find each image's extents in the segment's packs, and check that the index matches the head.
 	data := make([]Extents, len(x.Images))
-	number := len(a.packs)
+	pack := len(a.packs) // as in [Extent].Pack
 	fits := len(x.Images) == len(head.Images)
 	for pieces := range x.pieces(a.chunkBytes) {
-		number++
+		pack++
 		for _, q := range pieces {
 			fits = fits && q.offset+q.length <= head.Images[q.image].Size
-			data[q.image] = append(data[q.image], Extent{q.offset, q.offset + q.length, uint32(number), uint32(q.at)})
+			data[q.image] = append(data[q.image], Extent{From: q.offset, To: q.offset + q.length, Pack: uint32(pack), At: uint32(q.at)})
 		}
 	}
-	if !fits || len(a.packs)+len(x.Packs) != number {
+	if !fits || len(a.packs)+len(x.Packs) != pack {
 		return damaged(s.name(), "it does not match its images or its packs")
 	}
-	a.head, a.packs = head, append(a.packs, lists.Map(x.Packs, func(end string) string { return s.packPrefix() + end })...)
+
+	a.head = head
+	for _, end := range x.Packs {
+		a.packs = append(a.packs, s.packPrefix()+end)
+	}
 	for i, image := range head.Images {
-		a.stacks[image.UUID] = cmp.Or(a.stacks[image.UUID], &stack{})
-		a.stacks[image.UUID].add(image.Size, x.Images[i])
-		a.stacks[image.UUID].push(data[i])
+		layers := a.stacks[image.UUID]
+		if layers == nil {
+			layers = &stack{}
+			a.stacks[image.UUID] = layers
+		}
+		layers.add(image.Size, x.Images[i])
+		layers.push(data[i])
 	}
 	return nil
 }
@@ -114,11 +127,14 @@ func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 // opener makes the moment of a segment readable.
 type opener func(*Tree, context.Context, segment) (Backup, error)
 
+// getWith returns the complete backup with an ID, or else the moment with that ID, which open makes readable.
 func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backup, error) {
 	b, err := r.getWhole(ctx, id)
 	if !errors.Is(err, errNoBackup) || !IsID(id) {
 		return b, err
 	}
+
+	// No whole backup has the ID, so look for its segment among those that may be of the same directory.
 	var found segment
 	err = r.storage.List(ctx, segmentsFolder+runOf(id)[:directoryTagDigits], func(name string) {
 		if s, ok := parseSegment(name); ok && s.number > 0 && s.id() == id {
@@ -127,14 +143,17 @@ func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backu
 	})
 	if err != nil {
 		return b, err
-	} else if found.number == 0 {
+	}
+	if found.number == 0 {
 		return r.withoutBase(ctx, id, runOf(id))
 	}
+
 	ids, err := r.CommittedIDs(ctx)
-	base, ok := lists.Find(ids, func(id string) bool { return runOf(id) == found.run })
 	if err != nil {
 		return b, err
-	} else if !ok {
+	}
+	base, ok := lists.Find(ids, func(id string) bool { return runOf(id) == found.run })
+	if !ok {
 		return r.withoutBase(ctx, id, found.run)
 	}
 	b, err = r.openMoment(ctx, base, found, open)
@@ -165,8 +184,8 @@ type Chooser struct {
 	Reads bool
 }
 
-// WithMoments adds to some backups those moments that may be the latest, and sorts all by time. Of the chosen ones it has
-// read all indexes, and sets [Backup].Gap, AfterGap and Disorder.
+// WithMoments adds to some whole backups those moments that may be the latest, and sorts all by time. For the one that c
+// chooses in each directory, it reads all indexes, and sets [Backup].Gap, AfterGap and Disorder.
 func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	byDirectory := map[string][]Listed{}
 	for _, l := range whole {
@@ -194,12 +213,17 @@ func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser)
 // dateByLastMoment gives an unreadable backup, which may be a base, the time of the last moment that is lost with it.
 func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches func(events.Instant) bool) error {
 	return r.storage.List(ctx, segmentsFolder+runOf(l.ID), func(name string) {
-		if s, ok := parseSegment(name); ok && reaches(s.time) && (s.time > l.Time || !reaches(l.Time)) {
+		s, ok := parseSegment(name)
+		if !ok || !reaches(s.time) {
+			return
+		}
+		if s.time > l.Time || !reaches(l.Time) {
 			l.Time = s.time
 		}
 	})
 }
 
+// withMomentsOfOne is [Repository.WithMoments] for the backups of one directory.
 func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	// The time of a base says nothing about those of its segments: the clock may have been set back.
 	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() })
@@ -211,6 +235,8 @@ func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Cho
 	if err != nil {
 		return nil, err
 	}
+
+	// Reading the chosen moment may reveal a lost object. Its tree then notes the gap, and the choice is made again.
 	for {
 		all, err := withEnds(ctx, whole, trees, c)
 		if !slices.ContainsFunc(trees, func(t *Tree) bool { return t.lose(err) }) {
@@ -219,6 +245,8 @@ func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Cho
 	}
 }
 
+// withEnds adds the ends of the trees (see [Tree.Ends]) to some whole backups. It opens the one that c chooses, and notes
+// the gaps and the disorder around that.
 func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]Listed, error) {
 	all := slices.Clone(whole)
 	openers := map[string]func() (Backup, error){}
@@ -234,6 +262,7 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 			}
 		}
 	}
+
 	id := c.Choose(all)
 	i := slices.IndexFunc(all, func(l Listed) bool { return l.ID == id })
 	if i < 0 {
@@ -244,16 +273,19 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 		if err != nil {
 			return nil, err
 		}
-		for j := range opened.Images {
-			if !c.Reads {
-				opened.Images[j].Lists, opened.Images[j].Overlay = nil, nil
+		if !c.Reads {
+			for j := range opened.Images {
+				opened.Images[j].Lists = nil
+				opened.Images[j].Overlay = nil
 			}
 		}
 		all[i].Backup = opened
 	}
-	b := &all[i].Backup
-	b.Gap, b.AfterGap = gapAfter(*b, trees, c.Reaches)
-	b.Disorder = disorder(momentsAround(*b, whole, trees), b.Position, c.Reaches, events.InstantOf(time.Now()))
+
+	chosen := &all[i].Backup
+	chosen.Gap, chosen.AfterGap = gapAfter(*chosen, trees, c.Reaches)
+	around := momentsAround(*chosen, whole, trees)
+	chosen.Disorder = disorder(around, chosen.Position, c.Reaches, events.InstantOf(time.Now()))
 	return all, nil
 }
 

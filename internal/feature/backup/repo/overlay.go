@@ -22,9 +22,11 @@ type Extent struct {
 	At       uint32 // in the pack
 }
 
+// clip returns the part of an extent between two offsets. If there is none, its From is not below its To.
 func (e Extent) clip(from, to uint64) Extent {
 	if from > e.From {
-		e.From, e.At = from, e.At+uint32(from-e.From)
+		e.At += uint32(from - e.From)
+		e.From = from
 	}
 	e.To = min(e.To, to)
 	return e
@@ -62,6 +64,8 @@ func flatten(layers []Extents) Extents {
 	case 1:
 		return layers[0]
 	}
+
+	// Flatten each half, and then fill the spaces between the upper half's extents from the lower half.
 	below := flatten(layers[:len(layers)/2])
 	above := flatten(layers[len(layers)/2:])
 	out := make(Extents, 0, len(below)+len(above))
@@ -70,11 +74,12 @@ func flatten(layers []Extents) Extents {
 			if e := below[0].clip(from, to); e.From < e.To {
 				out = append(out, e)
 			}
-			if below[0].To > to {
+			if below[0].To > to { // the rest of this extent may show in a later space
 				return
 			}
 		}
 	}
+
 	end := uint64(0)
 	for _, e := range above {
 		showBelow(end, e.From)
@@ -92,12 +97,13 @@ type stack struct {
 	layers []Extents // their packs are numbered across all images
 }
 
-// add adds a change of the image, but for its data.
+// add adds a change of the image without its data: the new size, the cleared end and the holes.
 func (s *stack) add(size uint64, x imageIndex) {
-	if kept := size - min(size, x.Cleared); kept == 0 {
+	kept := size - min(size, x.Cleared)
+	if kept == 0 {
 		*s = stack{}
 	} else if kept < s.size {
-		s.layers = append(s.layers, Extents{{From: kept, To: s.size}})
+		s.layers = append(s.layers, Extents{{From: kept, To: s.size}}) // zeroes
 	}
 	s.size = size
 	var holes Extents
@@ -113,13 +119,15 @@ func (s *stack) push(layer Extents) {
 	}
 }
 
-// fill makes a described image readable.
+// fill makes a described image readable, by giving it the lists of its base and an overlay.
 func (s *stack) fill(image *Image, base string, packs []string) {
 	o := &Overlay{Base: base, BaseSize: s.base.Size, Extents: flatten(s.layers)}
 	image.Overlay = o
 	image.Lists = append([]string{}, s.base.Lists...)
 	image.Bytes = s.base.Bytes
-	numbers := map[uint32]uint32{}
+
+	// The overlay has only the packs that the image uses, so they get new numbers.
+	numbers := map[uint32]uint32{} // by the number across all images
 	for i, e := range o.Extents {
 		if e.Pack == 0 {
 			continue
@@ -129,6 +137,6 @@ func (s *stack) fill(image *Image, base string, packs []string) {
 			numbers[e.Pack] = uint32(len(o.Packs))
 		}
 		o.Extents[i].Pack = numbers[e.Pack]
-		image.Bytes = image.Bytes + e.To - e.From
+		image.Bytes += e.To - e.From
 	}
 }

@@ -14,12 +14,14 @@ import (
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	h, err := r.headsOf(ctx, id)
 	if errors.Is(err, errNoBackup) {
-		switch moment, _ := r.Get(ctx, id); {
-		case moment.Continuous.Base == "":
-		case runOf(moment.Continuous.Base) == runOf(id): // a lost base
+		moment, _ := r.Get(ctx, id)
+		base := moment.Continuous.Base
+		switch {
+		case base == "": // the ID is of nothing, as err says
+		case runOf(base) == runOf(id): // a lost base
 			return r.recordRemoval(ctx, id)
 		default:
-			return fault.New(fault.Usage, "%s is a moment of a continuous backup: all of those go together, with their base %s", id, moment.Continuous.Base)
+			return fault.New(fault.Usage, "%s is a moment of a continuous backup: all of those go together, with their base %s", id, base)
 		}
 	}
 	if err == nil && h.committed[id] {
@@ -28,6 +30,7 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
+
 	if len(h.pending[id]) > 0 { // its commit may still arrive, even a second time
 		if err := r.putEmpty(ctx, discardedFolder+id); err != nil {
 			return err
@@ -67,10 +70,12 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 	for id, pending := range h.pending {
 		earlier, err := r.getHead(ctx, pending[0], id)
 		switch {
-		case IsLost(err) || (err == nil && (earlier.Writer != b.Writer || earlier.Started > b.Started)):
+		case IsLost(err):
 			continue
-		case err != nil:
-		case h.committed[id]:
+		case err != nil: // handled below
+		case earlier.Writer != b.Writer || earlier.Started > b.Started:
+			continue
+		case h.committed[id]: // only its pending heads are left over
 			err = r.deleteAll(ctx, pending)
 		default:
 			err = r.Remove(ctx, id)
@@ -101,7 +106,8 @@ func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
 	}
 	for _, p := range passes {
 		n, err := r.prunePass(ctx, p, lost)
-		if deleted += n; err != nil {
+		deleted += n
+		if err != nil {
 			return deleted, err
 		}
 	}
@@ -138,12 +144,15 @@ func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 		all := h.of(id)
 		if !h.committed[id] {
 			// It may commit, and delete its pending heads, before they are read.
-			n.pending[runOf(id)], all = true, append(all, backupsFolder+id)
+			n.pending[runOf(id)] = true
+			all = append(all, backupsFolder+id)
 		} else {
-			all = all[:1]
+			all = all[:1] // the committed head
 		}
 		for _, name := range all {
-			switch err := r.unlessRemoved(ctx, id, r.readList(ctx, n, name, id)); {
+			err := r.readList(ctx, n, name, id)
+			err = r.unlessRemoved(ctx, id, err)
+			switch {
 			case errors.Is(err, ErrArchived):
 				return fmt.Errorf("nothing more is deleted until the list of backup %s can be read: %w", id, err)
 			case IsLost(err):
@@ -156,7 +165,8 @@ func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 	return nil
 }
 
-// readList adds the list of one head, unless that is gone. A listing must confirm that, because its chunks are at stake.
+// readList adds the list of one head, unless the head is gone. A listing must confirm that it is gone, because the prune
+// would delete its chunks.
 func (r *Repository) readList(ctx context.Context, n *needed, name, id string) error {
 	if n.read[name] {
 		return nil
@@ -178,6 +188,7 @@ func (r *Repository) readList(ctx context.Context, n *needed, name, id string) e
 	})
 }
 
+// prunePass deletes the unused chunks in the shards of one pass, and returns how many those were.
 func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (deleted int, err error) {
 	n := &needed{pass: p, hashes: keys{}, pending: map[string]bool{}, read: map[string]bool{}}
 	if err := r.readNeeded(ctx, n); err != nil {
@@ -186,10 +197,12 @@ func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (del
 	if err := r.needLost(ctx, n, lost); err != nil {
 		return 0, err
 	}
+
+	// List a few shards at a time, and delete whenever enough chunks for an announcement have gathered, and at the end.
 	var unused []chunkName
 	for first := 0; first < shards; first += requestsMax {
-		some := func(shard int) bool { return p.covers(shard) && shard/requestsMax == first/requestsMax }
-		err := r.listShards(ctx, some, func(c chunkName, _ bool) {
+		inGroup := func(shard int) bool { return p.covers(shard) && shard/requestsMax == first/requestsMax }
+		err := r.listShards(ctx, inGroup, func(c chunkName, _ bool) {
 			if !n.has(c) {
 				unused = append(unused, c)
 			}
@@ -197,7 +210,8 @@ func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (del
 		if err != nil {
 			return deleted, err
 		}
-		if len(unused) < r.limits.recordChunks && first+requestsMax < shards {
+		moreShards := first+requestsMax < shards
+		if len(unused) < r.limits.recordChunks && moreShards {
 			continue
 		}
 		for batch := range slices.Chunk(unused, r.limits.recordChunks) {
@@ -216,16 +230,19 @@ func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (del
 // order.
 func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunkName) (int, error) {
 	announcement, err := r.putRecord(ctx, pruningFolder, chunks)
-	if half := len(chunks) / 2; fault.CodeOf(err) == fault.NoSpace && half > 0 { // a shorter one may fit
+	half := len(chunks) / 2
+	if fault.CodeOf(err) == fault.NoSpace && half > 0 { // a shorter announcement may fit
 		first, err := r.deleteUnused(ctx, n, chunks[:half])
 		if err != nil {
 			return 0, err
 		}
 		second, err := r.deleteUnused(ctx, n, chunks[half:])
 		return first + second, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return 0, explainFull(err)
 	}
+
 	if err := r.readNeeded(ctx, n); err != nil {
 		return 0, errors.Join(err, r.storage.Delete(ctx, announcement)) // no delete was sent
 	}
@@ -260,12 +277,19 @@ func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 	if err != nil {
 		return err
 	}
+
 	spared := map[string]bool{"": true} // files of other programs have no owner
 	for _, id := range h.ids() {
 		spared[runOf(id)] = true
 	}
-	unused := slices.DeleteFunc(append(parts, temporary...), func(name string) bool { return spared[ownerOf(name)] || lost.has(ownerOf(name)) })
-	findings = slices.DeleteFunc(findings, func(name string) bool { return findingID(name) == "" || h.committed[findingID(name)] })
+	unused := slices.DeleteFunc(append(parts, temporary...), func(name string) bool {
+		owner := ownerOf(name)
+		return spared[owner] || lost.has(owner)
+	})
+	findings = slices.DeleteFunc(findings, func(name string) bool {
+		id := findingID(name)
+		return id == "" || h.committed[id]
+	})
 	return r.deleteAll(ctx, slices.Concat(unused, findings, h.discarded))
 }
 
@@ -273,17 +297,21 @@ func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 func (r *Repository) pruneRecords(ctx context.Context) error {
 	for _, folder := range []string{pruningFolder, damagedFolder} {
 		err := r.eachRecord(ctx, folder, func(name string, chunks []chunkName, damage error) error {
-			if (damage != nil && folder == pruningFolder) || errors.Is(damage, ErrArchived) {
+			unreadableAnnouncement := damage != nil && folder == pruningFolder
+			if unreadableAnnouncement || errors.Is(damage, ErrArchived) {
 				return nil
 			}
+
 			named := keys{}
-			left := false
 			var used [shards]bool
 			for _, c := range chunks {
-				named[c.nameKey()], used[c.shard()] = struct{}{}, true
+				named[c.nameKey()] = struct{}{}
+				used[c.shard()] = true
 			}
-			err := r.listShards(ctx, func(shard int) bool { return used[shard] }, func(c chunkName, _ bool) { left = left || named.has(c.nameKey()) })
-			if err != nil || left {
+			isUsed := func(shard int) bool { return used[shard] }
+			anyLeft := false
+			err := r.listShards(ctx, isUsed, func(c chunkName, _ bool) { anyLeft = anyLeft || named.has(c.nameKey()) })
+			if err != nil || anyLeft {
 				return err
 			}
 			return r.storage.Delete(ctx, name)
@@ -303,9 +331,11 @@ func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 		if err := r.storage.List(ctx, folder, func(name string) { runs[baseRunOf(name)] = true }); err != nil {
 			return err
 		}
-		if delete(runs, ""); len(runs) == 0 {
+		delete(runs, "") // objects that are neither indexes nor packs
+		if len(runs) == 0 {
 			continue
 		}
+
 		h, err := r.listHeads(ctx, "")
 		if err != nil {
 			return err
@@ -313,15 +343,17 @@ func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 		for _, id := range h.ids() {
 			delete(runs, runOf(id))
 		}
+
 		for run := range runs {
 			if lost.has(run) {
 				continue
 			}
 			unused, err := names(ctx, r.storage, folder+run)
-			if err == nil {
-				err = r.deleteAll(ctx, slices.DeleteFunc(unused, func(name string) bool { return baseRunOf(name) != run }))
-			}
 			if err != nil {
+				return err
+			}
+			unused = slices.DeleteFunc(unused, func(name string) bool { return baseRunOf(name) != run })
+			if err := r.deleteAll(ctx, unused); err != nil {
 				return err
 			}
 		}
@@ -329,11 +361,12 @@ func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 	return nil
 }
 
-// recordRemoval tells a base that is about to be removed from a lost one. The record stays, as a segment may still arrive.
+// recordRemoval notes that a base is about to be removed, so that it does not count as lost afterwards. It does nothing for
+// another backup. The record stays, as a segment may still arrive.
 func (r *Repository) recordRemoval(ctx context.Context, id string) error {
 	b, err := r.getHead(ctx, backupsFolder+id, id)
 	isBase := b.IsBase()
-	if err != nil {
+	if err != nil { // without a readable head, only segments show that it is a base
 		err = r.storage.List(ctx, segmentsFolder+runOf(id), func(string) { isBase = true })
 	}
 	if err != nil || !isBase {

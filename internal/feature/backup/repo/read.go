@@ -17,16 +17,21 @@ func (r *Repository) Read(ctx context.Context, id string, image Image, meter Met
 }
 
 // Salvage is like [Repository.Read], but goes on after a loss, and calls lose with the lost ranges in ascending order
-// (at a moment, first those of its base).
-// If [IsLost] matches its error, it has written all else.
-func (r *Repository) Salvage(ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64)) error {
+// (at a moment, first those of its base). If [IsLost] matches its error, it has written all else.
+func (r *Repository) Salvage(
+	ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64),
+) error {
 	in, _ := r.inspect(ctx) // a restore must not depend on the records
-	run := reading.run
+	work := reading{inspection: in, image: image, meter: meter, write: write, lose: lose}
+	var err error
 	if image.Overlay != nil {
-		id = image.Overlay.Base
-		run = reading.runOverlaid
+		id = image.Overlay.Base // the damage of a moment is a finding about its base
+		err = work.runOverlaid(ctx)
+	} else {
+		err = work.run(ctx)
 	}
-	err := r.unlessRemoved(ctx, id, run(reading{in, image, meter, write, lose}, ctx))
+
+	err = r.unlessRemoved(ctx, id, err)
 	if IsLost(err) {
 		b, _ := r.getHead(ctx, backupsFolder+id, id) // a finding needs only the ID
 		b.ID = id
@@ -44,13 +49,14 @@ type reading struct {
 	lose  func(offset, length uint64) // nil if a loss ends it
 }
 
+// endsWith reports whether an error ends the reading. Only a salvage goes on, and only after a loss.
 func (r reading) endsWith(err error) bool { return err != nil && (r.lose == nil || !IsLost(err)) }
 
-// run returns the error that has ended it, or else the first loss. With a part of the list, all between its neighbours
-// is lost, since nothing else tells where the image had data.
+// run reads the image, and returns the error that has ended it, or else the first loss. If a part of the list is lost, so
+// is the whole range between the neighbouring parts, since nothing else tells where the image had data.
 func (r reading) run(ctx context.Context) (loss error) {
-	end := uint64(0)
-	inGap := false
+	end := uint64(0) // of the last part that could be read
+	inGap := false   // a part after that one is lost
 	for _, name := range r.image.Lists {
 		entries, err := r.getPart(ctx, name)
 		if len(entries) > 0 {
@@ -75,6 +81,7 @@ func (r reading) run(ctx context.Context) (loss error) {
 	return loss
 }
 
+// readPart writes the chunks of a part. It returns the error that ends the reading, or else the first loss.
 func (r reading) readPart(ctx context.Context, entries []entry) error {
 	defer r.record(ctx)
 	losses := make([]error, len(entries))
@@ -106,6 +113,7 @@ func (in *inspection) readEntry(ctx context.Context, image Image, e entry, meter
 	return in.useEntry(ctx, e, use)
 }
 
+// useEntry reads and checks the chunk of an entry, and calls use with its content.
 func (in *inspection) useEntry(ctx context.Context, e entry, use func([]byte) error) error {
 	return in.withChunk(ctx, func(buffer []byte) error {
 		content, err := in.getChunk(ctx, e.chunk, buffer, in.onDamage)
@@ -119,14 +127,15 @@ func (in *inspection) useEntry(ctx context.Context, e entry, use func([]byte) er
 // runOverlaid is run for an image at a moment. It writes the base with zeroes where that has changed, and then the
 // changes. So it fetches each pack once, and a writer may skip zeroes.
 func (r reading) runOverlaid(ctx context.Context) error {
-	o, base := r.image.Overlay, r
-	base.image.Size = o.BaseSize
+	overlay := r.image.Overlay
+	base := r
+	base.image.Size = overlay.BaseSize
 	base.write = func(ctx context.Context, p []byte, offset uint64) error {
 		if offset >= r.image.Size {
 			return nil
 		}
 		end := min(offset+uint64(len(p)), r.image.Size)
-		for rest := o.Extents.From(offset); len(rest) > 0 && rest[0].From < end; rest = rest[1:] {
+		for rest := overlay.Extents.From(offset); len(rest) > 0 && rest[0].From < end; rest = rest[1:] {
 			e := rest[0].clip(offset, end)
 			clear(p[e.From-offset : e.To-offset])
 		}
@@ -136,21 +145,26 @@ func (r reading) runOverlaid(ctx context.Context) error {
 	if r.endsWith(loss) {
 		return loss
 	}
-	byPack := make([]Extents, len(o.Packs)+1)
-	losses := make([]error, len(o.Packs)+1)
-	for _, e := range o.Extents {
+
+	// Both slices are indexed by [Extent].Pack, in which 0 stands for zeroes.
+	byPack := make([]Extents, len(overlay.Packs)+1)
+	losses := make([]error, len(overlay.Packs)+1)
+	for _, e := range overlay.Extents {
 		byPack[e.Pack] = append(byPack[e.Pack], e)
 	}
-	err := inParallel(ctx, o.Packs, func(ctx context.Context, i int, name string) error {
-		if losses[i+1] = r.readPack(ctx, name, byPack[i+1]); r.endsWith(losses[i+1]) {
-			return losses[i+1]
+	err := inParallel(ctx, overlay.Packs, func(ctx context.Context, i int, name string) error {
+		pack := i + 1
+		losses[pack] = r.readPack(ctx, name, byPack[pack])
+		if r.endsWith(losses[pack]) {
+			return losses[pack]
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	for _, e := range o.Extents {
+
+	for _, e := range overlay.Extents {
 		if losses[e.Pack] != nil {
 			r.lose(e.From, e.To-e.From)
 		}
@@ -158,6 +172,7 @@ func (r reading) runOverlaid(ctx context.Context) error {
 	return cmp.Or(loss, cmp.Or(losses...))
 }
 
+// readPack fetches a pack, and writes the extents that it has.
 func (r reading) readPack(ctx context.Context, name string, extents Extents) error {
 	length := uint64(0)
 	for _, e := range extents {

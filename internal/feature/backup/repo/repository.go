@@ -148,7 +148,9 @@ func (r *Repository) put(ctx context.Context, name string, content []byte) (int,
 // get appends the content of an object to buffer. [IsLost] matches its error if the object is missing or damaged.
 func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byte, error) {
 	limit := objectBytesMax
-	if strings.HasPrefix(name, chunksFolder) || strings.HasPrefix(name, blocksFolder) || strings.HasPrefix(name, segmentsFolder) { // or the storage would decide how much memory those in flight take
+	boundedByChunk := strings.HasPrefix(name, chunksFolder) || strings.HasPrefix(name, blocksFolder) ||
+		strings.HasPrefix(name, segmentsFolder)
+	if boundedByChunk { // otherwise the storage would decide how much memory the objects in flight take
 		limit = r.key.ChunkBytes
 	}
 	sealed, err := r.storage.Get(ctx, name, limit+objectOverhead)
@@ -162,6 +164,7 @@ func (r *Repository) get(ctx context.Context, name string, buffer []byte) ([]byt
 	case err != nil:
 		return buffer, err
 	}
+
 	err = r.withBuffer(func(packed []byte) (_ []byte, err error) {
 		if packed, err = decrypt(sealed, r.key.identity, packed); err == nil {
 			buffer, err = r.decoder.DecodeAll(packed, buffer)

@@ -16,7 +16,8 @@ const (
 
 // sealedBytes returns the size of the object for some compressed bytes.
 func sealedBytes(packed int) uint64 {
-	return uint64(ageHeadBytes + packed + (packed+agePieceBytes-1)/agePieceBytes*ageTagBytes)
+	pieces := (packed + agePieceBytes - 1) / agePieceBytes
+	return uint64(ageHeadBytes + packed + pieces*ageTagBytes)
 }
 
 // listedChunk is what a listing tells about a chunk's object.
@@ -52,8 +53,8 @@ func (r *Repository) listSized(ctx context.Context, prefix string, wanted func(c
 	return found, err
 }
 
-// findReusable returns an object that has some content, or "". An archived one may be readable for some days, which
-// serves a restore, but not a new backup.
+// findReusable returns an object that has some content, or "". It passes over archived objects: those may be readable for
+// some days, which serves a restore, but not a new backup.
 func (c *creation) findReusable(ctx context.Context, hash string, content []byte) (chunkName, error) {
 	found, err := c.listSized(ctx, hashPrefix(hash), func(name chunkName) bool { return !c.avoid.has(name.nameKey()) })
 	if err != nil {
@@ -62,16 +63,19 @@ func (c *creation) findReusable(ctx context.Context, hash string, content []byte
 	found = slices.DeleteFunc(found, func(l listedChunk) bool { return l.archived })
 	slices.SortFunc(found, func(a, b listedChunk) int { return strings.Compare(string(a.name), string(b.name)) })
 	for _, l := range found {
-		if err := c.checkReusable(ctx, l, content); !IsLost(err) {
+		err := c.checkReusable(ctx, l, content)
+		if !IsLost(err) {
 			return l.name, err
-		} else if !errors.Is(err, errMissing) {
+		}
+		if !errors.Is(err, errMissing) {
 			c.found.onDamage(l.name)
 		}
 	}
 	return "", nil
 }
 
-// checkReusable reads an object back if a full backup takes it from another, or if an upload would have another size.
+// checkReusable reads an object back and checks it in two cases: if a full backup would take it from another backup, or if an
+// upload of the content would have another size.
 // The size alone proves no damage, because releases may compress differently.
 func (c *creation) checkReusable(ctx context.Context, l listedChunk, content []byte) error {
 	return c.withBuffer(func(buffer []byte) ([]byte, error) {

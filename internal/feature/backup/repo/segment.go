@@ -34,7 +34,8 @@ func (b Backup) IsMoment() bool { return b.Continuous.Base != "" && !b.IsBase() 
 const shortDigits = 16
 
 var (
-	segmentPattern = regexp.MustCompile(`^segments/([0-9a-f]{16})-([0-9]{10})-([0-9a-f]{16})-([0-9a-f]{16})-([0-9a-f]{16})-([0-9a-f]{12})-([0-9]{1,9})-([0-9a-f]{16})$`)
+	segmentPattern = regexp.MustCompile(`^segments/([0-9a-f]{16})-([0-9]{10})-([0-9a-f]{16})-([0-9a-f]{16})-` +
+		`([0-9a-f]{16})-([0-9a-f]{12})-([0-9]{1,9})-([0-9a-f]{16})$`)
 	packPattern    = regexp.MustCompile(`^blocks/([0-9a-f]{16})-([0-9a-f]{12})-[0-9]+-[0-9a-f]{16}$`)
 	mentionPattern = regexp.MustCompile(`\b(?:segments|blocks)/[0-9a-f]{16}-[0-9a-f-]+`)
 )
@@ -60,11 +61,22 @@ func parseSegment(name string) (segment, bool) {
 		n, _ := strconv.ParseUint(text, base, 64) // the pattern has matched
 		return n
 	}
-	return segment{f[1], number(f[2], 10), events.Position(number(f[3], 16)), events.Instant(number(f[4], 16)), f[5], f[6], int(number(f[7], 10)), f[8]}, true
+	return segment{
+		run:      f[1],
+		number:   number(f[2], 10),
+		position: events.Position(number(f[3], 16)),
+		time:     events.Instant(number(f[4], 16)),
+		parent:   f[5],
+		token:    f[6],
+		packs:    int(number(f[7], 10)),
+		hash:     f[8],
+	}, true
 }
 
+// stem returns the name of the segment's index without the hash at its end.
 func (s segment) stem() string {
-	return fmt.Sprintf("%s%s-%010d-%016x-%016x-%s-%s-%d-", segmentsFolder, s.run, s.number, uint64(s.position), uint64(s.time), s.parent, s.token, s.packs)
+	return fmt.Sprintf("%s%s-%010d-%016x-%016x-%s-%s-%d-",
+		segmentsFolder, s.run, s.number, uint64(s.position), uint64(s.time), s.parent, s.token, s.packs)
 }
 
 func (s segment) name() string { return s.stem() + s.hash }
@@ -87,7 +99,7 @@ func (r *Repository) shortHash(content []byte) string { return r.hash(content)[:
 func baseRunOf(name string) string {
 	if file, ok := strings.CutPrefix(name, TempFolder); ok {
 		file, _, _ = strings.Cut(file, ".")
-		return baseRunOf(segmentsFolder+file) + baseRunOf(blocksFolder+file)
+		return baseRunOf(segmentsFolder+file) + baseRunOf(blocksFolder+file) // at most one of the two matches
 	}
 	if f := packPattern.FindStringSubmatch(name); f != nil {
 		return f[1]
@@ -129,15 +141,19 @@ type imageIndex struct {
 // ranges has, for each range, its distance from the end of the one before, and its length.
 type ranges [][2]uint64
 
+// all yields the offset and the length of each range.
 func (r ranges) all(yield func(offset, length uint64) bool) {
 	end := uint64(0)
 	for _, one := range r {
-		if end += one[0] + one[1]; !yield(end-one[1], one[1]) {
+		offset, length := end+one[0], one[1]
+		end = offset + length
+		if !yield(offset, length) {
 			return
 		}
 	}
 }
 
+// getIndex reads and checks the index of a segment. If the index was moved into packs, it reads those.
 func (r *Repository) getIndex(ctx context.Context, s segment) (index, error) {
 	text, err := r.get(ctx, s.name(), nil)
 	if err != nil {
@@ -150,7 +166,8 @@ func (r *Repository) getIndex(ctx context.Context, s segment) (index, error) {
 		var x index
 		if json.Unmarshal(text, &x) != nil || x.HeadIn > s.number {
 			return x, damaged(s.name(), "it is no index")
-		} else if len(x.Moved) == 0 {
+		}
+		if len(x.Moved) == 0 {
 			return x, nil
 		}
 		text = nil
@@ -187,10 +204,10 @@ func (x index) pieces(chunkBytes uint64) iter.Seq[[]piece] {
 			for offset, length := range image.Data.all {
 				for length > 0 {
 					n := min(length, chunkBytes-at)
-					pack = append(pack, piece{i, offset, n, at})
+					pack = append(pack, piece{image: i, offset: offset, length: n, at: at})
 					offset += n
 					length -= n
-					at += (n + ChunkBytesMin - 1) / ChunkBytesMin * ChunkBytesMin
+					at += (n + ChunkBytesMin - 1) / ChunkBytesMin * ChunkBytesMin // rounded up
 					if at < chunkBytes {
 						continue
 					}

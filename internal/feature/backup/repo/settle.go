@@ -14,7 +14,8 @@ import (
 const roundsMax = 16
 
 func (c *creation) storePending(ctx context.Context, round int) error {
-	c.head.ReadBytes, c.head.StoredBytes = c.read.Load(), c.stored.Load()
+	c.head.ReadBytes = c.read.Load()
+	c.head.StoredBytes = c.stored.Load()
 	return c.putHead(ctx, fmt.Sprintf("%s%s.%d", pendingFolder, c.head.ID, round), c.head)
 }
 
@@ -60,7 +61,8 @@ func (c *creation) settle(ctx context.Context) error {
 			return nil
 		}
 	}
-	return c.unlessDiscarded(ctx, fault.New(fault.Corrupt, "chunks were missing again after %d uploads: does the storage list all that it has stored?", roundsMax))
+	err := fault.New(fault.Corrupt, "chunks were missing again after %d uploads: does the storage list all that it has stored?", roundsMax)
+	return c.unlessDiscarded(ctx, err)
 }
 
 // lacking returns the chunks of the list, by name, that are missing, too small, archived or to be avoided.
@@ -80,6 +82,7 @@ func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	err = inParallel(ctx, wanted, c.dropPresent)
 	lacking := keys{}
 	for _, left := range wanted {
@@ -143,7 +146,7 @@ func (c *creation) commit(ctx context.Context) error {
 	} else if err != nil { // it may have been discarded
 		return fmt.Errorf("backup %s was stored, but could not be confirmed; it counts only if it is listed as complete: %w", c.head.ID, err)
 	}
-	_ = c.deleteAll(ctx, h.pending[c.head.ID]) // those that stay do no harm, and the next backup deletes them
+	_ = c.deleteAll(ctx, h.pending[c.head.ID]) // pending heads that stay do no harm, and the next backup deletes them
 	if !h.committed[c.head.ID] {
 		return fault.New(fault.Corrupt, "the storage does not list the backup that it has just stored")
 	}

@@ -26,6 +26,7 @@ type Tip struct {
 // TipOf returns the tip that is a base itself.
 func (r *Repository) TipOf(base Backup) Tip { return Tip{Backup: base, Base: base, at: r.rootOf(base)} }
 
+// newTip returns the tip at a segment with the index x. head describes the directory at that moment.
 func newTip(base Backup, s segment, x index, head Backup) Tip {
 	head.ID = s.id()
 	head.Position = s.position
@@ -63,7 +64,8 @@ func (r *Repository) ListTree(ctx context.Context, base Backup) (*Tree, error) {
 	return t, nil
 }
 
-// listTree confirms a gap by a second listing, because one may miss a new segment and still show its successor.
+// listTree lists the segments of a base. It confirms a gap by a second listing, because a listing may miss a new segment
+// and still show its successor.
 func (r *Repository) listTree(ctx context.Context, base Backup) (*Tree, error) {
 	t, err := r.listTreeOnce(ctx, base)
 	if err == nil && t.Gap() != nil {
@@ -79,12 +81,14 @@ func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, erro
 	if err != nil || len(all) == 0 {
 		return t, err
 	}
+
 	packs := map[string]int{} // by token
 	err = r.storage.List(ctx, blocksFolder+root.run, func(name string) {
 		if f := packPattern.FindStringSubmatch(name); f != nil {
 			packs[f[2]]++
 		}
 	})
+
 	for _, name := range all {
 		s, ok := parseSegment(name)
 		if !ok || s.number == 0 {
@@ -105,6 +109,7 @@ func missingParent(s segment) error {
 	return fault.New(fault.Corrupt, "the segment before %s is %w", s.name(), errMissing)
 }
 
+// parentOf returns the parent of a segment, and whether the tree has it.
 func (t *Tree) parentOf(s segment) (segment, bool) {
 	parent, ok := t.byHash[s.parent]
 	return parent, ok && parent.number+1 == s.number
@@ -122,16 +127,17 @@ func (t *Tree) mentionedIn(text string) (segment, bool) {
 	return segment{}, false
 }
 
-// lose records the loss of a segment's object. It reports whether err is one, and was not known.
+// lose records the loss of a segment's object that err names. It reports whether err is such a loss, and a new one.
 func (t *Tree) lose(err error) bool {
 	if !IsLost(err) {
 		return false
 	}
 	s, ok := t.mentionedIn(err.Error())
-	if ok = ok && t.lost[s.hash] == nil; ok {
-		t.lost[s.hash] = err
+	if !ok || t.lost[s.hash] != nil {
+		return false
 	}
-	return ok
+	t.lost[s.hash] = err
+	return true
 }
 
 // Gap returns the first known reason why a moment cannot be restored, or nil.
@@ -146,9 +152,10 @@ func (t *Tree) Gap() error {
 
 // split returns the root and the segments before any gap, and the others.
 func (t *Tree) split() (sound, cutOff []segment) {
-	reached := map[string]bool{"": true}
+	reached := map[string]bool{"": true} // by hash; "" is the parent of the root
 	for _, s := range t.segments {
-		if reached[s.hash] = reached[s.parent] && t.lost[s.hash] == nil; reached[s.hash] {
+		reached[s.hash] = reached[s.parent] && t.lost[s.hash] == nil
+		if reached[s.hash] {
 			sound = append(sound, s)
 		} else {
 			cutOff = append(cutOff, s)
@@ -164,7 +171,7 @@ type Moment struct {
 	Time     events.Instant
 }
 
-// Moments returns those that no known gap cuts off, without the base.
+// Moments returns the moments that no known gap cuts off, without the base.
 func (t *Tree) Moments() []Moment {
 	sound, _ := t.split()
 	return lists.Map(sound[1:], segment.moment)
@@ -183,24 +190,28 @@ func (s segment) moment() Moment { return Moment{s.id(), s.position, s.time} }
 func (t *Tree) Ends(ctx context.Context, admits func(events.Position, events.Instant) bool) ([]Tip, error) {
 	sound, _ := t.split()
 	sound = slices.DeleteFunc(sound, func(s segment) bool { return !admits(s.position, s.time) })
-	continued := map[string]bool{}
+	continued := map[string]bool{} // by hash: the segments that have an admitted child with the same tag
 	for _, s := range sound {
-		continued[s.parent] = continued[s.parent] || t.byHash[s.parent].position.Tag() == s.position.Tag()
+		parent := t.byHash[s.parent]
+		if parent.position.Tag() == s.position.Tag() {
+			continued[s.parent] = true
+		}
 	}
 	ends := slices.DeleteFunc(sound, func(s segment) bool { return continued[s.hash] })
 	slices.SortStableFunc(ends, func(a, b segment) int { return cmp.Compare(a.position, b.position) })
+
 	tips := make([]Tip, len(ends))
 	err := inParallel(ctx, ends, func(ctx context.Context, i int, s segment) (err error) {
 		tips[i], err = t.tipAt(ctx, s)
 		return err
 	})
-	if t.lose(err) {
+	if t.lose(err) { // an index has turned out to be lost, so its branch ends earlier
 		return t.Ends(ctx, admits)
 	}
 	return tips, err
 }
 
-// tipAt reads at most two indexes.
+// tipAt returns the tip at a segment. It reads the segment's index and, if that has no head, the index that has it.
 func (t *Tree) tipAt(ctx context.Context, s segment) (Tip, error) {
 	path, err := t.pathTo(s)
 	if err != nil || len(path) == 0 {
@@ -211,7 +222,8 @@ func (t *Tree) tipAt(ctx context.Context, s segment) (Tip, error) {
 	if err == nil && x.Head == nil && x.HeadIn > 0 {
 		withHead, err = t.r.getIndex(ctx, path[x.HeadIn-1])
 	}
-	return newTip(t.base, s, x, description(*cmp.Or(withHead.Head, &t.base))), err
+	head := cmp.Or(withHead.Head, &t.base)
+	return newTip(t.base, s, x, description(*head)), err
 }
 
 // pathTo returns the segments from the first up to s.
@@ -221,7 +233,8 @@ func (t *Tree) pathTo(s segment) (path []segment, _ error) {
 		if !ok {
 			return nil, missingParent(s)
 		}
-		path, s = append(path, s), parent
+		path = append(path, s)
+		s = parent
 	}
 	slices.Reverse(path)
 	return path, nil

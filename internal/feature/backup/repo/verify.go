@@ -54,12 +54,13 @@ func (r *Repository) Verify(ctx context.Context, ids []string, meter Meter) (Ver
 		mayLackHeads = mayLackHeads || err != nil
 		ids[i] = cmp.Or(b.Continuous.Base, id) // a base is verified with all its segments
 	}
+
 	v := &verification{meter: meter}
 	err := v.run(ctx, r, ids)
 	if err == nil && mayLackHeads {
 		err = v.addLostBases(ctx, ids)
 	}
-	if err == nil && len(ids) > 0 && v.result.LostChunks > 0 {
+	if err == nil && len(ids) > 0 && v.result.LostChunks > 0 { // other backups may need the lost chunks too
 		err = r.Survey(ctx)
 	}
 	return v.result, err
@@ -81,6 +82,7 @@ func (r *Repository) Reconsider(ctx context.Context) error {
 	return (&verification{healing: true}).run(ctx, r, ids)
 }
 
+// run checks the given backups, or else all committed ones, and records what it finds.
 func (v *verification) run(ctx context.Context, r *Repository, ids []string) (err error) {
 	v.result.Damaged = map[string]string{}
 	if v.inspection, err = r.inspect(ctx); err != nil {
@@ -90,6 +92,7 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 	if err != nil {
 		return err
 	}
+
 	passes, err := r.passesOverAll(ctx)
 	if err != nil {
 		return err
@@ -107,6 +110,8 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 			return err
 		}
 	}
+
+	// End the earlier findings about the backups in which no damage was found.
 	suspected := map[string]bool{}
 	for _, e := range v.earlier.Findings {
 		suspected[e.ID] = true
@@ -121,6 +126,7 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 	return nil
 }
 
+// selectBackups reads the heads of the given backups, or else of all committed ones. A lost head counts as damage.
 func (v *verification) selectBackups(ctx context.Context, ids []string) (backups []Backup, err error) {
 	if len(ids) == 0 {
 		h, err := v.listHeads(ctx, "")
@@ -144,6 +150,7 @@ func (v *verification) selectBackups(ctx context.Context, ids []string) (backups
 	return backups, nil
 }
 
+// runPass checks the chunks that some backups have in the shards of one pass.
 func (v *verification) runPass(ctx context.Context, backups []Backup, p pass) error {
 	v.seen = keys{}
 	v.lost = map[uint64]bool{}
@@ -174,11 +181,12 @@ func (v *verification) classify(ctx context.Context, b Backup, err error) error 
 	if !IsLost(err) {
 		return err
 	}
-	switch err = v.unlessRemoved(ctx, b.ID, err); {
-	case errors.Is(err, errNoBackup):
+	err = v.unlessRemoved(ctx, b.ID, err)
+	switch {
+	case errors.Is(err, errNoBackup): // the backup was removed meanwhile, which is no damage
 	case !IsLost(err):
 		return err
-	case v.result.Damaged[b.ID] == "":
+	case v.result.Damaged[b.ID] == "": // only the first cause is kept
 		v.result.Damaged[b.ID] = err.Error()
 		v.result.Archived = v.result.Archived || errors.Is(err, ErrArchived)
 		if !v.healing {
@@ -220,12 +228,14 @@ func (v *verification) check(ctx context.Context, b Backup, p pass) (loss error)
 	return loss
 }
 
+// checkPart is [verification.check] for one part of an image's list.
 func (v *verification) checkPart(ctx context.Context, image Image, name string, p pass) error {
 	entries, err := v.getPart(ctx, name)
 	if err != nil {
 		return err
 	}
 	defer v.record(ctx)
+
 	var unread []entry
 	for _, e := range entries {
 		switch key := e.chunk.nameKey(); {
@@ -233,12 +243,15 @@ func (v *verification) checkPart(ctx context.Context, image Image, name string, 
 		case v.seen.has(key):
 			v.meter.Done(v.chunkLength(image.Size, e.offset))
 		default:
-			v.seen[key], unread = struct{}{}, append(unread, e)
+			v.seen[key] = struct{}{}
+			unread = append(unread, e)
 		}
 	}
-	if err := inParallel(ctx, unread, func(ctx context.Context, _ int, e entry) error { return v.checkEntry(ctx, image, e) }); err != nil {
+	err = inParallel(ctx, unread, func(ctx context.Context, _ int, e entry) error { return v.checkEntry(ctx, image, e) })
+	if err != nil {
 		return err
 	}
+
 	for _, e := range entries {
 		switch archived, lost := v.lost[e.chunk.nameKey()]; {
 		case archived:
@@ -250,6 +263,7 @@ func (v *verification) checkPart(ctx context.Context, image Image, name string, 
 	return nil
 }
 
+// checkEntry reads a chunk. It notes a loss in v.lost, and returns only other errors.
 func (v *verification) checkEntry(ctx context.Context, image Image, e entry) error {
 	err := v.readEntry(ctx, image, e, v.meter, func([]byte) error { return nil })
 	v.mu.Lock()
@@ -268,8 +282,9 @@ func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 	if err != nil {
 		return err
 	}
-	unread, _ := t.split()
-	if unread = unread[1:]; v.meter == nil {
+	sound, _ := t.split()
+	unread := sound[1:] // without the root, which is the base
+	if v.meter == nil {
 		unread = nil
 		for _, e := range v.earlier.Findings {
 			if s, ok := t.mentionedIn(e.Cause); ok {
@@ -277,6 +292,7 @@ func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 			}
 		}
 	}
+
 	var packs []string
 	lostIndex := v.eachIndex(ctx, unread, func(s segment, x index) error {
 		packs = append(packs, lists.Map(x.Packs, func(end string) string { return s.packPrefix() + end })...)
@@ -284,7 +300,8 @@ func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 	})
 	losses := make([]error, len(packs))
 	err = inParallel(ctx, packs, func(ctx context.Context, i int, name string) error {
-		if losses[i] = v.checkPack(ctx, name); IsLost(losses[i]) {
+		losses[i] = v.checkPack(ctx, name)
+		if IsLost(losses[i]) {
 			return nil
 		}
 		return losses[i]
@@ -292,6 +309,7 @@ func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 	return cmp.Or(err, cmp.Or(losses...), lostIndex, t.Gap())
 }
 
+// checkPack reads a pack. The meter learns of the bytes only afterwards, because their number is not known before.
 func (v *verification) checkPack(ctx context.Context, name string) error {
 	var length uint64
 	err := v.withChunk(ctx, func(buffer []byte) error {
@@ -310,7 +328,8 @@ func (v *verification) checkPack(ctx context.Context, name string) error {
 	return v.meter.Admit(ctx, length)
 }
 
-// addLostBases adds to the result those among some IDs, or else all. They need no finding, because a listing shows them.
+// addLostBases adds to the result the lost bases among some IDs, or all lost bases if there are no IDs. They need no
+// finding, because a listing shows them.
 func (v *verification) addLostBases(ctx context.Context, ids []string) error {
 	lost, err := v.findLostBases(ctx, "")
 	for run := range lost {

@@ -50,7 +50,8 @@ func (c *cache) add(o *object) {
 		return
 	}
 	c.byName[o.name] = c.order.PushFront(o)
-	for c.bytes += o.bytes(); c.bytes > c.limit; {
+	c.bytes += o.bytes()
+	for c.bytes > c.limit {
 		oldest, _ := c.order.Remove(c.order.Back()).(*object)
 		delete(c.byName, oldest.name)
 		c.bytes -= oldest.bytes()

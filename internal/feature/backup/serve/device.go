@@ -38,10 +38,10 @@ func (d *device) Abandon()                             { d.abandon() }
 func (d *device) do(ctx context.Context, request func() error) error {
 	defer context.AfterFunc(ctx, d.abandon)() // the server cancels a request only to end the session
 	err := request()
-	errno := wire.EIO
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
+	errno := wire.EIO
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		errno = wire.ENOSPC
 	}
@@ -69,8 +69,11 @@ func (d *device) withContent(ctx context.Context, request func(content) error) e
 func (d *device) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	return d.withContent(ctx, func(c content) error {
 		chunk := d.moment.images[d.index].chunkBytes
-		from, to := d.ahead.next(offset/chunk, (offset+uint64(len(p))-1)/chunk)
+		first := offset / chunk
+		last := (offset + uint64(len(p)) - 1) / chunk
+		from, to := d.ahead.next(first, last)
 		for at := from * chunk; at < min(to*chunk, d.info.Size); at += chunk {
+			// Reading one byte brings its chunk into the cache.
 			d.reading.TryGo(func() error { return c.ReadAt(d.ctx, make([]byte, 1), at) })
 		}
 		return c.ReadAt(d.ctx, p, offset)
@@ -85,6 +88,7 @@ func (d *device) Extents(ctx context.Context, offset, length uint64) (all []nbd.
 	return all, err
 }
 
+// change writes p, or zeroes if p is nil, and flushes if fua is set.
 func (d *device) change(ctx context.Context, p []byte, offset, length uint64, fua bool) error {
 	return d.withOverlay(ctx, func(o *overlay) error {
 		if err := o.change(d.ctx, p, offset, length); err != nil || !fua {
@@ -114,6 +118,6 @@ func (d *device) flush(ctx context.Context) error {
 func (d *device) Close(ctx context.Context) error {
 	defer d.release()
 	d.abandon()
-	_ = d.reading.Wait() // a read that needs the chunk has reported it
+	_ = d.reading.Wait() // an error of reading ahead is reported by the read that needs the chunk
 	return d.flush(ctx)
 }

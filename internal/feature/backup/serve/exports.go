@@ -65,7 +65,7 @@ type shared struct {
 	sessions int
 }
 
-// Open locks the scratch folder and checks the repository. That may be away if the folder has pins.
+// Open locks the scratch folder and checks the repository. The repository may be away if the folder has pins.
 func Open(ctx context.Context, cfg Config) (_ *Exports, err error) {
 	e := &Exports{cfg: cfg, open: map[string]*shared{}}
 	e.objects = &objects{connect: e.connect, cache: newCache(cfg.CacheBytes), log: cfg.Log, inFlight: semaphore.NewWeighted(inFlightBytes)}
@@ -74,17 +74,22 @@ func Open(ctx context.Context, cfg Config) (_ *Exports, err error) {
 			return nil, err
 		}
 	}
+
 	var fetching sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
-	f := fetcher{e.objects, cfg.Free, cfg.Log, semaphore.NewWeighted(1)}
+	f := fetcher{objects: e.objects, free: cfg.Free, log: cfg.Log, turn: semaphore.NewWeighted(1)}
 	e.fetch = func(m *moment) { fetching.Go(func() { f.run(ctx, m) }) }
-	e.stop = func() { cancel(); fetching.Wait() }
+	e.stop = func() {
+		cancel()
+		fetching.Wait()
+	}
 	if err := e.start(ctx); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}
 	return e, nil
 }
 
+// start learns which repository is served, and opens the moments that the scratch folder has pinned.
 func (e *Exports) start(ctx context.Context) (err error) {
 	var pins []pin
 	if e.objects.scratch != nil {
@@ -98,6 +103,7 @@ func (e *Exports) start(ctx context.Context) (err error) {
 		ctx, cancel = context.WithTimeout(ctx, pinnedStartTimeout)
 		defer cancel()
 	}
+
 	switch from, err := e.connect(ctx); {
 	case err == nil:
 		e.fingerprint = from.Fingerprint()
@@ -106,6 +112,7 @@ func (e *Exports) start(ctx context.Context) (err error) {
 	default:
 		e.cfg.Log.Warn("the repository cannot be opened: reads wait unless the scratch folder has their data", "error", err)
 	}
+
 	for _, p := range pins {
 		m := newMoment(p, e.objects, e.fetch)
 		if err := m.open(); err != nil {
@@ -144,7 +151,8 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := from.List(ctx, "", choice.Query{}.Chooser(func(repo.Listed) bool { return true })) // so none is opened
+	skipAll := func(repo.Listed) bool { return true } // so that no moment is chosen and opened
+	all, err := from.List(ctx, "", choice.Query{}.Chooser(skipAll))
 	for _, l := range choice.Unnamed(all, choice.Query{}) {
 		e.cfg.Log.Warn("a directory is not listed", "backup", l.ID, "error", l.WhyUnreadable())
 	}
@@ -156,6 +164,8 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 			e.cfg.Log.Warn("a directory is not listed", "error", err)
 		}
 	}
+
+	// A moment that is open or pinned takes the place of the repository's latest.
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, m := range e.open {
@@ -170,6 +180,7 @@ func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 	return names, err
 }
 
+// exportsOf returns the names of the exports of a backup's images, each with a selector after its @.
 func exportsOf(b repo.Backup, selector string) (names []string) {
 	for _, image := range b.Images {
 		for _, name := range image.Names {
@@ -203,15 +214,20 @@ func (e *Exports) openDevice(ctx context.Context, export string) (*device, error
 	i := slices.IndexFunc(b.Images, func(image repo.Image) bool { return slices.Contains(image.Names, name.Image) })
 	if i < 0 {
 		release()
-		return nil, fault.New(fault.NotFound, "backup %s has no image %q; it has %.300s", b.ID, name.Image, strings.Join(exportsOf(b, selector), ", "))
+		return nil, fault.New(fault.NotFound, "backup %s has no image %q; it has %.300s",
+			b.ID, name.Image, strings.Join(exportsOf(b, selector), ", "))
 	}
-	d := &device{moment: m, index: i, release: release, log: e.cfg.Log.With("export", export), logging: rate.Sometimes{Interval: time.Second}}
+
+	d := &device{
+		moment: m, index: i, release: release, log: e.cfg.Log.With("export", export), logging: rate.Sometimes{Interval: time.Second},
+	}
 	d.info = nbd.Info{
 		Name: export, Size: b.Images[i].Size, ReadOnly: m.scratch == nil,
 		Description: fmt.Sprintf("backup %s of %s by site %.255s", b.ID, b.Time.Time().Format(time.RFC3339), b.Site),
 	}
 	d.ctx, d.abandon = context.WithCancel(context.WithoutCancel(ctx))
-	d.ahead.most = min(requestsMax/2, min(inFlightBytes/2, e.cfg.CacheBytes/aheadShare)/m.images[i].chunkBytes)
+	aheadBytes := min(inFlightBytes/2, e.cfg.CacheBytes/aheadShare)
+	d.ahead.most = min(requestsMax/2, aheadBytes/m.images[i].chunkBytes)
 	d.reading.SetLimit(requestsMax)
 	return d, nil
 }
@@ -225,7 +241,7 @@ func (e *Exports) acquire(ctx context.Context, directory, selector string) (_ *m
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if m := e.open[key]; m == nil || !m.answersTo(selector) {
-		e.mu.Unlock()
+		e.mu.Unlock() // resolve waits for the repository
 		p, err := e.resolve(ctx, directory, selector)
 		e.mu.Lock()
 		if err == nil {
@@ -235,15 +251,18 @@ func (e *Exports) acquire(ctx context.Context, directory, selector string) (_ *m
 			return nil, nil, err
 		}
 	}
+
 	m := e.open[key]
 	m.sessions++
-	return m.moment, func() {
+	release = func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		if m.sessions--; m.sessions == 0 && !m.isPinned() {
+		m.sessions--
+		if m.sessions == 0 && !m.isPinned() {
 			delete(e.open, key)
 		}
-	}, nil
+	}
+	return m.moment, release, nil
 }
 
 // admit makes the moment under a key answer to a selector that was resolved to p. It needs the lock.
@@ -255,7 +274,8 @@ func (e *Exports) admit(key, selector string, p pin) error {
 	case m.backup.ID == p.Backup.ID:
 		return m.addSelector(selector)
 	default:
-		return fault.New(fault.Exists, "the scratch folder has %s at backup %s, and @%s is backup %s: serve that with another scratch folder, or without one",
+		return fault.New(fault.Exists,
+			"the scratch folder has %s at backup %s, and @%s is backup %s: serve that with another scratch folder, or without one",
 			m.backup.Directory, m.backup.ID, selector, p.Backup.ID)
 	}
 	return nil
@@ -269,11 +289,13 @@ func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin,
 	}
 	p := pin{Format: pinFormat, Repository: e.fingerprint, ChunkBytes: from.ChunkBytes(), Selectors: []string{selector}}
 	if repo.IsID(selector) {
-		if p.Backup, err = from.Get(ctx, selector); err == nil && p.Backup.Directory != directory {
+		p.Backup, err = from.Get(ctx, selector)
+		if err == nil && p.Backup.Directory != directory {
 			err = fault.New(fault.NotFound, "backup %s is of %s, and not of %s", selector, p.Backup.Directory, directory)
 		}
 		return p, err
 	}
+
 	until, err := e.cfg.ParseMoment(selector)
 	if err != nil {
 		return p, fault.New(fault.NotFound, "%.80q is neither a backup's ID nor a moment: %w", selector, err)
@@ -285,13 +307,17 @@ func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin,
 	if err == nil {
 		p.Backup, err = choice.Latest(all, directory, q)
 	}
-	if b := p.Backup; b.IsMoment() && b.Images[0].Overlay == nil { // it would read as zeroes
+
+	b := p.Backup
+	switch {
+	case b.IsMoment() && b.Images[0].Overlay == nil: // it would read as zeroes
 		return p, fault.New(fault.Internal, "the segments of the chosen moment were not read: open it as @%s", b.ID)
-	}
-	if b := p.Backup; b.Gap != "" {
-		return p, fault.New(fault.Corrupt, "the continuous backup of %s has a gap: open the last moment before it as @%s: %s", directory, b.ID, b.Gap)
-	} else if b.Disorder != "" {
-		e.cfg.Log.Warn("the clocks disagreed, so the order of positions has chosen a backup", "directory", directory, "backup", b.ID, "doubt", b.Disorder)
+	case b.Gap != "":
+		return p, fault.New(fault.Corrupt, "the continuous backup of %s has a gap: open the last moment before it as @%s: %s",
+			directory, b.ID, b.Gap)
+	case b.Disorder != "":
+		e.cfg.Log.Warn("the clocks disagreed, so the order of positions has chosen a backup",
+			"directory", directory, "backup", b.ID, "doubt", b.Disorder)
 	}
 	return p, err
 }

@@ -38,44 +38,54 @@ func (f fetcher) run(ctx context.Context, m *moment) {
 		"folder", m.scratch.folderOf(m.backup.Directory))
 	for f.turn.Acquire(ctx, 1) == nil {
 		err := f.fetch(ctx, m)
-		if f.turn.Release(1); err == nil {
+		f.turn.Release(1)
+		if err == nil {
 			log.Info("the backup is fetched, and no longer needs the repository")
 			return
-		} else if ctx.Err() == nil {
+		}
+		if ctx.Err() == nil {
 			log.Warn("a part of the backup is not fetched", "error", err)
 		}
 		wait.Sleep(ctx, fetchRetryInterval)
 	}
 }
 
-// fetch goes on after a lost object, so that all others are saved.
+// fetch copies the objects of a moment that the scratch folder lacks. It goes on after a lost object, so that all others are
+// saved, and stops at any other error.
 func (f fetcher) fetch(ctx context.Context, m *moment) (failed error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	var group errgroup.Group
 	group.SetLimit(fetchesMax)
-	for _, image := range m.images {
-		failed = cmp.Or(failed, image.eachObject(ctx, func(ref reference) {
-			if ctx.Err() != nil || m.scratch.has(ref.name) {
-				return
+	startFetch := func(ref reference) {
+		if ctx.Err() != nil || m.scratch.has(ref.name) {
+			return
+		}
+		group.Go(func() error {
+			err := f.keep(ctx, ref)
+			if err != nil && !isLost(err) {
+				stop(err)
 			}
-			group.Go(func() error {
-				err := f.keep(ctx, ref)
-				if err != nil && !isLost(err) {
-					stop(err)
-				}
-				return err
-			})
-		}))
+			return err
+		})
+	}
+	for _, image := range m.images {
+		err := image.eachObject(ctx, startFetch)
+		failed = cmp.Or(failed, err)
 	}
 	lost := group.Wait()
 	return cmp.Or(context.Cause(ctx), failed, lost)
 }
 
+// keep copies an object into the scratch folder, unless that would take the space which is left to guests.
 func (f fetcher) keep(ctx context.Context, ref reference) error {
 	free, total, err := f.free(f.objects.scratch.folder)
-	if err != nil || free < min(total/guestShare, guestBytesMax)+inFlightBytes {
-		return cmp.Or(err, errNoRoom)
+	if err != nil {
+		return err
+	}
+	forGuests := min(total/guestShare, guestBytesMax)
+	if free < forGuests+inFlightBytes {
+		return errNoRoom
 	}
 	return f.objects.keep(ctx, ref)
 }

@@ -35,17 +35,18 @@ type span struct {
 }
 
 func newImage(of repo.Image, chunkBytes uint64, from *objects) *image {
-	return &image{of, chunkBytes, from, make([]atomic.Pointer[span], len(of.Lists))}
+	return &image{Image: of, chunkBytes: chunkBytes, objects: from, bounds: make([]atomic.Pointer[span], len(of.Lists))}
 }
 
 func (m *image) list(ctx context.Context, i int) ([]repo.Chunk, error) {
-	o, err := m.objects.get(ctx, reference{m.Lists[i], true})
+	o, err := m.objects.get(ctx, reference{name: m.Lists[i], isList: true})
 	if err != nil {
 		return nil, err
 	}
 	return o.list, nil
 }
 
+// boundsOf returns the range that list i covers. It reads the list only the first time.
 func (m *image) boundsOf(ctx context.Context, i int) (span, error) {
 	if m.bounds[i].Load() == nil {
 		chunks, err := m.list(ctx, i)
@@ -63,16 +64,19 @@ func (m *image) locate(ctx context.Context, offset uint64) (s span, err error) {
 	if o == nil {
 		return m.locateInLists(ctx, offset)
 	}
-	end := m.Size
-	switch next := o.Extents.From(offset); {
-	case len(next) == 0:
-	case next[0].From > offset:
-		end = min(end, next[0].From)
-	case next[0].Pack == 0:
-		return span{from: offset, to: min(end, next[0].To)}, nil
-	default:
-		return span{next[0].From, next[0].To, o.Packs[next[0].Pack-1], true, uint64(next[0].At)}, nil
+	end := m.Size // of the range in which the base shows
+	if extents := o.Extents.From(offset); len(extents) > 0 {
+		next := extents[0]
+		switch {
+		case next.From > offset:
+			end = min(end, next.From)
+		case next.Pack == 0: // zeroes
+			return span{from: offset, to: min(end, next.To)}, nil
+		default:
+			return span{from: next.From, to: next.To, chunk: o.Packs[next.Pack-1], partial: true, at: uint64(next.At)}, nil
+		}
 	}
+
 	if offset >= o.BaseSize {
 		return span{from: offset, to: end}, nil
 	}
@@ -102,18 +106,20 @@ func (m *image) locateInLists(ctx context.Context, offset uint64) (span, error) 
 	return hole, nil
 }
 
-// middle returns the middle one of some lists, or another if that is lost.
+// middle returns the index and the bounds of the middle one of the lists from low up to high, or of another if that is lost.
 func (m *image) middle(ctx context.Context, low, high int) (i int, covered span, err error) {
 	count := high - low
 	for tried := range count {
 		i = low + (count/2+tried)%count
-		if covered, err = m.boundsOf(ctx, i); !isLost(err) {
+		covered, err = m.boundsOf(ctx, i)
+		if !isLost(err) {
 			break
 		}
 	}
 	return i, covered, err
 }
 
+// locateIn returns the span at an offset that a list covers: its chunk, or else the zeroes up to the next chunk.
 func (m *image) locateIn(ctx context.Context, list int, offset uint64) (span, error) {
 	chunks, err := m.list(ctx, list)
 	if err != nil {
@@ -139,7 +145,7 @@ func (m *image) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 		if err != nil {
 			return cmp.Or(others.Wait(), err)
 		}
-		if s.to-offset >= uint64(len(p)) {
+		if s.to-offset >= uint64(len(p)) { // the span has all the rest
 			return cmp.Or(m.readIn(ctx, s, p, offset), others.Wait())
 		}
 		piece := p[:s.to-offset]
@@ -150,6 +156,7 @@ func (m *image) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	}
 }
 
+// readIn fills p from an offset, all within one span.
 func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) error {
 	if s.chunk == "" {
 		clear(p)
@@ -159,7 +166,9 @@ func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) err
 	if err != nil {
 		return err
 	}
-	if has, needs := uint64(len(o.data)), s.at+s.to-s.from; has < needs || (has > needs && !s.partial) {
+	has := uint64(len(o.data))
+	needs := s.at + s.to - s.from
+	if has < needs || (has > needs && !s.partial) {
 		return fault.New(fault.Corrupt, "%s has %d bytes, and not %d", s.chunk, has, needs)
 	}
 	copy(p, o.data[s.at+offset-s.from:])
@@ -176,7 +185,8 @@ func (m *image) Extents(ctx context.Context, offset, length uint64) (all []nbd.E
 			}
 			return all, err
 		}
-		if hole := s.chunk == ""; len(all) == 0 || all[len(all)-1].Hole != hole {
+		hole := s.chunk == ""
+		if len(all) == 0 || all[len(all)-1].Hole != hole {
 			all = append(all, nbd.Extent{Hole: hole, Zero: hole})
 		}
 		all[len(all)-1].Length += min(s.to, end) - offset
@@ -190,7 +200,7 @@ func (m *image) eachObject(ctx context.Context, each func(reference)) (failed er
 	for i := 0; i < len(m.Lists) && ctx.Err() == nil; i++ {
 		chunks, err := m.list(ctx, i)
 		failed = cmp.Or(failed, err)
-		each(reference{m.Lists[i], true})
+		each(reference{name: m.Lists[i], isList: true})
 		for _, c := range chunks {
 			each(reference{name: c.Name})
 		}

@@ -51,7 +51,8 @@ func (m *moment) addSelector(selector string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next := m.pin
-	if next.Selectors = append(next.Selectors, selector); len(next.Selectors) > selectorsMax {
+	next.Selectors = append(next.Selectors, selector)
+	if len(next.Selectors) > selectorsMax {
 		return fault.New(fault.Usage, "that backup has been opened under too many times: write @%s", m.backup.ID)
 	}
 	if m.overlays != nil {
@@ -67,7 +68,8 @@ func (m *moment) overlayName(i int) string {
 	return filepath.Join(m.scratch.folderOf(m.backup.Directory), strconv.Itoa(i))
 }
 
-// overlay returns that of an image. The first call pins the moment. Opening does not, because listing exports opens all.
+// overlay returns the overlay of image i. The first call pins the moment. Opening an export does not, because listing the
+// exports opens them all.
 func (m *moment) overlay(i int) (*overlay, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -79,6 +81,7 @@ func (m *moment) overlay(i int) (*overlay, error) {
 	return m.overlays[i], nil
 }
 
+// create pins the moment: it makes the overlays, and then stores the pin, which commits them.
 func (m *moment) create() error {
 	if err := m.scratch.fs.MkdirAll(m.scratch.folderOf(m.backup.Directory)); err != nil {
 		return err

@@ -61,7 +61,7 @@ func (s *objects) get(ctx context.Context, ref reference) (*object, error) {
 	return o, err
 }
 
-// await fails only if the object is lost, or when ctx ends.
+// await returns an object, and tries again while the repository fails. It fails only if the object is lost, or when ctx ends.
 func (s *objects) await(ctx context.Context, ref reference) (*object, error) {
 	backoff := wait.Backoff{First: retryDelayFirst, Max: retryDelayMax}
 	for ctx.Err() == nil {
@@ -71,9 +71,12 @@ func (s *objects) await(ctx context.Context, ref reference) (*object, error) {
 		select {
 		case <-ctx.Done():
 		case result := <-s.flights.DoChan(ref.name, func() (any, error) { return s.load(ctx, ref) }):
-			if o, _ := result.Val.(*object); result.Err == nil || isLost(result.Err) {
+			if result.Err == nil || isLost(result.Err) {
+				o, _ := result.Val.(*object)
 				return o, result.Err
-			} else if !errors.Is(result.Err, context.Canceled) { // or the caller that was first has left
+			}
+			// Callers share a load, which is cancelled if the first of them leaves. The others then try again at once.
+			if !errors.Is(result.Err, context.Canceled) {
 				wait.Sleep(ctx, backoff.Next())
 			}
 		}
@@ -83,6 +86,7 @@ func (s *objects) await(ctx context.Context, ref reference) (*object, error) {
 
 func isLost(err error) bool { return fault.CodeOf(err) == fault.Corrupt }
 
+// load reads an object from the scratch folder, or else from the repository.
 func (s *objects) load(ctx context.Context, ref reference) (*object, error) {
 	o := &object{name: ref.name}
 	if s.scratch != nil {
@@ -94,9 +98,16 @@ func (s *objects) load(ctx context.Context, ref reference) (*object, error) {
 			return o, nil
 		}
 	}
+
+	// Log only when the repository goes away or returns.
 	err := s.download(ctx, ref, o)
-	switch away := err != nil && !isLost(err); {
-	case ctx.Err() != nil, s.away.Swap(away) == away:
+	if ctx.Err() != nil {
+		return o, err
+	}
+	away := err != nil && !isLost(err)
+	wasAway := s.away.Swap(away)
+	switch {
+	case away == wasAway:
 	case away:
 		s.log.Warn("reads wait for the repository", "error", err)
 	default:

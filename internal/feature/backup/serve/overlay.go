@@ -66,12 +66,14 @@ func createOverlay(fsys vfs.FS, name string, size uint64) error {
 	return create(name+".data", size, func(vfs.File) error { return nil })
 }
 
+// checkUnused fails if an overlay's map has a sector that is not unchanged.
 func checkUnused(states vfs.File, name string) error {
 	size, err := states.Size()
 	buffer := make([]byte, min(size, 1<<20))
 	for at := int64(0); at < size && err == nil; at += int64(len(buffer)) {
 		buffer = buffer[:min(int64(len(buffer)), size-at)]
-		if _, err = states.ReadAt(buffer, at); slices.Max(buffer) != 0 {
+		_, err = states.ReadAt(buffer, at)
+		if slices.Max(buffer) != 0 {
 			return fault.New(fault.Corrupt, "%s.data has a guest's writes, but %s is missing beside it", name, pinFile)
 		}
 	}
@@ -97,15 +99,20 @@ type window struct {
 	bytes      []byte
 }
 
+// window reads the part of the map for a range of bytes.
 func (o *overlay) window(offset, length uint64) (window, error) {
 	w := window{first: offset / sectorBytes, end: (offset+length-1)/sectorBytes + 1}
-	w.bytes = make([]byte, (w.end-1)/sectorsPerByte-w.first/sectorsPerByte+1)
-	_, err := o.states.ReadAt(w.bytes, int64(w.first/sectorsPerByte))
+	firstByte := w.first / sectorsPerByte
+	lastByte := (w.end - 1) / sectorsPerByte
+	w.bytes = make([]byte, lastByte-firstByte+1)
+	_, err := o.states.ReadAt(w.bytes, int64(firstByte))
 	return w, err
 }
 
+// place returns the byte that has the state of a sector, and the number of its lowest bit there.
 func (w window) place(sector uint64) (_ *byte, shift uint64) {
-	return &w.bytes[sector/sectorsPerByte-w.first/sectorsPerByte], sector % sectorsPerByte * stateBits
+	index := sector/sectorsPerByte - w.first/sectorsPerByte
+	return &w.bytes[index], sector % sectorsPerByte * stateBits
 }
 
 func (w window) get(sector uint64) state {
@@ -116,7 +123,7 @@ func (w window) get(sector uint64) state {
 // run returns the state at an offset, and the offset at which it or the window ends.
 func (w window) run(offset uint64) (state, uint64) {
 	sector := offset / sectorBytes
-	if sector == w.first && bytes.Count(w.bytes, []byte{0}) == len(w.bytes) { // as for most of a large image
+	if sector == w.first && bytes.Count(w.bytes, []byte{0}) == len(w.bytes) { // all is unchanged, as in most of a large image
 		return unchanged, w.end * sectorBytes
 	}
 	s := w.get(sector)
@@ -126,6 +133,7 @@ func (w window) run(offset uint64) (state, uint64) {
 	return s, sector * sectorBytes
 }
 
+// setAll gives all sectors of the window a state, in memory, and reports whether any had another.
 func (w window) setAll(s state) (changed bool) {
 	for sector := w.first; sector < w.end; sector++ {
 		changed = changed || w.get(sector) != s
@@ -140,6 +148,7 @@ func (o *overlay) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	return o.read(p, offset, func(p []byte, offset uint64) error { return o.base.ReadAt(ctx, p, offset) })
 }
 
+// read fills p by the states of its sectors, and leaves the unchanged ones to readUnchanged.
 func (o *overlay) read(p []byte, offset uint64, readUnchanged func([]byte, uint64) error) error {
 	w, err := o.window(offset, uint64(len(p)))
 	for len(p) > 0 && err == nil {
@@ -163,7 +172,7 @@ func (o *overlay) read(p []byte, offset uint64, readUnchanged func([]byte, uint6
 
 // Extents implements [content].
 func (o *overlay) Extents(ctx context.Context, offset, length uint64) ([]nbd.Extent, error) {
-	// Most runs are short, and clients ask for all the rest of an image each time.
+	// Most runs are short, but clients ask for all the rest of an image each time. So a first look reads little of the map.
 	const firstLook = 8 << 20
 	var s state
 	var end uint64
@@ -172,17 +181,20 @@ func (o *overlay) Extents(ctx context.Context, offset, length uint64) ([]nbd.Ext
 		if err != nil {
 			return nil, err
 		}
-		if s, end = w.run(offset); end < offset+look {
+		s, end = w.run(offset)
+		if end < offset+look {
 			break
 		}
 	}
-	if length = min(length, end-offset); s == unchanged {
+
+	length = min(length, end-offset)
+	if s == unchanged {
 		return o.base.Extents(ctx, offset, length)
 	}
 	return []nbd.Extent{{Length: length, Hole: s == zeroed, Zero: s == zeroed}}, nil
 }
 
-// change stores p, or zeroes if that is nil. Only a part of a sector needs the base.
+// change stores p, or zeroes if p is nil. It stores whole sectors directly. Only a part of a sector needs to read the base.
 func (o *overlay) change(ctx context.Context, p []byte, offset, length uint64) (err error) {
 	for done := uint64(0); done < length && err == nil; {
 		at := offset + done
@@ -196,7 +208,9 @@ func (o *overlay) change(ctx context.Context, p []byte, offset, length uint64) (
 		if p != nil {
 			piece = p[done:][:n]
 		}
-		if done += n; whole {
+		done += n
+
+		if whole {
 			o.mu.Lock()
 			err = o.store(piece, at, n)
 			o.mu.Unlock()
@@ -216,7 +230,9 @@ func (o *overlay) patch(ctx context.Context, p []byte, offset, length uint64) er
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if err := o.read(sector, from, func([]byte, uint64) error { return nil }); err != nil { // another session may have been faster
+	// The base was read without the lock, so another session may have changed the sector since. Read only such a change.
+	keepBase := func([]byte, uint64) error { return nil }
+	if err := o.read(sector, from, keepBase); err != nil {
 		return err
 	}
 	clear(sector[offset-from:][:length])
@@ -224,12 +240,13 @@ func (o *overlay) patch(ctx context.Context, p []byte, offset, length uint64) er
 	return o.store(sector, from, uint64(len(sector)))
 }
 
-// store changes whole sectors. It needs the lock.
+// store writes p to whole sectors, or zeroes them if p is nil. It needs the lock.
 func (o *overlay) store(p []byte, offset, length uint64) error {
 	w, err := o.window(offset, length)
 	if err = cmp.Or(o.broken, err); err != nil {
 		return err
 	}
+
 	next := written
 	if p == nil {
 		next = zeroed
@@ -237,11 +254,17 @@ func (o *overlay) store(p []byte, offset, length uint64) error {
 	} else {
 		_, err = o.data.WriteAt(p, int64(offset))
 	}
-	if err != nil || !w.setAll(next) {
+	if err != nil {
 		return err
 	}
-	if next == written && o.sync(o.data) != nil {
-		return o.broken
+
+	if changed := w.setAll(next); !changed {
+		return nil
+	}
+	if next == written { // the data must be durable before the map names them
+		if err := o.sync(o.data); err != nil {
+			return err
+		}
 	}
 	_, err = o.states.WriteAt(w.bytes, int64(w.first/sectorsPerByte))
 	return err
@@ -253,6 +276,7 @@ func (o *overlay) flush() error {
 	return cmp.Or(o.sync(o.data), o.sync(o.states))
 }
 
+// sync syncs one of the overlay's files. A failure is final, because the kernel may have dropped earlier changes.
 func (o *overlay) sync(f vfs.File) error {
 	if o.broken == nil {
 		o.broken = vfs.SyncData(f)

@@ -25,8 +25,9 @@ func (r *readAhead) next(first, last uint64) (from, to uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := stream{last: last}
-	// Requests overtake each other, so one may be a chunk late.
-	if i := slices.IndexFunc(r.streams, func(s stream) bool { return first <= s.last+1 && last+1 >= s.last }); i >= 0 {
+	// A read continues a stream if it is next to the stream's last chunk. Requests overtake each other, so it may be a chunk late.
+	continues := func(s stream) bool { return first <= s.last+1 && last+1 >= s.last }
+	if i := slices.IndexFunc(r.streams, continues); i >= 0 {
 		s = r.streams[i]
 		r.streams = slices.Delete(r.streams, i, i+1)
 	} else if len(r.streams) == streamsMax {

@@ -50,7 +50,7 @@ func openScratch(fsys vfs.FS, folder string) (*scratch, error) {
 	if errors.Is(err, vfs.ErrLocked) {
 		err = fault.New(fault.Busy, "another process uses the scratch folder %s", folder)
 	}
-	return &scratch{fsys, folder, lock}, err
+	return &scratch{fs: fsys, folder: folder, lock: lock}, err
 }
 
 // fileName keeps the names in a repository from choosing paths.
@@ -63,23 +63,28 @@ func (s *scratch) folderOf(directory string) string {
 	return filepath.Join(s.folder, fileName(directory))
 }
 
+// pins reads the pins of all directories in the scratch folder.
 func (s *scratch) pins() (all []pin, _ error) {
 	names, err := s.fs.ReadDir(s.folder)
 	for _, name := range names {
-		if _, other := hex.DecodeString(name); other != nil || len(name) != len(fileName("")) {
+		if _, notHex := hex.DecodeString(name); notHex != nil || len(name) != len(fileName("")) {
+			continue // it is not the folder of a directory
+		}
+		file := filepath.Join(s.folder, name, pinFile)
+		text, err := vfs.ReadWhole(s.fs, file)
+		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		var p pin
-		file := filepath.Join(s.folder, name, pinFile)
-		switch text, err := vfs.ReadWhole(s.fs, file); {
-		case errors.Is(err, fs.ErrNotExist):
-		case err != nil:
+		if err != nil {
 			return nil, err
-		case json.Unmarshal(text, &p) != nil || p.Format != pinFormat || p.ChunkBytes == 0 || fileName(p.Backup.Directory) != name:
-			return nil, fault.New(fault.Corrupt, "%s is damaged, or of a later release", file)
-		default:
-			all = append(all, p)
 		}
+
+		var p pin
+		readable := json.Unmarshal(text, &p) == nil && p.Format == pinFormat
+		if !readable || p.ChunkBytes == 0 || fileName(p.Backup.Directory) != name {
+			return nil, fault.New(fault.Corrupt, "%s is damaged, or of a later release", file)
+		}
+		all = append(all, p)
 	}
 	return all, err
 }
@@ -101,15 +106,18 @@ func (s *scratch) fetched(name string) string {
 }
 
 func (s *scratch) has(name string) bool {
-	found, _ := s.fs.Exists(s.fetched(name)) // storing it reports the cause
+	found, _ := s.fs.Exists(s.fetched(name)) // after an error the caller stores the object, which reports the cause
 	return found
 }
 
+// put stores the copy of an object, with a checksum that also covers its name.
 func (s *scratch) put(name string, content []byte) error {
 	if err := s.fs.MkdirAll(filepath.Dir(s.fetched(name))); err != nil {
 		return err
 	}
-	return vfs.WriteWhole(s.fs, s.fetched(name), record.AppendTrailer(content[:len(content):len(content)], 0, record.Checksum(0, []byte(name))))
+	clipped := content[:len(content):len(content)] // so that appending does not write into the caller's array
+	stored := record.AppendTrailer(clipped, 0, record.Checksum(0, []byte(name)))
+	return vfs.WriteWhole(s.fs, s.fetched(name), stored)
 }
 
 // get reports false for a copy that is missing or damaged.
@@ -118,7 +126,8 @@ func (s *scratch) get(name string) ([]byte, bool) {
 	if err != nil {
 		return nil, false
 	}
-	if n := len(stored) - crc32.Size; n >= 0 && record.HasTrailer(stored, uint64(n), record.Checksum(0, []byte(name))) {
+	n := len(stored) - crc32.Size
+	if n >= 0 && record.HasTrailer(stored, uint64(n), record.Checksum(0, []byte(name))) {
 		return stored[:n], true
 	}
 	_ = s.fs.Remove(s.fetched(name)) // so that the next start fetches it again

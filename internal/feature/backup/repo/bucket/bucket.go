@@ -46,7 +46,9 @@ type Timeouts struct {
 
 // Open checks a configuration, and returns its storage. It sends no request. Its errors contain no secret.
 func Open(c Config) (repo.Storage, error) {
-	c.Timeouts = Timeouts{Stall: cmp.Or(c.Timeouts.Stall, 25*time.Second), Retry: cmp.Or(c.Timeouts.Retry, 15*time.Second)}
+	c.Timeouts.Stall = cmp.Or(c.Timeouts.Stall, 25*time.Second)
+	c.Timeouts.Retry = cmp.Or(c.Timeouts.Retry, 15*time.Second)
+
 	scheme, rest, _ := strings.Cut(strings.TrimSpace(c.URL), "://")
 	if unescaped, err := url.PathUnescape(rest); err == nil { // otherwise the % is part of a name
 		rest = unescaped

@@ -48,10 +48,11 @@ func call[T any](ctx context.Context, f *folder, work func() (T, error)) (none T
 	defer timer.Stop()
 	var result T
 	done := make(chan error, 1)
-	for calls := f.calls; ; {
+	slots := f.calls
+	for {
 		select {
-		case calls <- struct{}{}:
-			calls = nil
+		case slots <- struct{}{}:
+			slots = nil // work starts only once: a send on a nil channel is never ready
 			go func() {
 				var err error
 				result, err = work()
@@ -73,6 +74,7 @@ func (f *folder) do(ctx context.Context, work func() error) error {
 	return err
 }
 
+// classify gives a fault code to the errors of a filesystem that is full or refuses access.
 func classify(err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):

@@ -50,11 +50,13 @@ type s3 struct {
 func openS3(c Config, place string) (*s3, error) {
 	s := &s3{timeouts: c.Timeouts, backoff: wait.Backoff{First: 50 * time.Millisecond, Max: 2 * time.Second}}
 	s.bucket, s.prefix, _ = strings.Cut(place, "/")
-	if s.prefix = strings.Trim(s.prefix, "/"); s.prefix != "" {
+	s.prefix = strings.Trim(s.prefix, "/")
+	if s.prefix != "" {
 		s.prefix += "/"
 	}
 	if strings.ContainsAny(s.bucket, ":@") || s3utils.CheckValidBucketName(s.bucket) != nil {
-		return nil, errors.New("url: s3:// is followed by the name of a bucket; the server goes into endpoint, and the keys into access_key and secret_key")
+		return nil, errors.New("url: s3:// is followed by the name of a bucket; " +
+			"the server goes into endpoint, and the keys into access_key and secret_key")
 	}
 	endpoint, err := parseEndpoint(strings.TrimSpace(c.Endpoint))
 	if err != nil {
@@ -69,11 +71,12 @@ func openS3(c Config, place string) (*s3, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Without a region the library would ask for one.
-	s.endpoint, s.region = endpoint.Host, cmp.Or(strings.TrimSpace(c.Region), regionOf(endpoint))
+
+	s.endpoint = endpoint.Host
+	s.region = cmp.Or(strings.TrimSpace(c.Region), regionOf(endpoint)) // without a region the library would ask for one
 	s.client.Client, err = minio.New(endpoint.Host, &minio.Options{
 		Creds: credentials.NewStaticV4(access, secret, ""), Region: s.region, Secure: endpoint.Scheme == "https",
-		Transport: markerWatch{onlyS3{transport}, &s.marked}, MaxRetries: 1,
+		Transport: markerWatch{next: onlyS3{transport}, marked: &s.marked}, MaxRetries: 1,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("endpoint: %w", err)
@@ -90,10 +93,17 @@ func parseEndpoint(text string) (*url.URL, error) {
 		text = "https://" + text
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
+	if err != nil || !isServerURL(u) {
 		return nil, errors.New("endpoint: write https://HOST or http://HOST, perhaps with a port, and without a path or a user")
 	}
 	return u, nil
+}
+
+// isServerURL reports whether a URL names only an HTTP or HTTPS server, without a user, a path or a query.
+func isServerURL(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	hasMore := u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != ""
+	return isHTTP && u.Host != "" && !hasMore
 }
 
 func newTransport(c Config) (*http.Transport, error) {
@@ -128,7 +138,7 @@ type onlyS3 struct{ next http.RoundTripper }
 
 func (t onlyS3) RoundTrip(request *http.Request) (*http.Response, error) {
 	answer, err := t.next.RoundTrip(request)
-	var root string
+	var root string // how the root element of S3's own document begins
 	switch {
 	case err != nil:
 		return nil, err
@@ -139,6 +149,7 @@ func (t onlyS3) RoundTrip(request *http.Request) (*http.Response, error) {
 	default:
 		return answer, nil
 	}
+
 	body := bufio.NewReader(io.LimitReader(answer.Body, documentBytesMax))
 	beginning, err := body.Peek(1 << 10)
 	if !bytes.Contains(beginning, []byte(root)) {
@@ -186,7 +197,7 @@ func (c stallConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// retry repeats a request while its failure may pass, for at most [Timeouts].Retry after the first.
+// retry repeats a request while its failure may be temporary, for at most [Timeouts].Retry after the first failure.
 func (s *s3) retry(ctx context.Context, request func() error) error {
 	backoff := s.backoff
 	var giveUp time.Time
@@ -200,8 +211,8 @@ func (s *s3) retry(ctx context.Context, request func() error) error {
 		if giveUp.IsZero() {
 			giveUp = time.Now().Add(s.timeouts.Retry)
 		}
-		passing, err := s.explain(err)
-		if !passing || time.Now().After(giveUp) {
+		temporary, err := s.explain(err)
+		if !temporary || time.Now().After(giveUp) {
 			return err
 		}
 		wait.Sleep(ctx, wait.Jitter(backoff.Next()))
@@ -210,8 +221,8 @@ func (s *s3) retry(ctx context.Context, request func() error) error {
 
 var errNoBucket = errors.New("has no bucket")
 
-// explain gives the failure of a request a code and a message for users, and reports whether it may pass.
-func (s *s3) explain(err error) (passing bool, _ error) {
+// explain gives the failure of a request a code and a message for users, and reports whether it may be temporary.
+func (s *s3) explain(err error) (temporary bool, _ error) {
 	answer, answered := errors.AsType[minio.ErrorResponse](err)
 	if !answered {
 		_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
@@ -225,6 +236,7 @@ func (s *s3) explain(err error) (passing bool, _ error) {
 		}
 		return true, fault.New(fault.Timeout, "%s cannot be reached: %s", s.endpoint, redact.Error(err).Error())
 	}
+
 	said := fmt.Sprintf("%.260q", answer.Code+": "+answer.Message) // it may be a page of HTML, or worse
 	switch status := answer.StatusCode; {
 	case answer.Code == minio.NoSuchKey:
@@ -241,13 +253,16 @@ func (s *s3) explain(err error) (passing bool, _ error) {
 		}
 		return false, fault.New(fault.NoSpace, "bucket %s at %s is full (%s)", s.bucket, s.endpoint, said)
 	case status == http.StatusUnauthorized, status == http.StatusForbidden, answer.Code == "XAdminUserNotFound": // versitygw's, with 404
-		return false, fault.New(fault.Denied, "%s denies access to bucket %s: check access_key, secret_key and region (%s)", s.endpoint, s.bucket, said)
+		return false, fault.New(fault.Denied, "%s denies access to bucket %s: check access_key, secret_key and region (%s)",
+			s.endpoint, s.bucket, said)
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
 		return true, fault.New(fault.Timeout, "%s has throttled or refused a request for %s (%s)", s.endpoint, s.timeouts.Retry, said)
-	default: // a request that was damaged on its way is worth repeating too
-		passing = status >= http.StatusInternalServerError || status == http.StatusRequestTimeout ||
-			answer.Code == "RequestTimeout" || answer.Code == "BadDigest" || answer.Code == "XAmzContentSHA256Mismatch" || answer.Code == "IncompleteBody"
-		return passing, fault.New(fault.Internal, "%s answers with status %d for bucket %s (%s)", s.endpoint, status, s.bucket, said)
+	default:
+		serverFailed := status >= http.StatusInternalServerError
+		timedOut := status == http.StatusRequestTimeout || answer.Code == "RequestTimeout"
+		damagedOnTheWay := answer.Code == "BadDigest" || answer.Code == "XAmzContentSHA256Mismatch" || answer.Code == "IncompleteBody"
+		temporary = serverFailed || timedOut || damagedOnTheWay
+		return temporary, fault.New(fault.Internal, "%s answers with status %d for bucket %s (%s)", s.endpoint, status, s.bucket, said)
 	}
 }
 
@@ -265,19 +280,20 @@ func (s *s3) Prepare(ctx context.Context) error {
 	})
 }
 
-// Put implements [repo.Storage]. Buckets with Object Lock demand the MD5 sum. The signature covers the other.
+// Put implements [repo.Storage]. Buckets with Object Lock demand the MD5 sum. The signature covers the SHA-256 sum.
 func (s *s3) Put(ctx context.Context, name string, data []byte) error {
-	weak := md5.Sum(data)
-	strong := sha256.Sum256(data)
+	md5Sum := md5.Sum(data)
+	shaSum := sha256.Sum256(data)
 	return s.retry(ctx, func() error {
 		_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(data), int64(len(data)),
-			base64.StdEncoding.EncodeToString(weak[:]), hex.EncodeToString(strong[:]), minio.PutObjectOptions{DisableContentSha256: true})
+			base64.StdEncoding.EncodeToString(md5Sum[:]), hex.EncodeToString(shaSum[:]), minio.PutObjectOptions{DisableContentSha256: true})
 		return err
 	})
 }
 
 // onObject is [s3.retry] for a request about an object that may be missing. Ceph denies such a request if the keys may
-// list only a prefix. A denial proves nothing, so a listing decides. An object that is listed may have just arrived.
+// list only a prefix. A denial proves nothing, so a listing decides. An object that is listed may have just arrived, so
+// the request is then sent once more.
 func (s *s3) onObject(ctx context.Context, name string, request func() error) (err error) {
 	for range 2 {
 		if err = s.retry(ctx, request); fault.CodeOf(err) != fault.Denied {
@@ -302,7 +318,8 @@ func (s *s3) Get(ctx context.Context, name string, limit int) (data []byte, err 
 			return err
 		}
 		defer body.Close()
-		buffer := bytes.NewBuffer(make([]byte, 0, min(max(info.Size, 0), int64(limit))+bytes.MinRead))
+		expected := min(max(info.Size, 0), int64(limit))
+		buffer := bytes.NewBuffer(make([]byte, 0, expected+bytes.MinRead))
 		_, err = buffer.ReadFrom(io.LimitReader(body, int64(limit)))
 		data = buffer.Bytes()
 		return err
@@ -318,7 +335,8 @@ func (s *s3) List(ctx context.Context, prefix string, each func(string)) error {
 // ListArchived implements [repo.Bucket]. The class GLACIER_IR is read like any other.
 func (s *s3) ListArchived(ctx context.Context, prefix string, each func(string, uint64, bool)) error {
 	return s.list(ctx, prefix, func(name string, object minio.ObjectInfo) {
-		each(name, uint64(max(object.Size, 0)), object.StorageClass == "GLACIER" || object.StorageClass == "DEEP_ARCHIVE")
+		archived := object.StorageClass == "GLACIER" || object.StorageClass == "DEEP_ARCHIVE"
+		each(name, uint64(max(object.Size, 0)), archived)
 	})
 }
 
@@ -331,7 +349,8 @@ func (s *s3) KeepsVersions(ctx context.Context) bool {
 	return err == nil && versioning.Enabled()
 }
 
-// list continues after a failure with the next name, since S3 lists them in order.
+// list calls each with the objects under a prefix. After a failure it continues with the next name, since S3 lists names
+// in order.
 func (s *s3) list(ctx context.Context, prefix string, each func(string, minio.ObjectInfo)) error {
 	options := minio.ListObjectsOptions{Prefix: s.prefix + prefix, FetchOwner: new(false)}
 	for {
@@ -339,7 +358,8 @@ func (s *s3) list(ctx context.Context, prefix string, each func(string, minio.Ob
 		err := s.retry(ctx, func() error {
 			began := options.StartAfter
 			err := s.listOnce(ctx, &options, each)
-			if ended = err == nil; options.StartAfter == began {
+			ended = err == nil
+			if options.StartAfter == began {
 				return err
 			}
 			return nil // it has made progress, so the time for retries begins again
