@@ -109,7 +109,8 @@ func (s *Service) isGone(ctx context.Context, a events.Assignment) (bool, error)
 	lookup := func() (alive, former bool) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return s.state.Alive(a), s.state.Instances[Key{a.Node, a.Service()}].isFormer(a.Incarnation)
+		instance := s.state.Instances[Key{a.Node, a.Service()}]
+		return s.state.Alive(a), instance.isFormer(a.Incarnation)
 	}
 	if alive, former := lookup(); alive || former {
 		return !alive, nil
@@ -138,7 +139,10 @@ func (s *Service) request(ctx context.Context, r Request, body []byte) (events.F
 		s.awaitGone(ctx, r.Assignment)
 		cancel()
 	}()
-	defer func() { cancel(); <-watched }()
+	defer func() {
+		cancel()
+		<-watched
+	}()
 
 	s.metrics.sent.Inc()
 	subject := events.ControlSubject(r.Assignment.Node, r.Assignment.Service())
@@ -164,14 +168,16 @@ func (s *Service) parseReply(r Request, body []byte) (events.Fact, error) {
 	case *events.AcquireAcknowledged:
 		_, requested := r.Fact.(*events.AcquireRequested)
 		matches = requested && f.Assignment == r.Assignment
-		f.At, f.Message = now, shorten(f.Message)
+		f.At = now
+		f.Message = shorten(f.Message)
 		if len(f.Diagnosis) > diagnosisBytesMax {
 			f.Diagnosis = ""
 		}
 	case *events.ReleaseAcknowledged:
 		_, requested := r.Fact.(*events.ReleaseRequested)
 		matches = requested && f.Assignment == r.Assignment
-		f.At, f.Message = now, shorten(f.Message)
+		f.At = now
+		f.Message = shorten(f.Message)
 	}
 	if !matches {
 		s.metrics.malformed.Inc()
@@ -273,12 +279,14 @@ func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 		delay = headStart
 	}
 	s.mu.Unlock()
-	defer time.AfterFunc(delay, func() {
+
+	markDue := time.AfterFunc(delay, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		a.due = true
 		wait.Wake(s.due)
-	}).Stop()
+	})
+	defer markDue.Stop()
 	wait.Receive(ctx, a.stored)
 }
 
@@ -322,10 +330,12 @@ func (s *Service) storeBatch(ctx context.Context) (count int, err error) {
 				acks = append(acks, a.ack)
 			}
 		}
-		if count = len(acks); count == 0 {
+		count = len(acks)
+		if count == 0 {
 			return nil, nil
 		}
-		return []bus.Batch{{Stream: events.StreamNotifications, Facts: acks, Done: func(_ int, err error) { refused = err }}}, nil
+		done := func(_ int, err error) { refused = err }
+		return []bus.Batch{{Stream: events.StreamNotifications, Facts: acks, Done: done}}, nil
 	})
 	if errors.Is(refused, bus.ErrOvertaken) {
 		refused = nil

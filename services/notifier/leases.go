@@ -80,7 +80,8 @@ func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	if h.Lease.Alone {
 		t.graceStart = now
 	}
-	if t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored {
+	renewalStored := t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored // the first report shows no progress
+	if renewalStored {
 		t.renewed = now
 		l.recordRenewal(now)
 	}
@@ -116,7 +117,8 @@ func (l *Leases) Suspects(s *State, now time.Time) []Key {
 	l.last = now
 	var suspects []Key
 	for k := range s.Instances {
-		if t := l.track(s, k, now); t != nil && !t.ended && now.Sub(t.renewed) > suspectTimeout {
+		t := l.track(s, k, now)
+		if t != nil && !t.ended && now.Sub(t.renewed) > suspectTimeout {
 			suspects = append(suspects, k)
 		}
 	}
@@ -132,13 +134,18 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 	}
 	// A recreated POSITIONS restarts its sequences at one, so they prove nothing. The lease has also ended if another
 	// incarnation keeps renewing it while this one has been silent for the long silence, since no read is that stale.
-	hasSuccessor := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
-	t.ended = t.ended || (hasSuccessor && now.Sub(t.lastSeen) > l.silence)
+	renewedByOther := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
+	if renewedByOther && now.Sub(t.lastSeen) > l.silence {
+		t.ended = true
+	}
 	if t.since.IsZero() || record != t.record {
 		t.record = record
 		t.since = now
 	}
-	t.ended = t.ended || record.Supersedes(t.incarnation, t.taken)
+	if record.Supersedes(t.incarnation, t.taken) {
+		t.ended = true
+	}
+
 	if t.ended || !l.isRevocable(t, now) {
 		return nil
 	}
@@ -147,19 +154,25 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 
 // isRevocable reports whether the record's term has expired through the fault of the lease's holder, not of the log.
 func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
+	term := l.expiryTimeout()
 	silence := now.Sub(t.lastSeen)
+	inGrace := now.Sub(t.graceStart) < term
+	renewedRecently := now.Sub(t.renewed) < term
+	wasPaused := now.Sub(l.last) > overdueTimeout // this process may have missed heartbeats
+	reportedRecord := t.record.Incarnation == t.incarnation && t.record.Attempt <= t.reported.Attempt
 	switch {
-	case min(now.Sub(t.graceStart), now.Sub(t.renewed)) < l.expiryTimeout(), now.Sub(l.last) > overdueTimeout:
+	case inGrace || renewedRecently || wasPaused:
 		return false
 	case t.reported.Stored == 0 && silence < l.silence:
 		return false // no heartbeat yet: when a whole site starts, each node should get its directories back
 	case now.Sub(l.lastStored) > overdueTimeout:
 		// The log may have no quorum, and would store the revocation just when the live nodes return.
-		return silence > l.silence && now.Sub(t.since) >= l.expiryTimeout() && l.allSilent(now)
-	case silence >= l.expiryTimeout() && t.record.Incarnation == t.incarnation && t.record.Attempt <= t.reported.Attempt:
+		return silence > l.silence && now.Sub(t.since) >= term && l.allSilent(now)
+	case silence >= term && reportedRecord:
 		return true // the term began before the last heartbeat, so it has expired even if there was an election
 	}
-	return min(l.lastStored.Sub(l.steadySince), l.lastStored.Sub(t.since)) >= l.expiryTimeout()
+	// The log has steadily stored the renewals of others for a whole term, in which this record has not changed.
+	return l.lastStored.Sub(l.steadySince) >= term && l.lastStored.Sub(t.since) >= term
 }
 
 // allSilent reports whether no instance is left whose renewals could show that the log accepts writes.
@@ -197,7 +210,10 @@ func (s *Service) watchLeases(ctx context.Context, heartbeats *nats.Subscription
 		s.mu.Unlock()
 		for _, k := range suspects {
 			if _, busy := examined.LoadOrStore(k, true); !busy {
-				running.Go(func() { s.checkLease(ctx, k, heartbeats); examined.Delete(k) })
+				running.Go(func() {
+					s.checkLease(ctx, k, heartbeats)
+					examined.Delete(k)
+				})
 			}
 		}
 	}

@@ -28,7 +28,11 @@ type EventDeriver struct {
 
 // NewEventDeriver returns a deriver for the start of a stream.
 func NewEventDeriver() *EventDeriver {
-	return &EventDeriver{names: map[events.DirectoryID]events.DirectoryName{}, requests: map[string]events.Fact{}, quorumless: map[events.DirectoryID]bool{}}
+	return &EventDeriver{
+		names:      map[events.DirectoryID]events.DirectoryName{},
+		requests:   map[string]events.Fact{},
+		quorumless: map[events.DirectoryID]bool{},
+	}
 }
 
 // Derive applies the fact at a sequence of a stream, and returns its events with their causes. A snapshot has events
@@ -36,7 +40,8 @@ func NewEventDeriver() *EventDeriver {
 func (d *EventDeriver) Derive(stream string, seq uint64, fact events.Fact) (all []events.LifecycleNoted) {
 	from := seq
 	if snapshot, ok := fact.(*events.StreamSnapshot); ok {
-		*d, from = *NewEventDeriver(), snapshot.Begun
+		*d = *NewEventDeriver()
+		from = snapshot.Begun
 	}
 	for seq, fact := range events.Expand(seq, fact) {
 		for part, event := range d.Next(fact) {
@@ -100,7 +105,8 @@ func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted
 		return one(d.directoryEvent(f.Directory, f.Pool, events.ResyncAsked, detail, f.At))
 	case *events.DirectoryMapped:
 		if f.TakeOver != nil {
-			event := d.directoryEvent(f.Directory, f.Pool, events.TakenOver, "from node "+f.TakeOver.From+", which is "+string(f.TakeOver.Why), f.At)
+			detail := "from node " + f.TakeOver.From + ", which is " + string(f.TakeOver.Why)
+			event := d.directoryEvent(f.Directory, f.Pool, events.TakenOver, detail, f.At)
 			event.Node = f.Node
 			return one(event)
 		}
@@ -121,7 +127,8 @@ func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted
 func drillEvent(f *events.DrillRecorded) events.LifecycleNoted {
 	event := events.LifecycleNoted{What: events.DrillBegan, With: f.Plan, At: f.At}
 	if f.Deadline == 0 && f.Last != nil {
-		event.What, event.Detail = events.DrillFailed, overview.DrillOutcome(*f.Last)
+		event.What = events.DrillFailed
+		event.Detail = overview.DrillOutcome(*f.Last)
 		if f.Last.Passed {
 			event.What = events.DrillPassed
 		}
@@ -135,13 +142,16 @@ func (d *EventDeriver) onQuorumChanged(f *events.QuorumChanged) []events.Lifecyc
 	if lost == d.quorumless[f.Directory] {
 		return nil
 	}
-	if d.quorumless[f.Directory] = lost; lost {
+	d.quorumless[f.Directory] = lost
+	if lost {
 		return one(d.directoryEvent(f.Directory, f.Pool, events.QuorumLost, string(f.Outcome)+": "+f.Reason, f.At))
 	}
 	return one(d.directoryEvent(f.Directory, f.Pool, events.QuorumRestored, "", f.At))
 }
 
-func (d *EventDeriver) directoryEvent(id events.DirectoryID, pool string, what events.Lifecycle, detail string, at events.Instant) events.LifecycleNoted {
+func (d *EventDeriver) directoryEvent(
+	id events.DirectoryID, pool string, what events.Lifecycle, detail string, at events.Instant,
+) events.LifecycleNoted {
 	return events.LifecycleNoted{Directory: id, Pool: pool, Path: d.names[id].Path, What: what, Detail: detail, At: at}
 }
 
@@ -225,9 +235,11 @@ type rejections struct {
 	answered []string // operations, oldest first
 }
 
+// recordAccepted ends a row of rejections, and remembers that an operation was answered.
 func (r *rejections) recordAccepted(operation string) {
 	r.count = 0
-	if r.answered = append(r.answered, operation); len(r.answered) > 2*answeredMax {
+	r.answered = append(r.answered, operation)
+	if len(r.answered) > 2*answeredMax {
 		r.answered = slices.Clone(r.answered[answeredMax:])
 	}
 }
@@ -235,9 +247,12 @@ func (r *rejections) recordAccepted(operation string) {
 // reject counts an acknowledgement that matches no pending request, and returns its event, subject to rejectedMax.
 func (d *EventDeriver) reject(a events.Assignment, at events.Instant) []events.LifecycleNoted {
 	d.rejected.count++
-	if n := d.rejected.count; n > rejectedMax && bits.OnesCount(n) > 1 {
+	inARow := d.rejected.count
+	isPowerOfTwo := bits.OnesCount(inARow) <= 1
+	if inARow > rejectedMax && !isPowerOfTwo {
 		return nil
 	}
+
 	event := events.LifecycleNoted{What: events.AcknowledgementRejected, At: at}
 	why := "it was not requested"
 	requested, name := requestOf(d.requests[a.Operation])
@@ -252,8 +267,8 @@ func (d *EventDeriver) reject(a events.Assignment, at events.Instant) []events.L
 	}
 	event.Node = requested.Node
 	event.Detail = shorten(fmt.Sprintf("operation %q of node %q, directory %q, epoch %d: %s", a.Operation, a.Node, a.Directory, a.Epoch, why))
-	if n := d.rejected.count; n > rejectedMax {
-		event.Detail = fmt.Sprintf("%d in a row, the last: %s", n, event.Detail)
+	if inARow > rejectedMax {
+		event.Detail = fmt.Sprintf("%d in a row, the last: %s", inARow, event.Detail)
 	}
 	return one(event)
 }

@@ -52,7 +52,8 @@ func NewDetector(silence time.Duration, now time.Time) *Detector {
 func (d *Detector) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	k := Key{h.Node, h.Service}
 	_, tracked := d.heartbeats[k]
-	if s.Instances[k].isFormer(h.Incarnation) || (!tracked && len(d.heartbeats) >= instancesMax) {
+	noRoom := !tracked && len(d.heartbeats) >= instancesMax
+	if s.Instances[k].isFormer(h.Incarnation) || noRoom {
 		return
 	}
 	seen := lastHeartbeat{incarnation: h.Incarnation, at: now, leaving: h.Leaving, traits: h.Traits}
@@ -90,6 +91,7 @@ func (d *Detector) Decide(s *State, now time.Time) []events.Fact {
 			delete(d.heartbeats, k)
 		}
 	}
+
 	var facts []events.Fact
 	for _, k := range d.keys() {
 		if f := d.decideInstance(s, k, now); f != nil {
@@ -115,10 +117,12 @@ func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 			Node: k.Node, Service: k.Service, Incarnation: incarnation, Reason: reason, At: events.InstantOf(now),
 		}
 	}
+	leaseDecides := known.Alive && known.Lease != 0
+
 	switch {
 	case known.Alive && known.Incarnation == latest.incarnation && latest.leaving:
 		return removed(known.Incarnation, reasonLeft)
-	case known.Alive && known.Lease != 0 && (silent || latest.leaving || latest.lease <= known.Lease):
+	case leaseDecides && (silent || latest.leaving || latest.lease <= known.Lease):
 		// Only an incarnation that took the lease later proves by itself that this one has ended.
 		if d.Leases.HasEnded(k, known.Incarnation) {
 			return removed(known.Incarnation, reasonSilent)
@@ -133,7 +137,8 @@ func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 		return nil
 	case !known.Alive || known.Incarnation != latest.incarnation:
 		return &events.InstanceAdded{
-			Node: k.Node, Service: k.Service, Incarnation: latest.incarnation, Traits: latest.traits, Lease: latest.lease, At: events.InstantOf(now),
+			Node: k.Node, Service: k.Service, Incarnation: latest.incarnation, Traits: latest.traits, Lease: latest.lease,
+			At: events.InstantOf(now),
 		}
 	}
 	return completeTraits(k, known, latest)
@@ -164,7 +169,8 @@ func (s *Service) listen() (*nats.Subscription, error) {
 func (s *Service) handleHeartbeat(m *nats.Msg) {
 	fact, err := events.Unmarshal(m.Data)
 	h, ok := fact.(*events.Heartbeat)
-	if err != nil || !ok || !isValidHeartbeat(h) || m.Subject != h.Subject() {
+	valid := err == nil && ok && isValidHeartbeat(h)
+	if !valid || m.Subject != h.Subject() {
 		s.metrics.malformed.Inc()
 		s.log.Debug("heartbeat ignored", "subject", m.Subject, "error", err)
 		return

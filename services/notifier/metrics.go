@@ -49,8 +49,10 @@ type silenceCollector struct {
 }
 
 func newSilenceCollector(s *Service) silenceCollector {
-	return silenceCollector{s, prometheus.NewDesc("tidemark_notifier_instance_silent",
-		"1 for a service of a node that went silent and has not returned, for a week; 0 for one that is alive.", []string{"node", "service"}, nil)}
+	silent := prometheus.NewDesc("tidemark_notifier_instance_silent",
+		"1 for a service of a node that went silent and has not returned, for a week; 0 for one that is alive.",
+		[]string{"node", "service"}, nil)
+	return silenceCollector{service: s, silent: silent}
 }
 
 // Describe implements [prometheus.Collector].
@@ -62,10 +64,11 @@ func (c silenceCollector) Collect(out chan<- prometheus.Metric) {
 	c.service.mu.Lock()
 	defer c.service.mu.Unlock()
 	for k, i := range c.service.state.Instances {
+		recentlySilent := i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceRetention
 		silent := 0.0
 		switch {
 		case i.Alive:
-		case i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceRetention && !c.service.removed[k.Node]:
+		case recentlySilent && !c.service.removed[k.Node]:
 			silent = 1
 		default:
 			continue // it left cleanly, was removed, or fell silent long ago

@@ -283,14 +283,15 @@ func compareSeats(a, b events.SeatID) int {
 
 // waitingDirectories counts the directories with an unacknowledged request for any seat.
 func (s *State) waitingDirectories() int {
-	n := 0
-	copies := map[events.DirectoryID]bool{}
+	owners := 0
+	onlyStandbys := map[events.DirectoryID]bool{}
 	for seat := range s.Waiting {
+		ownerSeat := events.SeatID{Directory: seat.Directory} // it names no node
 		if seat.Node == "" {
-			n++
-		} else if s.Waiting[events.SeatID{Directory: seat.Directory}] == nil {
-			copies[seat.Directory] = true
+			owners++
+		} else if s.Waiting[ownerSeat] == nil {
+			onlyStandbys[seat.Directory] = true
 		}
 	}
-	return n + len(copies)
+	return owners + len(onlyStandbys)
 }

@@ -121,7 +121,7 @@ func (p *eventPublisher) isPublished(cause events.Cause) bool {
 	return !isAfter(cause, p.published[cause.Stream])
 }
 
-// isAfter reports whether a cause comes after another one of its stream.
+// isAfter reports whether a cause comes after another one of its stream. The other may be zero, if nothing is published yet.
 func isAfter(c, than events.Cause) bool {
 	if c.Sequence != than.Sequence {
 		return c.Sequence > than.Sequence
@@ -153,7 +153,9 @@ func (p *eventPublisher) publish(ctx context.Context, event events.LifecycleNote
 	}
 	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(saveInterval, cancel) })()
+	stopGrace := context.AfterFunc(ctx, func() { time.AfterFunc(saveInterval, cancel) })
+	defer stopGrace()
+
 	err := p.fold.Reconcile(graceCtx, events.StreamLifecycle, func() events.Fact {
 		if p.isPublished(*event.Cause) {
 			return nil
@@ -212,7 +214,7 @@ func (p *eventPublisher) saveProgress(ctx context.Context) error {
 			return fmt.Errorf("save the publisher's progress: %w", err)
 		}
 		p.mu.Lock()
-		if p.unsaved[stream].Note == progress.Note {
+		if p.unsaved[stream].Note == progress.Note { // otherwise newer progress has come meanwhile
 			delete(p.unsaved, stream)
 		}
 		p.mu.Unlock()

@@ -60,9 +60,9 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	case *events.InstanceRemoved:
 		s.applyRemoved(f)
 	case *events.AcquireRequested:
-		s.applyRequest(Request{seq, f.Assignment, f})
+		s.applyRequest(Request{Sequence: seq, Assignment: f.Assignment, Fact: f})
 	case *events.ReleaseRequested:
-		s.applyRequest(Request{seq, f.Assignment, f})
+		s.applyRequest(Request{Sequence: seq, Assignment: f.Assignment, Fact: f})
 	case *events.AcquireAcknowledged:
 		s.applyAck(f.Assignment)
 	case *events.ReleaseAcknowledged:
@@ -72,8 +72,10 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	}
 }
 
+// restore replaces the half of the state that belongs to a snapshot's stream.
 func (s *State) restore(snapshot *events.StreamSnapshot) {
-	if empty := NewState(); snapshot.Stream == events.StreamInstances {
+	empty := NewState()
+	if snapshot.Stream == events.StreamInstances {
 		s.Instances = empty.Instances
 	} else {
 		s.Waiting = empty.Waiting
