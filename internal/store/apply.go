@@ -42,6 +42,7 @@ func (st *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 	if st.progress.syncing {
 		return fault.New(fault.NotReady, "apply message that ends at %v: %w", end.Position, ErrSyncing)
 	}
+
 	mark := st.progress.applied
 	for _, m := range ms {
 		if err := st.progress.checkContinues(m, mark); err != nil {
@@ -49,6 +50,7 @@ func (st *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 		}
 		mark = m.Ends()
 	}
+
 	st.core.mu.Lock()
 	st.progress.stepEnd = end.Position
 	st.core.mu.Unlock()
@@ -56,6 +58,7 @@ func (st *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 		st.plan.reset()
 		return err
 	}
+
 	st.core.mu.Lock()
 	st.progress.applied = end
 	st.progress.seq = seq
@@ -172,11 +175,12 @@ func (st *Store) applyMessages(ms []events.JournalMessage) error {
 // plan if catching up has just ended or, between runs, if the plan is large or there are waiters, which it then
 // notifies.
 func (st *Store) finishMessage(end events.Mark, betweenRuns bool) error {
-	was := st.progress.catchingUp()
+	wasCatchingUp := st.progress.catchingUp()
 	st.progress.processed = end.Position
-	caughtUp := was && !st.progress.catchingUp()
+	caughtUp := wasCatchingUp && !st.progress.catchingUp()
 	hasWaiters := betweenRuns && st.waiters.waiting.Load() > 0
-	if caughtUp || hasWaiters || (betweenRuns && len(st.plan.spans) >= plannedMax) {
+	planIsFull := betweenRuns && len(st.plan.spans) >= plannedMax
+	if caughtUp || hasWaiters || planIsFull {
 		if err := st.executePlan(); err != nil {
 			return err
 		}
@@ -226,14 +230,16 @@ func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, runLe
 		if at.version == 0 {
 			at.version = at.position
 		}
+
 		if runLeft == 0 && e.Part.Count != 0 {
-			if e.Part.Index != 0 || !runComplete(b.Entries[i:], next) {
+			if e.Part.Index != 0 || !runComplete(b.Entries[i:], next) { // the run lacks its beginning or its end
 				st.discardVoid(e, at.position)
 				continue
 			}
 			runLeft = int(e.Part.Count)
 		}
 		runLeft = max(0, runLeft-1)
+
 		err := st.applyEntry(e, at)
 		switch {
 		case err == nil:
@@ -266,7 +272,8 @@ func runComplete(entries []events.Entry, next []events.JournalMessage) bool {
 		if !rest[0].Part.Continues(last) {
 			return false
 		}
-		last, rest = rest[0].Part, rest[1:]
+		last = rest[0].Part
+		rest = rest[1:]
 	}
 	return true
 }
@@ -333,7 +340,9 @@ func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Im
 	if img == nil {
 		return nil, corrupt("entry %v: there is no image %d", at.position, c.image)
 	}
-	if size := img.Size(); !c.valid() || c.offset > size || c.length > size-c.offset {
+	size := img.Size()
+	outside := c.offset > size || c.length > size-c.offset
+	if !c.valid() || outside {
 		return nil, corrupt("entry %v: %d bytes at %d do not lie in image %d of %d bytes, or are not whole copies of the pattern",
 			at.position, c.length, c.offset, c.image, size)
 	}
@@ -341,14 +350,15 @@ func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Im
 	if uint64(len(before)) != count {
 		return nil, corrupt("entry %v carries %d versions for %d objects", at.position, len(before), count)
 	}
+
 	st.decisions = st.decisions[:0]
 	for i, want := range before {
 		object := st.plan.object(img, first+uint64(i))
-		v, err := st.decide(&st.plan.objects[object], at, want)
+		action, err := st.decide(&st.plan.objects[object], at, want)
 		if err != nil {
 			return nil, err
 		}
-		st.decisions = append(st.decisions, decision{v, object})
+		st.decisions = append(st.decisions, decision{action: action, object: object})
 	}
 	return img, nil
 }
@@ -392,7 +402,8 @@ func (st *Store) planChange(c *change, at stamp, before []events.Position) error
 	}
 	first, _ := Objects(c.offset, c.length, img.objectSize)
 	for i, d := range st.decisions {
-		st.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), action: d.action, stamp: at})
+		span := c.span(first+uint64(i), img.objectSize)
+		st.plan.add(d.object, plannedSpan{change: *c, span: span, action: d.action, stamp: at})
 	}
 	if st.waiters.waiting.Load() > 0 { // a waiter may need exactly the version that this entry assigns
 		return st.executePlan()
@@ -410,6 +421,7 @@ func (st *Store) executePlan() error {
 		p.reset()
 		return nil
 	}
+
 	p.sortByFile()
 	lockedAll := p.last > st.progress.stagedEnd()
 	if lockedAll {
@@ -419,15 +431,16 @@ func (st *Store) executePlan() error {
 		}
 	}
 	defer p.reset()
+
 	parts := st.splitByImage()
 	defer clear(parts)
 	st.writeImages(parts, lockedAll)
-	for _, s := range parts {
-		st.layers.missing += s.missing
-		if s.err == nil {
+	for _, part := range parts {
+		st.layers.missing += part.missing
+		if part.err == nil {
 			continue
 		}
-		if err := st.salvage(s.image, s.objects, lockedAll, s.err); err != nil {
+		if err := st.salvage(part.image, part.objects, lockedAll, part.err); err != nil {
 			return st.core.fail(err)
 		}
 	}
@@ -474,9 +487,14 @@ func (st *Store) writeImages(parts []imageWork, locked bool) {
 	for len(st.writers) < count {
 		st.writers = append(st.writers, &spanWriter{waiters: st.waiters})
 	}
-	var next atomic.Int64
+
+	var next atomic.Int64 // index of the first part that no writer has taken
 	work := func(w *spanWriter) {
-		for i := int(next.Add(1)) - 1; i < len(parts); i = int(next.Add(1)) - 1 {
+		for {
+			i := int(next.Add(1)) - 1
+			if i >= len(parts) {
+				return
+			}
 			w.writeImage(&st.plan, &parts[i], locked)
 		}
 	}
@@ -499,17 +517,20 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 	w := st.writers[0]
 	w.layer = img.active
 	if st.progress.catchingUp() {
-		if st.failed.tolerateWriteError(img.active.number, p.firstOf(img).position, p.last, cause) {
+		first := p.firstOf(img)
+		if st.failed.tolerateWriteError(img.active.number, first.position, p.last, cause) {
 			return cause
 		}
 		// Its objects were copied at different positions, so together they show no consistent state.
-		st.catalogue.quarantineDependents(img.active, Quarantine{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: describeCause(cause)})
+		quarantine := Quarantine{From: first.position, Since: first.time, Cause: describeCause(cause)}
+		st.catalogue.quarantineDependents(img.active, quarantine)
 	} else if refused, err := w.applyInLogOrder(p, img, objects, locked); err != nil {
 		if !isPermanent(err) || st.failed.tolerateWriteError(img.active.number, refused.position, p.last, err) {
 			return err
 		}
 		img.setQuarantine(Quarantine{From: refused.position, Since: refused.time, Cause: describeCause(err)})
 	}
+
 	if !locked {
 		img.lockAll()
 		defer img.unlockAll()

@@ -99,7 +99,8 @@ func (s BlockSet) Chunks(n int) iter.Seq[BlockSet] {
 		count := 0
 		for block := range s.All() {
 			chunk.Add(block)
-			if count++; count < n {
+			count++
+			if count < n {
 				continue
 			}
 			if !yield(chunk) {
@@ -129,6 +130,7 @@ func (s BlockSet) Except(o BlockSet) BlockSet {
 	return s.combine(o, func(a, b uint64) uint64 { return a &^ b })
 }
 
+// combine applies op to each pair of words. It begins with the last, so that the result has no trailing zero words.
 func (s BlockSet) combine(o BlockSet, op func(a, b uint64) uint64) (out BlockSet) {
 	for i := uint64(max(len(s), len(o))); i > 0; i-- {
 		if w := op(s.word(i-1), o.word(i-1)); w != 0 {

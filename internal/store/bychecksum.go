@@ -27,7 +27,8 @@ func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
 		return nil
 	})
 	for _, e := range planned {
-		if e.keepData = true; in.run(e) != nil { // its layer was merged or removed meanwhile
+		e.keepData = true
+		if err := in.run(e); err != nil { // its layer was merged or removed meanwhile
 			continue
 		}
 		switch r := e.results[0]; {
@@ -51,9 +52,11 @@ func (r *Reader) DigestChecksums(ctx context.Context, v View, name string) (stri
 	for index := uint64(0); ; index++ {
 		var ok bool
 		var err error
-		if index, ok, err = r.NextObject(v, index); err != nil {
+		index, ok, err = r.NextObject(v, index)
+		if err != nil {
 			return "", err
-		} else if !ok {
+		}
+		if !ok {
 			break
 		}
 		err = r.withView(v, index, func(l *layer) (err error) {
@@ -90,7 +93,8 @@ func (l *layer) appendChecksums(out []byte, index uint64) (_ []byte, unchecked b
 		}
 		unproven := part.layer.objects.get(index).unproven
 		for block := range part.blocks.All() {
-			shown[block], unchecked = stored[block], unchecked || unproven.has(block)
+			shown[block] = stored[block]
+			unchecked = unchecked || unproven.has(block)
 		}
 	}
 	out = binary.LittleEndian.AppendUint64(out, index)

@@ -127,7 +127,8 @@ func (cat *catalogue) checkReferences() error {
 	}
 	for _, img := range cat.images {
 		if closed[img.active] {
-			return fault.New(fault.Internal, "broken invariant: image %d writes to layer %d, which a snapshot or another layer shows", img.id, img.active.id)
+			return fault.New(fault.Internal,
+				"broken invariant: image %d writes to layer %d, which a snapshot or another layer shows", img.id, img.active.id)
 		}
 	}
 	if len(cat.layers.dropped) == 0 {
@@ -182,10 +183,15 @@ func (cat *catalogue) snapshotted() map[*layer]bool {
 }
 
 // layerGroup returns l and the image's layers below it that would be merged into l if no restore point retained them.
-// That of a parcel counts too, until it is merged. Users see the group as one layer.
+// The layer of a parcel counts too, until it is merged. Users see the group as one layer.
 func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 	all := []*layer{l}
-	for l = l.parent; l != nil && l.owner == img.id && (cat.restorePoints.layerRefs[l.id] > 0 || all[len(all)-1].isOnParcel()); l = l.parent {
+	for l = l.parent; l != nil && l.owner == img.id; l = l.parent {
+		retained := cat.restorePoints.layerRefs[l.id] > 0
+		upper := all[len(all)-1]
+		if !retained && !upper.isOnParcel() {
+			break
+		}
 		if slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer == l }) {
 			break
 		}
@@ -336,13 +342,15 @@ func (cat *catalogue) build(rs *records) {
 			metadata: record.Metadata, limit: record.SnapshotLimit, grafted: record.Grafted,
 		})
 	}
+
 	slices.SortFunc(rs.snapshots, func(a, b SnapshotRecord) int { return cmp.Compare(a.ID, b.ID) })
 	cat.core.mu.Lock() // readers can find the images already
 	defer cat.core.mu.Unlock()
 	for _, record := range rs.snapshots {
 		img := cat.images[record.Image]
 		s := &Snapshot{
-			catalogue: cat, objectSize: img.objectSize, image: img, id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
+			catalogue: cat, objectSize: img.objectSize, image: img,
+			id: record.ID, name: record.Name, size: record.Size, position: record.Position, created: record.Created,
 			protected: record.Protected, group: record.Group, frozen: record.Frozen, layer: cat.layers.byID[record.Layer],
 			removed: make(chan struct{}), stale: true,
 		}
@@ -383,7 +391,8 @@ func (cat *catalogue) outline(unfinished []Operation) Outline {
 	}
 	for _, snapshot := range cat.snapshots {
 		record := snapshot.record()
-		record.Layer, record.Frozen = 0, false // a copy that an earlier release has made or served lacks the flag
+		record.Layer = 0
+		record.Frozen = false // a copy that an earlier release has made or served lacks the flag
 		o.Snapshots = append(o.Snapshots, record)
 	}
 	slices.SortFunc(o.Images, func(a, b ImageRecord) int { return cmp.Compare(a.ID, b.ID) })
@@ -406,12 +415,15 @@ func (o *Outline) Differences(source *Outline) []Difference {
 	if o.History != source.History {
 		out = append(out, Difference{What: fmt.Sprintf("history %s, at the source %s", o.History, source.History)})
 	}
-	if !reflect.DeepEqual(o.Unfinished, source.Unfinished) && len(o.Unfinished)+len(source.Unfinished) > 0 {
-		out = append(out, Difference{What: fmt.Sprintf("%d unfinished operations, at the source %d", len(o.Unfinished), len(source.Unfinished))})
+	bothEmpty := len(o.Unfinished) == 0 && len(source.Unfinished) == 0 // DeepEqual tells nil from empty
+	if !bothEmpty && !reflect.DeepEqual(o.Unfinished, source.Unfinished) {
+		what := fmt.Sprintf("%d unfinished operations, at the source %d", len(o.Unfinished), len(source.Unfinished))
+		out = append(out, Difference{What: what})
 	}
 	if o.NextImage != source.NextImage || o.NextSnapshot != source.NextSnapshot {
 		out = append(out, Difference{What: "other numbers for the next image and snapshot than at the source"})
 	}
+
 	names := map[events.ImageID]string{}
 	for _, record := range slices.Concat(source.Images, o.Images) {
 		names[record.ID] = record.Name
@@ -421,7 +433,8 @@ func (o *Outline) Differences(source *Outline) []Difference {
 		out = append(out, Difference{Image: d.record.Name, What: d.what})
 	}
 	snapshotID := func(r SnapshotRecord) events.SnapshotID { return r.ID }
-	for _, d := range unequal(o.Snapshots, source.Snapshots, snapshotID, func(a, b SnapshotRecord) bool { return a == b }) {
+	sameSnapshot := func(a, b SnapshotRecord) bool { return a == b }
+	for _, d := range unequal(o.Snapshots, source.Snapshots, snapshotID, sameSnapshot) {
 		out = append(out, Difference{Image: names[d.record.Image], Snapshot: d.record.Name, What: d.what})
 	}
 	return out
@@ -457,7 +470,8 @@ func unequal[T any, ID comparable](local, source []T, id func(T) ID, same func(a
 		case !ok:
 			out = append(out, unequalPair[T]{sourceRecord, "it is at the source only"})
 		case !same(localRecord, sourceRecord):
-			out = append(out, unequalPair[T]{sourceRecord, fmt.Sprintf("its record is %+v, at the source %+v", localRecord, sourceRecord)})
+			what := fmt.Sprintf("its record is %+v, at the source %+v", localRecord, sourceRecord)
+			out = append(out, unequalPair[T]{sourceRecord, what})
 		}
 	}
 	for _, localRecord := range local {

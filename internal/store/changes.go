@@ -38,39 +38,41 @@ func newObjectBitmap(objectSize uint64) *bitmap {
 	return &bitmap{words: make([]uint64, wordsFor(objectSize/BlockSize))}
 }
 
-// add takes ownership of blocks.
+// add records changed blocks of an object. It takes ownership of blocks.
 func (c *imageChanges) add(index uint64, blocks *bitmap) {
 	if have := c.objects[index]; have != nil {
 		for i, w := range have.words {
 			blocks.words[i] |= w
 		}
 	}
-	if blocks.recount(); blocks.count > 0 {
+	blocks.recount()
+	if blocks.count > 0 {
 		c.objects[index] = blocks
 	}
 }
 
 // beforeWrite records a change of data that is not executed yet.
 func (t *changes) beforeWrite(img *Image, c *change) {
-	of := t.images[img.id]
-	if of == nil {
-		return
+	changed := t.images[img.id]
+	if changed == nil {
+		return // the image counts as all new
 	}
 	first, count := Objects(c.offset, c.length, img.objectSize)
 	for index := first; index < first+count; index++ {
 		if c.kind == discarding && !img.active.everChanged(index) { // mkfs discards whole disks
 			continue
 		}
-		if of.objects[index] == nil {
-			of.objects[index] = newObjectBitmap(img.objectSize)
+		if changed.objects[index] == nil {
+			changed.objects[index] = newObjectBitmap(img.objectSize)
 		}
 		s := c.span(index, img.objectSize)
-		of.objects[index].set(s.from/BlockSize, blockEnd(s.to)/BlockSize)
-		t.saved.save(img, index, s.from/BlockSize, blockEnd(s.to)/BlockSize)
+		from, to := s.from/BlockSize, blockEnd(s.to)/BlockSize
+		changed.objects[index].set(from, to)
+		t.saved.save(img, index, from, to)
 	}
 }
 
-// beforeShrink records that an image loses all after some bytes.
+// beforeShrink records that an image loses everything after its first size bytes.
 func (t *changes) beforeShrink(img *Image, size uint64) {
 	t.saved.spoil(img.id)
 	if of := t.images[img.id]; of != nil {
@@ -81,12 +83,15 @@ func (t *changes) beforeShrink(img *Image, size uint64) {
 // beforeRebase records that an image gets another active layer, with another content.
 func (t *changes) beforeRebase(img *Image, next *layer) {
 	t.beforeShrink(img, next.size)
-	of := t.images[img.id]
+	changed := t.images[img.id]
+	if changed == nil {
+		return // the image counts as all new
+	}
 	old := img.active
-	for index := uint64(0); of != nil && index < next.objects.count; {
+	for index := uint64(0); index < next.objects.count; {
 		differing := newObjectBitmap(img.objectSize)
 		markDifferences(differing, next, old, index)
-		of.add(index, differing)
+		changed.add(index, differing)
 		if index+1 < old.objects.count {
 			index = min(next.nextIndex(index), old.nextIndex(index))
 		} else {
@@ -124,6 +129,7 @@ type cutObject struct {
 	place uint64 // in the spool, if any block is saved
 }
 
+// spoil fails the cut with [ErrCutSpoiled] if it has objects of the image that are still to be read.
 func (s *savedBlocks) spoil(image events.ImageID) {
 	if s == nil {
 		return
@@ -135,8 +141,8 @@ func (s *savedBlocks) spoil(image events.ImageID) {
 	}
 }
 
-// save saves those of the blocks [from, to) that the cut needs. No entry has touched an unsaved one since the cut, so the
-// layer has it whatever is planned. core.applying is held.
+// save copies to the spool those of the blocks [from, to) that the cut needs. No entry has touched an unsaved block since
+// the cut, so the layer still has the cut's content there, whatever is planned. core.applying is held.
 func (s *savedBlocks) save(img *Image, index, from, to uint64) {
 	if s == nil {
 		return
@@ -148,8 +154,9 @@ func (s *savedBlocks) save(img *Image, index, from, to uint64) {
 		return
 	}
 	wanted := BlockRange(from, to).Intersect(o.data).Except(o.saved)
-	if wanted != nil && o.saved == nil {
-		o.place, s.end = s.end, s.end+img.objectSize
+	if wanted != nil && o.saved == nil { // the object's first saved blocks reserve its place
+		o.place = s.end
+		s.end += img.objectSize
 	}
 	for first, end := range wanted.Runs() {
 		if s.buffer == nil {

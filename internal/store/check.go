@@ -185,9 +185,11 @@ func (img *Image) check(intent events.Event) error {
 		return geometry.Check(e.Size, img.objectSize)
 	case events.ImageRemoved:
 		if n := len(a.snapshots); n > 0 {
-			return fault.New(fault.Busy, "image %q has %s", a.names[0], quantity.Count(n, "snapshot", "snapshots")).Because(fault.HasSnapshots)
+			return fault.New(fault.Busy, "image %q has %s", a.names[0], quantity.Count(n, "snapshot", "snapshots")).
+				Because(fault.HasSnapshots)
 		}
-		if j, ok := cat.restorePoints.jobs.Find(func(j Job) bool { return j.ServesParentReads() && j.Involves(img.id) }); ok {
+		readyWithImage := func(j Job) bool { return j.ServesParentReads() && j.Involves(img.id) }
+		if j, ok := cat.restorePoints.jobs.Find(readyWithImage); ok {
 			return fault.New(fault.Busy, "image %q is in job %v, which is ready", a.names[0], j.ID())
 		}
 	case events.ImageRenamed:
@@ -266,6 +268,7 @@ func (cat *catalogue) checkSnapshots(e events.SnapshotsCreated) error {
 	case uint64(e.First)+uint64(len(e.Images)) > math.MaxUint32:
 		return fault.New(fault.NoSpace, "the directory has no numbers for snapshots left")
 	}
+
 	seen := make(map[events.ImageID]bool, len(e.Images))
 	for _, id := range e.Images {
 		img := cat.images[id]
@@ -280,7 +283,8 @@ func (cat *catalogue) checkSnapshots(e events.SnapshotsCreated) error {
 			return fault.New(fault.Exists, "snapshot %q of image %q %w", e.Name, img.names[0], ErrExists)
 		}
 		if uint64(len(img.snapshots)) >= uint64(img.limit) {
-			return fault.New(fault.NoSpace, "image %q has %s, its limit", img.names[0], quantity.Count(len(img.snapshots), "snapshot", "snapshots"))
+			return fault.New(fault.NoSpace, "image %q has %s, its limit",
+				img.names[0], quantity.Count(len(img.snapshots), "snapshot", "snapshots"))
 		}
 	}
 	return nil
@@ -374,10 +378,11 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 		}
 		layers[l.ID] = l
 	}
+
 	for _, l := range layers {
 		parent := layers[l.Parent]
 		switch {
-		case l.Parent == 0 && l.Overlap == 0:
+		case l.Parent == 0 && l.Overlap == 0: // a lowest layer
 		case l.Parent == 0, parent == nil, parent.ID >= l.ID, parent.ObjectSize != l.ObjectSize:
 			return nil, corrupt("layer %d cannot be based on layer %d", l.ID, l.Parent)
 		}
@@ -389,24 +394,27 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.ImageID]*ImageRecord, error) {
 	images := make(map[events.ImageID]*ImageRecord, len(rs.images))
 	names := make(map[string]bool)
-	active := make(map[LayerID]bool, len(rs.images))
+	taken := make(map[LayerID]bool, len(rs.images))
 	for _, l := range rs.layers {
-		active[l.Parent] = true // a parent cannot be an image's active layer
+		taken[l.Parent] = true // a parent cannot be an image's active layer
 	}
 	for i := range rs.images {
 		img := &rs.images[i]
 		l := layers[img.Layer]
-		if img.ID == 0 || img.ID >= rs.next.image || images[img.ID] != nil || l == nil || active[img.Layer] {
+		badNumber := img.ID == 0 || img.ID >= rs.next.image || images[img.ID] != nil
+		badLayer := l == nil || taken[img.Layer]
+		if badNumber || badLayer {
 			return nil, corrupt("image %d contradicts others", img.ID)
 		}
-		if l.Size != img.Size || l.ObjectSize != img.ObjectSize || l.Owner != img.ID { // the owning image's stripes protect an active layer
+		// The owner must match, because the owning image's stripes protect an active layer.
+		if l.Size != img.Size || l.ObjectSize != img.ObjectSize || l.Owner != img.ID {
 			return nil, corrupt("image %d of %d bytes has a layer of %d, made for image %d", img.ID, img.Size, l.Size, l.Owner)
 		}
 		if err := img.check(names); err != nil {
 			return nil, err
 		}
 		images[img.ID] = img
-		active[img.Layer] = true
+		taken[img.Layer] = true
 	}
 	return images, nil
 }
@@ -426,7 +434,8 @@ func (img *ImageRecord) check(names map[string]bool) error {
 		names[name] = true
 	}
 	for i, feature := range img.Features {
-		if !slices.Contains(events.Features(), feature) || (i > 0 && feature <= img.Features[i-1]) {
+		outOfOrder := i > 0 && feature <= img.Features[i-1]
+		if !slices.Contains(events.Features(), feature) || outOfOrder {
 			return corrupt("image %d has the feature %.40q", img.ID, feature)
 		}
 	}
@@ -454,7 +463,9 @@ func (rs *records) checkSnapshots(images map[events.ImageID]*ImageRecord, layers
 		img := images[s.Image]
 		l := layers[s.Layer]
 		name := named{s.Image, s.Name}
-		if s.ID == 0 || s.ID >= rs.next.snapshot || ids[s.ID] || names[name] || img == nil || l == nil || active[s.Layer] {
+		badNumber := s.ID == 0 || s.ID >= rs.next.snapshot || ids[s.ID]
+		badLayer := l == nil || active[s.Layer]
+		if badNumber || names[name] || img == nil || badLayer {
 			return corrupt("snapshot %d contradicts others", s.ID)
 		}
 		if l.Size != s.Size || l.ObjectSize != img.ObjectSize {
@@ -488,6 +499,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	rs.next.image = s.nextImage
 	rs.next.snapshot = s.nextSnapshot
 	rs.next.layer = s.nextLayer
+
 	err = each(tx, bucketImages, 4, s.images, func(key []byte, d *decoder) error {
 		record := d.graftedImage()
 		rs.images = append(rs.images, record)
@@ -496,6 +508,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	if err != nil {
 		return rs, nil, err
 	}
+
 	err = each(tx, bucketSnapshots, 4, s.snapshots, func(key []byte, d *decoder) error {
 		record := d.snapshot()
 		rs.snapshots = append(rs.snapshots, record)
@@ -504,6 +517,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	if err != nil {
 		return rs, nil, err
 	}
+
 	taken := make(map[uint32]bool)
 	err = each(tx, bucketLayers, 4, s.layers, func(key []byte, d *decoder) error {
 		record := d.layer()
@@ -511,7 +525,8 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 			return corrupt("layer %d in the metadata has the file %d", record.ID, record.number)
 		}
 		taken[record.number] = true
-		rs.layers, layers = append(rs.layers, record.LayerRecord), append(layers, record)
+		rs.layers = append(rs.layers, record.LayerRecord)
+		layers = append(layers, record)
 		return checkKey(d, key, uint32(record.ID))
 	})
 	return rs, layers, err

@@ -48,25 +48,28 @@ func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 		mark, _ := st.progress.currentCommitted()
 		return mark, nil
 	}
+	point := snap.commit.state.commit
 	if err := st.syncData(snap); err != nil {
-		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", point.mark.Position, err))
 	}
+
 	slices.SortFunc(snap.commit.objects, func(a, b objectRecord) int { return bytes.Compare(a.key[:], b.key[:]) })
 	snap.commit.quarantined = st.catalogue.quarantinedImages()
 	snap.commit.fileFailures = st.failed.failures
 	// The commit point: before it a crash leaves the last checkpoint, after it this one.
 	if err := st.meta.store(&snap.commit); err != nil {
-		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: commit: %w", snap.commit.state.commit.mark.Position, err))
+		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: commit: %w", point.mark.Position, err))
 	}
 	st.core.mu.Lock()
-	st.progress.committed = snap.commit.state.commit
+	st.progress.committed = point
 	st.core.mu.Unlock()
+
 	if err := st.files.clearMarkers(snap.fresh); err != nil {
-		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", point.mark.Position, err))
 	}
 	st.files.removeFiles(snap.dropped)
 	st.catalogue.parcels.remove(snap.parcels)
-	return snap.commit.state.commit.mark, nil
+	return point.mark, nil
 }
 
 // syncsMax is how many files of a directory are synced at a time. Concurrent syncs share the filesystem's commit and
@@ -76,7 +79,7 @@ const syncsMax = 8
 // syncData syncs a checkpoint's data and checksums in parallel, and then their folder. It records a failure against its
 // layer.
 func (st *Store) syncData(snap *checkpointData) error {
-	errs := make([]error, 2*len(snap.files))
+	errs := make([]error, 2*len(snap.files)) // for each layer, that of its data and that of its checksums
 	var syncs errgroup.Group
 	syncs.SetLimit(st.syncLimit)
 	for i, l := range snap.files {
@@ -91,7 +94,8 @@ func (st *Store) syncData(snap *checkpointData) error {
 		// Only one file is blamed, so that a temporary outage of the disk does not quarantine all images at once.
 		i := slices.IndexFunc(errs, func(err error) bool { return err != nil })
 		l := snap.files[i/2]
-		return fmt.Errorf("sync layer %d: %w", l.id, st.failed.recordFailure(l.number, st.progress.currentApplied().Position, errs[i]))
+		err := st.failed.recordFailure(l.number, st.progress.currentApplied().Position, errs[i])
+		return fmt.Errorf("sync layer %d: %w", l.id, err)
 	}
 	st.failed.clearUpTo(snap.commit.state.commit.mark.Position)
 	return st.files.syncNames(snap.fresh)
@@ -109,6 +113,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	if err := st.checkCommittable(); err != nil {
 		return nil, st.core.fail(err)
 	}
+
 	snap := st.layers.gather() // first, because it may set metaDirty
 	snap.parcels = st.catalogue.takeSpentParcels()
 	c := &snap.commit
@@ -144,20 +149,34 @@ func (st *Store) checkCommittable() error {
 	return nil
 }
 
+// stateRecord returns the state that a checkpoint stores. objects is the number of object records. applying is held.
 func (st *Store) stateRecord(objects uint64) state {
 	return state{
-		commit: commitPoint{st.progress.applied, st.progress.seq}, reach: st.progress.reach, syncing: st.progress.syncing,
-		nextImage: st.catalogue.nextImage, nextSnapshot: st.catalogue.nextSnapshot, nextLayer: st.layers.next, nextFile: st.files.next,
-		tags: uint64(len(st.progress.tags)), images: uint64(len(st.catalogue.images)), snapshots: uint64(len(st.catalogue.snapshots)),
-		layers: uint64(len(st.layers.byID)), operations: uint64(len(st.operations.unfinished)), objects: objects,
-		extended: st.restorePoints.used || len(st.jobs.open()) > 0, points: uint64(len(st.restorePoints.points)),
+		commit:       commitPoint{st.progress.applied, st.progress.seq},
+		reach:        st.progress.reach,
+		syncing:      st.progress.syncing,
+		nextImage:    st.catalogue.nextImage,
+		nextSnapshot: st.catalogue.nextSnapshot,
+		nextLayer:    st.layers.next,
+		nextFile:     st.files.next,
+		tags:         uint64(len(st.progress.tags)),
+		images:       uint64(len(st.catalogue.images)),
+		snapshots:    uint64(len(st.catalogue.snapshots)),
+		layers:       uint64(len(st.layers.byID)),
+		operations:   uint64(len(st.operations.unfinished)),
+		objects:      objects,
+		extended:     st.restorePoints.used || len(st.jobs.open()) > 0,
+		points:       uint64(len(st.restorePoints.points)),
 	}
 }
 
 // needsCheckpoint reports whether a checkpoint would change the metadata. If no object has changed, there is no data to
 // sync either.
 func (st *Store) needsCheckpoint() bool {
-	if st.core.metaDirty || st.layers.bad.unsaved() || st.progress.committed != (commitPoint{st.progress.applied, st.progress.seq}) {
+	if st.core.metaDirty || st.layers.bad.unsaved() {
+		return true
+	}
+	if applied := (commitPoint{st.progress.applied, st.progress.seq}); applied != st.progress.committed {
 		return true
 	}
 	for _, l := range st.layers.byID {
@@ -203,8 +222,11 @@ func everyObject(_, _ uint64) bool { return true }
 func (st *Store) writeBackMost() error {
 	for range writebackPasses {
 		pieces := inPieces(st.takeUnwritten(everyObject), pieceLoad)
-		if err := st.writeBackPieces(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
+		if err := st.writeBackPieces(pieces); err != nil {
 			return err
+		}
+		if loadOf(pieces) <= pieceLoad+writebackLoad {
+			return nil
 		}
 	}
 	return nil
@@ -240,7 +262,8 @@ func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirt
 			}
 			changed := dirtyRange{layer: l, from: index * l.objectSize, to: (index + 1) * l.objectSize}
 			if wanted(uint64(o.unwritten), l.objectSize) {
-				changed.load, o.unwritten = uint64(o.unwritten), 0
+				changed.load = uint64(o.unwritten)
+				o.unwritten = 0
 			}
 			objects = append(objects, changed)
 		}
@@ -259,16 +282,22 @@ func inPieces(objects []dirtyRange, load uint64) (pieces []dirtyRange) {
 		if o.load == 0 {
 			continue
 		}
-		if last := len(pieces) - 1; last >= 0 && objects[i-1].load > 0 && pieces[last].layer == o.layer && pieces[last].load+o.load <= load {
-			pieces[last].to, pieces[last].load = o.to, pieces[last].load+o.load
-			continue
+		if len(pieces) > 0 && objects[i-1].load > 0 {
+			last := &pieces[len(pieces)-1]
+			if last.layer == o.layer && last.load+o.load <= load {
+				last.to = o.to
+				last.load += o.load
+				continue
+			}
 		}
+
 		parts := uint64(1)
 		for o.load > parts*load {
 			parts *= 2
 		}
-		for at, size := o.from, (o.to-o.from)/parts; at < o.to; at += size {
-			pieces = append(pieces, dirtyRange{o.layer, at, at + size, o.load / parts})
+		size := (o.to - o.from) / parts
+		for at := o.from; at < o.to; at += size {
+			pieces = append(pieces, dirtyRange{layer: o.layer, from: at, to: at + size, load: o.load / parts})
 		}
 	}
 	return pieces
@@ -316,7 +345,8 @@ func (st *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
 func (st *Store) WriteBack() error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()
-	return st.writeBackPieces(inPieces(st.takeUnwritten(worthEarlyWriteback), pieceLoad))
+	objects := st.takeUnwritten(worthEarlyWriteback)
+	return st.writeBackPieces(inPieces(objects, pieceLoad))
 }
 
 // SpreadWriteBack writes back all applied data, one small piece at a time, and after each calls rest with the time that

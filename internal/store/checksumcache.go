@@ -96,7 +96,7 @@ func (s *cacheSlot) get(key pageKey, first uint64, sums []Checksum) bool {
 	}
 	clear(sums)
 	for i, at := range p.at[:p.count] {
-		if place := uint64(at) - first; place < uint64(len(sums)) {
+		if place := uint64(at) - first; place < uint64(len(sums)) { // it wraps around for a checksum before first
 			sums[place] = p.sums[i]
 		}
 	}
@@ -107,11 +107,12 @@ func (s *cacheSlot) get(key pageKey, first uint64, sums []Checksum) bool {
 func (s *cacheSlot) put(key pageKey, content *[BlockSize]byte) {
 	s.forget(key)
 	p := sparsePage{key: key}
-	if !p.fill(content) {
+	if !p.fill(content) { // it has too many checksums for the sparse form
 		if s.content == nil {
 			s.content = new([BlockSize]byte)
 		}
-		s.key, *s.content = key, *content
+		s.key = key
+		*s.content = *content
 		return
 	}
 	if len(s.sparse) == sparsePages {
@@ -129,7 +130,7 @@ func (s *cacheSlot) update(key pageKey, first uint64, sums []Checksum) {
 			binary.LittleEndian.PutUint32(s.content[at*checksumSize:], uint32(sum))
 		case p == nil:
 			return
-		case !p.set(at, sum):
+		case !p.set(at, sum): // the sparse form has no room left
 			s.forget(key)
 			return
 		}
@@ -144,7 +145,8 @@ func (s *cacheSlot) forgetAll(match func(pageKey) bool) {
 		s.key = pageKey{}
 		s.content = nil
 	}
-	if s.sparse = slices.DeleteFunc(s.sparse, func(p sparsePage) bool { return match(p.key) }); len(s.sparse) == 0 {
+	s.sparse = slices.DeleteFunc(s.sparse, func(p sparsePage) bool { return match(p.key) })
+	if len(s.sparse) == 0 {
 		s.sparse = nil
 	}
 }

@@ -187,6 +187,7 @@ func (f *checksumFile) get(number uint64, sums []Checksum, from origin) error {
 	return nil
 }
 
+// getInPage fills sums from one page, from its checksum first on. It updates the cache with what it reads from the file.
 func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origin) error {
 	s := f.slot(page)
 	key := pageKey{f.id, page}
@@ -195,6 +196,7 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 	if from == fromCache && s.get(key, first, sums) {
 		return nil
 	}
+
 	content := borrowBlock()
 	defer returnBlock(content)
 	begin := uint64(0)
@@ -210,6 +212,7 @@ func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origi
 		s.forget(key)
 		return err
 	}
+
 	decodeChecksums(sums, content, first)
 	if end-begin < BlockSize {
 		s.update(key, first, sums)
@@ -267,17 +270,21 @@ func (f *checksumFile) set(number uint64, sums []Checksum, when timing) error {
 	return nil
 }
 
+// setInPage makes checksums of one page pending, from its checksum first on. It writes the page's pending checksums at
+// once if the caller asks for that, if the file may lack the page, or if too many are pending.
 func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timing) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	before := f.pending[page]
 	all := slices.Grow(before, len(sums))
 	for i, sum := range sums {
-		all = append(all, pendingChecksum{uint32(first+uint64(i)) * checksumSize, sum})
+		all = append(all, pendingChecksum{at: uint32(first+uint64(i)) * checksumSize, sum: sum})
 	}
 	f.setPending(page, all)
-	grows := when == writeLater && page >= f.pages
-	if when == writeLater && !grows && len(all) < checksumsPerPage && memory.pending.Load() <= cmp.Or(memory.pendingMax, pendingBytesMax) {
+
+	grows := when == writeLater && page >= f.pages // see checksumFile.pages
+	mayWait := when == writeLater && !grows && len(all) < checksumsPerPage
+	if mayWait && memory.pending.Load() <= cmp.Or(memory.pendingMax, pendingBytesMax) {
 		return nil
 	}
 	err := f.writePending(page, grows)
@@ -316,25 +323,31 @@ func pendingBytes(sums []pendingChecksum) int64 {
 
 // writePending writes a page's pending checksums. mu is held.
 //
-// One run of them is written exactly, so that two stores which share the file never undo each other's changes. Several
-// runs, which only entries leave, are merged into the whole page, and so is one if whole is set. If the page cannot be
-// read, they are written one by one. If that fails too, it is a bad sector, which only a whole page can replace.
+// A single run of consecutive checksums is written exactly, so that two stores which share the file never undo each
+// other's changes. Several runs, which only entries leave, are merged into the page, which is then written whole. The
+// parameter whole asks for that in any case. If the page cannot be read, the runs are written one by one. If that fails
+// too, the page is a bad sector, which only a write of the whole page can replace.
 func (f *checksumFile) writePending(page uint64, whole bool) error {
-	sums, content := f.pending[page], borrowBlock()
+	sums := f.pending[page]
+	content := borrowBlock()
 	defer returnBlock(content)
 	write := func(from, to uint32) error {
 		_, err := f.file.WriteAt(content[from:to], int64(page*BlockSize)+int64(from))
 		return err
 	}
+
 	var err error
-	if (whole || runLength(sums) < len(sums)) && f.readPage(page, content) == nil {
+	severalRuns := runLength(sums) < len(sums)
+	if (whole || severalRuns) && f.readPage(page, content) == nil {
 		if err = write(0, BlockSize); err == nil {
 			f.pages = max(f.pages, page+1)
 		}
 	} else {
 		overlay(content, sums)
-		for rest := sums; len(rest) > 0 && err == nil; rest = rest[runLength(rest):] {
-			err = write(rest[0].at, rest[0].at+uint32(runLength(rest))*checksumSize)
+		for rest := sums; len(rest) > 0 && err == nil; {
+			n := runLength(rest)
+			err = write(rest[0].at, rest[0].at+uint32(n)*checksumSize)
+			rest = rest[n:]
 		}
 		if isUnreadable(err) && isUnreadable(f.readPage(page, content)) {
 			clear(content[:])
@@ -410,7 +423,7 @@ func (f *checksumFile) punch(from, to uint64) error {
 
 // dropPending forgets the pending checksums of pages [first, end). mu is held.
 func (f *checksumFile) dropPending(first, end uint64) {
-	if end-first <= uint64(len(f.pending)) {
+	if end-first <= uint64(len(f.pending)) { // walk the range or the map, whichever is smaller
 		for page := first; page < end; page++ {
 			f.setPending(page, nil)
 		}

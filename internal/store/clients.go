@@ -112,7 +112,8 @@ func (cs *Clients) adopt(t clienttable.Table) error {
 	}
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	cs.stale, cs.table = cs.stale || !t.Empty(), t.Clone()
+	cs.stale = cs.stale || !t.Empty()
+	cs.table = t.Clone()
 	return nil
 }
 

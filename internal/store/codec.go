@@ -44,9 +44,11 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 	if !record.HasTrailer(value, uint64(len(body)), recordSeed(bucket, key)) {
 		return nil, corrupt("record %x of %s in the metadata has a wrong checksum", key, bucket)
 	}
-	if body[0] != recordVersion && (string(key) != keyIdentity || (body[0] != formatVersion && body[0] != frontLogFormat)) {
+	version := body[0]
+	isFormat := string(key) == keyIdentity && (version == formatVersion || version == frontLogFormat)
+	if version != recordVersion && !isFormat {
 		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d to %d",
-			key, bucket, body[0], recordVersion, formatVersion)
+			key, bucket, version, recordVersion, formatVersion)
 	}
 	return &decoder{record.NewDecoder(body[1:])}, nil
 }
@@ -158,10 +160,16 @@ func (d *decoder) state() state {
 		nextFile:     d.uint32(),
 		reach:        events.Position(d.Uint()),
 		syncing:      d.bool(),
-		tags:         d.Uint(), images: d.Uint(), snapshots: d.Uint(), layers: d.Uint(), operations: d.Uint(), objects: d.Uint(),
+		tags:         d.Uint(),
+		images:       d.Uint(),
+		snapshots:    d.Uint(),
+		layers:       d.Uint(),
+		operations:   d.Uint(),
+		objects:      d.Uint(),
 	}
 	if d.Len() > 0 {
-		s.extended, s.points = true, d.Uint()
+		s.extended = true
+		s.points = d.Uint()
 	}
 	return s
 }
@@ -193,8 +201,10 @@ const (
 func appendObject(b []byte, o *object, full *bitmap, allowFew bool) []byte {
 	b = binary.AppendUvarint(b, uint64(o.version))
 	b = binary.AppendUvarint(b, uint64(o.flags&missing))
-	b = appendBlocks(appendBlocks(b, o.blocks, full, allowFew), o.hidden, full, allowFew)
-	if b = appendBlocks(b, o.unproven, full, true); o.provisional == nil {
+	b = appendBlocks(b, o.blocks, full, allowFew)
+	b = appendBlocks(b, o.hidden, full, allowFew)
+	b = appendBlocks(b, o.unproven, full, true)
+	if o.provisional == nil {
 		return b
 	}
 	return appendBlocks(b, o.provisional, full, true)
@@ -209,12 +219,14 @@ func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 		return binary.AppendUvarint(b, blocksFull)
 	}
 	if allowFew && blocks.count < 4*len(blocks.words) { // two bytes each at most
-		b = binary.AppendUvarint(binary.AppendUvarint(b, blocksFew), uint64(blocks.count))
+		b = binary.AppendUvarint(b, blocksFew)
+		b = binary.AppendUvarint(b, uint64(blocks.count))
 		next := 0
 		for i, w := range blocks.words {
 			for ; w != 0; w &= w - 1 {
 				block := 64*i + bits.TrailingZeros64(w)
-				b, next = binary.AppendUvarint(b, uint64(block-next)), block+1
+				b = binary.AppendUvarint(b, uint64(block-next))
+				next = block + 1
 			}
 		}
 		return b
@@ -230,19 +242,24 @@ func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 func (d *decoder) object(o *object, t *table) {
 	o.version = events.Position(d.Uint())
 	o.flags = objectFlags(d.Uint())&missing | recorded
-	o.blocks, o.hidden = d.blocks(t), d.blocks(t)
+	o.blocks = d.blocks(t)
+	o.hidden = d.blocks(t)
 	d.require(!o.blocks.intersects(o.hidden))
+
+	allAllocated := func(b *bitmap) bool { return b.except(o.blocks, nil).count == 0 }
 	if d.Len() == 0 { // an earlier release wrote it
 		o.unproven = t.copyOf(o.blocks)
-	} else if o.unproven = d.blocks(t); o.unproven != nil {
-		d.require(o.unproven.except(o.blocks, nil).count == 0)
+	} else {
+		o.unproven = d.blocks(t)
+		d.require(o.unproven == nil || allAllocated(o.unproven))
 	}
 	if d.Len() > 0 {
 		o.provisional = d.blocks(t)
-		d.require(o.provisional != nil && o.provisional.except(o.blocks, nil).count == 0 && !o.provisional.intersects(o.unproven))
+		d.require(o.provisional != nil && allAllocated(o.provisional) && !o.provisional.intersects(o.unproven))
 	}
 }
 
+// blocks reads a bitmap that appendBlocks has written, in the compact form of the table t.
 func (d *decoder) blocks(t *table) *bitmap {
 	switch d.Uint() {
 	case blocksNone:
@@ -295,7 +312,9 @@ func appendResync(b []byte, s resync) []byte {
 	return appendString(b, s.keep)
 }
 
-func (d *decoder) resync() resync { return resync{d.Uint(), d.bool(), d.string()} }
+func (d *decoder) resync() resync {
+	return resync{number: d.Uint(), replaces: d.bool(), keep: d.string()}
+}
 
 // layerRecord is a layer as the metadata hold it.
 type layerRecord struct {
@@ -345,7 +364,8 @@ func (d *decoder) image() ImageRecord {
 // appendGraftedImage is appendImage for an image at the end of a record, where the Grafted flag can follow. Release
 // 0.1.0 does not have that flag.
 func appendGraftedImage(b []byte, record ImageRecord) []byte {
-	if b = appendImage(b, record); record.Grafted {
+	b = appendImage(b, record)
+	if record.Grafted {
 		b = binary.AppendUvarint(b, boolToUint(true))
 	}
 	return b
@@ -380,7 +400,8 @@ func appendSnapshot(b []byte, record SnapshotRecord) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	if b = appendString(b, record.Name); record.Frozen {
+	b = appendString(b, record.Name)
+	if record.Frozen {
 		b = binary.AppendUvarint(b, boolToUint(true))
 	}
 	return b
@@ -419,17 +440,22 @@ func appendLayout(b []byte, l vfs.Layout) []byte {
 func (d *decoder) layout() (l vfs.Layout) {
 	if d.Len() > 0 {
 		l = vfs.Layout{Span: d.Uint(), Files: d.uint32()}
-		d.require(l.Valid() && (l.Span != 0 || d.Len() > 0))
+		d.require(l.Valid() && (l.Span != 0 || d.Len() > 0)) // a record never ends with the layout of a single file
 	}
 	return l
 }
 
 func (d *decoder) layer() (record layerRecord) {
-	record.ID, record.number = LayerID(d.uint32()), d.uint32()
-	record.Parent, record.Owner, record.ObjectSize = LayerID(d.uint32()), events.ImageID(d.uint32()), d.Uint()
-	record.Size, record.Overlap = d.Uint(), d.Uint()
-	record.Floor, record.FloorEnd = events.Position(d.Uint()), d.Uint()
-	record.layouts = layouts{d.layout(), d.layout()}
+	record.ID = LayerID(d.uint32())
+	record.number = d.uint32()
+	record.Parent = LayerID(d.uint32())
+	record.Owner = events.ImageID(d.uint32())
+	record.ObjectSize = d.Uint()
+	record.Size = d.Uint()
+	record.Overlap = d.Uint()
+	record.Floor = events.Position(d.Uint())
+	record.FloorEnd = d.Uint()
+	record.layouts = layouts{data: d.layout(), sums: d.layout()}
 	return record
 }
 
@@ -442,7 +468,8 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 	// Nothing may alias the mapped file.
 	e, err := events.DecodeEntry(slices.Clone(d.Rest()))
 	if err != nil {
-		return Operation{}, corrupt("operation %v in the metadata: %v", started, err) // not wrapped: it must not match as a damaged journal
+		// The error is not wrapped, because it must not match as a damaged journal.
+		return Operation{}, corrupt("operation %v in the metadata: %v", started, err)
 	}
 	start, ok := e.Event.(events.OperationStarted)
 	if !ok {
@@ -467,7 +494,10 @@ func (d *decoder) quarantined() []QuarantinedImage {
 	var all []QuarantinedImage
 	for range d.Count() {
 		a := QuarantinedImage{ID: events.ImageID(d.uint32())}
-		a.From, a.Since, a.Absent, a.Cause = events.Position(d.Uint()), events.Instant(d.Uint()), d.bool(), d.string()
+		a.From = events.Position(d.Uint())
+		a.Since = events.Instant(d.Uint())
+		a.Absent = d.bool()
+		a.Cause = d.string()
 		all = append(all, a)
 	}
 	return all

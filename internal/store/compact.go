@@ -83,6 +83,7 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
+
 	budget := c.budget()
 	c.core.applying.Lock()
 	w, err := next(budget)
@@ -92,31 +93,41 @@ func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBud
 	}
 	reclaimable := len(c.layers.dropped) > 0 || len(c.layers.freed) > 0
 	c.core.applying.Unlock()
-	if err == nil && w == (work{}) && reclaimable { // an idle store takes no other checkpoint
+	idle := w == (work{})
+	if err == nil && idle && reclaimable { // an idle store takes no other checkpoint
 		_, err = c.checkpointer.checkpoint()
 	}
-	if err != nil || w == (work{}) {
+	if err != nil || idle {
 		return false, err
 	}
+
 	// The checkpoint puts the layers to be merged, and most of their objects, into the metadata before any data moves.
-	if !forJob || w != c.saved || c.copied-c.savedAt >= unsavedBytes || budget.spare < StepBytes {
+	maySkipCheckpoint := forJob && w == c.saved && c.copied-c.savedAt < unsavedBytes && budget.spare >= StepBytes
+	if !maySkipCheckpoint {
 		if _, err := c.checkpointer.checkpoint(); err != nil {
 			return false, err
 		}
 		c.saved = w
 		c.savedAt = c.copied
 	}
+
 	c.core.checkpointing.Lock()
 	defer c.core.checkpointing.Unlock()
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if again, err := next(budget); err != nil || again != w {
-		return err == nil, err
+	again, err := next(budget)
+	if err != nil {
+		return false, err
+	}
+	if again != w { // the work has changed while applying was free
+		return true, nil
 	}
 	if len(empty) > 0 {
 		return true, c.mergeEmpty(empty)
 	}
-	if before := c.copied; !forJob && c.disk != nil && w.grows() { // a job does its own accounting
+
+	if !forJob && c.disk != nil && w.grows() { // a job does its own accounting
+		before := c.copied
 		defer func() { c.disk.Wrote(int(c.copied - before)) }()
 	}
 	if w.lower == nil {
@@ -148,7 +159,8 @@ func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, maxByte
 		if img == nil {
 			return fault.New(fault.NotFound, "pull image %d: %w", image, ErrNotFound)
 		}
-		if l, before := img.root(), c.copied; l.parent != nil && !l.shared() {
+		if l := img.root(); l.parent != nil && !l.shared() {
+			before := c.copied
 			left, err = c.pullStep(l, maxBytes)
 			bytes = c.copied - before
 		}
@@ -229,17 +241,25 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	leftToJob := c.leftToJobs()
 	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
-		if p := l.parent; p != nil && !leftToJob[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && budget.fitsMerge(work{p, l}) {
-			found = work{p, l}
+		if l.parent == nil || leftToJob[l] {
+			continue
+		}
+		merge := work{lower: l.parent, upper: l}
+		lowestSoFar := found.lower == nil || merge.lower.id < found.lower.id
+		if lowestSoFar && mergeable(l) && budget.fitsMerge(merge) {
+			found = merge
 		}
 	}
 	if found.lower != nil {
 		return found, nil
 	}
+
 	for _, img := range c.catalogue.images {
 		l := img.root()
-		detachable := img.parent == nil && !img.grafted && l.parent != nil && !l.stuck
-		if detachable && (found.upper == nil || l.id < found.upper.id) && !l.shared() && c.admitPull(img, budget) {
+		hasNoParentImage := img.parent == nil && !img.grafted
+		detachable := hasNoParentImage && l.parent != nil && !l.stuck
+		lowestSoFar := found.upper == nil || l.id < found.upper.id
+		if detachable && lowestSoFar && !l.shared() && c.admitPull(img, budget) {
 			found.upper = l
 		}
 	}
@@ -263,7 +283,13 @@ const emptyMergesMax = 128
 
 // movesNothing reports whether the work is a merge that only drops an empty layer.
 func (w work) movesNothing() bool {
-	return w.lower != nil && (!w.lower.objects.any() || (w.lower.used > 0 && !w.upper.objects.any()))
+	if w.lower == nil {
+		return false // a pull
+	}
+	if !w.lower.objects.any() {
+		return true
+	}
+	return w.lower.used > 0 && !w.upper.objects.any()
 }
 
 // emptyMerges returns the lowest of the due merges that move nothing, from the bottom up. applying is held.
@@ -271,7 +297,8 @@ func (c *Compactor) emptyMerges() (all []work) {
 	leftToJob := c.leftToJobs()
 	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
-		if w := (work{l.parent, l}); !leftToJob[l] && mergeable(l) && w.movesNothing() {
+		w := work{lower: l.parent, upper: l}
+		if !leftToJob[l] && mergeable(l) && w.movesNothing() {
 			all = append(all, w)
 		}
 	}
@@ -308,13 +335,20 @@ func (c *Compactor) mergeable() func(upper *layer) bool {
 	}
 	return func(upper *layer) bool {
 		lower := upper.parent
-		switch {
-		case lower == nil || upper.stuck || kept[lower] || c.restorePoints.layerRefs[lower.id] > 0 || children[lower] != 1:
+		if lower == nil || upper.stuck {
 			return false
-		case lower.used <= upper.used:
-			return !upper.shared() && (lower.used <= upper.used/sharedSizeDivisor || !lower.shared())
 		}
-		return !lower.shared()
+		referenced := kept[lower] || c.restorePoints.layerRefs[lower.id] > 0
+		if referenced || children[lower] != 1 {
+			return false
+		}
+
+		// The larger layer receives the data, so its file must not be shared.
+		if lower.used > upper.used {
+			return !lower.shared()
+		}
+		lowerIsFarSmaller := lower.used <= upper.used/sharedSizeDivisor
+		return !upper.shared() && (lowerIsFarSmaller || !lower.shared())
 	}
 }
 
@@ -329,7 +363,8 @@ func (img *Image) root() *layer {
 
 // handleStepError classifies the error of a compaction step, which has changed nothing. Compaction only frees space, so
 // a failing file is no reason to stop serving the others. After a permanent error the layers are left alone until the
-// store is reopened. After a lack of space or an unreadable block the step is retried later. applying is held.
+// store is reopened. After a lack of space or an unreadable block the step is retried later. The results are those of
+// [Compactor.Compact]. applying is held.
 func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) {
 	switch {
 	case err == nil || c.core.usable() != nil:
@@ -350,7 +385,8 @@ func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) 
 func (c *Compactor) Idle() bool {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if c.pinned() || len(c.layers.dropped) > 0 || len(c.trash.images) > 0 || len(c.jobs.surplus) > 0 {
+	awaitsFreeing := len(c.layers.dropped) > 0 || len(c.trash.images) > 0 || len(c.jobs.surplus) > 0
+	if c.pinned() || awaitsFreeing {
 		return false
 	}
 	kept := c.catalogue.snapshotted()
@@ -360,7 +396,7 @@ func (c *Compactor) Idle() bool {
 		}
 	}
 	for _, img := range c.catalogue.images {
-		if img.parent == nil && !img.grafted && img.root().parent != nil {
+		if img.parent == nil && !img.grafted && img.root().parent != nil { // flattened, but not pulled yet
 			return false
 		}
 	}
@@ -389,9 +425,9 @@ type spaceBudget struct {
 // budget queries the disk. That can block, so applying is not held.
 func (c *Compactor) budget() spaceBudget {
 	if c.disk == nil {
-		return spaceBudget{math.MaxUint64, true}
+		return spaceBudget{spare: math.MaxUint64, merges: true}
 	}
-	return spaceBudget{c.disk.SpareBackground(), c.disk.Check(diskspace.Release) == nil}
+	return spaceBudget{spare: c.disk.SpareBackground(), merges: c.disk.Check(diskspace.Release) == nil}
 }
 
 // grows reports whether the work permanently adds the copied data to the disk. Nothing is freed in a file that is
@@ -400,7 +436,14 @@ func (w work) grows() bool { return w.lower == nil || w.lower.shared() || w.uppe
 
 // fitsMerge reports whether a merge may take a step. A merge that grows must fit entirely, because it cannot be undone.
 func (b spaceBudget) fitsMerge(w work) bool {
-	return b.merges && (!w.grows() || min(w.lower.used, w.upper.used)*BlockSize <= b.spare)
+	if !b.merges {
+		return false
+	}
+	if !w.grows() {
+		return true
+	}
+	toCopy := min(w.lower.used, w.upper.used) * BlockSize
+	return toCopy <= b.spare
 }
 
 // admitPull reports whether compaction may pull a step into the lowest layer of a flattened image. The pull is not

@@ -33,22 +33,27 @@ func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID
 		return Commit{}, err
 	}
 	if !img.active.isAtOrAbove(upper.layer) {
-		return Commit{}, fault.New(fault.Usage, "snapshot %q is not in the chain of image %q: that was rolled back or restored since", upper.name, img.names[0])
+		return Commit{}, fault.New(fault.Usage,
+			"snapshot %q is not in the chain of image %q: that was rolled back or restored since", upper.name, img.names[0])
 	}
+
 	below := img.snapshotsBelow(upper.layer)
-	switch i := slices.IndexFunc(below, func(s *Snapshot) bool { return s.id == base }); {
+	baseIndex := slices.IndexFunc(below, func(s *Snapshot) bool { return s.id == base })
+	switch {
 	case base == top:
 		return Commit{}, fault.New(fault.Usage, "layer %q cannot be committed into itself", upper.name)
-	case i < 0 && base != 0:
+	case baseIndex < 0 && base != 0:
 		return Commit{}, fault.New(fault.Usage, "the base is not in the chain below %q", upper.name)
 	case len(below) == 0:
 		return Commit{}, fault.New(fault.Usage, "layer %q has no backing layer: it is the lowest of image %q", upper.name, img.names[0])
-	case i >= 0:
-		below = below[:i+1]
+	case baseIndex >= 0:
+		below = below[:baseIndex+1]
 	case shallow:
 		below = below[:1]
 	}
-	lowest, clones := below[len(below)-1], c.catalogue.children()
+
+	lowest := below[len(below)-1]
+	clones := c.catalogue.children()
 	plan := Commit{Base: lowest.id, Top: top}
 	for _, s := range slices.Backward(below) {
 		plan.Removed = append(plan.Removed, s.info(clones[s]))
@@ -90,7 +95,8 @@ func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
 
 // cost reports whether to merge the layers from top down to lowest by lifting, and how many bytes the merge copies.
 func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
-	all, largest, canLift := top.used, top.used, !top.shared()
+	all, largest := top.used, top.used // blocks
+	canLift := !top.shared()
 	for l := top; l != lowest; {
 		l = l.parent
 		all += l.used
@@ -121,7 +127,8 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uin
 			return nil
 		}
 		before := c.copied
-		for until := before + min(maxBytes, c.step.bytes); next < l.objects.count && c.copied < until; {
+		until := before + min(maxBytes, c.step.bytes)
+		for next < l.objects.count && c.copied < until {
 			whole, err := c.pullObject(l, next, base.layer.parent, until-c.copied)
 			if err != nil {
 				return err
@@ -210,8 +217,10 @@ func (img *Image) DivergedFrom(clone *Image) (bytes uint64, differs bool) {
 	l := img.active
 	for ; l != nil && !common[l]; l = l.parent {
 		bytes += l.used * BlockSize
-		differs = differs || l.objects.any() || l.parent == nil || l.parent.size != l.size || l.overlap != blockEnd(l.size)
+		resized := l.parent != nil && (l.parent.size != l.size || l.overlap != blockEnd(l.size))
+		differs = differs || l.objects.any() || l.parent == nil || resized
 	}
+	// l is now the uppermost layer that both chains have.
 	wentBack := clone.parent != nil && !l.isAtOrAbove(clone.parent.layer)
 	return min(bytes, img.Size()), differs || wentBack
 }
@@ -269,6 +278,7 @@ func (c *Compactor) sweepStep() (more, save bool, err error) {
 	if err := c.core.usable(); err != nil || c.pinned() || len(c.jobs.surplus) == 0 {
 		return false, false, err
 	}
+
 	first := c.jobs.surplus[0]
 	if l := c.layerOf(first); l != nil && l.parent != nil && !l.shared() {
 		if c.swept.layer != l {
@@ -304,7 +314,8 @@ func (c *Compactor) layerOf(s surplus) *layer {
 func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
 	buffer := make([]byte, 2*checkedBlocks*BlockSize)
-	for read, objects := uint64(0), 0; c.swept.next < end && read < c.step.bytes && objects < c.step.objects; objects++ {
+	read := uint64(0) // bytes
+	for objects := 0; objects < c.step.objects && c.swept.next < end && read < c.step.bytes; objects++ {
 		bytes, err := c.sweepObject(l, c.swept.next, buffer)
 		if err != nil {
 			return false, err
@@ -330,8 +341,11 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	if o == nil || o.blocks == nil {
 		return 0, nil
 	}
-	same, both := &bitmap{words: make([]uint64, len(below.words))}, o.blocks.except(o.blocks.except(below, nil), nil)
-	err = both.runs(shown, func(first, end uint64) error {
+
+	onlyHere := o.blocks.except(below, nil)
+	inBoth := o.blocks.except(onlyHere, nil)
+	same := &bitmap{words: make([]uint64, len(below.words))}
+	err = inBoth.runs(shown, func(first, end uint64) error {
 		for ; first < end; first += checkedBlocks {
 			n := min(end-first, checkedBlocks) * BlockSize
 			if err := l.markSame(index, first, buffer[:n], buffer[n:2*n], same); err != nil {
@@ -344,12 +358,14 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	if same.count == 0 {
 		return read, err
 	}
+
 	// An interrupted merge may have written these bytes to the layer below without a sync.
 	l.parent.unsynced = true
 	l.pulled = min(l.pulled, index)
 	l.plan = pullPlan{}
 	c.swept.freed += uint64(same.count) * BlockSize
-	defer c.catalogue.lockObject(l, index)()
+	unlock := c.catalogue.lockObject(l, index)
+	defer unlock()
 	for from, to := range same.ranges {
 		l.free(o, index, from, to)
 	}

@@ -11,16 +11,19 @@ import (
 const frontLogFormat = 3
 
 // upgrade durably gives the metadata of an earlier release the current format. It must precede every change to the
-// store. The other records stay as they are: that of an object then means that all its blocks are unproven.
+// store. The other records stay as they are: an object's record then means that all its blocks are unproven.
 func (m *metadata) upgrade() error {
 	var id Identity
 	current := false
 	err := m.view(func(tx *bbolt.Tx) error {
 		d, err := readRecord(tx, bucketMain, keyIdentity)
-		if err == nil {
-			id, current = d.identity(), tx.Bucket([]byte(bucketMain)).Get([]byte(keyIdentity))[0] == formatVersion
+		if err != nil {
+			return err
 		}
-		return err
+		id = d.identity()
+		format := tx.Bucket([]byte(bucketMain)).Get([]byte(keyIdentity))[0]
+		current = format == formatVersion
+		return nil
 	})
 	if err != nil || current {
 		return err

@@ -46,11 +46,14 @@ func (t *Tracker) Recall(m events.JournalMessage, since events.Position) bool {
 		return m.Reason != events.TagLost
 	case *events.Batch:
 		for _, e := range m.Entries {
-			c, ok := changeOf(e.Event)
-			if !ok && !leavesContent(e.Event, since) {
-				return false
+			c, changesData := changeOf(e.Event)
+			if !changesData {
+				if !leavesContent(e.Event, since) {
+					return false
+				}
+				continue
 			}
-			if img := t.store.catalogue.images[c.image]; ok && img != nil && c.valid() {
+			if img := t.store.catalogue.images[c.image]; img != nil && c.valid() {
 				t.beforeWrite(img, &c)
 			}
 		}
@@ -112,11 +115,13 @@ func (t *Tracker) Cut(spool Spool) (*Cut, error) {
 	if st.progress.syncing || st.progress.catchingUp() || st.Recovering() {
 		return nil, ErrSyncing
 	}
+
 	c := &Cut{Mark: st.progress.applied, tracker: t, taken: t.images}
 	t.images = map[events.ImageID]*imageChanges{}
 	t.saved = &savedBlocks{spool: spool, objects: map[events.ImageID]map[uint64]*cutObject{}}
 	replayed := st.clients.All().Replayed
-	for _, img := range slices.SortedFunc(maps.Values(st.catalogue.images), func(a, b *Image) int { return cmp.Compare(a.Name(), b.Name()) }) {
+	byName := func(a, b *Image) int { return cmp.Compare(a.Name(), b.Name()) }
+	for _, img := range slices.SortedFunc(maps.Values(st.catalogue.images), byName) {
 		info := img.info()
 		if info.Local() || info.Quarantine != nil {
 			c.Omitted = append(c.Omitted, info)
@@ -124,7 +129,9 @@ func (t *Tracker) Cut(spool Spool) (*Cut, error) {
 		}
 		one := &CutImage{Info: info, Metadata: img.Metadata(), reader: st.reader, saved: t.saved, replayed: replayed[img.id]}
 		one.gather(img.active, c.taken[img.id])
-		c.Images, t.images[img.id], t.saved.objects[img.id] = append(c.Images, one), newImageChanges(), map[uint64]*cutObject{}
+		c.Images = append(c.Images, one)
+		t.images[img.id] = newImageChanges()
+		t.saved.objects[img.id] = map[uint64]*cutObject{}
 		for _, o := range one.objects {
 			t.saved.objects[img.id][o.index] = o
 			c.Blocks += uint64(o.data.Count())
@@ -147,8 +154,11 @@ func (m *CutImage) gather(l *layer, changed *imageChanges) {
 	m.Kept = min(changed.kept, m.Info.Size)
 	for _, index := range slices.Sorted(maps.Keys(changed.objects)) {
 		if index < l.objects.count {
-			blocks, data := BlockSet(changed.objects[index].words), shown(index)
-			m.objects = append(m.objects, &cutObject{index: index, version: l.version(index), data: blocks.Intersect(data), holes: blocks.Except(data)})
+			blocks := BlockSet(changed.objects[index].words)
+			data := shown(index)
+			m.objects = append(m.objects, &cutObject{
+				index: index, version: l.version(index), data: blocks.Intersect(data), holes: blocks.Except(data),
+			})
 		}
 	}
 }
@@ -158,12 +168,13 @@ func (c *Cut) Close(stored bool) {
 	t := c.tracker
 	t.store.core.applying.Lock()
 	defer t.store.core.applying.Unlock()
-	if t.saved = nil; stored {
+	t.saved = nil
+	if stored {
 		return
 	}
 	for id, later := range t.images {
 		earlier := c.taken[id]
-		if earlier == nil {
+		if earlier == nil { // the image was all new, and stays so
 			delete(t.images, id)
 			continue
 		}
@@ -196,6 +207,7 @@ func (m *CutImage) NextData(offset uint64) uint64 {
 	return m.Info.Size
 }
 
+// ranges yields the offset and the length of each run of the blocks that of selects, from m.objects[first] on.
 func (m *CutImage) ranges(first int, of func(*cutObject) BlockSet) iter.Seq2[uint64, uint64] {
 	return func(yield func(offset, length uint64) bool) {
 		for _, o := range m.objects[first:] {
@@ -209,8 +221,11 @@ func (m *CutImage) ranges(first int, of func(*cutObject) BlockSet) iter.Seq2[uin
 	}
 }
 
+// find returns the place in m.objects of the object that contains an offset, or else of the next one, and whether the cut
+// has that object.
 func (m *CutImage) find(offset uint64) (int, bool) {
-	return slices.BinarySearchFunc(m.objects, offset/m.Info.ObjectSize, func(o *cutObject, index uint64) int { return cmp.Compare(o.index, index) })
+	byIndex := func(o *cutObject, index uint64) int { return cmp.Compare(o.index, index) }
+	return slices.BinarySearchFunc(m.objects, offset/m.Info.ObjectSize, byIndex)
 }
 
 // ChangedSince reports whether a range may differ from what it was at an earlier position of this history.
@@ -223,7 +238,8 @@ func (m *CutImage) ChangedSince(p events.Position, offset, length uint64) bool {
 	return m.replayed > p // a replayed write keeps its first version
 }
 
-// ReadAt fills p from the beginning of a block. All outside [CutImage.Data] reads as zeroes. It may be called concurrently.
+// ReadAt fills p with the content at offset, which must be the beginning of a block. Everything outside
+// [CutImage.Data] reads as zeroes. It may be called concurrently.
 func (m *CutImage) ReadAt(p []byte, offset uint64) error {
 	clear(p)
 	for len(p) > 0 {
@@ -240,22 +256,27 @@ func (m *CutImage) ReadAt(p []byte, offset uint64) error {
 	return nil
 }
 
-// readObject reads the image first, and the spool second: a block that had changed by then was saved before.
+// readObject reads a part of one object. It reads the image first and the spool second, because a block that had changed
+// by the time of the first read was saved in the spool before.
 func (m *CutImage) readObject(o *cutObject, from uint64, p []byte) error {
 	wanted := BlockRange(from/BlockSize, blockEnd(from+uint64(len(p)))/BlockSize).Intersect(o.data)
 	each := func(blocks BlockSet, read func(at uint64, p []byte) error) error {
 		for first, end := range blocks.Runs() {
-			if err := read(first*BlockSize, p[first*BlockSize-from:min(end*BlockSize-from, uint64(len(p)))]); err != nil {
+			part := p[first*BlockSize-from : min(end*BlockSize-from, uint64(len(p)))]
+			if err := read(first*BlockSize, part); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
+
 	err := m.reader.withView(View{Image: m.Info.ID}, o.index, func(l *layer) error {
 		return each(wanted, func(at uint64, p []byte) error { return l.read(o.index, at, p) })
 	})
+
 	m.saved.mu.Lock()
-	saved, place, err := o.saved, o.place, cmp.Or(m.saved.err, err)
+	saved, place := o.saved, o.place
+	err = cmp.Or(m.saved.err, err)
 	m.saved.mu.Unlock()
 	if err != nil {
 		return err
@@ -270,7 +291,12 @@ func (m *CutImage) readObject(o *cutObject, from uint64, p []byte) error {
 func (m *CutImage) Release(offset uint64) {
 	m.saved.mu.Lock()
 	defer m.saved.mu.Unlock()
-	for ; m.released < len(m.objects) && min((m.objects[m.released].index+1)*m.Info.ObjectSize, m.Info.Size) <= offset; m.released++ {
-		delete(m.saved.objects[m.Info.ID], m.objects[m.released].index)
+	for ; m.released < len(m.objects); m.released++ {
+		index := m.objects[m.released].index
+		end := min((index+1)*m.Info.ObjectSize, m.Info.Size)
+		if end > offset {
+			return
+		}
+		delete(m.saved.objects[m.Info.ID], index)
 	}
 }

@@ -110,12 +110,14 @@ func (r *damageRecord) blocks(at storedObject) BlockSet {
 func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 	r.mu.Lock()
 	found := r.objects[at]
-	if blocks = blocks.Except(blocksOf(found)); blocks == nil {
+	blocks = blocks.Except(blocksOf(found))
+	if blocks == nil { // all are known
 		r.mu.Unlock()
 		return
 	}
 	text := cause.Error()
-	f := finding{blocks: blocks, ioError: isIOError(cause), cause: strings.ToValidUTF8(text[:min(len(text), causeMax)], "")}
+	text = strings.ToValidUTF8(text[:min(len(text), causeMax)], "")
+	f := finding{blocks: blocks, ioError: isIOError(cause), cause: text}
 	r.set(at, withFinding(found, f))
 	listeners := r.listeners
 	r.mu.Unlock()
@@ -127,12 +129,17 @@ func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 // withFinding adds a new finding to an object's. It joins the last one if that is alike and has no version yet, or if
 // there are too many.
 func withFinding(found []finding, f finding) []finding {
-	last := len(found) - 1
-	if last < 0 || ((found[last].since != 0 || found[last].ioError != f.ioError) && len(found) < findingsMax) {
+	if len(found) == 0 {
 		return append(found, f)
 	}
-	found[last].blocks, found[last].since = found[last].blocks.Union(f.blocks), 0
-	found[last].ioError = found[last].ioError || f.ioError
+	last := &found[len(found)-1]
+	joinable := last.since == 0 && last.ioError == f.ioError
+	if !joinable && len(found) < findingsMax {
+		return append(found, f)
+	}
+	last.blocks = last.blocks.Union(f.blocks)
+	last.since = 0
+	last.ioError = last.ioError || f.ioError
 	return found
 }
 
@@ -148,7 +155,8 @@ func (r *damageRecord) remove(at storedObject, blocks BlockSet) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	found := r.objects[at]
-	if blocks = blocksOf(found).Intersect(blocks); blocks == nil {
+	blocks = blocksOf(found).Intersect(blocks)
+	if blocks == nil {
 		return
 	}
 	r.substitutes.remove(at, blocks)
@@ -166,7 +174,8 @@ func (r *damageRecord) set(at storedObject, found []finding) {
 	if r.stale == nil {
 		r.stale = make(map[objectKey]storedObject)
 	}
-	if r.objects[at] = found; len(found) == 0 {
+	r.objects[at] = found
+	if len(found) == 0 {
 		delete(r.objects, at)
 	}
 	r.stale[keyOfObject(at.layer.number, at.index)] = at
@@ -236,7 +245,8 @@ func encodeFindings(found []finding) []byte {
 		return nil
 	}
 	b := appendString([]byte{recordVersion}, found[0].cause)
-	b = binary.AppendUvarint(b, boolToUint(slices.ContainsFunc(found, func(f finding) bool { return f.ioError })))
+	anyIOError := slices.ContainsFunc(found, func(f finding) bool { return f.ioError })
+	b = binary.AppendUvarint(b, boolToUint(anyIOError))
 	for _, w := range blocksOf(found) {
 		b = binary.AppendUvarint(b, w)
 	}
@@ -250,7 +260,8 @@ func storeDamage(tx *bbolt.Tx, changes []objectRecord) error {
 	}
 	slices.SortFunc(changes, func(a, b objectRecord) int { return slices.Compare(a.key[:], b.key[:]) })
 	for i, c := range changes {
-		if key := changes[i].key[:]; c.record == nil {
+		key := changes[i].key[:]
+		if c.record == nil {
 			err = b.Delete(key)
 		} else {
 			err = put(tx, bucketDamage, key, c.record)
@@ -276,19 +287,27 @@ func (r *damageRecord) load(tx *bbolt.Tx, layers map[LayerID]*layer) error {
 	defer r.mu.Unlock()
 	defer func() { r.stale = nil }()
 	return b.ForEach(func(key, value []byte) error {
-		if f, ok := decodeFinding(key, value); ok && files[binary.BigEndian.Uint32(key)] != nil {
-			r.set(storedObject{files[binary.BigEndian.Uint32(key)], binary.BigEndian.Uint64(key[4:])}, []finding{f})
+		f, ok := decodeFinding(key, value)
+		if !ok {
+			return nil
+		}
+		number, index := binary.BigEndian.Uint32(key), binary.BigEndian.Uint64(key[4:])
+		if l := files[number]; l != nil {
+			r.set(storedObject{l, index}, []finding{f})
 		}
 		return nil
 	})
 }
 
+// decodeFinding decodes a record of encodeFindings as one finding. ok is false if the record is damaged or has no blocks.
 func decodeFinding(key, value []byte) (f finding, ok bool) {
 	d, err := openRecord([]byte(bucketDamage), key, value)
 	if err != nil || len(key) != len(objectKey{}) {
 		return f, false
 	}
-	for f.cause, f.ioError = d.string(), d.bool(); d.Len() > 0 && !d.Failed(); {
+	f.cause = d.string()
+	f.ioError = d.bool()
+	for d.Len() > 0 && !d.Failed() {
 		f.blocks = append(f.blocks, d.Uint())
 	}
 	return f, d.finish() && f.blocks.Count() > 0

@@ -148,6 +148,7 @@ func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 	out.Good = make(BlockSet, words)
 	out.Unproven = make(BlockSet, words)
 	out.Bad = make(BlockSet, words)
+
 	reading := groupReader{index: index}
 	for _, part := range top.locate(index, top.objects.full.words) {
 		l := part.layer
@@ -155,7 +156,7 @@ func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 			if wanted == 0 {
 				continue
 			}
-			key := groupKey{l.number, l.objects.version(index), index, uint64(word)}
+			key := groupKey{file: l.number, version: l.objects.version(index), index: index, word: uint64(word)}
 			group, err := reading.complete(d.recall(key), l, key.word, wanted)
 			if err != nil {
 				return err
@@ -169,7 +170,7 @@ func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 	return nil
 }
 
-// addGroup adds the wanted blocks of a group. Those that it lacks are bad.
+// addGroup adds the wanted blocks of a group. A wanted block that the group lacks is bad.
 func (d *ObjectDigest) addGroup(word, wanted uint64, group *groupDigests) {
 	bad := wanted &^ (group.good | group.unproven)
 	d.Good[word] |= wanted & group.good
@@ -177,8 +178,10 @@ func (d *ObjectDigest) addGroup(word, wanted uint64, group *groupDigests) {
 	d.Bad[word] |= bad
 	for ; wanted != 0; wanted &= wanted - 1 {
 		i := uint64(bits.TrailingZeros64(wanted))
-		if d.Blocks[word*groupBlocks+i] = group.digests[i]; bad>>i&1 != 0 {
-			d.Blocks[word*groupBlocks+i] = badDigest()
+		block := word*groupBlocks + i
+		d.Blocks[block] = group.digests[i]
+		if bad&(1<<i) != 0 {
+			d.Blocks[block] = badDigest()
 		}
 	}
 }
@@ -190,6 +193,7 @@ func (d *Digester) recall(key groupKey) *groupDigests {
 	return cmp.Or(d.recent[key], d.older[key])
 }
 
+// remember stores a group's digests. When recent is full, it replaces older, whose groups are forgotten.
 func (d *Digester) remember(key groupKey, group *groupDigests) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -209,7 +213,8 @@ type groupReader struct {
 // complete returns the digests of a group after it has read the wanted blocks that known lacks. known may be nil.
 func (r *groupReader) complete(known *groupDigests, l *layer, word, wanted uint64) (*groupDigests, error) {
 	if known != nil {
-		if wanted &^= known.good | known.unproven; wanted == 0 {
+		wanted &^= known.good | known.unproven
+		if wanted == 0 {
 			return known, nil
 		}
 	}
@@ -219,7 +224,8 @@ func (r *groupReader) complete(known *groupDigests, l *layer, word, wanted uint6
 	}
 	var checks [groupBlocks]BlockCheck
 	for from, to := range (BlockSet{wanted}).Runs() {
-		r.buffer = slices.Grow(r.buffer[:0], int(to-from)*BlockSize)[:(to-from)*BlockSize]
+		size := int(to-from) * BlockSize
+		r.buffer = slices.Grow(r.buffer[:0], size)[:size]
 		if err := l.inspect(r.index, word*groupBlocks+from, r.buffer, checks[from:to]); err != nil {
 			return nil, err
 		}
@@ -239,8 +245,9 @@ func (r *groupReader) complete(known *groupDigests, l *layer, word, wanted uint6
 	return group, nil
 }
 
-// ObjectsOf yields in ascending order each index, from one on, at which [Reader.NextObject] finds an object in some of
-// the views, and the positions of those in views. An unknown view has no objects.
+// ObjectsOf yields, in ascending order and beginning at from, each index at which [Reader.NextObject] finds an object in
+// at least one of the views. With it come the positions in views of those that have the object. An unknown view has no
+// objects.
 func (r *Reader) ObjectsOf(views []View, from uint64) iter.Seq2[uint64, []int] {
 	find := func(v View, from uint64) uint64 {
 		if index, ok, err := r.NextObject(v, from); ok && err == nil {
@@ -277,7 +284,7 @@ func (r *Reader) ObjectsOf(views []View, from uint64) iter.Seq2[uint64, []int] {
 func (r *Reader) StoredBytes(views []View, index uint64) (bytes uint64) {
 	counted := map[*layer]BlockSet{}
 	for _, v := range views {
-		_ = r.withView(v, index, func(top *layer) error { // see above
+		_ = r.withView(v, index, func(top *layer) error { // it fails only for a view that shows nothing
 			for _, part := range top.locate(index, top.objects.full.words) {
 				counted[part.layer] = part.blocks.Union(counted[part.layer])
 			}

@@ -61,7 +61,11 @@ func (e *examination) notProven() BlockSet { return e.unproven.Union(e.provision
 // unchanged reports whether the blocks are still as they were planned. applying is held.
 func (e *examination) unchanged() bool {
 	o := e.layer.objects.get(e.index)
-	return o != nil && o.version == e.version && e.blocks.Except(o.blocks.blockSet()) == nil &&
+	if o == nil || o.version != e.version {
+		return false
+	}
+	stillAllocated := e.blocks.Except(o.blocks.blockSet()) == nil
+	return stillAllocated &&
 		slices.Equal(e.unproven, e.blocks.Intersect(o.unproven.blockSet())) &&
 		slices.Equal(e.provisional, e.blocks.Intersect(o.provisional.blockSet()))
 }
@@ -76,11 +80,15 @@ const (
 // spans returns the ranges [from, to) in which to read blocks.
 func spans(blocks BlockSet) (all [][2]uint64) {
 	for block := range blocks.All() {
-		if last := len(all) - 1; last >= 0 && block <= all[last][1]+gapBlocks && block < all[last][0]+spanBlocks {
-			all[last][1] = block + 1
-		} else {
-			all = append(all, [2]uint64{block, block + 1})
+		if len(all) > 0 {
+			last := &all[len(all)-1]
+			from, to := last[0], last[1]
+			if block <= to+gapBlocks && block < from+spanBlocks {
+				last[1] = block + 1
+				continue
+			}
 		}
+		all = append(all, [2]uint64{block, block + 1})
 	}
 	return all
 }
@@ -88,7 +96,8 @@ func spans(blocks BlockSet) (all [][2]uint64) {
 // run runs an examination. It fails only for errors that are no damage.
 func (in *Integrity) run(e *examination) error {
 	buffer, _ := in.buffers.Get().(*[]byte)
-	if size := min(e.layer.objectSize, spanBlocks*BlockSize); buffer == nil || uint64(len(*buffer)) < size {
+	size := min(e.layer.objectSize, spanBlocks*BlockSize)
+	if buffer == nil || uint64(len(*buffer)) < size {
 		buffer = new(vfs.DirectBuffer(int(size)))
 	}
 	defer in.buffers.Put(buffer)
@@ -107,8 +116,9 @@ func (in *Integrity) run(e *examination) error {
 func (e *examination) readChecksums() error {
 	e.results = make([]examined, 0, e.blocks.Count())
 	var page [checksumsPerPage]Checksum
-	var err error
-	loaded := ^uint64(0) // a page at a time, so that an unreadable one spoils no others
+	var err error // of reading page
+	// The checksums are read a page at a time, so that an unreadable page spoils no others.
+	loaded := ^uint64(0) // the first block of page; none yet
 	for block := range e.blocks.All() {
 		if first := block / checksumsPerPage * checksumsPerPage; first != loaded {
 			loaded = first
@@ -124,7 +134,8 @@ func (e *examination) readChecksums() error {
 			r.cause = err
 		case e.known.Has(block):
 			r.state = BlockBad
-		case r.stored != badChecksum && e.unproven.Has(block), r.stored.Valid() && e.provisional.Has(block):
+		case r.stored != badChecksum && e.unproven.Has(block),
+			r.stored.Valid() && e.provisional.Has(block):
 			r.state = BlockUnproven
 		case r.stored == badChecksum || r.stored == noChecksum:
 			r.state = BlockBad
@@ -141,7 +152,9 @@ func (e *examination) readSpan(from, to uint64, buffer []byte) error {
 	if spanErr != nil && !isUnreadable(spanErr) {
 		return spanErr
 	}
-	i, _ := slices.BinarySearchFunc(e.results, from, func(r examined, block uint64) int { return cmp.Compare(r.block, block) })
+
+	byBlock := func(r examined, block uint64) int { return cmp.Compare(r.block, block) }
+	i, _ := slices.BinarySearchFunc(e.results, from, byBlock)
 	for ; i < len(e.results) && e.results[i].block < to; i++ {
 		r := &e.results[i]
 		if !e.wanted.Has(r.block) {
@@ -171,16 +184,20 @@ func (e *examination) compare(r *examined, data []byte) {
 	if e.keepData {
 		r.data = slices.Clone(data)
 	}
-	if r.unreadable() { // its checksum is
+	if r.unreadable() { // its checksum could not be read, so it stays bad
 		return
 	}
-	if r.state, r.cause = stateOf(r.stored, r.actual, e.unproven.Has(r.block)), nil; r.state == BlockBad {
+	r.state = stateOf(r.stored, r.actual, e.unproven.Has(r.block))
+	r.cause = nil
+	if r.state == BlockBad {
 		r.cause = errChecksum
 	}
 }
 
+// read fills p with the object's blocks from first on, and checks nothing.
 func (e *examination) read(first uint64, p []byte) error {
-	readAt, off := e.layer.file.ReadDirect, e.offset()+first*BlockSize
+	off := e.offset() + first*BlockSize
+	readAt := e.layer.file.ReadDirect
 	if e.cached {
 		readAt = e.layer.file.ReadAt
 	}
@@ -204,8 +221,9 @@ func (e *examination) where(match func(examined) bool) (blocks BlockSet) {
 	return blocks
 }
 
-// settle records what an examination has found, and which nothing has changed since. Bad blocks join the known damage.
-// Blocks that the disk has returned sound leave it, and are no longer unproven if they match. applying is held.
+// settle records the results of an examination whose blocks have not changed since it was planned. Bad blocks join the
+// known damage. Blocks that the disk has returned sound leave the known damage, and are no longer unproven if they match
+// their checksums. applying is held.
 func (in *Integrity) settle(e *examination) error {
 	if err := in.adoptParentProofs(e); err != nil {
 		return err
@@ -213,13 +231,14 @@ func (in *Integrity) settle(e *examination) error {
 	var sound BlockSet
 	var proven, protected []examined
 	for _, r := range e.results {
+		lacksChecksum := r.state == BlockUnproven && !e.provisional.Has(r.block)
 		switch {
 		case r.cause != nil:
 			in.damage.add(e.storedObject, BlockRange(r.block, r.block+1), r.cause)
-		case r.actual == noChecksum:
-		case e.protect && r.state == BlockUnproven && !e.provisional.Has(r.block) && e.mayStore(r):
+		case r.actual == noChecksum: // its data were not read
+		case e.protect && lacksChecksum && e.mayStore(r):
 			protected = append(protected, r)
-		case e.cached:
+		case e.cached: // the page cache does not show what the disk has
 		case r.state == BlockGood && (e.unproven.Has(r.block) || e.provisional.Has(r.block)):
 			proven = append(proven, r)
 		default:
@@ -233,8 +252,8 @@ func (in *Integrity) settle(e *examination) error {
 	return in.storeActual(e.storedObject, protected, e.layer.protect)
 }
 
-// mayStore reports whether an unproven block may get the checksum of its bytes. In a shared file, one that they fail is
-// never replaced: it may be stale, but the other store may also have written it before the block went bad.
+// mayStore reports whether an unproven block may get the checksum of its bytes. In a shared file, a checksum that the
+// bytes fail is never replaced: it may be stale, but the other store may also have written it before the block went bad.
 func (e *examination) mayStore(r examined) bool {
 	return r.stored == noChecksum || r.stored.Fits(r.actual) || !e.layer.shared()
 }
@@ -245,16 +264,20 @@ func (in *Integrity) prove(at storedObject, blocks []examined) error {
 }
 
 // storeActual calls save with the actual checksums of each run of blocks, while the object is locked. applying is held.
-func (in *Integrity) storeActual(at storedObject, blocks []examined, save func(o *object, index, first uint64, sums ...Checksum) error) error {
+func (in *Integrity) storeActual(
+	at storedObject, blocks []examined, save func(o *object, index, first uint64, sums ...Checksum) error,
+) error {
 	if len(blocks) == 0 {
 		return nil
 	}
-	defer in.catalogue.lockObject(at.layer, at.index)()
+	unlock := in.catalogue.lockObject(at.layer, at.index)
+	defer unlock()
 	for len(blocks) > 0 {
 		first := blocks[0].block
-		sums := []Checksum(nil)
-		for ; len(blocks) > 0 && blocks[0].block == first+uint64(len(sums)); blocks = blocks[1:] {
+		var sums []Checksum
+		for len(blocks) > 0 && blocks[0].block == first+uint64(len(sums)) {
 			sums = append(sums, blocks[0].actual)
+			blocks = blocks[1:]
 		}
 		if err := save(at.layer.objects.get(at.index), at.index, first, sums...); err != nil {
 			return err

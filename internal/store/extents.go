@@ -87,7 +87,7 @@ func (s segments) applyTo(out *bitmap) {
 		to := uint64(s[i].to)
 		if !s[i].hole {
 			out.set(from/BlockSize, (to+BlockSize-1)/BlockSize)
-		} else if first, end := (from+BlockSize-1)/BlockSize, to/BlockSize; first < end {
+		} else if first, end := (from+BlockSize-1)/BlockSize, to/BlockSize; first < end { // a hole frees only whole blocks
 			out.clear(first, end)
 		}
 	}
@@ -159,7 +159,9 @@ func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, maxRuns int) 
 }
 
 // gatherChanges returns the runs of a range. mark sets the changed blocks of one object.
-func gatherChanges(since *Snapshot, offset, length uint64, maxRuns int, mark func(index uint64, changed *bitmap) error) ([]ChangeRun, error) {
+func gatherChanges(
+	since *Snapshot, offset, length uint64, maxRuns int, mark func(index uint64, changed *bitmap) error,
+) ([]ChangeRun, error) {
 	if err := since.CheckContent(); err != nil {
 		return nil, err
 	}
@@ -205,9 +207,12 @@ func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	n := len(changed.words)
 	coveredA := scratch[0][:n]
 	coveredB := scratch[1][:n]
+
+	// Every block that either side reads from a layer above the common one differs.
 	a.cover(common, index, changed.words, coveredA)
 	b.cover(common, index, changed.words, coveredB)
 	if common != nil {
+		// So does data of the common layer that only one side covers.
 		for i, shared := range common.visible(index, scratch[2][:n]).words {
 			changed.words[i] |= shared & (coveredA[i] ^ coveredB[i])
 		}

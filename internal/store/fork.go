@@ -76,14 +76,16 @@ func (f *Fork) begin(source *Store) error {
 	if _, err := source.checkpoint(); err != nil {
 		return err
 	}
+
 	st := f.store
 	for _, id := range point.layers() {
-		for id != 0 && st.layers.byID[id] == nil {
+		for id != 0 && st.layers.byID[id] == nil { // the layer and its ancestors, down to one that is shared already
 			if id, err = f.share(source, id); err != nil {
 				return err
 			}
 		}
 	}
+
 	f.firstOwnLayer = st.layers.next
 	f.bytes = point.Bytes
 	st.restorePoints.transient = true
@@ -150,7 +152,8 @@ func (f *Fork) Replay(m events.JournalMessage) error {
 	if !ok || b.End.Position <= f.from || b.Position(0) > f.until {
 		return nil
 	}
-	part := *b
+
+	part := *b // cut down to the entries after f.from, up to f.until
 	if f.until < b.End.Position {
 		part.Entries = b.Entries[:f.until-b.Position(0)+1]
 		part.End.Position = f.until
@@ -163,7 +166,9 @@ func (f *Fork) Replay(m events.JournalMessage) error {
 		return nil
 	}
 	f.pending = append(f.pending, &part)
-	f.pendingBytes, f.bytes = f.pendingBytes+b.End.Bytes-f.bytes+uint64(f.store.Growth(part.Entries...)), b.End.Bytes
+	logged := b.End.Bytes - f.bytes
+	f.pendingBytes += logged + uint64(f.store.Growth(part.Entries...))
+	f.bytes = b.End.Bytes
 	if part.Open() || f.pendingBytes < forkStepBytes {
 		return nil
 	}
@@ -210,7 +215,8 @@ func (f *Fork) FinishReplay() error {
 		if !j.ServesParentReads() {
 			continue
 		}
-		if err := st.jobs.decide(j, events.JobDecided{Ending: events.JobStopped}, stamp{position: f.until, version: f.until}); err != nil {
+		stop := events.JobDecided{Ending: events.JobStopped}
+		if err := st.jobs.decide(j, stop, stamp{position: f.until, version: f.until}); err != nil {
 			return err
 		}
 	}
@@ -229,13 +235,15 @@ func (f *Fork) Spoilers() (shared []Damage) {
 		spoiled[d.Index] = spoiled[d.Index].Union(d.Blocks)
 	}
 	for _, at := range record.damagedObjects() {
-		if blocks := record.blocks(at).Intersect(spoiled[at.index]); blocks != nil && at.layer.id < f.firstOwnLayer {
+		blocks := record.blocks(at).Intersect(spoiled[at.index])
+		if blocks != nil && at.layer.id < f.firstOwnLayer {
 			shared = append(shared, Damage{Layer: at.layer.id, Index: at.index, Blocks: blocks})
 		}
 	}
 	return shared
 }
 
+// ownDamage returns the damage in the layers that the fork does not share with its source.
 func (f *Fork) ownDamage() []Damage {
 	return slices.DeleteFunc(f.store.Integrity().Damaged(), func(d Damage) bool { return d.Layer < f.firstOwnLayer })
 }
@@ -253,7 +261,8 @@ func (f *Fork) Install(ctx context.Context, at events.Instant) error {
 	if err := st.files.syncFolder(); err != nil { // a checkpoint syncs only the names of created files, not of links
 		return err
 	}
-	if _, err := st.syncAndCommit(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty
+	// There is no gradual writeback, because the caller waits and only one replay's data are dirty.
+	if _, err := st.syncAndCommit(); err != nil {
 		return err
 	}
 	if err := st.Close(); err != nil {
@@ -284,6 +293,8 @@ func (f *Fork) Images() []ForkedImage {
 			Point: f.from, Image: img.ID, Size: img.Size, ObjectSize: img.ObjectSize, Overlap: blockEnd(img.Size),
 			Names: append([]string{img.Name}, img.Links...), Parent: img.Parent,
 		}
+
+		// Walk down the fork's own layers, to the first that it shares with the source.
 		l := f.store.layers.byID[img.Layer]
 		blocks := uint64(0)
 		for ; l != nil && l.id >= f.firstOwnLayer; l = l.parent {
@@ -296,7 +307,7 @@ func (f *Fork) Images() []ForkedImage {
 				e.Overlap = min(e.Overlap, img.Size/BlockSize*BlockSize)
 			}
 		}
-		all[i] = ForkedImage{img, e, min(blocks*BlockSize, img.Size)}
+		all[i] = ForkedImage{ImageRecord: img, Restored: e, Bytes: min(blocks*BlockSize, img.Size)}
 	}
 	return all
 }
@@ -305,8 +316,10 @@ func (f *Fork) Images() []ForkedImage {
 func (f *Fork) CheckChanges(image ImageRecord) error {
 	for _, d := range f.store.Integrity().DamagedIn(View{Image: image.ID}, 0, image.Size) {
 		if d.Layer >= f.firstOwnLayer {
-			offset := d.Index*image.ObjectSize + slices.Collect(d.Blocks.All())[0]*BlockSize
-			return fmt.Errorf("the block at %d of image %s is bad in the history, and was overwritten in part since restore point %v", offset, image.Name, f.from)
+			firstBad := slices.Collect(d.Blocks.All())[0]
+			offset := d.Index*image.ObjectSize + firstBad*BlockSize
+			return fmt.Errorf("the block at %d of image %s is bad in the history, and was overwritten in part since restore point %v",
+				offset, image.Name, f.from)
 		}
 	}
 	return nil
@@ -337,11 +350,13 @@ func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) erro
 
 // changes calls each with events that reproduce the layer's content in the blocks of an object that are set in which.
 func (l *layer) changes(image events.ImageID, index uint64, which *bitmap, buffer []byte, each func(events.Event) error) error {
-	base, visible := index*l.objectSize, l.visible(index, make([]uint64, len(which.words)))
+	base := index * l.objectSize
+	visible := l.visible(index, make([]uint64, len(which.words)))
 	blocks := blockEnd(min(l.objectSize, l.size-base)) / BlockSize
 	return which.runs(blocks, func(from, to uint64) error {
 		for from < to {
-			allocated, end := visible.run(from, min(to, from+uint64(len(buffer))/BlockSize))
+			limit := min(to, from+uint64(len(buffer))/BlockSize)
+			allocated, end := visible.run(from, limit)
 			offset := base + from*BlockSize
 			data := buffer[:min(base+end*BlockSize, l.size)-offset]
 			var change events.Event = events.Discarded{Image: image, Offset: offset, Length: uint64(len(data))}
@@ -349,8 +364,10 @@ func (l *layer) changes(image events.ImageID, index uint64, which *bitmap, buffe
 				if err := l.read(index, from*BlockSize, data); err != nil {
 					return err
 				}
-				if change = (events.Written{Image: image, Offset: offset, Data: data}); allZero(data) {
+				if allZero(data) {
 					change = events.Zeroed{Image: image, Offset: offset, Length: uint64(len(data))}
+				} else {
+					change = events.Written{Image: image, Offset: offset, Data: data}
 				}
 			}
 			if err := each(change); err != nil {

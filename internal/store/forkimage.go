@@ -11,8 +11,8 @@ import (
 )
 
 // CloneSnapshot makes a store in dir, which must be on the same filesystem. Its one image has the content of a snapshot,
-// whose layer files it shares as a [Fork] does. at is the time of its first mark. If it fails, dir does not exist or is
-// whole.
+// whose layer files it shares as a [Fork] does. at is the time of its first mark. After a failure, dir either does not
+// exist or holds the complete store.
 func (st *Store) CloneSnapshot(ctx context.Context, dir string, id Identity, image events.SourceImage, at events.Instant) (err error) {
 	f := &Fork{fsys: st.files.FS, dir: dir}
 	if err := DropFork(f.fsys, dir); err != nil {
@@ -39,6 +39,7 @@ func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	if err != nil {
 		return err
 	}
+
 	source.core.applying.Lock()
 	if !source.restorePoints.used { // its files are about to be shared
 		source.restorePoints.used = true
@@ -49,20 +50,23 @@ func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	if _, err := source.checkpoint(); err != nil {
 		return err
 	}
+
 	top, err := f.shareSnapshot(source, snapshot)
 	if err != nil {
 		return err
 	}
+
 	st := f.store
 	id := st.catalogue.nextImage
 	for _, l := range st.layers.byID {
 		l.owner = id // compaction would copy the data out of another image's layers
 	}
 	st.restorePoints.used = true // its files are shared
-	return f.arrange(&RestorePoint{NextImage: id + 1, NextSnapshot: st.catalogue.nextSnapshot, Images: []ImageRecord{{
+	record := ImageRecord{
 		ID: id, Name: image.Name, Size: snapshot.size, ObjectSize: snapshot.objectSize, Version: f.until, Layer: top,
 		Metadata: maps.Clone(image.Metadata), SnapshotLimit: events.SnapshotsMax,
-	}}})
+	}
+	return f.arrange(&RestorePoint{NextImage: id + 1, NextSnapshot: st.catalogue.nextSnapshot, Images: []ImageRecord{record}})
 }
 
 // snapshotOf returns the snapshot that an image is to be made from, if this copy has its content.

@@ -43,7 +43,8 @@ func (l *layer) readShown(index, first uint64, p []byte) (err error) {
 // lowest bit of holes stands for block first.
 func (l *layer) appendFragments(fragments []fragment, index, first, count uint64) (_ []fragment, holes uint64) {
 	holes = lowBits(count)
-	for sought := holes; sought != 0; l = l.parent {
+	sought := holes // the blocks that may still come from l or a layer below it
+	for ; sought != 0; l = l.parent {
 		if o := l.objects.get(index); o != nil {
 			own := sought & o.blocks.window(first)
 			holes = holes &^ own
@@ -54,7 +55,8 @@ func (l *layer) appendFragments(fragments []fragment, index, first, count uint64
 				fragments = append(fragments, f)
 			}
 		}
-		sought &= lowBits(max(first, l.overlapBlocks(index)) - first)
+		overlapEnd := max(first, l.overlapBlocks(index))
+		sought &= lowBits(overlapEnd - first) // the parent shows only within the overlap
 	}
 	return fragments, holes
 }
@@ -64,7 +66,10 @@ func (b *bitmap) window(first uint64) uint64 {
 	if b == nil {
 		return 0
 	}
-	return b.words[first/64]>>(first%64) | BlockSet(b.words).word(first/64+1)<<(64-first%64)
+	word, shift := first/64, first%64
+	low := b.words[word] >> shift
+	high := BlockSet(b.words).word(word+1) << (64 - shift)
+	return low | high
 }
 
 // lowBits returns a word with the lowest n bits set, or all if n is 64 or more.
@@ -73,8 +78,9 @@ func lowBits(n uint64) uint64 { return 1<<n - 1 }
 // nextFragment takes the lowest run of bits out of blocks, whose lowest bit stands for block first.
 func nextFragment(l *layer, first, blocks uint64) (_ fragment, rest uint64) {
 	from := uint64(bits.TrailingZeros64(blocks))
-	to := from + uint64(bits.TrailingZeros64(^(blocks >> from)))
-	return fragment{l, first + from, first + to}, blocks &^ lowBits(to)
+	length := uint64(bits.TrailingZeros64(^(blocks >> from)))
+	to := from + length
+	return fragment{layer: l, from: first + from, to: first + to}, blocks &^ lowBits(to)
 }
 
 // part returns the fragment's part of a buffer that begins with block first.
@@ -82,12 +88,14 @@ func (f fragment) part(p []byte, first uint64) []byte {
 	return p[(f.from-first)*BlockSize : (f.to-first)*BlockSize]
 }
 
-// readFragments fills the parts of p that some fragments have. Only readBlocks decides that a block is bad.
+// readFragments reads each fragment into its part of p, which begins with block first. It tries the page cache for all
+// of them at once. Only readBlocks decides that a block is bad.
 func readFragments(fragments []fragment, index, first uint64, p []byte) error {
 	var buffer [checkedBlocks]vfs.Read
 	reads := buffer[:len(fragments)]
 	for i, f := range fragments {
-		reads[i] = vfs.Read{File: f.layer.file, Off: int64(f.layer.blockNumber(index, f.from) * BlockSize), Data: f.part(p, first)}
+		off := f.layer.blockNumber(index, f.from) * BlockSize
+		reads[i] = vfs.Read{File: f.layer.file, Off: int64(off), Data: f.part(p, first)}
 	}
 	vfs.ReadCached(reads)
 	for i, f := range fragments {

@@ -86,7 +86,9 @@ func (h *HeldFiles) find() (lost LostFiles, tracked []vfs.Tracked) {
 	for _, f := range h.fs.Files() {
 		if f.Detached() {
 			name, _ := filepath.Rel(h.dir, f.Name()) // it is in that folder
-			lost.Names, lost.Bytes, tracked = append(lost.Names, name), lost.Bytes+f.Allocated(), append(tracked, f)
+			lost.Names = append(lost.Names, name)
+			lost.Bytes += f.Allocated()
+			tracked = append(tracked, f)
 			lost.Vital = lost.Vital || filepath.Dir(name) == layersFolder
 		}
 	}
@@ -112,8 +114,8 @@ func (h *HeldFiles) Restore() (LostFiles, error) {
 }
 
 // RestoreInTurn is Restore for one of several stores on a disk, which would all count on the same free space. It holds
-// turn while it copies data. The folders do not wait for that, because entries and checkpoints need them, and nor does
-// [Store.Close].
+// turn while it copies data. It restores the folders before it waits for turn, because entries and checkpoints need
+// them. [Store.Close] does not wait for turn either.
 func (h *HeldFiles) RestoreInTurn(turn sync.Locker) (LostFiles, error) {
 	if h.Lost().Vital {
 		h.restoring.Lock()
@@ -133,7 +135,8 @@ func (h *HeldFiles) restoreLast() error {
 	h.restoring.Lock()
 	defer h.restoring.Unlock()
 	lost, err := h.restore(nil)
-	if h.ended = true; err == nil || fault.CodeOf(err) == fault.Corrupt {
+	h.ended = true
+	if err == nil || fault.CodeOf(err) == fault.Corrupt {
 		return nil
 	}
 	return fmt.Errorf("close store in %s: %s was deleted or replaced, and cannot be written again: %w", h.dir, lost.Names[0], err)
@@ -156,9 +159,11 @@ func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 	if err := wrote(0); err != nil {
 		return lost, err
 	}
+
 	var gone error
 	for _, f := range h.withSharedChecksums(tracked) {
-		switch err := f.Rewrite(wrote, func() error { return h.vacate(f.Name()) }); {
+		err := f.Rewrite(wrote, func() error { return h.vacate(f.Name()) })
+		switch {
 		case errors.Is(err, vfs.ErrGone):
 			gone = corrupt("%s is lost: %w", f.Name(), err)
 		case err != nil:
@@ -167,10 +172,15 @@ func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 			h.files.label(f.Name())
 		}
 	}
-	err := h.meta.restore(h.fs.FS, func() error { // a marker that came with other metadata says nothing about ours
-		return errors.Join(h.vacate(filepath.Join(h.dir, metaName)), h.fs.RemoveAll(filepath.Join(h.dir, closedName)))
-	})
-	if err = errors.Join(gone, err); fault.CodeOf(err) == fault.Corrupt {
+
+	vacateMetadata := func() error {
+		return errors.Join(
+			h.vacate(filepath.Join(h.dir, metaName)),
+			h.fs.RemoveAll(filepath.Join(h.dir, closedName)), // a marker that came with other metadata says nothing about ours
+		)
+	}
+	err := errors.Join(gone, h.meta.restore(h.fs.FS, vacateMetadata))
+	if fault.CodeOf(err) == fault.Corrupt {
 		return lost, h.core.fail(err)
 	}
 	return lost, err
@@ -187,7 +197,8 @@ func spaceCheck(disk Disk, lost LostFiles) func(wrote int) error {
 		disk.Wrote(wrote)
 		left -= min(left, uint64(wrote))
 		if max(left, uint64(wrote)) > disk.SpareBackground() { // a file that has grown has more pieces than left says
-			return fault.New(fault.NoSpace, "the disk has no space for another %d MiB", (lost.Bytes+1<<20-1)>>20)
+			mebibytes := (lost.Bytes + 1<<20 - 1) >> 20 // rounded up
+			return fault.New(fault.NoSpace, "the disk has no space for another %d MiB", mebibytes)
 		}
 		return nil
 	}
@@ -195,9 +206,11 @@ func spaceCheck(disk Disk, lost LostFiles) func(wrote int) error {
 
 // prepare restores the folders and the lock.
 func (h *HeldFiles) prepare() error {
-	if device, err := vfs.DeviceOf(h.dir); err != nil {
+	device, err := vfs.DeviceOf(h.dir)
+	if err != nil {
 		return err
-	} else if device != h.device {
+	}
+	if device != h.device {
 		return errors.New("the file system of the copy is no longer mounted there")
 	}
 	if err := h.fs.MkdirAll(filepath.Join(h.dir, layersFolder)); err != nil {
@@ -213,11 +226,11 @@ func (h *HeldFiles) prepare() error {
 	return errors.Join(h.fs.SyncDir(h.dir), h.fs.SyncDir(filepath.Dir(h.dir)))
 }
 
-// withSharedChecksums puts before some files the checksums of their layers, if those are lost too or another directory
-// shares them. A data file that is written again is no longer shared, and then its checksums must not be either: see
-// layer.shared.
+// withSharedChecksums returns the files to write again, in order. First come the checksum files of the lost data files,
+// if they are lost too or another directory shares them, and then the other lost files. A data file that is written
+// again is no longer shared, and then its checksums must not be either: see layer.shared.
 func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) {
-	numbers := map[uint32]bool{}
+	numbers := map[uint32]bool{} // of the lost data files
 	for _, f := range lost {
 		if name := filepath.Base(f.Name()); strings.Contains(name, layerSuffix) {
 			numbers[fileNumber(name)] = true
@@ -230,7 +243,8 @@ func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) 
 			}
 		}
 	}
-	return append(all, slices.DeleteFunc(lost, func(f vfs.Tracked) bool { return slices.Contains(all, f) })...)
+	others := slices.DeleteFunc(lost, func(f vfs.Tracked) bool { return slices.Contains(all, f) })
+	return append(all, others...)
 }
 
 // vacate makes a stray of the file that has taken the name of a layer's file or of the metadata, if there is one. It
@@ -238,8 +252,11 @@ func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) 
 func (h *HeldFiles) vacate(path string) error {
 	name := filepath.Base(path)
 	folder := filepath.Join(h.dir, layersFolder)
-	if there, err := h.fs.Exists(path); err != nil || !there || (name != metaName && filepath.Dir(path) != folder) {
+	if there, err := h.fs.Exists(path); err != nil || !there {
 		return err
+	}
+	if name != metaName && filepath.Dir(path) != folder { // neither the metadata nor a layer's file
+		return nil
 	}
 	if linked, _ := h.fs.Linked(path); linked { // it has another name
 		return nil

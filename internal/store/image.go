@@ -91,6 +91,7 @@ func (img *Image) Info() ImageInfo {
 	return img.info()
 }
 
+// info is Info for a caller that holds core.applying.
 func (img *Image) info() ImageInfo {
 	a := img.currentAttributes()
 	l := img.active
@@ -151,12 +152,14 @@ func (img *Image) ReadAt(p []byte, off int64) (int, error) {
 	for {
 		shown := img.readTarget()
 		// If the target has changed, the data may be newer than anything that this image has ever contained.
-		if n, err := shown.readAt(p, off); shown == img.readTarget() {
+		n, err := shown.readAt(p, off)
+		if shown == img.readTarget() {
 			return n, err
 		}
 	}
 }
 
+// readAt reads this image's own content, an object at a time, even if a clone serves its reads.
 func (img *Image) readAt(p []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, fmt.Errorf("read at %d: %w", off, ErrRange)
@@ -165,10 +168,12 @@ func (img *Image) readAt(p []byte, off int64) (int, error) {
 	if err := img.checkRange(at, uint64(len(p))); err != nil {
 		return 0, err
 	}
-	if at%img.objectSize+uint64(len(p)) > img.objectSize {
+	spansObjects := at%img.objectSize+uint64(len(p)) > img.objectSize
+	if spansObjects {
 		img.spanning.RLock()
 		defer img.spanning.RUnlock()
 	}
+
 	done := 0
 	for done < len(p) {
 		index := at / img.objectSize
@@ -192,19 +197,20 @@ func (img *Image) readObject(index, from uint64, p []byte) error {
 	if err := img.checkRange(base+from, uint64(len(p))); err != nil {
 		return err // it shrank meanwhile
 	}
+
 	segs := s.staged[index]
 	to := from + uint64(len(p))
 	for i := segs.search(uint32(from)); i < len(segs) && uint64(segs[i].from) < to; i++ {
-		g := &segs[i]
-		if start := uint64(g.from); start > from {
+		staged := &segs[i]
+		if start := uint64(staged.from); start > from { // applied data fill the gap before the segment
 			if err := img.readApplied(index, from, p[:start-from]); err != nil {
 				return err
 			}
 			p = p[start-from:]
 			from = start
 		}
-		n := min(uint64(g.to), to) - from
-		g.read(p[:n], uint32(from))
+		n := min(uint64(staged.to), to) - from
+		staged.read(p[:n], uint32(from))
 		p = p[n:]
 		from += n
 	}
@@ -469,15 +475,18 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, fmt.Errorf("read at %d: %w", off, ErrRange)
 	}
+	// Check the whole range first, so that a bad range reads nothing.
 	if err := s.withLayer(uint64(off), uint64(len(p)), func(*layer) error { return nil }); err != nil {
 		return 0, err
 	}
+
 	objectSize := s.objectSize
 	for done := 0; done < len(p); {
 		at := uint64(off) + uint64(done)
 		index := at / objectSize
 		from := at % objectSize
-		piece := p[done:][:min(uint64(len(p)-done), objectSize-from)]
+		length := min(uint64(len(p)-done), objectSize-from)
+		piece := p[done:][:length]
 		err := s.withLayer(at, uint64(len(piece)), func(l *layer) error { return l.read(index, from, piece) })
 		if err != nil {
 			return done, err

@@ -39,8 +39,8 @@ func (in *Integrity) tree() *holderTree {
 	return in.cached
 }
 
-// gather returns what a checkpoint stores of the known damage and the provenance, before that clears metaDirty. applying
-// is held.
+// gather returns the function that stores the changes to the known damage and the provenance, or nil if there are none.
+// A checkpoint calls it before it clears metaDirty. applying is held.
 func (in *Integrity) gather() func(*bbolt.Tx) error {
 	if in.core.metaDirty {
 		in.cached = nil
@@ -91,7 +91,9 @@ func (in *Integrity) Damaged() (all []Damage) {
 	for _, at := range in.damage.damagedObjects() {
 		all = in.appendDamage(all, storedBlocks{at, t.shown(at)})
 	}
-	slices.SortStableFunc(all, func(a, b Damage) int { return cmp.Or(cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Index, b.Index)) })
+	slices.SortStableFunc(all, func(a, b Damage) int {
+		return cmp.Or(cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Index, b.Index))
+	})
 	return all
 }
 
@@ -105,7 +107,7 @@ func (in *Integrity) appendDamage(all []Damage, part storedBlocks) []Damage {
 	return all
 }
 
-// Remaining returns what is still known as damaged of some damage, in the same layers.
+// Remaining returns those blocks of the given damage that are still known as damaged, in the same layers.
 func (in *Integrity) Remaining(damage []Damage) (left []Damage) {
 	if !in.damage.any.Load() {
 		return nil
@@ -114,7 +116,8 @@ func (in *Integrity) Remaining(damage []Damage) (left []Damage) {
 	defer in.core.applying.Unlock()
 	t := in.tree()
 	for _, d := range damage {
-		if at := (storedObject{in.layers.byID[d.Layer], d.Index}); at.layer != nil {
+		at := storedObject{in.layers.byID[d.Layer], d.Index}
+		if at.layer != nil {
 			left = in.appendDamage(left, storedBlocks{at, d.Blocks.Intersect(t.shown(at))})
 		}
 	}
@@ -128,7 +131,9 @@ func (in *Integrity) Unreadable(damage []Damage) (left []Damage) {
 	in.core.mu.RLock()
 	defer in.core.mu.RUnlock()
 	for _, d := range remaining {
-		if d.Blocks = in.damage.substitutes.lacking(storedObject{in.layers.byID[d.Layer], d.Index}, d.Blocks); d.Blocks != nil {
+		at := storedObject{in.layers.byID[d.Layer], d.Index}
+		d.Blocks = in.damage.substitutes.lacking(at, d.Blocks)
+		if d.Blocks != nil {
 			left = append(left, d)
 		}
 	}
@@ -174,6 +179,7 @@ func (in *Integrity) DamagedIn(v View, offset, length uint64) (all []Damage) {
 	if offset >= l.size {
 		return nil
 	}
+
 	for end := offset + min(length, l.size-offset); offset < end; {
 		index := offset / l.objectSize
 		from := offset % l.objectSize
@@ -195,7 +201,8 @@ func (in *Integrity) ShownBy(d Damage) (names []Showing) {
 	if l == nil {
 		return nil
 	}
-	for _, h := range in.tree().holdersOf(storedBlocks{storedObject{l, d.Index}, d.Blocks}, nil) {
+	damaged := storedBlocks{storedObject{l, d.Index}, d.Blocks}
+	for _, h := range in.tree().holdersOf(damaged, nil) {
 		if h.intact {
 			names = append(names, h.showing(d.Index))
 		}
@@ -234,7 +241,8 @@ func (in *Integrity) Describe(damage []Damage, limit int) (ranges []DamagedRange
 				return sortRanges(ranges)
 			}
 			r := DamagedRange{Image: o.image, Offset: o.offset() + from*BlockSize, Length: (to - from) * BlockSize, Cause: o.cause}
-			if holders := t.holdersOf(storedBlocks{o.storedObject, BlockRange(from, to)}, nil); len(holders) > 0 {
+			holders := t.holdersOf(storedBlocks{o.storedObject, BlockRange(from, to)}, nil)
+			if len(holders) > 0 {
 				r.addHolders(holders, in.catalogue.restorePoints.points)
 				ranges = append(ranges, r)
 			}
@@ -267,7 +275,7 @@ func (in *Integrity) byImage(damage []Damage) (all []damagedObject) {
 			all[last].blocks = all[last].blocks.Union(d.Blocks)
 		} else if at.layer != nil {
 			owner := holder{image: in.catalogue.images[at.layer.owner]}
-			all = append(all, damagedObject{storedBlocks{at, d.Blocks}, owner.imageName(), d.Cause})
+			all = append(all, damagedObject{storedBlocks: storedBlocks{at, d.Blocks}, image: owner.imageName(), cause: d.Cause})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b damagedObject) int {
@@ -285,7 +293,7 @@ func (r *DamagedRange) addHolders(holders []heldBlocks, points []*RestorePoint) 
 		switch {
 		case h.kind == heldByTrash:
 			r.Trash = true
-		case h.kind == heldByRestorePoint:
+		case h.kind == heldByRestorePoint: // counted below
 		case h.kind == heldByImage && h.imageName() == r.Image:
 			r.Live = true
 		case h.kind == heldByImage && len(r.Clones) < namesMax:

@@ -60,8 +60,10 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 	return nil
 }
 
+// index returns the place in unfinished of the operation that started at a position, and whether there is one.
 func (ops *operations) index(started events.Position) (int, bool) {
-	return slices.BinarySearchFunc(ops.unfinished, started, func(o Operation, at events.Position) int { return cmp.Compare(o.Started, at) })
+	byStart := func(o Operation, at events.Position) int { return cmp.Compare(o.Started, at) }
+	return slices.BinarySearchFunc(ops.unfinished, started, byStart)
 }
 
 // intentOf returns the intent that an entry other than a change of data is about to apply, or nil for none.
@@ -78,6 +80,7 @@ func (ops *operations) intentOf(e events.Event) events.Event {
 	return e
 }
 
+// execute hands the intent of a finished operation to the part of the store that applies it.
 func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {
 	if e, ok := intent.(events.SnapshotsFrozen); ok {
 		ops.catalogue.markFrozen(e)
@@ -129,9 +132,10 @@ func (cat *catalogue) applyIntent(intent events.Event, at stamp, before []events
 		return corrupt("entry %v carries %d versions where %d were expected", at.position, len(before), len(have))
 	}
 	image, changesExisting := imageOfIntent(intent)
+	createsImage := !changesExisting && !isSnapshots(intent)
 	for i, want := range before {
 		// An image that the intent creates must not exist, whatever version the entry expects.
-		if have[i] != want || (!changesExisting && have[i] != 0 && !isSnapshots(intent)) {
+		if have[i] != want || (createsImage && have[i] != 0) {
 			return &MismatchError{Position: at.position, Image: imageAt(intent, i, image), Record: true, Want: want, Have: have[i]}
 		}
 	}
@@ -165,17 +169,17 @@ func imageAt(intent events.Event, i int, image events.ImageID) events.ImageID {
 
 // alreadyApplied reports whether an entry of this version has applied the intent.
 func (cat *catalogue) alreadyApplied(intent events.Event, version events.Position) bool {
-	is := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
+	hasVersion := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
 	switch e := intent.(type) {
 	case events.ImageCreated:
-		return is(e.Image)
+		return hasVersion(e.Image)
 	case events.ImageCloned:
-		return is(e.Image)
+		return hasVersion(e.Image)
 	case events.SnapshotsCreated:
-		return len(e.Images) > 0 && is(e.Images[0])
+		return len(e.Images) > 0 && hasVersion(e.Images[0])
 	}
 	id, _ := imageOfIntent(intent)
-	return is(id)
+	return hasVersion(id)
 }
 
 // execute applies a validated intent.
@@ -221,7 +225,8 @@ func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) {
 	l.floorEnd = l.overlap
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
 	if s.lacksContent() {
-		img.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: "its parent snapshot has no content here: " + s.image.quarantine.Cause})
+		cause := "its parent snapshot has no content here: " + s.image.quarantine.Cause
+		img.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: cause})
 	}
 }
 
@@ -261,7 +266,8 @@ func (cat *catalogue) changeImage(img *Image, intent events.Event, at stamp) err
 			return cat.core.fail(err) // or the image's new version would pass for the entry's effect
 		}
 	case events.ImageRemoved:
-		cat.removeImage(img, at, cat.trash.mayRetain(img) && !cat.trash.stopped)
+		toTrash := cat.trash.mayRetain(img) && !cat.trash.stopped
+		cat.removeImage(img, at, toTrash)
 	case events.ImageRenamed:
 		img.rename(e.From, e.To)
 	case events.ImageLinked:
@@ -335,10 +341,14 @@ func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 			return fmt.Errorf("shrink image %d: %w", img.id, err)
 		}
 	}
+
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
 	l.objects = l.objects.resized(objectCount(size, img.objectSize))
-	l.size, l.overlap, l.floorEnd, l.stale = size, min(l.overlap, blockEnd(size)), min(l.floorEnd, blockEnd(size)), true
+	l.size = size
+	l.overlap = min(l.overlap, blockEnd(size))
+	l.floorEnd = min(l.floorEnd, blockEnd(size))
+	l.stale = true
 	img.size.Store(size)
 	return nil
 }
@@ -350,13 +360,15 @@ func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	for _, t := range cat.tracked {
 		t.beforeShrink(img, to)
 	}
+
 	count := objectCount(to, img.objectSize)
 	cat.layers.missing -= l.drop(count)
 	punchFrom := count * img.objectSize
 	if index, ok := Boundary(from, to, img.objectSize); ok {
 		o := l.objects.ensure(index)
 		// An object that a first sync copied after this entry already includes it, and possibly later ones.
-		if !cat.progress.catchingUp() || o.version < at.position {
+		alreadyShrunk := cat.progress.catchingUp() && o.version >= at.position
+		if !alreadyShrunk {
 			if err := l.discard(o, index, to-index*img.objectSize, img.objectSize); err != nil {
 				return err
 			}
@@ -382,6 +394,7 @@ func (cat *catalogue) removeImage(img *Image, at stamp, toTrash bool) {
 	if img.recorded {
 		cat.goneImages = append(cat.goneImages, img.id)
 	}
+
 	cat.core.mu.Lock()
 	delete(cat.images, img.id)
 	for _, name := range img.names {
@@ -390,6 +403,7 @@ func (cat *catalogue) removeImage(img *Image, at stamp, toTrash bool) {
 		}
 	}
 	cat.core.mu.Unlock()
+
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
 	if toTrash {
@@ -405,7 +419,8 @@ func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) {
 		img := cat.images[id]
 		closed := cat.closeLayer(img)
 		s := &Snapshot{
-			catalogue: cat, objectSize: img.objectSize, image: img, id: e.First + events.SnapshotID(i), name: e.Name, size: closed.size, position: at.version,
+			catalogue: cat, objectSize: img.objectSize, image: img,
+			id: e.First + events.SnapshotID(i), name: e.Name, size: closed.size, position: at.version,
 			created: at.time, group: e.Group, layer: closed, removed: make(chan struct{}), stale: true,
 		}
 		cat.snapshots[s.id] = s
@@ -486,7 +501,9 @@ func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at 
 	}
 	old := img.active
 	l := cat.layers.create(img.id, img.objectSize, size, below)
-	l.overlap, l.floor, l.floorEnd = overlap, at.version, blockEnd(size)
+	l.overlap = overlap
+	l.floor = at.version
+	l.floorEnd = blockEnd(size)
 	for _, t := range cat.tracked {
 		t.beforeRebase(img, l)
 	}
@@ -503,14 +520,21 @@ func (cat *catalogue) checkRestored(e events.ImageRestored) error {
 	}
 	img := cat.images[e.Image]
 	parent := cat.snapshots[e.Parent]
+	everExisted := e.Image != 0 && e.Image < cat.nextImage
+	badNames := len(e.Names) == 0 || len(e.Names) > NamesMax
+	badOverlap := e.Overlap%BlockSize != 0 || e.Overlap > blockEnd(e.Size)
+	overlapsNothing := e.Layer == 0 && e.Overlap != 0
+	validParent := parent != nil && parent.protected && parent.image != img
 	switch {
-	case e.Image == 0 || e.Image >= cat.nextImage || (img != nil && img.objectSize != e.ObjectSize):
+	case !everExisted || (img != nil && img.objectSize != e.ObjectSize):
 		return fault.New(fault.NotFound, "there never was such an image %d: %w", e.Image, ErrNotFound)
-	case len(e.Names) == 0 || len(e.Names) > NamesMax || e.Overlap%BlockSize != 0 || e.Overlap > blockEnd(e.Size) || (e.Layer == 0 && e.Overlap != 0):
-		return fault.New(fault.Usage, "image %d cannot have %d names and show %d bytes of layer %d", e.Image, len(e.Names), e.Overlap, e.Layer)
-	case e.Parent != 0 && (parent == nil || !parent.protected || parent.image == img):
+	case badNames || badOverlap || overlapsNothing:
+		return fault.New(fault.Usage, "image %d cannot have %d names and show %d bytes of layer %d",
+			e.Image, len(e.Names), e.Overlap, e.Layer)
+	case e.Parent != 0 && !validParent:
 		return fault.New(fault.NotFound, "image %d cannot be a clone of snapshot %d: %w", e.Image, e.Parent, ErrNotFound)
 	}
+
 	for i, name := range e.Names {
 		if slices.Contains(e.Names[:i], name) {
 			return fault.New(fault.Usage, "the name %.40q is given twice", name)

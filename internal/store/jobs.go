@@ -152,7 +152,8 @@ func (js *Jobs) set(all []Job) {
 // adopt installs the jobs from the metadata or from a source. Their images must exist.
 func (js *Jobs) adopt(all []Job) error {
 	// In the order in which they became ready, because whether one can depends on the others.
-	for _, j := range slices.SortedFunc(slices.Values(all), func(a, b Job) int { return cmp.Compare(a.Ready.Position, b.Ready.Position) }) {
+	byReadiness := func(a, b Job) int { return cmp.Compare(a.Ready.Position, b.Ready.Position) }
+	for _, j := range slices.SortedFunc(slices.Values(all), byReadiness) {
 		if !j.ServesParentReads() {
 			continue
 		}
@@ -168,11 +169,13 @@ func (js *Jobs) adopt(all []Job) error {
 
 // put stores a job's new state, and drops jobs that concluded long ago.
 func (js *Jobs) put(j Job, now events.Instant) {
-	all := slices.DeleteFunc(slices.Clone(js.all), func(o Job) bool {
-		return o.ID() == j.ID() || (!o.Open() && now.Sub(o.Concluded.Time) > events.JobsKept)
+	all := slices.DeleteFunc(slices.Clone(js.all), func(other Job) bool {
+		expired := !other.Open() && now.Sub(other.Concluded.Time) > events.JobsKept
+		return other.ID() == j.ID() || expired
 	})
-	if i := slices.IndexFunc(all, func(o Job) bool { return !o.Open() }); i >= 0 && len(all) >= jobsMax {
-		all = slices.Delete(all, i, i+1)
+	oldestConcluded := slices.IndexFunc(all, func(other Job) bool { return !other.Open() })
+	if oldestConcluded >= 0 && len(all) >= jobsMax {
+		all = slices.Delete(all, oldestConcluded, oldestConcluded+1)
 	}
 	all = append(all, j)
 	slices.SortFunc(all, func(a, b Job) int { return cmp.Compare(a.ID(), b.ID()) })
@@ -207,14 +210,17 @@ func (js *Jobs) check(intent events.Event) error {
 	if !ok {
 		return fault.New(fault.NotFound, "there is no job %v: %w", id, ErrNotFound)
 	}
-	fits := j.Open()
+
+	fits := j.Open() // whether the job's state allows the intent
 	switch e := intent.(type) {
 	case events.JobBecameReady:
-		if fits = j.Intent.Type == events.JobActiveCommit && j.State() == events.JobIsRunning; fits {
+		fits = j.Intent.Type == events.JobActiveCommit && j.State() == events.JobIsRunning
+		if fits {
 			return js.checkReady(j, e)
 		}
 	case events.JobDecided:
-		if fits = slices.Contains(j.endings(), e.Ending); fits {
+		fits = slices.Contains(j.endings(), e.Ending)
+		if fits {
 			return js.checkDecision(j, e)
 		}
 	case events.JobConcluded:
@@ -263,6 +269,7 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 	if !ok {
 		return js.restorePoints.apply(intent, at)
 	}
+
 	j, _ := js.Get(id)
 	transition := JobTransition{at.position, at.time}
 	var err error
@@ -289,6 +296,7 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 		j.Concluded = transition
 		j.Done = e.Bytes
 	}
+
 	js.put(j, at.time)
 	js.trackSurplus(j)
 	if err == nil && !j.Open() && j.Intent.Type == events.JobRestore {
@@ -333,8 +341,10 @@ func (js *Jobs) create(e events.JobCreated, at stamp) {
 
 // pair returns the images of an active commit.
 func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
-	clone, parent = js.catalogue.images[j.Intent.Image], js.catalogue.images[j.Parent]
-	if clone == nil || parent == nil || clone == parent || clone.servedBy.Load() != nil || clone.objectSize != parent.objectSize {
+	clone = js.catalogue.images[j.Intent.Image]
+	parent = js.catalogue.images[j.Parent]
+	bothExist := clone != nil && parent != nil && clone != parent
+	if !bothExist || clone.servedBy.Load() != nil || clone.objectSize != parent.objectSize {
 		return nil, nil, fault.New(fault.NotFound, "the images of job %v are gone: %w", j.ID(), ErrNotFound)
 	}
 	return clone, parent, nil
@@ -352,11 +362,13 @@ func checkInherit(clone, parent *Image, extra int) error {
 		}
 	}
 	if n := len(clone.snapshots) + len(parent.snapshots) + extra; n > events.SnapshotsMax {
-		return fault.New(fault.NoSpace, "%q and its parent have %d snapshots together; an image can have %d", clone.names[0], n, events.SnapshotsMax)
+		return fault.New(fault.NoSpace, "%q and its parent have %d snapshots together; an image can have %d",
+			clone.names[0], n, events.SnapshotsMax)
 	}
 	return nil
 }
 
+// keptSnapshot returns the intent for the snapshot that keeps the parent's content when an active commit becomes ready.
 func keptSnapshot(j Job, e events.JobBecameReady) events.SnapshotsCreated {
 	return events.SnapshotsCreated{Name: e.Keep, First: e.Snapshot, Images: []events.ImageID{j.Parent}}
 }
@@ -364,11 +376,14 @@ func keptSnapshot(j Job, e events.JobBecameReady) events.SnapshotsCreated {
 // checkReady checks that an active commit can become ready, including the snapshot that keeps the parent's content.
 func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	clone, parent, err := js.pair(j)
-	if err == nil && parent.servedBy.Load() != nil {
-		err = fault.New(fault.Busy, "image %q shows another of its clones", parent.names[0])
-	}
-	if err != nil || e.Keep == "" {
+	if err != nil {
 		return err
+	}
+	if parent.servedBy.Load() != nil {
+		return fault.New(fault.Busy, "image %q shows another of its clones", parent.names[0])
+	}
+	if e.Keep == "" {
+		return nil
 	}
 	if _, taken := clone.attributes.snapshot(e.Keep); taken {
 		return fault.New(fault.Exists, "snapshot %q of image %q %w", e.Keep, clone.names[0], ErrExists)
@@ -378,7 +393,7 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 
 // checkDecision checks that the effects of a job's outcome can be applied, and that its snapshots can be removed.
 func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
-	clone := j.Intent.Image
+	image := j.Intent.Image
 	if j.ServesParentReads() {
 		clone, parent, err := js.pair(j)
 		if err == nil && e.Ending == events.JobPivoted {
@@ -389,13 +404,14 @@ func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 		}
 	}
 	if j.Intent.Type == events.JobFlatten && e.Ending == events.JobCompleted {
-		if err := js.catalogue.check(events.ImageFlattened{Image: clone}); err != nil {
+		if err := js.catalogue.check(events.ImageFlattened{Image: image}); err != nil {
 			return err
 		}
 	}
+
 	clones := js.catalogue.children()
 	if e.Ending == events.JobPivoted {
-		clones[js.catalogue.images[clone].parent]--
+		clones[js.catalogue.images[image].parent]-- // after the pivot the image is no clone of that snapshot
 	}
 	for i, id := range e.Remove {
 		s := js.catalogue.snapshots[id]
@@ -462,7 +478,8 @@ func (cat *catalogue) copyImage(dst, src *Image, at stamp) {
 
 // inheritedQuarantine returns the quarantine for the parent of a quarantined clone.
 func inheritedQuarantine(clone *Image, from events.Position, since events.Instant) Quarantine {
-	return Quarantine{From: from, Since: since, Cause: "the clone that was committed into it is not intact here: " + clone.quarantine.Cause}
+	cause := "the clone that was committed into it is not intact here: " + clone.quarantine.Cause
+	return Quarantine{From: from, Since: since, Cause: cause}
 }
 
 // inherit pivots an active commit: the clone takes over its parent's names, snapshots and metadata, and the parent is
@@ -470,7 +487,8 @@ func inheritedQuarantine(clone *Image, from events.Position, since events.Instan
 func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 	was := parent.attributes
 	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacksContent) {
-		clone.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not intact here: " + was.quarantine.Cause})
+		cause := "its parent was not intact here: " + was.quarantine.Cause
+		clone.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: cause})
 	}
 	clone.change(func(a *attributes) {
 		for _, name := range a.names {
@@ -486,7 +504,8 @@ func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 		a.names = was.names
 		a.parent = was.parent
 		a.grafted = true
-		a.snapshots = slices.SortedFunc(slices.Values(slices.Concat(was.snapshots, a.snapshots)), func(a, b *Snapshot) int { return cmp.Compare(a.id, b.id) })
+		snapshots := slices.Concat(was.snapshots, a.snapshots)
+		a.snapshots = slices.SortedFunc(slices.Values(snapshots), func(x, y *Snapshot) int { return cmp.Compare(x.id, y.id) })
 		a.limit = max(was.limit, uint32(len(a.snapshots)))
 		a.metadata = inheritedMetadata(was.metadata, a.metadata)
 		parent.snapshots = nil
@@ -524,7 +543,7 @@ func (js *Jobs) trackSurplus(j Job) {
 	if j.Intent.Type != events.JobFlatten && j.Intent.Type != events.JobCommit {
 		return
 	}
-	s := surplus{j.Intent.Image, j.Intent.Top}
+	s := surplus{Image: j.Intent.Image, Top: j.Intent.Top}
 	if j.State() == events.JobIsAborting {
 		js.addSurplus(s)
 	} else if j.Ending == "" {
@@ -543,4 +562,8 @@ func (js *Jobs) forgetSurplus(s surplus) {
 	js.setSurplus(slices.DeleteFunc(slices.Clone(js.surplus), func(o surplus) bool { return o == s }))
 }
 
-func (js *Jobs) setSurplus(all []surplus) { js.surplus, js.stale, js.core.metaDirty = all, true, true }
+func (js *Jobs) setSurplus(all []surplus) {
+	js.surplus = all
+	js.stale = true
+	js.core.metaDirty = true
+}

@@ -17,7 +17,7 @@ func (f *layerFiles) labelOf(path string) string {
 	return string(f.directory) + "/" + filepath.Base(path)
 }
 
-// label records in a layer's data file which one it is. It ignores other files, whose checksums tie them to that one.
+// label gives a layer's data file its label. Other files get none, because checksums tie them to their data file.
 func (f *layerFiles) label(path string) {
 	if strings.HasSuffix(path, layerSuffix) && f.directory != parcelDirectory && f.access == readWrite {
 		vfs.SetLabel(path, f.labelOf(path))
@@ -25,7 +25,8 @@ func (f *layerFiles) label(path string) {
 }
 
 // checkLabels refuses data files that were made for other layers, as after two were exchanged together with their
-// checksums. It labels those that have no label. A store that ever shared files may have those of other directories.
+// checksums. It labels the files that have no label. shares is set if the store has ever shared files, and so may have
+// files with the labels of other directories.
 func (ls *layerStore) checkLabels(shares bool) error {
 	var wrong, unlabelled []string
 	for _, id := range slices.Sorted(maps.Keys(ls.byID)) {
@@ -35,7 +36,8 @@ func (ls *layerStore) checkLabels(shares bool) error {
 		}
 		path := layerPath(ls.files.dir, l.number)
 		label := vfs.Label(path)
-		switch directory, name, _ := strings.Cut(label, "/"); {
+		directory, name, _ := strings.Cut(label, "/")
+		switch {
 		case label == ls.files.labelOf(path):
 		case label == "":
 			unlabelled = append(unlabelled, path)
@@ -46,9 +48,11 @@ func (ls *layerStore) checkLabels(shares bool) error {
 		}
 	}
 	if len(wrong) > 0 {
+		named := strings.Join(wrong[:min(len(wrong), namedFilesMax)], ", ")
 		return corrupt("files in %s belong to other layers: %s; give each its own name back, together with its %s file",
-			filepath.Join(ls.files.dir, layersFolder), strings.Join(wrong[:min(len(wrong), namedFilesMax)], ", "), checksumSuffix)
+			filepath.Join(ls.files.dir, layersFolder), named, checksumSuffix)
 	}
+
 	for _, path := range unlabelled {
 		if linked, err := ls.files.Linked(path); err == nil && !linked { // the other directory may be the one that made it
 			ls.files.label(path)

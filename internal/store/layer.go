@@ -96,6 +96,7 @@ func (l *layer) allocate(o *object, index, from, to uint64) {
 	l.resetState(o, index, from, to)
 }
 
+// free records that blocks [from, to) of an object are no longer allocated. It does not change the file.
 func (l *layer) free(o *object, index, from, to uint64) {
 	if o.blocks == nil {
 		return
@@ -140,7 +141,8 @@ func (l *layer) clearProvisional(o *object, from, to uint64) {
 // replace gives an object new bitmaps, and takes ownership of them.
 func (l *layer) replace(o *object, index uint64, blocks, hidden *bitmap) {
 	l.free(o, index, 0, uint64(l.objects.full.count))
-	o.blocks, o.hidden = l.objects.compact(blocks), l.objects.compact(hidden)
+	o.blocks = l.objects.compact(blocks)
+	o.hidden = l.objects.compact(hidden)
 	if o.blocks != nil {
 		l.filled++
 		l.used += uint64(blocks.count)
@@ -160,7 +162,7 @@ func (l *layer) forget(o *object, index uint64) {
 // touch marks an object for the next checkpoint, and all of it for writeback.
 func (l *layer) touch(o *object, index uint64) { l.touchWritten(o, index, l.objectSize) }
 
-// touchWritten is touch for a caller that knows the load of its writes.
+// touchWritten marks an object for the next checkpoint, and adds load bytes to what it has awaiting writeback.
 func (l *layer) touchWritten(o *object, index, load uint64) {
 	o.unwritten = uint32(min(uint64(o.unwritten)+load, l.objectSize))
 	if o.flags&dirty == 0 {
@@ -210,10 +212,12 @@ func (l *layer) holder(index, block, limit uint64) (holder *layer, end uint64) {
 	for ; ; l = l.parent {
 		if o := l.objects.get(index); o != nil {
 			var allocated, hidden bool
-			if allocated, limit = o.blocks.run(block, limit); allocated {
+			allocated, limit = o.blocks.run(block, limit)
+			if allocated {
 				return l, limit
 			}
-			if hidden, limit = o.hidden.run(block, limit); hidden {
+			hidden, limit = o.hidden.run(block, limit)
+			if hidden {
 				return nil, limit
 			}
 		}
@@ -261,7 +265,8 @@ func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 // cover examines an object in the layers from l down to end, exclusive; end may be nil. In data it sets the blocks that
 // are read from those layers, and in covered the blocks through which nothing lower shows.
 func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
-	for blocks := l.objectSize / BlockSize; l != end; l = l.parent {
+	blocks := l.objectSize / BlockSize
+	for ; l != end; l = l.parent {
 		if o := l.objects.get(index); o != nil {
 			for i := range data {
 				if o.blocks != nil {
@@ -273,6 +278,8 @@ func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 				}
 			}
 		}
+
+		// Nothing lower shows beyond the overlap.
 		shown := l.overlapBlocks(index)
 		for w := shown / 64; shown < blocks && w*64 < blocks; w++ {
 			covered[w] |= mask(w, shown, blocks)

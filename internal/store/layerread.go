@@ -55,6 +55,7 @@ func (l *layer) read(index, from uint64, p []byte) error {
 		var err error
 		n := min(uint64(len(p))/BlockSize, checkedBlocks) * BlockSize
 		if within := from % BlockSize; within != 0 || n == 0 {
+			// Only whole blocks can be checked, so a part of one is read through a buffer.
 			block := borrowBlock()
 			if err = l.readShown(index, from/BlockSize, block[:]); err == nil {
 				n = uint64(copy(p, block[within:]))
@@ -80,31 +81,41 @@ func (l *layer) readBlocks(index, first uint64, p []byte) error {
 	if cause == nil {
 		return err
 	}
+
 	bad := &BadBlockError{Layer: l.id, Index: index, Cause: cause}
-	var found *bitmap
+	var damaged *bitmap
 	for i, c := range checks {
 		block := first + uint64(i)
-		if c.State != BlockBad || copy(p[i*BlockSize:], l.bad.substitutes.get(storedBlock{storedObject{l, index}, block})) > 0 {
+		if c.State != BlockBad {
+			continue
+		}
+		substitute := l.bad.substitutes.get(storedBlock{storedObject{l, index}, block})
+		if copied := copy(p[i*BlockSize:], substitute); copied > 0 { // a repair has left the right bytes in memory
 			continue
 		}
 		bad.Blocks = append(bad.Blocks, block)
 		if !l.mayBeTorn(index, block, c) {
-			found, _ = l.objects.with(found, block, block+1)
+			damaged, _ = l.objects.with(damaged, block, block+1)
 		}
 	}
+
 	if len(bad.Blocks) == 0 {
 		return nil
 	}
 	clear(p)
-	if found != nil {
-		l.bad.found(l, index, found, cause)
+	if damaged != nil {
+		l.bad.found(l, index, damaged, cause)
 	}
 	return bad
 }
 
 // mayBeTorn reports whether a block may be bad only because a write to it was interrupted, and will be repeated.
 func (l *layer) mayBeTorn(index, block uint64, c BlockCheck) bool {
-	return l.interrupted.Load() && !c.Unreadable && c.Sum != badChecksum && !l.bad.known(l, index).has(block)
+	if !l.interrupted.Load() {
+		return false
+	}
+	onlyMismatches := !c.Unreadable && c.Sum != badChecksum
+	return onlyMismatches && !l.bad.known(l, index).has(block)
 }
 
 func isBad(c BlockCheck) bool { return c.State == BlockBad }
@@ -116,10 +127,11 @@ func (l *layer) passes(index, first uint64, p []byte) bool {
 	return l.checkData(index, first, p, checks, fromCache) == nil && !slices.ContainsFunc(checks, isBad)
 }
 
-// check is inspect for at most checkedBlocks, with cached checksums. cause is why blocks are bad, or nil if none is.
+// check reads at most checkedBlocks allocated blocks into p, and fills checks with their states. cause is why blocks are
+// bad, or nil if none is. err is a failure that says nothing about the blocks.
 //
-// A second reading decides that a block is bad. The disk may succeed then, and another store that shares the files may
-// have changed a checksum since it was cached.
+// It tries the cached checksums first, but only a second reading decides that a block is bad. The disk may succeed then,
+// and another store that shares the files may have changed a checksum since it was cached.
 func (l *layer) check(index, first uint64, p []byte, checks []BlockCheck) (cause, err error) {
 	cause = l.tryRead(index, first, p, checks, fromCache)
 	switch {
@@ -152,7 +164,11 @@ func (l *layer) checkData(index, first uint64, p []byte, checks []BlockCheck, fr
 	unproven := l.objects.get(index).unproven
 	for i := range uint64(len(checks)) {
 		actual := ChecksumOf(number+i, p[i*BlockSize:][:BlockSize])
-		checks[i] = BlockCheck{State: stateOf(sums[i], actual, unproven.has(first+i)), Provisional: sums[i] == actual.provisional(), Sum: sums[i]}
+		checks[i] = BlockCheck{
+			State:       stateOf(sums[i], actual, unproven.has(first+i)),
+			Provisional: sums[i] == actual.provisional(),
+			Sum:         sums[i],
+		}
 	}
 	return nil
 }
@@ -169,8 +185,8 @@ func (l *layer) readData(off uint64, p []byte) error {
 	return fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err)
 }
 
-// inspect fills p with allocated blocks of an object, from block first on, and checks with what their checksums in the
-// file say about each. Bad blocks are no error, and are not recorded. Data that cannot be read are zeroes.
+// inspect fills p with allocated blocks of an object, from block first on. It fills checks with each block's state
+// according to its checksum in the file. Bad blocks are no error, and are not recorded. Unreadable data are zeroes.
 func (l *layer) inspect(index, first uint64, p []byte, checks []BlockCheck) error {
 	for len(checks) > 0 {
 		piece := checks[:min(len(checks), checkedBlocks)]

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -85,7 +84,8 @@ func (ls *layerStore) shareContent(l, from *layer) error {
 			mine := l.objects.ensure(index)
 			l.replace(mine, index, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
 			mine.version = o.version
-			l.adopt(mine, index, nil, copied{o.unproven, o.provisional, from.bad.known(from, index)})
+			notGood := copied{unproven: o.unproven, provisional: o.provisional, bad: from.bad.known(from, index)}
+			l.adopt(mine, index, nil, notGood)
 			l.touchWritten(mine, index, 0)
 		}
 		return true
@@ -202,6 +202,7 @@ func (c *commit) addObjects(l *layer) {
 		}
 		o.flags = o.flags&^dirty | recorded
 		o.unwritten = 0
+
 		if cap(arena)-len(arena) < objectRecordMax {
 			arena = make([]byte, 0, arenaSize)
 		}
@@ -209,7 +210,8 @@ func (c *commit) addObjects(l *layer) {
 		start := len(arena)
 		arena = appendObject(append(arena, recordVersion), o, l.objects.full, true)
 		arena = sealRecord(arena, start, []byte(bucketObjects), key[:])
-		c.objects = append(c.objects, objectRecord{key, arena[start:len(arena):len(arena)]})
+		encoded := arena[start:len(arena):len(arena)]
+		c.objects = append(c.objects, objectRecord{key, encoded})
 	}
 	l.gone = nil
 	l.changed = nil
@@ -231,7 +233,8 @@ func (ls *layerStore) gatherRecords(c *commit) {
 		l.stale = false
 		l.recorded = true
 	}
-	c.goneLayers, ls.gone = ls.gone, nil
+	c.goneLayers = ls.gone
+	ls.gone = nil
 }
 
 func (l *layer) record() LayerRecord {
@@ -321,12 +324,16 @@ func (ls *layerStore) open(l *layer) error {
 		if ls.files.access == readOnly {
 			return nil
 		}
-		return corrupt("a file of layer %d is missing: %w; put it back, or create it empty to go on with its blocks as damaged", l.id, err)
-	} else if err != nil {
+		return corrupt("a file of layer %d is missing: %w; put it back, or create it empty to go on with its blocks as damaged",
+			l.id, err)
+	}
+	if err != nil {
 		return fmt.Errorf("open layer %d: %w", l.id, err)
 	}
 	l.file = file
-	switch sums, err := ls.files.openLarge(checksumPath(ls.files.dir, l.number), l.layouts.sums); {
+
+	sums, err := ls.files.openLarge(checksumPath(ls.files.dir, l.number), l.layouts.sums)
+	switch {
 	case err == nil:
 		l.sums = newChecksumFile(sums)
 	case !errors.Is(err, fs.ErrNotExist):
@@ -351,7 +358,12 @@ func (ls *layerStore) adoptSpareFiles() error {
 		}
 		data, dataErr := ls.files.openSpare(names, layerPath(ls.files.dir, l.number))
 		sums, sumsErr := ls.files.openSpare(names, checksumPath(ls.files.dir, l.number))
-		l.file, l.sums.file = cmp.Or(data, l.file), cmp.Or(sums, l.sums.file)
+		if data != nil {
+			l.file = data
+		}
+		if sums != nil {
+			l.sums.file = sums
+		}
 		if err := errors.Join(dataErr, sumsErr); err != nil {
 			return fmt.Errorf("open layer %d: %w", l.id, err)
 		}
@@ -363,8 +375,9 @@ func (ls *layerStore) adoptSpareFiles() error {
 	return ls.files.syncFolder() // a killed process may have left their names unsynced
 }
 
-// createMissingChecksums creates the checksum files that an opened store lacks: all in that of an earlier release. If a
-// file was lost, its layer's blocks first become unproven, durably, because an empty file would make them bad.
+// createMissingChecksums creates the checksum files that an opened store lacks. The store of an earlier release lacks
+// all of them. If a file was lost, its layer's blocks first become unproven, durably, because an empty file would make
+// them bad.
 func (ls *layerStore) createMissingChecksums(meta *metadata, lost *lostChecksums) error {
 	var c commit
 	lacking := ls.distrustUnchecked(lost, &c)
@@ -395,7 +408,8 @@ func (ls *layerStore) distrustUnchecked(lost *lostChecksums, c *commit) (lacking
 		if !l.needsFiles() || l.sums.file.Exists() {
 			continue
 		}
-		if lacking = append(lacking, l); l.unproven < l.used {
+		lacking = append(lacking, l)
+		if l.unproven < l.used {
 			l.distrust()
 			c.addObjects(l)
 			lost.add(filepath.Base(checksumPath(ls.files.dir, l.number)))
@@ -418,6 +432,7 @@ func newLayerOf(record LayerRecord) *layer {
 	}
 }
 
+// loadObjects reads the count object records into the tables of the loaded layers, and sums up each layer's counters.
 func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 	files := make(map[uint32]*layer, len(ls.byID))
 	for _, l := range ls.byID {
@@ -430,6 +445,7 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 		if l == nil || index >= l.objects.count {
 			return corrupt("object %d of file %d in the metadata belongs to nothing", index, number)
 		}
+
 		o := l.objects.ensure(index)
 		d.object(o, l.objects)
 		if o.blocks != nil {
@@ -631,6 +647,7 @@ func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 			found.known[filepath.Base(name)] = true
 		}
 	}
+
 	var markers []string
 	for _, name := range names {
 		switch {
@@ -649,6 +666,7 @@ func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 			return fmt.Errorf("clean up the files of layers: %w", err)
 		}
 	}
+
 	for _, name := range f.strays {
 		f.next = max(f.next, fileNumber(name)+1)
 	}
@@ -672,11 +690,17 @@ func (f *layerFiles) renameToStray(path string) error {
 // openLarge opens a file of a layer. It restores parts that were renamed to strays while older metadata were in use.
 func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, error) {
 	file, err := vfs.OpenLarge(f, path, layout)
-	for missing := (*fs.PathError)(nil); f.access == readWrite && errors.As(err, &missing) && errors.Is(err, fs.ErrNotExist); {
-		if failed := f.Rename(missing.Path+straySuffix, missing.Path); errors.Is(failed, fs.ErrNotExist) {
+	for f.access == readWrite {
+		var missing *fs.PathError
+		if !errors.As(err, &missing) || !errors.Is(err, fs.ErrNotExist) {
 			break
-		} else if failed != nil {
-			return nil, failed
+		}
+		renameErr := f.Rename(missing.Path+straySuffix, missing.Path)
+		if errors.Is(renameErr, fs.ErrNotExist) {
+			break // there is no stray either
+		}
+		if renameErr != nil {
+			return nil, renameErr
 		}
 		file, err = vfs.OpenLarge(f, path, layout)
 	}
@@ -697,7 +721,8 @@ func (f *layerFiles) openSpare(names listing, path string) (*vfs.Large, error) {
 	if err != nil || there(".1") { // newer metadata may need it as the first part: see vfs.Large
 		return file, err
 	}
-	if _, err := file.ReadAt(make([]byte, 1), 0); !errors.Is(err, io.EOF) { // an unreadable block is no reason to fail
+	_, err = file.ReadAt(make([]byte, 1), 0)
+	if empty := errors.Is(err, io.EOF); !empty { // an unreadable block is no reason to fail
 		return file, nil
 	}
 	return nil, errors.Join(file.Close(), f.Remove(path))

@@ -52,9 +52,9 @@ func (l *layer) write(o *object, index, first uint64, pieces [][]byte) error {
 func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) error {
 	var buffer [checkedBlocks]Checksum
 	sums := buffer[:0]
-	end := first
+	end := first // the block that is being summed
 	crc := uint32(0)
-	filled := 0
+	filled := 0 // how many of its bytes crc covers; a block may span pieces
 	for _, p := range pieces {
 		for len(p) > 0 {
 			if len(sums) == len(buffer) {
@@ -64,7 +64,9 @@ func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) err
 				sums = sums[:0]
 			}
 			n := min(len(p), BlockSize-filled)
-			crc, filled, p = record.Checksum(crc, p[:n]), filled+n, p[n:]
+			crc = record.Checksum(crc, p[:n])
+			filled += n
+			p = p[n:]
 			if filled == BlockSize {
 				sums = append(sums, placeCRC(l.blockNumber(index, end), crc))
 				end++
@@ -94,9 +96,9 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 		return err
 	}
 	change(content[from%BlockSize:][:to-from], from)
+
 	number := l.blockNumber(index, block)
 	sum := noChecksum
-	when := writeLater
 	switch {
 	case was.State == BlockBad:
 		sum = badChecksum
@@ -105,20 +107,24 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 	case was.State != BlockUnproven:
 		sum = ChecksumOf(number, content[:])
 	}
+	when := writeLater
 	if o.blocks.has(block) { // replay will check this block again, so its checksum must survive a kill
 		when = writeNow
 	}
-	if was.State == BlockBad { // or replay would take the mismatch for a torn write
+	if was.State == BlockBad { // durably first, or replay would take the mismatch for a torn write
 		if err := l.markBad(index, block); err != nil {
 			return err
 		}
 	}
-	if err := l.writeFile(number*BlockSize, content[:]); err != nil { // a disk rejects less if the block is unreadable
+
+	// The whole block is written, because a disk rejects a smaller write to an unreadable block.
+	if err := l.writeFile(number*BlockSize, content[:]); err != nil {
 		return err
 	}
 	if err := l.setChecksums(index, block, []Checksum{sum}, when); err != nil {
 		return err
 	}
+
 	l.allocate(o, index, block, block+1)
 	switch {
 	case was.State == BlockBad:
@@ -136,7 +142,8 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, error) {
 	block := from / BlockSize
 	holder, _ := l.holder(index, block, block+1)
-	if holder == nil || (from%BlockSize == 0 && index*l.objectSize+to >= l.size) { // all of the image's last block changes
+	coversLastBlock := from%BlockSize == 0 && index*l.objectSize+to >= l.size // none of its old content remains
+	if holder == nil || coversLastBlock {
 		clear(p)
 		return BlockCheck{State: BlockHole}, nil
 	}
@@ -200,10 +207,11 @@ func (l *layer) discard(o *object, index, from, to uint64) error {
 	if err := l.zeroPart(o, index, end, to); err != nil {
 		return err
 	}
-	if first, end := start/BlockSize, end/BlockSize; first < end {
-		l.free(o, index, first, end)
-		if shown := l.overlapBlocks(index); first < shown {
-			l.objects.hide(o, first, min(end, shown))
+	firstBlock, endBlock := start/BlockSize, end/BlockSize
+	if firstBlock < endBlock {
+		l.free(o, index, firstBlock, endBlock)
+		if shown := l.overlapBlocks(index); firstBlock < shown {
+			l.objects.hide(o, firstBlock, min(endBlock, shown))
 		}
 	}
 	return nil
@@ -271,7 +279,7 @@ func (c BlockCheck) carriedSum(number uint64, data []byte) Checksum {
 // copied is the blocks of a copy that are not good. Any bitmap may be nil.
 type copied struct{ unproven, provisional, bad *bitmap }
 
-// add adds the blocks from first on, which belong to a table.
+// add records which of the checked blocks, from block first on, are not good. t is the table of their layer.
 func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
 	for i, check := range checks {
 		switch block := first + uint64(i); {
@@ -342,10 +350,13 @@ func (l *layer) isMarkedBad(index, block uint64) bool {
 	return l.readChecksums(index, block, sum[:]) == nil && sum[0] == badChecksum
 }
 
-// markUnproven makes those of some blocks unproven that are allocated and fail their checksums.
+// markUnproven sets the unproven bits of the given blocks, as far as they are allocated. A block that matches its
+// checksum stays good.
 func (l *layer) markUnproven(o *object, index uint64, blocks *bitmap) {
 	before := l.unproven
-	for from, to := range blocks.except(blocks.except(o.blocks, nil), nil).ranges {
+	unallocated := blocks.except(o.blocks, nil)
+	allocated := blocks.except(unallocated, nil)
+	for from, to := range allocated.ranges {
 		l.setUnproven(o, from, to)
 	}
 	if l.unproven != before {

@@ -31,12 +31,15 @@ func (c *lostChecksums) set(names []string) {
 }
 
 func (c *lostChecksums) add(name string) {
-	names := slices.Compact(slices.Sorted(slices.Values(append(c.current(), name))))
+	names := append(c.current(), name)
+	slices.Sort(names)
+	names = slices.Compact(names)
 	c.set(names[:min(len(names), namedFilesMax)])
 }
 
 func (c *lostChecksums) store(tx *bbolt.Tx) error {
-	return put(tx, bucketMain, []byte(keyLostChecksums), appendString([]byte{recordVersion}, strings.Join(c.current(), " ")))
+	record := appendString([]byte{recordVersion}, strings.Join(c.current(), " "))
+	return put(tx, bucketMain, []byte(keyLostChecksums), record)
 }
 
 func (c *lostChecksums) load(tx *bbolt.Tx) error {
@@ -50,7 +53,8 @@ func (c *lostChecksums) load(tx *bbolt.Tx) error {
 	return err
 }
 
-// gather forgets the files unless blocks still lack checksums. It returns the function that stores that, or nil.
+// gather forgets the files unless lacking reports that blocks still lack checksums. It returns the function that deletes
+// their record, or nil if the record stays as it is.
 func (c *lostChecksums) gather(lacking func() bool) func(*bbolt.Tx) error {
 	if len(c.current()) == 0 || lacking() {
 		return nil

@@ -146,7 +146,8 @@ func RecordDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err e
 	f := markerFile{fs: fsys, dir: dir, name: damageName}
 	if err = f.create(); err == nil {
 		if intact, _ := f.read(&seen); !intact { // an unreadable marker is rewritten
-			seen, err = requested, f.store(encodeMarker(requested))
+			seen = requested
+			err = f.store(encodeMarker(requested))
 		}
 	}
 	if err = cmp.Or(err, f.close()); err == nil {
@@ -233,15 +234,17 @@ func (f *markerFile) write(b []byte) error {
 
 // store overwrites the marker durably. It also syncs the folder if it has to create the file.
 func (f *markerFile) store(b []byte) error {
-	made := f.file == nil
-	err := f.write(b)
-	if err == nil {
-		err = f.file.Sync()
+	isNew := f.file == nil
+	if err := f.write(b); err != nil {
+		return err
 	}
-	if err == nil && made {
-		err = f.fs.SyncDir(f.dir)
+	if err := f.file.Sync(); err != nil {
+		return err
 	}
-	return err
+	if isNew {
+		return f.fs.SyncDir(f.dir)
+	}
+	return nil
 }
 
 func (f *markerFile) close() error {

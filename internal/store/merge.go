@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"fmt"
 	"syscall"
 )
@@ -10,22 +9,27 @@ import (
 // references lower. again is true if the next step can follow at once. If it is false without an error, the remaining
 // objects must wait for a checkpoint. checkpointing and applying are held.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
-	upper.pulled, upper.plan = 0, pullPlan{} // pulled data may move down again
+	upper.pulled = 0 // pulled data may move down again
+	upper.plan = pullPlan{}
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
 	}
+
 	if c.movesUp(work{lower, upper}) {
-		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) error { return c.moveUp(lower, upper, index, o) })
+		moveUp := func(index uint64, o *object) error { return c.moveUp(lower, upper, index, o) }
+		done, err := c.moveObjects(lower, 0, moveUp)
 		if err == nil && done {
 			c.dropLower(lower, upper)
 		}
 		return err == nil, err
 	}
-	sink := func(index uint64, o *object) error { return c.moveDown(lower, upper, index, o) }
-	done, err := c.moveObjects(upper, dirty, sink)
+
+	moveDown := func(index uint64, o *object) error { return c.moveDown(lower, upper, index, o) }
+	done, err := c.moveObjects(upper, dirty, moveDown)
 	if err != nil || !done {
 		return err == nil, err
 	}
+
 	// The remaining objects are dirty. If they are small, checkpoint and move them while applying is blocked. Otherwise
 	// wait for a later checkpoint: taking one per step is useless while as much is written in between.
 	if upper.used*BlockSize > c.step.bytes {
@@ -42,7 +46,7 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 		if snap != nil {
 			c.layers.freed = append(c.layers.freed, snap.freed...) // for the next checkpoint
 		}
-		if done, err := c.moveObjects(upper, dirty, sink); err != nil || !done {
+		if done, err := c.moveObjects(upper, dirty, moveDown); err != nil || !done {
 			return err == nil, err
 		}
 	}
@@ -57,7 +61,8 @@ func (c *Compactor) movesUp(w work) bool {
 		return true
 	}
 	if c.measured != w { // cached, because it visits every object
-		c.measured, c.lowerCovered = w, w.uncovered() < w.upper.used
+		c.lowerCovered = w.uncovered() < w.upper.used
+		c.measured = w
 	}
 	return c.lowerCovered && !w.upper.shared()
 }
@@ -65,7 +70,8 @@ func (c *Compactor) movesUp(w work) bool {
 // uncovered returns how many blocks of the lower layer the upper one neither has nor hides.
 func (w work) uncovered() (blocks uint64) {
 	w.lower.objects.each(0, func(index uint64, o *object) bool {
-		switch above := w.upper.objects.get(index); {
+		above := w.upper.objects.get(index)
+		switch {
 		case o.blocks == nil:
 		case above == nil || above.version == 0:
 			blocks += uint64(o.blocks.count)
@@ -104,7 +110,8 @@ func aligned(lower, upper *layer) bool {
 // align drops the data of the lower layer that the upper one does not show, and gives it the upper one's floor and
 // size.
 func (c *Compactor) align(lower, upper *layer) {
-	defer c.catalogue.lockLayer(upper)()
+	unlock := c.catalogue.lockLayer(upper)
+	defer unlock()
 	blocks := lower.objectSize / BlockSize
 	lower.objects.each(0, func(index uint64, o *object) bool {
 		shown := upper.overlapBlocks(index)
@@ -131,6 +138,7 @@ func (c *Compactor) align(lower, upper *layer) {
 		}
 		return true
 	})
+
 	if upper.floor != 0 {
 		lower.floor = upper.floor
 		lower.floorEnd = upper.floorEnd
@@ -155,7 +163,8 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 	if err != nil {
 		return err
 	}
-	defer c.catalogue.lockObject(upper, index)()
+	unlock := c.catalogue.lockObject(upper, index)
+	defer unlock()
 	below := lower.objects.ensure(index)
 	below.version = o.version
 	lower.adopt(below, index, o.blocks, moved)
@@ -183,7 +192,8 @@ func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	if err != nil {
 		return err
 	}
-	defer c.catalogue.lockObject(upper, index)()
+	unlock := c.catalogue.lockObject(upper, index)
+	defer unlock()
 	if above.version == 0 {
 		above.version = o.version
 	}
@@ -213,7 +223,7 @@ func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (r
 	}
 	defer c.buffers.Put(buffer)
 	var states [checkedBlocks]BlockCheck
-	var unread error
+	var unreadable error // for the last unreadable block
 	for first, end := range blocks.ranges {
 		for ; first < end; first += checkedBlocks {
 			checks := states[:min(end-first, checkedBlocks)]
@@ -224,7 +234,9 @@ func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (r
 			if err := to.writeBlocks(index, first, p, checks); err != nil {
 				return result, err
 			}
-			unread = cmp.Or(from.recordUnreadable(index, first, checks), unread)
+			if err := from.recordUnreadable(index, first, checks); err != nil {
+				unreadable = err
+			}
 			result.add(to.objects, first, checks)
 			c.copied += uint64(len(p))
 		}
@@ -232,11 +244,11 @@ func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (r
 	if c.copied-before >= uint64(len(buffer)) {
 		to.file.StartWriteback(int64(index*to.objectSize), int64(to.objectSize))
 	}
-	return result, unread
+	return result, unreadable
 }
 
-// recordUnreadable records the unreadable ones of the blocks that a layer shows from first on. It returns a
-// [*BadBlockError] if there is one.
+// recordUnreadable records as damaged the blocks that checks reports as unreadable. checks describes the blocks that the
+// layer shows from first on. It returns a [*BadBlockError] for the last unreadable block, if there is one.
 func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err error) {
 	for i, check := range checks {
 		if !check.Unreadable {
@@ -263,7 +275,8 @@ func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) (c
 
 // dropLower removes the emptied lower layer after a merge upwards.
 func (c *Compactor) dropLower(lower, upper *layer) {
-	defer c.catalogue.lockLayer(upper)()
+	unlock := c.catalogue.lockLayer(upper)
+	defer unlock()
 	upper.parent = lower.parent
 	upper.overlap = lower.overlap
 	upper.floor = lower.floor
@@ -282,21 +295,25 @@ func (c *Compactor) dropUpper(lower, upper *layer) {
 			defer img.unlockAll()
 		}
 	}
-	defer c.catalogue.lockLayer(upper)()
+	unlock := c.catalogue.lockLayer(upper)
+	defer unlock()
+
 	if lower.recorded {
 		c.layers.gone = append(c.layers.gone, lower.id)
 	}
-	gone, recorded := lower.id, upper.recorded
+	oldID := lower.id
+	upperRecorded := upper.recorded
 	upper.recorded = false // the lower layer takes over its record
 	c.layers.drop(upper)
 	c.core.mu.Lock()
-	delete(c.layers.byID, gone)
+	delete(c.layers.byID, oldID)
 	lower.id = upper.id
 	lower.owner = upper.owner
 	lower.stale = true
-	lower.recorded = recorded
+	lower.recorded = upperRecorded
 	c.layers.byID[lower.id] = lower
 	c.core.mu.Unlock()
+
 	for _, l := range c.layers.byID {
 		if l.parent == upper {
 			l.parent = lower
@@ -321,7 +338,8 @@ func (c *Compactor) dropUpper(lower, upper *layer) {
 // too. It returns how many objects remain to be examined. After the last one it detaches the layer from its parent.
 func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
-	for until := c.copied + min(maxBytes, c.step.bytes); l.pulled < end && c.copied < until; {
+	until := c.copied + min(maxBytes, c.step.bytes)
+	for l.pulled < end && c.copied < until {
 		whole, err := c.pullObject(l, l.pulled, nil, until-c.copied)
 		if err != nil {
 			return 0, err
@@ -334,7 +352,9 @@ func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error)
 	if l.pulled < end {
 		return end - l.pulled, nil
 	}
-	defer c.catalogue.lockLayer(l)()
+
+	unlock := c.catalogue.lockLayer(l)
+	defer unlock()
 	parent := l.parent
 	l.parent = nil
 	l.overlap = 0
@@ -357,7 +377,8 @@ func (l *layer) nextToPull(index uint64) uint64 {
 // unfinished merge has moved the floor down.
 func (c *Compactor) pullVersion(l *layer, index uint64) {
 	if version := l.version(index); version != 0 && !l.floored(index) && l.objects.version(index) == 0 {
-		defer c.catalogue.lockObject(l, index)()
+		unlock := c.catalogue.lockObject(l, index)
+		defer unlock()
 		o := l.objects.ensure(index)
 		o.version = version
 		l.touch(o, index)
@@ -368,7 +389,8 @@ func (c *Compactor) pullVersion(l *layer, index uint64) {
 // true if nothing of the object remains to be copied.
 func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint64) (whole bool, err error) {
 	shown := l.inheritedBlocks(end, index)
-	if whole = shown.keepFirst(blockEnd(maxBytes) / BlockSize); shown.count == 0 {
+	whole = shown.keepFirst(blockEnd(maxBytes) / BlockSize)
+	if shown.count == 0 {
 		return true, nil
 	}
 	pulled, err := c.copyBlocks(l, l.parent, index, shown)
@@ -376,7 +398,8 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint
 		return false, fmt.Errorf("pull %s: %w", layerObjectName(l.id, index), err)
 	}
 	version := l.version(index)
-	defer c.catalogue.lockObject(l, index)()
+	unlock := c.catalogue.lockObject(l, index)
+	defer unlock()
 	o := l.objects.ensure(index)
 	o.version = version
 	l.adopt(o, index, shown, pulled)

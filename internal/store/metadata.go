@@ -150,9 +150,8 @@ func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) 
 				return err
 			}
 		}
-		return put(tx, bucketMain, []byte(keyState), appendState([]byte{recordVersion}, state{
-			nextImage: 1, nextSnapshot: 1, nextLayer: 1, nextFile: nextFile,
-		}))
+		initial := state{nextImage: 1, nextSnapshot: 1, nextLayer: 1, nextFile: nextFile}
+		return put(tx, bucketMain, []byte(keyState), appendState([]byte{recordVersion}, initial))
 	})
 	if err := errors.Join(err, m.close()); err != nil {
 		return fmt.Errorf("create metadata %s: %w", path, err)
@@ -222,7 +221,7 @@ func (m *metadata) update(f func(tx *bbolt.Tx) error) error {
 		returned = true
 		return err
 	})
-	if !returned {
+	if !returned { // the transaction has panicked
 		m.broken = err
 	}
 	var stampErr error
@@ -244,7 +243,8 @@ func each(tx *bbolt.Tx, bucket string, keySize int, count uint64, f func(key []b
 	var last []byte
 	found := uint64(0)
 	err := tx.Bucket([]byte(bucket)).ForEach(func(key, value []byte) error {
-		if len(key) != keySize || (last != nil && bytes.Compare(last, key) >= 0) {
+		outOfOrder := last != nil && bytes.Compare(last, key) >= 0
+		if len(key) != keySize || outOfOrder {
 			return corrupt("the keys of %s in the metadata are damaged at %x", bucket, key)
 		}
 		last = key
@@ -322,7 +322,8 @@ func (m *metadata) store(c *commit) error {
 		if err := c.storeHistory(tx); err != nil {
 			return err
 		}
-		for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.vault, c.damage, c.lostChecksums} {
+		optional := []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients, c.schedules, c.vault, c.damage, c.lostChecksums}
+		for _, store := range optional {
 			if store == nil {
 				continue
 			}
@@ -486,11 +487,11 @@ func putFileFailures(tx *bbolt.Tx, all map[uint32]fileFailure) error {
 		return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFileFailures))
 	}
 	b := binary.AppendUvarint([]byte{recordVersion}, uint64(len(all)))
-	for number, u := range all {
-		for _, v := range []uint64{uint64(number), u.count, uint64(u.until)} {
-			b = binary.AppendUvarint(b, v)
-		}
-		b = appendString(b, u.cause)
+	for number, failure := range all {
+		b = binary.AppendUvarint(b, uint64(number))
+		b = binary.AppendUvarint(b, failure.count)
+		b = binary.AppendUvarint(b, uint64(failure.until))
+		b = appendString(b, failure.cause)
 	}
 	return put(tx, bucketMain, []byte(keyFileFailures), b)
 }
@@ -544,33 +545,37 @@ func confirmDamage(path string, err error) error {
 	if fault.CodeOf(err) != fault.Corrupt {
 		return err
 	}
-	file, failed := os.Open(path)
-	if failed == nil {
-		_, failed = io.Copy(io.Discard, file)
+	file, readErr := os.Open(path)
+	if readErr == nil {
+		_, readErr = io.Copy(io.Discard, file)
 		_ = file.Close() // it was only read
 	}
-	if failed != nil {
-		return fmt.Errorf("read metadata: %w", vfs.ExplainFileLimit(failed))
+	if readErr != nil {
+		return fmt.Errorf("read metadata: %w", vfs.ExplainFileLimit(readErr))
 	}
 	return err
 }
 
-// root returns the root page of the newest valid meta page.
+// root returns the root page of the newest valid meta page. ok is false if neither meta page is valid.
 func (p *pageFile) root() (root uint64, ok bool, err error) {
+	const rootAt, transactionAt, checksumAt = 16, 48, 56 // offsets in a meta page's record
 	newest := uint64(0)
 	for number := range uint64(2) {
 		meta := make([]byte, metaLength)
-		if _, err := p.file.ReadAt(meta, int64(number*p.size+pageHeader)); errors.Is(err, io.EOF) {
+		_, err := p.file.ReadAt(meta, int64(number*p.size+pageHeader))
+		if errors.Is(err, io.EOF) {
 			continue
-		} else if err != nil { // bbolt would call the file invalid
+		}
+		if err != nil { // bbolt would call the file invalid
 			return 0, false, fmt.Errorf("read page %d of the metadata: %w", number, err)
 		}
+
 		sum := fnv.New64a()
 		_, _ = sum.Write(meta[:metaLength-8]) // never fails
 		word := func(at int) uint64 { return binary.LittleEndian.Uint64(meta[at:]) }
-		valid := binary.LittleEndian.Uint32(meta) == metaMagic && sum.Sum64() == word(56)
-		if tx := word(48); valid && (!ok || tx > newest) {
-			root = word(16)
+		valid := binary.LittleEndian.Uint32(meta) == metaMagic && sum.Sum64() == word(checksumAt)
+		if tx := word(transactionAt); valid && (!ok || tx > newest) {
+			root = word(rootAt)
 			newest = tx
 			ok = true
 		}
@@ -580,7 +585,7 @@ func (p *pageFile) root() (root uint64, ok bool, err error) {
 
 // page checks a page and everything below it.
 func (p *pageFile) page(number uint64) error {
-	if number < 2 || number >= p.pages || p.seen[number] {
+	if number < 2 || number >= p.pages || p.seen[number] { // pages 0 and 1 are the meta pages
 		return corrupt("page %d of the metadata is out of range or referenced twice", number)
 	}
 	p.seen[number] = true
@@ -588,10 +593,12 @@ func (p *pageFile) page(number uint64) error {
 	if _, err := p.file.ReadAt(head, int64(number*p.size)); err != nil {
 		return fmt.Errorf("read page %d of the metadata: %w", number, err)
 	}
-	overflow := uint64(binary.LittleEndian.Uint32(head[12:]))
-	if overflow > pageOverflows || number+overflow >= p.pages || binary.LittleEndian.Uint64(head) != number {
+	storedNumber := binary.LittleEndian.Uint64(head)
+	overflow := uint64(binary.LittleEndian.Uint32(head[12:])) // how many further pages it spans
+	if overflow > pageOverflows || number+overflow >= p.pages || storedNumber != number {
 		return corrupt("page %d of the metadata contradicts itself", number)
 	}
+
 	content := make([]byte, (overflow+1)*p.size)
 	if _, err := p.file.ReadAt(content, int64(number*p.size)); err != nil {
 		return fmt.Errorf("read page %d of the metadata: %w", number, err)
@@ -610,22 +617,26 @@ func (p *pageFile) elements(number uint64, content []byte) error {
 		element := content[pageHeader*(i+1):]
 		word := func(n int) uint64 { return uint64(binary.LittleEndian.Uint32(element[4*n:])) }
 		if flags == pageBranch {
-			if word(0)+word(1) > uint64(len(element)) {
+			keyAt, keySize := word(0), word(1)
+			if keyAt+keySize > uint64(len(element)) {
 				return corrupt("page %d of the metadata points outside of itself", number)
 			}
-			if err := p.page(binary.LittleEndian.Uint64(element[8:])); err != nil {
+			child := binary.LittleEndian.Uint64(element[8:])
+			if err := p.page(child); err != nil {
 				return err
 			}
 			continue
 		}
-		value := word(1) + word(2)
-		if value+word(3) > uint64(len(element)) {
+
+		leafFlags, keyAt, keySize, valueSize := word(0), word(1), word(2), word(3)
+		valueAt := keyAt + keySize
+		if valueAt+valueSize > uint64(len(element)) {
 			return corrupt("page %d of the metadata points outside of itself", number)
 		}
-		if word(0)&leafBucket == 0 {
+		if leafFlags&leafBucket == 0 {
 			continue
 		}
-		if err := p.bucket(number, element[value:value+word(3)]); err != nil {
+		if err := p.bucket(number, element[valueAt:valueAt+valueSize]); err != nil {
 			return err
 		}
 	}

@@ -23,7 +23,8 @@ func stampOf(file *os.File) (s fileStamp, err error) {
 	}
 	s.size = info.Size()
 	for page := range s.metas {
-		if _, err := file.ReadAt(s.metas[page][:], int64(page*os.Getpagesize()+pageHeader)); err != nil && !errors.Is(err, io.EOF) {
+		off := int64(page*os.Getpagesize() + pageHeader)
+		if _, err := file.ReadAt(s.metas[page][:], off); err != nil && !errors.Is(err, io.EOF) {
 			return s, fmt.Errorf("read metadata: %w", err)
 		}
 	}

@@ -40,8 +40,14 @@ const expectedSize = 4
 
 // wellFormed reports whether the copy has data for exactly its allocated blocks, and at most one state for each.
 func (c *ObjectCopy) wellFormed() bool {
-	return c.Same == nil && BlockSet(c.Blocks).Count()*BlockSize == len(c.Data) && c.Bad.Count()*expectedSize == len(c.Expected) &&
-		c.Good.Intersect(c.Bad) == nil && c.Good.Union(c.Bad).Except(c.Blocks) == nil
+	hasAllData := c.Same == nil && BlockSet(c.Blocks).Count()*BlockSize == len(c.Data)
+	hasAllExpected := c.Bad.Count()*expectedSize == len(c.Expected)
+	if !hasAllData || !hasAllExpected {
+		return false
+	}
+	goodAndBad := c.Good.Intersect(c.Bad)
+	unallocated := c.Good.Union(c.Bad).Except(c.Blocks)
+	return goodAndBad == nil && unallocated == nil
 }
 
 func (c *ObjectCopy) errContradicts() error {
@@ -55,8 +61,12 @@ func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden 
 	}
 	blocks = copiedBitmap(c.Blocks, full)
 	hidden = copiedBitmap(c.Hidden, full)
-	if blocks == nil || hidden == nil || !c.wellFormed() || blocks.intersects(hidden) ||
-		(c.Version == 0 && blocks.count+hidden.count > 0) || max(c.Version, c.AtLeast) > c.AtMost {
+	if blocks == nil || hidden == nil || !c.wellFormed() {
+		return nil, nil, c.errContradicts()
+	}
+	lacksVersion := c.Version == 0 && blocks.count+hidden.count > 0
+	beyondAtMost := max(c.Version, c.AtLeast) > c.AtMost
+	if blocks.intersects(hidden) || lacksVersion || beyondAtMost {
 		return nil, nil, c.errContradicts()
 	}
 	return blocks, hidden, nil
@@ -92,8 +102,8 @@ func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 	mine := bitmap{words: c.Blocks}
 	theirs := bitmap{words: have}
 	same := make([]uint64, len(have))
-	rest := c.Data[:0]
-	data := c.Data
+	kept := c.Data[:0] // the blocks that stay, moved together in place
+	data := c.Data     // the blocks that are not examined yet
 	found := false
 	for block := range uint64(64 * len(have)) {
 		var theirDigest []byte
@@ -101,21 +111,22 @@ func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 			if len(digests) < DigestSize {
 				break
 			}
-			theirDigest, digests = digests[:DigestSize], digests[DigestSize:]
+			theirDigest = digests[:DigestSize]
+			digests = digests[DigestSize:]
 		}
 		if !mine.has(block) {
 			continue
 		}
-		d := data[:BlockSize]
+		content := data[:BlockSize]
 		data = data[BlockSize:]
-		if theirDigest != nil && digestOf(d) == Digest(theirDigest) {
+		if theirDigest != nil && digestOf(content) == Digest(theirDigest) {
 			same[block/64] |= 1 << (block % 64)
 			found = true
 			continue
 		}
-		rest = append(rest, d...)
+		kept = append(kept, content...)
 	}
-	c.Data = append(rest, data...)
+	c.Data = append(kept, data...)
 	if found {
 		c.Same = same
 	}
@@ -130,16 +141,18 @@ func (c *ObjectCopy) RestoreOmitted(local ObjectCopy) error {
 	if len(c.Same) != len(c.Blocks) || len(c.Same) != len(local.Blocks) {
 		return corrupt("a copy lacks blocks that it cannot have")
 	}
+
 	all := bitmap{words: c.Blocks}
 	same := bitmap{words: c.Same}
 	have := bitmap{words: local.Blocks}
 	all.recount()
 	whole := make([]byte, 0, all.count*BlockSize)
-	rest, mine := c.Data, local.Data
+	received, localData := c.Data, local.Data // what is left of each
 	for block := range uint64(64 * len(c.Same)) {
 		var own []byte
 		if have.has(block) {
-			own, mine = mine[:BlockSize], mine[BlockSize:]
+			own = localData[:BlockSize]
+			localData = localData[BlockSize:]
 		}
 		switch {
 		case same.has(block):
@@ -148,13 +161,14 @@ func (c *ObjectCopy) RestoreOmitted(local ObjectCopy) error {
 			}
 			whole = append(whole, own...)
 		case all.has(block):
-			if len(rest) < BlockSize {
+			if len(received) < BlockSize {
 				return corrupt("a copy ends before block %d", block)
 			}
-			whole, rest = append(whole, rest[:BlockSize]...), rest[BlockSize:]
+			whole = append(whole, received[:BlockSize]...)
+			received = received[BlockSize:]
 		}
 	}
-	c.Data = append(whole, rest...)
+	c.Data = append(whole, received...)
 	c.Same = nil
 	return nil
 }
@@ -168,7 +182,9 @@ func (d Digest) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, d[:
 
 // UnmarshalText reads what MarshalText writes.
 func (d *Digest) UnmarshalText(text []byte) error {
-	if n, err := hex.Decode(d[:], text[:min(len(text), 2*len(d))]); err != nil || n < len(d) || len(text) > 2*len(d) {
+	digits := 2 * len(d)
+	n, err := hex.Decode(d[:], text[:min(len(text), digits)])
+	if err != nil || n < len(d) || len(text) > digits {
 		return fmt.Errorf("%.40q is not a digest", text)
 	}
 	return nil
@@ -182,7 +198,8 @@ func BlockDigests(dst []Digest, content []byte) []Digest {
 		block := content[:min(BlockSize, len(content))]
 		content = content[len(block):]
 		if len(block) < BlockSize {
-			clear(padded[copy(padded[:], block):])
+			n := copy(padded[:], block)
+			clear(padded[n:])
 			block = padded[:]
 		}
 		dst = append(dst, digestOf(block))

@@ -102,7 +102,8 @@ func (t *table) get(index uint64) *object {
 	if index >= t.count {
 		return nil
 	}
-	return t.groups[index/objectsPerGroup].Load().child(index / objectsPerPage).child(index)
+	g := t.groups[index/objectsPerGroup].Load()
+	return g.child(index / objectsPerPage).child(index) // a nil branch has no children
 }
 
 // version returns an object's version, 0 when it was never touched.
@@ -131,13 +132,15 @@ func (t *table) any() (found bool) {
 // seek returns the first object among [index, end), or nil and end if there is none. end is at most count.
 func (t *table) seek(index, end uint64) (*object, uint64) {
 	for index < end {
-		p, pages := t.groups[index/objectsPerGroup].Load().seek(index / objectsPerPage)
-		if pages > 0 {
-			index = (index/objectsPerPage + pages) * objectsPerPage
+		g := t.groups[index/objectsPerGroup].Load()
+		p, skippedPages := g.seek(index / objectsPerPage)
+		if skippedPages > 0 {
+			index = (index/objectsPerPage + skippedPages) * objectsPerPage
 			continue
 		}
-		o, objects := p.seek(index)
-		if index += objects; o != nil && index < end {
+		o, skippedObjects := p.seek(index)
+		index += skippedObjects
+		if o != nil && index < end {
 			return o, index
 		}
 	}
@@ -150,26 +153,33 @@ func (t *table) nextIndex(index uint64) uint64 {
 	if index >= t.count {
 		return t.count
 	}
-	_, next := t.seek(index+1, min(t.count, (index/objectsPerGroup+1)*objectsPerGroup))
+	groupEnd := (index/objectsPerGroup + 1) * objectsPerGroup
+	_, next := t.seek(index+1, min(t.count, groupEnd))
 	return next
 }
 
 // each calls f with every object from index first on, until f returns false. f may remove the object.
 func (t *table) each(first uint64, f func(index uint64, o *object) bool) {
-	for o, index := t.seek(first, t.count); o != nil && f(index, o); {
+	o, index := t.seek(first, t.count)
+	for o != nil && f(index, o) {
 		o, index = t.seek(index+1, t.count)
 	}
 }
 
 // ensure returns an object, and adds it if necessary. index must be below count.
 func (t *table) ensure(index uint64) *object {
-	return ensureChild(ensureChild(&t.groups[index/objectsPerGroup], index/objectsPerPage), index).Load()
+	pageSlot := ensureChild(&t.groups[index/objectsPerGroup], index/objectsPerPage)
+	return ensureChild(pageSlot, index).Load()
 }
 
 // remove removes an object, which must exist, and the page and the group that this leaves empty.
 func (t *table) remove(index uint64) {
 	root := &t.groups[index/objectsPerGroup]
-	if g := root.Load(); g.child(index/objectsPerPage).removeChild(index) && g.removeChild(index/objectsPerPage) {
+	g := root.Load()
+	if pageEmpty := g.child(index / objectsPerPage).removeChild(index); !pageEmpty {
+		return
+	}
+	if groupEmpty := g.removeChild(index / objectsPerPage); groupEmpty {
 		root.Store(nil)
 	}
 }
@@ -287,6 +297,7 @@ func mask(w, from, to uint64) uint64 {
 	return ^uint64(0) >> (64 - (hi - lo)) << lo
 }
 
+// set sets blocks [from, to), and returns how many were clear before.
 func (b *bitmap) set(from, to uint64) (added int) {
 	for w := from / 64; w*64 < to; w++ {
 		m := mask(w, from, to)
@@ -297,6 +308,7 @@ func (b *bitmap) set(from, to uint64) (added int) {
 	return added
 }
 
+// clear clears blocks [from, to), and returns how many were set before.
 func (b *bitmap) clear(from, to uint64) (removed int) {
 	for w := from / 64; w*64 < to; w++ {
 		m := mask(w, from, to)
@@ -328,6 +340,7 @@ func (b *bitmap) run(from, limit uint64) (allocated bool, end uint64) {
 	}
 	allocated = b.has(from)
 	for at := from; at < limit; at = (at/64 + 1) * 64 {
+		// Find the first block from at on that is in the other state, as the lowest set bit of word.
 		word := b.words[at/64] >> (at % 64)
 		if allocated {
 			word = ^word
@@ -387,8 +400,12 @@ func (b *bitmap) runs(limit uint64, f func(from, to uint64) error) error {
 
 // ranges yields each run of blocks that are set. A nil bitmap has none.
 func (b *bitmap) ranges(yield func(from, to uint64) bool) {
-	for at := uint64(0); b != nil && at < uint64(64*len(b.words)); {
-		set, end := b.run(at, uint64(64*len(b.words)))
+	if b == nil {
+		return
+	}
+	limit := uint64(64 * len(b.words))
+	for at := uint64(0); at < limit; {
+		set, end := b.run(at, limit)
 		if set && !yield(at, end) {
 			return
 		}
@@ -435,7 +452,7 @@ func (b *bitmap) keepFirst(n uint64) bool {
 	}
 	for i := range b.words {
 		for uint64(bits.OnesCount64(b.words[i])) > n {
-			b.words[i] &^= 1 << (bits.Len64(b.words[i]) - 1)
+			b.words[i] &^= 1 << (bits.Len64(b.words[i]) - 1) // the highest set bit
 		}
 		n -= uint64(bits.OnesCount64(b.words[i]))
 	}

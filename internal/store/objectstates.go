@@ -11,7 +11,9 @@ func (c *ObjectCopy) fill(blocks *bitmap, inspect func(first uint64, p []byte, c
 	if blocks == nil {
 		return nil
 	}
-	c.Blocks, c.Data = blocks.blockSet(), slices.Grow(c.Data, blocks.count*BlockSize)[:blocks.count*BlockSize]
+	c.Blocks = blocks.blockSet()
+	size := blocks.count * BlockSize
+	c.Data = slices.Grow(c.Data, size)[:size]
 	checks := make([]BlockCheck, blocks.count)
 	if err := c.eachRun(checks, inspect); err != nil {
 		return err
@@ -33,7 +35,7 @@ func (c *ObjectCopy) eachRun(checks []BlockCheck, f func(first uint64, p []byte,
 	return nil
 }
 
-// allocated yields each allocated block after its place among them.
+// allocated yields, for each allocated block, its place among the allocated blocks and its number in the object.
 func (c *ObjectCopy) allocated() iter.Seq2[int, uint64] {
 	return slices.All(slices.Collect(BlockSet(c.Blocks).All()))
 }
@@ -50,7 +52,8 @@ func (c *ObjectCopy) checks() []BlockCheck {
 		case c.Good.Has(block):
 			checks[i].State = BlockGood
 		case c.Bad.Has(block):
-			checks[i], expected = BlockCheck{State: BlockBad, Sum: Checksum(binary.LittleEndian.Uint32(expected))}, expected[expectedSize:]
+			checks[i] = BlockCheck{State: BlockBad, Sum: Checksum(binary.LittleEndian.Uint32(expected))}
+			expected = expected[expectedSize:]
 		default:
 			checks[i].State = BlockUnproven
 		}
@@ -92,10 +95,11 @@ func (c *ObjectCopy) RepairFrom(local ObjectCopy, offset uint64, sameVersion boo
 		if checks[i].State != BlockBad || own[block] == nil {
 			continue
 		}
-		switch sum := ChecksumOf(offset/BlockSize+block, own[block]); {
+		sum := ChecksumOf(offset/BlockSize+block, own[block])
+		switch {
 		case sameVersion && local.Good.Has(block), checks[i].Sum == sum:
 			checks[i].State = BlockGood
-		case checks[i].Sum.Fits(sum):
+		case checks[i].Sum.Fits(sum): // only a provisional checksum matches
 			checks[i].State = BlockUnproven
 		default:
 			continue

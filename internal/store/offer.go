@@ -45,11 +45,13 @@ func (o *Offer) Validate() error {
 	withData := 0
 	valid := len(o.Blocks) <= ObjectSizeMax/BlockSize/64 && len(o.States) == count && len(o.Sums) == count
 	for _, s := range o.States {
-		if valid = valid && s <= BlockHole; hasData(s) {
+		valid = valid && s <= BlockHole
+		if hasData(s) {
 			withData++
 		}
 	}
-	if !valid || (len(o.Data) != 0 && len(o.Data) != withData*BlockSize) {
+	wrongDataSize := len(o.Data) != 0 && len(o.Data) != withData*BlockSize
+	if !valid || wrongDataSize {
 		return corrupt("an offer of %d blocks of %s contradicts itself", count, layerObjectName(o.Layer, o.Index))
 	}
 	return nil
@@ -61,8 +63,10 @@ func (o *Offer) All() iter.Seq[OfferedBlock] {
 		i, data := 0, o.Data
 		for block := range o.Blocks.All() {
 			b := OfferedBlock{Block: block, State: o.States[i], Sum: o.Sums[i]}
-			if i++; hasData(b.State) && len(data) > 0 {
-				b.Data, data = data[:BlockSize:BlockSize], data[BlockSize:]
+			i++
+			if hasData(b.State) && len(data) > 0 {
+				b.Data = data[:BlockSize:BlockSize]
+				data = data[BlockSize:]
 			}
 			if !yield(b) {
 				return
@@ -119,44 +123,63 @@ type OfferOptions struct {
 // as [Integrity.Check] does, unless the object changes meanwhile. It fails with [ErrNotFound] if nothing here references
 // the layer or its content is quarantined, and with the code usage for blocks that the layer cannot have.
 func (in *Integrity) Offer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (Offer, error) {
-	var first, d *draft
-	plan := func() error {
-		h, err := in.holderOf(id)
-		if err != nil {
-			return err
-		}
-		first = d
-		if d, err = in.newDraft(h.layer, index, blocks, o.Depth); err != nil {
-			return err
-		}
-		for _, e := range d.parts {
-			e.protect = o.Protect
-		}
-		if o.Depth == ReadAll {
-			d.head.Origin = in.origin(d.parts)
-		}
-		return nil
-	}
-	err := in.locked(plan)
-	if err == nil {
-		runErr := in.runAll(d.parts)
-		err = in.locked(func() error {
-			switch err := plan(); {
-			case err != nil:
-				return err
-			case !first.sameAs(d):
-				return in.examineCached(d, o.Quiet)
-			case runErr != nil:
-				return runErr
-			}
-			d.parts = first.parts
-			return in.confirmAll(d.parts, o.Quiet)
-		})
-	}
+	offer, err := in.makeOffer(id, index, blocks, o)
 	if err != nil {
 		return Offer{}, fmt.Errorf("offer %s: %w", layerObjectName(id, index), err)
 	}
-	return d.offer(), nil
+	return offer, nil
+}
+
+// makeOffer does the work of [Integrity.Offer]. It plans with applying held and reads without a lock. Then it plans
+// again, to learn whether the blocks have changed meanwhile.
+func (in *Integrity) makeOffer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (Offer, error) {
+	var first, second *draft
+	err := in.locked(func() (err error) {
+		first, err = in.planOffer(id, index, blocks, o)
+		return err
+	})
+	if err != nil {
+		return Offer{}, err
+	}
+
+	runErr := in.runAll(first.parts) // it counts only if the blocks have not changed
+
+	err = in.locked(func() (err error) {
+		second, err = in.planOffer(id, index, blocks, o)
+		switch {
+		case err != nil:
+			return err
+		case !first.sameAs(second):
+			return in.examineCached(second, o.Quiet)
+		case runErr != nil:
+			return runErr
+		}
+		second.parts = first.parts
+		return in.confirmAll(second.parts, o.Quiet)
+	})
+	if err != nil {
+		return Offer{}, err
+	}
+	return second.offer(), nil
+}
+
+// planOffer returns the draft for a call of [Integrity.Offer]. applying is held.
+func (in *Integrity) planOffer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (*draft, error) {
+	h, err := in.holderOf(id)
+	if err != nil {
+		return nil, err
+	}
+	d, err := in.newDraft(h.layer, index, blocks, o.Depth)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range d.parts {
+		e.protect = o.Protect
+	}
+	if o.Depth == ReadAll {
+		d.head.Origin = in.origin(d.parts)
+	}
+	return d, nil
 }
 
 // draft is an offer whose blocks are being examined.
@@ -175,7 +198,11 @@ func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Dep
 	if blocks == nil {
 		blocks = l.visible(index, make([]uint64, len(l.objects.full.words))).words
 	}
-	d := &draft{head: Offer{Layer: l.id, Owner: l.owner, Index: index, Version: l.version(index)}, blocks: blocks, first: l.blockNumber(index, 0)}
+	d := &draft{
+		head:   Offer{Layer: l.id, Owner: l.owner, Index: index, Version: l.version(index)},
+		blocks: blocks,
+		first:  l.blockNumber(index, 0),
+	}
 	in.core.mu.RLock()
 	d.head.AtLeast = in.progress.applied.Position
 	d.head.AtMost = in.progress.stepEnd
@@ -195,14 +222,16 @@ func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Dep
 
 // sameAs reports whether a later plan of the same offer shows that no entry and no merge has changed the blocks.
 func (d *draft) sameAs(later *draft) bool {
-	return d.head.Version == later.head.Version && slices.EqualFunc(d.parts, later.parts, func(a, b *examination) bool {
-		return a.layer == b.layer && a.version == b.version && slices.Equal(a.blocks, b.blocks) &&
+	samePart := func(a, b *examination) bool {
+		sameObject := a.layer == b.layer && a.version == b.version
+		return sameObject && slices.Equal(a.blocks, b.blocks) &&
 			slices.Equal(a.unproven, b.unproven) && slices.Equal(a.provisional, b.provisional)
-	})
+	}
+	return d.head.Version == later.head.Version && slices.EqualFunc(d.parts, later.parts, samePart)
 }
 
-// examineCached examines a draft's blocks while nothing can change them. It is for a busy object, of which a direct read
-// would first wait for the writeback.
+// examineCached examines a draft's blocks through the page cache, while nothing can change them. It is for a busy
+// object, where a direct read would first wait for the writeback.
 func (in *Integrity) examineCached(d *draft, quiet bool) error {
 	for _, e := range d.parts {
 		e.cached = true
@@ -217,7 +246,8 @@ func (in *Integrity) examineCached(d *draft, quiet bool) error {
 func (in *Integrity) confirmAll(parts []*examination, quiet bool) error {
 	for _, e := range parts {
 		again := *e
-		if again.blocks = e.where(examined.mismatches); again.blocks == nil {
+		again.blocks = e.where(examined.mismatches)
+		if again.blocks == nil {
 			continue
 		}
 		again.wanted = e.wanted.Intersect(again.blocks)
@@ -238,11 +268,17 @@ func (in *Integrity) runAll(parts []*examination) error {
 	return nil
 }
 
-func (in *Integrity) settleAll(parts []*examination, quiet bool) (err error) {
-	for i := 0; i < len(parts) && err == nil && !quiet; i++ {
-		err = in.settle(parts[i])
+// settleAll records the results of the examinations, unless quiet is set. applying is held.
+func (in *Integrity) settleAll(parts []*examination, quiet bool) error {
+	if quiet {
+		return nil
 	}
-	return err
+	for _, e := range parts {
+		if err := in.settle(e); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // located is the result for a block, and where it is stored. Its layer is nil for a hole.
@@ -282,7 +318,7 @@ func (d *draft) offer() Offer {
 	return out
 }
 
-// Prove gives the unproven blocks of this copy's own offer the checksums in it, and returns how many those are. It
+// Prove stores the checksums of this copy's own offer for its unproven blocks, and returns how many it has stored. It
 // skips blocks that no longer have the bytes which were offered, or that fail a checksum in a shared file. It reads
 // nothing unless the object has changed. The next checkpoint makes it durable.
 func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
@@ -321,12 +357,15 @@ func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 	return count, nil
 }
 
-// provable returns those of some blocks that are still unproven, and have the given checksums. If the object has not
-// changed, they must have them: a block that has decayed since is rightly bad then. applying is held.
+// provable returns those of some blocks that are still unproven, and whose bytes have the checksums in sums. It reads the
+// bytes only if the object has changed. Otherwise they must have those checksums, and a block that has decayed since
+// rightly becomes bad. applying is held.
 func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, changed bool) (proven []examined, _ error) {
 	e := in.plan(part)
-	if e.cached, e.wanted = true, e.notProven(); !changed {
-		e.wanted = nil
+	e.cached = true
+	e.wanted = nil
+	if changed {
+		e.wanted = e.notProven()
 	}
 	if err := in.run(e); err != nil {
 		return nil, err
@@ -345,14 +384,18 @@ func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, chang
 // UnprovenOffer returns the offer that stands for blocks from an earlier release, which has no checksums. s is the name
 // under which they were requested.
 func UnprovenOffer(s Showing, content ObjectCopy) (Offer, error) {
-	o := Offer{Layer: s.Layer, Owner: s.Owner, Index: s.Index, Version: content.Version, AtLeast: content.AtLeast, AtMost: content.AtMost}
+	o := Offer{
+		Layer: s.Layer, Owner: s.Owner, Index: s.Index,
+		Version: content.Version, AtLeast: content.AtLeast, AtMost: content.AtMost,
+	}
 	blocks := BlockSet(content.Blocks)
 	data := content.Data
 	if blocks.Count()*BlockSize != len(data) {
 		return o, corrupt("a copy of %d blocks has %d bytes", blocks.Count(), len(data))
 	}
 	for block := range blocks.All() {
-		sum := ChecksumOf(s.Index*(s.ObjectSize/BlockSize)+block, data[:BlockSize])
+		number := s.Index*(s.ObjectSize/BlockSize) + block
+		sum := ChecksumOf(number, data[:BlockSize])
 		o.add(OfferedBlock{Block: block, State: BlockUnproven, Sum: sum, Data: data[:BlockSize]})
 		data = data[BlockSize:]
 	}

@@ -142,41 +142,48 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 		return nil, errors.Join(confirmDamage(path, err), lock.Close())
 	}
 	st := newStore(fsys, dir, lock, meta)
-	err = confirmDamage(path, st.load())
-	if err == nil {
-		st.held.device, err = vfs.DeviceOf(dir)
-	}
-	if err == nil {
-		err = st.layers.checkLabels(st.restorePoints.used)
-	}
-	if err == nil {
-		err = st.markers.load()
-	}
-	if err == nil {
-		err = st.meta.upgrade()
-	}
-	if err == nil {
-		err = st.layers.createMissingChecksums(st.meta, st.lost)
-	}
-	if err == nil {
-		err = st.layers.adoptSpareFiles()
-	}
-	if err == nil {
-		err = st.files.cleanUp(st.layers.byID)
-	}
-	if err == nil {
-		err = st.catalogue.loadParcels()
-	}
-	if err == nil {
-		err = st.beginRecovery()
-	}
-	if err == nil {
-		err = st.layers.markShortFiles(st.meta)
-	}
-	if err != nil {
+	if err := st.loadAndPrepare(path); err != nil {
 		return nil, errors.Join(err, st.closeFiles())
 	}
 	return st, nil
+}
+
+// loadAndPrepare loads a store from its metadata at metaPath, and deals with what a crash, an earlier release or lost
+// files have left in its folder.
+func (st *Store) loadAndPrepare(metaPath string) error {
+	err := confirmDamage(metaPath, st.load())
+	if err != nil {
+		return err
+	}
+	if st.held.device, err = vfs.DeviceOf(st.dir); err != nil {
+		return err
+	}
+	if err := st.layers.checkLabels(st.restorePoints.used); err != nil {
+		return err
+	}
+	if err := st.markers.load(); err != nil {
+		return err
+	}
+
+	if err := st.meta.upgrade(); err != nil {
+		return err
+	}
+	if err := st.layers.createMissingChecksums(st.meta, st.lost); err != nil {
+		return err
+	}
+	if err := st.layers.adoptSpareFiles(); err != nil {
+		return err
+	}
+	if err := st.files.cleanUp(st.layers.byID); err != nil {
+		return err
+	}
+	if err := st.catalogue.loadParcels(); err != nil {
+		return err
+	}
+	if err := st.beginRecovery(); err != nil {
+		return err
+	}
+	return st.layers.markShortFiles(st.meta)
 }
 
 // load reads the metadata into memory and opens the layers.
@@ -202,7 +209,14 @@ func (st *Store) load() error {
 		if err := st.layers.bad.load(tx, st.layers.byID); err != nil {
 			return err
 		}
-		if err := errors.Join(st.trash.load(tx), st.jobs.load(tx), st.restorePoints.load(tx, s), st.clients.load(tx), st.catalogue.loadSchedules(tx)); err != nil {
+		err = errors.Join(
+			st.trash.load(tx),
+			st.jobs.load(tx),
+			st.restorePoints.load(tx, s),
+			st.clients.load(tx),
+			st.catalogue.loadSchedules(tx),
+		)
+		if err != nil {
 			return err
 		}
 		if err := errors.Join(st.catalogue.loadQuarantine(tx), st.loadVault(tx), st.lost.load(tx)); err != nil {
@@ -237,8 +251,9 @@ func (st *Store) close() error {
 	}
 	st.failed.recordFailedWrite()
 	at := st.progress.applied.Position
-	if st.core.usable() == nil && !st.Recovering() && !st.core.metaDirty && at == st.progress.committed.mark.Position {
-		st.closed.set(uint64(at))
+	allCommitted := !st.core.metaDirty && at == st.progress.committed.mark.Position
+	if st.core.usable() == nil && !st.Recovering() && allCommitted {
+		st.closed.set(uint64(at)) // the next opening need not recover
 	}
 	st.core.mu.Lock()
 	st.core.failure = fmt.Errorf("store of %v: %w", st.progress.identity.Name, ErrClosed)
@@ -309,7 +324,8 @@ func checkNotLost(fsys vfs.FS, dir string) error {
 		left = left || there
 	}
 	if left {
-		return fault.New(fault.Corrupt, "%w: no %s beside %d files with the data of images; nothing was changed, and it goes on when that file is put back",
+		return fault.New(fault.Corrupt,
+			"%w: no %s beside %d files with the data of images; nothing was changed, and it goes on when that file is put back",
 			ErrLost, metaName, len(layers))
 	}
 	return nil
@@ -331,7 +347,8 @@ func requireStore(fsys vfs.FS, dir string) error {
 // removed, or an empty one.
 func wipe(fsys vfs.FS, dir string) error {
 	names, err := fsys.ReadDir(dir)
-	if err != nil || (len(names) == 1 && names[0] == lockName) {
+	onlyLock := len(names) == 1 && names[0] == lockName
+	if err != nil || onlyLock {
 		return err
 	}
 	if err := markRemoved(fsys, dir); err != nil {
@@ -368,7 +385,9 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, st.close()) }() // it is not written to again, and its metadata are replaced on purpose
+	// Close would restore the old metadata, which are replaced on purpose. The store is not written to again.
+	defer func() { err = errors.Join(err, st.close()) }()
+
 	// The markers describe the old journal.
 	for _, marker := range []string{safeName, dueName, metaNewName} {
 		if err := fsys.RemoveAll(filepath.Join(dir, marker)); err != nil {
@@ -378,6 +397,7 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	if err := fsys.SyncDir(dir); err != nil {
 		return err
 	}
+
 	id := st.Identity()
 	id.History = "" // it adopts that of its next source
 	fresh := filepath.Join(dir, metaNewName)
@@ -437,6 +457,7 @@ func Summarize(fsys vfs.FS, dir string) (Summary, error) {
 	return s, err
 }
 
+// peek reads a store's summary from its metadata and its markers, under the store's lock.
 func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	if err := requireStore(fsys, dir); err != nil {
 		return s, err
@@ -453,13 +474,15 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 		return s, err
 	}
 	defer func() { err = errors.Join(err, meta.close()) }()
+
 	var p progress
 	err = meta.view(func(tx *bbolt.Tx) error {
 		d, err := readRecord(tx, bucketMain, keyIdentity)
 		if err != nil {
 			return err
 		}
-		if s.Identity = d.identity(); !d.finish() {
+		s.Identity = d.identity()
+		if !d.finish() {
 			return corrupt("the identity in the metadata is damaged")
 		}
 		if d, err = readRecord(tx, bucketMain, keyState); err != nil {
@@ -475,9 +498,11 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 		s.Reach = state.reach
 		return p.loadTags(tx, state.tags)
 	})
-	if s.Tags = p.tags; err != nil {
+	s.Tags = p.tags
+	if err != nil {
 		return s, err
 	}
+
 	markers := newMarkers(fsys, dir)
 	err = markers.load()
 	s.Safe, s.SafeSequence = markers.RecordedSafe()

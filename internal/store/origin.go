@@ -28,7 +28,8 @@ type Origin struct {
 func (in *Integrity) origin(parts []*examination) *Origin {
 	for _, e := range parts {
 		// The versions of a fork's shared layers precede its first claim. Any other shared file is this directory's own.
-		if forked := in.progress.forkedAt(); e.version <= forked && e.notProven().Count() > 0 && e.layer.shared() {
+		forked := in.progress.forkedAt()
+		if e.version <= forked && e.notProven().Count() > 0 && e.layer.shared() {
 			return &Origin{Copied: forked, Inherited: true}
 		}
 	}
@@ -42,10 +43,14 @@ func (in *Integrity) origin(parts []*examination) *Origin {
 const creationEntries = 2
 
 // inferredOrigin returns the origin of a copy without a record: the directory's first, or one that release 0.3.0 or an
-// earlier one has filled. All releases keep the position at which a first sync has ended, and none writes to the lock file.
+// earlier one has filled. All releases keep the position at which a first sync has ended. None writes to the lock file,
+// so its time is that of the copy's creation.
 func (in *Integrity) inferredOrigin() *Origin {
 	p := in.progress
-	if p.reach == 0 || (p.forkedAt() == 0 && p.entriesUpTo(p.reach) <= creationEntries) {
+	if p.reach == 0 { // no first sync has filled it
+		return &Origin{}
+	}
+	if p.forkedAt() == 0 && p.entriesUpTo(p.reach) <= creationEntries { // its first sync ended before the first write
 		return &Origin{}
 	}
 	o := &Origin{Copied: p.reach, From: p.onlyOwnerUpTo(p.reach)}
@@ -82,7 +87,8 @@ func (p *progress) onlyOwnerUpTo(at events.Position) string {
 	}
 	first := p.tags[0]
 	for _, t := range p.tags {
-		if t.Tag <= at.Tag() && (t.Site != first.Site || t.Node != first.Node || t.Reason == events.TagDemoted) {
+		otherOwner := t.Site != first.Site || t.Node != first.Node || t.Reason == events.TagDemoted
+		if t.Tag <= at.Tag() && otherOwner {
 			return ""
 		}
 	}
@@ -96,17 +102,19 @@ func (in *Integrity) recordFill() {
 	p := in.progress
 	record := provenance{Recorded: true, Corrected: p.provenance.Corrected}
 	if in.layers.sum().UnprovenBytes > 0 {
-		record.Copied, record.From = max(p.reach, 1), p.onlyOwnerUpTo(p.reach)
+		record.Copied = max(p.reach, 1) // zero would mean that nothing was copied
+		record.From = p.onlyOwnerUpTo(p.reach)
 	}
 	p.setProvenance(record)
 }
 
-// recordCorrection records that blocks which were served get other bytes. unproven is set if those are another copy's
-// unproven ones. applying is held.
+// recordCorrection records that blocks which were served get other bytes. unproven is set if the new bytes come from
+// another copy's unproven blocks. applying is held.
 func (in *Integrity) recordCorrection(unproven bool) {
 	p := in.progress
 	record := p.provenance
-	if record.Corrected = max(events.InstantOf(time.Now()), record.Corrected+1); unproven {
+	record.Corrected = max(events.InstantOf(time.Now()), record.Corrected+1) // it grows even if the clock goes back
+	if unproven {
 		record.Recorded = true
 		record.Copied = max(p.applied.Position, 1)
 		record.From = ""

@@ -30,14 +30,17 @@ func (st *Store) NewParcel(e events.ImageFilled, objectSize uint64) (*Parcel, er
 	if err := geometry.Check(e.Size, objectSize); err != nil {
 		return nil, err
 	}
-	ps, id := &st.catalogue.parcels, st.Identity()
+	ps := &st.catalogue.parcels
+	id := st.Identity()
 	id.Directory = parcelDirectory
 	dir := ps.folder(e) + unsealedSuffix
 	own, err := Create(ps.fs, dir, id)
 	if err != nil {
 		return nil, errors.Join(err, ps.fs.RemoveAll(dir))
 	}
-	own.catalogue.createImage(events.ImageCreated{Image: 1, Name: "content", Size: e.Size, ObjectSize: objectSize}, stamp{version: 1})
+
+	image := events.ImageCreated{Image: 1, Name: "content", Size: e.Size, ObjectSize: objectSize}
+	own.catalogue.createImage(image, stamp{version: 1})
 	p := &Parcel{of: st.catalogue, entry: e, own: own, layer: own.layers.byID[parcelLayer]}
 	// A file system without hard links must fail now, and not when the entry is in the journal.
 	if err := ps.fs.Link(filepath.Join(dir, lockName), filepath.Join(dir, "linked")); err != nil {
@@ -64,11 +67,12 @@ func (p *Parcel) Write(data []byte, offset uint64) error {
 	return p.writeBack(offset, offset+length)
 }
 
+// writeObject stores data at byte from of one object: first the whole blocks, then the partial ones at both ends.
 func (p *Parcel) writeObject(index, from uint64, data []byte) error {
 	l := p.layer
 	to := from + uint64(len(data))
 	o := l.objects.ensure(index)
-	o.version = 1 // the entry gives it its own
+	o.version = 1 // a placeholder: fillImage gives the object the version of the entry
 	l.touchWritten(o, index, 0)
 	start, end := wholeBlocks(from, to)
 	if start < end {
@@ -80,17 +84,22 @@ func (p *Parcel) writeObject(index, from uint64, data []byte) error {
 	return errors.Join(l.patch(o, index, from, start, fill), l.patch(o, index, end, to, fill))
 }
 
-// writeBack keeps the disk busy with at most two pieces, so that neither the seal nor the syncs of guests wait for long.
+// writeBack adds written bytes [from, to) to the dirty range, and starts its writeback once it makes a piece. At most two
+// pieces are in flight, so that neither the seal nor the syncs of guests wait for long.
 func (p *Parcel) writeBack(from, to uint64) error {
 	if p.dirty.load == 0 {
 		p.dirty.from = from
 	}
-	p.dirty = dirtyRange{from: min(p.dirty.from, from), to: max(p.dirty.to, to), load: p.dirty.load + writeLoad(to-from)}
+	p.dirty.from = min(p.dirty.from, from)
+	p.dirty.to = max(p.dirty.to, to)
+	p.dirty.load += writeLoad(to - from)
 	if p.dirty.load < pieceLoad {
 		return nil
 	}
+
 	earlier := p.writing
-	p.writing, p.dirty = p.dirty, dirtyRange{}
+	p.writing = p.dirty
+	p.dirty = dirtyRange{}
 	p.layer.file.StartWriteback(int64(p.writing.from), int64(p.writing.to-p.writing.from))
 	if earlier.load == 0 {
 		return nil
@@ -130,6 +139,7 @@ func (p *Parcel) Seal() error {
 	return p.of.parcels.fs.SyncDir(p.of.parcels.dir)
 }
 
+// handOver renames the parcel's folder to its sealed name and lists it in the store, unless the image has changed.
 func (p *Parcel) handOver() error {
 	p.of.core.applying.Lock()
 	defer p.of.core.applying.Unlock()

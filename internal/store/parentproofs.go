@@ -34,16 +34,24 @@ func (in *Integrity) inheritsOnlyData(e *examination) bool {
 // adoptParentProofs makes the unproven blocks good whose bytes are good in the parent, here and in the results. That
 // overrides a provisional checksum, which the parent's repair may have outdated. applying is held.
 func (in *Integrity) adoptParentProofs(e *examination) error {
-	open := e.notProven().Intersect(e.wanted)
-	if in.parent == "" || e.cached || open == nil || !in.inheritsOnlyData(e) {
+	undecided := e.notProven().Intersect(e.wanted)
+	if in.parent == "" || e.cached || undecided == nil {
 		return nil
 	}
+	if !in.inheritsOnlyData(e) {
+		return nil
+	}
+
 	theirs := in.parentChecksums(e.storedObject)
 	corrected := false
 	var proven []examined
 	for i := range e.results {
 		r := &e.results[i]
-		if open.Has(r.block) && r.actual.Valid() && r.actual == Checksum(binary.LittleEndian.Uint32(theirs[r.block*checksumSize:])) {
+		if !undecided.Has(r.block) || !r.actual.Valid() {
+			continue
+		}
+		parentSum := Checksum(binary.LittleEndian.Uint32(theirs[r.block*checksumSize:]))
+		if r.actual == parentSum {
 			corrected = corrected || r.mismatches()
 			r.state = BlockGood
 			r.stored = r.actual
@@ -58,7 +66,8 @@ func (in *Integrity) adoptParentProofs(e *examination) error {
 }
 
 // parentChecksums returns the encoded checksums that the parent has for an object of a shared file. Those that cannot be
-// read are noChecksum, which proves nothing. It reads the file, because another process may have the parent open, or none.
+// read are noChecksum, which proves nothing. It reads the parent's file directly, because the parent's store may be open
+// in another process, or not at all.
 func (in *Integrity) parentChecksums(at storedObject) []byte {
 	sums := make([]byte, at.layer.objectSize/BlockSize*checksumSize)
 	if number := in.numberInParent(at.layer); number != 0 {
@@ -83,6 +92,7 @@ func (in *Integrity) numberInParent(l *layer) uint32 {
 	if number, known := in.parentFiles[l.number]; known && (number == 0 || isOurs(number)) {
 		return number
 	}
+
 	names, err := in.layers.files.ReadDir(filepath.Join(in.parent, layersFolder))
 	if err != nil {
 		return 0

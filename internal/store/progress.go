@@ -109,7 +109,7 @@ func (p *progress) checkContinues(m events.JournalMessage, applied events.Mark) 
 		return diverged
 	}
 	if end.Position <= at {
-		if p.inHistory(end) {
+		if p.inHistory(end) { // it was applied before
 			return gap
 		}
 		return diverged
@@ -150,7 +150,8 @@ func (p *progress) inHistory(end events.Mark) bool {
 // applyTag appends a claim to the tags. It fails the store if the claim abandons entries that a first sync has copied.
 func (p *progress) applyTag(t *events.TagClaimed) error {
 	if t.Tag > p.reach.Tag() && t.Predecessor.Position < p.reach {
-		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w", t.Tag, t.Predecessor.Position, p.reach, ErrSyncDiverged))
+		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w",
+			t.Tag, t.Predecessor.Position, p.reach, ErrSyncDiverged))
 	}
 	if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) {
 		return corrupt("tag %d: its chain is %v where its content gives %v", t.Tag, t.Mark.Chain, mark.Chain)
@@ -170,6 +171,8 @@ func (p *progress) rewind(to events.Mark) error {
 	if err := p.core.usable(); err != nil {
 		return err
 	}
+
+	// keep is the number of tags that stay: those up to the tag of the mark.
 	keep, _ := slices.BinarySearchFunc(p.tags, to.Position.Tag()+1, func(t events.TagClaimed, tag events.Tag) int {
 		return int(int64(t.Tag) - int64(tag))
 	})
@@ -181,10 +184,11 @@ func (p *progress) rewind(to events.Mark) error {
 	case p.applied.Entries != to.Entries || p.applied.Bytes != to.Bytes:
 		return fault.New(fault.NotReady, "rewind: there are entries after %v", to.Position)
 	}
+
 	if to.Time == 0 { // a predecessor's mark has none
 		to.Time = p.tags[keep].Mark.Time
 	}
-	for _, t := range p.tags[keep:max(keep, p.tagsSaved)] {
+	for _, t := range p.tags[keep:max(keep, p.tagsSaved)] { // only the saved ones have records
 		p.goneTags = append(p.goneTags, t.Tag)
 	}
 	p.core.mu.Lock()
@@ -207,7 +211,9 @@ func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.
 	p.reach = mark.Position
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
-	p.identity, p.applied, p.stepEnd = identity, mark, mark.Position
+	p.identity = identity
+	p.applied = mark
+	p.stepEnd = mark.Position
 	p.tags = slices.Clone(tags)
 }
 
@@ -246,7 +252,7 @@ func (p *progress) becomeReplacement(number uint64, keep string) error {
 	if len(keep) > stringMax {
 		return fault.New(fault.Usage, "a name of %d bytes", len(keep))
 	}
-	p.resync = resync{max(number, p.resync.number), true, keep}
+	p.resync = resync{number: max(number, p.resync.number), replaces: true, keep: keep}
 	p.newJournal = true
 	p.core.metaDirty = true
 	p.core.mu.Lock()
@@ -273,7 +279,8 @@ func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 	if err != nil {
 		return s, err
 	}
-	if p.identity = d.identity(); !d.finish() {
+	p.identity = d.identity()
+	if !d.finish() {
 		return s, corrupt("the identity in the metadata is damaged")
 	}
 	if d, err = readRecord(tx, bucketMain, keyState); err != nil {
@@ -283,7 +290,10 @@ func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 	if !d.finish() {
 		return s, corrupt("the state in the metadata is damaged")
 	}
-	p.committed, p.applied, p.seq = s.commit, s.commit.mark, s.commit.seq
+
+	p.committed = s.commit
+	p.applied = s.commit.mark
+	p.seq = s.commit.seq
 	p.stepEnd = s.commit.mark.Position
 	p.reach = s.reach
 	p.syncing = s.syncing
@@ -320,7 +330,8 @@ func (p *progress) loadResync(tx *bbolt.Tx) error {
 	if err != nil {
 		return err
 	}
-	if p.resync = d.resync(); !d.finish() {
+	p.resync = d.resync()
+	if !d.finish() {
 		return corrupt("the resync record in the metadata is damaged")
 	}
 	return nil

@@ -23,24 +23,25 @@ var ErrQuarantined = errors.New("it is quarantined here")
 
 // setQuarantine stops applying changes to an image. An image that is already quarantined keeps its first cause, but can
 // become absent. applying is held.
-func (img *Image) setQuarantine(a Quarantine) {
-	a.Cause = strings.ToValidUTF8(a.Cause[:min(len(a.Cause), causeMax)], "")
+func (img *Image) setQuarantine(q Quarantine) {
+	q.Cause = strings.ToValidUTF8(q.Cause[:min(len(q.Cause), causeMax)], "")
 	if before := img.quarantine; before != nil {
-		absent := before.Absent || a.Absent
-		a, a.From = *before, min(before.From, a.From)
-		a.Absent = absent
+		merged := *before
+		merged.From = min(before.From, q.From)
+		merged.Absent = before.Absent || q.Absent
+		q = merged
 	}
-	img.change(func(attributes *attributes) { attributes.quarantine = &a })
+	img.change(func(a *attributes) { a.quarantine = &q })
 }
 
 // quarantineDependents quarantines, as absent, every image that depends on a damaged layer, and marks all restore
 // points as partial. applying is held.
-func (cat *catalogue) quarantineDependents(bad *layer, a Quarantine) {
-	a.Absent = true
+func (cat *catalogue) quarantineDependents(bad *layer, q Quarantine) {
+	q.Absent = true
 	cat.restorePoints.markPartial()
 	for _, img := range cat.images {
 		if img.dependsOn(bad) {
-			img.setQuarantine(a)
+			img.setQuarantine(q)
 			cat.layers.clearMissing(img.id)
 		}
 	}
@@ -48,30 +49,32 @@ func (cat *catalogue) quarantineDependents(bad *layer, a Quarantine) {
 
 // dependsOn reports whether a layer is in the chain of the image or of one of its snapshots. applying is held.
 func (img *Image) dependsOn(below *layer) bool {
-	return img.active.isAtOrAbove(below) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.isAtOrAbove(below) })
+	return img.active.isAtOrAbove(below) ||
+		slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.isAtOrAbove(below) })
 }
 
 // lacksContent reports whether a snapshot covers entries that its quarantined image lacks. applying is held.
 func (s *Snapshot) lacksContent() bool {
-	a := s.image.quarantine
-	return a != nil && (a.Absent || s.position >= a.From)
+	q := s.image.quarantine
+	return q != nil && (q.Absent || s.position >= q.From)
 }
 
 // CheckContent returns an error if the snapshot has no content here, because it was taken of a quarantined image.
 func (s *Snapshot) CheckContent() error {
 	s.catalogue.core.mu.RLock()
-	a := s.image.quarantine
+	q := s.image.quarantine
 	s.catalogue.core.mu.RUnlock()
-	if a == nil || (!a.Absent && s.position < a.From) {
+	if q == nil || (!q.Absent && s.position < q.From) {
 		return nil
 	}
-	return fault.New(fault.NotReady, "snapshot %q has no content here: its image lacks what was written from %v on: %w: %s", s.Name(), a.From, ErrQuarantined, a.Cause)
+	return fault.New(fault.NotReady, "snapshot %q has no content here: its image lacks what was written from %v on: %w: %s",
+		s.Name(), q.From, ErrQuarantined, q.Cause)
 }
 
 // CheckContent returns an error if this store has none of the image's content.
 func (img *Image) CheckContent() error {
-	if a := img.readTarget().Quarantine(); a != nil && a.Absent {
-		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrQuarantined, a.Cause)
+	if q := img.readTarget().Quarantine(); q != nil && q.Absent {
+		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrQuarantined, q.Cause)
 	}
 	return nil
 }
@@ -104,8 +107,8 @@ func (cat *catalogue) quarantinedImages() []QuarantinedImage {
 	defer cat.core.mu.RUnlock()
 	var all []QuarantinedImage
 	for _, img := range cat.images {
-		if a := img.attributes.quarantine; a != nil {
-			all = append(all, QuarantinedImage{img.id, img.names[0], *a})
+		if q := img.attributes.quarantine; q != nil {
+			all = append(all, QuarantinedImage{ID: img.id, Name: img.names[0], Quarantine: *q})
 		}
 	}
 	slices.SortFunc(all, func(a, b QuarantinedImage) int { return cmp.Compare(a.ID, b.ID) })
@@ -116,17 +119,18 @@ func (cat *catalogue) quarantinedImages() []QuarantinedImage {
 // checkpoint, plus possibly parts of later writes.
 func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 	for _, l := range cat.layers.byID {
-		u := files[l.number]
-		if u.count <= failuresTolerated {
+		failure := files[l.number]
+		if failure.count <= failuresTolerated {
 			continue
 		}
 		applied := cat.progress.applied
-		a := Quarantine{From: applied.Position + 1, Since: applied.Time, Cause: fmt.Sprintf("its file could not be synced: %s", u.cause)}
+		cause := fmt.Sprintf("its file could not be synced: %s", failure.cause)
+		q := Quarantine{From: applied.Position + 1, Since: applied.Time, Cause: cause}
 		if img := cat.images[l.owner]; img != nil && img.active == l {
-			img.setQuarantine(a)
+			img.setQuarantine(q)
 			img.distrust(cat.snapshotted())
 		} else {
-			cat.quarantineDependents(l, a)
+			cat.quarantineDependents(l, q)
 		}
 	}
 }
@@ -135,8 +139,13 @@ func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 // active one that is a parent with which it may have been merged: before a crash undid the merge, that file was the
 // active one. A shared file is never merged into. kept is the result of snapshotted.
 func (img *Image) writtenLayers(kept map[*layer]bool) []*layer {
-	if p := img.active.parent; p != nil && !kept[p] && img.catalogue.restorePoints.layerRefs[p.id] == 0 && !p.shared() {
-		return []*layer{img.active, p}
+	parent := img.active.parent
+	if parent == nil {
+		return []*layer{img.active}
+	}
+	referenced := kept[parent] || img.catalogue.restorePoints.layerRefs[parent.id] != 0
+	if !referenced && !parent.shared() {
+		return []*layer{img.active, parent}
 	}
 	return []*layer{img.active}
 }
@@ -199,17 +208,18 @@ type failedWrite struct {
 // and last the last one planned. applying is held.
 func (f *failedFiles) tolerateWriteError(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
-	if !errors.Is(cause, syscall.EIO) || (before.count >= failuresTolerated && entry <= before.until) {
+	recurs := before.count >= failuresTolerated && entry <= before.until
+	if !errors.Is(cause, syscall.EIO) || recurs {
 		return false
 	}
-	f.failedWrite = &failedWrite{number, last, cause}
+	f.failedWrite = &failedWrite{number: number, until: last, cause: cause}
 	return true
 }
 
 // recordFailedWrite records the write that has failed the store. checkpointing and applying are held.
 func (f *failedFiles) recordFailedWrite() {
-	if f.failedWrite != nil {
-		_ = f.recordFailure(f.failedWrite.number, f.failedWrite.until, f.failedWrite.cause) // on error, one more failure is tolerated
+	if w := f.failedWrite; w != nil {
+		_ = f.recordFailure(w.number, w.until, w.cause) // on error, one more failure is tolerated
 	}
 }
 
@@ -220,13 +230,18 @@ func (f *failedFiles) recordFailure(number uint32, until events.Position, cause 
 		return cause
 	}
 	before := f.failures[number]
-	f.failures[number] = fileFailure{before.count + 1, max(until, before.until), cause.Error()[:min(len(cause.Error()), causeMax)]}
+	text := cause.Error()
+	f.failures[number] = fileFailure{
+		count: before.count + 1,
+		until: max(until, before.until),
+		cause: text[:min(len(text), causeMax)],
+	}
 	return errors.Join(cause, f.meta.storeFileFailures(f.failures))
 }
 
 // clearUpTo forgets the failures that a checkpoint at a position proves to be over. checkpointing is held.
 func (f *failedFiles) clearUpTo(at events.Position) {
-	maps.DeleteFunc(f.failures, func(_ uint32, u fileFailure) bool { return u.until <= at })
+	maps.DeleteFunc(f.failures, func(_ uint32, failure fileFailure) bool { return failure.until <= at })
 }
 
 // load reads which files could not be synced.
@@ -240,7 +255,8 @@ func (f *failedFiles) load(tx *bbolt.Tx) error {
 		return err
 	}
 	for range d.Count() {
-		f.failures[d.uint32()] = fileFailure{d.Uint(), events.Position(d.Uint()), d.string()}
+		number := d.uint32()
+		f.failures[number] = fileFailure{count: d.Uint(), until: events.Position(d.Uint()), cause: d.string()}
 	}
 	if !d.finish() {
 		return corrupt("the record of failed files in the metadata is damaged")

@@ -25,7 +25,8 @@ type branch[T any] struct {
 func (b *branch[T]) rank(key uint64) (rank int, found bool) {
 	word := key % fanOut / 64
 	bit := uint64(1) << (key % 64)
-	return int(b.before[word]) + bits.OnesCount64(b.keys[word]&(bit-1)), b.keys[word]&bit != 0
+	belowInWord := bits.OnesCount64(b.keys[word] & (bit - 1))
+	return int(b.before[word]) + belowInWord, b.keys[word]&bit != 0
 }
 
 // slot returns where the child with a key is stored, or nil. Like all methods, it takes the key modulo fanOut.
@@ -75,8 +76,8 @@ func (b *branch[T]) with(key uint64) *branch[T] {
 	grown.slots = slices.Concat(grown.slots[:rank], make([]atomic.Pointer[T], 1), grown.slots[rank:])
 	word := key % fanOut / 64
 	grown.keys[word] |= 1 << (key % 64)
-	for word++; word < fanOut/64; word++ {
-		grown.before[word]++
+	for later := word + 1; later < fanOut/64; later++ {
+		grown.before[later]++
 	}
 	return grown
 }

@@ -31,6 +31,7 @@ func (r *Reader) withObject(id LayerID, index uint64, f func(l *layer, o *object
 	if l == nil {
 		return false, nil
 	}
+
 	if img != nil { // the layer may be its active one
 		s := img.stripe(index)
 		s.mu.RLock()
@@ -38,6 +39,8 @@ func (r *Reader) withObject(id LayerID, index uint64, f func(l *layer, o *object
 	}
 	r.core.chain.RLock()
 	defer r.core.chain.RUnlock()
+
+	// The layer may have been dropped or merged before the locks were taken.
 	r.core.mu.RLock()
 	there := r.layers.byID[id] == l
 	r.core.mu.RUnlock()
@@ -58,19 +61,23 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 		return nil, fault.New(fault.NotFound, "layer %d: %w", id, ErrNotFound)
 	}
 	return func(yield func(uint64, uint64) bool) {
-		for index, more := uint64(0), true; more; {
+		for index := uint64(0); ; {
 			found := false
 			next := index
 			bytes := uint64(0)
-			// The callback never fails. If the layer is gone, more is false.
-			more, _ = r.withObject(id, index, func(l *layer, o *object) error {
-				found, next = o != nil && o.version != 0, l.objects.nextIndex(index)
+			// The callback never fails. It is not called if the layer is gone.
+			_, _ = r.withObject(id, index, func(l *layer, o *object) error {
+				found = o != nil && o.version != 0
+				next = l.objects.nextIndex(index)
 				if found && o.blocks != nil {
 					bytes = uint64(o.blocks.count) * BlockSize
 				}
 				return nil
 			})
-			if (found && !yield(index, bytes)) || next == index {
+			if found && !yield(index, bytes) {
+				return
+			}
+			if next == index { // the table has ended, or the layer is gone
 				return
 			}
 			index = next
@@ -94,8 +101,11 @@ func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, e
 		if o == nil {
 			return nil
 		}
-		out.Version, out.Hidden = o.version, o.hidden.blockSet()
-		return out.fill(o.blocks, func(first uint64, p []byte, checks []BlockCheck) error { return l.inspect(index, first, p, checks) })
+		out.Version = o.version
+		out.Hidden = o.hidden.blockSet()
+		return out.fill(o.blocks, func(first uint64, p []byte, checks []BlockCheck) error {
+			return l.inspect(index, first, p, checks)
+		})
 	})
 	switch {
 	case err != nil:
@@ -156,11 +166,13 @@ func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, 
 // ok is false if there is none. Skipped objects read as zeroes, whatever version a clone or a rollback has given them.
 // It may miss an object that is created meanwhile. It fails with [ErrNotFound] for an unknown view.
 func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err error) {
-	for end := false; !end && !ok && err == nil; {
+	atEnd := false
+	for !atEnd && !ok && err == nil {
 		err = r.withView(v, index, func(l *layer) error {
-			next, ok = index, l.everChanged(index)
+			next = index
+			ok = l.everChanged(index)
 			index = l.nextIndex(index)
-			end = index >= l.objects.count
+			atEnd = index >= l.objects.count
 			return nil
 		})
 	}
@@ -182,7 +194,7 @@ func (r *Reader) FingerprintObject(id LayerID, index uint64) (Fingerprint, error
 	var out Fingerprint
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
 		if o != nil {
-			out = Fingerprint{o.version, l.objects.digest(o)}
+			out = Fingerprint{Version: o.version, Bitmaps: l.objects.digest(o)}
 		}
 		return nil
 	})
@@ -251,7 +263,8 @@ func (r *Reader) ReadErrors() uint64 { return r.integrity.damage.met.Load() }
 // of its file, or zeroes if that cannot be read.
 func (r *Reader) Inspect(v View, index uint64, buf []byte, f func(off uint64, p []byte, checks []BlockCheck) error) error {
 	return r.withView(v, index, func(l *layer) error {
-		for from, to := range l.visible(index, make([]uint64, len(l.objects.full.words))).ranges {
+		shown := l.visible(index, make([]uint64, len(l.objects.full.words)))
+		for from, to := range shown.ranges {
 			p := buf[:(to-from)*BlockSize]
 			checks := make([]BlockCheck, to-from)
 			if err := l.inspectShown(index, from, p, checks); err != nil {

@@ -23,16 +23,18 @@ func OpenReadOnly(dir string) (*Store, error) {
 	if err != nil {
 		return nil, errors.Join(confirmDamage(path, err), lock.Close())
 	}
+
 	st := newStore(fsys, dir, lock, meta)
 	st.files.access = readOnly
 	if err := confirmDamage(path, st.load()); err != nil {
 		return nil, errors.Join(err, st.closeFiles())
 	}
 	clean, err := st.closed.matches(uint64(st.progress.applied.Position))
-	if err = errors.Join(err, st.markers.load(), st.layers.checkLabels(st.restorePoints.used)); err != nil {
+	err = errors.Join(err, st.markers.load(), st.layers.checkLabels(st.restorePoints.used))
+	if err != nil {
 		return nil, errors.Join(err, st.closeFiles())
 	}
 	st.core.recovering.Store(!clean)
-	st.layers.distrustUnchecked(st.lost, &commit{})
+	st.layers.distrustUnchecked(st.lost, &commit{}) // only in memory: the commit is discarded
 	return st, nil
 }

@@ -27,6 +27,7 @@ func (id Identity) check() error {
 	return nil
 }
 
+// commitPoint is the mark of a checkpoint, and the journal sequence of the message that ends there.
 type commitPoint struct {
 	mark events.Mark
 	seq  uint64

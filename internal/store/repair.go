@@ -71,17 +71,22 @@ const (
 
 // decideRepair decides what to do with an offered block.
 func decideRepair(c repairCase, t Trust) repairAction {
-	matches := hasData(c.state) && c.stored.Fits(c.sum)
+	matches := hasData(c.state) && c.stored.Fits(c.sum) // the offered bytes fit our checksum
 	lags := c.version < c.since
-	if matches && c.inherited && c.stored != c.sum && c.state != BlockGood {
+	onlyProvisional := c.stored != c.sum && c.state != BlockGood
+	if matches && c.inherited && onlyProvisional {
 		return refuseBlock // only a provisional checksum speaks for these bytes, and they may undo another directory's repair
 	}
 	if matches && (!lags || t.LastResort) {
 		return takeBlock
 	}
-	usable := c.state == BlockGood || (c.state == BlockUnproven && t.Unproven && c.unproven)
-	// After a loss of journal entries, one version may stand for different bytes, but these are ours.
-	same := c.exact || (c.common && c.state == BlockGood && c.sum == c.actual)
+
+	// Our checksum does not decide, so the offer's state and version must.
+	bothUnproven := c.state == BlockUnproven && c.unproven
+	usable := c.state == BlockGood || (bothUnproven && t.Unproven)
+	// After a loss of journal entries, one version may stand for different bytes. But these are the bytes that we have.
+	confirmsOurs := c.common && c.state == BlockGood && c.sum == c.actual
+	same := c.exact || confirmsOurs
 	switch {
 	case lags && (matches || (usable && same)):
 		return awaitTheirs
@@ -112,12 +117,14 @@ func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repa
 			return Repaired{}, err
 		}
 	}
+
 	r := &repair{in: in}
 	defer r.record()
 	early, err := r.takeAll(t, offers)
 	if err != nil || len(early) == 0 {
 		return r.result, err
 	}
+
 	newest := slices.MaxFunc(early, func(a, b Offer) int { return cmp.Compare(a.Version, b.Version) })
 	in.waiters.awaitApplied(ctx, newest.Version)
 	r.result.Ahead = 0
@@ -132,7 +139,8 @@ type repair struct {
 	pending   []replacement // their data are written, and their checksums wait for the sync
 	unwritten error         // of the first block that could not be written; the others are still tried
 
-	corrected, unproven bool // it has replaced bytes that may have been served; with unproven ones
+	corrected bool // it has replaced bytes that may have been served
+	unproven  bool // it has written another copy's unproven bytes
 }
 
 // record records in the store's provenance what the repair has replaced. No lock is held.
@@ -160,7 +168,12 @@ func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 	}
 	for i := 0; i < len(offers) && err == nil; i++ {
 		offer := &offers[i]
-		c := repairCase{version: offer.Version, common: t.Exact != nil && offer.Version <= upTo, exact: after < offer.Version, ahead: t.Exact != nil && offer.Version > applied}
+		c := repairCase{
+			version: offer.Version,
+			common:  t.Exact != nil && offer.Version <= upTo,
+			exact:   after < offer.Version,
+			ahead:   t.Exact != nil && offer.Version > applied,
+		}
 		err = r.in.locked(func() error {
 			blocks, err := r.take(offer, c, t)
 			if blocks != nil {
@@ -169,7 +182,8 @@ func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 			return err
 		})
 	}
-	return early, cmp.Or(err, r.finish(), r.unwritten)
+	finishErr := r.finish() // also after an error, for the blocks that were written
+	return early, cmp.Or(err, finishErr, r.unwritten)
 }
 
 // take takes what it can of an offer, and returns the blocks for which it is too early. c has the facts about the
@@ -182,27 +196,33 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 	c.current = h.layer.version(offer.Index)
 	c.common = c.common && offer.Owner == h.layer.owner
 	c.exact = c.exact && c.common
+
 	theirs := usableBlocks(offer, h.layer)
 	for _, part := range h.layer.locate(offer.Index, offer.Blocks) {
 		for _, f := range r.in.damage.findings(part.storedObject) {
-			e, err := r.reread(storedBlocks{part.storedObject, f.blocks.Intersect(part.blocks)}, f.ioError && !t.Guarded)
+			damaged := storedBlocks{part.storedObject, f.blocks.Intersect(part.blocks)}
+			e, err := r.reread(damaged, f.ioError && !t.Guarded)
 			if err != nil {
 				return nil, err
 			}
 			c.inherited = r.in.inheritsOnlyData(e)
 			for _, ours := range e.results {
-				b := theirs[ours.block]
+				offered := theirs[ours.block]
 				c.stored = ours.stored
 				c.actual = ours.actual
 				c.since = min(f.since, c.current)
 				c.unproven = e.unproven.Has(ours.block)
-				c.state = b.State
-				c.sum = b.Sum
+				c.state = offered.State
+				c.sum = offered.Sum
+
 				action := decideRepair(c, t)
 				if action == awaitOurs {
 					early.Add(ours.block)
 				}
-				r.unwritten = cmp.Or(r.unwritten, r.do(action, replacement{located{part.storedObject, ours}, b.Data, b.Sum}))
+				with := replacement{located: located{part.storedObject, ours}, content: offered.Data, sum: offered.Sum}
+				if err := r.do(action, with); r.unwritten == nil {
+					r.unwritten = err
+				}
 			}
 		}
 	}
@@ -222,8 +242,8 @@ func usableBlocks(offer *Offer, l *layer) map[uint64]OfferedBlock {
 	return blocks
 }
 
-// reread examines damaged blocks, and leaves only those that are still bad in the results. It spares the applier the
-// wait for a disk that has failed to read them before. applying is held.
+// reread examines damaged blocks, and leaves only those that are still bad in the results. If failedBefore is set, it
+// reads only their checksums, so that the applier does not wait for a disk that has failed to read them. applying is held.
 func (r *repair) reread(part storedBlocks, failedBefore bool) (*examination, error) {
 	e := r.in.plan(part)
 	if failedBefore {
@@ -253,13 +273,15 @@ func (r *repair) do(action repairAction, with replacement) error {
 		if with.stored.Fits(with.sum) { // matching bytes do not make a provisional checksum a proof
 			with.sum = with.stored
 		}
-		defer r.in.catalogue.lockObject(with.layer, with.index)()
+		unlock := r.in.catalogue.lockObject(with.layer, with.index)
+		defer unlock()
 		return r.write(with)
 	}
 	return nil
 }
 
-// write overwrites a block, also in a shared layer: it restores what that always showed. The object is locked.
+// write overwrites a block. It may do so in a shared layer too, because it restores what the layer always showed. The
+// object is locked.
 //
 // A bad block's new checksum waits until its data are durable. Otherwise a crash could leave the old bytes without
 // their mark as bad, and replay would take them for a torn write, which is served.
@@ -268,7 +290,9 @@ func (r *repair) write(with replacement) error {
 	l.touch(l.objects.get(with.index), with.index)
 	r.unproven = r.unproven || with.sum == noChecksum
 	r.corrected = r.corrected || r.unproven || with.state != BlockBad
-	if l.unsynced = true; !with.hasRightBytes() {
+
+	l.unsynced = true
+	if !with.hasRightBytes() {
 		if err := l.writeFile(with.offset()+with.block*BlockSize, with.content); err != nil {
 			return with.substitute(err)
 		}
@@ -283,7 +307,8 @@ func (r *repair) write(with replacement) error {
 // substitute keeps proven content for the reads of a damaged block, and returns the error of a write that has failed
 // with cause. The object is locked.
 func (with replacement) substitute(cause error) error {
-	if damage := with.layer.bad; with.sum != noChecksum && damage.blocks(with.storedObject).Has(with.block) {
+	damage := with.layer.bad
+	if with.sum != noChecksum && damage.blocks(with.storedObject).Has(with.block) {
 		damage.substitutes.add(storedBlock{with.storedObject, with.block}, with.content)
 	}
 	return fmt.Errorf("%w: %w", ErrRepairWrite, cause)
@@ -305,7 +330,8 @@ func (with replacement) isInFile() bool {
 
 // complete stores the checksum of a block that has its right bytes. The object is locked.
 func (r *repair) complete(with replacement) error {
-	l, o := with.layer, with.layer.objects.get(with.index)
+	l := with.layer
+	o := l.objects.get(with.index)
 	if with.sum == with.stored {
 		l.resetState(o, with.index, with.block, with.block+1)
 	} else if err := l.prove(o, with.index, with.block, with.sum); err != nil {
@@ -313,10 +339,11 @@ func (r *repair) complete(with replacement) error {
 	}
 	if with.sum == noChecksum {
 		l.markUnproven(o, with.index, l.objects.only(with.block))
-	} else if with.sum != ChecksumOf(l.blockNumber(with.index, with.block), with.content) {
+	} else if with.sum != ChecksumOf(l.blockNumber(with.index, with.block), with.content) { // it is provisional
 		l.setProvisional(o, with.block, with.block+1)
 	}
-	if r.result.Blocks++; with.hasRightBytes() {
+	r.result.Blocks++
+	if with.hasRightBytes() {
 		r.result.Checksums++
 	}
 	return nil
@@ -326,19 +353,25 @@ func (r *repair) complete(with replacement) error {
 // a failed writeback only once, and a checkpoint must not miss it.
 func (r *repair) finish() error {
 	pending := r.pending
-	if r.pending = nil; len(pending) == 0 {
+	r.pending = nil
+	if len(pending) == 0 {
 		return nil
 	}
-	if _, err := r.in.checkpoint(); errors.Is(err, ErrClosed) {
+	_, err := r.in.checkpoint()
+	if errors.Is(err, ErrClosed) {
 		return err
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("%w: %w", ErrRepairWrite, err)
 	}
-	return r.in.locked(func() (err error) {
+	return r.in.locked(func() error {
+		var firstErr error // the other blocks are still tried
 		for _, with := range pending {
-			err = cmp.Or(err, r.completeIfUnchanged(with))
+			if err := r.completeIfUnchanged(with); firstErr == nil {
+				firstErr = err
+			}
 		}
-		return err
+		return firstErr
 	})
 }
 
@@ -352,7 +385,8 @@ func (r *repair) completeIfUnchanged(with replacement) error {
 		r.result.Refused++
 		return nil
 	}
-	defer r.in.catalogue.lockObject(with.layer, with.index)()
+	unlock := r.in.catalogue.lockObject(with.layer, with.index)
+	defer unlock()
 	return r.complete(with)
 }
 
@@ -374,29 +408,36 @@ func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error
 		defer in.core.chain.Unlock()
 		return r.overrule(l, &offer)
 	}
+
+	// A closed layer is overruled at once. An image's active layer must first reach the offer's version.
 	var active events.ImageID
 	err := in.locked(func() error {
 		h, err := in.holderOf(offer.Layer)
-		if err == nil && h.kind != heldByImage {
-			return act(h.layer)
-		} else if err == nil {
-			active = h.image.id
+		if err != nil {
+			return err
 		}
-		return err
+		if h.kind != heldByImage {
+			return act(h.layer)
+		}
+		active = h.image.id
+		return nil
 	})
 	if active != 0 {
 		err = in.waiters.runAt(ctx, objectRef{active, offer.Index}, offer.Version, act)
 	}
-	err = cmp.Or(err, r.finish())
-	return r.result, err
+	finishErr := r.finish() // also after an error, for the blocks that were written
+	return r.result, cmp.Or(err, finishErr)
 }
 
 // overrule is [Integrity.Overrule] without the wait and the sync. The object is locked.
 func (r *repair) overrule(l *layer, offer *Offer) error {
-	if l.id != offer.Layer || l.owner != offer.Owner || (offer.Index < l.objects.count && l.version(offer.Index) != offer.Version) {
+	otherLayer := l.id != offer.Layer || l.owner != offer.Owner
+	if otherLayer || (offer.Index < l.objects.count && l.version(offer.Index) != offer.Version) {
 		return ErrChanged
 	}
-	d, err := r.in.newDraft(l, offer.Index, append(BlockSet{}, offer.Blocks...), ReadData)
+
+	blocks := append(BlockSet{}, offer.Blocks...) // not nil, which would ask for all blocks
+	d, err := r.in.newDraft(l, offer.Index, blocks, ReadData)
 	if err != nil {
 		return err
 	}
@@ -406,38 +447,46 @@ func (r *repair) overrule(l *layer, offer *Offer) error {
 	if err := r.in.examineCached(d, false); err != nil {
 		return err
 	}
+
 	differing, err := r.differing(l, d.results(), usableBlocks(offer, l))
-	for i := 0; i < len(differing) && err == nil; i++ {
-		err = r.write(differing[i])
+	if err != nil {
+		return err
 	}
-	return err
+	for _, with := range differing {
+		if err := r.write(with); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // differing returns the replacements for those of the blocks that l shows which differ from the offered ones.
 func (r *repair) differing(l *layer, results []located, theirs map[uint64]OfferedBlock) (all []replacement, _ error) {
 	snapshotted := r.in.catalogue.snapshotted()
-	earlier := layerSet{}
-	zeroes := make([]byte, BlockSize)
+	earlier := layerSet{} // the layer of the nearest snapshot below l, and its ancestors
 	for below := l.parent; below != nil && len(earlier) == 0; below = below.parent {
 		if snapshotted[below] {
 			earlier.add(below)
 		}
 	}
+
+	zeroes := make([]byte, BlockSize)
 	for _, ours := range results {
-		b := theirs[ours.block]
-		with := replacement{ours, b.Data, b.Sum}
-		switch b.State {
+		offered := theirs[ours.block]
+		with := replacement{located: ours, content: offered.Data, sum: offered.Sum}
+		switch offered.State {
 		case BlockBad:
 			r.result.Refused++
 			continue
 		case BlockHole:
-			with.content, with.sum = zeroes, placeCRC(l.blockNumber(ours.index, ours.block), zeroesCRC)
+			with.content = zeroes
+			with.sum = placeCRC(l.blockNumber(ours.index, ours.block), zeroesCRC)
 		case BlockUnproven:
 			with.sum = noChecksum
 		case BlockGood:
 		}
 		switch {
-		case ours.state == BlockHole && allZero(with.content), hasData(ours.state) && with.hasRightBytes():
+		case ours.state == BlockHole && allZero(with.content), hasData(ours.state) && with.hasRightBytes(): // they are equal
 		case ours.state == BlockHole, ours.state != BlockBad && earlier[ours.layer]:
 			return nil, fmt.Errorf("block %d: %w", ours.block, ErrNotRepairable)
 		default:

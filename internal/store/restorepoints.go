@@ -122,7 +122,7 @@ func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*Re
 	p.retention = retention
 	p.points = points
 	p.core.mu.Unlock()
-	p.used = p.used || len(points) > 0 || retention != events.HistoryConfigured{}
+	p.used = p.used || len(points) > 0 || retention != (events.HistoryConfigured{})
 	p.core.metaDirty = true
 
 	var freed []*layer
@@ -160,8 +160,9 @@ func (p *RestorePoints) adopt(retention events.HistoryConfigured, points []*Rest
 func (p *RestorePoints) markPartial() {
 	points := slices.Clone(p.points)
 	for i, point := range points {
-		partial := *point
-		partial.Partial, points[i] = true, &partial
+		partial := *point // a point is never modified
+		partial.Partial = true
+		points[i] = &partial
 	}
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
@@ -226,7 +227,9 @@ func (p *RestorePoints) set(point RestorePoint, at stamp) {
 	point.Time = at.time
 	point.Bytes = at.bytes
 	point.Images, point.Snapshots = cat.records()
-	point.NextImage, point.NextSnapshot, point.Jobs = cat.nextImage, cat.nextSnapshot, p.jobs.open()
+	point.NextImage = cat.nextImage
+	point.NextSnapshot = cat.nextSnapshot
+	point.Jobs = p.jobs.open()
 	point.Unfinished = p.unfinished()
 	for _, record := range point.Images { // sorted by number, so the new layers get the same numbers in every copy
 		img := cat.images[record.ID]
@@ -237,19 +240,23 @@ func (p *RestorePoints) set(point RestorePoint, at stamp) {
 }
 
 func (p *RestorePoints) drop(positions []events.Position) {
-	p.replace(p.retention, slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
+	kept := slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
 		return slices.Contains(positions, point.Position)
-	}))
+	})
+	p.replace(p.retention, kept)
 }
 
 // unname takes the name from the point at a position.
 func (p *RestorePoints) unname(position events.Position) {
 	points := slices.Clone(p.points)
-	if i := slices.IndexFunc(points, func(point *RestorePoint) bool { return point.Position == position && point.Name != "" }); i >= 0 {
-		unnamed := *points[i]
-		unnamed.Name, points[i] = "", &unnamed
-		p.replace(p.retention, points)
+	i := slices.IndexFunc(points, func(point *RestorePoint) bool { return point.Position == position && point.Name != "" })
+	if i < 0 {
+		return
 	}
+	unnamed := *points[i] // a point is never modified
+	unnamed.Name = ""
+	points[i] = &unnamed
+	p.replace(p.retention, points)
 }
 
 // Drop drops restore points in this copy only. The next checkpoint records that. It fails with the code not_ready while
@@ -277,8 +284,9 @@ func (p *RestorePoints) layerOf(e events.ImageRestored) (*layer, error) {
 		return nil, err
 	}
 	l := p.layers.byID[LayerID(e.Layer)]
-	if !slices.Contains(point.layers(), LayerID(e.Layer)) || l.objectSize != e.ObjectSize ||
-		e.Overlap > blockEnd(l.size) || min(e.Overlap, l.size) > e.Size {
+	inPoint := slices.Contains(point.layers(), LayerID(e.Layer))
+	fits := inPoint && l.objectSize == e.ObjectSize
+	if !fits || e.Overlap > blockEnd(l.size) || min(e.Overlap, l.size) > e.Size {
 		return nil, corrupt("image %d cannot be based on layer %d of restore point %v", e.Image, e.Layer, e.Point)
 	}
 	return l, nil
@@ -289,19 +297,23 @@ func (p *RestorePoints) layerOf(e events.ImageRestored) (*layer, error) {
 func (p *RestorePoints) Bytes() uint64 {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
-	wanted := p.catalogue.snapshotted()
+	wanted := p.catalogue.snapshotted() // and the layers of named points
 	for _, point := range p.points {
+		if point.Name == "" {
+			continue
+		}
 		for _, id := range point.layers() {
-			wanted[p.layers.byID[id]] = wanted[p.layers.byID[id]] || point.Name != ""
+			wanted[p.layers.byID[id]] = true
 		}
 	}
+
 	live := p.catalogue.live()
 	blocks := uint64(0)
 	for l := range p.catalogue.liveWithRestorePoints() {
 		switch {
-		case !live[l] && !wanted[l]:
+		case !live[l] && !wanted[l]: // the layer would be dropped
 			blocks += l.used
-		case l.parent != nil && p.layerRefs[l.parent.id] > 0 && !wanted[l.parent]:
+		case l.parent != nil && p.layerRefs[l.parent.id] > 0 && !wanted[l.parent]: // it would be merged with its parent
 			blocks += l.used
 		}
 	}
@@ -314,8 +326,9 @@ func (p *RestorePoints) RetainsGarbage(point *RestorePoint) bool {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
 	live := p.catalogue.live()
-	return slices.ContainsFunc(point.Images, func(img ImageRecord) bool { return !live[p.layers.byID[img.Layer]] }) ||
-		slices.ContainsFunc(point.Snapshots, func(s SnapshotRecord) bool { return p.catalogue.snapshots[s.ID] == nil })
+	isUnused := func(img ImageRecord) bool { return !live[p.layers.byID[img.Layer]] }
+	isRemoved := func(s SnapshotRecord) bool { return p.catalogue.snapshots[s.ID] == nil }
+	return slices.ContainsFunc(point.Images, isUnused) || slices.ContainsFunc(point.Snapshots, isRemoved)
 }
 
 // Jobs and restore points are few, so they are stored in JSON, as a first sync transfers them. Stores of release 0.1.0
@@ -340,12 +353,14 @@ type jobsAndPoints struct {
 // gatherJobsAndPoints collects the jobs and points that differ from the metadata, and marks them as saved. applying is
 // held.
 func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
-	if all := js.all; js.stale {
+	if js.stale {
+		all := js.all
 		c.jobs = &all
 		c.surplus = js.surplus
 		js.stale = false
 	}
-	if retention := p.retention; p.used {
+	if p.used {
+		retention := p.retention
 		c.history = &retention
 	}
 	for _, point := range p.saved {
@@ -353,7 +368,8 @@ func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
 			c.gonePoints = append(c.gonePoints, point.Position)
 		}
 	}
-	c.points = slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool { return slices.Contains(p.saved, point) })
+	isSaved := func(point *RestorePoint) bool { return slices.Contains(p.saved, point) }
+	c.points = slices.DeleteFunc(slices.Clone(p.points), isSaved)
 	p.saved = p.points
 	return c
 }
@@ -413,13 +429,17 @@ func (js *Jobs) load(tx *bbolt.Tx) error {
 			return err
 		}
 	}
-	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyVault)) != nil { // forged entries must not lock its points away
+	// A vault drops the ready jobs that adopt would reject, because forged entries must not lock its points away.
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyVault)) != nil {
 		all = slices.DeleteFunc(all, func(j Job) bool {
 			_, _, err := js.pair(j)
 			return j.ServesParentReads() && err != nil
 		})
 	}
-	defer func() { js.stale, js.core.metaDirty = false, false }()
+	defer func() { // adopt marks the jobs as changed, but they are what the metadata have
+		js.stale = false
+		js.core.metaDirty = false
+	}()
 	return js.adopt(all)
 }
 
@@ -436,12 +456,16 @@ func (p *RestorePoints) load(tx *bbolt.Tx, s state) error {
 		return err
 	}
 	err := each(tx, bucketPoints, 8, s.points, func(_ []byte, d *decoder) error {
-		p.saved = append(p.saved, new(RestorePoint))
-		return d.json(p.saved[len(p.saved)-1])
+		point := new(RestorePoint)
+		p.saved = append(p.saved, point)
+		return d.json(point)
 	})
 	if err != nil {
 		return err
 	}
-	defer func() { p.used, p.core.metaDirty = true, false }()
+	defer func() {
+		p.used = true
+		p.core.metaDirty = false // adopt sets it, but the points are what the metadata have
+	}()
 	return p.adopt(retention, p.saved)
 }

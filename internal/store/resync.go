@@ -227,42 +227,47 @@ func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 	old, err := Open(fsys, dir)
 	if Unavailable(err) {
 		return err
-	} else if err != nil {
-		return nil //nolint:nilerr // see above
+	}
+	if err != nil {
+		return nil //nolint:nilerr // a damaged old store is ignored
 	}
 	retention := old.trash.Retention()
 	if retention > 0 && fresh.trash.Retention() == 0 {
 		_ = fresh.trash.SetRetention(retention) // if the disk is full, the host sets it again later
 	}
-	left := false
-	if fresh.progress.resync.keep == "" && (retention > 0 || old.trash.Any()) {
+
+	hasTrash := false
+	keptWhole := fresh.progress.resync.keep != ""
+	if !keptWhole && (retention > 0 || old.trash.Any()) {
 		old.trashMissing(fresh)
-		left, err = old.KeepOnlyTrash()
+		hasTrash, err = old.KeepOnlyTrash()
 	}
 	name := trashCopyPrefix + old.Applied().Position.String()
 	err = errors.Join(err, old.Close())
-	if left && Unavailable(err) {
+	if hasTrash && Unavailable(err) {
 		return fmt.Errorf("keep the removed images of the old copy: %w", err)
-	} else if err != nil || !left {
-		return nil //nolint:nilerr // see above
+	}
+	if err != nil || !hasTrash {
+		return nil //nolint:nilerr // a damaged old store is ignored
 	}
 	return moveToRefused(fsys, dir, name)
 }
 
 // moveToRefused renames a store to an unused [RefusedDir] name.
 func moveToRefused(fsys vfs.FS, dir, name string) error {
-	for n, free := 1, name; ; n++ {
-		there, err := fsys.Exists(RefusedDir(dir, free))
+	candidate := name
+	for n := 1; ; n++ {
+		there, err := fsys.Exists(RefusedDir(dir, candidate))
 		if err != nil {
 			return err
 		}
 		if !there {
-			if err := fsys.Rename(dir, RefusedDir(dir, free)); err != nil {
+			if err := fsys.Rename(dir, RefusedDir(dir, candidate)); err != nil {
 				return err
 			}
 			return fsys.SyncDir(filepath.Dir(dir))
 		}
-		free = fmt.Sprintf("%s-%d", name, n)
+		candidate = fmt.Sprintf("%s-%d", name, n)
 	}
 }
 
@@ -277,7 +282,9 @@ func (st *Store) trashMissing(newer *Store) {
 	st.abandonRecovery() // while the images that it concerns are still there
 	at := stamp{position: st.progress.applied.Position, time: st.progress.applied.Time}
 	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
-		if _, there := newer.Image(img.id); there || img.id >= newer.NextImageID() || !st.trash.mayRetain(img) {
+		_, there := newer.Image(img.id)
+		wasRemoved := !there && img.id < newer.NextImageID()
+		if !wasRemoved || !st.trash.mayRetain(img) {
 			continue
 		}
 		for _, s := range img.snapshots {

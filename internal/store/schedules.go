@@ -61,14 +61,16 @@ func (t ScheduleTable) Has(id events.SnapshotID) bool {
 
 // holder returns the index of the element of Snapshots that has a snapshot. IDs ascend through the whole list.
 func (t ScheduleTable) holder(id events.SnapshotID) (int, bool) {
-	i, _ := slices.BinarySearchFunc(t.Snapshots, id, func(s ScheduledSnapshot, id events.SnapshotID) int { return cmp.Compare(s.IDs[len(s.IDs)-1], id) })
+	byLastID := func(s ScheduledSnapshot, id events.SnapshotID) int { return cmp.Compare(s.IDs[len(s.IDs)-1], id) }
+	i, _ := slices.BinarySearchFunc(t.Snapshots, id, byLastID)
 	return i, i < len(t.Snapshots) && slices.Contains(t.Snapshots[i].IDs, id)
 }
 
 // valid reports whether the table is sorted and bounded as its methods expect, and names only snapshots that exist.
 func (t ScheduleTable) valid(snapshots map[events.SnapshotID]*Snapshot) bool {
 	for i, s := range t.Schedules {
-		if i >= events.SchedulesMax || (i > 0 && s.Name <= t.Schedules[i-1].Name) {
+		outOfOrder := i > 0 && s.Name <= t.Schedules[i-1].Name
+		if i >= events.SchedulesMax || outOfOrder {
 			return false
 		}
 	}
@@ -105,7 +107,8 @@ func (cat *catalogue) setSchedules(t ScheduleTable) {
 // checkSchedule checks an intent of [events.RevisionSchedules] against the table. It leaves the settings to the owner:
 // whether they are valid may depend on a node's time zones, and all copies must come to the same result.
 func (cat *catalogue) checkSchedule(intent events.Event) error {
-	t, name := cat.schedules.table, ""
+	t := cat.schedules.table
+	var name string // of the schedule that must exist
 	switch e := intent.(type) {
 	case events.ScheduleSet:
 		if _, replaces := t.Find(e.Name); !replaces && len(t.Schedules) >= events.SchedulesMax {
@@ -158,7 +161,8 @@ func (t ScheduleTable) after(intent events.Event, published events.Instant) Sche
 	case events.ScheduleRemoved:
 		t.Schedules = slices.DeleteFunc(t.Schedules, func(s Schedule) bool { return s.Name == e.Name })
 	case events.ScheduleRan:
-		if i, _ := t.index(e.Schedule); !e.Manual {
+		if !e.Manual {
+			i, _ := t.index(e.Schedule)
 			t.Schedules[i].Done = e.Due
 		}
 		taken := ScheduledSnapshot{Schedule: e.Schedule, Name: e.Name, Due: e.Due, Created: published}
@@ -179,7 +183,8 @@ func (cat *catalogue) unschedule(id events.SnapshotID) {
 	}
 	t.Snapshots = slices.Clone(t.Snapshots)
 	s := &t.Snapshots[i]
-	if s.IDs = slices.DeleteFunc(slices.Clone(s.IDs), func(other events.SnapshotID) bool { return other == id }); len(s.IDs) == 0 {
+	s.IDs = slices.DeleteFunc(slices.Clone(s.IDs), func(other events.SnapshotID) bool { return other == id })
+	if len(s.IDs) == 0 {
 		t.Snapshots = slices.Delete(t.Snapshots, i, i+1)
 	}
 	cat.setSchedules(t)
@@ -203,7 +208,10 @@ func (cat *catalogue) loadSchedules(tx *bbolt.Tx) error {
 	if err := readJSON(tx, keySchedules, &t); err != nil {
 		return err
 	}
-	defer func() { cat.schedules.stale, cat.core.metaDirty = false, false }()
+	defer func() { // adoptSchedules marks the table as changed, but it is what the metadata have
+		cat.schedules.stale = false
+		cat.core.metaDirty = false
+	}()
 	return cat.adoptSchedules(t)
 }
 

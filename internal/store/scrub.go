@@ -61,12 +61,15 @@ func (in *Integrity) check(o CheckOptions, choose func(*holderTree) []storedBloc
 		}
 		return nil
 	})
-	for i := 0; i < len(planned) && err == nil; i++ {
-		if err = in.checkObject(planned[i], o, &out); err != nil {
-			err = fmt.Errorf("check %s: %w", layerObjectName(planned[i].id, planned[i].index), err)
+	if err != nil {
+		return out, err
+	}
+	for _, e := range planned {
+		if err := in.checkObject(e, o, &out); err != nil {
+			return out, fmt.Errorf("check %s: %w", layerObjectName(e.id, e.index), err)
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 // confirmedBlocks is how many blocks are read again at a time while the applier waits.
@@ -76,10 +79,12 @@ const confirmedBlocks = 256
 // to out.
 func (in *Integrity) checkObject(e *examination, o CheckOptions, out *Checked) error {
 	if o.SkipUnproven {
-		e.wanted = e.wanted.Except(e.notProven().Except(e.known))
+		skipped := e.notProven().Except(e.known) // known damage is read even if it is unproven
+		e.wanted = e.wanted.Except(skipped)
 	}
 	runErr := in.run(e)
-	var doubtful BlockSet
+
+	var doubtful BlockSet // the blocks to read again while nothing can change them
 	err := in.locked(func() error {
 		if e.allocated() == nil { // it was merged or removed meanwhile, and its file may be closed
 			return nil
@@ -98,18 +103,23 @@ func (in *Integrity) checkObject(e *examination, o CheckOptions, out *Checked) e
 		e.results = slices.DeleteFunc(e.results, func(r examined) bool { return doubtful.Has(r.block) })
 		return in.conclude(e, o.Quiet || !unchanged, out)
 	})
-	for blocks := range doubtful.Chunks(confirmedBlocks) {
-		if err != nil {
-			break
-		}
-		err = in.locked(func() error { return in.confirm(storedBlocks{e.storedObject, blocks}, o, out) })
+	if err != nil {
+		return err
 	}
-	return err
+
+	for blocks := range doubtful.Chunks(confirmedBlocks) {
+		part := storedBlocks{e.storedObject, blocks}
+		if err := in.locked(func() error { return in.confirm(part, o, out) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // confirm examines blocks again while nothing can change them. applying is held.
 func (in *Integrity) confirm(part storedBlocks, o CheckOptions, out *Checked) error {
-	if part.blocks = part.blocks.Intersect(in.tree().shownIntact(part.storedObject)); part.blocks == nil {
+	part.blocks = part.blocks.Intersect(in.tree().shownIntact(part.storedObject))
+	if part.blocks == nil {
 		return nil
 	}
 	e := in.plan(part)
@@ -123,7 +133,8 @@ func (in *Integrity) confirm(part storedBlocks, o CheckOptions, out *Checked) er
 func (in *Integrity) conclude(e *examination, quiet bool, out *Checked) error {
 	bad := e.where(func(r examined) bool { return r.state == BlockBad })
 	out.Bad += uint64(bad.Count())
-	out.Unproven += uint64(e.where(func(r examined) bool { return r.state == BlockUnproven }).Count())
+	unproven := e.where(func(r examined) bool { return r.state == BlockUnproven })
+	out.Unproven += uint64(unproven.Count())
 	if quiet {
 		return nil
 	}
@@ -163,7 +174,10 @@ func (in *Integrity) lacksChecksums() (lacks bool) {
 			continue
 		}
 		l.objects.each(0, func(index uint64, o *object) bool {
-			lacks = lacks || (o.unproven != nil && t.shownIntact(storedObject{l, index}).Intersect(o.unproven.blockSet()) != nil)
+			if o.unproven != nil {
+				shown := t.shownIntact(storedObject{l, index})
+				lacks = shown.Intersect(o.unproven.blockSet()) != nil
+			}
 			return !lacks
 		})
 	}
@@ -173,7 +187,8 @@ func (in *Integrity) lacksChecksums() (lacks bool) {
 // RecentBytes is [Integrity.Totals] without the damage. It never waits, so that a hung disk blocks no status. While the
 // store is being changed, the bytes are those of an earlier call of either.
 func (in *Integrity) RecentBytes() Totals {
-	if last := &in.layers.summed; !in.core.applying.TryLock() {
+	if !in.core.applying.TryLock() {
+		last := &in.layers.summed
 		return Totals{StoredBytes: last.stored.Load(), UnprovenBytes: last.unproven.Load(), ProvisionalBytes: last.provisional.Load()}
 	}
 	defer in.core.applying.Unlock()

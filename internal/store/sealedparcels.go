@@ -37,7 +37,8 @@ func (ps *parcels) folder(e events.ImageFilled) string {
 
 // HasParcel reports whether the store in dir has the sealed parcel of an entry, without opening it.
 func HasParcel(fsys vfs.FS, dir string, e events.ImageFilled) bool {
-	there, err := fsys.Exists((&parcels{dir: dir}).folder(e))
+	ps := parcels{dir: dir}
+	there, err := fsys.Exists(ps.folder(e))
 	return there && err == nil
 }
 
@@ -96,7 +97,8 @@ func (cat *catalogue) mayBeFilled(id events.ImageID) bool {
 
 // checkParcel is the part of [Store.Check] that depends on this copy. applying is held.
 func (cat *catalogue) checkParcel(e events.ImageFilled) error {
-	switch img := cat.images[e.Image]; {
+	img := cat.images[e.Image]
+	switch {
 	case !cat.mayBeFilled(e.Image) || img.Size() != e.Size || len(img.features) > 0:
 		return errImageChanged()
 	case !slices.Contains(cat.parcels.sealed, e):
@@ -112,20 +114,22 @@ func errImageChanged() error {
 // fillImage puts an image on the layer of a parcel. The files are linked, so the parcel stays whole for a replay.
 func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err error) {
 	if img.quarantine != nil {
-		cat.layers.next += 2 // as in rebase
+		cat.layers.next += 2 // other copies use two numbers: for the parcel's layer, and for the one on top
 		return nil
 	}
 	dir := cat.parcels.folder(e)
 	from, release, err := cat.parcels.open(cat.parcels.fs, dir)
 	if fault.CodeOf(err) == fault.NotFound {
 		return corrupt("image %q: %w", img.names[0], ErrNoParcel)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, release()) }()
 	if from == nil || from.size != e.Size || from.objectSize != img.objectSize {
 		return corrupt("the parcel in %s is not that of image %q", dir, img.names[0])
 	}
+
 	l := cat.layers.create(img.id, img.objectSize, e.Size, nil)
 	if err := cat.layers.files.markLinks(l, from); err != nil {
 		return err
@@ -143,14 +147,17 @@ func (cat *catalogue) fillImage(img *Image, e events.ImageFilled, at stamp) (err
 	return nil
 }
 
-// isOnParcel reports whether fillImage has made a layer and its parent. After a rollback their numbers are further apart.
+// isOnParcel reports whether fillImage has made the layer and its parent, which then have consecutive numbers. After a
+// rollback, which also sets a floor, their numbers are further apart.
 func (l *layer) isOnParcel() bool { return l.floor != 0 && l.parent.id+1 == l.id }
 
-// markLinks durably marks as new the names that the files of from are about to get as those of l.
+// markLinks durably creates the markers of new files (see freshSuffix) for the names under which the files of from are
+// about to be linked to l.
 func (f *layerFiles) markLinks(l, from *layer) error {
 	for _, name := range from.names() {
 		_, suffix, _ := strings.Cut(filepath.Base(name), ".")
-		if err := f.markFresh(filepath.Join(f.dir, layersFolder, fmt.Sprintf("%d.%s", l.number, suffix))); err != nil {
+		link := filepath.Join(f.dir, layersFolder, fmt.Sprintf("%d.%s", l.number, suffix))
+		if err := f.markFresh(link); err != nil {
 			return err
 		}
 	}

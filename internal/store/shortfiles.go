@@ -13,18 +13,11 @@ import (
 func (ls *layerStore) markShortFiles(meta *metadata) error {
 	var c commit
 	for _, l := range ls.byID {
-		lost, err := l.blocksBeyondEnd()
-		for i := 0; i < len(lost) && err == nil; i++ {
-			err = l.markLost(lost[i].index, lost[i].blocks)
-		}
-		if err == nil && len(lost) > 0 {
-			c.addObjects(l)
-			err = l.sums.sync()
-		}
-		if err != nil {
+		if err := l.markBlocksBeyondEnd(&c); err != nil {
 			return fmt.Errorf("mark the blocks that the file of layer %d lacks: %w", l.id, err)
 		}
 	}
+
 	storeDamage := ls.bad.gather()
 	if storeDamage == nil && len(c.objects) == 0 {
 		return nil
@@ -35,6 +28,22 @@ func (ls *layerStore) markShortFiles(meta *metadata) error {
 		}
 		return errors.Join(err, c.storeObjects(tx.Bucket([]byte(bucketObjects))))
 	})
+}
+
+// markBlocksBeyondEnd marks the blocks that the layer's file lacks, adds the changed objects to c, and syncs the
+// checksums.
+func (l *layer) markBlocksBeyondEnd(c *commit) error {
+	lost, err := l.blocksBeyondEnd()
+	if err != nil || len(lost) == 0 {
+		return err
+	}
+	for _, object := range lost {
+		if err := l.markLost(object.index, object.blocks); err != nil {
+			return err
+		}
+	}
+	c.addObjects(l)
+	return l.sums.sync()
 }
 
 // lostBlocks are allocated blocks of an object that the file lacks, in whole or in part.
@@ -55,7 +64,9 @@ func (l *layer) blocksBeyondEnd() (lost []lostBlocks, _ error) {
 			if base >= gap.To {
 				return false
 			}
-			within := BlockRange((max(gap.From, base)-base)/BlockSize, min(gap.To-base, l.objectSize)/BlockSize)
+			from := max(gap.From, base) - base // the gap's bytes within the object
+			to := min(gap.To-base, l.objectSize)
+			within := BlockRange(from/BlockSize, to/BlockSize)
 			if blocks := within.Intersect(o.blocks.blockSet()); blocks != nil {
 				lost = append(lost, lostBlocks{index, blocks})
 			}
@@ -73,6 +84,7 @@ func (l *layer) markLost(index uint64, blocks BlockSet) error {
 	if err := l.readChecksums(index, 0, sums); err != nil && !isUnreadable(err) {
 		return err
 	}
+
 	var unchecked BlockSet
 	for block := range blocks.Intersect(o.unproven.blockSet()).All() {
 		if sums[block] == noChecksum {

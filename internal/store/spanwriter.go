@@ -82,6 +82,7 @@ func (p *plan) add(object int, s plannedSpan) {
 	}
 	o.last = at
 	p.last = s.stamp.position
+
 	if s.action != actionSkip {
 		o.version = s.stamp.version
 		o.changes = true
@@ -90,7 +91,10 @@ func (p *plan) add(object int, s plannedSpan) {
 	if s.action == actionApply {
 		length := s.span.to - s.span.from
 		o.load += writeLoad(length)
-		o.mixed = o.mixed || s.change.kind != writing || (s.span.from|s.span.to)%BlockSize != 0
+		aligned := s.span.from%BlockSize == 0 && s.span.to%BlockSize == 0
+		if s.change.kind != writing || !aligned {
+			o.mixed = true
+		}
 		p.bytes += min(length, uint64(len(s.change.data)))
 	}
 }
@@ -142,15 +146,17 @@ type spanWriter struct {
 	missing  int    // objects that have become missing
 }
 
-// writeImage executes one image's work, and stores the result in s.
-func (w *spanWriter) writeImage(p *plan, s *imageWork, locked bool) {
-	w.layer = s.image.active
-	if s.err = w.writeObjects(p, s.objects, locked); s.err != nil {
+// writeImage executes one image's work, and stores the result in it.
+func (w *spanWriter) writeImage(p *plan, work *imageWork, locked bool) {
+	w.layer = work.image.active
+	work.err = w.writeObjects(p, work.objects, locked)
+	if work.err != nil {
 		w.layer.interrupted.Store(true)
 		w.reset()
 		w.holes = holes{} // the freed blocks stay unpunched
 	}
-	s.missing, w.missing = w.missing, 0
+	work.missing = w.missing
+	w.missing = 0
 }
 
 // writeObjects changes objects in index order, except that the one written farthest into the file goes first. If the
@@ -158,7 +164,8 @@ func (w *spanWriter) writeImage(p *plan, s *imageWork, locked bool) {
 // holds the objects' stripes.
 func (w *spanWriter) writeObjects(p *plan, objects []plannedObject, locked bool) error {
 	farthest := p.farthest(objects)
-	for _, rest := range [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]} {
+	inOrder := [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]}
+	for _, rest := range inOrder {
 		for len(rest) > 0 {
 			n := groupSize(rest)
 			if err := w.writeGroup(p, rest[:n], locked); err != nil {
@@ -301,13 +308,15 @@ func (w *spanWriter) applyNonWrite(o *object, img *Image, s *plannedSpan) error 
 // a block which the pattern covers is replaced whole.
 func (w *spanWriter) writePattern(o *object, c *change, p span) error {
 	for from := p.from; from < p.to; {
-		size := min(p.to, blockEnd(from+max(patternBufferBytes, uint64(len(c.data))))) - from
+		end := min(p.to, blockEnd(from+max(patternBufferBytes, uint64(len(c.data)))))
+		size := end - from
 		if uint64(len(w.expanded)) < size {
 			w.expanded = make([]byte, size)
 		}
 		piece := w.expanded[:size]
 		repeat(piece, c.data, c.phase(p.base+from))
-		if err := w.writeRun(o, p.index, segments{{from: uint32(from), to: uint32(from + size), data: piece}}); err != nil {
+		run := segments{{from: uint32(from), to: uint32(end), data: piece}}
+		if err := w.writeRun(o, p.index, run); err != nil {
 			return err
 		}
 		from += size
@@ -317,20 +326,24 @@ func (w *spanWriter) writePattern(o *object, c *change, p span) error {
 
 // firstOf returns the stamp of the first planned change of an image.
 func (p *plan) firstOf(img *Image) stamp {
-	return p.spans[slices.IndexFunc(p.spans, func(s plannedSpan) bool { return s.change.image == img.id })].stamp
+	first := slices.IndexFunc(p.spans, func(s plannedSpan) bool { return s.change.image == img.id })
+	return p.spans[first].stamp
 }
 
 // applyInLogOrder applies an image's planned changes in log order until one fails, and returns its stamp and error.
 // Within an entry the last object goes first, so that an entry beyond the largest file size fails before any of it is
 // written.
 func (w *spanWriter) applyInLogOrder(p *plan, img *Image, objects []plannedObject, locked bool) (refused stamp, err error) {
+	byIndex := func(o plannedObject, index uint64) int { return cmp.Compare(o.index, index) }
 	for first, end := 0, 0; first < len(p.spans); first = end {
-		for end = first + 1; end < len(p.spans) && p.spans[end].stamp.position == p.spans[first].stamp.position; {
+		// The spans [first, end) are those of one entry.
+		end = first + 1
+		for end < len(p.spans) && p.spans[end].stamp.position == p.spans[first].stamp.position {
 			end++
 		}
 		for i := end - 1; i >= first && p.spans[i].change.image == img.id; i-- {
 			s := &p.spans[i]
-			at, _ := slices.BinarySearchFunc(objects, s.span.index, func(o plannedObject, index uint64) int { return cmp.Compare(o.index, index) })
+			at, _ := slices.BinarySearchFunc(objects, s.span.index, byIndex)
 			if err := w.applySpan(&objects[at], s, locked); err != nil {
 				return s.stamp, fmt.Errorf("a change at byte %d: %w", s.span.base+s.span.from, err)
 			}
@@ -413,7 +426,8 @@ func groupSize(objects []plannedObject) int {
 	n := 1
 	load := objects[0].load
 	for n < min(len(objects), groupObjects) && load+objects[n].load <= groupLoad {
-		n, load = n+1, load+objects[n].load
+		load += objects[n].load
+		n++
 	}
 	return n
 }
@@ -431,9 +445,9 @@ type scattered struct {
 	index, first uint64
 }
 
-// writeGroup changes some objects of an image under their stripes. locked is true if the caller holds those. Objects
-// that receive only whole blocks are written together, and their blocks are allocated only after all writes have
-// succeeded.
+// writeGroup changes some objects of an image under their stripes. locked is true if the caller holds the stripes.
+// Objects that receive only whole blocks are written together, and their blocks are allocated only after all writes
+// have succeeded.
 func (w *spanWriter) writeGroup(p *plan, objects []plannedObject, locked bool) error {
 	if !locked {
 		img, stripes := objects[0].image, stripesOf(objects)
@@ -449,7 +463,8 @@ func (w *spanWriter) writeGroup(p *plan, objects []plannedObject, locked bool) e
 		}
 	}
 	if err := w.writeGathered(); err != nil {
-		return fmt.Errorf("apply changes up to entry %v from %s on: %w", p.last, objectName(objects[0].image.id, objects[0].index), err)
+		return fmt.Errorf("apply changes up to entry %v from %s on: %w",
+			p.last, objectName(objects[0].image.id, objects[0].index), err)
 	}
 	for i := range objects {
 		if !objects[i].mixed {
@@ -467,13 +482,16 @@ func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
 		}
 	}
+
 	l := w.layer
 	s := &w.scatter
 	for run := range w.writes.runs {
 		from := uint64(run[0].from)
 		s.pieces = run.appendData(s.pieces, run[0].from, run[len(run)-1].to)
-		s.writes = append(s.writes, vfs.Write{Off: int64(planned.index*l.objectSize + from), Pieces: s.pieces[len(s.pieces)-len(run):]})
-		s.blocks = append(s.blocks, scattered{l.objects.ensure(planned.index), planned.index, from / BlockSize})
+		pieces := s.pieces[len(s.pieces)-len(run):] // one for each segment
+		s.writes = append(s.writes, vfs.Write{Off: int64(planned.index*l.objectSize + from), Pieces: pieces})
+		o := l.objects.ensure(planned.index)
+		s.blocks = append(s.blocks, scattered{object: o, index: planned.index, first: from / BlockSize})
 	}
 }
 

@@ -28,15 +28,15 @@ const (
 func changeOf(e events.Event) (change, bool) {
 	switch e := e.(type) {
 	case events.Written:
-		return change{writing, e.Image, e.Offset, uint64(len(e.Data)), e.Data}, true
+		return change{kind: writing, image: e.Image, offset: e.Offset, length: uint64(len(e.Data)), data: e.Data}, true
 	case events.Discarded:
-		return change{discarding, e.Image, e.Offset, e.Length, nil}, true
+		return change{kind: discarding, image: e.Image, offset: e.Offset, length: e.Length}, true
 	case events.Zeroed:
-		return change{zeroing, e.Image, e.Offset, e.Length, nil}, true
+		return change{kind: zeroing, image: e.Image, offset: e.Offset, length: e.Length}, true
 	case events.PatternWritten:
-		return change{repeating, e.Image, e.Offset, e.Length, e.Pattern}, true
+		return change{kind: repeating, image: e.Image, offset: e.Offset, length: e.Length, data: e.Pattern}, true
 	case events.CompareWritten:
-		return change{writing, e.Image, e.Offset, uint64(len(e.Data)), e.Data}, true
+		return change{kind: writing, image: e.Image, offset: e.Offset, length: uint64(len(e.Data)), data: e.Data}, true
 	}
 	return change{}, false
 }
@@ -74,7 +74,9 @@ func (c *change) segment(s span, position events.Position) segment {
 	case writing:
 		g.data = c.part(s)
 	case repeating:
-		g.data, g.repeats, g.phase = c.data, true, uint32(c.phase(s.base+s.from))
+		g.data = c.data
+		g.repeats = true
+		g.phase = uint32(c.phase(s.base + s.from))
 	case discarding, zeroing: // without data
 	}
 	return g
@@ -84,7 +86,10 @@ func (c *change) segment(s span, position events.Position) segment {
 func (c *change) phase(at uint64) uint64 { return (at - c.offset) % uint64(len(c.data)) }
 
 // part returns the data that a write has for a span.
-func (c *change) part(s span) []byte { return c.data[s.base+s.from-c.offset:][:s.to-s.from] }
+func (c *change) part(s span) []byte {
+	start := s.base + s.from - c.offset
+	return c.data[start:][:s.to-s.from]
+}
 
 // stage makes a change visible to readers, in all its objects at once. It ignores one beyond the largest image size.
 func (img *Image) stage(c *change, position events.Position) {
@@ -142,7 +147,8 @@ func (s *stripe) unstage(p span, position events.Position) {
 	if !ok {
 		return
 	}
-	if segs = segs.remove(uint32(p.from), uint32(p.to), position); len(segs) == 0 {
+	segs = segs.remove(uint32(p.from), uint32(p.to), position)
+	if len(segs) == 0 {
 		delete(s.staged, p.index)
 	} else {
 		s.staged[p.index] = segs
@@ -209,7 +215,8 @@ func repeat(p, pattern []byte, phase uint64) {
 	n := copy(p, pattern[phase:])
 	n += copy(p[n:], pattern[:phase])
 	for n < len(p) { // whole copies end at the same phase
-		n += copy(p[n:], p[:n/len(pattern)*len(pattern)])
+		whole := n / len(pattern) * len(pattern)
+		n += copy(p[n:], p[:whole])
 	}
 }
 
@@ -253,7 +260,8 @@ func (s segments) runs(yield func(segments) bool) {
 func (s segments) appendData(pieces [][]byte, from, to uint32) [][]byte {
 	for i := range s {
 		if g := &s[i]; g.from < to && g.to > from {
-			pieces = append(pieces, g.data[max(from, g.from)-g.from:min(to, g.to)-g.from])
+			start, end := max(from, g.from), min(to, g.to)
+			pieces = append(pieces, g.data[start-g.from:end-g.from])
 		}
 	}
 	return pieces
@@ -272,12 +280,16 @@ func (s segments) read(p []byte, at uint64) {
 // remove removes the segments within [from, to) that the entry at position staged.
 func (s segments) remove(from, to uint32, position events.Position) segments {
 	first := s.search(from)
-	if first == 0 && len(s) > 0 && s[0].to <= to && s[0].position == position &&
-		(len(s) == 1 || s[1].from >= to) {
-		s[0].data = nil
-		return s[1:] // fast path: sequential writes are applied in order
+	if first == 0 && len(s) > 0 { // fast path: sequential writes are applied in order
+		removesFirst := s[0].to <= to && s[0].position == position
+		onlyFirst := len(s) == 1 || s[1].from >= to
+		if removesFirst && onlyFirst {
+			s[0].data = nil
+			return s[1:]
+		}
 	}
-	out := first
+
+	out := first // where the next segment that stays is moved to
 	i := first
 	for ; i < len(s) && s[i].from < to; i++ {
 		if s[i].position != position {

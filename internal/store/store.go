@@ -58,7 +58,10 @@ type Store struct {
 // newStore creates the empty parts of a store and connects them.
 func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	tracker := vfs.Track(fsys)
-	st := &Store{dir: dir, meta: meta, core: &core{}, markers: newMarkers(tracker, dir), lost: &lostChecksums{}, syncLimit: syncsMax}
+	st := &Store{
+		dir: dir, meta: meta, core: &core{}, markers: newMarkers(tracker, dir), lost: &lostChecksums{},
+		syncLimit: syncsMax,
+	}
 	st.closed = &closedMarker{fs: fsys, dir: dir}
 	st.files = &layerFiles{FS: tracker, dir: dir}
 	st.held = &HeldFiles{core: st.core, fs: tracker, dir: dir, files: st.files, meta: meta, lock: lock}
@@ -87,10 +90,14 @@ func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 		core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, trash: st.trash,
 		jobs: st.jobs, restorePoints: st.restorePoints, checkpointer: st, step: defaultStep(),
 	}
+
 	// These point to parts that are created later.
 	st.held.compactor = st.compactor
 	st.catalogue.trash = st.trash
-	st.catalogue.restorePoints, st.operations.jobs, st.restorePoints.jobs, st.restorePoints.pinned = st.restorePoints, st.jobs, st.jobs, st.compactor.pinned
+	st.catalogue.restorePoints = st.restorePoints
+	st.operations.jobs = st.jobs
+	st.restorePoints.jobs = st.jobs
+	st.restorePoints.pinned = st.compactor.pinned
 	return st
 }
 
@@ -227,10 +234,12 @@ func (st *Store) ContinueAfter(sequence uint64) error {
 	st.core.mu.Unlock()
 	st.core.metaDirty = true
 	st.core.applying.Unlock()
+
 	mark, err := st.checkpoint()
 	if err != nil {
 		return fmt.Errorf("continue after message %d: %w", sequence, err)
 	}
+
 	safe, _ := st.markers.RecordedSafe()
 	if safe.Position <= mark.Position {
 		safe = events.Mark{Position: mark.Position + 1}
@@ -242,20 +251,23 @@ func (st *Store) ContinueAfter(sequence uint64) error {
 // copy writes. The caller must have verified this, and nothing may have been applied since the checkpoint. The journal
 // then need not be replaced ([Store.NewJournal]). The safe and due markers are adjusted to the new sequence.
 func (st *Store) ContinueIn(sequence uint64) error {
-	mark, before := st.Committed()
-	if sequence == before && !st.NewJournal() {
+	mark, oldSequence := st.Committed()
+	if sequence == oldSequence && !st.NewJournal() {
 		return nil
 	}
+
 	due, _ := st.markers.RecordedDue()
 	if st.NewJournal() { // the markers describe a journal that is gone
-		due = before
+		due = oldSequence
 	}
 	if err := st.markers.reset(mark, sequence); err != nil {
 		return err
 	}
-	if err := st.markers.changeDue(sequence+due-min(due, before), true); err != nil {
+	dueAhead := due - min(due, oldSequence) // how many messages after the checkpoint were due
+	if err := st.markers.changeDue(sequence+dueAhead, true); err != nil {
 		return err
 	}
+
 	st.core.applying.Lock()
 	st.core.mu.Lock()
 	st.progress.seq = sequence
@@ -279,7 +291,8 @@ func (st *Store) FrontLog() (number uint64, err error) {
 		if err != nil {
 			return err
 		}
-		if number = d.Uint(); !d.finish() {
+		number = d.Uint()
+		if !d.finish() {
 			return corrupt("the front log record in the metadata is damaged")
 		}
 		return nil
@@ -327,23 +340,28 @@ func (st *Store) Count() (images, snapshots int, size uint64) {
 	st.core.mu.RLock()
 	defer st.core.mu.RUnlock()
 	for _, img := range st.catalogue.images {
-		snapshots, size = snapshots+len(img.snapshots), size+img.Size()
+		snapshots += len(img.snapshots)
+		size += img.Size()
 	}
 	return len(st.catalogue.images), snapshots, size
 }
 
-// LastSnapshots looks at the newest snapshot of each image that is not local. It returns the position and the time of the
-// first of those, or zero, and the number of such images that have none.
+// LastSnapshots looks at the newest snapshot of each image that is not local. It returns the position and the time of
+// the oldest of these snapshots, or zero, and the number of such images that have no snapshot.
 func (st *Store) LastSnapshots() (oldest events.Mark, without int) {
 	st.core.mu.RLock()
 	defer st.core.mu.RUnlock()
 	for _, img := range st.catalogue.images {
-		switch last := len(img.snapshots) - 1; {
-		case img.has(events.FeatureLocal):
-		case last < 0:
+		if img.has(events.FeatureLocal) {
+			continue
+		}
+		if len(img.snapshots) == 0 {
 			without++
-		case oldest.Position == 0 || img.snapshots[last].position < oldest.Position:
-			oldest = events.Mark{Position: img.snapshots[last].position, Time: img.snapshots[last].created}
+			continue
+		}
+		newest := img.snapshots[len(img.snapshots)-1]
+		if oldest.Position == 0 || newest.position < oldest.Position {
+			oldest = events.Mark{Position: newest.position, Time: newest.created}
 		}
 	}
 	return oldest, without
@@ -434,6 +452,7 @@ func (st *Store) Check(intent events.Event) (before []events.Position, err error
 		}
 		return nil, cmp.Or(st.jobs.check(intent), err)
 	}
+
 	if events.RevisionOf(intent) == events.RevisionSchedules {
 		ran, takesSnapshots := intent.(events.ScheduleRan)
 		if err := st.catalogue.checkSchedule(intent); err != nil || !takesSnapshots {
@@ -441,6 +460,7 @@ func (st *Store) Check(intent events.Event) (before []events.Position, err error
 		}
 		intent = ran.Snapshots()
 	}
+
 	if err := st.catalogue.check(intent); err != nil {
 		return nil, err
 	}
@@ -475,8 +495,9 @@ func (st *Store) ChangedSince(p events.Position) (objects uint64) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
 	for _, img := range st.catalogue.images {
-		changed := map[uint64]uint64{} // a bit for each object, by word
-		for l, end := img.active, img.active.objects.count; l != nil && l.owner == img.id; l = l.parent {
+		changed := map[uint64]uint64{}  // a bit for each object, by word
+		end := img.active.objects.count // the image shows no object of l from this index on
+		for l := img.active; l != nil && l.owner == img.id; l = l.parent {
 			l.objects.each(0, func(index uint64, o *object) bool {
 				if index < end && o.version > p {
 					changed[index/64] |= 1 << (index % 64)
@@ -546,7 +567,8 @@ func (st *Store) Timeline(img *Image) string {
 	return fmt.Sprintf("%s/%d/%d", st.Identity().ImageUUID(img.id), lossy, img.newestFloor())
 }
 
-// newestFloor returns the version of the image's last rebase, or zero. A merge moves a floor, but never drops the newest.
+// newestFloor returns the version of the image's last rebase, or zero. A merge may move a floor to another layer, but
+// never drops the newest one.
 func (img *Image) newestFloor() events.Position {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
@@ -609,10 +631,15 @@ func (st *Store) CheckIntact() error {
 // CheckReplaces returns an error if this copy must not replace old: an image is quarantined here but intact in old, or
 // has no content here but some in old.
 func (st *Store) CheckReplaces(old *Store) error {
-	for _, a := range st.QuarantinedImages() {
-		img, there := old.Image(a.ID)
-		if there && (img.Quarantine() == nil || (a.Absent && img.CheckContent() == nil)) {
-			return fault.New(fault.NotReady, "image %s cannot be rebuilt here, so the copy that has it stays: %s", a.Name, a.Cause)
+	for _, quarantined := range st.QuarantinedImages() {
+		oldImage, there := old.Image(quarantined.ID)
+		if !there {
+			continue
+		}
+		intactInOld := oldImage.Quarantine() == nil
+		if intactInOld || (quarantined.Absent && oldImage.CheckContent() == nil) {
+			return fault.New(fault.NotReady, "image %s cannot be rebuilt here, so the copy that has it stays: %s",
+				quarantined.Name, quarantined.Cause)
 		}
 	}
 	return nil

@@ -26,7 +26,8 @@ func (s *substitutes) add(at storedBlock, content []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.newer == nil || len(s.newer) == substitutesKept {
-		s.newer, s.older = map[storedBlock][]byte{}, s.newer
+		s.older = s.newer
+		s.newer = map[storedBlock][]byte{}
 	}
 	s.newer[at] = slices.Clone(content)
 }

@@ -54,13 +54,18 @@ func (st *Store) SyncStart() (SyncStart, error) {
 	if err := st.CheckIntact(); err != nil {
 		return SyncStart{}, fmt.Errorf("be the source of a sync: %w", err)
 	}
+
 	s := SyncStart{
 		History: st.Identity().History, Mark: st.Applied(), Tags: st.Tags(),
 		Layers: st.catalogue.layerRecords(), Unfinished: slices.Clone(st.operations.unfinished),
-		NextImage: st.catalogue.nextImage, NextSnapshot: st.catalogue.nextSnapshot, NextLayer: st.layers.next, Sequence: st.progress.seq,
+		NextImage: st.catalogue.nextImage, NextSnapshot: st.catalogue.nextSnapshot, NextLayer: st.layers.next,
+		Sequence: st.progress.seq,
 	}
 	s.Images, s.Snapshots = st.catalogue.records()
-	s.Jobs, s.Keep, s.Points, s.Clients = st.jobs.all, st.restorePoints.retention, st.restorePoints.points, st.clients.All()
+	s.Jobs = st.jobs.all
+	s.Keep = st.restorePoints.retention
+	s.Points = st.restorePoints.points
+	s.Clients = st.clients.All()
 	s.Schedules = st.catalogue.schedules.table
 	for _, record := range s.Layers {
 		if !st.layers.byID[record.ID].objects.any() {
@@ -70,7 +75,7 @@ func (st *Store) SyncStart() (SyncStart, error) {
 	return s, nil
 }
 
-// WithoutEmpty returns those of some layers that may have objects to copy.
+// WithoutEmpty returns the given layers except those in [SyncStart].Empty, which have no objects to copy.
 func (s *SyncStart) WithoutEmpty(layers []LayerRecord) []LayerRecord {
 	return slices.DeleteFunc(slices.Clone(layers), func(l LayerRecord) bool {
 		_, empty := slices.BinarySearch(s.Empty, l.ID)
@@ -99,7 +104,9 @@ func (st *Store) adopt(start SyncStart) error {
 	if err := st.core.usable(); err != nil {
 		return err
 	}
-	if st.progress.syncing || st.progress.applied != (events.Mark{}) || len(st.layers.byID) > 0 || st.catalogue.nextImage > 1 {
+	hasHistory := st.progress.syncing || st.progress.applied != (events.Mark{})
+	hasHadImages := len(st.layers.byID) > 0 || st.catalogue.nextImage > 1
+	if hasHistory || hasHadImages {
 		return fault.New(fault.Exists, "the store is not empty: it %w", ErrExists)
 	}
 	rs, err := start.check()
@@ -111,24 +118,32 @@ func (st *Store) adopt(start SyncStart) error {
 	if err := identity.check(); err != nil {
 		return err
 	}
+
 	for _, record := range rs.layers {
 		l := newLayerOf(record)
 		l.parent = st.layers.byID[record.Parent]
 		st.layers.add(l)
 	}
 	st.catalogue.build(rs)
-	err = errors.Join(st.jobs.adopt(start.Jobs), st.restorePoints.adopt(start.Keep, start.Points), st.clients.adopt(start.Clients),
-		st.catalogue.adoptSchedules(start.Schedules))
+	err = errors.Join(
+		st.jobs.adopt(start.Jobs),
+		st.restorePoints.adopt(start.Keep, start.Points),
+		st.clients.adopt(start.Clients),
+		st.catalogue.adoptSchedules(start.Schedules),
+	)
 	if err != nil {
 		return st.core.fail(fmt.Errorf("the source: %w", err))
 	}
+
 	for _, img := range st.catalogue.images {
 		if err := st.files.checkLargest(img.Size()); err != nil {
 			img.setQuarantine(Quarantine{From: start.Mark.Position, Since: start.Mark.Time, Cause: describeCause(err), Absent: true})
 			st.restorePoints.markPartial()
 		}
 	}
-	st.operations.unfinished, st.operations.started = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
+
+	st.operations.unfinished = slices.Clone(start.Unfinished)
+	st.operations.started = slices.Clone(start.Unfinished)
 	st.catalogue.nextImage = start.NextImage
 	st.catalogue.nextSnapshot = start.NextSnapshot
 	st.layers.next = start.NextLayer
@@ -136,7 +151,7 @@ func (st *Store) adopt(start SyncStart) error {
 	return nil
 }
 
-// check rejects a start that no correct source can have sent.
+// check returns the start's records, and rejects a start that no correct source can have sent.
 func (s *SyncStart) check() (*records, error) {
 	rs := &records{images: slices.Clone(s.Images), snapshots: slices.Clone(s.Snapshots), layers: slices.Clone(s.Layers)}
 	rs.next.image = s.NextImage
@@ -150,7 +165,9 @@ func (s *SyncStart) check() (*records, error) {
 		return nil, fmt.Errorf("the source: %w", err)
 	}
 	for i, t := range s.Tags {
-		if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) || (i > 0 && t.Tag <= s.Tags[i-1].Tag) {
+		_, computed := t.Encode(t.Mark.Time)
+		outOfOrder := i > 0 && t.Tag <= s.Tags[i-1].Tag
+		if !computed.Same(t.Mark) || outOfOrder {
 			return nil, corrupt("tag %d of the source is damaged", t.Tag)
 		}
 	}
@@ -168,12 +185,15 @@ func (s *SyncStart) check() (*records, error) {
 // checkUnfinished rejects operations and jobs that a source cannot have had at a position.
 func checkUnfinished(unfinished []Operation, jobs []Job, at events.Position) error {
 	for i, o := range unfinished {
-		if o.Intent == nil || o.Started > at || (i > 0 && o.Started <= unfinished[i-1].Started) {
+		outOfOrder := i > 0 && o.Started <= unfinished[i-1].Started
+		if o.Intent == nil || o.Started > at || outOfOrder {
 			return corrupt("operation %v of the source contradicts others", o.Started)
 		}
 	}
 	for i, j := range jobs {
-		if j.ID() > at || (i > 0 && j.ID() <= jobs[i-1].ID()) || (!j.Open() && j.Ending == "") {
+		outOfOrder := i > 0 && j.ID() <= jobs[i-1].ID()
+		lacksEnding := !j.Open() && j.Ending == ""
+		if j.ID() > at || outOfOrder || lacksEnding {
 			return corrupt("job %v of the source contradicts others", j.ID())
 		}
 	}
@@ -190,7 +210,8 @@ func (st *Store) NeedsLayer(id LayerID) bool {
 		return true
 	}
 	for _, img := range st.catalogue.images {
-		if (img.quarantine == nil || !img.quarantine.Absent) && img.dependsOn(l) {
+		absent := img.quarantine != nil && img.quarantine.Absent
+		if !absent && img.dependsOn(l) {
 			return true
 		}
 	}
@@ -217,23 +238,24 @@ func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error 
 	if index >= l.objects.count {
 		return nil
 	}
+
 	blocks, hidden, err := c.check(st.progress.applied.Position, l.objects.full)
 	if err != nil {
 		return fmt.Errorf("install %s: %w", layerObjectName(layer, index), err)
 	}
-	defer st.catalogue.lockObject(l, index)()
+	unlock := st.catalogue.lockObject(l, index)
+	defer unlock()
 	err = l.install(index, c, blocks, hidden)
 	if err != nil && isPermanent(err) { // retry once, to confirm that the error is permanent
 		err = l.install(index, c, blocks, hidden)
 	}
 	if err != nil {
 		err = fmt.Errorf("install %s: %w", layerObjectName(layer, index), err)
-	}
-	switch {
-	case err != nil && isPermanent(err):
-		st.catalogue.quarantineDependents(l, Quarantine{From: st.progress.applied.Position, Since: st.progress.applied.Time, Cause: describeCause(err)})
-	case err != nil:
-		return st.core.fail(err)
+		if !isPermanent(err) {
+			return st.core.fail(err)
+		}
+		applied := st.progress.applied
+		st.catalogue.quarantineDependents(l, Quarantine{From: applied.Position, Since: applied.Time, Cause: describeCause(err)})
 	}
 	st.progress.reach = max(st.progress.reach, c.AtMost)
 	return nil
@@ -247,17 +269,21 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 			return err
 		}
 	}
-	err := c.eachRun(c.checks(), func(first uint64, p []byte, checks []BlockCheck) error { return l.writeBlocks(index, first, p, checks) })
+	err := c.eachRun(c.checks(), func(first uint64, p []byte, checks []BlockCheck) error {
+		return l.writeBlocks(index, first, p, checks)
+	})
 	if err != nil {
 		return err
 	}
-	if c.Version == 0 && l.objects.get(index) == nil {
+	if c.Version == 0 && l.objects.get(index) == nil { // neither the source nor this copy has touched the object
 		return nil
 	}
+
 	o := l.objects.ensure(index)
 	l.replace(o, index, blocks, hidden)
 	o.version = c.Version
-	l.adopt(o, index, nil, copied{unproven: l.objects.bitmapOf(BlockSet(c.Blocks).Except(c.Good).Except(c.Bad)), bad: l.objects.bitmapOf(c.Bad)})
+	unproven := BlockSet(c.Blocks).Except(c.Good).Except(c.Bad)
+	l.adopt(o, index, nil, copied{unproven: l.objects.bitmapOf(unproven), bad: l.objects.bitmapOf(c.Bad)})
 	l.touch(o, index)
 	return nil
 }
@@ -350,6 +376,7 @@ func (s *SyncStart) Continues(begunWith []LayerRecord) error {
 			return fault.New(fault.NotReady, "the source has merged or dropped layer %d, or its parent", l.ID)
 		}
 	}
+
 	children := make(map[LayerID]int, len(s.Layers))
 	for _, l := range s.Layers {
 		children[l.Parent]++
@@ -357,6 +384,8 @@ func (s *SyncStart) Continues(begunWith []LayerRecord) error {
 			return fault.New(fault.NotReady, "the source has layer %d unmerged again", l.ID)
 		}
 	}
+
+	// A layer is mergeable if it has one child, and no snapshot or restore point references it.
 	for _, snapshot := range s.Snapshots {
 		delete(children, snapshot.Layer)
 	}
@@ -415,7 +444,8 @@ func decodeListing(data []byte, out any) error {
 func checkListing(data []byte, maxTokens int) error {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
-	depth, listed := 0, 0 // of the list that is being read
+	depth := 0  // 1 in the object, 2 in one of its lists, 3 in an element of a list
+	listed := 0 // elements of the list that is being read
 	for tokens := 0; tokens == 0 || depth > 0; tokens++ {
 		token, err := dec.Token()
 		switch {
@@ -424,6 +454,7 @@ func checkListing(data []byte, maxTokens int) error {
 		case tokens > maxTokens:
 			return corrupt("another site's listing is larger than any directory: more than %d names and values", maxTokens)
 		}
+
 		delim, _ := token.(json.Delim)
 		switch delim {
 		case '{', '[':
@@ -432,11 +463,13 @@ func checkListing(data []byte, maxTokens int) error {
 			depth--
 		}
 		opens := delim == '{' || delim == '['
+		startsElement := (depth == 3 && opens) || (depth == 2 && delim == 0) // a nested element, or a plain value
 		switch {
 		case depth <= 1:
 			listed = 0
-		case (depth == 3 && opens) || (depth == 2 && delim == 0): // a new element of the list
-			if listed++; listed > listedMax {
+		case startsElement:
+			listed++
+			if listed > listedMax {
 				return corrupt("another site's listing is larger than any directory: more than %d of a kind", listedMax)
 			}
 		}

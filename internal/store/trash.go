@@ -51,9 +51,10 @@ func (tr *Trash) StopRetaining() error { return tr.set(tr.Retention(), true) }
 // set durably changes the settings. It does nothing if they are unchanged, or if the retention stays zero.
 func (tr *Trash) set(retention time.Duration, stopped bool) error {
 	tr.core.mu.RLock()
-	same := (tr.retention == retention && tr.stopped == stopped) || (tr.retention == 0 && retention == 0)
+	unchanged := tr.retention == retention && tr.stopped == stopped
+	staysDisabled := tr.retention == 0 && retention == 0
 	tr.core.mu.RUnlock()
-	if same {
+	if unchanged || staysDisabled {
 		return nil
 	}
 	tr.core.applying.Lock()
@@ -93,7 +94,7 @@ func (tr *Trash) Images() []Trashed {
 	refs := tr.catalogue.references()
 	for i, t := range tr.images {
 		all[i] = *t
-		for l := t.Content.layer; l != nil && refs[l] == 1; l = l.parent {
+		for l := t.Content.layer; l != nil && refs[l] == 1; l = l.parent { // the layers that only this image retains
 			all[i].UsedBytes += l.used * BlockSize
 		}
 	}
@@ -121,7 +122,8 @@ func (tr *Trash) Drop(match func(*Trashed) bool) error {
 
 // mayRetain reports whether the trash has a retention, and the image's content here is complete. applying is held.
 func (tr *Trash) mayRetain(img *Image) bool {
-	return tr.retention > 0 && img.quarantine == nil && !img.has(events.FeatureLocal) && tr.progress.consistent()
+	hasContent := img.quarantine == nil && !img.has(events.FeatureLocal)
+	return tr.retention > 0 && hasContent && tr.progress.consistent()
 }
 
 // retain puts an image that was just removed into the trash. applying and chain are held.
@@ -142,7 +144,8 @@ func (tr *Trash) retain(img *Image, at stamp) {
 // add appends a trash entry, with a snapshot of the image's content.
 func (tr *Trash) add(img *Image, t Trashed) {
 	t.Content = &Snapshot{
-		catalogue: tr.catalogue, objectSize: img.objectSize, image: img, name: t.Image.Name, size: img.Size(), position: t.At, created: t.Removed,
+		catalogue: tr.catalogue, objectSize: img.objectSize, image: img,
+		name: t.Image.Name, size: img.Size(), position: t.At, created: t.Removed,
 		layer: img.active, removed: make(chan struct{}),
 	}
 	tr.core.mu.Lock()
@@ -189,10 +192,13 @@ func (tr *Trash) load(tx *bbolt.Tx) error {
 	if err != nil {
 		return err
 	}
-	tr.retention, tr.stopped = time.Duration(d.Uint()), d.bool()
+	tr.retention = time.Duration(d.Uint())
+	tr.stopped = d.bool()
 	for range d.Count() {
 		t := Trashed{Image: d.image()}
-		t.At, t.Removed, t.Since = events.Position(d.Uint()), events.Instant(d.Uint()), events.Instant(d.Uint())
+		t.At = events.Position(d.Uint())
+		t.Removed = events.Instant(d.Uint())
+		t.Since = events.Instant(d.Uint())
 		if d.Failed() {
 			break
 		}

@@ -71,16 +71,17 @@ func newHolderTree(cat *catalogue) *holderTree {
 	for _, l := range layers {
 		t.children[l.parent] = append(t.children[l.parent], l)
 	}
-	merges := func(l *layer) bool {
+
+	mergesIntoChild := func(l *layer) bool {
 		_, held := t.holders[l]
 		return l != nil && !held && len(t.children[l]) == 1
 	}
 	for _, top := range layers {
-		if merges(top) {
+		if mergesIntoChild(top) {
 			continue
 		}
 		group := mergeGroup{top}
-		for l := top.parent; merges(l); l = l.parent {
+		for l := top.parent; mergesIntoChild(l); l = l.parent {
 			group = append(group, l)
 		}
 		t.groups = append(t.groups, group)
@@ -89,7 +90,7 @@ func newHolderTree(cat *catalogue) *holderTree {
 	return t
 }
 
-// addHolders adds the holders, the best kind last.
+// addHolders adds the holders. The best kind comes last, so that it replaces the others of the same layer.
 func (t *holderTree) addHolders(cat *catalogue) {
 	for _, gone := range cat.trash.images {
 		l := gone.Content.layer
@@ -118,7 +119,10 @@ func (t *holderTree) addHolders(cat *catalogue) {
 // visit calls f with each holder that shows some of blocks, which l stores or shows, and with those blocks. It goes on
 // above a holder only if f returns true.
 func (t *holderTree) visit(l *layer, index uint64, blocks BlockSet, f func(h holder, blocks BlockSet) (above bool)) {
-	if h, held := t.holders[l]; blocks == nil || (held && !f(h, blocks)) {
+	if blocks == nil {
+		return
+	}
+	if h, held := t.holders[l]; held && !f(h, blocks) {
 		return
 	}
 	for _, child := range t.children[l] {
@@ -155,7 +159,7 @@ func (at storedObject) allocated() BlockSet {
 	return nil
 }
 
-// showsOfParent returns those of some blocks of its parent that a layer shows. It may return blocks itself.
+// showsOfParent returns which of the given blocks of its parent show through the layer. The result may alias blocks.
 func (l *layer) showsOfParent(index uint64, blocks BlockSet) BlockSet {
 	if overlap := l.overlapBlocks(index); overlap < l.objectSize/BlockSize {
 		blocks = blocks.Intersect(BlockRange(0, overlap))
@@ -176,7 +180,8 @@ type storedBlocks struct {
 	blocks BlockSet
 }
 
-// locate returns where those of some blocks that a layer shows are stored, from the top down. It omits holes.
+// locate returns the layers that store the given blocks of an object as l shows them, each with its blocks, from the top
+// down. It omits holes.
 func (l *layer) locate(index uint64, blocks BlockSet) (parts []storedBlocks) {
 	for ; l != nil && blocks != nil; l = l.parent {
 		if o := l.objects.get(index); o != nil && o.blocks != nil {
@@ -219,7 +224,8 @@ func (h heldBlocks) showing(index uint64) Showing {
 // holdersOf returns the holders that show some of the stored blocks, the best name first. It does not look above a
 // holder for which enough is true.
 func (t *holderTree) holdersOf(part storedBlocks, enough func(holder) bool) (all []heldBlocks) {
-	t.visit(part.layer, part.index, part.blocks.Intersect(part.allocated()), func(h holder, blocks BlockSet) bool {
+	stored := part.blocks.Intersect(part.allocated())
+	t.visit(part.layer, part.index, stored, func(h holder, blocks BlockSet) bool {
 		all = append(all, heldBlocks{h, blocks})
 		return enough == nil || !enough(h)
 	})

@@ -132,14 +132,17 @@ type layerTree struct{ layers []*layerCopy }
 // copiedObjects is how many objects are copied while entries wait: about a millisecond of work.
 const copiedObjects = 8192
 
+// copyLayout copies the store's layers with their bitmaps. It holds applying for one short step at a time.
 func (st *Store) copyLayout(ctx context.Context) (*layoutCopy, error) {
 	c, err := st.copyStructure()
 	if err != nil {
 		return nil, err
 	}
 	for _, l := range c.layers {
-		// A layer that stands alone is shown whole, or not at all.
-		for next, more := uint64(0), len(l.tree.layers) > 1; more; {
+		if len(l.tree.layers) <= 1 {
+			continue // a layer that stands alone is shown whole or not at all, so its bitmaps are not needed
+		}
+		for next, more := uint64(0), true; more; {
 			if err := ctx.Err(); err != nil {
 				return nil, err
 			}
@@ -151,12 +154,14 @@ func (st *Store) copyLayout(ctx context.Context) (*layoutCopy, error) {
 	return c, nil
 }
 
-// copyObjects copies one step of the layer's objects, from an index on. applying is held.
+// copyObjects copies one step of the layer's objects, from an index on. If more is true, the next step begins at next.
+// applying is held.
 func (l *layerCopy) copyObjects(first uint64) (next uint64, more bool) {
-	table, seen := l.source.objects, 0
+	table := l.source.objects
+	seen := 0
 	table.each(first, func(index uint64, o *object) bool {
 		if o.blocks != nil || o.hidden != nil {
-			l.objects = append(l.objects, objectBlocks{index, table.copyOf(o.blocks), table.copyOf(o.hidden)})
+			l.objects = append(l.objects, objectBlocks{index: index, blocks: table.copyOf(o.blocks), hidden: table.copyOf(o.hidden)})
 		}
 		seen++
 		next = index + 1
@@ -173,37 +178,49 @@ func (st *Store) copyStructure() (*layoutCopy, error) {
 	if err := st.core.usable(); errors.Is(err, ErrClosed) {
 		return nil, err
 	}
+
 	c := &layoutCopy{merged: map[[2]*layerCopy]uint64{}}
-	of := make(map[*layer]*layerCopy, len(st.layers.byID))
+	copies := make(map[*layer]*layerCopy, len(st.layers.byID))
 	for _, id := range slices.Sorted(maps.Keys(st.layers.byID)) { // a parent is older than its children
 		l := st.layers.byID[id]
-		of[l] = &layerCopy{source: l, parent: of[l.parent], full: l.objects.full, overlap: l.overlap / BlockSize, used: l.used}
-		if of[l].tree = new(layerTree); of[l].parent != nil {
-			of[l].tree = of[l].parent.tree
+		lc := &layerCopy{source: l, parent: copies[l.parent], full: l.objects.full, overlap: l.overlap / BlockSize, used: l.used}
+		if lc.parent == nil {
+			lc.tree = new(layerTree)
+		} else {
+			lc.tree = lc.parent.tree
 		}
-		c.layers = append(c.layers, of[l])
+		copies[l] = lc
+		c.layers = append(c.layers, lc)
 	}
 	slices.Reverse(c.layers)
 	for _, l := range c.layers {
 		l.tree.layers = append(l.tree.layers, l)
 	}
-	c.addReferences(st.catalogue, of)
+	c.addReferences(st.catalogue, copies)
 	return c, nil
 }
 
 // addReferences counts the references to each layer, and plans the removals. applying is held.
-func (c *layoutCopy) addReferences(cat *catalogue, of map[*layer]*layerCopy) {
+func (c *layoutCopy) addReferences(cat *catalogue, copies map[*layer]*layerCopy) {
 	refer := func(l *layer, use Use) []*layerCopy {
-		of[l].refs[use]++
-		return []*layerCopy{of[l]}
+		copies[l].refs[use]++
+		return []*layerCopy{copies[l]}
 	}
+
 	clones := cat.children()
-	for _, img := range slices.SortedFunc(maps.Values(cat.images), func(a, b *Image) int { return cmp.Compare(a.names[0], b.names[0]) }) {
-		whole := plannedRemoval{Removal{Use: ForImage, Image: img.id, Name: img.names[0]}, refer(img.active, ForImage)}
+	byName := func(a, b *Image) int { return cmp.Compare(a.names[0], b.names[0]) }
+	for _, img := range slices.SortedFunc(maps.Values(cat.images), byName) {
+		whole := plannedRemoval{
+			Removal: Removal{Use: ForImage, Image: img.id, Name: img.names[0]},
+			layers:  refer(img.active, ForImage),
+		}
 		var snapshots []plannedRemoval
 		for _, s := range img.snapshots {
-			one := plannedRemoval{Removal{Use: ForSnapshot, Image: img.id, Name: whole.Name, Snapshot: s.name, Clones: clones[s]}, refer(s.layer, ForSnapshot)}
-			if one.Clones > 0 {
+			one := plannedRemoval{
+				Removal: Removal{Use: ForSnapshot, Image: img.id, Name: whole.Name, Snapshot: s.name, Clones: clones[s]},
+				layers:  refer(s.layer, ForSnapshot),
+			}
+			if one.Clones > 0 { // it cannot be removed, so it frees nothing
 				one.layers = nil
 			}
 			whole.Clones += one.Clones
@@ -213,8 +230,10 @@ func (c *layoutCopy) addReferences(cat *catalogue, of map[*layer]*layerCopy) {
 		if whole.Clones > 0 {
 			whole.layers = nil
 		}
-		c.removals = append(append(c.removals, whole), snapshots...)
+		c.removals = append(c.removals, whole)
+		c.removals = append(c.removals, snapshots...)
 	}
+
 	for _, point := range cat.restorePoints.points {
 		mark := plannedRemoval{Removal: Removal{Use: ForMark, Name: point.Name}}
 		if point.Name == "" {
@@ -227,15 +246,19 @@ func (c *layoutCopy) addReferences(cat *catalogue, of map[*layer]*layerCopy) {
 			c.removals = append(c.removals, mark)
 		}
 	}
+
 	for _, t := range cat.trash.images {
-		c.removals = append(c.removals, plannedRemoval{Removal{Use: ForTrash, Image: t.Image.ID, Name: t.Image.Name, Removed: t.At}, refer(t.Content.layer, ForTrash)})
+		c.removals = append(c.removals, plannedRemoval{
+			Removal: Removal{Use: ForTrash, Image: t.Image.ID, Name: t.Image.Name, Removed: t.At},
+			layers:  refer(t.Content.layer, ForTrash),
+		})
 	}
 }
 
 // usage returns for each use the bytes that it shows, less those that the uses before it show.
 func (c *layoutCopy) usage() []LayerUsage {
 	out := make([]LayerUsage, len(c.layers))
-	counted := make([]uint64, len(c.layers))
+	counted := make([]uint64, len(c.layers)) // the blocks of each layer that the earlier uses show
 	for i, l := range c.layers {
 		out[i].Files = l.source.file.Names()
 	}
@@ -246,14 +269,16 @@ func (c *layoutCopy) usage() []LayerUsage {
 		above := map[*layerCopy]*coverage{} // what all children of a layer cover
 		for i, l := range c.layers {
 			cov := above[l]
-			if delete(above, l); slices.Max(l.refs[:use+1]) > 0 {
+			delete(above, l)
+			if slices.Max(l.refs[:use+1]) > 0 { // this use or an earlier one references the layer, and so shows all of it
 				cov = newCoverage()
 			}
-			if cov == nil {
+			if cov == nil { // none of these uses shows the layer
 				continue
 			}
 			shown := max(cov.shown(l), counted[i])
-			out[i].Bytes[use], counted[i] = (shown-counted[i])*BlockSize, shown
+			out[i].Bytes[use] = (shown - counted[i]) * BlockSize
+			counted[i] = shown
 			if l.parent != nil {
 				cov.add(l)
 				above[l.parent] = cov.intersect(above[l.parent], l.full)
@@ -274,7 +299,8 @@ func (c *layoutCopy) freedBy(layers []*layerCopy) (bytes uint64) {
 	}
 	for tree, refs := range dropped {
 		before := c.blocksAfterMerges(tree, nil)
-		bytes += (before - min(c.blocksAfterMerges(tree, refs), before)) * BlockSize
+		after := c.blocksAfterMerges(tree, refs)
+		bytes += (before - min(after, before)) * BlockSize
 	}
 	return bytes
 }
@@ -289,16 +315,21 @@ func (c *layoutCopy) blocksAfterMerges(tree *layerTree, dropped map[*layerCopy]i
 		}
 		return n > dropped[l]
 	}
-	merges := func(l *layerCopy) bool {
-		return l != nil && l.children == 1 && !l.shared && !l.child.shared && !referenced(l)
+	mergesIntoChild := func(l *layerCopy) bool {
+		if l == nil || l.children != 1 {
+			return false
+		}
+		return !l.shared && !l.child.shared && !referenced(l)
 	}
+
 	tree.prune(referenced)
 	for _, top := range tree.layers {
-		if top.shared || merges(top) || (top.children == 0 && !referenced(top)) {
+		isDropped := top.children == 0 && !referenced(top)
+		if top.shared || mergesIntoChild(top) || isDropped {
 			continue
 		}
 		bottom := top
-		for merges(bottom.parent) {
+		for mergesIntoChild(bottom.parent) {
 			bottom = bottom.parent
 		}
 		blocks += c.mergedBlocks(top, bottom)
@@ -324,12 +355,17 @@ func (c *layoutCopy) mergedBlocks(top, bottom *layerCopy) uint64 {
 	if top == bottom {
 		return top.used
 	}
-	blocks, known := c.merged[[2]*layerCopy{top, bottom}]
-	for l, cov := top, newCoverage(); !known && l != bottom.parent; l = l.parent {
+	key := [2]*layerCopy{top, bottom}
+	if blocks, known := c.merged[key]; known {
+		return blocks
+	}
+	blocks := uint64(0)
+	cov := newCoverage()
+	for l := top; l != bottom.parent; l = l.parent {
 		blocks += cov.shown(l)
 		cov.add(l)
 	}
-	c.merged[[2]*layerCopy{top, bottom}] = blocks
+	c.merged[key] = blocks
 	return blocks
 }
 
@@ -339,12 +375,13 @@ type coverage struct {
 	end     uint64             // every block of the image from this one on is covered too
 }
 
-func newCoverage() *coverage { return &coverage{map[uint64]*bitmap{}, math.MaxUint64} }
+func newCoverage() *coverage { return &coverage{objects: map[uint64]*bitmap{}, end: math.MaxUint64} }
 
 // of returns the covered blocks of an object, or nil. full has all its blocks.
 func (c *coverage) of(index uint64, full *bitmap) *bitmap {
 	blocks := uint64(full.count)
-	switch first := index * blocks; {
+	first := index * blocks
+	switch {
 	case c.end <= first:
 		return full
 	case c.end < first+blocks:
@@ -376,10 +413,13 @@ func (c *coverage) shown(l *layerCopy) (blocks uint64) {
 func (c *coverage) add(l *layerCopy) {
 	c.end = min(c.end, l.overlap)
 	for _, o := range l.objects {
-		if known := c.objects[o.index]; o.blocks != nil && o.hidden == nil && (known == nil || o.blocks.count == l.full.count) {
+		known := c.objects[o.index]
+		onlyAllocated := o.blocks != nil && o.hidden == nil
+		if onlyAllocated && (known == nil || o.blocks.count == l.full.count) { // the union equals o.blocks
 			c.objects[o.index] = o.blocks
 		} else {
-			c.objects[o.index] = (*bitmap)(nil).union(known).union(o.blocks).union(o.hidden)
+			var fresh *bitmap // union modifies its receiver, so it begins with none
+			c.objects[o.index] = fresh.union(known).union(o.blocks).union(o.hidden)
 		}
 	}
 }
@@ -389,11 +429,13 @@ func (c *coverage) intersect(other *coverage, full *bitmap) *coverage {
 	if other == nil {
 		return c
 	}
-	both := &coverage{map[uint64]*bitmap{}, max(c.end, other.end)}
+	both := &coverage{objects: map[uint64]*bitmap{}, end: max(c.end, other.end)}
 	for _, objects := range []map[uint64]*bitmap{c.objects, other.objects} {
 		for index := range objects {
-			if a, b := c.of(index, full), other.of(index, full); a != nil && b != nil && both.objects[index] == nil {
-				both.objects[index] = a.except(a.except(b, nil), nil)
+			a, b := c.of(index, full), other.of(index, full)
+			if a != nil && b != nil && both.objects[index] == nil {
+				onlyInA := a.except(b, nil)
+				both.objects[index] = a.except(onlyInA, nil)
 			}
 		}
 	}

@@ -97,7 +97,10 @@ type Vault struct {
 // Vault returns the store's vault, or nil for an ordinary store.
 func (st *Store) Vault() *Vault { return st.vault }
 
-func (st *Store) setVault(v *Vault) { st.vault, st.restorePoints.intercept = v, v.intercept }
+func (st *Store) setVault(v *Vault) {
+	st.vault = v
+	st.restorePoints.intercept = v.intercept
+}
 
 // fillCheckpointBytes is how much [Store.FillFrom] copies between two checkpoints.
 const fillCheckpointBytes = 256 << 20
@@ -105,7 +108,8 @@ const fillCheckpointBytes = 256 << 20
 // FillFrom is a whole first sync from another store of this process, which keeps running. The caller then applies the
 // journal from [Store.Applied] on. admit is called before bytes are written, and its error ends the sync.
 func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes uint64) error) error {
-	defer source.compactor.PinLayers()()
+	unpin := source.compactor.PinLayers()
+	defer unpin()
 	st.integrity.setCorrected(source.integrity.Corrected())
 	start, err := source.SyncStart()
 	if err != nil {
@@ -114,33 +118,40 @@ func (st *Store) FillFrom(ctx context.Context, source *Store, admit func(bytes u
 	if err := st.BeginSync(start); err != nil {
 		return err
 	}
-	var object ObjectCopy
-	unsaved := uint64(0)
+
+	var object ObjectCopy // its buffer is reused
+	unsaved := uint64(0)  // bytes since the last checkpoint
 	for _, l := range start.WithoutEmpty(start.Layers) {
 		objects, err := source.reader.LayerObjects(l.ID)
 		if err != nil { // an entry has dropped the layer, and replay will too
 			continue
 		}
 		for index, bytes := range objects {
-			if object, err = source.reader.CopyObject(l.ID, index, object.Data); errors.Is(err, ErrNotFound) {
+			object, err = source.reader.CopyObject(l.ID, index, object.Data)
+			if errors.Is(err, ErrNotFound) { // the layer was dropped meanwhile
 				break
 			}
-			if err = cmp.Or(err, ctx.Err()); err == nil {
-				err = admit(bytes)
-			}
-			if err == nil {
-				err = st.InstallObject(l.ID, index, object)
-			}
-			if unsaved += bytes; err == nil && unsaved >= fillCheckpointBytes {
-				unsaved = 0
-				_, err = st.checkpoint()
-			}
-			if err != nil {
+			if err := cmp.Or(err, ctx.Err()); err != nil {
 				return err
+			}
+			if err := admit(bytes); err != nil {
+				return err
+			}
+			if err := st.InstallObject(l.ID, index, object); err != nil {
+				return err
+			}
+			unsaved += bytes
+			if unsaved >= fillCheckpointBytes {
+				unsaved = 0
+				if _, err := st.checkpoint(); err != nil {
+					return err
+				}
 			}
 		}
 	}
-	reached, release := source.PauseApply() // a step that is under way may be in the copies
+
+	// The copied objects may include a step that is under way at the source, so wait for its end.
+	reached, release := source.PauseApply()
 	release()
 	return st.EndSync(reached, reached)
 }
@@ -196,7 +207,10 @@ func (v *Vault) Apply(ms []events.JournalMessage, seq uint64, from, to events.In
 // Rejects reports whether an error of [Store.ApplyRun] means that the entries do not fit the store's state, so that
 // reopening does not help.
 func Rejects(err error) bool {
-	return !errors.As(err, new(*GapError)) && (isRejection(err) || errors.Is(err, ErrNoRestorePoint))
+	if errors.As(err, new(*GapError)) {
+		return false
+	}
+	return isRejection(err) || errors.Is(err, ErrNoRestorePoint)
 }
 
 // Tick is a period of running time.
@@ -221,10 +235,14 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 			v.Idle = 0
 		}
 		v.age(t.Elapsed)
+
 		due := v.Since+t.Elapsed > t.Interval // the next tick would be late
-		if (due || !t.Current) && v.Changed != 0 && !st.Recovering() && v.setPointAtEnd() && due {
-			v.Since = 0
-			v.Credits = min(v.Credits+creditsPerInterval, creditsMax)
+		wantsPoint := (due || !t.Current) && v.Changed != 0
+		if wantsPoint && !st.Recovering() { // replay would not repeat the point
+			if set := v.setPointAtEnd(); set && due {
+				v.Since = 0
+				v.Credits = min(v.Credits+creditsPerInterval, creditsMax)
+			}
 		}
 		expired = v.Idle > v.Keep+t.Elapsed
 	})
@@ -240,19 +258,23 @@ func (v *Vault) age(elapsed time.Duration) {
 		if p.Ageing {
 			p.Age += elapsed
 		}
-		p.Ageing = p.Position != v.Newest && p.Position != whole && (p.Mark == "" || !p.Mirrored)
+		isNewest := p.Position == v.Newest || p.Position == whole
+		isPrimaryMark := p.Mark != "" && p.Mirrored
+		p.Ageing = !isNewest && !isPrimaryMark
 		if p.Age < v.Keep {
 			kept = append(kept, p)
 		} else if !p.Mirrored {
 			drop = append(drop, p.Position)
 		}
 	}
-	if v.Points = kept; len(drop) > 0 {
+	v.Points = kept
+	if len(drop) > 0 {
 		v.store.restorePoints.drop(drop)
 	}
 }
 
-// newestWhole returns the last own point that is not from the middle of a restore. No later one supersedes it.
+// newestWhole returns the last own point that is not from the middle of a restore. A later point from the middle of a
+// restore does not supersede it.
 func (v *Vault) newestWhole() events.Position {
 	for _, point := range slices.Backward(v.store.restorePoints.points) {
 		if p := v.find(point.Position); p != nil && p.Own && !slices.ContainsFunc(point.Jobs, Job.Restores) {
@@ -270,10 +292,13 @@ func (v *Vault) find(position events.Position) *RetainedPoint {
 	return nil
 }
 
+// index returns the place in Points of the point at a position, and whether there is one.
 func (v *Vault) index(position events.Position) (int, bool) {
-	return slices.BinarySearchFunc(v.Points, position, func(p RetainedPoint, at events.Position) int { return cmp.Compare(p.Position, at) })
+	byPosition := func(p RetainedPoint, at events.Position) int { return cmp.Compare(p.Position, at) }
+	return slices.BinarySearchFunc(v.Points, position, byPosition)
 }
 
+// setPointAtEnd is setPoint for the end of the last applied message.
 func (v *Vault) setPointAtEnd() bool {
 	end := v.store.progress.applied
 	return v.setPoint(stamp{position: end.Position, time: end.Time, bytes: end.Bytes})
@@ -282,14 +307,16 @@ func (v *Vault) setPointAtEnd() bool {
 // setPoint retains the present state, which is that at a position. It reports false, and does nothing, while an image is
 // quarantined: such a point could not be cloned, and must not supersede one that can.
 func (v *Vault) setPoint(at stamp) bool {
-	st, points := v.store, v.store.restorePoints
+	st := v.store
 	if st.CheckIntact() != nil {
 		return false
 	}
-	mirrored := len(points.points) > 0 && points.points[len(points.points)-1].Position == at.position
+	points := st.restorePoints.points
+	mirrored := len(points) > 0 && points[len(points)-1].Position == at.position // the primary has just set a point here
 	if !mirrored {
 		v.closeLayers(at)
 	}
+
 	if v.find(at.position) == nil {
 		v.Points = append(v.Points, RetainedPoint{Position: at.position, Mirrored: mirrored})
 	}
@@ -298,6 +325,7 @@ func (v *Vault) setPoint(at stamp) bool {
 	p.Time = cmp.Or(p.Time, v.Changed)
 	p.Ageing = false
 	p.Age = 0
+
 	v.Newest = at.position
 	v.NextImage = st.catalogue.nextImage
 	v.NextSnapshot = st.catalogue.nextSnapshot
@@ -321,6 +349,7 @@ func (v *Vault) closeLayers(at stamp) {
 	for _, s := range cat.snapshots {
 		origins[s.layer.id] = v.origin(s.layer.id)
 	}
+
 	points.set(RestorePoint{}, at)
 	for _, img := range cat.images {
 		origins[img.active.id] = v.origin(img.active.parent.id) // at the primary the two are one layer
@@ -335,7 +364,8 @@ func (v *Vault) origin(id LayerID) LayerID { return cmp.Or(v.Origins[id], id-v.S
 // The methods from here to spare are called while entries are applied. What they decide depends only on the last
 // checkpoint and the entries since, so replay decides the same.
 
-// arrival returns when an entry has arrived at this node.
+// arrival returns when an entry has arrived at this node: its own time, kept within the bounds of [Vault.Apply]. It is
+// never zero, which would mean no change.
 func (v *Vault) arrival(at stamp) events.Instant { return max(1, v.from, min(at.time, v.to)) }
 
 // beforeWrite is called for an entry that changes data.
@@ -343,7 +373,9 @@ func (v *Vault) beforeWrite(image events.ImageID, at stamp) {
 	if v.Written == nil {
 		v.Written = map[events.ImageID]bool{}
 	}
-	v.Written[image], v.Changed, v.stale = true, max(v.Changed, v.arrival(at)), true
+	v.Written[image] = true
+	v.Changed = max(v.Changed, v.arrival(at))
+	v.stale = true
 }
 
 // beforeEntry is called for any other entry, when all earlier ones are executed. It sets a point before a removal.
@@ -351,15 +383,21 @@ func (v *Vault) beforeEntry(e events.Event, at stamp) {
 	intent := v.store.operations.intentOf(e)
 	removes, loses := v.weigh(intent)
 	// An attack often begins with removals. While there are credits to spare, the writes up to there are saved too.
-	wanted := loses || (removes && len(v.Written) > 0 && v.Credits > creditsMax/2)
+	savesWrites := removes && len(v.Written) > 0 && v.Credits > creditsMax/2
+	wanted := loses || savesWrites
 	if removal, ok := intent.(events.SnapshotRemoved); ok && v.store.catalogue.schedules.table.Has(removal.Snapshot) {
 		wanted = wanted && v.Credits > creditsReserved
 	}
-	if wanted && v.Credits > 0 && v.setPoint(stamp{position: at.position - 1, time: at.time, bytes: at.bytes}) {
-		v.Credits--
+	if wanted && v.Credits > 0 {
+		justBefore := stamp{position: at.position - 1, time: at.time, bytes: at.bytes}
+		if v.setPoint(justBefore) {
+			v.Credits--
+		}
 	}
+
 	switch intent.(type) {
-	case nil, events.RestorePointSet, events.RestorePointsDropped, events.HistoryConfigured, events.ScheduleSet, events.ScheduleRemoved:
+	case nil, events.RestorePointSet, events.RestorePointsDropped, events.HistoryConfigured,
+		events.ScheduleSet, events.ScheduleRemoved: // these change no image
 	default:
 		v.Changed = max(v.Changed, v.arrival(at))
 	}
@@ -381,10 +419,11 @@ func (v *Vault) weigh(intent events.Event) (removes, loses bool) {
 	case events.JobCreated:
 		return false, e.Type == events.JobRestore && v.Changed != 0
 	case events.RestorePointsDropped:
-		return slices.ContainsFunc(e.Points, func(at events.Position) bool {
+		isMark := func(at events.Position) bool {
 			p := v.find(at)
 			return p != nil && p.Mark != ""
-		}), false
+		}
+		return slices.ContainsFunc(e.Points, isMark), false
 	}
 	return false, false
 }
@@ -397,8 +436,9 @@ func (v *Vault) intercept(intent events.Event, at stamp) events.Event {
 			v.Points = append(v.Points, RetainedPoint{Position: at.position, Time: v.arrival(at), Mark: e.Name, Mirrored: true})
 		}
 	case events.RestorePointsDropped:
-		return events.RestorePointsDropped{Points: slices.DeleteFunc(slices.Clone(e.Points), v.spare)}
-	case events.ImageRestored:
+		dropped := slices.DeleteFunc(slices.Clone(e.Points), v.spare)
+		return events.RestorePointsDropped{Points: dropped}
+	case events.ImageRestored: // the entry has the primary's number of the layer, which is translated to ours
 		if point, err := v.store.restorePoints.usable(e.Point); err == nil && e.Layer != 0 {
 			layers := point.layers()
 			if i := slices.IndexFunc(layers, func(id LayerID) bool { return v.origin(id) == LayerID(e.Layer) }); i >= 0 {
@@ -450,7 +490,7 @@ func (v *Vault) List() []VaultPoint {
 		if p.Ageing || v.Idle > 0 {
 			left = max(0, v.Keep-max(p.Age, v.Idle))
 		}
-		all = append(all, VaultPoint{*p, point, left})
+		all = append(all, VaultPoint{RetainedPoint: *p, Content: point, Left: left})
 	}
 	return all
 }
@@ -479,7 +519,8 @@ func (v *Vault) gather(c *commit) {
 		return
 	}
 	record := v.vaultRecord
-	record.Points, record.Written = slices.Clone(v.Points), maps.Clone(v.Written)
+	record.Points = slices.Clone(v.Points)
+	record.Written = maps.Clone(v.Written)
 	v.stale = false
 	c.vault = func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyVault), record) }
 }

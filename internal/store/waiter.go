@@ -67,7 +67,8 @@ func (ws *Waiters) drop(w *Waiter) bool {
 		return false
 	}
 	ws.waiting.Add(-1)
-	if ws.objects[w.object] = slices.Delete(ws.objects[w.object], i, i+1); len(ws.objects[w.object]) == 0 {
+	ws.objects[w.object] = slices.Delete(ws.objects[w.object], i, i+1)
+	if len(ws.objects[w.object]) == 0 {
 		delete(ws.objects, w.object)
 	}
 	return true
@@ -85,6 +86,7 @@ func (ws *Waiters) add(image events.ImageID, index uint64, version events.Positi
 	if err != nil {
 		return nil, err
 	}
+
 	since := ws.progress.currentApplied().Position
 	w := &Waiter{waiters: ws, object: objectRef{image, index}, version: version, act: act, done: make(chan struct{}), Since: since}
 	s := img.stripe(index)
@@ -94,6 +96,7 @@ func (ws *Waiters) add(image events.ImageID, index uint64, version events.Positi
 		w.fire(img)
 		return w, nil
 	}
+
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if ws.objects == nil {
@@ -113,11 +116,12 @@ func (ws *Waiters) runAt(ctx context.Context, of objectRef, version events.Posit
 	if err != nil {
 		return err
 	}
+	// If the store is already at or past the version, the object has had it by now or never will, so there is no wait.
 	why := ErrChanged
 	if w.Since < version && !wait.Receive(ctx, w.done) {
 		why = ctx.Err()
 	}
-	if ws.drop(w) {
+	if stillWaiting := ws.drop(w); stillWaiting {
 		return why
 	}
 	<-w.done
@@ -130,6 +134,7 @@ func (ws *Waiters) awaitApplied(ctx context.Context, p events.Position) {
 	for ctx.Err() == nil {
 		fresh := make(chan struct{})
 		ws.advanced.CompareAndSwap(nil, &fresh)
+		// Take the channel before the check, so that no message is missed. It is nil if one was applied just now.
 		advanced := ws.advanced.Load()
 		if ws.progress.currentApplied().Position >= p {
 			return
@@ -201,7 +206,8 @@ func (ws *Waiters) OutlineAt(at events.Position) (w *OutlineWaiter, passed bool)
 	ws.core.applying.Lock()
 	defer ws.core.applying.Unlock()
 	w = &OutlineWaiter{at: at, done: make(chan struct{})}
-	switch now := ws.progress.currentApplied().Position; {
+	now := ws.progress.currentApplied().Position
+	switch {
 	case now > at:
 		return w, true
 	case now == at:

@@ -22,10 +22,14 @@ type Cursor struct {
 
 // Next returns the stored object after a cursor. ok is false at the end. It reads no file.
 func (in *Integrity) Next(after Cursor) (next Cursor, ok bool) {
-	for more := true; more && !ok; after = next {
+	for {
+		var more bool
 		next, ok, more = in.nextAtIndex(after)
+		if ok || !more {
+			return next, ok
+		}
+		after = next
 	}
-	return next, ok
 }
 
 // nextAtIndex is Next among the objects with the cursor's index. If there is none, it returns the cursor from which to
@@ -37,10 +41,12 @@ func (in *Integrity) nextAtIndex(after Cursor) (next Cursor, ok, more bool) {
 	for _, group := range t.groupsAfter(after.Layer) {
 		for _, l := range group {
 			if o := l.objects.get(after.Index); o != nil && o.blocks != nil {
-				return Cursor{after.Index, group[0].id}, true, true
+				return Cursor{Index: after.Index, Layer: group[0].id}, true, true
 			}
 		}
 	}
+
+	// Find the next index at which any layer may have an object.
 	index := uint64(math.MaxUint64)
 	for _, group := range t.groups {
 		for _, l := range group {
@@ -48,7 +54,7 @@ func (in *Integrity) nextAtIndex(after Cursor) (next Cursor, ok, more bool) {
 				index = min(index, i)
 			}
 		}
-		if index == after.Index+1 {
+		if index == after.Index+1 { // there is no lower one
 			break
 		}
 	}
@@ -70,8 +76,9 @@ func (t *holderTree) groupsAfter(id LayerID) []mergeGroup {
 // objectsAt returns the objects that a cursor names. If its layer has joined another group since, it returns those of
 // each group that this may be, because the walk may be past that group by now.
 func (t *holderTree) objectsAt(at Cursor) (objects []storedObject) {
-	for _, group := range t.groupsAfter(max(at.Layer, 1) - 1) {
-		if below := group[len(group)-1].parent; below != nil && below.id >= at.Layer {
+	for _, group := range t.groupsAfter(max(at.Layer, 1) - 1) { // those whose top is at.Layer or higher
+		below := group[len(group)-1].parent
+		if below != nil && below.id >= at.Layer { // the group lies above the cursor's layer, which cannot have joined it
 			continue
 		}
 		for _, l := range group {
@@ -90,10 +97,12 @@ func (in *Integrity) Names(at Cursor) (names []Showing) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
 	t := in.tree()
+	isGoodName := func(h holder) bool { return h.intact && h.kind <= heldByImage } // a snapshot or an image
 	for _, o := range t.objectsAt(at) {
-		left := o.allocated()
-		for _, h := range t.holdersOf(storedBlocks{o, left}, func(h holder) bool { return h.intact && h.kind <= heldByImage }) {
-			if h.blocks = h.blocks.Intersect(left); h.blocks == nil || !h.intact {
+		left := o.allocated() // the blocks that have no name yet
+		for _, h := range t.holdersOf(storedBlocks{o, left}, isGoodName) {
+			h.blocks = h.blocks.Intersect(left)
+			if h.blocks == nil || !h.intact {
 				continue
 			}
 			left = left.Except(h.blocks)
@@ -126,7 +135,7 @@ func (in *Integrity) Layers() (all []ReferencedLayer) {
 	listed := func(l *layer) bool { return t.holders[l].intact && t.holders[l].kind != heldByTrash }
 	for _, group := range t.groups {
 		l := group[0]
-		h := t.holders[group[0]]
+		h := t.holders[l]
 		if !listed(l) {
 			continue
 		}
@@ -171,9 +180,11 @@ func (in *Integrity) NextOwn(id, below LayerID, index uint64) (s Showing, ok boo
 // shows them. next is the next index at which there may be some.
 func (l *layer) ownBlocks(end *layer, index uint64) (own BlockSet, next uint64) {
 	next = l.objects.count
-	for shown := l.objectSize / BlockSize; l != end && shown > 0; l = l.parent {
+	shown := l.objectSize / BlockSize // how many leading blocks of this layer show at the top
+	for ; l != end && shown > 0; l = l.parent {
 		if o := l.objects.get(index); o != nil && (o.blocks != nil || o.hidden != nil) {
-			own = own.Union(o.blocks.blockSet().Union(o.hidden.blockSet()).Intersect(BlockRange(0, shown)))
+			touched := o.blocks.blockSet().Union(o.hidden.blockSet())
+			own = own.Union(touched.Intersect(BlockRange(0, shown)))
 		}
 		if i := l.objects.nextIndex(index); i < l.objects.count {
 			next = min(next, i)

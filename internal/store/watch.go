@@ -64,9 +64,10 @@ func (w *Watch) record(e events.Event) {
 	}
 	first, count := Objects(c.offset, c.length, img.objectSize)
 	for index := first; index < first+min(count, events.ObjectsPerEntryMax); index++ {
-		if written, watched := w.written[objectRef{img.id, index}]; watched {
+		ref := objectRef{img.id, index}
+		if written, watched := w.written[ref]; watched {
 			s := c.span(index, img.objectSize)
-			w.written[objectRef{img.id, index}] = written.Union(BlockRange(s.from/BlockSize, blockEnd(s.to)/BlockSize))
+			w.written[ref] = written.Union(BlockRange(s.from/BlockSize, blockEnd(s.to)/BlockSize))
 		}
 	}
 }
@@ -88,7 +89,8 @@ func (w *Watch) unchanged(ours Offer) BlockSet {
 	if l.version(ours.Index) == ours.Version {
 		return ours.Blocks
 	}
-	if written, watched := w.written[objectRef{w.images[ours.Layer], ours.Index}]; watched && !w.operated {
+	written, watched := w.written[objectRef{w.images[ours.Layer], ours.Index}]
+	if watched && !w.operated {
 		return ours.Blocks.Except(written)
 	}
 	return nil
@@ -101,7 +103,8 @@ func (w *Watch) Outvote(ours Offer, block uint64, sum Checksum) (done bool, err 
 	in := w.store.Integrity()
 	err = in.locked(func() error {
 		h, err := in.holderOf(ours.Layer)
-		if done = w.unchanged(ours).Has(block); err != nil || !done {
+		done = w.unchanged(ours).Has(block)
+		if err != nil || !done {
 			return err
 		}
 		for _, part := range h.layer.locate(ours.Index, BlockRange(block, block+1)) {

@@ -187,6 +187,7 @@ func New(cfg Config) *Applier {
 	if cfg.Lossy {
 		cfg.Store.ExpectLostEntries()
 	}
+
 	committed, seq := cfg.Store.Committed()
 	a := &Applier{
 		cfg:           cfg,
@@ -236,6 +237,7 @@ func (a *Applier) Run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	group, inner := errgroup.WithContext(ctx)
 	if a.cfg.Delay != nil {
 		group.Go(func() error { return a.delayLoop(inner) })
@@ -268,7 +270,8 @@ func (a *Applier) RunWhile(ctx context.Context, f func(context.Context) error) e
 	}()
 	err := f(ctx)
 	stop()
-	if runErr := <-ended; !errors.Is(runErr, context.Canceled) && !errors.Is(err, runErr) { // f already has that error if it waited for the applier
+	// f has already returned the applier's error if it waited for the applier.
+	if runErr := <-ended; !errors.Is(runErr, context.Canceled) && !errors.Is(err, runErr) {
 		err = errors.Join(err, runErr)
 	}
 	return err
@@ -291,7 +294,7 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	if a.delayed.on {
 		wait.Wake(a.moreDelayed)
 	} else {
-		a.enqueue(item{m, seq, bytes, files})
+		a.enqueue(item{message: m, seq: seq, bytes: bytes, files: files})
 	}
 	if a.safeSeq == a.lastSeq { // otherwise the sync timer is already running
 		wait.Wake(a.syncWanted)
@@ -305,12 +308,12 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 // stage makes a message visible to readers. A run that spans messages is staged only when it is complete, and an
 // interrupted run never. Replayed messages are not staged, because there are no readers before they are applied.
 func (a *Applier) stage(m events.JournalMessage) {
-	batch, ok := m.(*events.Batch)
+	batch, isBatch := m.(*events.Batch)
 	if n := len(a.unstaged); n > 0 && !continuesRun(a.unstaged[n-1], m) {
 		a.unstaged = nil
 	}
 	switch {
-	case !ok:
+	case !isBatch:
 		return
 	case batch.Open():
 		a.unstaged = append(a.unstaged, batch)
@@ -407,13 +410,13 @@ func (a *Applier) drain(ctx context.Context, seq uint64) error {
 // drained is the condition of drain. mu is held.
 func (a *Applier) drained(seq uint64) bool {
 	switch {
-	case a.delayed.on && a.delayed.next <= seq:
+	case a.delayed.on && a.delayed.next <= seq: // some are not queued yet
 		return false
 	case len(a.queue) == 0 || a.queue[0].seq > seq:
 		return true
 	}
 	next, err := nextStep(a.queue)
-	return err == nil && next.decided == 0
+	return err == nil && next.decided == 0 // only an incomplete run is left
 }
 
 // AwaitApplied returns when everything up to a position is applied, even if that is not logged yet. It requests a sync
@@ -449,7 +452,9 @@ func (a *Applier) Commit(ctx context.Context) (events.Mark, error) {
 func (a *Applier) wait(ctx context.Context, ok func() bool) error {
 	for {
 		a.mu.Lock()
-		satisfied, failure, changed := a.failure == nil && ok(), a.failure, a.changedChan()
+		satisfied := a.failure == nil && ok()
+		failure := a.failure
+		changed := a.changedChan()
 		a.mu.Unlock()
 		switch {
 		case failure != nil:
@@ -514,10 +519,11 @@ func wrapInapplicable(err error) error {
 
 // IsJournalError reports whether an error concerns a journal's content, so that the store itself is still usable.
 func IsJournalError(err error) bool {
-	return slices.ContainsFunc([]error{
+	known := []error{
 		ErrLostTail, ErrDiverged, ErrInapplicable, ErrTrimmed, bus.ErrRolledBack, bus.ErrGap, bus.ErrNotFound,
 		events.ErrCorrupt, events.ErrFormat, store.ErrGap, store.ErrDiverged,
-	}, func(known error) bool { return errors.Is(err, known) })
+	}
+	return slices.ContainsFunc(known, func(target error) bool { return errors.Is(err, target) })
 }
 
 // ErrAhead is returned when a log ends before another copy's mark. Only that copy's log can show whether both have the

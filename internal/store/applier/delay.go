@@ -165,12 +165,13 @@ func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	if err != nil {
 		return fmt.Errorf("message %d: %w", from, err)
 	}
-	if wait := a.boundWait(from, d.untilDue(message, from), delay); wait > 0 {
-		timer := time.NewTimer(min(wait, clockCheckInterval) + dueBatchDelay)
+	if left := a.boundWait(from, d.untilDue(message, from), delay); left > 0 {
+		timer := time.NewTimer(min(left, clockCheckInterval) + dueBatchDelay)
 		defer timer.Stop()
 		await(ctx, timer.C, changed, a.moreDelayed)
 		return nil
 	}
+
 	err = a.cfg.Log.ReadTo(ctx, from, a.LastSequence(), func(m bus.Message) error { return d.add(ctx, m) })
 	if err == nil || errors.Is(err, errNotDue) {
 		err = d.queue()
@@ -179,8 +180,9 @@ func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	return err
 }
 
-// boundWait shortens the wait for the message at a sequence, if its time lies in the future: a clock that was a year ahead
-// would stop the copy for a year. That message, and all that are logged by now, are due when the delay has elapsed here.
+// boundWait returns how long to wait for the message at a sequence, which by its own time is due after left. If that
+// time lies in the future, it shortens the wait: a clock that was a year ahead would stop the copy for a year. That
+// message, and all that are logged by now, are then due when the delay has elapsed here.
 func (a *Applier) boundWait(seq uint64, left, delay time.Duration) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -211,10 +213,12 @@ type dueReader struct {
 
 // untilDue returns the time until a message is due. The message's time is from the source's clock.
 func (d *dueReader) untilDue(m events.JournalMessage, seq uint64) time.Duration {
-	if state := d.applier.currentDelay(); seq <= state.due || firstPosition(m) <= max(d.reach, state.dueTo) {
+	state := d.applier.currentDelay()
+	if seq <= state.due || firstPosition(m) <= max(d.reach, state.dueTo) {
 		return 0
 	}
-	return m.Ends().Time.Time().Add(d.delay).Sub(d.applier.cfg.Clock())
+	dueAt := m.Ends().Time.Time().Add(d.delay)
+	return dueAt.Sub(d.applier.cfg.Clock())
 }
 
 // firstPosition returns the position of a message's first entry.
@@ -243,7 +247,8 @@ func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 	if err := d.applier.Reserve(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	d.items = append(d.items, item{message, m.Sequence, len(m.Data), d.applier.fileOverhead(message)})
+	files := d.applier.fileOverhead(message)
+	d.items = append(d.items, item{message: message, seq: m.Sequence, bytes: len(m.Data), files: files})
 	d.bytes += len(m.Data)
 	return nil
 }

@@ -16,7 +16,7 @@ const (
 	groupAgePart = 2
 )
 
-// call starts the checkpoints of appliers that wait for the group.
+// call starts the checkpoints of up to groupMax-1 other appliers that wait for the group. It never blocks.
 func (g Group) call() {
 	for range groupMax - 1 {
 		select {
@@ -27,9 +27,12 @@ func (g Group) call() {
 	}
 }
 
-// joinedBy returns g if a copy belongs to it when its oldest uncommitted message has some age, and otherwise nil.
+// joinedBy returns g if a copy may be taken along, and otherwise nil, from which nothing is ever received. age is that of
+// the copy's oldest uncommitted message.
 func (g Group) joinedBy(marks Marks, age, interval time.Duration) Group {
-	if age < interval/groupAgePart || marks.Applied.Bytes > marks.Committed.Bytes+groupBytesMax {
+	tooEarly := age < interval/groupAgePart
+	tooBusy := marks.Applied.Bytes > marks.Committed.Bytes+groupBytesMax
+	if tooEarly || tooBusy {
 		return nil
 	}
 	return g

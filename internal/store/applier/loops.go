@@ -20,6 +20,7 @@ func (a *Applier) syncLoop(ctx context.Context) error {
 		if err := a.awaitSyncDue(ctx, took); err != nil {
 			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
+
 		a.mu.Lock()
 		target, seq := a.marks.Logged, a.lastSeq
 		a.mu.Unlock()
@@ -45,7 +46,8 @@ func (a *Applier) syncLoop(ctx context.Context) error {
 // because followers apply only safe messages. But syncing should take at most a tenth of the time, or half on a slow
 // disk.
 func syncDelay(took time.Duration) time.Duration {
-	return min(max(syncDelayFactor*took, SyncDelayMin), max(SyncDelayMax, took))
+	limit := max(SyncDelayMax, took)
+	return min(max(syncDelayFactor*took, SyncDelayMin), limit)
 }
 
 // syncDelay returns the sync delay for this applier. Batched messages have already waited for a sync at their source,
@@ -67,13 +69,15 @@ func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	var timeout <-chan time.Time
 	for {
 		a.mu.Lock()
-		unsafe, wanted, limit := a.safeSeq < a.lastSeq, a.safeSeq < a.wantedSeq, min(a.syncDelay(took), syncDelayLimit)
+		unsafe := a.safeSeq < a.lastSeq
+		wanted := a.safeSeq < a.wantedSeq
+		delay := min(a.syncDelay(took), syncDelayLimit)
 		a.mu.Unlock()
 		if wanted {
 			return ctx.Err()
 		}
 		if unsafe && timeout == nil {
-			timer := time.NewTimer(limit)
+			timer := time.NewTimer(delay)
 			defer timer.Stop()
 			timeout = timer.C
 		}
@@ -127,6 +131,7 @@ func (a *Applier) applyLoop(ctx context.Context) error {
 				return nil
 			}
 		}
+
 		messages = messages[:0]
 		for _, it := range next {
 			messages = append(messages, it.message)
@@ -195,7 +200,7 @@ func (a *Applier) finishApplied(items []item) {
 // log after each checkpoint, and also whenever the followers have advanced: a full log accepts no message, so a trim must
 // not wait for one.
 func (a *Applier) checkpointLoop(ctx context.Context) error {
-	idlePolls := 0
+	idlePolls := 0 // consecutive polls that found nothing to trim
 	followers := time.NewTimer(followersPollInterval)
 	defer followers.Stop()
 	trim := func() {
@@ -205,9 +210,11 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 			idlePolls = 0
 		}
 		if !a.trimmer.settled(a.Marks().Committed) {
-			followers.Reset(wait.Until(wait.Delay(followersPollInterval, followersPollIntervalMax, idlePolls)))
+			delay := wait.Delay(followersPollInterval, followersPollIntervalMax, idlePolls)
+			followers.Reset(wait.Until(delay))
 		}
 	}
+
 	for {
 		select {
 		case <-a.checkpointDue:
@@ -220,6 +227,7 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
+
 		idlePolls = 0
 		followers.Reset(followersPollInterval)
 		err := a.awaitCheckpointDue(ctx)
@@ -242,9 +250,9 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 	idle := time.NewTicker(idleTimeout)
 	defer interval.Stop()
 	defer idle.Stop()
-	before := a.Marks().Applied
+	lastApplied := a.Marks().Applied // at the previous idle tick
 	since := time.Now()
-	var group Group
+	var group Group // nil until this copy may be taken along
 	for {
 		select {
 		case <-group:
@@ -257,11 +265,12 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 			if a.trimCannotWait() {
 				a.trim(ctx, marks.Committed)
 			}
-			quiet := marks.Applied == before && marks.Applied == marks.Logged
-			if quiet && marks.Applied.Bytes-marks.Committed.Bytes >= a.cfg.CheckpointBytes/idlePart && !a.isReplaying() {
+			quiet := marks.Applied == lastApplied && marks.Applied == marks.Logged
+			muchUncommitted := marks.Applied.Bytes-marks.Committed.Bytes >= a.cfg.CheckpointBytes/idlePart
+			if quiet && muchUncommitted && !a.isReplaying() {
 				return nil
 			}
-			before = marks.Applied
+			lastApplied = marks.Applied
 			if err := a.spreadWriteBack(ctx, since); err != nil {
 				return fmt.Errorf("checkpoint: %w", err)
 			}
@@ -291,7 +300,11 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 // a trim would free space.
 func (a *Applier) trimCannotWait() bool {
 	held, limit := a.cfg.Log.Size()
-	return (a.cfg.History != nil && a.cfg.Log.Crowded()) || (limit > 0 && held >= limit/2 && a.trimmer.hasWork())
+	if a.cfg.History != nil && a.cfg.Log.Crowded() {
+		return true
+	}
+	halfFull := limit > 0 && held >= limit/2
+	return halfFull && a.trimmer.hasWork()
 }
 
 // checkpoint takes a checkpoint now, publishes its mark, and trims the log.
@@ -300,9 +313,12 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("checkpoint: %w", err)
 	}
+
 	a.mu.Lock()
-	if safe := a.marks.Safe.Position; safe != 0 && mark.Position > safe { // a first sync moves an empty store before Rebase
-		a.cfg.Logger.Error("broken invariant: a checkpoint is ahead of what is safe", "checkpoint", mark.Position.String(), "safe", safe.String())
+	// A safe mark of zero is exempt, because a first sync moves an empty store before Rebase.
+	if safe := a.marks.Safe.Position; safe != 0 && mark.Position > safe {
+		a.cfg.Logger.Error("broken invariant: a checkpoint is ahead of what is safe",
+			"checkpoint", mark.Position.String(), "safe", safe.String())
 	}
 	if a.marks.Committed != mark {
 		a.marks.Committed = mark
@@ -314,6 +330,7 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 	}
 	unpublished := a.published != mark
 	a.mu.Unlock()
+
 	if unpublished {
 		if err := a.publishCommit(ctx, mark); err != nil {
 			return err
@@ -353,7 +370,9 @@ func (a *Applier) trim(ctx context.Context, committed events.Mark) {
 	}
 	before := a.trimmer.bytes
 	if err := a.trimmer.trim(ctx, committed, step); err != nil && ctx.Err() == nil {
-		a.trimmer.needed, a.trimmer.retention = 0, retention{} // force another attempt
+		// Forget what this trim has seen, which forces another attempt.
+		a.trimmer.needed = 0
+		a.trimmer.retention = retention{}
 		a.cfg.Logger.Warn("journal not trimmed", "error", err)
 	}
 	if a.trimmer.bytes != before { // writers may wait for the space
@@ -413,12 +432,13 @@ func nextStep(queue []item) (step, error) {
 	bytes := 0
 	for i, it := range queue {
 		if i > 0 && !continuesRun(queue[i-1].message, it.message) {
-			return step{i, it.seq}, nil // the run was interrupted
+			return step{messages: i, decided: it.seq}, nil // the run was interrupted
 		}
 		if !endsInRun(it.message) {
-			return step{i + 1, it.seq}, nil
+			return step{messages: i + 1, decided: it.seq}, nil
 		}
-		if bytes += it.bytes; bytes > RunBytesMax {
+		bytes += it.bytes
+		if bytes > RunBytesMax {
 			return step{}, fault.New(fault.Corrupt, "a change that begins in message %d takes more than %d bytes", queue[0].seq, RunBytesMax)
 		}
 	}
@@ -433,10 +453,13 @@ func endsInRun(m events.JournalMessage) bool {
 
 // continuesRun reports whether m continues the run in which the previous message ended.
 func continuesRun(before, m events.JournalMessage) bool {
-	b, ok := before.(*events.Batch)
-	next, isBatch := m.(*events.Batch)
-	return ok && isBatch && next.Tag == b.Tag &&
-		next.Entries[0].Part.Continues(b.Entries[len(b.Entries)-1].Part)
+	previous, previousIsBatch := before.(*events.Batch)
+	next, nextIsBatch := m.(*events.Batch)
+	if !previousIsBatch || !nextIsBatch || next.Tag != previous.Tag {
+		return false
+	}
+	lastPart := previous.Entries[len(previous.Entries)-1].Part
+	return next.Entries[0].Part.Continues(lastPart)
 }
 
 // CheckpointBytesWithin returns how much may be applied between two checkpoints if the log is never to reach its limit.
@@ -487,8 +510,9 @@ const (
 func (p pacer) next(marks Marks, bound uint64) diskTask {
 	applied, committed := marks.Applied, marks.Committed
 	backlog := p.replaying || applied.Position < p.backlogEnd
+	backlogJustApplied := !backlog && committed.Position < p.backlogEnd
 	switch {
-	case p.requested, applied.Bytes-committed.Bytes >= bound, !backlog && committed.Position < p.backlogEnd:
+	case p.requested, applied.Bytes-committed.Bytes >= bound, backlogJustApplied:
 		return checkpointTask
 	case backlog && applied.Bytes > max(committed.Bytes, p.writtenBack)+bound/writebackPart:
 		return writebackTask

@@ -18,14 +18,15 @@ const headInterval = 5 * time.Millisecond
 // lost one. If such a repeated call returns zero, repeats pause until [Config.Signal] is notified.
 func (a *Applier) PublishHeads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
-	var notified <-chan struct{}
+	var notified <-chan struct{} // not nil while repeats pause
 	repeat := time.NewTimer(0)
 	defer repeat.Stop()
 	for {
 		changed := a.Changed()
 		marks := a.Marks()
 		if marks.Safe.Position != sent.Safe.Position || marks.Applied.Position != sent.Applied.Position {
-			repeat.Reset(wait.Until(send(marks, true)))
+			again := send(marks, true)
+			repeat.Reset(wait.Until(again))
 			sent = marks
 			notified = nil
 			if !a.cfg.Urgency.On() {
@@ -35,12 +36,13 @@ func (a *Applier) PublishHeads(ctx context.Context, send func(marks Marks, moved
 		select {
 		case <-changed:
 		case <-a.cfg.Urgency.changes():
-			repeat.Reset(wait.Until(send(a.Marks(), true)))
+			again := send(a.Marks(), true)
+			repeat.Reset(wait.Until(again))
 		case <-notified:
 			notified = nil
 			repeat.Reset(wait.Until(0))
 		case <-repeat.C:
-			notified = a.cfg.Signal.Watch()
+			notified = a.cfg.Signal.Watch() // before send, so that no notification is missed
 			if again := send(a.Marks(), false); again > 0 {
 				notified = nil
 				repeat.Reset(wait.Until(again))
@@ -124,7 +126,8 @@ type lagCounter struct {
 // poll returns for how many polls follower has been short of the target. Once it is there, or if active is false, the
 // count restarts with leader as the target.
 func (c *lagCounter) poll(follower, leader events.Position, active bool) int {
-	if c.polls++; follower >= c.target || !active {
+	c.polls++
+	if follower >= c.target || !active {
 		c.target = leader
 		c.polls = 0
 	}
@@ -147,6 +150,7 @@ func (d *StallDetector) Check(sample Progress) error {
 // restores holds the positions of the newest logged start and finish of an image restore.
 type restores struct{ started, finished events.Position }
 
+// record notes the starts and finishes of image restores in a logged message.
 func (r *restores) record(m events.JournalMessage) {
 	b, ok := m.(*events.Batch)
 	if !ok {

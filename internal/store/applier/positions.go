@@ -74,7 +74,8 @@ func (p *Positions) Known() <-chan struct{} { return p.known }
 
 // Follow reads the stream until ctx ends.
 func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
-	return b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() { close(p.known) }, func(seq uint64, f events.Fact) error {
+	caughtUp := func() { close(p.known) }
+	return b.Watch(ctx, events.StreamPositions, "tidemark.position.>", caughtUp, func(seq uint64, f events.Fact) error {
 		switch f := f.(type) {
 		case *events.PositionCommitted:
 			p.Record(seq, *f)
@@ -124,13 +125,16 @@ func (p *Positions) Record(seq uint64, f events.PositionCommitted) {
 	if newestState {
 		c.stateSeq = seq
 	}
-	switch was := c.fact.State; {
+	was := c.fact.State
+	switch {
 	case seq > c.seq:
-		c.seq, c.fact, c.overruled = seq, f, statePersists(was, f)
+		c.seq = seq
+		c.fact = f
+		c.overruled = statePersists(was, f)
 		if c.overruled {
 			c.fact.State = was
 		}
-	case newestState && !statePersists(was, f):
+	case newestState && !statePersists(was, f): // it is late, so only its state counts
 		c.fact.State = f.State
 		c.overruled = !c.waitedFor()
 	}
@@ -141,7 +145,8 @@ func setsState(f events.PositionCommitted) bool {
 	return f.Registered || f.State != events.ClientConnected
 }
 
-// statePersists reports whether a follower keeps its state despite a fact that has another.
+// statePersists reports whether a follower keeps its state, was, despite a fact that has another. Until it is registered
+// again, a removed follower stays removed, and a disconnected one can only be removed.
 func statePersists(was events.ClientState, f events.PositionCommitted) bool {
 	switch {
 	case f.Registered || f.State == was:
@@ -302,6 +307,7 @@ func (rs reporters) withReport(connection string, mark events.Mark, now time.Tim
 	if last := len(rs) - 1; last >= 0 && mark.Position < rs[last].mark.Position {
 		r.grace = laggingReporterGrace
 	}
+
 	rest := make(reporters, 0, len(rs)+1)
 	for i, other := range rs {
 		switch {
@@ -317,10 +323,12 @@ func (rs reporters) withReport(connection string, mark events.Mark, now time.Tim
 		other.missed++
 		rest = append(rest, other)
 	}
+
 	r.mark = mark
 	r.lastSeen = now
 	r.missed = 0
-	return append(rest[max(0, len(rest)+1-reportersMax):], r)
+	excess := max(0, len(rest)+1-reportersMax) // the oldest are dropped
+	return append(rest[excess:], r)
 }
 
 // duplicated reports whether two copies are reporting.
@@ -339,7 +347,10 @@ func (rs reporters) marks(now time.Time) []events.Mark {
 	var marks []events.Mark
 	duplicated := rs.duplicated()
 	for i, r := range rs {
-		if i == len(rs)-1 || now.Sub(r.lastSeen) < r.grace || (duplicated && r.returns > 0) {
+		isNewest := i == len(rs)-1
+		withinGrace := now.Sub(r.lastSeen) < r.grace
+		isDuplicate := duplicated && r.returns > 0
+		if isNewest || withinGrace || isDuplicate {
 			marks = append(marks, r.mark)
 		}
 	}
@@ -379,15 +390,19 @@ func (p *Positions) RecordReport(id events.DirectoryID, name, connection string,
 	c := p.follower(id, name)
 	c.reporters = c.reporters.withReport(connection, mark, now)
 	marks := c.reporters.marks(now)
-	return Duplicates{c.reporters.duplicated(), marks[0], marks[len(marks)-1]}
+	return Duplicates{Confirmed: c.reporters.duplicated(), Least: marks[0], Most: marks[len(marks)-1]}
 }
 
 // unpublishedNeed returns the position from which a possible second copy of a follower needs the log. It returns
 // [Everything] if there is no such copy, or once it is confirmed and has its own fact in the stream. mu is held.
 func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
 	c := p.followers[id][name]
+	if len(c.reporters) < 2 {
+		return Everything
+	}
 	second := p.followers[id][DuplicateName(name)]
-	if len(c.reporters) < 2 || (c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved) {
+	hasOwnFact := second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved
+	if c.reporters.duplicated() && hasOwnFact {
 		return Everything
 	}
 	return c.reporters.marks(now)[0].Position

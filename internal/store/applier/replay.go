@@ -45,7 +45,8 @@ func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) er
 		return err
 	}
 	err = a.replayUpTo(ctx, state.Last, next)
-	a.finishReplay(err == nil && a.LastSequence() >= a.knownSafe) // a stale state may end before the checkpoint
+	whole := err == nil && a.LastSequence() >= a.knownSafe // a stale state may end before the checkpoint
+	a.finishReplay(whole)
 	return err
 }
 
@@ -69,7 +70,9 @@ func (a *Applier) replayUpTo(ctx context.Context, last uint64, next func(end eve
 	}
 	a.setReplaying(true)
 	defer a.setReplaying(false)
-	if err := a.cfg.Log.ReadTo(ctx, a.LastSequence()+1, last, a.replayCallback(ctx, a.Marks().Logged, next)); err != nil {
+	from := a.LastSequence() + 1
+	queue := a.replayCallback(ctx, a.Marks().Logged, next)
+	if err := a.cfg.Log.ReadTo(ctx, from, last, queue); err != nil {
 		return fmt.Errorf("replay: %w", err)
 	}
 	return nil
@@ -89,7 +92,9 @@ func (a *Applier) isReplaying() bool {
 
 // replayCallback returns a callback that checks that each message continues the one before, starting at previous, calls
 // next with its end, and queues it.
-func (a *Applier) replayCallback(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
+func (a *Applier) replayCallback(
+	ctx context.Context, previous events.Mark, next func(end events.Position) error,
+) func(bus.Message) error {
 	return func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {

@@ -20,7 +20,8 @@ type reservation struct{ bytes int } // not empty, so that each has its own addr
 // Under a memory limit the bytes must also fit into the pool of all directories, or else wait for its overdraft.
 func (a *Applier) Reserve(ctx context.Context, n int) error {
 	a.mu.Lock()
-	if a.failure == nil && len(a.reservations) == 0 && a.fits(n) && a.share.Fits(n) {
+	mayGoFirst := a.failure == nil && len(a.reservations) == 0
+	if mayGoFirst && a.fits(n) && a.share.Fits(n) {
 		a.addReserved(n)
 		a.mu.Unlock()
 		return nil
@@ -29,18 +30,20 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 	a.reservations = append(a.reservations, r)
 	a.mu.Unlock()
 	defer a.dequeue(r)
-	granted := false
+
+	granted := false // if the wait ends without it, the bytes need the pool's overdraft
 	err := a.wait(ctx, func() bool {
 		if a.reservations[0] != r {
 			return false
 		}
 		overdraws := !a.share.Fits(n)
-		if !a.fits(n) || (overdraws && a.drains()) {
+		if !a.fits(n) || (overdraws && a.drains()) { // a sync lets the queue be applied, which frees memory
 			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 			return false
 		}
-		if granted = !overdraws || a.share.MayOverdraw(); granted {
+		granted = !overdraws || a.share.MayOverdraw()
+		if granted {
 			a.addReserved(n)
 		}
 		return true
@@ -178,7 +181,8 @@ func (a *Applier) updateAccount() {
 		return
 	}
 	a.share.Set(a.reserved + a.unapplied)
-	records := (a.marks.Applied.Entries - min(a.marks.Committed.Entries, a.marks.Applied.Entries)) * recordBytes
+	applied, committed := a.marks.Applied.Entries, a.marks.Committed.Entries
+	records := (applied - min(committed, applied)) * recordBytes
 	a.account.Set(int64(2*a.reserved+a.unapplied+a.files) + int64(records))
 }
 

@@ -30,20 +30,23 @@ type place struct {
 // search returns the place before the first message in [first, end) for which before is false, or at end if there is
 // none. before must be true for a prefix of the messages. Probes start at the end that from selects, in growing
 // strides.
-func (t *trimmer) search(ctx context.Context, first, end uint64, from near, before func(seq uint64, ends events.Mark) bool) (place, error) {
+func (t *trimmer) search(
+	ctx context.Context, first, end uint64, from near, before func(seq uint64, ends events.Mark) bool,
+) (place, error) {
 	at := place{seq: first}
 	for reach := uint64(1); at.seq < end; reach = min(reach*stride, end) {
 		half := (end - at.seq) / 2
-		seq := at.seq + min(reach-1, half)
+		distance := min(reach-1, half) // once the strides are long enough, this is a bisection
+		seq := at.seq + distance
 		if from == nearEnd {
-			seq = end - 1 - min(reach-1, half)
+			seq = end - 1 - distance
 		}
 		mark, err := t.markAt(ctx, seq)
 		if err != nil {
 			return place{}, err
 		}
 		if before(seq, mark) {
-			at = place{seq + 1, mark}
+			at = place{seq: seq + 1, previous: mark}
 		} else {
 			end = seq
 		}
@@ -76,7 +79,8 @@ func (t *trimmer) lookUp(ctx context.Context, find func(bus.State) (uint64, erro
 func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequence uint64, err error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
-		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position < position })
+		endsEarlier := func(_ uint64, m events.Mark) bool { return m.Position < position }
+		at, err := t.search(ctx, state.First, state.Last+1, nearEnd, endsEarlier)
 		if err != nil {
 			return 0, err
 		}
@@ -108,7 +112,8 @@ func TimeOf(ctx context.Context, log *bus.Log, position events.Position) (events
 		if err != nil {
 			return 0, err
 		}
-		mark, err := (&trimmer{log: log}).markAt(ctx, seq)
+		t := &trimmer{log: log}
+		mark, err := t.markAt(ctx, seq)
 		return mark.Time, err
 	})
 }
@@ -140,7 +145,8 @@ func LocateTime(ctx context.Context, log *bus.Log, from, to events.Position, whe
 func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
-		next, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position <= mark.Position })
+		inHistory := func(_ uint64, m events.Mark) bool { return m.Position <= mark.Position }
+		next, err := t.search(ctx, state.First, state.Last+1, nearEnd, inHistory)
 		if err != nil {
 			return 0, err
 		}
@@ -165,7 +171,7 @@ func FirstAfter(ctx context.Context, log *bus.Log, mark events.Mark) (events.Jou
 // checkContinues checks that the message at seq, or the next one to be appended, continues mark. Errors are those of
 // [Find].
 func (t *trimmer) checkContinues(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
-	if seq > state.First {
+	if seq > state.First { // the log has the message before it, which must end at mark
 		found, err := t.markAt(ctx, seq-1)
 		switch {
 		case err != nil:
@@ -180,6 +186,8 @@ func (t *trimmer) checkContinues(ctx context.Context, state bus.State, seq uint6
 	if seq > state.Last {
 		return nil // an empty log: nothing contradicts
 	}
+
+	// seq is the log's first message.
 	m, err := t.log.Get(ctx, seq)
 	if err != nil {
 		return err

@@ -24,9 +24,14 @@ const (
 // rate the bound of bytes is reached before the interval ends: throughput then matters more than lag.
 func (p pacer) spreads(marks Marks, bound uint64, age, interval time.Duration) bool {
 	applied, committed := marks.Applied.Bytes, marks.Committed.Bytes
-	return age >= interval/spreadDelayPart && age < interval &&
-		applied >= max(committed, p.writtenBack)+spreadBytesMin &&
-		float64(applied-committed)/float64(bound) < float64(age)/float64(interval)
+	inWindow := age >= interval/spreadDelayPart && age < interval
+	enoughBytes := applied >= max(committed, p.writtenBack)+spreadBytesMin
+	if !inWindow || !enoughBytes {
+		return false
+	}
+	partOfBound := float64(applied-committed) / float64(bound)
+	partOfInterval := float64(age) / float64(interval)
+	return partOfBound < partOfInterval
 }
 
 // spreadWriteBack writes back what has been applied, if the copy is mirrored and it is time for that. since is when the
@@ -35,9 +40,13 @@ func (a *Applier) spreadWriteBack(ctx context.Context, since time.Time) error {
 	a.mu.Lock()
 	marks, pace := a.marks, a.pacer
 	a.mu.Unlock()
-	if a.cfg.Mirrored == nil || !pace.spreads(marks, a.checkpointBytes(), time.Since(since), a.cfg.CheckpointInterval) || !a.cfg.Mirrored() {
+	if a.cfg.Mirrored == nil {
 		return nil
 	}
+	if !pace.spreads(marks, a.checkpointBytes(), time.Since(since), a.cfg.CheckpointInterval) || !a.cfg.Mirrored() {
+		return nil
+	}
+
 	a.mu.Lock()
 	a.pacer.writtenBack = marks.Applied.Bytes
 	a.mu.Unlock()

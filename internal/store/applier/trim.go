@@ -46,13 +46,19 @@ type trimmer struct {
 // hasWork reports whether, since the last trim, the followers need less, the wanted history has changed, or the history
 // has outgrown its space.
 func (t *trimmer) hasWork() bool {
-	return t.below != nil && (t.below() > t.needed || t.wantedRetention() != t.retention || t.log.Crowded())
+	if t.below == nil {
+		return false
+	}
+	return t.below() > t.needed || t.wantedRetention() != t.retention || t.log.Crowded()
 }
 
 // settled reports whether nothing more can be trimmed before the next checkpoint: no follower limited the last trim,
 // and there is no history, which also depends on time and disk space.
 func (t *trimmer) settled(committed events.Mark) bool {
-	return t.below == nil || (t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0)
+	if t.below == nil {
+		return true
+	}
+	return t.needed >= committed.Position && t.retention == (retention{}) && t.log.Kept() == 0
 }
 
 // trim drops the messages that are below every follower's commit position, are at least [bus.TrimSlack] before this
@@ -65,13 +71,17 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if time.Since(t.refused) < trimRetryDelay && errors.Is(t.log.CheckSpace(diskspace.Recovery, 0), bus.ErrFull) {
 		return nil
 	}
+
 	before := t.retention
-	t.needed, t.retention = t.below(), t.wantedRetention()
+	t.needed = t.below()
+	t.retention = t.wantedRetention()
 	hasHistory := t.retention.from != 0 || t.log.Kept() > 0
-	urgent := hasHistory && (t.retention != before || t.retention.from == 0 || t.log.Crowded() || t.historyEstimated())
+	changedOrUnwanted := t.retention != before || t.retention.from == 0
+	urgent := hasHistory && (changedOrUnwanted || t.log.Crowded() || t.historyEstimated())
 	if !urgent && committed.Bytes < t.bytes+bus.TrimSlack+step {
 		return nil
 	}
+
 	limit := min(t.needed, committed.Position)
 	unneeded := func(_ uint64, m events.Mark) bool {
 		return m.Position <= limit && m.Bytes+bus.TrimSlack <= committed.Bytes
@@ -84,8 +94,10 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if hasHistory {
 		return t.trimHistory(ctx, state, committed, unneeded)
 	}
+
 	if step == trimStep && first > state.First { // a landmark is near the cut, and no writer needs the last megabytes
-		if seq, ends, ok := t.log.FirstOfBlock(first); ok && seq > state.First && unneeded(seq, ends) {
+		seq, ends, ok := t.log.FirstOfBlock(first)
+		if ok && seq > state.First && unneeded(seq, ends) {
 			return t.cut(ctx, seq, ends, committed)
 		}
 	}
@@ -164,17 +176,19 @@ type retention struct {
 	bytes uint64
 }
 
+// wantedRetention returns what [Config.History] asks for now, or zero for no history.
 func (t *trimmer) wantedRetention() retention {
 	if t.history == nil {
 		return retention{}
 	}
-	switch from, bytes := t.history(); {
+	from, bytes := t.history()
+	switch {
 	case from == 0:
 		return retention{}
 	case bytes == 0:
-		return retention{from, math.MaxUint64}
+		return retention{from: from, bytes: math.MaxUint64}
 	default:
-		return retention{from, bytes}
+		return retention{from: from, bytes: bytes}
 	}
 }
 
@@ -185,11 +199,13 @@ func (t *trimmer) historyEstimated() bool { return t.log.Kept() > 0 && t.log.Kep
 //
 // Messages that have become history remain history even if a returning follower needs them. They are then not trimmed,
 // but still do not count towards the log's limit, so they never make writers wait.
-func (t *trimmer) trimHistory(ctx context.Context, state bus.State, committed events.Mark, unneeded func(uint64, events.Mark) bool) error {
+func (t *trimmer) trimHistory(
+	ctx context.Context, state bus.State, committed events.Mark, unneeded func(uint64, events.Mark) bool,
+) error {
 	if state.Last < state.First {
 		return t.log.Keep(ctx, 0, 0)
 	}
-	s, err := t.newEstimator(ctx, state)
+	sizes, err := t.newEstimator(ctx, state)
 	if err != nil {
 		return err
 	}
@@ -197,20 +213,25 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, committed ev
 	if err != nil {
 		return err
 	}
-	historyBytes := s.before(end)
+	historyBytes := sizes.before(end)
+	keptFrom := func(cut place) uint64 { return historyBytes - sizes.before(cut) }
+
+	// Cut off what is older than the wanted history.
 	cut, err := t.search(ctx, state.First, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
 		return unneeded(seq, m) && (t.retention.from == 0 || m.Position < t.retention.from)
 	})
 	if err != nil {
 		return err
 	}
-	granted, err := t.log.Grant(ctx, historyBytes, min(historyBytes-s.before(cut), t.retention.bytes))
+
+	// Cut further if the rest exceeds the space that it gets.
+	granted, err := t.log.Grant(ctx, historyBytes, min(keptFrom(cut), t.retention.bytes))
 	if err != nil {
 		return err
 	}
-	if historyBytes-s.before(cut) > granted {
+	if keptFrom(cut) > granted {
 		further, err := t.search(ctx, cut.seq, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
-			return unneeded(seq, m) && historyBytes-s.before(place{seq + 1, m})+events.MessageBytesMax > granted
+			return unneeded(seq, m) && keptFrom(place{seq: seq + 1, previous: m})+events.MessageBytesMax > granted
 		})
 		if err != nil {
 			return err
@@ -219,9 +240,12 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, committed ev
 			cut = further
 		}
 	}
+
 	// Keep the estimate until the followers are known, and while a follower needs messages that must have been history.
 	_, limit := t.log.Size()
-	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (t.needed == 0 || (limit > 0 && state.Bytes-historyBytes > limit))
+	followersUnknown := t.needed == 0
+	restExceedsLimit := limit > 0 && state.Bytes-historyBytes > limit
+	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (followersUnknown || restExceedsLimit)
 	if cut.seq > state.First {
 		if err := t.drop(ctx, cut.seq, cut.previous, committed); err != nil {
 			return err
@@ -231,14 +255,14 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, committed ev
 		return nil
 	}
 	t.bytes = max(t.bytes, end.previous.Bytes)
-	return t.log.Keep(ctx, end.seq, historyBytes-s.before(cut))
+	return t.log.Keep(ctx, end.seq, keptFrom(cut))
 }
 
 // historyEnd returns where the log would begin if it retained no history.
 func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) (place, error) {
-	known := min(max(state.First, t.log.KeptBelow()), state.Last+1)
+	known := min(max(state.First, t.log.KeptBelow()), state.Last+1) // the messages before it are history already
 	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)
-	if err == nil && end.seq == known && known > state.First {
+	if err == nil && end.seq == known && known > state.First { // the message before it was outside the search
 		end.previous, err = t.markAt(ctx, known-1)
 	}
 	return end, err
@@ -263,8 +287,10 @@ func (t *trimmer) newEstimator(ctx context.Context, state bus.State) (sizeEstima
 		return sizeEstimator{}, fmt.Errorf("message %d: %w", state.First, err)
 	}
 	last, err := t.markAt(ctx, state.Last)
-	overhead := state.Bytes - min(state.Bytes, uint64(len(m.Data))+last.Bytes-first.Ends().Bytes)
-	return sizeEstimator{state, last, float64(overhead) / float64(state.Last+1-state.First)}, err
+	content := uint64(len(m.Data)) + last.Bytes - first.Ends().Bytes // the first message, and the entries after it
+	overhead := state.Bytes - min(state.Bytes, content)
+	messages := state.Last + 1 - state.First
+	return sizeEstimator{state: state, last: last, overhead: float64(overhead) / float64(messages)}, err
 }
 
 // before returns how many bytes of the log lie before a place.
@@ -272,7 +298,8 @@ func (s sizeEstimator) before(p place) uint64 {
 	if p.seq <= s.state.First {
 		return 0
 	}
-	after := s.last.Bytes - p.previous.Bytes + uint64(s.overhead*float64(s.state.Last+1-p.seq))
+	messagesAfter := s.state.Last + 1 - p.seq
+	after := s.last.Bytes - p.previous.Bytes + uint64(s.overhead*float64(messagesAfter))
 	return s.state.Bytes - min(s.state.Bytes, after)
 }
 
@@ -302,7 +329,8 @@ func (l *landmarks) record(seq uint64, ends events.Mark) {
 	if n := len(l.all); n > 0 && ends.Bytes < l.all[n-1].ends.Bytes+landmarkBytes {
 		return
 	}
-	l.all = append(l.all[max(0, len(l.all)+1-landmarksMax):], landmark{seq, ends})
+	excess := max(0, len(l.all)+1-landmarksMax) // the oldest are dropped
+	l.all = append(l.all[excess:], landmark{seq, ends})
 }
 
 // narrow returns a subrange of the sequences [first, end) in which a search has the same result. It drops the landmarks

@@ -55,7 +55,8 @@ type Suffix struct {
 // Compare returns how ours, this copy's history, is related to theirs.
 func Compare(ours, theirs History) Relation {
 	empty := ours.End == (events.Mark{}) || theirs.End == (events.Mark{})
-	if !empty && ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID {
+	otherID := ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID
+	if !empty && otherID {
 		return relation(OtherDirectory, ours, theirs, events.Mark{}, true)
 	}
 	inTheirs := theirs.contains(ours.end())
@@ -82,18 +83,19 @@ func (h History) Covers(other History) bool {
 
 // Lacks reports whether a history is known not to pass through a position, however its last tag goes on.
 func (h History) Lacks(at events.Position) bool {
-	switch i, found := h.find(at.Tag()); {
-	case found:
+	i, found := h.find(at.Tag())
+	switch {
+	case found: // the history lacks it if it has left that tag earlier
 		return i+1 < len(h.Tags) && at > h.exit(i).Position
-	case i > 0:
+	case i > 0: // all tags from the first known one on are known
 		return true
-	default:
+	default: // the tag precedes the known ones
 		return len(h.Tags) > 0 && at > h.Tags[0].Predecessor.Position
 	}
 }
 
 func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) Relation {
-	return Relation{kind, common, exact, ours.after(common), theirs.after(common)}
+	return Relation{Kind: kind, Common: common, Exact: exact, Ours: ours.after(common), Theirs: theirs.after(common)}
 }
 
 // ClaimsOnly reports whether the suffix has no entries, so that it leaves the images unchanged.
@@ -117,6 +119,7 @@ type point struct {
 	claim *events.TagClaimed
 }
 
+// end returns the point at which the history ends.
 func (h History) end() point {
 	if n := len(h.Tags); n > 0 && h.Tags[n-1].Tag == h.End.Position.Tag() {
 		return point{h.End, &h.Tags[n-1]}
@@ -139,15 +142,16 @@ func (h History) contains(p point) answer {
 		}
 		return h.containsForgotten(p.mark)
 	}
-	claim, exit := h.Tags[i].Mark, h.exit(i)
+	claim := h.Tags[i].Mark
+	exit := h.exit(i)
 	switch {
-	case p.claim != nil && !p.claim.Mark.Same(claim):
+	case p.claim != nil && !p.claim.Mark.Same(claim): // the tag was claimed twice
 		return no
 	case p.mark.Same(exit), p.mark.Same(claim):
 		return yes
-	case at >= exit.Position, at == claim.Position:
+	case at >= exit.Position, at == claim.Position: // beyond the exit, or at either end with another chain
 		return no
-	case p.claim != nil:
+	case p.claim != nil: // inside the tag, under the same claim
 		return yes
 	}
 	return unknown
@@ -169,6 +173,7 @@ func (h History) containsForgotten(m events.Mark) answer {
 	return unknown
 }
 
+// find returns the place of a tag in Tags, or that of the next higher one, and whether the history has the tag.
 func (h History) find(tag events.Tag) (int, bool) {
 	return slices.BinarySearchFunc(h.Tags, tag, func(t events.TagClaimed, tag events.Tag) int {
 		return int(int64(t.Tag) - int64(tag))
@@ -193,25 +198,28 @@ func (h History) after(m events.Mark) Suffix {
 	}
 }
 
-// divergencePoint returns the last mark that two diverged histories have in common.
+// divergencePoint returns the last mark that two diverged histories have in common: the earlier of their exits from
+// their last common tag. If exact is false, the result is as [Relation].Common describes.
 func divergencePoint(ours, theirs History) (common events.Mark, exact bool) {
 	for i := len(ours.Tags) - 1; i >= 0; i-- {
 		j, found := theirs.find(ours.Tags[i].Tag)
 		if !found || !theirs.Tags[j].Mark.Same(ours.Tags[i].Mark) {
 			continue
 		}
-		a := ours.exit(i)
-		b := theirs.exit(j)
+		ourExit := ours.exit(i)
+		theirExit := theirs.exit(j)
 		switch {
-		case a.Position < b.Position:
-			return a, true
-		case b.Position < a.Position:
-			return b, true
-		case a.Same(b):
-			return a, true
+		case ourExit.Position < theirExit.Position:
+			return ourExit, true
+		case theirExit.Position < ourExit.Position:
+			return theirExit, true
+		case ourExit.Same(theirExit):
+			return ourExit, true
 		}
 		return ours.Tags[i].Mark, false // one tag with two histories, which no correct writer produces
 	}
+
+	// They have no known claim in common.
 	if m, ok := branchesOff(ours, theirs); ok {
 		return m, true
 	}
@@ -225,7 +233,8 @@ func branchesOff(h, other History) (events.Mark, bool) {
 		return events.Mark{}, false
 	}
 	first := &h.Tags[0]
-	if other.contains(point{first.Mark, first}) != no || other.contains(point{mark: first.Predecessor}) != yes {
+	lacksClaim := other.contains(point{mark: first.Mark, claim: first}) == no
+	if !lacksClaim || other.contains(point{mark: first.Predecessor}) != yes {
 		return events.Mark{}, false
 	}
 	return first.Predecessor, true
@@ -280,8 +289,9 @@ func Decide(ours, theirs History, r Relation, source Authority) Decision {
 // from its owner. But it never receives claims with which another site superseded that owner, so the copy drops those.
 func decideAhead(theirs History, r Relation, source Authority) Decision {
 	owner := theirs.owner()
+	onlySuperseded := owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner)
 	switch {
-	case source > Isolated && owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner):
+	case source > Isolated && onlySuperseded:
 		return Rewind
 	case source == IsPrimary:
 		return Follow
@@ -292,10 +302,12 @@ func decideAhead(theirs History, r Relation, source Authority) Decision {
 // decideDiverged decides about a source whose history has diverged from ours. Unless one side has only claims to lose,
 // that is a split brain.
 func decideDiverged(ours, theirs History, r Relation, source Authority) Decision {
-	switch {
-	case !r.Exact:
+	if !r.Exact {
 		return SplitBrain
-	case r.Ours.ClaimsOnly() && (source > Isolated || !r.Theirs.ClaimsOnly() || Less(ours.End, theirs.End)):
+	}
+	theirsWins := source > Isolated || !r.Theirs.ClaimsOnly() || Less(ours.End, theirs.End)
+	switch {
+	case r.Ours.ClaimsOnly() && theirsWins:
 		return Rewind
 	case r.Theirs.ClaimsOnly() && source == Isolated:
 		return Await
@@ -330,7 +342,8 @@ func Less(a, b events.Mark) bool {
 func ExactVersions(ours, theirs History) (after, upTo events.Position) {
 	for _, h := range []History{ours, theirs} {
 		for i, t := range h.Tags {
-			if (i == 0 && t.Predecessor.Chain != CloneChain(h.ID)) || t.Reason == events.TagLost {
+			mayFollowForgotten := i == 0 && t.Predecessor.Chain != CloneChain(h.ID)
+			if mayFollowForgotten || t.Reason == events.TagLost {
 				after = max(after, t.Predecessor.Position)
 			}
 		}
