@@ -108,12 +108,14 @@ func (c *controller) run(ctx context.Context) {
 func (c *controller) round(ctx context.Context, due []events.DirectoryID) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, c.timeouts.CatchUp)
 	defer cancel()
-	if err := c.stateLog.Fold.CatchUp(catchUpCtx, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+	err := c.stateLog.Fold.CatchUp(catchUpCtx, events.StreamInstances, events.StreamDirectories, events.StreamNotifications)
+	if err != nil {
 		if ctx.Err() == nil {
 			c.retry(due, fmt.Errorf("read the state of the site: %w", err))
 		}
 		return
 	}
+
 	var later []events.DirectoryID
 	c.stateLog.View(func(st *state.State) { due, later = ownersFirst(st, due) })
 	for batch := range slices.Chunk(due, batchMax) {
@@ -163,6 +165,7 @@ func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 			c.stale[id] = true // another host has gone since, and needs its own fence
 			continue
 		}
+
 		c.emitStalled(st, id, d.Stalled)
 		delete(c.wakes, id)
 		if d.Wake > 0 {
@@ -171,17 +174,20 @@ func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 		if d.Fact == nil {
 			continue
 		}
+
 		if err := planned.CheckDecided(d.Fact); err != nil {
 			c.log.Error("a decision is not published", "directory", id, "rule", d.Rule, "error", err)
 			continue
 		}
 		planned.Anticipate(d.Fact)
 		c.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
+
 		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })
 		if i < 0 {
 			i = len(batches)
 			stream := d.Stream
-			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { c.requeueUnpublished(dirsByStream[stream][stored:], err) }})
+			done := func(stored int, err error) { c.requeueUnpublished(dirsByStream[stream][stored:], err) }
+			batches = append(batches, bus.Batch{Stream: stream, Done: done})
 		}
 		dirsByStream[d.Stream] = append(dirsByStream[d.Stream], id)
 		batches[i].Facts = append(batches[i].Facts, d.Fact)
@@ -250,13 +256,16 @@ func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
 		return
 	}
 	what := events.CopyFailed
-	if c.faulty[seat] = true; !faulty {
+	if faulty {
+		c.faulty[seat] = true
+	} else {
 		what = events.CopyMended
 		delete(c.faulty, seat)
 	}
 	if d := st.Directories[f.Directory]; d != nil {
 		c.outbox.EmitOnce(events.LifecycleNoted{
-			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: cmp.Or(f.Error, f.Failing), At: f.At,
+			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node,
+			What: what, With: f.Node, Detail: cmp.Or(f.Error, f.Failing), At: f.At,
 		})
 	}
 }
@@ -321,10 +330,12 @@ func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []ev
 		slices.Sort(due)
 		return slices.Compact(due), next
 	}
+
 	if c.uneven {
 		c.uneven = false
 		// At most one check per interval. The min guards against a clock that was set back.
-		c.nextBalance = state.Earlier(c.nextBalance, max(at, min(at, c.lastBalance)+events.Instant(balanceInterval)))
+		earliest := min(at, c.lastBalance) + events.Instant(balanceInterval)
+		c.nextBalance = state.Earlier(c.nextBalance, max(at, earliest))
 	}
 	if c.nextBalance > 0 && c.nextBalance <= at {
 		c.lastBalance = at
@@ -355,6 +366,7 @@ func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 		return ids, nil
 	}
 	catchUpErr := c.stateLog.Fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
+
 	var mu sync.Mutex // protects fenced and failed
 	fenced := map[events.SeatID]uint64{}
 	failed := map[events.DirectoryID]error{}
@@ -377,10 +389,12 @@ func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 		})
 	}
 	_ = g.Wait() // failures are retried below
+
 	if again := slices.Sorted(maps.Keys(failed)); len(again) > 0 && ctx.Err() == nil {
 		c.retry(again, failed[again[0]])
 	}
-	return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool { return failed[id] != nil }), fenced
+	ready := slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool { return failed[id] != nil })
+	return ready, fenced
 }
 
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the

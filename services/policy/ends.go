@@ -75,16 +75,16 @@ func (w *endWatcher) check(ctx context.Context, pool string, listings []*state.L
 // askPeers gives the orphans the ends that the answering peers have recorded.
 func (w *endWatcher) askPeers(ctx context.Context, orphans []state.Orphan, listings []*state.Listing) {
 	for _, l := range listings {
-		var open []string
+		var unknown []string // the histories whose end is not known yet
 		for _, o := range orphans {
 			if o.End == nil {
-				open = append(open, o.History)
+				unknown = append(unknown, o.History)
 			}
 		}
-		if l.Err != nil || len(open) == 0 {
+		if l.Err != nil || len(unknown) == 0 {
 			continue
 		}
-		removed, _ := w.remote.RemovedAt(ctx, l.Peer, open...) // the next check asks again
+		removed, _ := w.remote.RemovedAt(ctx, l.Peer, unknown...) // the next check asks again
 		for i, o := range orphans {
 			orphans[i].End = cmp.Or(o.End, remote.EndIn(removed, o.Offer.Name, o.History))
 		}
@@ -99,9 +99,12 @@ func (w *endWatcher) settle(ctx context.Context, o state.Orphan, listings []*sta
 			o.Claims = append(o.Claims, tags)
 		}
 	}
-	if (!o.End.Kept || len(primaries) > 0) && statelog.Get(w.stateLog, func(st *state.State) bool { return st.Directories[o.ID] != nil && st.OwnerIsSettled(o.ID) }) {
+	needsStatus := !o.End.Kept || len(primaries) > 0
+	isHosted := func(st *state.State) bool { return st.Directories[o.ID] != nil && st.OwnerIsSettled(o.ID) }
+	if needsStatus && statelog.Get(w.stateLog, isHosted) {
 		o.Host, _ = w.remote.HostStatus(ctx, w.bus.Conn(), o.ID, 0) // a copy that is not open does not count as empty
 	}
+
 	for {
 		var step events.Fact
 		_, err := w.stateLog.Commit(ctx, events.StreamDirectories, func(st *state.State) (_ events.Fact, err error) {
@@ -111,6 +114,7 @@ func (w *endWatcher) settle(ctx context.Context, o state.Orphan, listings []*sta
 		if step == nil || err != nil {
 			return err
 		}
-		w.log.Info("the replica of a removed directory has changed", "directory", o.Offer.Name.String(), "removed_by", o.End.Site, "fact", step.Kind())
+		w.log.Info("the replica of a removed directory has changed",
+			"directory", o.Offer.Name.String(), "removed_by", o.End.Site, "fact", step.Kind())
 	}
 }

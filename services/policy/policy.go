@@ -78,6 +78,7 @@ func New(d Deps) *Service {
 	m := newMetrics()
 	outbox := eventlog.NewOutbox(d.Bus, d.Log)
 	t := cmp.Or(d.Timeouts, DefaultTimeouts()).Scaled(d.Node.FailureTimeout)
+
 	l := statelog.New(d.Bus, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
 		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
@@ -88,6 +89,7 @@ func New(d Deps) *Service {
 		StateLog: l, Bus: d.Bus, Node: d.Node, Log: log, Timeouts: t, Earlier: d.Earlier, After: d.CompactAfter,
 	})
 	ends := &endWatcher{stateLog: l, bus: d.Bus, remote: client, log: log, due: make(chan struct{}, 1)}
+
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), stateLog: l, outbox: outbox, compactor: compaction,
 		controller: newController(l, d.Bus, log, outbox, d.Node.Name, t),
@@ -96,9 +98,11 @@ func New(d Deps) *Service {
 		ends:       ends,
 		sweeper:    &sweeper{stateLog: l, bus: d.Bus, log: log, due: make(chan struct{}, 1)},
 		commands: command.New(command.Config{
-			StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t, FullStreams: compaction.Full, CheckReleases: compaction.CheckReleases,
+			StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t,
+			FullStreams: compaction.Full, CheckReleases: compaction.CheckReleases,
 		}),
 	}
+
 	pairing := peering.NewPairing(peerConfig, s.commands, m.joinsDenied)
 	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())
 	if d.Metrics != nil {
@@ -106,7 +110,8 @@ func New(d Deps) *Service {
 		count := func() state.Counts {
 			return statelog.Get(l, func(st *state.State) state.Counts { return st.Count(statelog.Now()) })
 		}
-		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.joinsDenied, s.monitor.Collector(), newStateCollector(count, l.Frozen))
+		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.joinsDenied,
+			s.monitor.Collector(), newStateCollector(count, l.Frozen))
 	}
 	return s
 }

@@ -39,27 +39,34 @@ func (s *sweeper) observe(fact events.Fact) {
 	}
 }
 
-// run sweeps until ctx ends.
+// run sweeps whenever a sweep is due, until ctx ends. It repeats a sweep that has failed.
 func (s *sweeper) run(ctx context.Context) {
 	for wait.Receive(ctx, s.due) {
-		for err := s.sweep(ctx); err != nil && ctx.Err() == nil; err = s.sweep(ctx) {
+		for {
+			err := s.sweep(ctx)
+			if err == nil || ctx.Err() != nil {
+				break
+			}
 			s.log.Warn("the records of removed directories are not purged; retrying", "error", err)
 			wait.Sleep(ctx, sweepRetryDelay)
 		}
 	}
 }
 
-// sweep lists the records before it reads the state. A directory is created before its first record, so the state then
-// has every directory that is not gone.
+// sweep purges the records of the directories that the state no longer knows. It lists the records before it reads the
+// state: a directory is created before its first record, so the state then has every directory that is not gone.
 func (s *sweeper) sweep(ctx context.Context) error {
 	subjects, err := s.bus.Subjects(ctx, events.StreamPositions)
 	if err != nil {
 		return err
 	}
-	gone, err := statelog.Query(ctx, s.stateLog, func(st *state.State) (map[events.DirectoryID][]string, error) { return goneOf(st, subjects), nil })
+	gone, err := statelog.Query(ctx, s.stateLog, func(st *state.State) (map[events.DirectoryID][]string, error) {
+		return goneOf(st, subjects), nil
+	})
 	if err != nil {
 		return err
 	}
+
 	for ids := range slices.Chunk(slices.Sorted(maps.Keys(gone)), sweptMax) {
 		// The announcement comes first, so that no purge takes the stream's last message: that would look like damage.
 		announced, err := s.bus.Publish(ctx, events.StreamPositions, &events.PositionsSwept{Directories: ids})
@@ -81,7 +88,8 @@ func (s *sweeper) sweep(ctx context.Context) error {
 func goneOf(st *state.State, subjects []string) map[events.DirectoryID][]string {
 	gone := map[events.DirectoryID][]string{}
 	for _, subject := range subjects {
-		if id, filter := events.DirectoryOfRecord(subject); id != "" && st.Directories[id] == nil && st.Forgotten[id] == nil {
+		id, filter := events.DirectoryOfRecord(subject)
+		if id != "" && st.Directories[id] == nil && st.Forgotten[id] == nil {
 			gone[id] = append(gone[id], filter)
 		}
 	}

@@ -65,7 +65,7 @@ func (t *treeFollower) run(ctx context.Context) {
 
 // awaitNextPoll waits for the delay or a change of the wanted trees, and reports whether they changed.
 func (t *treeFollower) awaitNextPoll(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]state.Tree) (changed bool) {
-	if len(wanted) > 0 {
+	if len(wanted) > 0 { // without a tree there is nothing to poll, so only a change ends the wait
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, delay)
 		defer cancel()
@@ -139,8 +139,9 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 		if _, logged := c[key]; logged {
 			continue
 		}
-		switch fresh++; {
-		case fresh > problemsLoggedMax:
+		fresh++
+		switch {
+		case fresh > problemsLoggedMax: // summed up below
 		case key.site != "":
 			log.Warn("a site's directories cannot be listed: its new directories are not followed", "site", key.site, "pool", key.Pool, "error", why)
 		case key.Path == "":
@@ -159,18 +160,21 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 // followPool adds the directories in followed trees that the pool's peers have and this site lacks.
 func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	r := pollResult{problems: treeProblems{}}
+	poolKey := problemKey{DirectoryName: events.DirectoryName{Pool: pool}}
 	listings := t.remote.ListPool(ctx, pool, false)
-	for _, a := range listings {
-		if a.Err != nil {
-			r.problems[problemKey{events.DirectoryName{Pool: pool}, a.Peer.Site}] = a.Err.Error()
+	for _, listing := range listings {
+		if listing.Err != nil {
+			r.problems[problemKey{DirectoryName: poolKey.DirectoryName, site: listing.Peer.Site}] = listing.Err.Error()
 			continue
 		}
-		r.took = max(r.took, a.Took)
+		r.took = max(r.took, listing.Took)
 	}
+
 	offers := state.OffersOf(pool, listings)
 	if err := t.ends.check(ctx, pool, listings, offers); err != nil && ctx.Err() == nil { // first, because it frees names
-		r.problems[problemKey{events.DirectoryName{Pool: pool}, ""}] = err.Error()
+		r.problems[poolKey] = err.Error()
 	}
+
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
 	identifyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
@@ -182,15 +186,16 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 		r.added += added
 		if err != nil {
 			if ctx.Err() == nil {
-				r.problems[problemKey{events.DirectoryName{Pool: pool}, ""}] = err.Error()
+				r.problems[poolKey] = err.Error()
 			}
 			break
 		}
 	}
+
 	t.stateLog.View(func(st *state.State) {
 		for _, o := range offers {
-			if v := st.ClassifyOffer(o); v.NeedsAction {
-				r.problems[problemKey{o.Name, ""}] = v.Reason
+			if decision := st.ClassifyOffer(o); decision.NeedsAction {
+				r.problems[problemKey{DirectoryName: o.Name}] = decision.Reason
 			}
 		}
 	})
@@ -214,7 +219,10 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []state.Offer) (add
 	for {
 		var facts []events.Fact
 		var refused error
-		done := func(stored int, err error) { added, refused = added+stored, err }
+		done := func(stored int, err error) {
+			added += stored
+			refused = err
+		}
 		err := t.stateLog.CommitAll(ctx, func(st *state.State) (_ []bus.Batch, err error) {
 			facts, err = trackingFacts(st, offers)
 			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
@@ -275,12 +283,13 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 		}
 		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
 	})
-	if err == nil {
-		err = t.restoreKept(ctx, at)
-	}
 	if err != nil {
 		return api.Tree{}, err
 	}
+	if err := t.restoreKept(ctx, at); err != nil {
+		return api.Tree{}, err
+	}
+
 	firstRoundCtx, cancel := context.WithTimeout(ctx, t.timeouts.FirstRound)
 	defer cancel()
 	problems := t.followPool(firstRoundCtx, at.Pool).problems
@@ -299,7 +308,8 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 
 // restoreKept brings back the removed replicas of a tree whose copies are kept.
 func (t *treeFollower) restoreKept(ctx context.Context, at events.DirectoryName) error {
-	for _, kept := range statelog.Get(t.stateLog, func(st *state.State) []api.Directory { return st.KeptList(at.Pool, statelog.Now()) }) {
+	allKept := statelog.Get(t.stateLog, func(st *state.State) []api.Directory { return st.KeptList(at.Pool, statelog.Now()) })
+	for _, kept := range allKept {
 		_, err := t.stateLog.Change(ctx, "restore replica "+kept.Name, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 			if d := st.Directories[kept.ID]; d != nil && d.IsKept() && state.Within(d.Name, at) {
 				return d.Keep(false, statelog.Now()), nil
@@ -324,7 +334,8 @@ func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryNam
 			return nil, state.NoPoolError(at.Pool)
 		}
 		_, enclosing := st.Trees.Containing(at)
-		if !enclosing.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return state.Within(n, at) }) {
+		isBelow := func(root events.DirectoryName) bool { return state.Within(root, at) }
+		if !enclosing.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), isBelow) {
 			return nil, notFollowedError(at)
 		}
 		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
@@ -350,15 +361,18 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	if statelog.Get(t.stateLog, func(st *state.State) bool { return st.Pools[r.Pool] == nil }) {
 		return api.Available{}, state.NoPoolError(r.Pool)
 	}
+
 	surveyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
 	listings := t.remote.ListPool(surveyCtx, r.Pool, true)
 	offers := state.OffersOf(r.Pool, listings)
-	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o state.Offer, v state.OfferDecision) bool { return v.NeedsHistory || o.Disputed() }))
+	unclear := t.filter(offers, func(o state.Offer, v state.OfferDecision) bool { return v.NeedsHistory || o.Disputed() })
+	t.remote.IdentifyOffers(surveyCtx, unclear)
 	return statelog.Get(t.stateLog, func(st *state.State) api.Available { return st.Available(r.Pool, offers, listings) }), nil
 }
 
 // notFollowedError returns the error for a path at or below which no tree is followed.
 func notFollowedError(at events.DirectoryName) error {
-	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists the followed trees", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
+	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists the followed trees",
+		api.TreeName(at), hints.Command("mirror", "available", at.Pool))
 }

@@ -31,6 +31,7 @@ func (c *Commands) cloneImage(ctx context.Context, r api.CloneImageRequest) (api
 	if err != nil {
 		return api.ClonedImage{}, err
 	}
+
 	var cloned api.ClonedImage
 	switch {
 	case target.Ended != nil:
@@ -105,7 +106,8 @@ func (c *Commands) createForClone(ctx context.Context, r api.CloneImageRequest) 
 		return d, false, err
 	}
 	image := events.SourceImage{
-		Name: r.To.Image, Metadata: r.Metadata, From: from.Name, ImageUUID: from.Content.Name.Image, SnapshotUUID: from.Content.Name.Snapshot,
+		Name: r.To.Image, Metadata: r.Metadata,
+		From: from.Name, ImageUUID: from.Content.Name.Image, SnapshotUUID: from.Content.Name.Snapshot,
 	}
 	made, createErr := c.createPrimary(ctx, r.To.DirectoryName, func(st *state.State) (*events.Source, error) {
 		return st.ImageSource(from.Directory, image, statelog.Now())
@@ -130,7 +132,8 @@ func (c *Commands) findSnapshot(ctx context.Context, r api.CloneImageRequest) (*
 	if err == nil && content.ObjectSize == 0 {
 		err = fault.New(fault.Usage, "%s is kept by one node only, and cannot be cloned: export it, and import that", name)
 	}
-	shown := cmp.Or(r.Metadata[volumeimage.KeySource], name.String()) // a driver asks by UUIDs
+	// A driver names the snapshot by UUIDs, and gives a readable name in the metadata.
+	shown := cmp.Or(r.Metadata[volumeimage.KeySource], name.String())
 	return &api.CopySource{Directory: d.ID, Name: shown, Content: content}, err
 }
 
@@ -146,13 +149,15 @@ func (c *Commands) checkBuild(ctx context.Context, r api.CloneImageRequest, d ac
 	case d.Error == "":
 		return fault.New(fault.Exists, "image %s is being cloned from %s", r.To, image.From)
 	}
+
 	why := fault.New(cmp.Or(d.failure, fault.Internal), "%s cannot be built: %s", d.Name, d.ShortError())
-	err := c.removeDirectory(ctx, r.To.DirectoryName, func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	findUnbuilt := func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 		if !st.IsUnbuilt(d.ID) {
 			return nil, fault.New(fault.NotReady, "the directory %s has changed meanwhile", name)
 		}
 		return findPrimary(st, name)
-	}, false)
+	}
+	err := c.removeDirectory(ctx, r.To.DirectoryName, findUnbuilt, false)
 	if err != nil {
 		return fmt.Errorf("%s; nor is it removed again: %w", why.Error(), err)
 	}

@@ -27,34 +27,43 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 	if err := c.catchUpInstances(ctx); err != nil {
 		return api.ClusterSetReply{}, err
 	}
+
 	var before state.Cluster
-	_, err = c.stateLog.Change(ctx, "configure the copies of "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	what := "configure the copies of " + name.String()
+	_, err = c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
 		before = d.Cluster
 		next := st.Requested(d, r)
-		if err := st.CheckCluster(next); err != nil || next == d.Cluster.OrSingle() {
+		if err := st.CheckCluster(next); err != nil {
 			return nil, err
+		}
+		if next == d.Cluster.OrSingle() {
+			return nil, nil
 		}
 		return next.Fact(d, statelog.Now()), nil
 	})
 	if err != nil {
 		return api.ClusterSetReply{}, err
 	}
+
 	var reply api.ClusterSetReply
 	c.stateLog.View(func(st *state.State) {
 		var d *state.Directory
-		if d, err = st.Find(name); err == nil {
-			reply = api.ClusterSetReply{Cluster: *st.DescribeCluster(d.ID, statelog.Now()), Warnings: d.Cluster.Warnings(c.bus.Replicas())}
-			if fewer := st.DefaultWarning(d); fewer != "" {
-				reply.Warnings = slices.Insert(reply.Warnings, 0, fewer)
-			}
-			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
-				reply.Warnings = append(reply.Warnings, "node "+was+" keeps delivering the writes that it has accepted, and accepts more until it receives this change: "+
+		if d, err = st.Find(name); err != nil {
+			return
+		}
+		reply.Cluster = *st.DescribeCluster(d.ID, statelog.Now())
+		reply.Warnings = d.Cluster.Warnings(c.bus.Replicas())
+		if fewer := st.DefaultWarning(d); fewer != "" {
+			reply.Warnings = slices.Insert(reply.Warnings, 0, fewer)
+		}
+		if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
+			reply.Warnings = append(reply.Warnings,
+				"node "+was+" keeps delivering the writes that it has accepted, and accepts more until it receives this change: "+
 					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
-			}
 		}
 	})
 	return reply, err
@@ -78,12 +87,15 @@ func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (a
 		if err != nil {
 			return nil, err
 		}
-		id, logSilent, logs = d.ID, noQuorum, st.SoftLogs(d)
+		id = d.ID
+		logSilent = noQuorum
+		logs = st.SoftLogs(d)
 		return st.DescribeCluster(id, statelog.Now()), nil
 	})
 	if err != nil {
 		return api.Cluster{}, err
 	}
+
 	requestCtx, cancel := context.WithTimeout(ctx, c.timeouts.ClusterStatus)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -105,7 +117,9 @@ func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (a
 		}
 	}
 	wg.Wait()
-	if state.ResolveQuorum(out); logSilent {
+
+	state.ResolveQuorum(out)
+	if logSilent {
 		state.MarkNoQuorum(out)
 		out.Reason = strings.TrimSuffix("a majority of the site's NATS servers does not answer; "+out.Reason, "; ")
 	}
@@ -160,6 +174,7 @@ func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiri
 			return api.Retiring{}, err
 		}
 	}
+
 	_, err := c.stateLog.Change(ctx, "retire node "+r.Node, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		var refused error
 		switch {
@@ -199,7 +214,9 @@ func querySoftLogs(ctx context.Context, nc *nats.Conn, logs []state.SoftLog, tim
 			report, err := api.HostReport.At(node, events.ServiceReplayer).Call(ctx, api.ToSite(nc), api.ReportRequest{Unusual: true})
 			for _, l := range nodeLogs {
 				l.Replied = err == nil
-				if i := slices.IndexFunc(report.SoftLogs, func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }); i >= 0 {
+				// A report without a directory counts for every directory of the node.
+				covers := func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }
+				if i := slices.IndexFunc(report.SoftLogs, covers); i >= 0 {
 					l.SoftLog = report.SoftLogs[i]
 				}
 			}

@@ -49,7 +49,10 @@ type Commands struct {
 
 // New returns the commands of a site.
 func New(c Config) *Commands {
-	return &Commands{c.StateLog, c.Bus, c.Remote, c.Node, c.Log, c.Timeouts, c.FullStreams, c.CheckReleases}
+	return &Commands{
+		stateLog: c.StateLog, bus: c.Bus, remote: c.Remote, node: c.Node, log: c.Log, timeouts: c.Timeouts,
+		fullStreams: c.FullStreams, checkReleases: c.CheckReleases,
+	}
 }
 
 // Handlers returns the handlers of all commands and queries.
@@ -148,7 +151,7 @@ func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, err
 // UnpairLocalPools removes a pool from the peers of the selected other pools of this site. Callers do this before they
 // change the pool itself, so that an interrupted removal can be repeated.
 func (c *Commands) UnpairLocalPools(ctx context.Context, pool string, selected func(*state.State, events.PeerAdded) bool) error {
-	for found := true; found; {
+	for found := true; found; { // each pass removes one peer
 		err := c.stateLog.ChangePool(ctx, "remove a peer of", pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
 			for _, peer := range p.Peers {
 				if back, ok := st.Counterpart(peer); ok && selected(st, peer) {

@@ -17,13 +17,16 @@ func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) 
 	if err := c.renameEnded(ctx, r); err != nil {
 		return api.Directory{}, err
 	}
-	return c.createPrimary(ctx, r, func(*state.State) (none *events.Source, _ error) { return none, nil })
+	noSource := func(*state.State) (*events.Source, error) { return nil, nil }
+	return c.createPrimary(ctx, r, noSource)
 }
 
 // createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it. An empty directory
 // also waits for its copies, so that it survives its node from the first write on. from returns the source of a clone,
 // or nil for an empty directory.
-func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, from func(*state.State) (*events.Source, error)) (api.Directory, error) {
+func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName,
+	from func(*state.State) (*events.Source, error),
+) (api.Directory, error) {
 	d, err := c.addDirectory(ctx, r, func(st *state.State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := st.Pools[n.Pool].CopyOf; of != "" {
 			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
@@ -43,12 +46,13 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, fr
 	if err != nil {
 		return api.Directory{}, err
 	}
+
 	c.stateLog.Settle(ctx, func(st *state.State) bool {
 		decision := state.Decide(st, d.ID, statelog.Now(), "")
 		if decision.Status == state.Associated {
 			return d.ClonedFrom != nil || !st.AwaitsCopies(d.ID, statelog.Now())
 		}
-		return decision.Stalled || decision.Wake > 0
+		return decision.Stalled || decision.Wake > 0 // no node acquires it soon
 	})
 	c.stateLog.View(func(st *state.State) {
 		if st.Directories[d.ID] != nil { // unless it was removed meanwhile
@@ -67,11 +71,15 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 	if err := c.stateLog.Sync(ctx); err != nil {
 		return api.Directory{}, err
 	}
-	if id, err := c.restoreKept(ctx, name, r.From); err != nil {
+
+	keptID, err := c.restoreKept(ctx, name, r.From)
+	if err != nil {
 		return api.Directory{}, err
-	} else if id != "" {
-		return c.describeIfKnown(id, name)
 	}
+	if keptID != "" {
+		return c.describeIfKnown(keptID, name)
+	}
+
 	if err := c.renameForSuccessor(ctx, name); err != nil {
 		return api.Directory{}, err
 	}
@@ -113,6 +121,7 @@ func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 		return api.Directory{}, err
 	}
 	directory := events.DirectoryID(id)
+
 	_, err = c.stateLog.Change(ctx, "add directory "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		if st.Pools[name.Pool] == nil {
 			return nil, state.NoPoolError(name.Pool)
@@ -128,6 +137,7 @@ func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 	if err != nil {
 		return api.Directory{}, err
 	}
+
 	c.stateLog.Settle(ctx, func(st *state.State) bool { return st.DefaultIsApplied(directory) })
 	return c.describeIfKnown(directory, name)
 }
@@ -159,6 +169,7 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 	if err := c.checkDelivered(ctx, r, name, findPrimary); err != nil { // first, because delivered writes may create an image
 		return api.Nothing{}, err
 	}
+
 	var found state.Directory
 	everAcquired, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (bool, error) {
 		d, err := findPrimary(st, name)
@@ -172,22 +183,26 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 	if err != nil {
 		return api.Nothing{}, err
 	}
+
 	disposable, err := c.isDisposableClone(ctx, found, everAcquired, r.Force)
-	if err == nil && everAcquired && !disposable {
-		err = c.checkEmpty(ctx, found)
-	}
 	if err != nil {
 		return api.Nothing{}, err
 	}
 	if everAcquired && !disposable {
+		if err := c.checkEmpty(ctx, found); err != nil {
+			return api.Nothing{}, err
+		}
 		c.remote.AwaitReplicas(ctx, found.ID, name)
 	}
-	return api.Nothing{}, c.removeDirectory(ctx, name, func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
-		if id := st.Names[name]; disposable && id != found.ID { // another directory may have the name by now
+
+	findAgain := func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+		if disposable && st.Names[name] != found.ID { // another directory may have the name by now
 			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
 		}
 		return findPrimary(st, name)
-	}, !disposable)
+	}
+	ifEmpty := !disposable
+	return api.Nothing{}, c.removeDirectory(ctx, name, findAgain, ifEmpty)
 }
 
 // lookupFunc finds the directory that a command applies to.
@@ -247,6 +262,7 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 		}
 		return st.SoftLogs(d), nil
 	})
+
 	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
 		const anyway = "give them up with --abandon-undelivered"
 		switch {
@@ -276,7 +292,8 @@ func findRemovable(st *state.State, name events.DirectoryName, find lookupFunc) 
 // that it is complete. With ifEmpty, the host refuses if the directory has images.
 func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryName, find lookupFunc, ifEmpty bool) error {
 	var id events.DirectoryID
-	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	what := "remove directory " + name.String()
+	seq, err := c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := findRemovable(st, name, find)
 		if err != nil {
 			return nil, err
@@ -287,6 +304,7 @@ func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryNam
 	if err != nil {
 		return err
 	}
+
 	var refused error
 	c.stateLog.Settle(ctx, func(st *state.State) bool {
 		d := st.Directories[id]
@@ -323,6 +341,7 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, eve
 	case d.ClonedFrom == nil, everAcquired && !allowed:
 		return false, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
 	defer cancel()
 	sessions, err := api.SessionList.Call(ctx, api.ToHost(c.bus.Conn(), d.ID), api.Nothing{})
@@ -333,5 +352,6 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, eve
 		return false, fault.New(fault.Busy, "the directory %s is open in %s, such as %s by %s: close them first",
 			d.Name, state.Plural(len(sessions), "NBD session", "NBD sessions"), sessions[0].Image, sessions[0].Client)
 	}
+	// A clone that no acquire has acknowledged and that no host answers for was never built.
 	return allowed || err != nil, nil
 }

@@ -21,7 +21,7 @@ func findEnded(st *state.State, name events.DirectoryName) (*state.Directory, er
 	return d, err
 }
 
-// findEndedToFree is [findEndedIfSupported], and names the way that works beside an earlier release.
+// findEndedToFree is [findEndedIfSupported]. If a node is too old, its error also says how to remove the replica anyway.
 func findEndedToFree(st *state.State, name events.DirectoryName) (*state.Directory, error) {
 	d, err := findEndedIfSupported(st, name)
 	if fault.CodeOf(err) == fault.VersionMismatch {
@@ -48,8 +48,8 @@ func (c *Commands) mirrorKeep(ctx context.Context, r events.DirectoryName) (api.
 		if err != nil {
 			return nil, err
 		}
-		end := d.Settings.Ended
 		id = d.ID
+		end := d.Settings.Ended
 		end.Kept = true
 		return d.WithEnd(end, statelog.Now()), nil
 	})
@@ -72,10 +72,13 @@ func (c *Commands) noticeEnd(ctx context.Context, name events.DirectoryName) err
 	if id == "" {
 		return err
 	}
-	host, _ := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0) // without it, no site is asked
+
+	host, _ := c.remote.HostStatus(ctx, c.bus.Conn(), id, 0) // without the host's status, no site is asked
 	end := c.remote.EndAt(ctx, cmp.Or(host.Primary, host.LastPrimary), name, host.History)
 	_, err = c.stateLog.Change(ctx, "end replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		if d, err := findReplica(st, name); err == nil && end != nil && d.ID == id && !d.HasEnded() {
+		d, err := findReplica(st, name)
+		unchanged := err == nil && d.ID == id && !d.HasEnded()
+		if unchanged && end != nil {
 			return d.WithEnd(*end, statelog.Now()), nil
 		}
 		return nil, nil
@@ -85,7 +88,12 @@ func (c *Commands) noticeEnd(ctx context.Context, name events.DirectoryName) err
 
 // endedID returns the ended replica that has a name, or "".
 func (c *Commands) endedID(name events.DirectoryName) events.DirectoryID {
-	return statelog.Get(c.stateLog, func(st *state.State) events.DirectoryID { return cmp.Or(st.Ended(name), &state.Directory{}).ID })
+	return statelog.Get(c.stateLog, func(st *state.State) events.DirectoryID {
+		if d := st.Ended(name); d != nil {
+			return d.ID
+		}
+		return ""
+	})
 }
 
 // wasFreed is [state.State.WasFreed], and waits briefly until the name is free.
@@ -107,7 +115,8 @@ func (c *Commands) renameEnded(ctx context.Context, name events.DirectoryName) e
 	if c.endedID(name) == "" {
 		return nil
 	}
-	_, err := c.stateLog.Change(ctx, "rename the ended replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	what := "rename the ended replica " + name.String()
+	_, err := c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		if d := st.Ended(name); d != nil {
 			return st.Rename(d, statelog.Now())
 		}
@@ -119,7 +128,11 @@ func (c *Commands) renameEnded(ctx context.Context, name events.DirectoryName) e
 // renameForSuccessor is renameEnded if a peer has a new directory of that name.
 func (c *Commands) renameForSuccessor(ctx context.Context, name events.DirectoryName) error {
 	id := c.endedID(name)
-	if id == "" || !slices.ContainsFunc(c.remote.PeerCopies(ctx, id, name, 0), func(p api.PeerCopy) bool { return p.Other }) {
+	if id == "" {
+		return nil
+	}
+	copies := c.remote.PeerCopies(ctx, id, name, 0)
+	if !slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Other }) {
 		return nil
 	}
 	return c.renameEnded(ctx, name)

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"cmp"
 	"context"
 
 	"tidemark/events"
@@ -12,15 +11,19 @@ import (
 
 func (c *Commands) mirrorDefaultsSet(ctx context.Context, r api.MirrorSettings) (_ api.Nothing, err error) {
 	r.DirectoryName, err = state.CheckName(r.DirectoryName)
-	if err := cmp.Or(err, checkSettings(r)); err != nil {
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	if err := checkSettings(r); err != nil {
 		return api.Nothing{}, err
 	}
 	if err := c.catchUpInstances(ctx); err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.stateLog.ChangePool(ctx, "set defaults in pool", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
+	err = c.stateLog.ChangePool(ctx, "set defaults in pool", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
 		return st.SetMirrorDefaults(p, r, statelog.Now())
 	})
+	return api.Nothing{}, err
 }
 
 func (c *Commands) mirrorDefaultsList(ctx context.Context, r api.PoolFilter) ([]api.MirrorSettings, error) {
@@ -32,7 +35,8 @@ func (c *Commands) mirrorDefaultsRemove(ctx context.Context, r events.DirectoryN
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove defaults in pool", root.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+	err = c.stateLog.ChangePool(ctx, "remove defaults in pool", root.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
 		return p.RemoveMirrorDefaults(root, statelog.Now())
 	})
+	return api.Nothing{}, err
 }

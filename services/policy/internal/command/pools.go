@@ -48,6 +48,8 @@ func (c *Commands) EnsurePool(ctx context.Context, pool string) error {
 	return err
 }
 
+// poolRemove removes a pool that has no directories. Its kept replicas, local peerings and schedules go first, each only
+// if the pool has nothing else, so that a refused removal changes nothing and an interrupted one can be repeated.
 func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
 	if err := c.deleteKept(ctx, r.Pool); err != nil {
 		return api.Nothing{}, err
@@ -80,8 +82,11 @@ func (c *Commands) poolSet(ctx context.Context, r api.PoolSettings) (api.PoolSet
 	}
 	err := c.stateLog.ChangePool(ctx, "configure the pool", r.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
 		next := p.Settings.With(r)
-		if err := st.CheckPoolSettings(r); err != nil || next == p.Settings {
+		if err := st.CheckPoolSettings(r); err != nil {
 			return nil, err
+		}
+		if next == p.Settings {
+			return nil, nil
 		}
 		next.At = statelog.Now()
 		return (*events.PoolConfigured)(&next), nil

@@ -16,8 +16,11 @@ func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error
 	endpoint := c.stateLog.Endpoint(c.node)
 	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (api.Site, error) {
 		out := st.SiteInfo()
-		out.Endpoint, out.FullStreams, out.Drills = endpoint, c.fullStreams(), st.DrillList(statelog.Now())
-		out.Transitions, out.Now = st.Transitions(statelog.Now()), statelog.Now()
+		out.Endpoint = endpoint
+		out.FullStreams = c.fullStreams()
+		out.Drills = st.DrillList(statelog.Now())
+		out.Transitions = st.Transitions(statelog.Now())
+		out.Now = statelog.Now()
 		id := st.Identity(c.node.Site)
 		out.Name = id.Name
 		out.UUID = id.UUID
@@ -60,7 +63,8 @@ func (c *Commands) DirectoryResolve(ctx context.Context, r events.DirectoryName)
 
 // withQuorumState marks a directory's description if the log has no quorum.
 func withQuorumState(d api.Directory, noQuorum bool) api.Directory {
-	if d.NoQuorum = noQuorum; noQuorum && d.Cluster != nil {
+	d.NoQuorum = noQuorum
+	if noQuorum && d.Cluster != nil {
 		state.MarkNoQuorum(d.Cluster)
 	}
 	return d
@@ -116,24 +120,35 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
 	if len(r.Removed) > api.RemovedMax {
 		return nil, fault.New(fault.Usage, "ask for at most %d removed directories at a time", api.RemovedMax)
-	} else if len(r.Removed) > 0 {
+	}
+	if len(r.Removed) > 0 {
 		return statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.SharedDirectory, error) { return st.RemovedAmong(r), nil })
 	}
-	all, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) { return st.DirectoryList(r.Pool, statelog.Now()) })
+
+	all, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) {
+		return st.DirectoryList(r.Pool, statelog.Now())
+	})
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(d api.Directory) bool { return (d.ClonedFrom != nil && d.ClonedFrom.Drill) || d.Ended != nil })
+	all = slices.DeleteFunc(all, func(d api.Directory) bool {
+		isDrill := d.ClonedFrom != nil && d.ClonedFrom.Drill
+		return isDrill || d.Ended != nil
+	})
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
 		if followers, err = c.followers(ctx, r.Pool); err != nil {
 			return nil, fault.New(statelog.CodeOf(err), "read the followers of the directories of the pool %q: %w", r.Pool, err)
 		}
 	}
+
 	out := make([]api.SharedDirectory, len(all))
 	c.stateLog.View(func(st *state.State) {
 		for i, d := range all {
-			d.ClonedFrom, d.Cluster, d.SingleMaster = nil, nil, false // see sharedResolve
+			// A peer does not get these fields; see sharedResolve.
+			d.ClonedFrom = nil
+			d.Cluster = nil
+			d.SingleMaster = false
 			out[i] = api.SharedDirectory{Directory: d, History: st.HistoryOf(d.ID), Followers: followers[d.ID]}
 		}
 	})
@@ -166,7 +181,10 @@ func (c *Commands) followers(ctx context.Context, pool string) (map[events.Direc
 	followers := map[events.DirectoryID][]string{}
 	err := c.bus.Newest(ctx, events.StreamPositions, events.ClientsSubject("*"), func(fact events.Fact) {
 		f, ok := fact.(*events.PositionCommitted)
-		if !ok || f.Role == events.Master || f.State == events.ClientRemoved || f.State == events.ClientDisconnected {
+		if !ok || f.Role == events.Master {
+			return
+		}
+		if f.State == events.ClientRemoved || f.State == events.ClientDisconnected {
 			return
 		}
 		if site := names[f.Site]; site != "" && !slices.Contains(followers[f.Directory], site) {

@@ -14,10 +14,10 @@ import (
 // at each of its sites.
 func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
 	name, err := state.CheckName(r.DirectoryName)
-	if err == nil {
-		err = c.noticeEnd(ctx, name)
-	}
 	if err != nil {
+		return api.Nothing{}, err
+	}
+	if err := c.noticeEnd(ctx, name); err != nil {
 		return api.Nothing{}, err
 	}
 	if err := c.removeReplica(ctx, r, name); err != nil && !c.wasFreed(ctx, name) {
@@ -26,7 +26,8 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 	return api.Nothing{}, nil
 }
 
-// removeReplica keeps the copy of a replica whose primary cannot be reached, unless it is forced.
+// removeReplica removes a replica and deletes its copy. If that may be the last copy, it is kept instead, unless the
+// removal is forced or the replica has ended.
 func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events.DirectoryName) (err error) {
 	find := findReplica
 	ended := r.Ended || c.endedID(name) != ""
@@ -41,6 +42,7 @@ func (c *Commands) removeReplica(ctx context.Context, r api.Removal, name events
 	if err := c.checkDelivered(ctx, r, name, find); err != nil {
 		return err
 	}
+
 	keep := false
 	if !r.Force && !ended {
 		if keep, err = c.mayBeLastCopy(ctx, name); err != nil {
@@ -89,7 +91,8 @@ func (c *Commands) mayBeLastCopy(ctx context.Context, name events.DirectoryName)
 	if !whole && (statusErr != nil || status.Unpromotable) {
 		return false, nil //nolint:nilerr // no node has reported a whole copy
 	}
-	// The host knows of a silent primary beyond the peers, but notices a silence only after a while.
+	// The host also knows of a silent primary that is no peer of this site, but it notices a silence only after a while.
+	// So the peers are asked too.
 	return status.Outage != nil || state.PrimaryMayBeLost(c.remote.PeerCopies(ctx, id, name, 0)), nil
 }
 
@@ -100,14 +103,15 @@ func (c *Commands) restoreKept(ctx context.Context, name events.DirectoryName, f
 	}
 	var wanted string
 	if from != "" {
-		wanted, _ = c.remote.ResolveHistory(ctx, name, from) // that site may be the dead primary
+		wanted, _ = c.remote.ResolveHistory(ctx, name, from) // no answer is no obstacle: that site may be the dead primary
 	}
 	_, err = c.stateLog.Change(ctx, "restore replica "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d := st.Kept(name)
 		if d == nil {
 			return nil, nil
 		}
-		if has := st.HistoryOf(d.ID); wanted != "" && has != "" && has != wanted {
+		has := st.HistoryOf(d.ID)
+		if wanted != "" && has != "" && has != wanted {
 			return nil, fault.New(fault.Exists, "%s was a replica of another directory than that of site %s: %s", name, from, state.KeptText(name))
 		}
 		id = d.ID

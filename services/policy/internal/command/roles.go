@@ -26,6 +26,7 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 	if r.Force {
 		return c.promoteForced(ctx, name, r.Replace)
 	}
+
 	proposed := time.Now()
 	id, proposal, err := c.propose(ctx, name)
 	if err != nil {
@@ -84,7 +85,8 @@ func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role 
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	seq, err := c.stateLog.Change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	what := "make " + name.String() + " a " + overview.RoleName(role)
+	seq, err := c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
@@ -107,7 +109,9 @@ func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role 
 
 // awaitRole waits until the role change at sequence seq is complete, refused or superseded. The change continues after
 // a timeout.
-func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
+func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName,
+	role events.Role, seq uint64,
+) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
 	var out api.Directory
@@ -123,10 +127,15 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 			outcome = fault.New(fault.Busy, "another role change of %s superseded this one", name)
 		default:
 			out = st.Describe(id, statelog.Now())
-			return out.Role == role && (out.State == "mapped" || (role == events.Slave && st.OwnerIsCorrupt(id)))
+			if out.Role != role {
+				return false
+			}
+			// A replica whose copy is corrupt has its role, although no host can open it.
+			return out.State == "mapped" || (role == events.Slave && st.OwnerIsCorrupt(id))
 		}
 		return true
 	})
+
 	if errors.Is(err, context.DeadlineExceeded) {
 		if out.Error != "" {
 			return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and the change continues: %s", name, roleName(role), out.Error)
@@ -155,7 +164,8 @@ func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id e
 			return nil, err
 		}
 		at := statelog.Now()
-		if proposed := st.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
+		proposed := st.HasProposal(d.ID, at)
+		if d.Intent.Role == events.Master || proposed {
 			return nil, alreadyInRoleError(name, "primary", proposed || st.IsPromoting(d.ID))
 		}
 		if err := st.CheckRole(d.ID, events.Master, at); err != nil {
@@ -190,8 +200,8 @@ func (c *Commands) checkConsent(ctx context.Context, id events.DirectoryID, name
 	var newest api.PeerCopy
 	for _, there := range c.remote.PeerCopies(ctx, id, name, c.timeouts.Request) {
 		switch {
-		case there.Other:
-		case there.Role == events.Master && !there.Replaced: // like a replica, a replaced one writes again only by force
+		case there.Other: // an unrelated directory of the same name
+		case there.Role == events.Master && !there.Replaced: // a replaced primary writes again only by force, like a replica
 			return fault.New(fault.Busy,
 				"promote %s: site %s is primary of it; demote it there first, or promote with --force and lose what has not arrived",
 				name, there.Site)

@@ -29,12 +29,15 @@ func (c *Commands) treeScheduleCreate(ctx context.Context, r api.TreeScheduleCre
 	if err := c.checkReleases(ctx, "which would ignore this schedule"); err != nil {
 		return api.Schedule{}, err
 	}
-	set := events.TreeScheduleSet{Pool: root.Pool, Path: root.Path, Name: r.Name, Settings: r.Settings, At: statelog.Now(), OfDirectory: r.OfDirectory}
+	set := events.TreeScheduleSet{
+		Pool: root.Pool, Path: root.Path, Name: r.Name, Settings: r.Settings, At: statelog.Now(), OfDirectory: r.OfDirectory,
+	}
 	described := describeTreeSchedule(set)
 	tree := cmp.Or(described.Tree, described.Directory)
 	_, err = c.stateLog.Change(ctx, "create a schedule for "+tree, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		others := st.Schedules.At(schedule.Root{DirectoryName: root, OfDirectory: r.OfDirectory})
-		switch _, exists := others[r.Name]; {
+		_, exists := others[r.Name]
+		switch {
 		case st.Pools[root.Pool] == nil:
 			return nil, state.NoPoolError(root.Pool)
 		case exists && !r.Replace && !r.DryRun:
@@ -74,8 +77,10 @@ func (c *Commands) treeScheduleRemove(ctx context.Context, r api.TreeScheduleReq
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	_, err = c.stateLog.Change(ctx, "remove a schedule of "+api.TreeName(root), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
-		if _, exists := st.Schedules.At(schedule.Root{DirectoryName: root, OfDirectory: r.OfDirectory})[r.Name]; !exists {
+	what := "remove a schedule of " + api.TreeName(root)
+	_, err = c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		schedules := st.Schedules.At(schedule.Root{DirectoryName: root, OfDirectory: r.OfDirectory})
+		if _, exists := schedules[r.Name]; !exists {
 			return nil, fault.New(fault.NotFound, "%s has no schedule %.100q", api.TreeName(root), r.Name)
 		}
 		return &events.TreeScheduleRemoved{Pool: root.Pool, Path: root.Path, Name: r.Name, At: statelog.Now(), OfDirectory: r.OfDirectory}, nil
@@ -86,8 +91,9 @@ func (c *Commands) treeScheduleRemove(ctx context.Context, r api.TreeScheduleReq
 // removeTreeSchedules removes the schedules of a pool that has no directory, so that a later pool of its name starts
 // without them. It precedes the pool's removal, which can thus be repeated if it is interrupted.
 func (c *Commands) removeTreeSchedules(ctx context.Context, pool string) error {
-	for found := true; found; {
-		_, err := c.stateLog.Change(ctx, "remove the schedules of pool "+pool, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	what := "remove the schedules of pool " + pool
+	for found := true; found; { // each pass removes one schedule
+		_, err := c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 			for _, s := range st.Schedules.All() {
 				if s.Pool == pool && st.DirectoriesIn(pool) == 0 {
 					return &events.TreeScheduleRemoved{Pool: pool, Path: s.Path, Name: s.Name, At: statelog.Now(), OfDirectory: s.OfDirectory}, nil

@@ -25,7 +25,8 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 		return api.JournalSettings{}, err
 	}
 	var reply api.JournalSettings
-	_, err = c.stateLog.Change(ctx, "configure the journal of "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+	what := "configure the journal of " + name.String()
+	_, err = c.stateLog.Change(ctx, what, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
@@ -39,6 +40,7 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 		if f.Synchronous, err = st.Pools[name.Pool].SynchronousWith(d, r); err != nil {
 			return nil, err
 		}
+
 		changed := !reflect.DeepEqual(f.JournalSettings, d.Journal.JournalSettings)
 		if changed {
 			f.At = statelog.Now()
@@ -67,13 +69,19 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	if err != nil {
 		return api.Directory{}, err
 	}
-	// A copy that was just demoted can end at any moment, and a followed tree then adds the new directory.
 	d, err := c.requestResync(ctx, name, r, history)
-	if err == nil || (c.endedID(name) == "" && !c.wasFreed(ctx, name) && !c.wasRenamed(name)) {
+	if err == nil {
+		return d, nil
+	}
+
+	// A copy that was just demoted can end at any moment, and may then be freed or renamed. In that case the other
+	// site's directory gets a replica of its own.
+	hasEnded := c.endedID(name) != "" || c.wasFreed(ctx, name) || c.wasRenamed(name)
+	if !hasEnded {
 		return d, err
 	}
-	d, err = c.mirrorAdd(ctx, api.Track{DirectoryName: name, From: r.From}) // the new directory gets a replica of its own
-	if fault.CodeOf(err) == fault.Exists && c.endedID(name) == "" {
+	d, err = c.mirrorAdd(ctx, api.Track{DirectoryName: name, From: r.From})
+	if fault.CodeOf(err) == fault.Exists && c.endedID(name) == "" { // a followed tree has added it meanwhile
 		return c.requestResync(ctx, name, r, history)
 	}
 	return d, err
@@ -90,7 +98,9 @@ func (c *Commands) requestResync(ctx context.Context, name events.DirectoryName,
 		}
 		id = d.ID
 		number = d.Resync.Last + 1
-		return &events.ResyncRequested{Directory: id, Pool: name.Pool, Number: number, KeepRefused: r.KeepRefused, History: history, At: statelog.Now()}, nil
+		return &events.ResyncRequested{
+			Directory: id, Pool: name.Pool, Number: number, KeepRefused: r.KeepRefused, History: history, At: statelog.Now(),
+		}, nil
 	})
 	if err != nil {
 		return api.Directory{}, err
@@ -149,6 +159,7 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 			return api.Directory{}, err
 		}
 	}
+
 	var id events.DirectoryID
 	_, err = c.stateLog.Change(ctx, "configure "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
@@ -185,7 +196,10 @@ func checkSettings(r api.MirrorSettings) error {
 	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
 		return fault.New(fault.Usage, "nothing is to be set: give a delay, a target RPO, a limit, or whether it is paused or resyncs by itself")
 	}
-	for what, d := range map[string]*time.Duration{"delay": r.Delay, "target RPO": r.TargetRPO, "time to keep removed images": r.KeepRemoved, "time to retain": r.Retain} {
+	durations := map[string]*time.Duration{
+		"delay": r.Delay, "target RPO": r.TargetRPO, "time to keep removed images": r.KeepRemoved, "time to retain": r.Retain,
+	}
+	for what, d := range durations {
 		if d != nil && (*d < 0 || *d > api.SettingMax) {
 			return fault.New(fault.Usage, "%s %s: it is from 0s to %s", what, *d, api.SettingMax)
 		}
@@ -271,7 +285,8 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	_, err = c.stateLog.Change(ctx, "discard the copy of "+name.String()+" at node "+r.Node, events.StreamNotifications, func(st *state.State) (events.Fact, error) {
+	what := "discard the copy of " + name.String() + " at node " + r.Node
+	_, err = c.stateLog.Change(ctx, what, events.StreamNotifications, func(st *state.State) (events.Fact, error) {
 		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
@@ -287,7 +302,9 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 
 // awaitDiscarded waits until the discard is acknowledged, and returns any refusal. If the node's service is gone, the
 // notifier refuses on its behalf.
-func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
+func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName,
+	node, operation string,
+) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
 	var refused error

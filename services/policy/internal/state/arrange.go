@@ -69,10 +69,15 @@ func (c *clusterView) makeMaster() events.Fact {
 	if len(masters) >= c.want.Masters {
 		return nil
 	}
-	best := least(c.regular((*member).stays, func(m *member) bool {
+	// An unhealthy slave is a candidate only if it is not broken and has a healthy owner to sync from.
+	isCandidate := func(m *member) bool {
 		return !m.isMaster() && (m.isHealthy() || (!m.isBroken() && c.owner.isHealthy()))
-	}), func(a, b *member) int {
-		return cmp.Or(cmp.Compare(c.countInZone(a.node, masters), c.countInZone(b.node, masters)), trueFirst(a.isHealthy(), b.isHealthy()))
+	}
+	best := least(c.regular((*member).stays, isCandidate), func(a, b *member) int {
+		return cmp.Or(
+			cmp.Compare(c.countInZone(a.node, masters), c.countInZone(b.node, masters)),
+			trueFirst(a.isHealthy(), b.isHealthy()),
+		)
 	})
 	if best == nil || !best.isHealthy() {
 		return nil
@@ -86,12 +91,19 @@ func (c *clusterView) leastNeeded(among []*member) *member {
 	if c.owner.leaving || !c.owner.isHealthy() {
 		return nil
 	}
-	spareMaster := len(c.regular((*member).isMaster)) > c.want.Masters
-	return least(filter(among, func(m *member) bool { return !m.isOwner() }), func(a, b *member) int {
+	tooManyMasters := len(c.regular((*member).isMaster)) > c.want.Masters
+	// A master goes before a slave if there are too many masters, and otherwise a slave goes before a master.
+	hasSurplusRole := func(m *member) bool { return m.isMaster() == tooManyMasters }
+	standbys := filter(among, func(m *member) bool { return !m.isOwner() })
+	return least(standbys, func(a, b *member) int {
 		return cmp.Or(
-			trueFirst(a.leaving, b.leaving), trueFirst(a.isBroken(), b.isBroken()), trueFirst(!a.isHealthy(), !b.isHealthy()),
-			trueFirst(a.role.Soft(), b.role.Soft()), trueFirst(a.isMaster() == spareMaster, b.isMaster() == spareMaster),
-			cmp.Compare(c.countInZone(b.node, among), c.countInZone(a.node, among)), cmp.Compare(c.v.s.seatCount(b.node), c.v.s.seatCount(a.node)),
+			trueFirst(a.leaving, b.leaving),
+			trueFirst(a.isBroken(), b.isBroken()),
+			trueFirst(!a.isHealthy(), !b.isHealthy()),
+			trueFirst(a.role.Soft(), b.role.Soft()),
+			trueFirst(hasSurplusRole(a), hasSurplusRole(b)),
+			cmp.Compare(c.countInZone(b.node, among), c.countInZone(a.node, among)), // the most crowded zone first
+			cmp.Compare(c.v.s.seatCount(b.node), c.v.s.seatCount(a.node)),           // the busiest node first
 		)
 	})
 }
@@ -104,7 +116,9 @@ func canSpare(m *member, among []*member, want int) bool {
 		return true
 	}
 	syncing := filter(others, func(other *member) bool { return !other.isHealthy() && !other.isBroken() })
-	return len(others) >= want && (m.isBroken() || m.state == api.MemberAbsent) && (m.stays() || len(syncing) == 0)
+	unusable := m.isBroken() || m.state == api.MemberAbsent
+	awaitsReplacement := m.leaving && len(syncing) > 0
+	return len(others) >= want && unusable && !awaitsReplacement
 }
 
 // dropCopy unmaps a surplus standby, or one whose node is retired and gone. If the node is configured for a soft copy,
@@ -116,10 +130,15 @@ func (c *clusterView) dropCopy() events.Fact {
 		return nil
 	}
 	goneForGood := c.v.s.Retired[m.node] && m.state == api.MemberGone
-	// A master that can vote stays until enough other masters can.
-	votes := m.isMaster() && !m.isBroken()
-	if !goneForGood && (!canSpare(m, all, c.copiesWanted()) || (votes && !canSpare(m, c.regular((*member).isMaster), c.want.Masters))) {
-		return nil
+	if !goneForGood {
+		if !canSpare(m, all, c.copiesWanted()) {
+			return nil
+		}
+		// A master that can vote stays until enough other masters can.
+		votes := m.isMaster() && !m.isBroken()
+		if votes && !canSpare(m, c.regular((*member).isMaster), c.want.Masters) {
+			return nil
+		}
 	}
 	if role := c.want.softRole(m.node); role != "" {
 		return c.assignSeat(m.node, role)
@@ -145,11 +164,17 @@ func (c *clusterView) makeSlave() events.Fact {
 func (c *clusterView) bestFreeNode(existing []*member) (best string) {
 	original := c.v.originalNode()
 	order := func(a, b string) int {
-		return cmp.Or(trueFirst(a != original, b != original), cmp.Compare(c.countInZone(a, existing), c.countInZone(b, existing)), cmp.Compare(c.v.s.seatCount(a), c.v.s.seatCount(b)))
+		return cmp.Or(
+			trueFirst(a != original, b != original), // a same-site replica protects least at the node of its original
+			cmp.Compare(c.countInZone(a, existing), c.countInZone(b, existing)),
+			cmp.Compare(c.v.s.seatCount(a), c.v.s.seatCount(b)),
+		)
 	}
-	for _, h := range c.v.s.Spreads[events.ServiceReplayer] {
-		if c.v.s.acceptsCopies(h.Node) && !c.v.d.Mapping.hasSeat(h.Node) && c.want.softRole(h.Node) == "" && (best == "" || order(h.Node, best) < 0) {
-			best = h.Node
+	for _, share := range c.v.s.Spreads[events.ServiceReplayer] {
+		node := share.Node
+		free := c.v.s.acceptsCopies(node) && !c.v.d.Mapping.hasSeat(node) && c.want.softRole(node) == ""
+		if free && (best == "" || order(node, best) < 0) {
+			best = node
 		}
 	}
 	return best
@@ -182,6 +207,7 @@ func (c *clusterView) addCopy() events.Fact {
 	return c.addSlave(node, "")
 }
 
+// addSoftCopy maps a configured soft copy to its node, if that has no seat yet. The owner must be healthy, as in addCopy.
 func (c *clusterView) addSoftCopy() events.Fact {
 	for _, node := range c.want.softNodes() {
 		if c.owner.isHealthy() && c.v.s.acceptsCopies(node) && !c.v.d.Mapping.hasSeat(node) {
@@ -198,8 +224,13 @@ func (c *clusterView) moveCopy() events.Fact {
 	if len(all) != c.copiesWanted() || len(c.regular((*member).isHealthy, (*member).stays)) != len(all) {
 		return nil
 	}
+
+	// Try the copies in the most crowded zones first, and among them those at the busiest nodes.
 	slices.SortStableFunc(all, func(a, b *member) int {
-		return cmp.Or(cmp.Compare(c.countInZone(b.node, c.members), c.countInZone(a.node, c.members)), cmp.Compare(c.v.s.seatCount(b.node), c.v.s.seatCount(a.node)))
+		return cmp.Or(
+			cmp.Compare(c.countInZone(b.node, c.members), c.countInZone(a.node, c.members)),
+			cmp.Compare(c.v.s.seatCount(b.node), c.v.s.seatCount(a.node)),
+		)
 	})
 	throttle := events.Instant(max(c.v.s.Placement.Throttle, 0))
 	for _, m := range all {
@@ -208,9 +239,12 @@ func (c *clusterView) moveCopy() events.Fact {
 		if m.isOwner() || to == "" || to == c.v.originalNode() {
 			continue
 		}
+		byZone := cmp.Compare(c.countInZone(to, others), c.countInZone(m.node, others))
 		// A difference of one seat does not count: the move would only reverse it.
-		better := cmp.Or(cmp.Compare(c.countInZone(to, others), c.countInZone(m.node, others)), cmp.Compare(c.v.s.seatCount(to)+1, c.v.s.seatCount(m.node))) < 0
-		if better && (m.seat.At > c.v.now+throttle || c.dueOrWakeAt(m.seat.At+throttle)) {
+		byLoad := cmp.Compare(c.v.s.seatCount(to)+1, c.v.s.seatCount(m.node))
+		better := byZone < 0 || (byZone == 0 && byLoad < 0)
+		clockSetBack := m.seat.At > c.v.now+throttle
+		if better && (clockSetBack || c.dueOrWakeAt(m.seat.At+throttle)) {
 			return c.addSlave(to, m.node)
 		}
 	}
@@ -221,9 +255,15 @@ func (c *clusterView) moveCopy() events.Fact {
 // elsewhere.
 func (v copySeat) hasObsoleteFiles() bool {
 	c := v.cluster
-	return c != nil && v.Vacated && v.Epoch > 0 && v.Node != v.owner.Node && !v.owner.occupies(v.Node) &&
-		c.v.a.Copies[v.Node] > 0 && c.v.s.serviceAlive(v.Node, events.ServiceReplayer) &&
-		c.owner != nil && c.owner.isHealthy() && len(c.regular((*member).isHealthy)) >= c.copiesWanted()
+	if c == nil || c.owner == nil {
+		return false
+	}
+	hadSeat := v.Vacated && v.Epoch > 0
+	if !hadSeat || v.Node == v.owner.Node || v.owner.occupies(v.Node) {
+		return false
+	}
+	canDelete := c.v.a.Copies[v.Node] > 0 && c.v.s.serviceAlive(v.Node, events.ServiceReplayer)
+	return canDelete && c.owner.isHealthy() && len(c.regular((*member).isHealthy)) >= c.copiesWanted()
 }
 
 func (v copySeat) deleteFiles() events.Fact {

@@ -167,6 +167,7 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	}
 	o := a.occupancy(f.Assignment)
 	occupant := occupantOf(f.Assignment)
+	// The host may have received a later acquire, about which this acknowledgement says nothing.
 	current := o.Hosts[occupant].Assignment == f.Assignment
 	if f.Code != "" {
 		o.recordFailure(r, fault.Code(f.Code), f.Message, f.At)
@@ -181,6 +182,7 @@ func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 		}
 		return
 	}
+
 	o.Failure = nil
 	if current {
 		o.Hosts[occupant] = Host{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
@@ -223,13 +225,16 @@ func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 		code = fault.Timeout
 		message = "the directory was released, but is not quiesced yet"
 	}
+
 	if code != "" {
 		o.recordFailure(r, code, message, f.At)
 		return
 	}
 	delete(o.Hosts, occupantOf(f.Assignment))
 	o.Failure = nil
-	a.Owned = a.Owned && !r.Demote
+	if r.Demote {
+		a.Owned = false
+	}
 	a.recordRemoval(r)
 }
 
@@ -241,6 +246,7 @@ func (a *Assignments) recordRemoval(r Request) {
 	}
 }
 
+// recordFailure makes a failed request the seat's latest failure, and counts how often it has failed in a row.
 func (o *Occupancy) recordFailure(r Request, code fault.Code, message string, at events.Instant) {
 	count := 1
 	if o.Failure != nil && sameTask(o.Failure.Request, r) {

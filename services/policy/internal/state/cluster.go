@@ -82,7 +82,10 @@ func (s *State) evolveCluster(fact events.Fact) {
 	case *events.ClusterConfigured:
 		s.Clustered = true
 		s.changeDirectory(f.Directory, func(d *Directory) {
-			d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave, f.SoftMaster, f.DefaultMasters}
+			d.Cluster = Cluster{
+				Masters: max(f.Masters, 1), Slaves: max(f.Slaves, 0),
+				SoftSlave: f.SoftSlave, SoftMaster: f.SoftMaster, DefaultMasters: f.DefaultMasters,
+			}
 			if f.SoftMaster != "" && !slices.Contains(d.SoftMasters, f.SoftMaster) {
 				d.SoftMasters = append(slices.Clip(d.SoftMasters), f.SoftMaster)
 			}
@@ -154,13 +157,15 @@ func (s *State) downNodeLacking(has func(events.Traits) bool) (node string) {
 		live[k.Node] = true
 	}
 	for k, t := range s.Traits {
-		if !has(t) && !live[k.Node] && !s.Retired[k.Node] && (node == "" || k.Node < node) {
+		mayReturn := !live[k.Node] && !s.Retired[k.Node]
+		if !has(t) && mayReturn && (node == "" || k.Node < node) {
 			node = k.Node
 		}
 	}
 	return node
 }
 
+// zone returns the zone that a node's replayer has last reported or, if it never ran one, its journal service.
 func (s *State) zone(node string) string {
 	if t, known := s.Traits[Key{node, events.ServiceReplayer}]; known {
 		return t.Zone
@@ -170,7 +175,9 @@ func (s *State) zone(node string) string {
 
 // seatCount returns the number of a node's seats that are not being replaced.
 func (s *State) seatCount(node string) int {
-	return s.Spreads[events.ServiceJournal].share(node).Directories + s.Spreads[events.ServiceReplayer].share(node).Directories - s.Replaced[node]
+	atJournal := s.Spreads[events.ServiceJournal].share(node).Directories
+	atReplayer := s.Spreads[events.ServiceReplayer].share(node).Directories
+	return atJournal + atReplayer - s.Replaced[node]
 }
 
 // followerName returns a node's name as a follower of a journal.
@@ -236,7 +243,10 @@ func (c Cluster) String() string {
 		parts = append(parts, "a "+roleText(c.softRole(node)))
 	}
 	last := len(parts) - 1
-	return strings.TrimPrefix(strings.Join(parts[:last], ", ")+" and "+parts[last], " and ")
+	if last == 0 {
+		return parts[0]
+	}
+	return strings.Join(parts[:last], ", ") + " and " + parts[last]
 }
 
 // UnknownNodeError returns the error for a node that is not active at the site.
@@ -285,16 +295,18 @@ func (s *State) CheckRetirable(node string, at events.Instant) error {
 		want := d.Cluster.fitDefault(remaining)
 		c := s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
-		elsewhere := filter(c.members, func(m *member) bool {
-			return m.node != node && (m.isHealthy() || (m.seat.Copy && m.state == api.MemberPending))
+		soundElsewhere := filter(c.members, func(m *member) bool {
+			maybeHealthy := m.isHealthy() || (m.seat.Copy && m.state == api.MemberPending)
+			return m.node != node && maybeHealthy
 		})
 		switch {
 		case want.softRole(node) != "":
-			return fault.New(fault.Busy, "node %s has the %s of %s: name another with `%s`, or use --force", node, roleText(want.softRole(node)), d.Name, set)
+			return fault.New(fault.Busy, "node %s has the %s of %s: name another with `%s`, or use --force",
+				node, roleText(want.softRole(node)), d.Name, set)
 		case want.nodes() > remaining:
 			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
 				d.Name, want, Plural(remaining, "node", "nodes"), set)
-		case !s.nodeAlive(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
+		case !s.nodeAlive(node) && c.v.a.Copies[node] > 0 && len(soundElsewhere) == 0:
 			return fault.New(fault.Busy, "node %s is gone, and no other has a sound copy of %s: start it, or give that copy up with --force", node, d.Name)
 		}
 	}
@@ -310,15 +322,16 @@ func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.
 	}
 	for _, d := range s.activeDirectories() {
 		c := s.clusterOf(d.ID, at)
-		left := !d.Mapping.hasSeat(request.Node)
-		if left && !c.v.copySeat(request.Node).occupies(request.Node) && !c.v.owner.occupies(request.Node) {
+		hasSeat := d.Mapping.hasSeat(request.Node)
+		if !hasSeat && !c.v.copySeat(request.Node).occupies(request.Node) && !c.v.owner.occupies(request.Node) {
 			continue
 		}
 		why := c.retirementBlocker(request.Node)
 		if why != "" && request.Force && len(s.ActiveNodes()) == 0 {
 			continue // no node is left to move to
 		}
-		if out.Directories++; out.Waiting == "" && why != "" && !left {
+		out.Directories++
+		if out.Waiting == "" && why != "" && hasSeat {
 			out.Waiting = fmt.Sprintf("%s: %s", d.Name, why)
 		}
 	}
@@ -329,7 +342,7 @@ func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.
 func (c *clusterView) retirementBlocker(node string) string {
 	others := filter(c.members, func(m *member) bool { return m.node != node })
 	if c.owner != nil && !c.owner.isHealthy() && c.owner.state != api.MemberPending {
-		others = []*member{c.owner}
+		others = []*member{c.owner} // no copy is added or dropped until the owner is healthy
 	}
 	for _, m := range others {
 		switch {

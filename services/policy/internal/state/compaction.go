@@ -129,8 +129,8 @@ func scheduleSlot(pool, path, name string, ofDirectory bool) slot {
 	return slot{kind: "schedule", name: pool + path, detail: name}
 }
 
-// onlyMovesPeer reports whether a fact gives a known peer another address, other pairing keys or another cap, and
-// changes nothing else.
+// onlyMovesPeer reports whether a fact gives a known peer another address, authority, pairing keys or cap, and changes
+// nothing else.
 func (c *Compaction) onlyMovesPeer(f *events.PeerAdded) bool {
 	p := c.state.Pools[f.Pool]
 	if p == nil {
@@ -180,12 +180,14 @@ func (c *Compaction) recordJoin(f *events.InstanceAdded) {
 	k := Key{f.Node, f.Service}
 	joins := c.joins[k]
 	if len(joins) > 0 {
-		if last, ok := c.kept[slot{unique: joins[len(joins)-1]}].fact.(*events.InstanceAdded); ok && last.Incarnation == f.Incarnation {
+		last, ok := c.kept[slot{unique: joins[len(joins)-1]}].fact.(*events.InstanceAdded)
+		if ok && last.Incarnation == f.Incarnation {
 			return
 		}
 	}
 	joins = append(joins, c.added)
-	c.joins[k] = joins[max(len(joins)-events.FormerIncarnations-1, 0):]
+	surplus := max(len(joins)-events.FormerIncarnations-1, 0)
+	c.joins[k] = joins[surplus:]
 }
 
 // instanceOf returns the instance that a fact of INSTANCES is about.
@@ -217,7 +219,8 @@ func (c *Compaction) isObsolete(k keptFact) bool {
 // Facts returns the facts of the snapshot.
 func (c *Compaction) Facts() ([]events.KeptFact, error) {
 	var facts []events.KeptFact
-	for _, k := range slices.SortedFunc(maps.Values(c.kept), func(a, b keptFact) int { return cmp.Compare(a.order, b.order) }) {
+	byOrder := func(a, b keptFact) int { return cmp.Compare(a.order, b.order) }
+	for _, k := range slices.SortedFunc(maps.Values(c.kept), byOrder) {
 		if !c.isObsolete(k) {
 			facts = append(facts, k.KeptFact)
 		}
@@ -232,7 +235,8 @@ func (c *Compaction) Facts() ([]events.KeptFact, error) {
 	return facts, nil
 }
 
-// records returns the facts that are made for the snapshot.
+// records returns the facts that are made for the snapshot. They restate what does not follow from the kept facts:
+// the directories' seats, the floor, the marks of trees, and the results of answered requests.
 func (c *Compaction) records() (all []events.Fact) {
 	s := c.state
 	for _, directories := range []map[events.DirectoryID]*Directory{s.Directories, s.Forgotten} {
@@ -243,6 +247,7 @@ func (c *Compaction) records() (all []events.Fact) {
 	if s.Floor != (events.FloorRaised{}) {
 		all = append(all, &s.Floor)
 	}
+
 	// A mark clears some of what lies below it, so outer paths come first, and exclusions last.
 	byPath := func(a, b events.DirectoryName) int {
 		return cmp.Or(strings.Compare(a.Pool, b.Pool), strings.Compare(a.Path, b.Path))
@@ -257,6 +262,7 @@ func (c *Compaction) records() (all []events.Fact) {
 	for _, at := range slices.SortedFunc(maps.Keys(s.Trees.Excluded), byPath) {
 		all = append(all, &events.PathExcluded{Pool: at.Pool, Path: at.Path})
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(s.Assignments)) {
 		f := s.Assignments[id].restated(id)
 		d := c.described[id]

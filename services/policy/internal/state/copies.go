@@ -40,7 +40,10 @@ func (v *view) otherCopy() (at Occupant, role events.Role, ok bool) {
 	return Occupant{}, "", false
 }
 
-func (v *view) hasOtherCopy() bool { _, _, ok := v.otherCopy(); return ok }
+func (v *view) hasOtherCopy() bool {
+	_, _, ok := v.otherCopy()
+	return ok
+}
 
 // removalFailed reports whether the removal of a supposedly empty directory has failed permanently, because it contains
 // images or that cannot be determined.
@@ -55,60 +58,74 @@ func (v *view) removalFailed() bool {
 func (v *view) bestCopyNode(role events.Role) string {
 	best := ""
 	for node := range v.a.Copies {
-		if _, alive := v.s.Instances[Key{node, events.ServiceOf(role)}]; alive && (best == "" || v.betterCopy(node, best)) {
+		if v.s.serviceAlive(node, events.ServiceOf(role)) && (best == "" || v.betterCopy(node, best)) {
 			best = node
 		}
 	}
 	return best
 }
 
+// betterCopy orders the copies of two nodes: a complete one wins, then the higher rank, then the first name.
 func (v *view) betterCopy(node, than string) bool {
-	if a, b := v.isIncompleteAt(node), v.isIncompleteAt(than); a != b {
-		return b
+	incomplete, otherIncomplete := v.isIncompleteAt(node), v.isIncompleteAt(than)
+	if incomplete != otherIncomplete {
+		return otherIncomplete
 	}
-	a, b := v.a.Copies[node], v.a.Copies[than]
-	return a > b || (a == b && node < than)
+	rank, otherRank := v.a.Copies[node], v.a.Copies[than]
+	return rank > otherRank || (rank == otherRank && node < than)
 }
 
 // isIncompleteAt reports whether a node's copy is known to be in its first sync, or is unmeasured while another copy is
 // complete.
 func (v *view) isIncompleteAt(node string) bool {
 	measures := v.s.NodeMeasures[v.d.ID]
-	own, known := measures[node]
-	return !own.Complete && (known || slices.ContainsFunc(slices.Collect(maps.Values(measures)), func(m Measure) bool { return m.Complete }))
+	if own, known := measures[node]; known {
+		return !own.Complete
+	}
+	for _, other := range measures {
+		if other.Complete {
+			return true
+		}
+	}
+	return false
 }
 
 // copyLacksJournalService reports whether a replica is at a live node that runs no journal service, and so cannot
 // become a master there. A promotion is then refused, because other nodes have no copy or an older one, which may not
 // match the journal.
 func (v *view) copyLacksJournalService() bool {
-	m := v.d.Mapping.Owner
-	_, follows := v.s.Instances[Key{m.Node, events.ServiceReplayer}]
-	_, writes := v.s.Instances[Key{m.Node, events.ServiceJournal}]
-	return m.Role == events.Slave && follows && !writes && v.a.Copies[m.Node] > 0 && !v.isIncompleteAt(m.Node)
+	owner := v.d.Mapping.Owner
+	onlyReplays := v.s.serviceAlive(owner.Node, events.ServiceReplayer) && !v.s.serviceAlive(owner.Node, events.ServiceJournal)
+	hasCompleteCopy := v.a.Copies[owner.Node] > 0 && !v.isIncompleteAt(owner.Node)
+	return owner.Role == events.Slave && onlyReplays && hasCompleteCopy
 }
 
 // promotesElsewhere reports whether a forced promotion must leave the mapped node: that node's copy was incomplete when
 // the primary was lost, and another live node has a complete one.
 func (v *view) promotesElsewhere() bool {
 	best := v.bestCopyNode(events.Master)
-	return v.d.Intent.Force && v.isPromoting() && v.isIncompleteAt(v.owner.Node) && best != "" && !v.isIncompleteAt(best)
+	forced := v.d.Intent.Force && v.isPromoting()
+	return forced && v.isIncompleteAt(v.owner.Node) && best != "" && !v.isIncompleteAt(best)
 }
 
 // nodeWithIntactCopy applies when a forced promotion would use a copy with quarantined images. It returns a live node
 // whose copy is at the same position and has no quarantined images, or "".
 func (v *view) nodeWithIntactCopy() string {
-	taken := v.owner.Node
-	measures := v.s.NodeMeasures[v.d.ID]
+	chosenNode := v.owner.Node
 	if v.promotesElsewhere() {
-		taken = v.bestCopyNode(events.Master)
+		chosenNode = v.bestCopyNode(events.Master)
 	}
-	if !v.d.Intent.Force || !v.isPromoting() || !measures[taken].Complete || measures[taken].Quarantined == 0 {
+	measures := v.s.NodeMeasures[v.d.ID]
+	chosen := measures[chosenNode]
+	forced := v.d.Intent.Force && v.isPromoting()
+	if !forced || !chosen.Complete || chosen.Quarantined == 0 {
 		return ""
 	}
+
 	for _, node := range slices.Sorted(maps.Keys(v.a.Copies)) {
-		_, alive := v.s.Instances[Key{node, events.ServiceJournal}]
-		if m := measures[node]; alive && m.Complete && m.Quarantined == 0 && m.Applied == measures[taken].Applied {
+		m := measures[node]
+		intact := m.Complete && m.Quarantined == 0
+		if intact && m.Applied == chosen.Applied && v.s.serviceAlive(node, events.ServiceJournal) {
 			return node
 		}
 	}
@@ -118,7 +135,8 @@ func (v *view) nodeWithIntactCopy() string {
 // noCompleteCopy reports whether a forced promotion failed on an incomplete copy and no live node has a complete one,
 // so that a retry is useless.
 func (v *view) noCompleteCopy(f *Failure) bool {
-	return v.d.Intent.Force && !f.Release && f.Code == fault.NotReady && v.isIncompleteAt(v.owner.Node) && !v.promotesElsewhere()
+	acquireNotReady := !f.Release && f.Code == fault.NotReady
+	return v.d.Intent.Force && acquireNotReady && v.isIncompleteAt(v.owner.Node) && !v.promotesElsewhere()
 }
 
 // deadNodeWithCompleteCopy returns the node with the newest complete copy among those without a live journal service,
@@ -138,8 +156,12 @@ func (v *view) deadNodeWithCompleteCopy() (node string) {
 // to be incomplete.
 func (v *view) hasBetterCopy() bool {
 	f := v.owner.failure()
-	return v.owner.Role == events.Master && f != nil && !f.Release && !v.cluster.placesOwner() &&
-		(v.a.Copies[v.bestCopyNode(events.Master)] > v.a.Copies[v.owner.Node] || v.promotesElsewhere())
+	acquireFailed := f != nil && !f.Release
+	if v.owner.Role != events.Master || !acquireFailed || v.cluster.placesOwner() {
+		return false
+	}
+	bestRank := v.a.Copies[v.bestCopyNode(events.Master)]
+	return bestRank > v.a.Copies[v.owner.Node] || v.promotesElsewhere()
 }
 
 // oldCopies describes the copies at nodes that no longer have a seat, sorted by node.
@@ -229,9 +251,17 @@ func (v *view) nodeGraceEnd() events.Instant {
 	}
 	node := v.owner.key()
 	gone, known := v.s.Gone[node]
+	if !known || v.cluster.placesOwner() || v.d.Intent.Role != events.Slave {
+		return 0
+	}
+	hadCompleteCopy := v.s.NodeMeasures[v.d.ID][node.Node].Complete
+	if !v.primaryUnreachable() || !hadCompleteCopy || v.completeCopyNode(events.Slave) != "" {
+		return 0
+	}
+
 	until := gone + events.Instant(replicaNodeGrace)
-	if !known || v.cluster.placesOwner() || v.d.Intent.Role != events.Slave || !v.primaryUnreachable() || !v.s.NodeMeasures[v.d.ID][node.Node].Complete ||
-		v.completeCopyNode(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(replicaNodeGrace) {
+	clockSetBack := gone > v.now+events.Instant(replicaNodeGrace)
+	if until <= v.now || clockSetBack {
 		return 0
 	}
 	return until
@@ -247,8 +277,13 @@ func (v *view) primaryGraceEnd() events.Instant {
 	node := v.owner.key()
 	silent, known := v.s.Silent[node]
 	resumes := v.s.Traits[node].FailureTimeout != 0 // the node is in a cluster, and its release can resume sessions
-	if !known || !resumes || v.cluster.placesOwner() || v.d.Intent.Role != events.Master || !v.a.Owned || v.s.Retired[node.Node] ||
-		v.a.Copies[node.Node] == 0 || v.now.Sub(silent.Since).Abs() >= primaryNodeGrace {
+	if !known || !resumes || v.cluster.placesOwner() {
+		return 0
+	}
+	staysPrimary := v.d.Intent.Role == events.Master && v.a.Owned
+	mayReturnWithCopy := !v.s.Retired[node.Node] && v.a.Copies[node.Node] > 0
+	graceIsOver := v.now.Sub(silent.Since).Abs() >= primaryNodeGrace
+	if !staysPrimary || !mayReturnWithCopy || graceIsOver {
 		return 0
 	}
 	return silent.Since + events.Instant(primaryNodeGrace)
@@ -258,6 +293,9 @@ func (v *view) primaryGraceEnd() events.Instant {
 // complete copy.
 func (v *view) isStranded() bool {
 	m := v.s.Measures[v.d.ID]
-	return v.primaryUnreachable() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() &&
-		!v.cluster.placesOwner() && v.completeCopyNode(events.Slave) != ""
+	emptyAtHost := m.Node == v.owner.Node && !m.Complete && m.Bytes == 0
+	if !emptyAtHost || !v.primaryUnreachable() || !v.owner.settled() {
+		return false
+	}
+	return !v.cluster.placesOwner() && v.completeCopyNode(events.Slave) != ""
 }

@@ -51,6 +51,8 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 	if v == nil {
 		return Decision{Rule: "unknown", Status: Unassociated}
 	}
+
+	// The owner's decision always gives the status. Each of the next two steps overrides the fact before it.
 	d := v.decide()
 	if f := v.defaultChange(); f != nil {
 		d.Rule = "apply the default"
@@ -62,6 +64,7 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 		d.Fact = f
 		d.Stream = events.StreamDirectories
 	}
+
 	for _, seat := range v.copySeats() {
 		if d.Fact == nil {
 			d.orElse(walk(copyTransitions, copySeat{seat, &v.owner, v.cluster}, seat))
@@ -75,7 +78,8 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 
 // orElse adopts the step of another decision, if it has one, and the earlier wake time.
 func (d *Decision) orElse(next Decision) {
-	if d.Wake = Earlier(d.Wake, next.Wake); next.Fact != nil {
+	d.Wake = Earlier(d.Wake, next.Wake)
+	if next.Fact != nil {
 		d.Rule = next.Rule
 		d.Fact = next.Fact
 		d.Stream = next.Stream
@@ -146,7 +150,10 @@ func table() []rule[*view] {
 		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
 
 		{Unassociated, "forgotten", func(v *view) bool {
-			return v.owner.forgotten && (v.removalFailed() || (v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy()))
+			if !v.owner.forgotten {
+				return false
+			}
+			return v.removalFailed() || (v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
 		}, nil, false},
 		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.removalFailed() }, (*view).refuseRemoval, false},
 		{Disassociating, "copies release first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},
@@ -221,6 +228,7 @@ func (v *view) place() events.Fact { return v.placeAs(v.d.Intent.Role) }
 
 func (v *view) placeMaster() events.Fact { return v.placeAs(events.Master) }
 
+// placeAs maps the owner's seat to the best node for a role. A move between the members of a cluster is a take-over.
 func (v *view) placeAs(role events.Role) events.Fact {
 	node := v.choose(role)
 	if v.cluster.placesOwner() && node != v.owner.Node {
@@ -245,7 +253,8 @@ func (v *view) placeElsewhere() events.Fact {
 func (v *view) acquire() events.Fact {
 	f := v.owner.acquire()
 	if v.owner.Role == events.Master && v.isPromoting() {
-		f.Promote, f.Above = events.TagPromoted, v.forgottenTag()
+		f.Promote = events.TagPromoted
+		f.Above = v.forgottenTag()
 		if v.d.Intent.Force {
 			f.Promote = events.TagForced
 			f.Replace = v.d.Intent.Replace
@@ -254,18 +263,21 @@ func (v *view) acquire() events.Fact {
 			f.Above = max(f.Above, v.a.Tag)
 		}
 	}
-	if r := v.d.Rescue; v.owner.Role == events.Master && v.a.Tag < r.Above { // no owner has claimed a tag since
-		f.Above = max(f.Above, r.Above)
+
+	rescue := v.d.Rescue
+	if v.owner.Role == events.Master && v.a.Tag < rescue.Above { // no owner has claimed a tag since the rescue
+		f.Above = max(f.Above, rescue.Above)
 		f.Rescued = f.Promote == ""
-		f.Reset = f.Rescued && r.Reset
+		f.Reset = f.Rescued && rescue.Reset
 	}
-	f.Elsewhere = f.Role == events.Slave && v.hasCopyElsewhere(f.Node)
-	if f.Role == events.Slave {
+
+	if v.owner.Role == events.Slave {
+		f.Elsewhere = v.hasCopyElsewhere(f.Node)
 		f.History = v.history()
-	}
-	if r := v.d.Resync; v.owner.Role == events.Slave && r.Wanted > 0 {
-		f.Resync = r.Wanted
-		f.KeepRefused = r.KeepRefused
+		if resync := v.d.Resync; resync.Wanted > 0 {
+			f.Resync = resync.Wanted
+			f.KeepRefused = resync.KeepRefused
+		}
 	}
 	return f
 }

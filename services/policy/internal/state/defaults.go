@@ -27,8 +27,11 @@ func (p PoolSettings) With(r api.PoolSettings) PoolSettings {
 // CheckPoolSettings returns an error for settings that no pool of the site can have. The default of a cluster is
 // allowed with fewer nodes too, so that a site can prepare to grow.
 func (s *State) CheckPoolSettings(r api.PoolSettings) error {
-	if every := r.ScrubEvery; every != nil && *every != 0 && (*every < api.ScrubEveryMin || *every > api.SettingMax) {
-		return fault.New(fault.Usage, "a scrub every %s: the interval must be from one second to 365 days, or off", *every)
+	if r.ScrubEvery != nil {
+		every := *r.ScrubEvery
+		if every != 0 && (every < api.ScrubEveryMin || every > api.SettingMax) {
+			return fault.New(fault.Usage, "a scrub every %s: the interval must be from one second to 365 days, or off", every)
+		}
 	}
 	switch nodes := s.ActiveNodes(); {
 	case r.Masters == nil:
@@ -48,14 +51,20 @@ func (s *State) PoolWarnings(r api.PoolSettings, replicas int) (all []string) {
 	if r.Masters == nil {
 		return all
 	}
-	want, nodes := Cluster{DefaultMasters: *r.Masters}, len(s.copyNodes())
+
+	nodes := len(s.copyNodes())
+	want := Cluster{DefaultMasters: *r.Masters}
 	got := want.fitDefault(nodes)
 	if got.Masters < want.DefaultMasters {
-		all = append(all, fmt.Sprintf("the site has %s: new directories get %s until it has %d", Plural(nodes, "node", "nodes"), got, want.DefaultMasters))
+		all = append(all, fmt.Sprintf("the site has %s: new directories get %s until it has %d",
+			Plural(nodes, "node", "nodes"), got, want.DefaultMasters))
 	}
+
 	others := 0
 	for _, d := range s.Directories {
-		others += boolToInt(d.Name.Pool == r.Pool && s.Intended(d).Masters != got.Masters)
+		if d.Name.Pool == r.Pool && s.Intended(d).Masters != got.Masters {
+			others++
+		}
 	}
 	if others > 0 {
 		all = append(all, fmt.Sprintf("this applies to new directories, and the pool has %s with another number of masters: change each with `%s`",
@@ -75,12 +84,14 @@ func (s *State) DefaultMasters(pool string) int {
 // fitDefault returns the effective configuration at a site of so many nodes. Unless an operator chose the number of
 // masters, it is the default, or as many as the other copies leave nodes for.
 //
-// Two masters stop writes when either is down. So a site of two nodes gets them only if they are the default, or what is
-// left of more.
+// With two masters, writes stop when either is down. So at a site of two nodes, a directory with one master gets a second
+// only if its default is exactly two. A directory that already has several masters is fitted as at any other site.
 func (c Cluster) fitDefault(nodes int) Cluster {
 	c = c.OrSingle()
-	if c.DefaultMasters > 0 && (nodes != 2 || c.DefaultMasters == 2 || c.Masters > 1) {
-		c.Masters = max(min(c.DefaultMasters, nodes-c.Slaves-len(c.softNodes())), 1)
+	staysSingle := nodes == 2 && c.DefaultMasters != 2 && c.Masters == 1
+	if c.DefaultMasters > 0 && !staysSingle {
+		nodesForMasters := nodes - c.Slaves - len(c.softNodes())
+		c.Masters = max(min(c.DefaultMasters, nodesForMasters), 1)
 	}
 	return c
 }
@@ -118,10 +129,12 @@ func (s *State) copyNodes() []string {
 	})
 }
 
-// withSeatsOf adds to nodes the others that have a seat of a directory and are not retired.
+// withSeatsOf adds to nodes the others that have a seat of a directory and are not retired. The state may not know such
+// a node otherwise, because INSTANCES may have been recreated.
 func (s *State) withSeatsOf(d *Directory, nodes []string) []string {
-	for seat := range d.Mapping.all() { // INSTANCES may have been recreated
-		if seat.wanted() && seat.Node != "" && !s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
+	for seat := range d.Mapping.all() {
+		seated := seat.wanted() && seat.Node != ""
+		if seated && !s.Retired[seat.Node] && !slices.Contains(nodes, seat.Node) {
 			nodes = append(nodes, seat.Node)
 		}
 	}
@@ -176,7 +189,8 @@ func (s *State) shortageWarning() string {
 	if len(short) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s; add a node, or the loss of another can stop writes in %s", s.DefaultWarning(short[0]), Plural(len(short), "directory", "directories"))
+	return fmt.Sprintf("%s; add a node, or the loss of another can stop writes in %s",
+		s.DefaultWarning(short[0]), Plural(len(short), "directory", "directories"))
 }
 
 // hasSingleMaster reports whether a directory would not survive its node, although the site is a cluster.

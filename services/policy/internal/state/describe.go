@@ -25,7 +25,9 @@ func (s *State) SiteInfo() api.Site {
 func instanceList(instances map[Key]Instance) []api.Instance {
 	out := make([]api.Instance, 0, len(instances))
 	for k, i := range instances {
-		out = append(out, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since, FailureTimeout: i.FailureTimeout})
+		out = append(out, api.Instance{
+			Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since, FailureTimeout: i.FailureTimeout,
+		})
 	}
 	slices.SortFunc(out, func(a, b api.Instance) int {
 		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
@@ -109,16 +111,21 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 			Retain: max(v.d.Settings.Retain, 0).Seconds(),
 		},
 	}
-	out.WhenAway, out.SingleMaster, out.Ended = v.d.Journal.Synchronous, s.hasSingleMaster(v.d), v.d.End()
-	if out.ClonedFrom = v.d.ClonedFrom; v.d.IsDrill() {
+	out.WhenAway = v.d.Journal.Synchronous
+	out.SingleMaster = s.hasSingleMaster(v.d)
+	out.Ended = v.d.End()
+	out.ClonedFrom = v.d.ClonedFrom
+	if v.d.IsDrill() {
 		out.DrillSince = v.d.Created
 	}
 	if v.d.Mapping.Owner.Epoch > 0 {
-		out.Role, out.OldCopies = v.d.Mapping.Owner.Role, v.oldCopies()
+		out.Role = v.d.Mapping.Owner.Role
+		out.OldCopies = v.oldCopies()
 	}
 	if v.cluster != nil {
 		out.Cluster = v.cluster.describe()
 	}
+
 	switch out.State {
 	case "stalled":
 		out.Reason = v.whyStalled()
@@ -127,15 +134,19 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 		out.InstanceID = v.owner.incarnation()
 		out.LastShuffled = api.UnixTime(float64(v.d.Mapping.Owner.At) / float64(time.Second))
 	}
+
 	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
 	// between them, however far the acknowledgements lag.
-	out.Promoting = v.hasProposal() || (v.d.Intent.Role == events.Master && (v.changesRole() || v.isPromoting()))
+	becomingMaster := v.d.Intent.Role == events.Master && (v.changesRole() || v.isPromoting())
+	out.Promoting = v.hasProposal() || becomingMaster
 	if v.owner.hostAcquired() || decision.Status == Fencing {
 		out.Node = v.d.Mapping.Owner.Node
 	}
+
 	out.Error = s.whyNameIsBlocked(v.d)
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
-		out.Error, out.Diagnosis = f.Message, hints.DecodeDiagnosis(f.Diagnosis)
+		out.Error = f.Message
+		out.Diagnosis = hints.DecodeDiagnosis(f.Diagnosis)
 		if node := v.deadNodeWithNewestCopy(); node != "" {
 			// Drop the failed node's hint. That node is unaware of the newest copy, and the replica that it suggests may have
 			// less data.
@@ -166,10 +177,11 @@ func (v *view) deadNodeWithNewestCopy() string {
 // shownState returns the state for the API. It distinguishes a directory that resumes at a restarted node ("resolving")
 // from one that is new to its node ("mapping").
 func (v *view) shownState(d Decision) string {
-	if state := apiState(d); state != "mapping" || !v.owner.targetAlive() || !v.owner.wasAcquired() {
-		return state
+	state := apiState(d)
+	if state == "mapping" && v.owner.targetAlive() && v.owner.wasAcquired() {
+		return "resolving"
 	}
-	return "resolving"
+	return state
 }
 
 // wasAcquired reports whether any incarnation of the mapped instance has acquired the seat before.
@@ -244,10 +256,12 @@ func apiState(d Decision) string {
 
 // APIPeer returns a peer in the form of the API.
 func APIPeer(f events.PeerAdded) api.Peer {
+	admitsOnlyPairingKey := f.PairingKeyOnly || f.Direction == events.ReceiveOnly
+	dialsOnlyWithPairingKey := f.DialsWithPairingKey || f.Direction == events.SendOnly
 	return api.Peer{
-		Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite,
-		OwnAuthority: f.Authority != "", Bandwidth: f.Bandwidth,
-		PairingKeys: (f.PairingKeyOnly || f.Direction == events.ReceiveOnly) && (f.DialsWithPairingKey || f.Direction == events.SendOnly),
+		Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At,
+		RemotePool: f.RemotePool, SameSite: f.SameSite, OwnAuthority: f.Authority != "", Bandwidth: f.Bandwidth,
+		PairingKeys: admitsOnlyPairingKey && dialsOnlyWithPairingKey,
 	}
 }
 
@@ -274,12 +288,14 @@ func (s *State) Summary(now events.Instant) api.Summary {
 		if d.SingleMaster {
 			out.SingleMasters = append(out.SingleMasters, d.Name)
 		}
-		if d.State != "mapped" || d.Error != "" || (d.Cluster != nil && !d.Cluster.Healthy()) {
+		clusterUnhealthy := d.Cluster != nil && !d.Cluster.Healthy()
+		if d.State != "mapped" || d.Error != "" || clusterUnhealthy {
 			out.Unusual = append(out.Unusual, d)
 			continue
 		}
 		held[Key{d.Node, events.ServiceOf(d.Role)}]++
 	}
+
 	for k, n := range held {
 		out.Held = append(out.Held, api.Held{Node: k.Node, Service: k.Service, Directories: n})
 	}
@@ -329,8 +345,8 @@ func (s *State) Count(at events.Instant) Counts {
 			}
 		}
 		for _, c := range v.oldCopies() {
-			of := out.Old[c.Node]
-			out.Old[c.Node] = OldCopies{of.Copies + 1, of.Bytes + c.Bytes}
+			sum := out.Old[c.Node]
+			out.Old[c.Node] = OldCopies{Copies: sum.Copies + 1, Bytes: sum.Bytes + c.Bytes}
 		}
 	}
 	out.Pools = s.PoolList()

@@ -17,8 +17,8 @@ import (
 // IsPlanClone reports whether a directory was made for the drill of a recovery plan.
 func (d *Directory) IsPlanClone() bool { return d.ClonedFrom.DrillPlan() != "" }
 
-// isListed reports whether lists and counts have a directory. Scopes, peers and the status rely on those, so even a
-// command of an earlier release leaves a plan's clones alone.
+// isListed reports whether a directory appears in lists and counts. Scopes, peers and the status rely on those lists, so
+// even a command of an earlier release leaves a plan's clones alone.
 func (d *Directory) isListed() bool { return !d.IsKept() && !d.IsPlanClone() }
 
 func (s *State) evolveDrills(fact events.Fact) {
@@ -63,7 +63,8 @@ func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
 			r = giveUp(r, now)
 		}
 		p := api.PlanDrills{
-			Plan: plan, Last: r.Last, Ended: r.Ended, LastPassed: r.Passed, OverdueAfterSeconds: max(0, r.OverdueAfter.Seconds()), Clones: []api.Directory{},
+			Plan: plan, Last: r.Last, Ended: r.Ended, LastPassed: r.Passed,
+			OverdueAfterSeconds: max(0, r.OverdueAfter.Seconds()), Clones: []api.Directory{},
 		}
 		if r.Last != nil {
 			p.AgeSeconds = max(0, now.Sub(r.Ended).Seconds())
@@ -84,7 +85,8 @@ func (s *State) DrillList(now events.Instant) (all []api.PlanDrills) {
 func giveUp(r events.DrillRecorded, now events.Instant) events.DrillRecorded {
 	if r.Deadline != 0 {
 		r.Last = &events.DrillResult{Detail: "it began at " + r.At.Time().UTC().Format(time.RFC3339) + " and never reported a result"}
-		r.Ended, r.Deadline = min(r.Deadline, now), 0
+		r.Ended = min(r.Deadline, now)
+		r.Deadline = 0
 	}
 	return r
 }
@@ -152,7 +154,8 @@ func (s *State) EndDrill(r api.DrillEndRequest, now events.Instant) (events.Fact
 // plainLine makes a short line of a sender's text. It has no backquotes, in which messages offer commands to paste.
 func plainLine(text string) string {
 	words := strings.FieldsFunc(strings.ReplaceAll(text, "`", "'"), func(r rune) bool { return r == ' ' || !strconv.IsPrint(r) })
-	if text = strings.Join(words, " "); len(text) > api.DrillDetailBytesMax {
+	text = strings.Join(words, " ")
+	if len(text) > api.DrillDetailBytesMax {
 		text = text[:api.DrillDetailBytesMax] + "…"
 	}
 	return strings.ToValidUTF8(text, "")
@@ -174,12 +177,12 @@ func (s *State) CloneForDrill(r api.DrillCloneRequest, id events.DirectoryID, no
 		return nil, err
 	}
 	const digits = 8
-	of := s.Directories[r.Source].Name
-	name, err := CheckName(events.DirectoryName{Pool: of.Pool, Path: "/drill-" + string(id[:digits]) + of.Path})
-	if err == nil {
-		err = s.CheckNameFree(name)
-	}
+	sourceName := s.Directories[r.Source].Name
+	name, err := CheckName(events.DirectoryName{Pool: sourceName.Pool, Path: "/drill-" + string(id[:digits]) + sourceName.Path})
 	if err != nil {
+		return nil, err
+	}
+	if err := s.CheckNameFree(name); err != nil {
 		return nil, err
 	}
 	source.Drill = true
@@ -187,11 +190,18 @@ func (s *State) CloneForDrill(r api.DrillCloneRequest, id events.DirectoryID, no
 	return &events.DirectoryCreated{Directory: id, Pool: name.Pool, Path: name.Path, At: now, ClonedFrom: source}, nil
 }
 
+// drillSource returns the source of the clone that a drill requests, or an error if the site cannot make that clone.
 func (s *State) drillSource(r api.DrillCloneRequest) (*events.Source, error) {
-	clones := len(slices.Concat(slices.Collect(maps.Values(s.plans()))...))
-	switch d, err := s.Directories[r.Source], s.checkPlan(r.Plan); {
-	case err != nil:
+	if err := s.checkPlan(r.Plan); err != nil {
 		return nil, err
+	}
+	clones := 0
+	for _, ids := range s.plans() {
+		clones += len(ids)
+	}
+
+	d := s.Directories[r.Source]
+	switch {
 	case r.At.Position == 0:
 		return nil, fault.New(fault.Usage, "a clone needs a position")
 	case d == nil || !d.isListed():

@@ -52,16 +52,21 @@ func (c *Compaction) Drop(site *State, pinned map[events.DirectoryID]bool, now e
 // above them.
 func (c *Compaction) dropForgotten(site *State, pinned map[events.DirectoryID]bool) {
 	s := c.state
-	order := map[events.DirectoryID]uint64{}
+	order := map[events.DirectoryID]uint64{} // of the fact that forgot each directory
 	for _, k := range c.kept {
 		if f, ok := k.fact.(*events.DirectoryForgotten); ok {
 			order[f.Directory] = max(order[f.Directory], k.order)
 		}
 	}
-	ids := slices.SortedFunc(maps.Keys(s.Forgotten), func(a, b events.DirectoryID) int { return cmp.Compare(order[a], order[b]) })
-	for _, id := range ids[:max(len(ids)-c.forgottenKept, 0)] {
+	oldestFirst := slices.SortedFunc(maps.Keys(s.Forgotten), func(a, b events.DirectoryID) int { return cmp.Compare(order[a], order[b]) })
+	surplus := max(len(oldestFirst)-c.forgottenKept, 0)
+
+	for _, id := range oldestFirst[:surplus] {
 		v := newView(site, id, 0, "")
-		if v == nil || !v.owner.forgotten || pinned[id] || v.a.Tag > floorTagMax || v.awaitsCleanup() {
+		if v == nil || !v.owner.forgotten {
+			continue
+		}
+		if pinned[id] || v.a.Tag > floorTagMax || v.awaitsCleanup() {
 			continue
 		}
 		s.Floor = events.FloorRaised{Epoch: max(s.Floor.Epoch, v.d.Mapping.epoch()), Tag: max(s.Floor.Tag, v.a.Tag)}
@@ -78,9 +83,12 @@ func (v *view) awaitsCleanup() bool {
 			return true
 		}
 	}
+	ownerHasCopy := !v.a.Removed && v.owner.wanted()
+	if ownerHasCopy && expected(v.owner.Node) {
+		return true
+	}
 	busy := func(seat *seatView) bool { return len(seat.occupancy.Pending) > 0 || seat.anyHost() != nil }
-	return (!v.a.Removed && v.owner.wanted() && expected(v.owner.Node)) ||
-		busy(&v.owner) || v.owner.retriesElsewhere() || slices.ContainsFunc(v.copySeats(), busy)
+	return busy(&v.owner) || v.owner.retriesElsewhere() || slices.ContainsFunc(v.copySeats(), busy)
 }
 
 // dropHosts drops the hosts that are gone and fenced, and that a later incarnation of their instance has followed. Each
@@ -88,7 +96,8 @@ func (v *view) awaitsCleanup() bool {
 func (o *Occupancy) dropHosts(seat *seatView) {
 	newest := map[Key]uint64{}
 	for occupant, h := range o.Hosts {
-		if k := (Key{occupant.Node, occupant.Service}); h.Acquired {
+		if h.Acquired {
+			k := Key{occupant.Node, occupant.Service}
 			newest[k] = max(newest[k], h.Assignment.Epoch)
 		}
 	}
@@ -98,14 +107,24 @@ func (o *Occupancy) dropHosts(seat *seatView) {
 	}
 	maps.DeleteFunc(o.Hosts, func(occupant Occupant, h Host) bool {
 		epoch := h.Assignment.Epoch
-		return epoch < newest[Key{occupant.Node, occupant.Service}] && epoch <= seat.Fenced && !seat.alive(occupant) && !awaited[occupant]
+		superseded := epoch < newest[Key{occupant.Node, occupant.Service}]
+		goneAndFenced := epoch <= seat.Fenced && !seat.alive(occupant)
+		return superseded && goneAndFenced && !awaited[occupant]
 	})
 }
 
 // hasDeparted reports whether a node is retired, has no seats, and has been gone for so long that peers no longer get
 // its address.
 func (s *State) hasDeparted(node string, now events.Instant) bool {
-	return s.Retired[node] && !s.nodeAlive(node) && !slices.ContainsFunc(hostServices(), func(service string) bool {
-		return s.Spreads[service].share(node).Directories > 0 || now.Sub(s.Gone[Key{node, service}]) < addressRetention
-	})
+	if !s.Retired[node] || s.nodeAlive(node) {
+		return false
+	}
+	for _, service := range hostServices() {
+		hasSeats := s.Spreads[service].share(node).Directories > 0
+		recentlyGone := now.Sub(s.Gone[Key{node, service}]) < addressRetention
+		if hasSeats || recentlyGone {
+			return false
+		}
+	}
+	return true
 }

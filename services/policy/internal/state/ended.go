@@ -44,19 +44,21 @@ func (s *State) WasFreed(name events.DirectoryName) bool {
 		return d.Removing && d.Removal.Ended != nil
 	}
 	for _, d := range s.Forgotten {
-		if d.Name == name && d.Removal.Ended != nil && d.Mapping.epoch() == s.Epochs[name] {
+		if d.Name == name && d.Removal.Ended != nil && d.Mapping.epoch() == s.Epochs[name] { // the last one has the name's epoch
 			return true
 		}
 	}
 	return false
 }
 
-// applyRemoval begins a removal. Only that of a living directory's replica excludes the name.
+// applyRemoval begins a removal. If the directory is a replica in a followed tree and has not ended, its name is excluded
+// from the tree, which would otherwise add the replica again.
 func (s *State) applyRemoval(d *Directory, f *events.DirectoryRemoved) {
 	d.Removing = true
 	d.IfEmpty = f.IfEmpty
 	d.Removal = Removal{f.At, f.Ended}
-	if _, tree := s.Trees.nearest(d.Name, 0); tree.Followed && d.Intent.Role == events.Slave && f.Ended == nil {
+	_, tree := s.Trees.nearest(d.Name, 0)
+	if tree.Followed && d.Intent.Role == events.Slave && f.Ended == nil {
 		s.Trees.Excluded[d.Name] = true
 	}
 }
@@ -109,16 +111,19 @@ func (s *State) identityOf(d *Directory) string {
 	return cmp.Or(d.History, s.Measures[d.ID].History, string(d.ID))
 }
 
-// isRevived reports whether the site has a directory in use again whose end it has recorded.
+// isRevived reports whether the name of a removed or ended directory is in use again, by a directory of the same history.
 func (s *State) isRevived(d *Directory) bool {
-	now := s.Directories[s.Names[d.Name]]
-	return now != nil && s.endOf(now) == nil && s.identityOf(now) == s.identityOf(d)
+	current := s.Directories[s.Names[d.Name]]
+	return current != nil && s.endOf(current) == nil && s.identityOf(current) == s.identityOf(d)
 }
 
 // RemovedHistories returns the sorted histories that had a name, and that their primaries have removed or are removing.
 func (s *State) RemovedHistories(name events.DirectoryName) (all []string) {
 	add := func(d *Directory) {
-		if d != nil && d.Name == name && s.endOf(d) != nil && !s.isRevived(d) {
+		if d == nil || d.Name != name {
+			return
+		}
+		if s.endOf(d) != nil && !s.isRevived(d) {
 			all = append(all, s.identityOf(d))
 		}
 	}
@@ -148,8 +153,13 @@ func (d *Directory) under(name events.DirectoryName) *Directory {
 func (s *State) RemovedAmong(f api.SharedFilter) []api.SharedDirectory {
 	all := []api.SharedDirectory{}
 	add := func(d *Directory) {
-		if end := s.endOf(d); end != nil && d.Name.Pool == f.Pool && slices.Contains(f.Removed, s.identityOf(d)) && (f.Revived || !s.isRevived(d)) {
-			all = append(all, api.SharedDirectory{Directory: api.Directory{Pool: f.Pool, Path: d.Name.Path, Ended: end}, History: s.identityOf(d)})
+		end := s.endOf(d)
+		if end == nil || d.Name.Pool != f.Pool {
+			return
+		}
+		history := s.identityOf(d)
+		if slices.Contains(f.Removed, history) && (f.Revived || !s.isRevived(d)) {
+			all = append(all, api.SharedDirectory{Directory: api.Directory{Pool: f.Pool, Path: d.Name.Path, Ended: end}, History: history})
 		}
 	}
 	for _, d := range s.Forgotten {
@@ -193,8 +203,8 @@ func (s *State) CheckEndSupport() error {
 	return nil
 }
 
-// EndForRemoval returns the end that a directory's removal records, or nil. An earlier release excludes the name at any
-// removal, so beside one the other nodes must do that too.
+// EndForRemoval returns the end that a directory's removal records, or nil. A node of an earlier release excludes the
+// name from its tree at any removal. While the site has such a node, no end is recorded, so that all nodes do the same.
 func (s *State) EndForRemoval(d *Directory) *events.DirectoryEnd {
 	if s.CheckEndSupport() != nil {
 		return nil
@@ -202,10 +212,14 @@ func (s *State) EndForRemoval(d *Directory) *events.DirectoryEnd {
 	return d.End()
 }
 
-// whyNameIsBlocked says why a kept copy cannot make way in a followed tree, or returns "". Any other ended replica has a
-// warning anyway.
+// whyNameIsBlocked says why an ended replica that an operator keeps cannot be renamed, to leave its name in a followed
+// tree to a new directory. It returns "" if nothing prevents that, and for any other ended replica, which has a warning
+// anyway.
 func (s *State) whyNameIsBlocked(d *Directory) string {
-	if !d.HasEnded() || !d.Settings.Ended.Kept || events.FirstPath(d.Name.Path, d.ID) != d.Name.Path {
+	if !d.HasEnded() || !d.Settings.Ended.Kept {
+		return ""
+	}
+	if alreadyRenamed := events.FirstPath(d.Name.Path, d.ID) != d.Name.Path; alreadyRenamed {
 		return ""
 	}
 	_, tree := s.Trees.Containing(d.Name)
@@ -218,12 +232,19 @@ func (s *State) whyNameIsBlocked(d *Directory) string {
 // Rename returns the fact with which an ended replica leaves its name to a new directory.
 func (s *State) Rename(d *Directory, now events.Instant) (events.Fact, error) {
 	to, err := CheckName(events.DirectoryName{Pool: d.Name.Pool, Path: events.EndedPath(d.Name.Path, d.ID)})
-	if err = cmp.Or(err, s.CheckEndSupport(), s.CheckNameFree(to)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := s.CheckEndSupport(); err != nil {
+		return nil, err
+	}
+	if err := s.CheckNameFree(to); err != nil {
 		return nil, err
 	}
 	return &events.DirectoryRenamed{Directory: d.ID, Pool: to.Pool, Path: to.Path, Epoch: d.Mapping.epoch(), At: now}, nil
 }
 
+// applyRename gives an ended replica its new name, unless that is taken or is not the one that [State.Rename] chooses.
 func (s *State) applyRename(d *Directory, f *events.DirectoryRenamed) {
 	to := events.DirectoryName{Pool: d.Name.Pool, Path: f.Path}
 	if _, taken := s.Names[to]; taken || f.Path != events.EndedPath(d.Name.Path, d.ID) {

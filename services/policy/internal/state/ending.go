@@ -24,19 +24,24 @@ type Orphan struct {
 
 // Primaries returns the peers' copies that are primary of the orphan's history.
 func (o Orphan) Primaries() []OfferedCopy {
-	return slices.DeleteFunc(slices.Clone(o.Offer.Copies), func(c OfferedCopy) bool { return c.Role != events.Master || c.History != o.History })
+	return slices.DeleteFunc(slices.Clone(o.Offer.Copies), func(c OfferedCopy) bool {
+		return c.Role != events.Master || c.History != o.History
+	})
 }
 
-// isRevived reports whether a primary was promoted after the copy's last tag, and has that. A higher tag proves nothing,
-// because a replaced primary claims one at each start.
+// isRevived reports whether a peer's primary continues the orphan's copy: its claims include the copy's last tag, and a
+// later promotion. A higher tag alone proves nothing, because a replaced primary claims one at each start.
 func (o Orphan) isRevived() bool {
+	if o.Host.Contents == nil { // no host has the copy open
+		return false
+	}
 	last := o.Host.Position.Position.Tag()
 	isLast := func(t events.TagClaimed) bool { return last == 0 || t.Tag == last }
-	revives := func(t events.TagClaimed) bool {
+	isLaterPromotion := func(t events.TagClaimed) bool {
 		return t.Tag > last && (t.Reason == events.TagForced || t.Reason == events.TagPromoted)
 	}
-	return o.Host.Contents != nil && slices.ContainsFunc(o.Claims, func(tags []events.TagClaimed) bool {
-		return slices.ContainsFunc(tags, isLast) && slices.ContainsFunc(tags, revives)
+	return slices.ContainsFunc(o.Claims, func(tags []events.TagClaimed) bool {
+		return slices.ContainsFunc(tags, isLast) && slices.ContainsFunc(tags, isLaterPromotion)
 	})
 }
 
@@ -53,7 +58,9 @@ func (d *Directory) mayEnd() bool { return d.Intent.Role == events.Slave && !d.R
 // PoolsWithReplicas returns the sorted pools in which a replica could end.
 func (s *State) PoolsWithReplicas() (pools []string) {
 	for _, d := range s.Directories {
-		if p := s.Pools[d.Name.Pool]; d.mayEnd() && p != nil && p.Mirroring && !slices.Contains(pools, d.Name.Pool) {
+		p := s.Pools[d.Name.Pool]
+		mirrored := p != nil && p.Mirroring
+		if mirrored && d.mayEnd() && !slices.Contains(pools, d.Name.Pool) {
 			pools = append(pools, d.Name.Pool)
 		}
 	}
@@ -63,15 +70,18 @@ func (s *State) PoolsWithReplicas() (pools []string) {
 
 // Orphans returns the orphans of a pool, given the result of [OffersOf].
 func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
+	byPath := func(o Offer, path string) int { return strings.Compare(o.Name.Path, path) }
 	for id, d := range s.Directories {
 		if d.Name.Pool != pool || !d.mayEnd() {
 			continue
 		}
 		o := Orphan{ID: id, History: s.identityOf(d), Offer: Offer{Name: d.Name}, End: d.End()}
-		if i, found := slices.BinarySearchFunc(offers, d.Name.Path, func(o Offer, path string) int { return strings.Compare(o.Name.Path, path) }); found {
+		if i, found := slices.BinarySearchFunc(offers, d.Name.Path, byPath); found {
 			o.Offer = offers[i]
 		}
-		if d.HasEnded() || (!o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != "") {
+		// A primary that reports no history may be this replica's.
+		lacksPrimary := !o.Offer.hasPrimary(o.History, "") && s.HistoryOf(id) != ""
+		if d.HasEnded() || lacksPrimary {
 			all = append(all, o)
 		}
 	}
@@ -81,21 +91,31 @@ func (s *State) Orphans(pool string, offers []Offer) (all []Orphan) {
 // DecideEnd returns the next step of an orphan, or nil: it follows again, is freed, ends, or is renamed.
 func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (events.Fact, error) {
 	d := s.Directories[o.ID]
-	switch {
-	case d == nil || !d.mayEnd() || d.Name != o.Offer.Name || s.identityOf(d) != o.History || o.End == nil:
+	if d == nil || !d.mayEnd() || o.End == nil {
 		return nil, nil
+	}
+	if d.Name != o.Offer.Name || s.identityOf(d) != o.History { // the directory has changed since o was built
+		return nil, nil
+	}
+
+	switch {
 	case d.HasEnded() && d.Settings.Ended.Kept && len(o.Primaries()) > 0:
-		// It stays as it is, and raises no warning. So it must make way as for a new directory, or that would go unprotected.
+	// A kept copy does not follow again, and raises no warning. So it is renamed below, as for a new directory.
+	// Otherwise the peer's directory would have no replica here.
 	case d.HasEnded() && o.isRevived():
 		return d.WithEnd(events.DirectoryEnd{}, now), nil
-	case o.Offer.hasPrimary(o.History), !d.HasEnded() && (s.primaryMayLive(o, listings) || o.isApplying(d.Settings)):
+	case o.Offer.hasPrimary(o.History):
+		return nil, nil
+	case !d.HasEnded() && (s.primaryMayLive(o, listings) || o.isApplying(d.Settings)):
 		return nil, nil
 	case o.Host.Empty && s.mayFree(d, now):
 		return &events.DirectoryRemoved{Directory: d.ID, Pool: d.Name.Pool, At: now, Ended: o.End}, nil
 	case !d.HasEnded():
 		return d.WithEnd(*o.End, now), nil
 	}
-	if v := s.classifyFree(o.Offer); v.Add || v.NeedsHistory || v.NeedsAction {
+
+	// The replica has ended. It is renamed only if a peer's directory would be followed under its name.
+	if offer := s.classifyFree(o.Offer); offer.Add || offer.NeedsHistory || offer.NeedsAction {
 		return s.Rename(d, now)
 	}
 	return nil, nil
@@ -104,9 +124,9 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 // primaryMayLive reports whether the removal may be that of a former primary, while the present one does not answer.
 func (s *State) primaryMayLive(o Orphan, listings []*Listing) bool {
 	switch primary := cmp.Or(o.Host.Primary, o.Host.LastPrimary); primary {
-	case o.End.Site:
+	case o.End.Site: // the primary itself has removed it
 		return false
-	case "", s.Site.Name:
+	case "", s.Site.Name: // the primary is unknown, so any peer that did not answer may be it
 		return slices.ContainsFunc(listings, func(l *Listing) bool { return l.Err != nil })
 	default:
 		return !slices.ContainsFunc(listings, func(l *Listing) bool { return l.Peer.Site == primary && l.Err == nil })
@@ -115,17 +135,21 @@ func (s *State) primaryMayLive(o Orphan, listings []*Listing) bool {
 
 // isApplying reports whether the copy is about to apply its last entries, which may leave it empty.
 func (o Orphan) isApplying(settings Settings) bool {
-	return o.Host.Ending && o.Host.Applied.Position < o.Host.Position.Position && settings.Delay == 0 && !settings.Paused
+	heldBack := settings.Delay != 0 || settings.Paused
+	return o.Host.Ending && o.Host.Applied.Position < o.Host.Position.Position && !heldBack
 }
 
-// mayFree reports whether the site has nothing of a directory beyond what its host can see.
+// mayFree reports whether a replica that its host found empty may be removed. The site must have nothing of the directory
+// that the host cannot see, such as a retained past, a soft master's log or an old copy.
 func (s *State) mayFree(d *Directory, now events.Instant) bool {
-	if d.HasEnded() && d.Settings.Retain < 0 { // an operator is at work on it, whose next command expects it
+	if d.HasEnded() && d.Settings.Retain < 0 { // an operator has turned retention off, and may run further commands on it
 		return false
 	}
 	if s.CheckEndSupport() != nil { // an earlier release would take the removal for an exclusion
 		return false
 	}
-	return !d.Settings.Ended.Kept && d.Settings.Retain <= 0 && len(d.SoftMasters) == 0 &&
-		len(newView(s, d.ID, now, "").oldCopies()) == 0 && s.CheckNoPendingClones(d) == nil
+	if d.Settings.Ended.Kept || d.Settings.Retain > 0 || len(d.SoftMasters) > 0 {
+		return false
+	}
+	return len(newView(s, d.ID, now, "").oldCopies()) == 0 && s.CheckNoPendingClones(d) == nil
 }

@@ -10,14 +10,16 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Endpoint returns how other hosts reach the site, given how they reach one node. While only some nodes of a cluster
-// show a certificate of the site's authority, all nodes name those, because a bearer of the authority insists on TLS.
+// Endpoint returns how other hosts reach the site, given how they reach one node. If any node of a cluster has a
+// certificate of the site's authority, the result has that authority and only the TLS addresses, because a client that
+// is given an authority insists on TLS.
 func (s *State) Endpoint(node string, own api.Endpoint, at events.Instant) api.Endpoint {
 	all := api.Endpoint{URL: s.SiteAddress(own.URL, at), Auth: own.Auth, Authority: own.Authority}
 	listed := peers.Addresses(all.URL)
 	for _, other := range slices.Sorted(maps.Keys(s.Addresses)) {
 		for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
-			if t := s.Traits[Key{other, service}]; all.Authority == "" && other != node && peers.Overlap(t.URL, all.URL) {
+			t := s.Traits[Key{other, service}]
+			if all.Authority == "" && other != node && peers.Overlap(t.URL, all.URL) {
 				all.Authority = t.Authority
 			}
 		}

@@ -27,6 +27,8 @@ func (s *State) checkEpoch(f *events.DirectoryMapped) error {
 	return nil
 }
 
+// checkAcquire returns an error if another host may still hold the assignment's seat, or if the node may still hold its
+// other seat.
 func (v *view) checkAcquire(a events.Assignment) error {
 	seat, other := &v.owner, v.copySeat(a.Node)
 	if a.Copy {

@@ -13,8 +13,9 @@ import (
 // IsKept reports whether a replica was removed while it may have been the only copy. It keeps its name, seats, files and
 // journal, and is paused. Commands and peers do not see it.
 func (d *Directory) IsKept() bool {
-	// A release that ignores the setting may have promoted it.
-	return d.Settings.Removed && d.Settings.Paused && !d.Removing && d.Intent.Role == events.Slave
+	// A release that ignores the setting Removed may have promoted the replica, so the role is checked too.
+	paused := d.Settings.Removed && d.Settings.Paused
+	return paused && !d.Removing && d.Intent.Role == events.Slave
 }
 
 // Kept returns the removed replica of a name whose copy is kept, or nil.
@@ -50,8 +51,10 @@ func KeptText(name events.DirectoryName) string {
 	return fmt.Sprintf("the replica was removed here, and its copy is kept: %s", hints.Kept(name))
 }
 
-// PrimaryMayBeLost reports whether no peer serves a directory as its primary, although one is or may be that.
+// PrimaryMayBeLost reports whether no peer serves a directory as its primary, although a peer is its primary, or did not
+// answer and so may be.
 func PrimaryMayBeLost(copies []api.PeerCopy) bool {
-	return !slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.TakesWrites() && !p.Unserved }) &&
-		slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.IsPrimary() || (p.Error != "" && p.Role == "") })
+	serves := func(p api.PeerCopy) bool { return p.TakesWrites() && !p.Unserved }
+	mayBePrimary := func(p api.PeerCopy) bool { return p.IsPrimary() || (p.Error != "" && p.Role == "") }
+	return !slices.ContainsFunc(copies, serves) && slices.ContainsFunc(copies, mayBePrimary)
 }

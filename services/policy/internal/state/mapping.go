@@ -157,7 +157,7 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	}
 	next := d.Mapping.Owner.remapped(f)
 	if before := d.Mapping.copyAt(f.Node); before.wanted() {
-		next.Since = before.Since
+		next.Since = before.Since // the node's reports as a standby still count
 	}
 	s.vacate(d, f.Node)
 	if formerOwner, ok := d.Mapping.formerOwnerSeat(f); ok {
@@ -167,7 +167,10 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	}
 	s.moveLoad(d, d.Mapping.Owner, next)
 	s.unmap(d)
-	d.Mapping.Owner, d.Owned = next, d.Owned || next.Role == events.Master
+	d.Mapping.Owner = next
+	if next.Role == events.Master {
+		d.Owned = true
+	}
 	s.recordMapped(d)
 }
 
@@ -182,9 +185,14 @@ func (s *State) recordMapped(d *Directory) {
 // formerOwnerSeat returns the standby's seat that the previous owner's node gets in a take-over.
 func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
 	from := m.Owner
-	if f.TakeOver == nil || !from.wanted() || from.Node == "" || from.Node == f.Node {
+	if f.TakeOver == nil {
 		return Seat{}, false
 	}
+	hadOwner := from.wanted() && from.Node != ""
+	if !hadOwner || from.Node == f.Node {
+		return Seat{}, false
+	}
+	// passTo has skipped an epoch for this seat.
 	return Seat{
 		Node: from.Node, Role: events.Master, Epoch: f.Epoch - 1, At: f.At, Since: f.Epoch - 1,
 		Failed: f.TakeOver.Why == events.OwnerFaulty, Fenced: m.copyAt(from.Node).Fenced, Copy: true,
@@ -203,9 +211,11 @@ func (m *Mapping) countFault(f *events.DirectoryMapped) {
 	}
 }
 
+// unmap removes a directory from the index Mapped.
 func (s *State) unmap(d *Directory) {
 	k := d.Mapping.Owner.key()
-	if delete(s.Mapped[k], d.ID); len(s.Mapped[k]) == 0 {
+	delete(s.Mapped[k], d.ID)
+	if len(s.Mapped[k]) == 0 {
 		delete(s.Mapped, k)
 	}
 }
@@ -225,6 +235,7 @@ func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
 	}
 }
 
+// vacate gives up the standby's seat at a node, if it has one.
 func (s *State) vacate(d *Directory, node string) {
 	if seat := d.Mapping.copyAt(node); seat.wanted() {
 		s.addLoad(d, seat, -1)

@@ -56,6 +56,7 @@ type clusterView struct {
 	wake events.Instant
 }
 
+// newClusterView builds the members from the directory's seats, and decides which of them are faulty or leaving.
 func newClusterView(v *view) *clusterView {
 	c := &clusterView{v: v, want: v.d.Cluster.OrSingle()}
 	if len(v.s.Retired) > 0 {
@@ -71,11 +72,14 @@ func newClusterView(v *view) *clusterView {
 		}
 	}
 	slices.SortFunc(c.members, func(a, b *member) int { return strings.Compare(a.node, b.node) })
+
 	c.spareFailing()
 	if len(c.regular()) > c.copiesWanted() { // otherwise a copy that was to be replaced is still needed
 		staying := filter(c.members, (*member).stays) // a replacement that is leaving itself replaces nothing
 		for _, m := range c.members {
-			m.leaving = m.leaving || slices.ContainsFunc(staying, func(other *member) bool { return other.seat.Replaces == m.node })
+			if slices.ContainsFunc(staying, func(other *member) bool { return other.seat.Replaces == m.node }) {
+				m.leaving = true
+			}
 		}
 	}
 	return c
@@ -89,7 +93,8 @@ func (c *clusterView) spareFailing() {
 		return
 	}
 	slices.SortStableFunc(failing, func(a, b *member) int { return trueFirst(a.isOwner(), b.isOwner()) })
-	needed := min(c.v.d.Cluster.OrSingle().Masters, len(filter(c.members, (*member).isMaster)))/2 + 1
+	masters := min(c.v.d.Cluster.OrSingle().Masters, len(filter(c.members, (*member).isMaster)))
+	needed := masters/2 + 1
 	for _, m := range failing {
 		if !m.isMaster() || len(filter(c.members, (*member).isVoter)) > needed {
 			r := c.v.s.Reports[c.v.d.ID][m.node]
@@ -115,7 +120,8 @@ func (c *clusterView) fitToNodes() {
 		c.want.SoftSlave = ""
 	}
 	c.want.Masters = max(min(c.want.Masters, len(nodes)), 1)
-	c.want.Slaves = max(c.want.Slaves-max(c.want.nodes()-len(nodes), 0), 0)
+	shortfall := max(c.want.nodes()-len(nodes), 0)
+	c.want.Slaves = max(c.want.Slaves-shortfall, 0)
 }
 
 // memberAt builds the member for a seat, and decides whether it is leaving.
@@ -133,7 +139,7 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	}
 	// A failure that begins in the future, because a clock was set back, does not count as lost.
 	lost := m.isBroken() && since != 0 && c.dueOrWakeAt(since+events.Instant(replaceDelay))
-	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m)
+	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m) // its node is to have a soft copy instead
 	m.leaving = lost || displaced || s.Retired[m.node]
 	return m
 }
@@ -176,13 +182,17 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, reason str
 
 // keepsFailing reports whether failed acquires indicate a faulty node. A lost quorum of the log does not.
 func keepsFailing(f *Failure) bool {
-	return f.Code == fault.NoSpace || f.Code == fault.Corrupt || (f.Count >= faultyAfter && f.Code != fault.NoQuorum)
+	if f.Code == fault.NoSpace || f.Code == fault.Corrupt {
+		return true
+	}
+	return f.Count >= faultyAfter && f.Code != fault.NoQuorum
 }
 
 // filter returns the members that satisfy all conditions.
 func filter(members []*member, conditions ...func(*member) bool) (found []*member) {
 	for _, m := range members {
-		if !slices.ContainsFunc(conditions, func(holds func(*member) bool) bool { return !holds(m) }) {
+		failsOne := slices.ContainsFunc(conditions, func(holds func(*member) bool) bool { return !holds(m) })
+		if !failsOne {
 			found = append(found, m)
 		}
 	}
@@ -223,7 +233,8 @@ func (c *clusterView) apiMembers() []api.Member {
 func (c *clusterView) describe() *api.Cluster {
 	configured := c.v.d.Cluster.OrSingle()
 	out := &api.Cluster{
-		Directory: c.v.d.Name.String(), Masters: configured.Masters, Slaves: configured.Slaves, SoftSlave: configured.SoftSlave, SoftMaster: configured.SoftMaster,
+		Directory: c.v.d.Name.String(), Masters: configured.Masters, Slaves: configured.Slaves,
+		SoftSlave: configured.SoftSlave, SoftMaster: configured.SoftMaster,
 		Owner: c.v.owner.Node, Nodes: c.apiMembers(), Pending: c.describePending(),
 		DefaultMasters: configured.DefaultMasters, SingleMaster: c.v.s.hasSingleMaster(c.v.d),
 	}
@@ -237,25 +248,29 @@ func (c *clusterView) describe() *api.Cluster {
 // from the rule, so a surplus master or one that is being replaced does not raise the quorum.
 func ResolveQuorum(c *api.Cluster) {
 	nodes := make([]quorum.Node, len(c.Nodes))
-	seats := 0
-	var silent, empty []string
+	configured := Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}
+	seats := 0                 // of masters
+	var silent, empty []string // the masters that cannot vote, and those without a complete copy
 	for i, m := range c.Nodes {
 		n := quorum.Node{
 			Role: m.Role, Position: m.Position, Absent: m.State == api.MemberAbsent, Pending: m.State == api.MemberPending,
 			Faulty: m.State == api.MemberFaulty || m.State == api.MemberGone,
 		}
-		seats += boolToInt(m.Role == events.Master)
+		if m.Role == events.Master {
+			seats++
+		}
 		switch {
 		case m.Role == events.Master && n.Faulty:
 			n.Role = quorum.None
 			silent = append(silent, m.Node+" is "+string(m.State))
 		case m.Role == events.Master && n.Absent:
 			empty = append(empty, m.Node)
-		case m.Role.Soft() && m.Role != (Cluster{SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster}).softRole(m.Node): // a former soft copy that is about to change its role
+		case m.Role.Soft() && m.Role != configured.softRole(m.Node): // a former soft copy that is about to change its role
 			n.Role = quorum.None
 		}
 		nodes[i] = n
 	}
+
 	masters := min(c.Masters, seats)
 	r, _ := quorum.Resolve(masters, nodes) // fails only for the role super-root, which no member has
 	c.Outcome = r.Outcome
@@ -264,6 +279,7 @@ func ResolveQuorum(c *api.Cluster) {
 	if seats < c.Masters { // a client that waits for this flag relies on all configured masters
 		c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f == quorum.MastersSynced })
 	}
+
 	c.Reason = ""
 	c.Position = nil
 	c.Focus = nil
@@ -311,7 +327,8 @@ func (c *clusterView) quorumChange() events.Fact {
 	if d.Cluster.Masters > 1 && len(filter(c.members, (*member).isMaster)) > 1 {
 		current = c.quorumResult()
 	}
-	if current == d.Quorum || current.Outcome == events.OutcomeWait || (current.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "") {
+	agreedAllAlong := current.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == ""
+	if current == d.Quorum || current.Outcome == events.OutcomeWait || agreedAllAlong {
 		return nil
 	}
 	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: current.Outcome, Reason: current.Reason, At: c.v.now}
@@ -327,7 +344,9 @@ func (c *clusterView) describePending() string {
 	lacking := slices.DeleteFunc(configured.softNodes(), func(node string) bool {
 		return slices.ContainsFunc(soft, func(m *member) bool { return m.node == node })
 	})
-	switch leaving := filter(c.members, func(m *member) bool { return m.leaving && !m.isBroken() }); {
+	leaving := filter(c.members, func(m *member) bool { return m.leaving && !m.isBroken() })
+
+	switch {
 	case has(events.Master) != configured.Masters || has(events.Slave) != configured.Slaves:
 		return fmt.Sprintf("it has %s and %s, and is to have %d and %d",
 			Plural(has(events.Master), "master", "masters"), Plural(has(events.Slave), "slave", "slaves"), configured.Masters, configured.Slaves)

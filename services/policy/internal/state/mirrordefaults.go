@@ -17,11 +17,13 @@ const defaultTreesMax = 100
 // asRequest returns the request that sets what the defaults set.
 func asRequest(at events.DirectoryName, d events.MirrorDefaults) api.MirrorSettings {
 	return api.MirrorSettings{
-		DirectoryName: at, Delay: d.Delay, TargetRPO: d.TargetRPO, Limit: d.SyncRate, AutoResync: d.AutoResync, KeepRemoved: d.KeepRemoved, Retain: d.Retain,
+		DirectoryName: at, Delay: d.Delay, TargetRPO: d.TargetRPO, Limit: d.SyncRate,
+		AutoResync: d.AutoResync, KeepRemoved: d.KeepRemoved, Retain: d.Retain,
 	}
 }
 
-// replaceDefaults returns d, in which each setting that r sets has the value that it has in by, which may be none.
+// replaceDefaults returns d with some settings replaced. r selects the settings: those for which it has a value. by gives
+// their new values, and a setting that by lacks is cleared.
 func replaceDefaults(d events.MirrorDefaults, r, by api.MirrorSettings) events.MirrorDefaults {
 	replaceIfSet(&d.Delay, r.Delay, by.Delay)
 	replaceIfSet(&d.TargetRPO, r.TargetRPO, by.TargetRPO)
@@ -47,6 +49,7 @@ func (s *State) SetMirrorDefaults(p *Pool, r api.MirrorSettings, now events.Inst
 	if r.Paused != nil {
 		return nil, fault.New(fault.Usage, "a new directory cannot start paused")
 	}
+
 	var trees []events.TreeDefaults
 	var own events.MirrorDefaults
 	for _, t := range p.MirrorDefaults {
@@ -64,6 +67,7 @@ func (s *State) SetMirrorDefaults(p *Pool, r api.MirrorSettings, now events.Inst
 	if len(trees) >= defaultTreesMax {
 		return nil, fault.New(fault.NoSpace, "%d trees of the pool have defaults, the most there can be: see `%s`", len(trees), hints.Command("mirror", "defaults", "list", r.Pool))
 	}
+
 	trees = append(trees, events.TreeDefaults{Path: r.Path, Defaults: replaceDefaults(own, r, r)})
 	slices.SortFunc(trees, func(a, b events.TreeDefaults) int { return strings.Compare(a.Path, b.Path) })
 	return &events.MirrorDefaultsSet{Pool: r.Pool, Trees: trees, At: now}, nil
@@ -101,7 +105,8 @@ func (s *State) MirrorDefaultsFor(name events.DirectoryName, source *events.Sour
 	}
 	var d events.MirrorDefaults
 	for _, t := range p.MirrorDefaults {
-		if r := asRequest(events.DirectoryName{Pool: name.Pool, Path: t.Path}, t.Defaults); Within(name, r.DirectoryName) {
+		r := asRequest(events.DirectoryName{Pool: name.Pool, Path: t.Path}, t.Defaults)
+		if Within(name, r.DirectoryName) { // the trees are sorted by path, so an inner one overrides an outer one
 			d = replaceDefaults(d, r, r)
 		}
 	}
@@ -115,7 +120,7 @@ func (s *State) MirrorDefaultsFor(name events.DirectoryName, source *events.Sour
 func initialSettings(d *events.MirrorDefaults) (s Settings) {
 	if d != nil {
 		s = s.With(asRequest(events.DirectoryName{}, *d))
-		s.Retain = max(s.Retain, 0) // it has nothing to discard
+		s.Retain = max(s.Retain, 0) // a negative value would discard a retained past, and a new directory has none
 	}
 	return s
 }

@@ -66,7 +66,8 @@ func (s *State) classifyFree(o Offer) OfferDecision {
 	case !tree.Followed:
 		return OfferDecision{Reason: "it was not requested"}
 	case s.Trees.Excluded[o.Name]:
-		return OfferDecision{RemovedHere: true, Reason: api.ReasonRemovedHere + ": `" + hints.Command("mirror", "add", o.Name.String()) + "` follows it again"}
+		addAgain := hints.Command("mirror", "add", o.Name.String())
+		return OfferDecision{RemovedHere: true, Reason: api.ReasonRemovedHere + ": `" + addAgain + "` follows it again"}
 	case s.isOrphaned(o):
 		return OfferDecision{RemovedHere: true, Reason: api.ReasonRemovedHere + ", where it came from, and is primary nowhere"}
 	case pool == nil:
@@ -81,15 +82,21 @@ func (s *State) classifyFree(o Offer) OfferDecision {
 			return OfferDecision{Reason: "site " + pool.nameOf(tree.Peer) + " has none of this name, and the tree is followed from there"}
 		}
 	}
-	return chooseAmong(o.Name, have, tree.Peer != "" && len(pool.Peers) > 1)
+	requireHistory := tree.Peer != "" && len(pool.Peers) > 1
+	return chooseAmong(o.Name, have, requireHistory)
 }
 
 // isOrphaned reports whether the peers have only replicas of a directory that this site created and removed, or
 // nothing at all.
 func (s *State) isOrphaned(o Offer) bool {
-	return !slices.ContainsFunc(o.Copies, func(d OfferedCopy) bool {
-		return d.Role != events.Slave || s.Forgotten[events.DirectoryID(d.History)] == nil
-	})
+	for _, d := range o.Copies {
+		// The history of a directory that was created here is its ID.
+		removedHere := s.Forgotten[events.DirectoryID(d.History)] != nil
+		if d.Role != events.Slave || !removedHere {
+			return false
+		}
+	}
+	return true
 }
 
 // nameOf returns a peer's name, or its UUID if it is no longer a peer.
@@ -134,8 +141,8 @@ func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 	case d.Intent.Role == events.Slave:
 		return OfferDecision{Followed: true}
 	}
-	owned := slices.IndexFunc(o.Copies, func(d OfferedCopy) bool { return d.Role == events.Master })
-	if owned < 0 {
+	primaryAtPeer := slices.ContainsFunc(o.Copies, func(c OfferedCopy) bool { return c.Role == events.Master })
+	if !primaryAtPeer {
 		return OfferDecision{Own: true}
 	}
 	_, tree := s.Trees.Containing(o.Name)
@@ -157,12 +164,14 @@ func (s *State) HistoryOf(id events.DirectoryID) string {
 // describeOffer describes an offer, with one row for each site that is primary under the name, or a single row if none
 // is. It returns nothing for replicas of this site's own directories.
 func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
-	v := s.ClassifyOffer(o)
-	if v.Own {
+	decision := s.ClassifyOffer(o)
+	if decision.Own {
 		return nil
 	}
-	row := api.AvailableDirectory{Directory: o.Name.String(), Followed: v.Followed, Reason: v.Reason, RemovedHere: v.RemovedHere}
-	if v.Add {
+	row := api.AvailableDirectory{
+		Directory: o.Name.String(), Followed: decision.Followed, Reason: decision.Reason, RemovedHere: decision.RemovedHere,
+	}
+	if decision.Add {
 		row.Reason = "it is followed in a moment"
 	}
 	if at, tree := s.Trees.Containing(o.Name); tree.Followed {
@@ -172,6 +181,7 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 	if p := s.Pools[o.Name.Pool]; p != nil && p.CopyOf != "" {
 		_, self = events.CopyPeer(s.Site.UUID, self, o.Name.Pool)
 	}
+
 	localHistory := s.HistoryOf(s.Names[o.Name])
 	var rows []api.AvailableDirectory
 	for _, d := range o.Copies {
@@ -180,7 +190,7 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 		}
 		primaryRow := row
 		primaryRow.Site = d.Peer.Site
-		if v.Followed && differ(localHistory, d.History) {
+		if decision.Followed && differ(localHistory, d.History) {
 			primaryRow.Followed = false
 			primaryRow.Reason = "another directory of this name is followed here"
 		}
@@ -231,25 +241,29 @@ func (o Offer) Disputed() bool {
 // OffersOf groups the peers' listings by name. Peers are not trusted, so it drops entries that are invalid for the
 // pool.
 func OffersOf(pool string, listings []*Listing) []Offer {
-	found := map[string]int{}
+	found := map[string]int{} // the index in offers, by path
 	var offers []Offer
-	for _, a := range listings {
-		for _, d := range a.Directories {
+	for _, listing := range listings {
+		for _, d := range listing.Directories {
 			name, err := CheckName(events.DirectoryName{Pool: pool, Path: d.Path})
-			if err != nil || d.Pool != a.Peer.There(name).Pool || name.Path != d.Path || !IsID(string(d.ID)) {
+			if err != nil || name.Path != d.Path {
+				continue
+			}
+			if d.Pool != listing.Peer.There(name).Pool || !IsID(string(d.ID)) {
 				continue
 			}
 			if !IsID(d.History) {
 				d.History = ""
 			}
 			d.Followers = slices.DeleteFunc(d.Followers, func(site string) bool { return events.CheckName(site) != nil })
+
 			i, known := found[d.Path]
 			if !known {
 				i = len(offers)
 				found[d.Path] = i
 				offers = append(offers, Offer{Name: name})
 			}
-			offers[i].Copies = append(offers[i].Copies, OfferedCopy{SharedDirectory: d, Peer: a.Peer})
+			offers[i].Copies = append(offers[i].Copies, OfferedCopy{SharedDirectory: d, Peer: listing.Peer})
 		}
 	}
 	slices.SortFunc(offers, func(a, b Offer) int { return strings.Compare(a.Name.Path, b.Name.Path) })
@@ -298,7 +312,7 @@ func ChooseHistory(name events.DirectoryName, from string, have []PeerDirectory)
 	if len(known) == 0 {
 		return "", nil
 	}
-	var sites []string
+	var sites []string // the first site, and those whose history differs from that site's
 	for _, n := range known {
 		if n.History != known[0].History || len(sites) == 0 {
 			sites = append(sites, n.Site)

@@ -22,6 +22,7 @@ import (
 // departedRetention is how long a site keeps trying to notify a former peer of its removal.
 const departedRetention = 30 * 24 * time.Hour
 
+// addPeer records a peer, and binds the token that it joined with to that peer.
 func (p *Pool) addPeer(f *events.PeerAdded) {
 	p.Peers[f.Peer] = *f
 	if f.FollowsOwnSite() {
@@ -113,8 +114,11 @@ func (r Relation) LocalPool(there string) (pool string, ok bool) {
 
 // Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
 func (s *State) Relation(site string, now events.Instant) (r Relation) {
-	r.Site, r.RemoteNames, r.SupportsPairingKeys = site, map[string]string{}, s.SupportsPairingKeys()
-	newest := func(f events.PeerAdded) {
+	r.Site = site
+	r.RemoteNames = map[string]string{}
+	r.SupportsPairingKeys = s.SupportsPairingKeys()
+	// A record with an address wins over one without, and among those with an address the latest wins.
+	keepIfNewest := func(f events.PeerAdded) {
 		if r.Peer.URL == "" || (f.URL != "" && f.At > r.Peer.At) {
 			r.Peer = f
 		}
@@ -123,18 +127,20 @@ func (s *State) Relation(site string, now events.Instant) (r Relation) {
 		if f, ok := p.Peers[site]; ok {
 			r.Shared = append(r.Shared, name)
 			r.RemoteNames[name] = f.PoolThere()
-			newest(f)
+			keepIfNewest(f)
 		}
 	}
 	for _, p := range s.allPools() {
 		if f, ok := p.Departed[site]; ok && f.Direction != EndedByPeer && now.Sub(f.At) < departedRetention {
 			r.Former = append(r.Former, f)
 			if len(r.Shared) == 0 {
-				newest(f)
+				keepIfNewest(f)
 			}
 		}
 	}
-	if slices.Sort(r.Shared); len(r.Shared) > 0 {
+
+	slices.Sort(r.Shared)
+	if len(r.Shared) > 0 {
 		r.HelloPool = r.Shared[0]
 	}
 	slices.SortFunc(r.Former, func(a, b events.PeerAdded) int { return strings.Compare(a.Pool, b.Pool) })
@@ -191,16 +197,17 @@ const bandwidthMin = 32000
 
 // CheckBandwidth returns an error if this site cannot keep to a cap for a peer.
 func (s *State) CheckBandwidth(peer events.PeerAdded, rate uint64) error {
-	switch earlier := s.nodeLacking(func(t events.Traits) bool { return t.Ends }); {
-	case rate == 0:
+	olderNode := s.nodeLacking(func(t events.Traits) bool { return t.Ends })
+	switch {
+	case rate == 0: // no cap
 	case rate < bandwidthMin:
 		return fault.New(fault.Usage, "%d bytes per second are less than the lowest cap, 256kbit: write it like 10MiB or 50Mbit", rate)
 	case peer.SameSite:
 		return fault.New(fault.Usage, "that peer is a pool of this site, and has no link: `mirror set --bandwidth` slows its replicas")
 	case peer.Direction == events.SendOnly:
 		return fault.New(fault.Usage, "this site only sends to site %s: set the cap there, for the peer %s", peer.Site, s.Site.Name)
-	case earlier != "":
-		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that knows no cap for a peer: upgrade all of this site's nodes first", earlier)
+	case olderNode != "":
+		return fault.New(fault.VersionMismatch, "node %s, or the notifier, runs a release that knows no cap for a peer: upgrade all of this site's nodes first", olderNode)
 	}
 	return nil
 }
@@ -297,8 +304,14 @@ func HashSecret(text string) []byte {
 func (s *State) CheckPairable(pool, site, there string) error {
 	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
 		peer, ok := s.Pools[name].Peers[site]
-		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == "" // omitted for release 0.1.0; the peer makes this check too
-		if ok && !nameOmitted && (name == pool) != (peer.PoolThere() == there) {
+		if !ok {
+			continue
+		}
+		// The name is omitted for release 0.1.0. The peer makes this check too.
+		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == ""
+		samePoolHere := name == pool
+		samePoolThere := peer.PoolThere() == there
+		if !nameOmitted && samePoolHere != samePoolThere {
 			return fault.New(fault.Exists,
 				"the pool %q of site %s is shared with the pool %q of site %s already, and two sites pair their pools one to one: remove that peer first",
 				name, s.Site.Name, peer.PoolThere(), peer.Site)
@@ -405,7 +418,8 @@ func (s *State) hasOnlyCopies(pool, of string) bool {
 	for path := range s.PathsIn(pool) {
 		id := s.Names[events.DirectoryName{Pool: pool, Path: path}]
 		original := s.Names[events.DirectoryName{Pool: of, Path: path}]
-		if history := s.HistoryOf(id); s.Directories[id].Owned || history == "" || history != s.HistoryOf(original) {
+		history := s.HistoryOf(id)
+		if s.Directories[id].Owned || history == "" || history != s.HistoryOf(original) {
 			return false
 		}
 	}
@@ -448,16 +462,20 @@ func (v *view) sharesNodeWithOriginal() bool {
 // sites. A tag carries the site number but not the pool, so the two copies would give the same tag to different
 // histories.
 func (v *view) checkPromotable() error {
-	other, second := v.original()
+	other, isSecondCopy := v.original()
 	history := v.s.HistoryOf(v.d.ID)
 	for pool := range v.s.Pools {
 		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]
-		if d != nil && d != v.d && (d.Owned || d.Intent.Role == events.Master) && history != "" && v.s.HistoryOf(d.ID) == history {
+		if d == nil || d == v.d {
+			continue
+		}
+		mayIssueTags := d.Owned || d.Intent.Role == events.Master
+		if mayIssueTags && history != "" && v.s.HistoryOf(d.ID) == history {
 			other = d.Name
-			second = true
+			isSecondCopy = true
 		}
 	}
-	if !second {
+	if !isSecondCopy {
 		return nil
 	}
 	return fault.New(fault.Busy,

@@ -27,9 +27,7 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 			continue
 		}
 		if until := v.throttleEnd(); until > now {
-			if wake == 0 || until < wake {
-				wake = until
-			}
+			wake = Earlier(wake, until)
 			continue
 		}
 		move = append(move, d.ID)
@@ -42,8 +40,12 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 // primary is reachable. A master stays with its data. An owner with copies stays too, because it could displace one of
 // them. So does a replica that retains its past, whose points would expire at the old node.
 func (v *view) mayMove() bool {
-	return v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing && !v.d.Settings.Paused &&
-		v.d.Settings.Retain <= 0 && v.owner.settled() && !v.isSyncing() && !v.primaryUnreachable() && !v.d.Mapping.hasCopies()
+	staysReplica := v.owner.Role == events.Slave && v.d.Intent.Role == events.Slave && !v.d.Removing
+	if !staysReplica || v.d.Settings.Paused || v.d.Settings.Retain > 0 {
+		return false
+	}
+	following := v.owner.settled() && !v.isSyncing() && !v.primaryUnreachable()
+	return following && !v.d.Mapping.hasCopies()
 }
 
 // isSyncing reports whether the replica was last measured in its first sync or a resync, which a move would restart.
@@ -61,11 +63,15 @@ func (v *view) throttleEnd() events.Instant {
 	return v.owner.At + events.Instant(v.s.Placement.Throttle)
 }
 
+// isBetterElsewhere reports whether a replica should leave its live node, for balance or to get away from its original.
 func (v *view) isBetterElsewhere() bool {
-	p := v.s.Spreads[events.ServiceReplayer]
-	from := p.share(v.d.Mapping.Owner.Node)
+	spread := v.s.Spreads[events.ServiceReplayer]
+	from := spread.share(v.d.Mapping.Owner.Node)
 	to := v.leastLoaded(events.ServiceReplayer, v.d.Mapping.Owner.Node)
-	return from.Alive && to.Node != "" && (v.sharesNodeWithOriginal() || p.shouldMove(from, to, v.s.weight(v.d.ID), v.s.Placement.By))
+	if !from.Alive || to.Node == "" {
+		return false
+	}
+	return v.sharesNodeWithOriginal() || spread.shouldMove(from, to, v.s.weight(v.d.ID), v.s.Placement.By)
 }
 
 // mustMove is the condition of the row "rebalance".
@@ -89,7 +95,8 @@ func (v *view) leastLoadedNode(role events.Role, except string) string {
 // modified.
 func (s *State) Plan() *State {
 	plan := *s
-	plan.Pooled, plan.Replaced = maps.Clone(s.Pooled), maps.Clone(s.Replaced)
+	plan.Pooled = maps.Clone(s.Pooled)
+	plan.Replaced = maps.Clone(s.Replaced)
 	plan.Spreads = make(map[string]Spread, len(s.Spreads))
 	for service, p := range s.Spreads {
 		plan.Spreads[service] = slices.Clone(p)
@@ -153,7 +160,8 @@ func (s *State) changeShare(k Key, change func(*Share)) {
 	if p[i] == (Share{Node: k.Node}) {
 		p = slices.Delete(p, i, i+1)
 	}
-	if s.Spreads[k.Service] = p; len(p) == 0 {
+	s.Spreads[k.Service] = p
+	if len(p) == 0 {
 		delete(s.Spreads, k.Service)
 	}
 }
@@ -219,7 +227,8 @@ func (p Spread) uneven() bool {
 		if !h.Alive {
 			continue
 		}
-		if nodes++; nodes == 1 {
+		nodes++
+		if nodes == 1 {
 			least = h.Weight
 			most = h.Weight
 		}
@@ -238,7 +247,12 @@ func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) boo
 		return from.Directories >= to.Directories+2 && p.overfull(from.Directories)
 	}
 	nodes, total := p.live()
-	return from.Weight*uint64(nodes) > total && from.Weight > to.Weight+2*weight+2*(total/uint64(nodes)/marginDivisor)
+	aboveMean := from.Weight*uint64(nodes) > total
+	if !aboveMean {
+		return false
+	}
+	margin := total / uint64(nodes) / marginDivisor
+	return from.Weight > to.Weight+2*weight+2*margin
 }
 
 // overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
@@ -246,7 +260,7 @@ func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) boo
 func (p Spread) overfull(directories int) bool {
 	nodes := 0
 	total := 0
-	full := 0
+	full := 0 // the nodes that have at least as many directories
 	for _, h := range p {
 		if !h.Alive {
 			continue
@@ -257,8 +271,9 @@ func (p Spread) overfull(directories int) bool {
 			full++
 		}
 	}
-	part := total / nodes
-	return directories > part+1 || (directories == part+1 && full > total%nodes)
+	evenShare := total / nodes
+	extras := total % nodes // so many nodes may have one more
+	return directories > evenShare+1 || (directories == evenShare+1 && full > extras)
 }
 
 // marginDivisor sets the minimum gain of a move, as a fraction of the mean weight of a node.
@@ -270,10 +285,10 @@ func (s *State) moveCandidates(p Spread) []*Directory {
 	nodes, weight := p.live()
 	var candidates []*Directory
 	uneven := p.uneven()
-	copies := nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
+	mayShareWithOriginal := nodes > 1 && slices.ContainsFunc(s.allPools(), func(pool *Pool) bool { return pool.CopyOf != "" })
 	for _, h := range p {
 		surplus := uneven && h.Weight*uint64(nodes) > weight
-		if !h.Alive || (!surplus && !copies) {
+		if !h.Alive || (!surplus && !mayShareWithOriginal) {
 			continue
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
@@ -306,11 +321,13 @@ func (s *State) addLoad(d *Directory, seat Seat, sign int) {
 		return
 	}
 	pooled := poolShare{seat.key(), d.Name.Pool}
-	if s.Pooled[pooled] += sign; s.Pooled[pooled] == 0 {
+	s.Pooled[pooled] += sign
+	if s.Pooled[pooled] == 0 {
 		delete(s.Pooled, pooled)
 	}
 	if seat.Replaces != "" {
-		if s.Replaced[seat.Replaces] += sign; s.Replaced[seat.Replaces] == 0 {
+		s.Replaced[seat.Replaces] += sign
+		if s.Replaced[seat.Replaces] == 0 {
 			delete(s.Replaced, seat.Replaces)
 		}
 	}
@@ -367,8 +384,12 @@ func (s *State) applyMeasure(f *events.DirectoryMeasured) {
 	if s.NodeMeasures[f.Directory] == nil {
 		s.NodeMeasures[f.Directory] = map[string]Measure{}
 	}
-	m := Measure{f.Node, f.Bytes, f.Rate, f.Complete, f.Unheard, f.Applied, f.Aside, f.History}
-	if s.NodeMeasures[f.Directory][f.Node] = m; !f.Copy {
+	m := Measure{
+		Node: f.Node, Bytes: f.Bytes, Rate: f.Rate, Complete: f.Complete, PrimaryUnreachable: f.Unheard,
+		Applied: f.Applied, Quarantined: f.Aside, History: f.History,
+	}
+	s.NodeMeasures[f.Directory][f.Node] = m
+	if !f.Copy {
 		s.Measures[f.Directory] = m
 	}
 	if d != nil {

@@ -18,6 +18,9 @@ func (s *State) restore(snapshot *events.StreamSnapshot) {
 	if snapshot.Stream != events.StreamDirectories {
 		return
 	}
+
+	// Carry over the timers of proposals, which no fact records, and drop what POSITIONS said of the directories that
+	// the snapshot has left out.
 	for _, directories := range []map[events.DirectoryID]*Directory{former.Directories, former.Forgotten} {
 		for id, was := range directories {
 			if d := s.Directories[id]; d != nil && d.Proposal.Sequence == was.Proposal.Sequence {
@@ -164,7 +167,9 @@ func (o *Occupancy) restate(r events.OccupancyRecord) {
 	if o.Pending == nil {
 		o.Pending = map[string]Request{}
 	}
-	o.Hosts, o.Failure, o.Retrying = map[Occupant]Host{}, failureOf(r.Failure), events.Assignment{}
+	o.Hosts = map[Occupant]Host{}
+	o.Failure = failureOf(r.Failure)
+	o.Retrying = events.Assignment{}
 	for _, h := range r.Hosts {
 		o.Hosts[occupantOf(h.Assignment)] = Host(h)
 	}
@@ -177,12 +182,14 @@ func (f *Failure) record() *events.FailureRecord {
 	if f == nil {
 		return nil
 	}
-	return &events.FailureRecord{Request: events.RequestRecord(f.Request), Code: string(f.Code), Message: f.Message, At: f.At, Count: f.Count, Diagnosis: f.Diagnosis}
+	return &events.FailureRecord{
+		Request: events.RequestRecord(f.Request), Code: string(f.Code), Message: f.Message, At: f.At, Count: f.Count, Diagnosis: f.Diagnosis,
+	}
 }
 
 func failureOf(r *events.FailureRecord) *Failure {
 	if r == nil {
 		return nil
 	}
-	return &Failure{Request(r.Request), fault.Code(r.Code), r.Message, r.At, r.Count, r.Diagnosis}
+	return &Failure{Request: Request(r.Request), Code: fault.Code(r.Code), Message: r.Message, At: r.At, Count: r.Count, Diagnosis: r.Diagnosis}
 }

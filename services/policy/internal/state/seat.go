@@ -47,7 +47,10 @@ func (v *seatView) target() (Occupant, bool) {
 	return Occupant{k.Node, k.Service, i.Incarnation}, ok && v.wanted()
 }
 
-func (v *seatView) targetAlive() bool { _, ok := v.target(); return ok }
+func (v *seatView) targetAlive() bool {
+	_, alive := v.target()
+	return alive
+}
 
 // host returns the target's record in Hosts, or nil.
 func (v *seatView) host() *Host {
@@ -58,13 +61,20 @@ func (v *seatView) host() *Host {
 	return nil
 }
 
-func (v *seatView) hostAcquired() bool { h := v.host(); return h != nil && h.Acquired }
+// hostAcquired reports whether the target has acknowledged an acquire, in any epoch.
+func (v *seatView) hostAcquired() bool {
+	h := v.host()
+	return h != nil && h.Acquired
+}
 
 // settled reports whether the target has acquired the seat in its current epoch, and no release has been requested
 // since.
 func (v *seatView) settled() bool {
 	h := v.host()
-	return h != nil && h.Acquired && !h.ReleaseRequested && h.Assignment.Epoch == v.Epoch
+	if h == nil {
+		return false
+	}
+	return h.Acquired && !h.ReleaseRequested && h.Assignment.Epoch == v.Epoch
 }
 
 // firstHost returns the first live host, in a fixed order, for which counts is true, or nil.
@@ -181,7 +191,9 @@ func (v *seatView) acquire() *events.AcquireRequested {
 }
 
 func (v *seatView) release(o Occupant, role events.Role) *events.ReleaseRequested {
-	return &events.ReleaseRequested{Assignment: v.assignment(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom}
+	return &events.ReleaseRequested{
+		Assignment: v.assignment(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom,
+	}
 }
 
 func (v *seatView) releaseOf(h *Host) *events.ReleaseRequested {
@@ -264,7 +276,10 @@ func (s *State) NeedsFence(f *events.PositionsFenced) bool {
 func (s *State) DueFences(ids []events.DirectoryID, at events.Instant) (due []*events.PositionsFenced) {
 	for _, id := range ids {
 		v := newView(s, id, at, "")
-		if v == nil || (!v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence)) {
+		if v == nil {
+			continue
+		}
+		if !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence) {
 			continue
 		}
 		if f := FenceOf(Decide(s, id, at, "").Fact); f != nil {

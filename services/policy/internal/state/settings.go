@@ -52,7 +52,7 @@ func (s Settings) With(r api.MirrorSettings) Settings {
 	override(&s.AutoResync, r.AutoResync)
 	override(&s.KeepRemoved, r.KeepRemoved)
 	if r.Retain != nil {
-		s.Retain = cmp.Or(*r.Retain, -1)
+		s.Retain = cmp.Or(*r.Retain, -1) // a request for zero turns retention off
 	}
 	return s
 }
@@ -124,7 +124,7 @@ func (p *Pool) checkCanConfirm(d *Directory) error {
 	}
 	for _, peer := range p.Peers {
 		switch {
-		case peer.SameSite, peer.Direction == events.ReceiveOnly:
+		case peer.SameSite, peer.Direction == events.ReceiveOnly: // such a peer cannot confirm
 		case !p.Mirroring:
 			return fault.New(fault.NotReady, "%s cannot be synchronous while mirroring of its pool is off: turn it on (%s)", d.Name, hints.Command("mirror", "enable", pool))
 		default:

@@ -344,13 +344,15 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:
 		s.addDirectory(&Directory{
-			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Master, Sequence: seq},
-			ClonedFrom: f.ClonedFrom, Created: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters}, Settings: initialSettings(f.MirrorDefaults),
+			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path},
+			Intent: Intent{Role: events.Master, Sequence: seq}, ClonedFrom: f.ClonedFrom, Created: f.At,
+			Cluster: Cluster{DefaultMasters: f.DefaultMasters}, Settings: initialSettings(f.MirrorDefaults),
 		})
 	case *events.DirectoryTracked:
 		s.addDirectory(&Directory{
-			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History,
-			Tracked: f.At, Cluster: Cluster{DefaultMasters: f.DefaultMasters}, Settings: initialSettings(f.MirrorDefaults),
+			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path},
+			Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History, Tracked: f.At,
+			Cluster: Cluster{DefaultMasters: f.DefaultMasters}, Settings: initialSettings(f.MirrorDefaults),
 		})
 	case *events.DirectoryRemoved:
 		s.changeDirectory(f.Directory, func(d *Directory) { s.applyRemoval(d, f) })
@@ -367,7 +369,7 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.PromotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Intent = Intent{Role: events.Master, Promoted: true, Force: f.Force, Replace: f.Replace, Sequence: seq}
-			if d.Resync.Wanted > 0 && d.Resync.Rebinds { // it may not have been carried out
+			if d.Resync.Wanted > 0 && d.Resync.Rebinds { // the switch to the other history may not have been carried out
 				d.History = ""
 			}
 			d.Resync.Wanted = 0
@@ -376,7 +378,9 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	case *events.DemotionRequested:
 		s.changeDirectory(f.Directory, func(d *Directory) {
 			d.Intent = Intent{Role: events.Slave, Sequence: seq}
-			d.Settings.Paused, d.Settings.Ended = false, events.DirectoryEnd{} // so that it follows its next primary
+			// The directory is to follow its next primary.
+			d.Settings.Paused = false
+			d.Settings.Ended = events.DirectoryEnd{}
 		})
 	case *events.RoleChangeRefused:
 		s.changeDirectory(f.Directory, func(d *Directory) {
@@ -392,11 +396,15 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 			if f.Number <= d.Resync.Last {
 				return
 			}
-			d.Resync = Resync{f.Number, f.Number, f.KeepRefused, f.History != "" || (d.Resync.Wanted > 0 && d.Resync.Rebinds)}
+			earlierRebinds := d.Resync.Wanted > 0 && d.Resync.Rebinds
+			d.Resync = Resync{Last: f.Number, Wanted: f.Number, KeepRefused: f.KeepRefused, Rebinds: f.History != "" || earlierRebinds}
 			d.History = cmp.Or(f.History, d.History)
 		})
 	case *events.DirectoryConfigured:
-		s.changeDirectory(f.Directory, func(d *Directory) { d.Settings, d.SettingsUnpublished = settingsOf(f), false })
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Settings = settingsOf(f)
+			d.SettingsUnpublished = false
+		})
 	case *events.JournalConfigured:
 		s.changeDirectory(f.Directory, func(d *Directory) { d.Journal = JournalSettings(*f) })
 	}
@@ -407,11 +415,14 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 func (s *State) addDirectory(d *Directory) {
 	id, name := d.ID, d.Name
 	clean, err := events.CleanPath(name.Path)
-	_, taken := s.Names[name]
-	if err != nil || clean != name.Path || events.CheckName(name.Pool) != nil || taken ||
-		id == "" || events.Token(string(id)) != string(id) || s.Directories[id] != nil {
+	validName := err == nil && clean == name.Path && events.CheckName(name.Pool) == nil
+	validID := id != "" && events.Token(string(id)) == string(id)
+	_, nameTaken := s.Names[name]
+	idTaken := s.Directories[id] != nil
+	if !validName || !validID || nameTaken || idTaken {
 		return
 	}
+
 	if former := s.Forgotten[id]; former != nil {
 		d.Mapping = former.Mapping.onlyFences()
 	}

@@ -28,20 +28,27 @@ func (c *clusterView) placesOwner() bool {
 
 // candidates returns the voters that could become the owner in a role.
 func (c *clusterView) candidates(role events.Role) []*member {
-	return filter(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.v.s.serviceAlive(m.node, events.ServiceOf(role)) })
+	return filter(c.members, (*member).isVoter, func(m *member) bool {
+		return !m.isOwner() && c.v.s.serviceAlive(m.node, events.ServiceOf(role))
+	})
 }
 
 // takeOverOrder sorts candidates by least to replay, then by least damage, then by least load. Leaving members sort
 // last.
 func (c *clusterView) takeOverOrder(role events.Role) func(a, b *member) int {
 	spread := c.v.s.Spreads[events.ServiceOf(role)]
-	owns := func(m *member) int { return spread.share(m.node).Directories }
+	load := func(m *member) int { return spread.share(m.node).Directories }
 	if role == events.Slave { // a copy that becomes the owner adds no load to its replayer, so break ties by hash
-		owns = func(m *member) int { return tieBreak(c.v.d.ID, m.node) }
+		load = func(m *member) int { return tieBreak(c.v.d.ID, m.node) }
 	}
 	return func(a, b *member) int {
-		return cmp.Or(trueFirst(a.stays(), b.stays()), cmp.Compare(b.position, a.position),
-			trueFirst(!a.failing, !b.failing), trueFirst(!a.damaged, !b.damaged), cmp.Compare(owns(a), owns(b)))
+		return cmp.Or(
+			trueFirst(a.stays(), b.stays()),
+			cmp.Compare(b.position, a.position),
+			trueFirst(!a.failing, !b.failing),
+			trueFirst(!a.damaged, !b.damaged),
+			cmp.Compare(load(a), load(b)),
+		)
 	}
 }
 
@@ -59,18 +66,23 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	}
 	candidates := c.candidates(role)
 	// A promotion moves away from an incomplete copy.
-	unfit := role == events.Master && c.v.isPromoting() && c.v.isIncompleteAt(c.owner.node) && len(candidates) > 0
+	promoting := role == events.Master && c.v.isPromoting()
+	unfit := promoting && c.v.isIncompleteAt(c.owner.node) && len(candidates) > 0
 	if c.v.s.serviceAlive(c.owner.node, events.ServiceOf(role)) && !unfit {
 		return c.owner.node, true
 	}
+
 	if best := least(candidates, c.takeOverOrder(role)); best != nil {
 		if len(filter(candidates, c.startupGraceIsOver)) == 0 {
 			return "", true
 		}
 		return best.node, true
 	}
+
+	// No voter can take over. Wait as long as the owner may return, or another copy may become a voter.
 	usable := filter(c.members, func(m *member) bool {
-		return (m.isHealthy() || m.state == api.MemberPending) && !m.role.Soft() && c.v.s.serviceAlive(m.node, events.ServiceOf(role))
+		maybeHealthy := m.isHealthy() || m.state == api.MemberPending
+		return maybeHealthy && !m.role.Soft() && c.v.s.serviceAlive(m.node, events.ServiceOf(role))
 	})
 	return "", c.owner.stays() || len(usable) > 0
 }
@@ -80,7 +92,11 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 func (c *clusterView) startupGraceIsOver(m *member) bool {
 	started := c.v.s.Instances[m.seat.key()].Since
 	gone, known := c.v.s.Gone[c.owner.seat.key()]
-	return !known || started <= gone || started > c.v.now+events.Instant(startupGrace) || c.dueOrWakeAt(started+events.Instant(startupGrace))
+	if !known || started <= gone {
+		return true
+	}
+	clockSetBack := started > c.v.now+events.Instant(startupGrace)
+	return clockSetBack || c.dueOrWakeAt(started+events.Instant(startupGrace))
 }
 
 // successor returns the node that should replace a live owner that is faulty or leaving, or "". It ignores the master
@@ -100,7 +116,11 @@ func (c *clusterView) successor() string {
 		if len(candidates) == 0 || !c.faultBackoffIsOver() {
 			return ""
 		}
-		return least(candidates, func(a, b *member) int { return cmp.Or(cmp.Compare(a.failedAt(), b.failedAt()), order(a, b)) }).node
+		// Prefer a node that has never failed as the owner, and then the one that failed longest ago.
+		best := least(candidates, func(a, b *member) int {
+			return cmp.Or(cmp.Compare(a.failedAt(), b.failedAt()), order(a, b))
+		})
+		return best.node
 	case c.owner.leaving && c.owner.state != api.MemberPending:
 		if best := least(candidates, order); best != nil && best.stays() {
 			return best.node
@@ -113,8 +133,9 @@ func (c *clusterView) successor() string {
 // An owner with an empty copy is replaced only once: its successor may be empty because of the same resync, which must
 // finish somewhere.
 func (c *clusterView) ownerIsUnfit() bool {
-	return c.owner.state == api.MemberFaulty || (c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0) ||
-		(c.owner.failing && c.hasGoodVoter())
+	faulty := c.owner.state == api.MemberFaulty
+	firstEmpty := c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
+	return faulty || firstEmpty || (c.owner.failing && c.hasGoodVoter())
 }
 
 // faultBackoffIsOver reports whether a faulty owner may be replaced yet. If not, it schedules a new decision.
@@ -124,7 +145,8 @@ func (c *clusterView) faultBackoffIsOver() bool {
 		return true
 	}
 	pause := events.Instant(wait.Delay(faultBackoff, faultBackoffMax, faults-2))
-	return ownerSince > c.v.now+pause || c.dueOrWakeAt(ownerSince+pause)
+	clockSetBack := ownerSince > c.v.now+pause
+	return clockSetBack || c.dueOrWakeAt(ownerSince+pause)
 }
 
 // failedAt returns when the node was replaced as a faulty owner, or zero.

@@ -19,7 +19,8 @@ func (s *State) Transitions(now events.Instant) map[events.DirectoryID]api.Trans
 		if t == "" {
 			continue
 		}
-		if shown := s.Describe(id, now); shown.Error == "" && shown.State != "stalled" && shown.State != "fencing" {
+		shown := s.Describe(id, now)
+		if shown.Error == "" && shown.State != "stalled" && shown.State != "fencing" {
 			all[id] = t
 		}
 	}
@@ -31,8 +32,9 @@ func (s *State) Transitions(now events.Instant) map[events.DirectoryID]api.Trans
 	return all
 }
 
-// transition returns the directory's transition, or "". One that has changed its role is no longer new. A stamp in the
-// future counts only within the same bound, so that a wrong clock hides nothing for long.
+// transition returns whether the directory is being added or removed, or "" if that began more than transitionTimeout
+// ago. A directory that has changed its role is no longer new. A timestamp in the future counts only within the same
+// timeout, so that a wrong clock hides nothing for long.
 func (d *Directory) transition(now events.Instant) api.Transition {
 	t, began := api.BeingAdded, d.Tracked
 	if d.Removing {

@@ -49,13 +49,13 @@ func (t *Trees) evolve(fact events.Fact) {
 	case *events.PoolRemoved:
 		t.Ended[f.Pool] = max(t.Ended[f.Pool], f.At)
 	case *events.TreeTracked:
-		t.track(events.DirectoryName{Pool: f.Pool, Path: f.Path}, Tree{true, f.Peer, f.At})
+		t.track(events.DirectoryName{Pool: f.Pool, Path: f.Path}, Tree{Followed: true, Peer: f.Peer, At: f.At})
 	case *events.TreeDropped:
 		t.drop(events.DirectoryName{Pool: f.Pool, Path: f.Path}, f.At)
 	case *events.DirectoryCreated:
-		t.addLocal(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, true})
+		t.addLocal(f.Directory, Origin{Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Created: true})
 	case *events.DirectoryTracked:
-		t.addLocal(f.Directory, Origin{events.DirectoryName{Pool: f.Pool, Path: f.Path}, false})
+		t.addLocal(f.Directory, Origin{Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}})
 	case *events.PathExcluded:
 		t.Excluded[events.DirectoryName{Pool: f.Pool, Path: f.Path}] = true
 	case *events.RemovalRefused:
@@ -129,7 +129,8 @@ func (t Tree) markedAfter(when events.Instant) bool { return when == 0 || t.At >
 func (t *Trees) FollowedRoots(pool string) []events.DirectoryName {
 	var all []events.DirectoryName
 	for at, tree := range t.Marks {
-		if tree.Followed && tree.markedAfter(t.Ended[at.Pool]) && (pool == "" || at.Pool == pool) {
+		inPool := pool == "" || at.Pool == pool
+		if inPool && tree.Followed && tree.markedAfter(t.Ended[at.Pool]) {
 			all = append(all, at)
 		}
 	}
@@ -161,7 +162,8 @@ func (s *State) DescribeTree(at events.DirectoryName) api.Tree {
 		out.From = p.nameOf(mark.Peer)
 	}
 	for _, d := range s.Directories {
-		if d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() && !d.HasEnded() && Within(d.Name, at) {
+		follows := d.Intent.Role == events.Slave && !d.Removing && !d.IsKept() && !d.HasEnded()
+		if follows && Within(d.Name, at) {
 			out.Copies++
 		}
 	}

@@ -38,7 +38,10 @@ func newView(s *State, id events.DirectoryID, now events.Instant, operation stri
 	if a == nil {
 		a = &Assignments{}
 	}
-	v := &view{s, d, a, now, seatView{d.Mapping.Owner, s, d, &a.Owner, now, operation, !known}, nil}
+	v := &view{
+		s: s, d: d, a: a, now: now,
+		owner: seatView{Seat: d.Mapping.Owner, s: s, d: d, occupancy: &a.Owner, now: now, operation: operation, forgotten: !known},
+	}
 	if d.Cluster.isSet() && !d.Removing {
 		v.cluster = newClusterView(v)
 	}
@@ -122,9 +125,16 @@ func (v *view) hasProposal() bool {
 // roleChangeFailed reports whether the role change in progress has failed permanently.
 func (v *view) roleChangeFailed() bool {
 	f := v.owner.failure()
-	if f == nil || (isTransient(f.Code) && f.Count < refuseAfter && !v.noCompleteCopy(f)) || (v.d.Intent.Force && v.hasBetterCopy()) {
+	if f == nil {
 		return false
 	}
+	if isTransient(f.Code) && f.Count < refuseAfter && !v.noCompleteCopy(f) { // a retry may succeed
+		return false
+	}
+	if v.d.Intent.Force && v.hasBetterCopy() { // the promotion moves on to that copy
+		return false
+	}
+
 	if v.d.Intent.Role == events.Slave {
 		return v.mustDemote() && f.Demote
 	}
@@ -143,8 +153,11 @@ func isTransient(c fault.Code) bool {
 // keepsFailingAtNode reports whether a replica keeps failing at its node and another node is available.
 func (v *view) keepsFailingAtNode() bool {
 	f := v.owner.failure()
-	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.placesOwner() &&
-		v.leastLoadedNode(events.Slave, v.owner.Node) != ""
+	acquiresKeepFailing := f != nil && !f.Release && f.Count >= moveAfter
+	if v.d.Intent.Role != events.Slave || !acquiresKeepFailing || v.cluster.placesOwner() {
+		return false
+	}
+	return v.leastLoadedNode(events.Slave, v.owner.Node) != ""
 }
 
 // choose returns the node for the owner in a role, or "". It prefers the current node, which has the copy, unless that
@@ -156,14 +169,17 @@ func (v *view) choose(role events.Role) string {
 	if node, decided := v.cluster.choose(role); decided {
 		return node
 	}
-	if twin := v.nodeWithIntactCopy(); role == events.Master && twin != "" {
-		return twin
+
+	// The rules for a single copy.
+	if intact := v.nodeWithIntactCopy(); role == events.Master && intact != "" {
+		return intact
 	}
 	if node := v.owner.Node; node != "" && (role == events.Slave || !v.promotesElsewhere()) {
-		if _, alive := v.s.Instances[Key{node, events.ServiceOf(role)}]; alive {
+		if v.s.serviceAlive(node, events.ServiceOf(role)) {
 			return node
 		}
 	}
+	// A master's data is in a copy, and a replica cannot make a new copy while its primary is unreachable.
 	if role == events.Master || v.primaryUnreachable() {
 		if node := v.bestCopyNode(role); node != "" {
 			return node
@@ -253,7 +269,9 @@ func (s *State) CloneSource(id events.DirectoryID, at api.ResolvedPoint) (*event
 // ImageSource is [State.CloneSource] for a clone of one snapshot, which is never a drill. It returns nil if the
 // snapshot's node runs no journal service, so that the content must be copied.
 func (s *State) ImageSource(id events.DirectoryID, image events.SourceImage, now events.Instant) (*events.Source, error) {
-	if v := newView(s, id, 0, ""); v != nil && v.owner.hostAcquired() && s.cloneBuilder(&events.Source{Node: v.owner.Node}) == "" {
+	v := newView(s, id, 0, "")
+	hosted := v != nil && v.owner.hostAcquired()
+	if hosted && !s.serviceAlive(v.owner.Node, events.ServiceJournal) {
 		return nil, nil
 	}
 	source, err := s.CloneSource(id, api.ResolvedPoint{Time: now})
@@ -277,7 +295,8 @@ func (s *State) RetainedSource(id events.DirectoryID, at api.ResolvedPoint, vaul
 		return nil, fault.New(fault.NotFound, "the directory to be cloned no longer exists")
 	}
 	source := &events.Source{
-		Directory: id, Name: d.Name.String(), Position: at.Position, Time: at.Time, Node: vault.Node, Vault: vault.Number, Drill: d.Intent.Role == events.Slave,
+		Directory: id, Name: d.Name.String(), Position: at.Position, Time: at.Time,
+		Node: vault.Node, Vault: vault.Number, Drill: d.Intent.Role == events.Slave,
 	}
 	if s.cloneBuilder(source) == "" {
 		return nil, fault.New(fault.NotReady, "%s", noBuilderReason(source))
