@@ -18,12 +18,13 @@ func (p *pair) splitIsUsedHere() bool {
 
 // describeSides adds to the outcome of a refused directory the sides between which the operator has to choose, if any.
 func (m *Move) describeSides(t *task, o *Outcome) {
-	switch own := t.here.status.Sides(); {
+	own := t.here.status.Sides()
+	switch {
 	case t.namesakes != nil:
 		o.Sides = t.namesakes
 		o.Compared = t.namesakes
 		o.Namesake = true
-	case t.code != fault.SplitBrain:
+	case t.code != fault.SplitBrain: // there is nothing to choose
 	case t.overrules != nil: // whatever was known of the successor is outdated
 		by := t.here.status.Replaced.By
 		o.Compared = &api.Split{Peer: by, Ours: t.here.unmeasured(m.site), Theirs: api.UnmeasuredSide(by, true, false)}
@@ -32,7 +33,7 @@ func (m *Move) describeSides(t *task, o *Outcome) {
 		}
 	case t.rival != "":
 		o.Compared = t.there.status.Split
-	case m.Back || m.usedHere: // otherwise the fail-back that is offered needs no choice, or shows it
+	case m.Back || m.usedHere: // otherwise the report offers a fail-back, which needs no choice or shows the sides itself
 		o.Sides = own
 		o.Compared = cmp.Or(t.unshared, own)
 	}
@@ -67,15 +68,18 @@ func (m *Move) offerChoices(r *Report) {
 			r.Left.Add("", "if site "+o.Compared.Peer+" is lost for good, go on without all that was written there", t.overrules...)
 		}
 	}
+
 	for _, d := range slices.Concat(splits, namesakes) {
 		switch s := d.Split; {
 		case s.Ours.InUse() && s.Theirs.InUse():
-			r.Left.Add(d.Directory, "guests may use both sides, so no command is advised; stop those of one side, and compare again", tasks[d.Directory].details())
+			r.Left.Add(d.Directory, "guests may use both sides, so no command is advised; stop those of one side, and compare again",
+				tasks[d.Directory].details())
 		case s.Why == api.ClocksDisagreed:
 			r.Left.Add(d.Directory, api.ClocksDisagreed+", so find out first where the guests have run", tasks[d.Directory].details())
 		}
 	}
 	m.offerFailbackThere(splits, &r.Left)
+
 	var offers Remarks
 	for _, g := range overview.SplitsOf(splits) {
 		for _, o := range g.Options() {
@@ -94,16 +98,22 @@ func (m *Move) offerChoices(r *Report) {
 
 // isMixed reports whether the sites were promoted over each other, so that no command suits the whole scope.
 func (m *Move) isMixed() bool {
-	return m.comesBack && m.count(func(t *task) bool { return !promotedOver(t.pair) && (t.replacedThere() || t.here.status.Split != nil) }) > 0
+	wasPromotedOverThere := func(t *task) bool {
+		return !promotedOver(t.pair) && (t.replacedThere() || t.here.status.Split != nil)
+	}
+	return m.comesBack && m.count(wasPromotedOverThere) > 0
 }
 
-// offerFailbackThere is for a fail-back that was sent to the promoted site. The one at the other site would give up that
-// site's side, so it is not offered where guests may use that.
+// offerFailbackThere offers a fail-back at the other site, if the operator has run this one at the site that was promoted.
+// That fail-back would give up the other site's side, so it is not offered for a directory whose guests may use that side.
 func (m *Move) offerFailbackThere(splits []overview.Mirror, left *Remarks) {
 	usedThere := slices.ContainsFunc(splits, func(d overview.Mirror) bool { return d.Split.Theirs.InUse() })
 	for _, t := range m.tasks {
 		needsChoice := m.Back && t.step == Blocked && t.code == fault.SplitBrain && t.rival == ""
-		if s := t.here.status.Sides(); !needsChoice || promotedOver(t.pair) || (s != nil && s.Theirs.InUse()) {
+		if !needsChoice || promotedOver(t.pair) {
+			continue
+		}
+		if sides := t.here.status.Sides(); sides != nil && sides.Theirs.InUse() {
 			continue
 		}
 		there := argument(t.peer.scopeOf(m.Scope))
@@ -114,8 +124,9 @@ func (m *Move) offerFailbackThere(splits []overview.Mirror, left *Remarks) {
 	}
 }
 
-// keep returns the fail-back that keeps a site's history of some directories. It has the whole scope only if --keep makes no
-// difference to the rest. That is so for the other site's history, which a fail-back takes anyway.
+// keep returns the commands that keep a site's history of the chosen directories. The fail-back names the whole scope only
+// if --keep makes no difference to the other directories. That is so if it keeps the other site's history, which a
+// fail-back takes anyway.
 func (m *Move) keep(site string, chosen []*task) hints.Line {
 	var promotions, moves hints.Line
 	for _, t := range chosen {
@@ -124,7 +135,9 @@ func (m *Move) keep(site string, chosen []*task) hints.Line {
 		}
 		moves = append(moves, hints.Here("failback", t.target(), "--keep", site))
 	}
-	isRestSafe := m.Back && site != m.site && !m.isMixed() && !m.usedHere && len(m.at(Blocked)) == len(chosen)
+
+	takesTheirs := m.Back && site != m.site
+	isRestSafe := takesTheirs && !m.isMixed() && !m.usedHere && len(m.at(Blocked)) == len(chosen)
 	if isRestSafe || len(chosen) == len(m.tasks) {
 		moves = hints.Line{hints.Here("failback", argument(m.Scope), "--keep", site)}
 	}
@@ -134,11 +147,13 @@ func (m *Move) keep(site string, chosen []*task) hints.Line {
 	return append(promotions, condensed(lists.Map(moves, m.narrowed), m.paths())...)
 }
 
-// scopesOfNamesakes returns where a resync with --from changes only some directories. It skips what the sites share.
+// scopesOfNamesakes returns the scopes in which a resync with --from changes only the given directories. A scope may
+// contain directories that the two sites share, because that command skips them.
 func (m *Move) scopesOfNamesakes(directories []string) []string {
 	var others []string
 	for _, t := range m.tasks {
-		shared := len(m.peers) == 1 && t.here.open() && t.there.open() && !unrelated(&t.here, &t.there)
+		bothOpen := t.here.open() && t.there.open()
+		shared := len(m.peers) == 1 && bothOpen && !unrelated(&t.here, &t.there)
 		if !shared && !slices.Contains(directories, t.name.String()) {
 			others = append(others, t.name.String())
 		}

@@ -49,7 +49,8 @@ func (m *Move) lastPromotion(ctx context.Context, d api.Directory) (last events.
 // of each ends with the position at which it left the history.
 func (t *task) hasNewConflicts() bool {
 	return slices.ContainsFunc(t.here.status.Conflicts, func(c api.ConflictImage) bool {
-		at, err := events.ParsePosition(c.Image[strings.LastIndex(c.Image, "-")+1:])
+		suffix := c.Image[strings.LastIndex(c.Image, "-")+1:]
+		at, err := events.ParsePosition(suffix)
 		return err != nil || at >= t.lastPromoted
 	})
 }
@@ -75,6 +76,7 @@ func (m *Move) withoutShared(ctx context.Context, p *pair) *api.Split {
 	}
 	s := *p.here.status.Sides()
 	choices := overview.SplitChoices(&s)
+	// step is the one that would give the side up.
 	deduct := func(side *api.SplitSide, step Step) {
 		lost := m.lossOf(ctx, p, step)
 		side.Entries = lost.Entries

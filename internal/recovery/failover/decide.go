@@ -66,9 +66,17 @@ func because(step Step, format string, args ...any) decision {
 	return decision{step: step, why: fmt.Sprintf(format, args...), code: fault.Busy}
 }
 
-func (d decision) try(step hints.Step) decision { d.remedy = hints.Line{step}; return d }
+// try returns the decision with a command that helps.
+func (d decision) try(step hints.Step) decision {
+	d.remedy = hints.Line{step}
+	return d
+}
 
-func (d decision) as(code fault.Code) decision { d.code = code; return d }
+// as returns the decision with another error code.
+func (d decision) as(code fault.Code) decision {
+	d.code = code
+	return d
+}
 
 // stall returns a wait for something that takes either a moment or an operator.
 func stall(format string, args ...any) decision {
@@ -112,12 +120,19 @@ func (g Goal) decide(p *pair) decision {
 	if g.abandoned[p.name] != "" { // the request for that resync has chosen the history
 		g.Keep = cmp.Or(g.Keep, p.peer.Site)
 	}
-	return g.foreseeGateways(p, g.checkLogSpace(p, checkNodes(p, g.checkMirroring(p, g.decideByRoles(p)))))
+	d := g.decideByRoles(p)
+	// Each check returns the decision as it is, or replaces it by what prevents it.
+	d = g.checkMirroring(p, d)
+	d = checkNodes(p, d)
+	d = g.checkLogSpace(p, d)
+	return g.foreseeGateways(p, d)
 }
 
 // foreseeGateways returns d, unless the plan is being made, and a gateway would prevent the switch to which d leads.
 func (g Goal) foreseeGateways(p *pair, d decision) decision {
-	if g.announced != nil || g.Force || !p.there.primary() || !slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step) {
+	planning := g.announced == nil
+	leadsToSwitch := slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step)
+	if !planning || g.Force || !p.there.primary() || !leadsToSwitch {
 		return d
 	}
 	if obstacle := g.guests.checkGateways(p); obstacle.step != "" {
@@ -126,23 +141,32 @@ func (g Goal) foreseeGateways(p *pair, d decision) decision {
 	return d
 }
 
+// decideByRoles returns the step that follows from the roles and states of a directory's copies. The first case that
+// applies decides.
 func (g Goal) decideByRoles(p *pair) decision {
 	here := &p.here
 	there := &p.there
+	drillHere := here.drill() && (!there.exists() || there.drill())
+	drillOnlyThere := !here.exists() && there.drill()
+	writesHere := here.takesWrites() && here.open()
+	endedThere := there.ended() && (!here.exists() || writesHere)
+	primaryHasFailed := here.primary() && here.Error != ""
+	beingOpened := !here.open() && !primaryHasFailed && here.status.State != stateResync
+
 	switch {
 	case g.Omits(p.name):
 		return because(Skip, "--only does not name it")
 	case g.guests.staying[p.name] != "":
 		return because(Skip, "%s", g.guests.staying[p.name])
-	case here.drill() && (!there.exists() || there.drill()), !here.exists() && there.drill():
+	case drillHere, drillOnlyThere:
 		return because(Skip, "a drill stays at its site")
-	case here.ended(), there.ended() && (!here.exists() || (here.primary() && here.open() && !replaced(here))):
+	case here.ended(), endedThere:
 		return g.decideEnded(p)
 	case !here.exists():
 		return g.decideMissing(p)
 	case g.Force:
 		return g.decideForced(p)
-	case here.Promoting || (!here.open() && (here.Error == "" || !here.primary()) && here.status.State != stateResync):
+	case here.Promoting || beingOpened:
 		return because(Unknown, "its copy here is not ready: %s", here.problem())
 	case !here.open() && here.primary():
 		return because(Blocked, "its copy here has failed: %s", here.problem()).as(fault.NotReady)
@@ -179,16 +203,21 @@ func argument(s admin.Scope) string {
 	return s.String()
 }
 
+// unreachable returns the obstacle for a directory while a peer is silent, with the way out that suits the move. The
+// obstacle passes if the peer answers again.
 func (g Goal) unreachable(p *pair) decision {
 	d := because(Blocked, "%s", p.silent)
 	d.passing = true
+	noKnownWriter := !p.there.primary() && !p.here.takesWrites()
 	switch {
-	case !g.Back || (!p.there.primary() && (!p.here.primary() || replaced(&p.here))):
+	case !g.Back || noKnownWriter:
 		d.why += "; if it is lost, see what --force would give up"
 		d = d.try(hints.Here("failover", argument(g.Scope), "--force", "--dry-run"))
-	case p.there.takesWrites() && !p.peerIsSilent:
+	case p.there.takesWrites() && !p.peerIsSilent: // the silent site is a third one
 		d.why += "; start it, or, if it is lost for good, remove it with `mirror peer remove`"
-		if s := p.here.status.Sides(); replaced(&p.here) && writtenAfter(s) == api.WrittenNo && s.Peer == p.peer.Site && p.rival == "" && g.Keep != g.site {
+		sides := p.here.status.Sides()
+		noLaterWrites := replaced(&p.here) && writtenAfter(sides) == api.WrittenNo && sides.Peer == p.peer.Site
+		if noLaterWrites && p.rival == "" && g.Keep != g.site {
 			d.why += "; until then, follow site " + p.peer.Site + " as a replica"
 			d = d.try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
 		}
@@ -199,6 +228,9 @@ func (g Goal) unreachable(p *pair) decision {
 // decideMissing is for a directory that only the other site has.
 func (g Goal) decideMissing(p *pair) decision {
 	there := &p.there
+	isOpenPrimary := there.primary() && there.open()
+	isLiveReplica := !there.primary() && (there.status.Demoted || there.status.Primary != "")
+
 	switch {
 	case p.excluded:
 		return because(Skip, "excluded from mirroring here, so it stays at site %s", p.peer.Site)
@@ -210,32 +242,33 @@ func (g Goal) decideMissing(p *pair) decision {
 		return g.unreachable(p)
 	case replaced(there):
 		return g.decideReplacedSource(p)
-	case (there.primary() && there.open()) || (!there.primary() && (there.status.Demoted || there.status.Primary != "")) || p.peer.client == nil:
+	case isOpenPrimary || isLiveReplica || p.peer.client == nil: // without a client, only the role is known
 		return decision{step: Add}
 	case !there.open():
 		return because(Unknown, "its copy at site %s is not ready: %s", p.peer.Site, there.problem())
 	case there.empty():
 		return because(Skip, "only an empty replica is left of it, at site %s", p.peer.Site)
 	}
-	return because(Blocked, "it is primary nowhere, and only site %s has a replica", p.peer.Site).try(p.peer.place().Step("failover", p.targetThere(), "--force"))
+	return because(Blocked, "it is primary nowhere, and only site %s has a replica", p.peer.Site).
+		try(p.peer.place().Step("failover", p.targetThere(), "--force"))
 }
 
+// decideForced is for a directory that this site has, in a move with --force. Force does not overrule a site that was
+// promoted over this one, and cannot promote an incomplete copy.
 func (g Goal) decideForced(p *pair) decision {
 	here := &p.here
+	if replaced(here) {
+		return g.decideForcedReplaced(p)
+	}
+
+	isOnlyCopy := len(here.nodes()) == 1 && len(here.OldCopies) == 0
+	isUnpromotable := !here.primary() && here.open() && here.status.Unpromotable
 	switch {
-	case replaced(here) && !p.there.takesWrites() && here.status.Replaced.MoreAt != nil:
-		r := here.status.Replaced
-		at := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
-		return because(Blocked, "site %s has replaced this site, and does not answer; %s", r.By, admin.MoreAtText(at.Site)).
-			as(fault.SplitBrain).try(at.Step("failover", cmp.Or(at.Pool, p.name.Pool)+p.name.Path, "--force", "--dry-run"))
-	case replaced(here) && ((!p.there.primary() && p.silent != "") || (!p.there.takesWrites() && here.status.Replaced.Silent)):
-		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or see why it is not reached", here.status.Replaced.By)
-		d.overrules = hints.Line{hints.Here("mirror", "promote", "--force", p.target())}
-		return d.as(fault.SplitBrain).try(hints.Here("mirror", "peer", "list", p.name.Pool))
-	case replaced(here), !here.primary() && here.status.Split != nil && p.there.primary():
+	case !here.primary() && here.status.Split != nil && p.there.primary():
 		return g.needsFailback(p)
-	case !here.primary() && here.open() && here.status.Unpromotable && len(here.nodes()) == 1 && len(here.OldCopies) == 0:
-		return because(Blocked, "its first sync has not ended, or it only copies a primary at this site, so it cannot be promoted; bring its primary back, or restore it from a backup").as(fault.NotReady)
+	case isUnpromotable && isOnlyCopy:
+		return because(Blocked, "its first sync has not ended, or it only copies a primary at this site, so it cannot be promoted; bring its primary back, or restore it from a backup").
+			as(fault.NotReady)
 	case here.primary() && here.open():
 		return decision{step: Done}
 	case here.primary():
@@ -244,6 +277,24 @@ func (g Goal) decideForced(p *pair) decision {
 	return decision{step: Force} // even if the copy is not whole: another node may have one that is
 }
 
+// decideForcedReplaced returns the obstacle for a forced move at a site that another one has replaced.
+func (g Goal) decideForcedReplaced(p *pair) decision {
+	r := p.here.status.Replaced
+	successorIsSilent := (!p.there.primary() && p.silent != "") || (!p.there.takesWrites() && r.Silent)
+	switch {
+	case !p.there.takesWrites() && r.MoreAt != nil: // a third site has writes of the successor
+		at := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
+		return because(Blocked, "site %s has replaced this site, and does not answer; %s", r.By, admin.MoreAtText(at.Site)).
+			as(fault.SplitBrain).try(at.Step("failover", cmp.Or(at.Pool, p.name.Pool)+p.name.Path, "--force", "--dry-run"))
+	case successorIsSilent:
+		d := because(Blocked, "site %s has replaced this site, and does not answer; start it and fail back, or see why it is not reached", r.By)
+		d.overrules = hints.Line{hints.Here("mirror", "promote", "--force", p.target())}
+		return d.as(fault.SplitBrain).try(hints.Here("mirror", "peer", "list", p.name.Pool))
+	}
+	return g.needsFailback(p)
+}
+
+// needsFailback returns the obstacle for a fail-over that meets two histories.
 func (g Goal) needsFailback(p *pair) decision {
 	d := because(Blocked, "site %s has another history of it, and a fail-over gives up none", p.peer.Site).as(fault.SplitBrain)
 	if g.usedHere && p.here.status.Sides() != nil { // the report offers the choices
@@ -256,12 +307,15 @@ func (g Goal) needsFailback(p *pair) decision {
 func (g Goal) decidePrimary(p *pair) decision {
 	here := &p.here
 	there := &p.there
-	diverged := (there.status.Split != nil && there.status.State != stateResync) || (p.peer.client == nil && here.splitWith(p.peer.Site))
+	splitThere := there.status.Split != nil && there.status.State != stateResync
+	// Without a client, only this site's status shows a split.
+	diverged := splitThere || (p.peer.client == nil && here.splitWith(p.peer.Site))
+
 	switch {
-	case replaced(here):
+	case replaced(here): // always a conflict
 	case there.drill(), !there.primary() && !diverged:
 		return decision{step: Done}
-	case !g.Back && (!there.primary() || p.replacedThere()):
+	case !g.Back && (!there.primary() || p.replacedThere()): // a fail-over is done once only this site takes writes
 		return decision{step: Done}
 	case g.Keep == "" && there.strayed() && !promotedOver(p): // no work is there to be moved
 		return decision{step: Done}
@@ -275,26 +329,31 @@ func (g Goal) decidePrimary(p *pair) decision {
 
 // decideConflict chooses between two histories. giveUp is the step that gives up this site's.
 func (g Goal) decideConflict(p *pair, giveUp Step) decision {
+	sides := p.here.status.Sides()
+	keepsTheirs := g.Keep == p.peer.Site // otherwise the sites' records must show that this history can be given up
+
 	switch {
 	case !g.Back:
 		return g.needsFailback(p)
 	case replaced(&p.here) && g.isFollowed(p):
 		return because(Blocked, "site %s has removed it or given up its promotion, and this site is still replaced", p.here.status.Replaced.By).
 			try(hints.Here("mirror", "promote", "--force", p.target()))
-	case replaced(&p.here) && p.here.status.Sides() == nil && p.there.exists():
+	case replaced(&p.here) && sides == nil && p.there.exists():
 		return because(Unknown, "its histories here and at site %s have not been compared yet", p.peer.Site)
 	case g.Keep == g.site:
 		return decision{step: Overrule}
-	case g.Keep != "" && g.Keep != p.peer.Site:
+	case g.Keep != "" && !keepsTheirs:
 		return because(Blocked, "--keep names site %s, but the choice is between this site and site %s", g.Keep, p.peer.Site).try(p.details())
 	case !p.there.exists() && p.peer.client != nil:
-		return because(Blocked, "site %s was promoted over it, and no longer has it, but has recorded no removal", p.peer.Site).try(hints.Here("failback", p.target(), "--keep", g.site))
-	case g.Keep != p.peer.Site && !promotedOver(p):
-		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
-	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) == api.WrittenUnknown:
-		return because(inDoubt(p.here.status.Sides()), "this site cannot tell whether guests wrote here after site %s was promoted (%s); choose a history with --keep SITE",
-			p.peer.Site, whyInDoubt(p.here.status.Sides())).as(fault.SplitBrain)
-	case g.Keep != p.peer.Site && writtenAfter(p.here.status.Sides()) != api.WrittenNo:
+		return because(Blocked, "site %s was promoted over it, and no longer has it, but has recorded no removal", p.peer.Site).
+			try(hints.Here("failback", p.target(), "--keep", g.site))
+	case !keepsTheirs && !promotedOver(p):
+		return because(Blocked, "site %s was not promoted over this site; fail back there, or choose a history with --keep SITE", p.peer.Site).
+			as(fault.SplitBrain)
+	case !keepsTheirs && writtenAfter(sides) == api.WrittenUnknown:
+		return because(inDoubt(sides), "this site cannot tell whether guests wrote here after site %s was promoted (%s); choose a history with --keep SITE",
+			p.peer.Site, whyInDoubt(sides)).as(fault.SplitBrain)
+	case !keepsTheirs && writtenAfter(sides) != api.WrittenNo:
 		return because(Blocked, "guests wrote here after site %s was promoted; choose a history with --keep SITE", p.peer.Site).as(fault.SplitBrain)
 	case !p.there.primary() || p.replacedThere():
 		return because(Blocked, "site %s must be primary before this site can take its history", p.peer.Site).
@@ -307,13 +366,19 @@ func (g Goal) decideConflict(p *pair, giveUp Step) decision {
 // its primary.
 func (g Goal) isFollowed(p *pair) bool {
 	s := &p.there.status
-	return s.State == stateReplaying && (s.Primary == g.site || (s.LastPrimary == g.site && p.here.status.Sides() == nil))
+	if s.State != stateReplaying {
+		return false
+	}
+	return s.Primary == g.site || (s.LastPrimary == g.site && p.here.status.Sides() == nil)
 }
 
 // promotedOver reports whether the other site was promoted after this one.
 func promotedOver(p *pair) bool {
-	s := p.here.status.Sides()
-	return replaced(&p.here) || (s != nil && !p.replacedThere() && promotedAt(s.Theirs) > promotedAt(s.Ours))
+	if replaced(&p.here) {
+		return true
+	}
+	sides := p.here.status.Sides()
+	return sides != nil && !p.replacedThere() && promotedAt(sides.Theirs) > promotedAt(sides.Ours)
 }
 
 // writtenAfter says whether guests wrote here after the other site's promotion. Release 0.3.0 knows only whether this
@@ -354,11 +419,17 @@ func whyInDoubt(s *api.Split) string {
 	return "the sites' clocks have disagreed, or could not be compared"
 }
 
+// replaced reports whether a site knows that another one was promoted by force over its copy.
 func replaced(s *side) bool { return s.status.Replaced != nil }
 
+// replacedThere reports whether the other site's primary is replaced, according to that site or to this one.
 func (p *pair) replacedThere() bool {
+	if replaced(&p.there) {
+		return true
+	}
 	r := p.here.status.Replaces
-	return replaced(&p.there) || (p.there.primary() && r != nil && r.Sides != nil && r.Site == p.peer.Site)
+	replacesPeer := r != nil && r.Sides != nil && r.Site == p.peer.Site
+	return replacesPeer && p.there.primary()
 }
 
 // promotedAt returns when one side of a split brain was last promoted, or zero if that was before the split.
@@ -373,8 +444,16 @@ func promotedAt(s api.SplitSide) (at events.Instant) {
 
 // decideReplica is for a directory that is a replica here.
 func (g Goal) decideReplica(p *pair) decision {
-	here, there, s := &p.here, &p.there, &p.here.status
-	copying := s.State == stateResync || s.State == stateSyncing || (s.Unpromotable && s.Place > 0)
+	here, there := &p.here, &p.there
+	s := &p.here.status
+	queuedForSync := s.Unpromotable && s.Place > 0
+	copying := s.State == stateResync || s.State == stateSyncing || queuedForSync
+	onlyReplicaLeft := !there.exists() && !s.Demoted
+	needsSource := s.State == stateResync || (s.Split == nil && !s.Demoted)
+	// A fail-back gives up the history here if --keep names the other site or, without --keep, if this site was demoted.
+	takesTheirs := g.Back && (g.Keep == p.peer.Site || (g.Keep == "" && s.Demoted))
+	followsThirdSite := s.State == stateReplaying && s.Primary != "" && s.Primary != p.peer.Site && s.Primary != g.site
+
 	switch {
 	case here.Paused && (!s.Demoted || there.takesWrites()):
 		return because(Blocked, "its replica is paused").try(hints.Here("mirror", "resume", p.name.String()))
@@ -388,11 +467,12 @@ func (g Goal) decideReplica(p *pair) decision {
 		return because(Blocked, "%s", s.FullDisk).as(fault.NoSpace).try(hints.Here("df"))
 	case s.FullDisk != "" && s.Split == nil:
 		return because(Wait, "%s", s.FullDisk).try(hints.Here("df"))
-	case !there.exists() && !s.Demoted && here.empty():
+	case onlyReplicaLeft && here.empty():
 		return because(Skip, "an empty replica of a directory that no other site has")
-	case !there.exists() && !s.Demoted:
-		return because(Blocked, "no other site has it any more; remove this replica, or promote it by force").try(hints.Here("failover", p.target(), "--force"))
-	case p.replacerOfSource() != "" && (s.State == stateResync || (s.Split == nil && !s.Demoted)):
+	case onlyReplicaLeft:
+		return because(Blocked, "no other site has it any more; remove this replica, or promote it by force").
+			try(hints.Here("failover", p.target(), "--force"))
+	case p.replacerOfSource() != "" && needsSource:
 		return g.decideReplacedSource(p)
 	case copying && (s.Error == "" || s.Place > 0):
 		return because(Wait, "%s", cmp.Or(s.Error, "it is being copied"))
@@ -400,13 +480,14 @@ func (g Goal) decideReplica(p *pair) decision {
 		return stall("%s", cmp.Or(s.Error, "it is being copied"))
 	case s.Split != nil:
 		return g.decideConflict(p, Resync)
-	case s.State == stateDisconnected && g.Back && there.primary() && (g.Keep == p.peer.Site || (g.Keep == "" && s.Demoted)):
+	case s.State == stateDisconnected && there.primary() && takesTheirs:
 		return g.checkSource(p, Resync)
 	case s.State == stateDisconnected, len(s.Quarantined) > 0 && there.primary():
-		return because(Blocked, "its replica is disconnected or damaged, and needs a resync").as(fault.NotReady).try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
+		return because(Blocked, "its replica is disconnected or damaged, and needs a resync").
+			as(fault.NotReady).try(hints.Resync(p.name, hints.Place{}, p.peer.Site))
 	case there.primary():
 		return g.decideSwitch(p)
-	case s.Primary != "" && s.Primary != p.peer.Site && s.Primary != g.site && s.State == stateReplaying:
+	case followsThirdSite:
 		return because(Blocked, "its primary is site %s, which is no peer of this site; demote it there first", s.Primary)
 	}
 	return decision{step: Promote}
@@ -414,10 +495,15 @@ func (g Goal) decideReplica(p *pair) decision {
 
 // replacerOfSource returns the site that has replaced the other one, or "". Without a client only the replica knows.
 func (p *pair) replacerOfSource() string {
-	switch s := &p.here.status; {
-	case p.peer.client != nil && replaced(&p.there):
-		return p.there.status.Replaced.By
-	case p.peer.client == nil && p.there.primary() && s.Successor != nil && s.Successor.Replaced && cmp.Or(s.Primary, s.LastPrimary) == p.peer.Site:
+	if p.peer.client != nil {
+		if replaced(&p.there) {
+			return p.there.status.Replaced.By
+		}
+		return ""
+	}
+	s := &p.here.status
+	followsPeer := p.there.primary() && cmp.Or(s.Primary, s.LastPrimary) == p.peer.Site
+	if followsPeer && s.Successor != nil && s.Successor.Replaced {
 		return s.Successor.Site
 	}
 	return ""
@@ -429,7 +515,8 @@ func (g Goal) decideReplacedSource(p *pair) decision {
 	at := p.peer.place()
 	by := p.replacerOfSource()
 	r := cmp.Or(p.there.status.Replaced, &api.Replacement{})
-	d := because(Blocked, "site %s still counts as replaced by %s, and must take writes again before it can hand over", at.Site, cmp.Or(by, "another site"))
+	d := because(Blocked, "site %s still counts as replaced by %s, and must take writes again before it can hand over",
+		at.Site, cmp.Or(by, "another site"))
 	switch {
 	case r.Followed, by == g.site && len(p.copies) == 1:
 		return d.try(at.Step("mirror", "promote", "--force", p.targetThere()))
@@ -458,12 +545,14 @@ func (g Goal) decideSwitch(p *pair) decision {
 	if d := g.guests.checkGateways(p); d.step != "" {
 		return d
 	}
+
 	missing, seconds := s.Lag.Bytes, s.Lag.Seconds
 	if p.here.Delay > 0 { // what it holds back on purpose is here already
 		missing = s.Ahead.Bytes
 		seconds = s.Ahead.Seconds
 	}
-	switch late := missing > 0 && seconds > lagSecondsMax; { // over a slow link, far less than lagBytesMax takes long
+	late := missing > 0 && seconds > lagSecondsMax
+	switch { // over a capped or full link, far less than lagBytesMax takes long
 	case late && s.Lag.Capped:
 		return because(Wait, "its replica lags under the peer's cap, which `mirror peer set --bandwidth` raises")
 	case late && s.Lag.LinkFull:
@@ -478,7 +567,7 @@ func (g Goal) decideSwitch(p *pair) decision {
 func checkGateways(p *pair) decision {
 	for _, c := range p.there.gateways() {
 		switch {
-		case c.State != api.ClientConnected:
+		case c.State != api.ClientConnected: // only a connected gateway has to follow
 		case p.peer.RemotePool != "":
 			return because(Blocked, "gateway %s cannot follow into a pool of another name; stop its guests first", c.Name)
 		case c.OneSite:
@@ -486,7 +575,10 @@ func checkGateways(p *pair) decision {
 		}
 	}
 	for _, c := range p.there.status.RefusedClients {
-		i := slices.IndexFunc(c.RefusedSites, func(s api.RefusedSite) bool { return !overview.ShareAddress(s.URL, p.peer.others) })
+
+		// A site that refuses the gateway matters, unless it is another peer of the site that the gateway uses.
+		mayBeThisSite := func(s api.RefusedSite) bool { return !overview.ShareAddress(s.URL, p.peer.others) }
+		i := slices.IndexFunc(c.RefusedSites, mayBeThisSite)
 		switch {
 		case i < 0 || len(c.Open) == 0:
 		case c.RefusedSites[i].Unreachable: // this site may just have started

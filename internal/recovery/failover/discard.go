@@ -36,7 +36,9 @@ func crowdingResyncs(pairs []*pair) map[events.DirectoryName]string {
 	full := map[string]bool{}
 	ids := map[events.DirectoryName]string{}
 	for _, p := range pairs {
-		full[p.here.Node] = full[p.here.Node] || p.here.status.FullDisk != ""
+		if p.here.status.FullDisk != "" {
+			full[p.here.Node] = true
+		}
 	}
 	for _, p := range pairs {
 		if id := p.here.resync().ID; id != "" && full[p.here.Node] {
@@ -55,7 +57,8 @@ func (g Goal) cancels(p *pair) bool {
 // freesSpaceFor reports whether a lack of space may pass, because the move cancels resyncs or has emptied this copy. A
 // host takes a moment to notice that.
 func (g Goal) freesSpaceFor(p *pair) bool {
-	return len(g.abandoned) > 0 || (g.Discard && g.announced[p.name] && p.here.status.Unpromotable)
+	emptied := g.Discard && g.announced[p.name] && p.here.status.Unpromotable
+	return len(g.abandoned) > 0 || emptied
 }
 
 // emptiesFirst reports whether the plan deletes the old copy before the new one is made. That needs [Goal.Discard].
@@ -64,16 +67,21 @@ func (t *task) emptiesFirst() bool { return t.resyncs() && t.tight }
 // checkSource returns the step that gives up this site's history, unless it would discard what the plan has not
 // announced, or what may be the last good copy.
 func (g Goal) checkSource(p *pair, giveUp Step) decision {
-	switch there := &p.there; {
-	case !g.Discard:
+	if !g.Discard {
+		return decision{step: giveUp}
+	}
+	there := &p.there
+	serves := there.takesWrites() && there.open() && there.status.Recovery == nil
+	switch {
 	case g.announced != nil && !g.announced[p.name]:
 		return because(Blocked, "it needs a resync, and the plan did not say what that deletes; %s", planAgain)
 	case p.peer.client == nil:
 		return because(Blocked, "--discard needs an operator's context of site %s, to see that its copy is whole", p.peer.Site)
-	case !there.primary() || !there.open() || replaced(there) || there.status.Recovery != nil:
+	case !serves:
 		return because(Unknown, "--discard needs site %s to serve it as the primary", p.peer.Site)
 	case len(there.status.Quarantined) > 0 || there.status.NeedAttention():
-		return because(Blocked, "its copy at site %s is damaged, so the one here is not discarded", p.peer.Site).try(p.peer.place().Step("status"))
+		return because(Blocked, "its copy at site %s is damaged, so the one here is not discarded", p.peer.Site).
+			try(p.peer.place().Step("status"))
 	}
 	return decision{step: giveUp}
 }
@@ -118,12 +126,18 @@ func (m *Move) dueResyncs() []*task {
 	if !m.Discard || len(due) == 0 {
 		return due
 	}
-	if crowding := slices.DeleteFunc(slices.Clone(due), func(t *task) bool { return !m.cancels(t.pair) }); len(crowding) > 0 {
+	crowding := slices.DeleteFunc(slices.Clone(due), func(t *task) bool { return !m.cancels(t.pair) })
+	if len(crowding) > 0 {
 		return crowding
 	}
 	copying := func(t *task) bool {
 		s := &t.here.status
-		return !t.ended() && (s.State == stateResync || s.Unpromotable || t.step == Unknown || (t.sent == Resync && !t.wasReady))
+		if t.ended() {
+			return false
+		}
+		beingFilled := s.State == stateResync || s.Unpromotable
+		justRequested := t.sent == Resync && !t.wasReady
+		return beingFilled || justRequested || t.step == Unknown
 	}
 	if m.count(copying) > 0 {
 		return nil

@@ -16,8 +16,9 @@ type guests struct {
 	needs    func(context.Context, events.DirectoryName) bool
 }
 
-// checkGateways does not ask a gateway to follow for a guest that is going to stop. Once that has stopped, the other
-// site needs a moment to learn that its images are closed.
+// checkGateways is the function of that name, except for a directory whose guests the caller stops. Their gateways need
+// not follow, so they are no obstacle. After the catch-up the move waits for them instead, because the other site needs
+// a moment to learn that their images are closed.
 func (g guests) checkGateways(p *pair) decision {
 	d := checkGateways(p)
 	switch {
@@ -67,7 +68,8 @@ func (m *Move) Leave(name events.DirectoryName, why string) {
 // Primary returns the site at which the move last saw a directory as primary, and its name there. The client is nil if
 // there is no such site, or no access to it.
 func (m *Move) Primary(name events.DirectoryName) (*admin.Client, events.DirectoryName) {
-	switch t := m.byPath[name.Path]; {
+	t := m.byPath[name.Path]
+	switch {
 	case t == nil:
 	case t.step == Done || t.step == Overrule:
 		return m.Here, name
@@ -88,7 +90,8 @@ func (r *Report) GuestStarted(directory string) {
 	left := Remarks{}
 	for _, remark := range r.Left {
 		if len(remark.Lines) > 0 && remark.Lines[0].Runs("client list") {
-			if remark.Names = slices.DeleteFunc(remark.Names, func(name string) bool { return name == directory }); len(remark.Names) == 0 {
+			remark.Names = slices.DeleteFunc(remark.Names, func(name string) bool { return name == directory })
+			if len(remark.Names) == 0 {
 				continue
 			}
 		}

@@ -23,8 +23,8 @@ func (m *Move) assessLosses(ctx context.Context) {
 			switch {
 			case t.step != Force:
 				t.assessed = m.lossOf(ctx, t.pair, t.step)
-			case !t.here.open():
-			case t.there.takesWrites() && t.peer.client != nil: // which shows the better copy already
+			case !t.here.open(): // no host can ask the peers
+			case t.there.takesWrites() && t.peer.client != nil: // the pair already shows the better copy
 				var others admin.OtherCopies
 				others, errs[i] = m.Here.AskPeers(ctx, t.here.Directory)
 				t.others.MayWrite = others.MayWrite
@@ -56,7 +56,8 @@ func (s *side) takesWrites() bool { return s.primary() && !replaced(s) }
 func (m *Move) lossOf(ctx context.Context, p *pair, step Step) *admin.Loss {
 	lost := givenUp(p, step)
 	sides := p.here.status.Sides()
-	if lost.Entries == 0 || sides == nil || !sides.CommonExact || sides.Peer != p.peer.Site || !p.there.open() {
+	exactSplitWithPeer := sides != nil && sides.CommonExact && sides.Peer == p.peer.Site
+	if lost.Entries == 0 || !exactSplitWithPeer || !p.there.open() {
 		return lost
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the step needs the rest

@@ -19,10 +19,12 @@ import (
 func (m *Move) observeNamesakes(ctx context.Context) error {
 	for _, p := range m.view.pairs {
 		for i, at := range m.peers {
-			s, name := m.theirs[i].sides[p.name.Path], at.nameOf(p.name)
-			if !m.Back || at == p.peer || !s.primary() || s.drill() || !unrelated(&p.here, &s) {
+			theirs := m.theirs[i].sides[p.name.Path]
+			isNamesake := theirs.primary() && !theirs.drill() && unrelated(&p.here, &theirs)
+			if !m.Back || at == p.peer || !isNamesake {
 				continue
 			}
+			name := at.nameOf(p.name)
 			d, err := api.SharedResolve.At(name.Pool).Call(ctx, at.client, name)
 			if err != nil {
 				return fmt.Errorf("site %s cannot be read: %w", at.Site, err)
@@ -40,7 +42,7 @@ func (m *Move) observeNamesakes(ctx context.Context) error {
 func (p *pair) namesakeSite() *peer {
 	reported := p.peer.client == nil && p.there.primary() && slices.Contains(p.here.status.Namesakes, p.peer.Site)
 	switch {
-	case p.here.status.State == stateResync: // which may be replacing it
+	case p.here.status.State == stateResync: // the resync may be replacing the directory here
 		return nil
 	case p.recreated != nil:
 		return p.recreated
@@ -74,7 +76,9 @@ func (m *Move) compareNamesakes(ctx context.Context) {
 			ours, oursErr := api.WholeSide(ctx, m.Here.HostOnce(p.here.Directory), m.site, m.siteUUID)
 			theirs, theirsErr := api.WholeSide(ctx, at.client.HostOnce(p.copies[at].Directory), at.Site, m.siteUUID)
 			if oursErr == nil && theirsErr == nil {
-				p.here.status.NamesakeSides = []api.Namesake{{PeerAddress: api.PeerAddress{Site: at.Site}, Ours: ours, Theirs: theirs}}
+				p.here.status.NamesakeSides = []api.Namesake{
+					{PeerAddress: api.PeerAddress{Site: at.Site}, Ours: ours, Theirs: theirs},
+				}
 			}
 			return cmp.Or(oursErr, theirsErr)
 		})
@@ -96,7 +100,8 @@ func (g Goal) namesakeSplit(p *pair) *api.Split {
 		if at != p.peer {
 			theirs = p.copies[at]
 		}
-		n.Ours, n.Theirs = p.here.unmeasured(g.site), theirs.unmeasured(at.Site)
+		n.Ours = p.here.unmeasured(g.site)
+		n.Theirs = theirs.unmeasured(at.Site)
 	}
 	n.PeerAddress = api.PeerAddress{Site: at.Site, URL: at.URL, Pool: at.RemotePool}
 	followsPrimary := at != p.peer && !p.here.takesWrites() && p.there.takesWrites()

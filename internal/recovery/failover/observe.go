@@ -57,19 +57,21 @@ func (s *side) drill() bool   { return s.DrillSince != 0 }
 
 // open reports whether a host has the copy open in the role that policy has given it.
 func (s *side) open() bool {
-	return s.State == overview.Mapped && s.status.Role == s.Role && (s.status.Stream != "" || replaced(s))
+	hasJournal := s.status.Stream != "" || replaced(s)
+	return s.State == overview.Mapped && s.status.Role == s.Role && hasJournal
 }
 
 func (s *side) empty() bool { return s.status.Contents != nil && s.status.Contents.Images == 0 }
 
-// gateways returns the clients that have an image open. A command that writes a guest's record is none: it serves no
-// guest, and still seems connected just after it was killed.
+// gateways returns the clients that have an image open, or were evicted. It omits a command that writes a guest's record,
+// which serves no guest, and still seems connected just after it was killed.
 func (s *side) gateways() []api.ClientSummary {
 	if s.status.Contents == nil {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(s.status.Contents.Gateways), func(c api.ClientSummary) bool {
-		return (c.Images == 0 && c.State != api.ClientEvicted) || c.Name == record.ClientName
+		idle := c.Images == 0 && c.State != api.ClientEvicted
+		return idle || c.Name == record.ClientName
 	})
 }
 
@@ -135,6 +137,7 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 	if err != nil {
 		return listing{err: err}
 	}
+
 	reports := overview.FetchReports(ctx, b.Conn(), site.Instances, false)
 	l := listing{sides: map[string]side{}, disks: reports.Disks}
 	readAt := time.Now()
@@ -142,19 +145,23 @@ func list(ctx context.Context, c *admin.Client, scope admin.Scope) listing {
 		l.lacksServer, _ = b.LacksServer(ctx, len(reports.Disks)) // a host checks again before it gives up a journal
 	}
 	full := fullLog(ctx, api.ToSite(b.Conn()), reports.Disks)
+
 	for _, d := range directories {
 		if scope.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) {
-			journal := func(i api.Instance) bool {
+			canHostPrimary := func(i api.Instance) bool {
 				return i.Service == events.ServiceJournal && (i.Node == d.Node || d.Cluster != nil)
 			}
-			l.sides[d.Path] = side{d, reports.Statuses[d.ID].Status, !slices.ContainsFunc(site.Instances, journal), readAt, full}
+			l.sides[d.Path] = side{
+				Directory: d, status: reports.Statuses[d.ID].Status, readAt: readAt, fullLog: full,
+				noJournalService: !slices.ContainsFunc(site.Instances, canHostPrimary),
+			}
 		}
 	}
 	return l
 }
 
-// fullLog describes the disk that is too full for a site to record any change, if there is one. One server answers for the
-// site, and a cluster can do without that one, so it is asked only if no node has room.
+// fullLog describes the disk that is too full for a site to record any change, if there is one. It asks the site's NATS
+// server only if no node has room, because a single server answers, and a cluster can do without that server.
 func fullLog(ctx context.Context, site api.Target, disks map[string]api.Disk) string {
 	for _, d := range disks {
 		if (diskspace.Store{Free: d.FreeBytes, Reserve: d.ReserveBytes}).Admits(diskspace.Recovery) {
@@ -197,6 +204,7 @@ func (m *Move) observe(ctx context.Context) error {
 	if err := cmp.Or(ours.err, err); err != nil {
 		return fmt.Errorf("site %s cannot be read: %w", m.site, err)
 	}
+
 	m.view = combine(m.Scope, ours, m.peers, m.theirs, m.available)
 	m.observeReplaced(ctx)
 	m.observeStandbys(ctx)
@@ -212,7 +220,8 @@ func (m *Move) checkQuorum(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
-	if site, _ := api.SiteInfo.Call(ctx, m.Here, api.Nothing{}); site.NoQuorum { // observe reports a site that does not answer
+	site, _ := api.SiteInfo.Call(ctx, m.Here, api.Nothing{}) // observe reports a site that does not answer
+	if site.NoQuorum {
 		return fault.New(fault.NoQuorum, "this site has no quorum, so it can promote nothing: see `%s`", hints.Command("status"))
 	}
 	return nil
@@ -249,24 +258,32 @@ func (m *Move) fetchAvailable(ctx context.Context) (api.Available, error) {
 func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, available api.Available) view {
 	pairs := map[string]*pair{}
 	silent := ""
-	at := func(path string) *pair {
+	pairAt := func(path string) *pair {
 		if pairs[path] == nil {
-			pairs[path] = &pair{name: events.DirectoryName{Pool: scope.Pool, Path: path}, here: ours.sides[path], peer: peers[0], copies: map[*peer]side{}}
+			pairs[path] = &pair{
+				name: events.DirectoryName{Pool: scope.Pool, Path: path}, here: ours.sides[path], peer: peers[0], copies: map[*peer]side{},
+			}
 		}
 		return pairs[path]
 	}
+
+	// This site's directories start with the peer that they follow, or followed last.
 	for path, s := range ours.sides {
 		last, _ := lists.Find(peers, func(p *peer) bool { return p.Site == cmp.Or(s.status.Primary, s.status.LastPrimary) })
-		at(path).peer = cmp.Or(last, peers[0])
+		pairAt(path).peer = cmp.Or(last, peers[0])
 	}
+
+	// Add the copies of the peers that have a client.
 	for i, p := range peers {
 		if err := theirs[i].err; err != nil {
 			silent = "site " + p.Site + " does not answer (" + err.Error() + ")"
 		}
 		for path, s := range theirs[i].sides {
-			at(path).consider(p, s)
+			pairAt(path).consider(p, s)
 		}
 	}
+
+	// Add what this site knows of its peers. For a peer without a client, that is the only source.
 	for _, row := range available.Directories {
 		if row.Directory == "" {
 			silent = "this site cannot reach site " + row.Site + " (" + row.Error + ")"
@@ -275,8 +292,9 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 		if err != nil || !scope.Has(name) {
 			continue
 		}
-		d := at(name.Path)
-		d.excluded = row.IsRemovedHere() || (row.Tree == "" && covers(available.Trees, name))
+		d := pairAt(name.Path)
+		outsideItsTree := row.Tree == "" && covers(available.Trees, name)
+		d.excluded = row.IsRemovedHere() || outsideItsTree
 		for _, p := range peers {
 			switch {
 			case p.client != nil:
@@ -287,6 +305,7 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 			}
 		}
 	}
+
 	v := view{silent: silent, trees: available.Trees, disks: ours.disks}
 	for _, path := range slices.Sorted(maps.Keys(pairs)) {
 		pairs[path].silent = silent
@@ -297,32 +316,51 @@ func combine(scope admin.Scope, ours listing, peers []*peer, theirs []listing, a
 	return v
 }
 
+// isUnreachable reports whether this site cannot reach another. The row for such a site has no directory.
 func isUnreachable(available api.Available, site string) bool {
-	return slices.ContainsFunc(available.Directories, func(row api.AvailableDirectory) bool { return row.Site == site && row.Directory == "" })
+	return slices.ContainsFunc(available.Directories, func(row api.AvailableDirectory) bool {
+		return row.Site == site && row.Directory == ""
+	})
 }
 
-// consider makes a peer's copy the other side, unless the pair has one that matters more.
+// The ranks of a peer's copy. A pair's other side is the copy with the highest.
+const (
+	rankMissing   = iota
+	rankUnrelated // a drill, an ended replica or a namesake
+	rankReplica
+	rankReplaced
+	rankDemoted
+	rankWriter
+)
+
+// rank says how much a peer's copy matters for the directory here.
+func (p *pair) rank(s *side) int {
+	switch {
+	case !s.exists():
+		return rankMissing
+	case s.drill() || s.ended() || unrelated(&p.here, s):
+		return rankUnrelated
+	case s.takesWrites():
+		return rankWriter
+	case s.status.Demoted:
+		return rankDemoted
+	case s.primary():
+		return rankReplaced
+	}
+	return rankReplica
+}
+
+// consider makes a peer's copy the other side, unless the pair has one that matters more. If the copy that loses also takes
+// writes, its site becomes the rival.
 func (p *pair) consider(at *peer, s side) {
-	rank := func(s *side) int {
-		switch {
-		case !s.exists():
-			return 0
-		case s.drill() || s.ended() || unrelated(&p.here, s):
-			return 1
-		case s.primary() && !replaced(s):
-			return 5
-		case s.status.Demoted:
-			return 4
-		case s.primary():
-			return 3
-		}
-		return 2
-	}
 	p.copies[at] = s
-	if rank(&s) > rank(&p.there) || (rank(&p.there) == 1 && s.primary() && !s.drill()) { // a namesake's primary, not its replica
-		p.peer, p.there, at, s = at, s, p.peer, p.there
+	// Of a namesake, its primary matters, not its replica.
+	overNamesake := p.rank(&p.there) == rankUnrelated && s.primary() && !s.drill()
+	if p.rank(&s) > p.rank(&p.there) || overNamesake {
+		p.peer, at = at, p.peer
+		p.there, s = s, p.there
 	}
-	if s.primary() && !replaced(&s) && rank(&s) > 1 {
+	if s.takesWrites() && p.rank(&s) > rankUnrelated {
 		p.rival = at.Site
 	}
 }

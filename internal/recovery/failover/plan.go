@@ -39,6 +39,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if err := m.lookUntilKnown(ctx); err != nil {
 		return Plan{}, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
 	defer cancel()
 	if m.Force {
@@ -50,7 +51,9 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if err := m.checkOnly(); err != nil {
 		return Plan{}, err
 	}
-	m.checkSpace(m.inspect(ctx), m.discardedSizes(ctx))
+
+	sizes := m.inspect(ctx)
+	m.checkSpace(sizes, m.discardedSizes(ctx))
 	b, err := m.Here.Connect()
 	if err != nil {
 		return Plan{}, err
@@ -61,6 +64,7 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	m.assessConflicts(ctx)
 	m.findForcedPromotions(ctx)
 	m.noteRemovals(ctx)
+
 	m.announced = map[events.DirectoryName]bool{}
 	var steps, dangers Remarks
 	for _, t := range m.tasks {
@@ -76,11 +80,12 @@ func (m *Move) Check(ctx context.Context) (Plan, error) {
 	if m.Force && m.view.silent != "" {
 		m.notes.Add("", "--force moves only what this site has heard of: a directory that it never mirrored is missing")
 	}
-	if !m.Force { // which must not wait for repositories
+	if !m.Force { // a forced move must not wait for backup repositories
 		for _, line := range m.planCarries(ctx) {
 			steps.Add("", line)
 		}
 	}
+
 	plan := Plan{Report: m.report(true), Steps: steps, Dangers: dangers, Urgent: len(m.at(Promote, Force)) > 0}
 	for _, c := range m.carries {
 		plan.addChores(c)
@@ -103,8 +108,12 @@ func (m *Move) lookUntilKnown(ctx context.Context) error {
 	unsure := func(t *task) bool { return unknown(t) || (m.DryRun && t.stalled && !t.wasReady) }
 	for since := time.Now(); time.Since(since) < m.Timeout; {
 		progress, err := m.look(ctx)
-		if err != nil || m.count(unsure) == 0 || (len(m.at(Promote)) > 0 && !m.Back && !m.DryRun && len(m.at(Blocked)) == 0) {
+		if err != nil || m.count(unsure) == 0 {
 			return err
+		}
+		isRealFailover := !m.Back && !m.DryRun
+		if isRealFailover && len(m.at(Promote)) > 0 && len(m.at(Blocked)) == 0 { // the guests of a demoted directory wait
+			return nil
 		}
 		if progress && m.count(unknown) > 0 { // the long sync of one directory does not help a stalled one
 			since = time.Now()
@@ -122,14 +131,20 @@ func (m *Move) lookUntilKnown(ctx context.Context) error {
 	return nil
 }
 
-func (t *task) block(d decision) { t.decision, t.step, t.blockedRounds = d, Blocked, 2 }
+// block makes d an obstacle that counts at once, as if two rounds had seen it.
+func (t *task) block(d decision) {
+	t.decision = d
+	t.step = Blocked
+	t.blockedRounds = 2
+}
 
 const keptText = "left out, because its replica was removed here; to use the copy that was kept, bring it back, and fail over again"
 
 func bringBack(d api.Directory) hints.Step { return hints.Here("mirror", "add", d.Pool+d.Path) }
 
+// nothingFound returns the error for a scope that has no directory to move.
 func (m *Move) nothingFound() error {
-	switch tree := (admin.Scope{DirectoryName: m.Scope.DirectoryName, Tree: true}); {
+	switch {
 	case len(m.kept) > 0:
 		names := lists.Map(m.kept, func(d api.Directory) string { return d.Name })
 		return fault.New(fault.NotFound, "%s: `%s`", Remark{Text: keptText, Names: names}, bringBack(m.kept[0]))
@@ -138,6 +153,7 @@ func (m *Move) nothingFound() error {
 	case m.Scope.Tree:
 		return fault.New(fault.NotFound, "%s matches no directory at any site", m.Scope)
 	default:
+		tree := admin.Scope{DirectoryName: m.Scope.DirectoryName, Tree: true}
 		return fault.New(fault.NotFound, "no site has a directory %s; write %s for those below it", m.Scope, tree)
 	}
 }
@@ -145,7 +161,6 @@ func (m *Move) nothingFound() error {
 // intention describes all that is going to happen to a directory.
 func (t *task) intention(discard bool) string {
 	from := t.peer.Site
-	change := "demote at " + from + ", promote here"
 	switch t.step {
 	case Add:
 		return "copy from " + from + ", then switch"
@@ -165,7 +180,7 @@ func (t *task) intention(discard bool) string {
 	case Wait, Unknown:
 		return "wait (" + t.why + "), then switch"
 	case Switch:
-		return change
+		return "demote at " + from + ", promote here"
 	case Promote:
 		return "promote here what is primary nowhere"
 	case Force:
@@ -188,7 +203,8 @@ func (t *task) danger(discard bool) string {
 	case t.step == Force && t.others.Better.IsPassive():
 		return admin.MoreAtText(t.others.Better.Site)
 	case t.step == Force && t.leavesPrimary():
-		return "site " + cmp.Or(t.others.Better.Site, t.peer.Site) + " answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
+		return "site " + cmp.Or(t.others.Better.Site, t.peer.Site) +
+			" answers and is still primary, so its guests' further writes will be missing here; without --force nothing is lost"
 	case t.step == Overrule:
 		return "what guests wrote at site " + t.peer.Site + " leaves their disks, and stays only in conflict images there"
 	case t.resyncs() && sides != nil && writtenAfter(sides) != api.WrittenNo:
@@ -197,6 +213,7 @@ func (t *task) danger(discard bool) string {
 	return ""
 }
 
+// noteSettings notes how the settings of a directory and its peer affect the move.
 func (m *Move) noteSettings(t *task) {
 	if !t.moves || t.step == Blocked {
 		return
@@ -239,6 +256,7 @@ func (m *Move) inspect(ctx context.Context) map[*task]uint64 {
 			bySite[m.Here] = append(bySite[m.Here], t.here.Directory)
 		}
 	}
+
 	for site, directories := range bySite {
 		for _, a := range admin.CallHosts(ctx, site, directories, api.ImageList) {
 			t := m.byPath[a.Directory.Path]
@@ -267,11 +285,13 @@ func (m *Move) sources() []*peer {
 	})
 }
 
+// planCarries plans what has to be carried over from the other sites along with the directories, and describes it.
 func (m *Move) planCarries(ctx context.Context) (lines []string) {
 	for _, p := range m.sources() {
 		for _, scope := range m.movedScopes() {
 			carry := m.Here.PlanCarry(ctx, scope, admin.CarrySource{Client: p.client, Site: p.Site, Pool: p.RemotePool})
-			m.carries, lines = append(m.carries, carry), append(lines, carry.Lines()...)
+			m.carries = append(m.carries, carry)
+			lines = append(lines, carry.Lines()...)
 		}
 	}
 	return lines
@@ -279,21 +299,25 @@ func (m *Move) planCarries(ctx context.Context) (lines []string) {
 
 // obstacle returns an error about the directories that hold the move up, or nil if all are done.
 func (m *Move) obstacle() error {
-	for _, holdsUp := range []func(*task) bool{
+	mostSeriousFirst := []func(*task) bool{
 		func(t *task) bool { return t.failed() || t.blocked() },
 		func(t *task) bool { return !t.prepared() },
 		func(t *task) bool { return !t.ended() },
-	} {
-		if first, found := lists.Find(m.tasks, holdsUp); found {
-			code, why := first.cause()
-			if first.remedy != nil {
-				why += ": `" + hints.Line(lists.Map(first.remedy, m.narrowed)).String() + "`"
-			}
-			if n := m.count(holdsUp); n > 1 {
-				return fault.New(code, "%s and %d more: %s", first.name, n-1, why)
-			}
-			return fault.New(code, "%s: %s", first.name, why)
+	}
+	for _, holdsUp := range mostSeriousFirst {
+		first, found := lists.Find(m.tasks, holdsUp)
+		if !found {
+			continue
 		}
+		code, why := first.cause()
+		if first.remedy != nil {
+			remedy := hints.Line(lists.Map(first.remedy, m.narrowed))
+			why += ": `" + remedy.String() + "`"
+		}
+		if n := m.count(holdsUp); n > 1 {
+			return fault.New(code, "%s and %d more: %s", first.name, n-1, why)
+		}
+		return fault.New(code, "%s: %s", first.name, why)
 	}
 	return nil
 }

@@ -57,7 +57,8 @@ func (r *Remark) offer(line hints.Line) {
 // Remarks has each text once.
 type Remarks []Remark
 
-// Add ignores what is empty. The steps make one command.
+// Add adds a name and a command to the remark with a text. The steps make one command. An empty text adds nothing, and
+// an empty name or command is left out.
 func (all *Remarks) Add(name, text string, steps ...hints.Step) {
 	if text == "" {
 		return

@@ -14,7 +14,7 @@ import (
 // ended reports whether the copy is a replica whose primary has removed the directory.
 func (s *side) ended() bool { return s.Ended != nil || s.status.Ending }
 
-// decideEnded is for a name that an ended replica has. No move revives that.
+// decideEnded is for a name that an ended replica has, here or at the other site. No move revives an ended replica.
 func (g Goal) decideEnded(p *pair) decision {
 	switch {
 	case p.here.primary():
@@ -45,21 +45,22 @@ func (m *Move) observeRemovals(ctx context.Context) {
 	if m.Force || m.view.silent != "" {
 		return
 	}
-	left := slices.DeleteFunc(slices.Clone(m.view.pairs), func(p *pair) bool { return p.here.ended() || !p.hasLostItsPrimary() })
-	histories := lists.Map(left, func(p *pair) string { return p.here.status.History })
+	orphans := slices.DeleteFunc(slices.Clone(m.view.pairs), func(p *pair) bool { return p.here.ended() || !p.hasLostItsPrimary() })
+	histories := lists.Map(orphans, func(p *pair) string { return p.here.status.History })
 	for _, at := range m.peers {
 		if at.client == nil {
 			continue
 		}
 		filter := api.SharedFilter{Pool: at.scopeOf(m.Scope).Pool, Removed: histories, Revived: true}
 		removals, _ := api.Removals(ctx, at.client, filter) // without a record, the directory is an obstacle
-		for i, p := range left {
+		for i, p := range orphans {
 			_, hasCopy := p.copies[at]
 			replacement := cmp.Or(p.here.status.Replaced, &api.Replacement{}) // for a replica, a removal of any time counts
 			p.removal = cmp.Or(p.removal, replacement.RemovalAmong(removals, histories[i], hasCopy))
 		}
 	}
-	for _, p := range left {
+
+	for _, p := range orphans {
 		if replaced(&p.here) {
 			p.removal = cmp.Or(p.removal, p.here.status.Replaced.Removed)
 		}
@@ -69,7 +70,9 @@ func (m *Move) observeRemovals(ctx context.Context) {
 
 // revives reports whether the operator keeps this site's copy of directories that the command names one by one.
 func (g Goal) revives() bool {
-	return g.Keep != "" && g.Keep == g.site && (!g.Scope.Tree || len(g.Only) > 0)
+	keepsOurs := g.Keep != "" && g.Keep == g.site
+	namesEachDirectory := !g.Scope.Tree || len(g.Only) > 0
+	return keepsOurs && namesEachDirectory
 }
 
 // decideRemoved is for a directory that another site has removed. The copy here may be the last of its data.
@@ -117,15 +120,20 @@ func (m *Move) noteRemovals(ctx context.Context) {
 	}
 }
 
-// noteRemovalsAt asks one site. Where that site is primary again, the removal belongs to an earlier outage.
+// noteRemovalsAt is noteRemovals for one site. sides returns that site's copy of a directory, and the other one. It skips
+// a directory of which the site is primary again, because that removal belongs to an earlier outage.
 func (m *Move) noteRemovalsAt(ctx context.Context, site *admin.Client, pool string, sides func(*task) (own, other side)) {
 	var histories []string
 	for _, t := range m.tasks {
-		if own, other := sides(t); t.step != Skip && !t.isNeeded && !own.primary() && other.primary() {
+		own, other := sides(t)
+		primaryOnlyElsewhere := !own.primary() && other.primary()
+		if t.step != Skip && !t.isNeeded && primaryOnlyElsewhere {
 			histories = append(histories, cmp.Or(other.status.History, own.status.History))
 		}
 	}
-	removed, _ := api.Removals(ctx, site, api.SharedFilter{Pool: pool, Removed: histories, Revived: true}) // only a note depends on it
+
+	filter := api.SharedFilter{Pool: pool, Removed: histories, Revived: true}
+	removed, _ := api.Removals(ctx, site, filter) // only a note depends on it
 	slices.SortFunc(removed, func(a, b api.SharedDirectory) int { return cmp.Compare(a.Path, b.Path) })
 	for _, d := range removed {
 		if t := m.byPath[d.Path]; t != nil {

@@ -82,12 +82,17 @@ type Gateway struct {
 func (m *Move) settle(ctx context.Context) {
 	recovers := func(t *task) bool { return t.step == Done && t.here.status.Recovery != nil }
 	pending := func(t *task) bool {
-		away := slices.ContainsFunc(t.expected, func(c api.ClientSummary) bool { return c.State == api.ClientConnected && !t.connected(c) })
-		unchecked := t.peer.client == nil && slices.ContainsFunc(t.here.gateways(), func(c api.ClientSummary) bool { return !t.connected(c) })
-		return recovers(t) || (!m.Force && t.step == Done && t.moves && (away || unchecked || (t.peer.Direction == events.ReceiveAndSend && !t.followed())))
+		if recovers(t) {
+			return true
+		}
+		movedInOrder := !m.Force && t.step == Done && t.moves
+		return movedInOrder && t.awaitsFollowers()
 	}
+
 	for began := time.Now(); m.count(pending) > 0; {
-		if waited := time.Since(began); waited > m.Timeout || (waited > m.Timeout/3 && m.count(recovers) == 0) {
+		// Only the recovery of gateways' writes gets the whole timeout.
+		waited := time.Since(began)
+		if waited > m.Timeout || (waited > m.Timeout/3 && m.count(recovers) == 0) {
 			return
 		}
 		m.Progress("waiting for gateways and replicas", len(m.tasks)-m.count(pending), len(m.tasks))
@@ -98,6 +103,21 @@ func (m *Move) settle(ctx context.Context) {
 	}
 }
 
+// awaitsFollowers reports whether a gateway or the other site has yet to follow a directory that has moved here.
+func (t *task) awaitsFollowers() bool {
+	isAway := func(c api.ClientSummary) bool { return !t.connected(c) }
+	wasConnectedAndIsAway := func(c api.ClientSummary) bool { return c.State == api.ClientConnected && isAway(c) }
+	if slices.ContainsFunc(t.expected, wasConnectedAndIsAway) {
+		return true
+	}
+	// Without a client, the move has not seen which gateways were connected at the other site.
+	if t.peer.client == nil && slices.ContainsFunc(t.here.gateways(), isAway) {
+		return true
+	}
+	return t.peer.Direction == events.ReceiveAndSend && !t.followed()
+}
+
+// connected reports whether a gateway is connected here, or has no image open and so need not come.
 func (t *task) connected(c api.ClientSummary) bool {
 	now, open := lists.Find(t.here.gateways(), func(now api.ClientSummary) bool { return now.ID == c.ID })
 	return !open || now.State == api.ClientConnected
@@ -105,12 +125,14 @@ func (t *task) connected(c api.ClientSummary) bool {
 
 // followed reports whether the other site has a replica of what is primary here.
 func (t *task) followed() bool {
-	// A new primary assumes that the old one follows.
-	if s := &t.there.status; t.there.open() && s.State != stateResync && s.Position.Position.Tag() != t.here.status.Tag {
+	// A new primary assumes that the old one follows, so its list of replicas counts only once the other site has its tag.
+	theirs := &t.there.status
+	if t.there.open() && theirs.State != stateResync && theirs.Position.Position.Tag() != t.here.status.Tag {
 		return false
 	}
 	return slices.ContainsFunc(t.here.status.Replicas, func(r api.Replica) bool {
-		return r.Site == t.peer.Site && (r.State == api.ReplicaFollowing || r.State == api.ReplicaLagging || r.State == api.ReplicaSyncing)
+		follows := r.State == api.ReplicaFollowing || r.State == api.ReplicaLagging || r.State == api.ReplicaSyncing
+		return r.Site == t.peer.Site && follows
 	})
 }
 
@@ -119,7 +141,8 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Timeout)
 	defer cancel()
 	_, err := m.look(ctx)
-	if failure = cmp.Or(failure, err); failure == nil {
+	failure = cmp.Or(failure, err)
+	if failure == nil {
 		failure = m.obstacle()
 	}
 	r := m.report(false)
@@ -129,7 +152,8 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 	if err != nil || len(m.at(Done)) == 0 {
 		return r, failure
 	}
-	if m.Force {
+
+	if m.Force { // Check has left this out
 		m.planCarries(ctx)
 	}
 	for _, c := range m.carries {
@@ -137,8 +161,9 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 		r.Schedules = append(r.Schedules, done.Schedules...)
 		r.addChores(done)
 	}
+	wholeScopeMoved := !m.Force && len(m.Only) == 0 && failure == nil
 	for _, p := range m.sources() {
-		if !m.Force && len(m.Only) == 0 && failure == nil && p.Direction == events.ReceiveAndSend {
+		if wholeScopeMoved && p.Direction == events.ReceiveAndSend {
 			m.followTrees(ctx, p, &r.Left)
 		}
 	}
@@ -147,7 +172,8 @@ func (m *Move) finish(ctx context.Context, failure error) (Report, error) {
 
 func (r *Report) addChores(c admin.Carry) {
 	for _, chore := range c.Left {
-		if left := r.Left.of(chore.Text); chore.Command != "" && !slices.Contains(left.Commands, chore.Command) {
+		left := r.Left.of(chore.Text)
+		if chore.Command != "" && !slices.Contains(left.Commands, chore.Command) {
 			left.Commands = append(left.Commands, chore.Command)
 		}
 	}
@@ -159,11 +185,13 @@ func (m *Move) followTrees(ctx context.Context, p *peer, left *Remarks) {
 	for _, tree := range treesWithin(m.Scope, m.view.trees) {
 		there := p.scopeOf(tree)
 		if p.client == nil || follow(ctx, p.client, there.DirectoryName) != nil {
-			left.Add("", "new directories get a replica only if site "+p.Site+" follows their tree", p.place().Step("mirror", "add", there.String()))
+			left.Add("", "new directories get a replica only if site "+p.Site+" follows their tree",
+				p.place().Step("mirror", "add", there.String()))
 		}
 	}
 }
 
+// follow makes a site follow a tree, unless it does so already.
 func follow(ctx context.Context, at *admin.Client, root events.DirectoryName) error {
 	available, err := api.MirrorAvailable.Call(ctx, at, api.PoolFilter{Pool: root.Pool})
 	if err != nil || covers(available.Trees, root) { // following it again would end its exclusions
@@ -185,6 +213,7 @@ func treesWithin(scope admin.Scope, followed []api.Tree) (trees []admin.Scope) {
 	return trees
 }
 
+// report describes each directory, and what is left for the operator. With planned, the results are predictions.
 func (m *Move) report(planned bool) Report {
 	r := Report{Site: m.site, Scope: m.Scope.String(), Notes: m.notes, Left: Remarks{}}
 	for _, d := range m.kept {
@@ -195,11 +224,14 @@ func (m *Move) report(planned bool) Report {
 		switch o.Result {
 		case Promoted, Forced, AlreadyPrimary:
 			o.Own = t.isOwn()
-			o.Gateways, o.NewConflicts = t.gateways(), m.Back && t.hasNewConflicts()
+			o.Gateways = t.gateways()
+			o.NewConflicts = m.Back && t.hasNewConflicts()
 			o.ConflictImages = lists.Map(t.here.status.Conflicts, func(c api.ConflictImage) string { return c.Image })
 			if t.moves {
-				untraced := m.Discard && !slices.Contains(t.steps, Yield) && !slices.Contains(t.steps, Add) // a killed move may have discarded writes
-				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: !m.Force && !untraced && (!m.Back || !o.NewConflicts)})
+				// If this run has recorded no loss, an earlier run that was killed may still have given something up.
+				mayHaveDiscarded := m.Discard && !slices.Contains(t.steps, Yield) && !slices.Contains(t.steps, Add)
+				nothingLost := !m.Force && !mayHaveDiscarded && !o.NewConflicts
+				o.Lost = cmp.Or(t.lost, &admin.Loss{Known: nothingLost})
 			}
 			if t.here.primary() { // else this site has not answered since the promotion
 				m.leaveForGuests(t, o, &r.Left)
@@ -209,7 +241,8 @@ func (m *Move) report(planned bool) Report {
 		case Planned:
 			o.Lost = t.expectedLoss()
 			if p, found := lists.Find(m.peers, func(p *peer) bool { return p.Site == o.Lost.MoreAt }); found {
-				r.Left.Add(o.Directory, "see what a fail-over at site "+p.Site+" loses", p.place().Step("failover", argument(p.scopeOf(m.Scope)), "--force", "--dry-run"))
+				dryRun := p.place().Step("failover", argument(p.scopeOf(m.Scope)), "--force", "--dry-run")
+				r.Left.Add(o.Directory, "see what a fail-over at site "+p.Site+" loses", dryRun)
 			}
 		case Skipped:
 			o.Reason = t.why
@@ -229,12 +262,14 @@ func (m *Move) report(planned bool) Report {
 		}
 		r.Directories = append(r.Directories, o)
 	}
+
 	m.offerChoices(&r)
 	m.offerWaysPastRemovals(&r.Left)
 	m.condense(r.Left)
 	return r
 }
 
+// expectedLoss returns what the directory's next step would give up.
 func (t *task) expectedLoss() *admin.Loss {
 	switch t.step {
 	case Force:
@@ -246,7 +281,12 @@ func (t *task) expectedLoss() *admin.Loss {
 	}
 }
 
+// result returns what has become of the directory. With planned, nothing has been done to it yet.
 func (t *task) result(planned bool) Result {
+	demotedByThisMove := t.demoted && !t.here.primary()
+	primaryNowhere := !t.here.primary() && !t.there.primary()
+	awaitsPromotion := t.step == Promote || (t.here.status.Demoted && t.wasReady)
+
 	switch {
 	case t.step == Skip:
 		return Skipped
@@ -258,7 +298,7 @@ func (t *task) result(planned bool) Result {
 		return Promoted
 	case t.rolledBack:
 		return RolledBack
-	case t.demoted && !t.here.primary(), !planned && !t.here.primary() && !t.there.primary() && (t.step == Promote || (t.here.status.Demoted && t.wasReady)):
+	case demotedByThisMove, !planned && primaryNowhere && awaitsPromotion:
 		return NoPrimary
 	case t.step == Blocked:
 		return Refused
@@ -268,10 +308,12 @@ func (t *task) result(planned bool) Result {
 	return NotMoved
 }
 
+// gateways describes the directory's gateways at this site. It omits an evicted one whose guests get no errors.
 func (t *task) gateways() []Gateway {
 	failing := overview.FailingClients(t.here.status.ClientsStatus)
 	superseded := func(c api.ClientSummary) bool { return c.State == api.ClientEvicted && !failing[c.ID] }
-	return lists.Map(slices.DeleteFunc(slices.Clone(t.here.gateways()), superseded), func(c api.ClientSummary) Gateway {
+	current := slices.DeleteFunc(slices.Clone(t.here.gateways()), superseded)
+	return lists.Map(current, func(c api.ClientSummary) Gateway {
 		lost := failing[c.ID]
 		return Gateway{Name: c.Name, Followed: c.State == api.ClientConnected && !lost, LostWrites: lost}
 	})
@@ -298,7 +340,8 @@ func (m *Move) leaveForGuests(t *task, o Outcome, left *Remarks) {
 		left.Add(o.Directory, what+"; copy what you need, and remove them", hints.Here("image", "list", "--conflicts", argument(m.Scope)))
 	}
 	if t.sent == Overrule && (!t.lost.Known || t.lost.Entries > 0) {
-		left.Add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images", t.peer.place().Step("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))
+		left.Add(o.Directory, "site "+t.peer.Site+" keeps the writes that it gives up as conflict images",
+			t.peer.place().Step("image", "list", "--conflicts", argument(t.peer.scopeOf(m.Scope))))
 	}
 }
 
@@ -309,17 +352,22 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 	name := t.name.String()
 	site := former.Site
 	back := former.place().Step("failback", argument(former.scopeOf(m.Scope)))
+	namesakeThere := unrelated(&t.here, &t.there) && t.there.status.State != stateResync
+
 	switch {
 	case former.Direction != events.ReceiveAndSend:
-		left.Add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies", hints.Here("mirror", "peer", "list", m.Scope.Pool))
-	case former == t.peer && (t.there.drill() || (unrelated(&t.here, &t.there) && t.there.status.State != stateResync)):
+		left.Add("", "no replica at the former primary's site: pair the sites as rx-tx, and keep guests away from the old copies",
+			hints.Here("mirror", "peer", "list", m.Scope.Pool))
+	case former == t.peer && (t.there.drill() || namesakeThere):
 		left.Add(name, "site "+site+" cannot follow it, because it has an unrelated directory of the same name; see both", t.details())
 	case t.there.primary() && !t.replacedThere():
 		target := t.targetThere()
-		if m.count(func(t *task) bool { return t.step != Done || unrelated(&t.here, &t.there) }) == 0 {
+		mustStayThere := func(t *task) bool { return t.step != Done || unrelated(&t.here, &t.there) }
+		if m.count(mustStayThere) == 0 {
 			target = argument(t.peer.scopeOf(m.Scope))
 		}
-		left.Add(name, "site "+site+" is primary too; demote it, so that its gateways come here", t.peer.place().Step("mirror", "demote", target))
+		left.Add(name, "site "+site+" is primary too; demote it, so that its gateways come here",
+			t.peer.place().Step("mirror", "demote", target))
 	case lost != nil && t.isOwn():
 		left.Add(name, "primary here all along; without site "+site+" there is no current replica")
 	case lost != nil:
@@ -331,7 +379,7 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 		if lost != t.peer && t.replacedThere() {
 			left.Add(name, "site "+t.peer.Site+" has another history, and does not follow this site", t.peer.place().Step("status"))
 		}
-	case t.followed():
+	case t.followed(): // nothing is left to do
 	case t.there.strayed() && t.sent != Overrule:
 		m.leaveResync(t, t.peer, left)
 	case t.replacedThere() && m.comesBack: // a fail-back of the scope would undo this one
@@ -339,14 +387,17 @@ func (m *Move) leaveForSites(t *task, left *Remarks) {
 	case t.replacedThere() || (t.here.splitWith(site) && t.sent != Overrule):
 		left.Add(name, "site "+site+" has another history, and does not follow this site", back)
 	case t.peer.client != nil && !t.there.exists() && t.silent == "":
-		left.Add(name, "site "+site+" has no copy of it; mirror it, unless that site has removed it on purpose", t.peer.place().Step("mirror", "add", t.targetThere()))
+		left.Add(name, "site "+site+" has no copy of it; mirror it, unless that site has removed it on purpose",
+			t.peer.place().Step("mirror", "add", t.targetThere()))
 	default:
 		left.Add(name, "site "+site+" does not follow it yet", hints.Here("mirror", "status", m.Scope.Pool))
 	}
+
 	if t.unrecorded {
 		left.Add("", "this site runs release 0.3.0 or older, which cannot record a fail-over: site "+site+" returns as a primary, so keep guests away from it")
 		if t.degraded {
-			left.Add(name, "flushes no longer wait for a replica; change that back when there is one", hints.Here("mirror", "set", name, "--synchronous", "--when-away", "wait"))
+			left.Add(name, "flushes no longer wait for a replica; change that back when there is one",
+				hints.Here("mirror", "set", name, "--synchronous", "--when-away", "wait"))
 		}
 	}
 }

@@ -21,8 +21,9 @@ func (s *side) nodes() []string {
 
 // checkMirroring returns d, unless this site has to follow the other for that step, and cannot.
 func (g Goal) checkMirroring(p *pair, d decision) decision {
+	mustFollow := slices.Contains([]Step{Add, Yield, Resync, Wait, Switch}, d.step) || (d.step == Unknown && p.there.primary())
 	switch {
-	case !slices.Contains([]Step{Add, Yield, Resync, Wait, Switch}, d.step) && (d.step != Unknown || !p.there.primary()):
+	case !mustFollow:
 	case g.mirroringOff:
 		return because(Blocked, "mirroring of its pool is off here").try(hints.Here("mirror", "enable", p.name.Pool))
 	case p.peer.mirroringOff:
@@ -34,12 +35,17 @@ func (g Goal) checkMirroring(p *pair, d decision) decision {
 
 // checkNodes returns d, unless this site lacks the nodes for that step.
 func checkNodes(p *pair, d decision) decision {
-	c := p.here.Cluster
+	cluster := p.here.Cluster
+	resyncs := d.step == Yield || d.step == Resync
+	awaitsResync := d.step == Wait && p.here.status.State == stateResync
+	needsNewJournal := d.step == Add || resyncs || awaitsResync
+	needsQuorum := cluster != nil && (resyncs || d.step == Switch)
+
 	switch {
-	case p.lacksServer && (d.step == Add || d.step == Yield || d.step == Resync || (d.step == Wait && p.here.status.State == stateResync)):
+	case p.lacksServer && needsNewJournal:
 		return because(Blocked, "it needs a new journal, and this cluster cannot create one: start the node that is away, or replace it").
 			as(fault.NotReady).try(hints.Here("status"))
-	case c != nil && (d.step == Yield || d.step == Resync || d.step == Switch) && lists.Count(c.Nodes, isRunningMaster) < c.Quorum:
+	case needsQuorum && lists.Count(cluster.Nodes, isRunningMaster) < cluster.Quorum:
 		return because(Blocked, "too few of its masters run here, so it would take no writes").
 			as(fault.NotReady).try(hints.Here("cluster", "status", p.target()))
 	case d.step == Switch && p.standbys.lacking > 0:
@@ -52,11 +58,16 @@ func checkNodes(p *pair, d decision) decision {
 // checkLogSpace returns d, unless a site has no space to record the change of roles to which d leads. A real run tries the
 // promotion of a demoted directory all the same, because its failure gives the directory back to the other site.
 func (g Goal) checkLogSpace(p *pair, d decision) decision {
-	switches := d.step == Switch || (g.announced == nil && !g.Force && slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step))
+	planning := g.announced == nil
+	leadsToSwitch := !g.Force && slices.Contains([]Step{Add, Yield, Resync, Wait}, d.step)
+	switches := d.step == Switch || (planning && leadsToSwitch)
+	changesRoleHere := (switches && !g.Discard) || (d.step == Promote && g.DryRun) || d.step == Force
+	changesRoleThere := (switches && p.there.primary()) || d.step == Overrule
+
 	switch {
-	case p.here.fullLog != "" && ((switches && !g.Discard) || (d.step == Promote && g.DryRun) || d.step == Force):
+	case p.here.fullLog != "" && changesRoleHere:
 		return because(Blocked, "%s; free space on that disk, or enlarge it", p.here.fullLog).as(fault.NoSpace).try(hints.Here("df"))
-	case p.there.fullLog != "" && ((switches && p.there.primary()) || d.step == Overrule):
+	case p.there.fullLog != "" && changesRoleThere:
 		return because(Blocked, "at site %s, %s; free space on that disk, or enlarge it", p.peer.Site, p.there.fullLog).
 			as(fault.NoSpace).try(p.peer.place().Step("df"))
 	}
@@ -67,17 +78,19 @@ func (g Goal) checkLogSpace(p *pair, d decision) decision {
 // images.
 func (t *task) needsCopy() bool {
 	lost := givenUp(t.pair, Resync)
-	return t.step == Add || t.step == Resync || (t.step == Yield && (!lost.Known || lost.Entries > 0))
+	mayHaveOwnWrites := !lost.Known || lost.Entries > 0
+	return t.step == Add || t.step == Resync || (t.step == Yield && mayHaveOwnWrites)
 }
 
 // checkSpace blocks the directories that have to be copied, unless all of them fit, at each node and in all. sizes has
 // the bytes of their new copies, and freed those of the old ones that are discarded.
 func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
-	const site = ""
+	const site = "" // the key of the site's total, and the node of a directory that is not placed yet
 	needed := map[string]uint64{}
 	room := map[string]uint64{}
 	for node, d := range m.view.disks {
-		room[node] = d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
+		floor := d.ReserveBytes * 3 / 2 // where background work stops
+		room[node] = d.FreeBytes - min(d.FreeBytes, floor)
 		room[site] += room[node]
 	}
 	for t := range freed {
@@ -86,6 +99,7 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 			room[site] += staged
 		}
 	}
+
 	for t, size := range sizes {
 		growth := size - min(size, freed[t])
 		for _, node := range t.here.nodes() {
@@ -103,13 +117,19 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 			return
 		}
 	}
+
+	// Everything fits in the end. Find the directories whose old and new copies do not fit side by side meanwhile.
 	for t, old := range freed {
 		t.tight = slices.ContainsFunc(t.here.nodes(), func(node string) bool {
 			free, known := room[node]
-			return known && min(old, sizes[t]) > min(free-needed[node], room[site]-needed[site])
+			overlap := min(old, sizes[t])
+			spare := min(free-needed[node], room[site]-needed[site])
+			return known && overlap > spare
 		})
 		// The sizes are estimates. Without this, a resync that has not fitted could be planned again and again.
-		t.tight = t.tight || (t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1))
+		if t.here.resyncLacksSpace() && (len(t.here.nodes()) == 1 || len(m.abandoned) == 1) {
+			t.tight = true
+		}
 		if t.tight && len(t.here.nodes()) > 1 { // a standby is rebuilt next to its old copy
 			t.block(because(Blocked, "it has standbys, so each of its nodes needs room for a second copy; free space, or keep one copy for now with `cluster set --masters 1 --slaves 0`").
 				as(fault.NoSpace).try(hints.Here("df")))
@@ -117,6 +137,7 @@ func (m *Move) checkSpace(sizes, freed map[*task]uint64) {
 	}
 }
 
+// blockForSpace blocks all directories in sizes, because a node lacks room for them. An empty node means the whole site.
 func (m *Move) blockForSpace(sizes map[*task]uint64, node string, needed, room uint64) {
 	where := "this site"
 	if node != "" {

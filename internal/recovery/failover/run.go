@@ -110,11 +110,13 @@ type task struct {
 
 func (t *task) failed() bool { return t.step != Done && t.attempts >= attemptsMax }
 
+// blocked reports whether two rounds in a row have seen an obstacle. A single round can see a state that never existed.
 func (t *task) blocked() bool { return t.step == Blocked && t.blockedRounds > 1 }
 
 // ended reports whether the move has nothing more to do or to wait for.
 func (t *task) ended() bool {
-	return t.step == Done || t.step == Skip || t.failed() || (t.blocked() && !t.passing)
+	blockedForGood := t.blocked() && !t.passing
+	return t.step == Done || t.step == Skip || t.failed() || blockedForGood
 }
 
 // New finds the sites of a move. The caller must close it.
@@ -130,12 +132,16 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.site, m.siteUUID = site.Name, site.UUID
+
+	m.site = site.Name
+	m.siteUUID = site.UUID
 	for _, p := range all {
 		if p.URL != "" && !p.SameSite {
 			m.peers = append(m.peers, &peer{Peer: p})
 		}
 	}
+	keepsPeer := slices.ContainsFunc(m.peers, func(p *peer) bool { return p.Site == m.Keep })
+
 	switch {
 	case m.peers == nil && m.Force: // the lost site may have been removed as a peer
 		m.peers = []*peer{{Peer: api.Peer{Site: "?"}}}
@@ -145,7 +151,7 @@ func New(ctx context.Context, cfg Config) (*Move, error) {
 			m.site, m.Scope.Pool, hints.Command("mirror", "peer", "list", m.Scope.Pool))
 	case m.Discard && m.Keep == m.site:
 		return nil, fault.New(fault.Usage, "--discard gives up the history of this site, and --keep %s keeps it", m.site)
-	case m.Keep != "" && m.Keep != m.site && !slices.ContainsFunc(m.peers, func(p *peer) bool { return p.Site == m.Keep }):
+	case m.Keep != "" && m.Keep != m.site && !keepsPeer:
 		return nil, fault.New(fault.Usage, "--keep %.100q: that is neither this site (%s) nor a peer of pool %s", m.Keep, m.site, m.Scope.Pool)
 	}
 	return m, m.connect(ctx)
@@ -159,8 +165,8 @@ func (m *Move) withPeerTimeout(ctx context.Context) (context.Context, context.Ca
 	return context.WithCancel(ctx)
 }
 
-// identify returns the site that a client leads to, or closes the client. Connecting cannot be cancelled, so that may
-// outlast the call.
+// identify returns the site that a client leads to. If it fails, the client is closed. Connecting cannot be cancelled, so
+// a goroutine connects, and may close the client only after identify has returned.
 func (m *Move) identify(ctx context.Context, c *admin.Client) (api.Site, error) {
 	timeout := m.Timeout
 	if m.Force {
@@ -171,6 +177,7 @@ func (m *Move) identify(ctx context.Context, c *admin.Client) (api.Site, error) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	var site api.Site
 	answered := make(chan error)
 	go func() {
@@ -197,25 +204,29 @@ func (m *Move) identify(ctx context.Context, c *admin.Client) (api.Site, error) 
 func (m *Move) connect(ctx context.Context) error {
 	if m.From != nil {
 		site, err := m.identify(ctx, m.From)
-		switch p, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == site.UUID }); {
+		p, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == site.UUID })
+		switch {
 		case found:
 			p.client = m.From
 		case err == nil:
 			m.From.Close()
-			return fault.New(fault.Usage, "--from-context leads to site %s (%s), which site %s does not follow in pool %s", site.Name, site.UUID, m.site, m.Scope.Pool)
+			return fault.New(fault.Usage, "--from-context leads to site %s (%s), which site %s does not follow in pool %s",
+				site.Name, site.UUID, m.site, m.Scope.Pool)
 		case !m.Force:
 			return err
 		}
 	}
+
 	for _, p := range m.peers {
 		for _, c := range m.Find(p.Peer) {
 			if p.client != nil {
 				break
 			}
-			switch site, err := m.identify(ctx, c); {
+			site, err := m.identify(ctx, c)
+			switch {
 			case site.UUID == p.Peer.Peer:
 				p.client = c
-			case err == nil:
+			case err == nil: // it leads to another site
 				c.Close()
 			case !m.Force:
 				m.notes.Add("", err.Error())
@@ -224,8 +235,10 @@ func (m *Move) connect(ctx context.Context) error {
 		if p.client == nil {
 			continue
 		}
+
+		// Note the addresses of the peer's other peers. Without them, more gateways count as refused.
 		asking, cancel := m.withPeerTimeout(ctx)
-		theirs, _ := api.PeerList.Call(asking, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool}) // without it, more gateways count as refused
+		theirs, _ := api.PeerList.Call(asking, p.client, api.Pool{Pool: p.scopeOf(m.Scope).Pool})
 		cancel()
 		for _, other := range theirs {
 			if other.Peer != m.siteUUID {
@@ -258,16 +271,20 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 	if m.Discard && m.announced == nil {
 		m.abandoned = crowdingResyncs(m.view.pairs)
 	}
+
 	var tasks []*task
 	for _, p := range m.view.pairs {
 		t := cmp.Or(m.byPath[p.name.Path], &task{})
-		m.byPath[p.name.Path], tasks = t, append(tasks, t)
+		m.byPath[p.name.Path] = t
+		tasks = append(tasks, t)
 		contested := p.there.takesWrites() && p.there.open() && !unrelated(&p.here, &p.there)
 		if t.from != nil && p.here.takesWrites() && !contested { // it has moved, whatever else a third site has
 			p.peer = t.from
 			p.there = p.copies[t.from]
 		}
-		progress = t.update(p, m.decide(p)) || progress
+		if t.update(p, m.decide(p)) {
+			progress = true
+		}
 	}
 	for _, t := range m.tasks { // what only a silent site has is still to be moved
 		if m.view.silent != "" && !t.here.exists() && !slices.Contains(tasks, t) {
@@ -281,21 +298,35 @@ func (m *Move) look(ctx context.Context) (progress bool, err error) {
 
 // update takes in a round's result, and reports whether that is progress.
 func (t *task) update(p *pair, d decision) (progress bool) {
-	if d.passing && p.here.primary() && !replaced(&p.here) && (t.demoted || t.sent == Promote || t.sent == Switch || t.step == Done) { // the other site went silent after the switch
+	switched := t.demoted || t.sent == Promote || t.sent == Switch || t.step == Done
+	if d.passing && p.here.takesWrites() && switched { // the other site went silent after the switch
 		d = decision{step: Done}
 	}
 	progress = t.pair != nil && p.standbys.copied > t.standbys.copied
-	t.pair, t.decision, t.demoted = p, d, t.demoted && !p.there.primary()
-	if t.blockedRounds++; d.step != Blocked {
+
+	t.pair = p
+	t.decision = d
+	if p.there.primary() {
+		t.demoted = false
+	}
+	if d.step == Blocked {
+		t.blockedRounds++
+	} else {
 		t.blockedRounds = 0
 	}
-	t.moves = t.moves || (d.step != Skip && (!p.here.primary() || replaced(&p.here) || d.step == Yield || d.step == Overrule))
+	mustMove := !p.here.takesWrites() || d.step == Yield || d.step == Overrule
+	if d.step != Skip && mustMove {
+		t.moves = true
+	}
 	if d.step == Switch || (t.from == nil && (d.step == Promote || d.step == Overrule)) {
 		t.from = p.peer
 	}
 	if d.step == Switch {
-		t.wasReady, t.expected = true, p.there.gateways()
+		t.wasReady = true
+		t.expected = p.there.gateways()
 	}
+
+	// Progress is a new step, more copied data, or less lag than ever before.
 	if !slices.Contains(t.steps, d.step) {
 		t.steps = append(t.steps, d.step)
 		progress = true
@@ -308,8 +339,10 @@ func (t *task) update(p *pair, d decision) (progress bool) {
 		t.leastUnsent = 0
 	}
 	if d.step == Wait || d.step == Promote {
-		progress = lower(&t.leastLag, s.Lag.Bytes) || progress
-		progress = lower(&t.leastUnsent, s.Lag.Bytes-min(s.Arrived, s.Lag.Bytes)) || progress
+		unsent := s.Lag.Bytes - min(s.Arrived, s.Lag.Bytes)
+		lessLag := lower(&t.leastLag, s.Lag.Bytes)
+		lessUnsent := lower(&t.leastUnsent, unsent)
+		progress = progress || lessLag || lessUnsent
 	}
 	return progress
 }
@@ -325,6 +358,7 @@ func lower(least *uint64, bytes uint64) bool {
 
 func (m *Move) count(match func(*task) bool) int { return lists.Count(m.tasks, match) }
 
+// at returns the directories whose next step is one of steps, without those that have failed.
 func (m *Move) at(steps ...Step) []*task {
 	return slices.DeleteFunc(slices.Clone(m.tasks), func(t *task) bool { return t.failed() || !slices.Contains(steps, t.step) })
 }
@@ -346,14 +380,16 @@ func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error)
 		m.perform(ctx, m.at(Promote), admin.ConcurrentCallsMax)
 		return m.obstacle()
 	}
+	gaveUp := func(t *task) bool { return t.ended() && t.step != Done && t.step != Skip }
+
 	for lastProgress := time.Now(); ; {
 		acted := false
-		if err == nil {
+		if err == nil { // otherwise the last look has failed, and the tasks are outdated
 			if m.count(reached) == len(m.tasks) {
 				m.showProgress()
 				return nil
 			}
-			if !m.Force && !m.switching && m.count(func(t *task) bool { return t.ended() && t.step != Done && t.step != Skip }) > 0 {
+			if !m.Force && !m.switching && m.count(gaveUp) > 0 {
 				return m.obstacle()
 			}
 			acted = m.act(ctx)
@@ -361,8 +397,10 @@ func (m *Move) rounds(ctx context.Context, reached func(*task) bool) (err error)
 		if ctx.Err() != nil || (!acted && !wait.Sleep(ctx, roundInterval)) {
 			return ctx.Err()
 		}
+
 		var progress bool
-		if progress, err = m.look(ctx); progress || acted {
+		progress, err = m.look(ctx)
+		if progress || acted {
 			lastProgress = time.Now()
 		}
 		timeout := m.Timeout
@@ -380,7 +418,8 @@ func (m *Move) act(ctx context.Context) (acted bool) {
 	m.switching = m.switching || m.Force || m.count((*task).prepared) == len(m.tasks)
 	m.showProgress()
 	acted = m.perform(ctx, m.at(Promote, Force), admin.ConcurrentCallsMax)
-	acted = m.perform(ctx, append(m.at(Add, Yield, Overrule), m.dueResyncs()...), admin.ConcurrentCallsMax) || acted
+	preparations := append(m.at(Add, Yield, Overrule), m.dueResyncs()...)
+	acted = m.perform(ctx, preparations, admin.ConcurrentCallsMax) || acted
 	m.askOperator()
 	if m.switching && len(m.at(Promote)) == 0 { // what keeps one from being promoted may hit the next too
 		direct := slices.DeleteFunc(m.at(Switch), func(t *task) bool { return t.peer.client == nil })
@@ -392,7 +431,8 @@ func (m *Move) act(ctx context.Context) (acted bool) {
 // prepared reports whether the other directories need not wait for this one. Busy replicas may never lag by little at
 // the same moment, so it is enough that each has done so once.
 func (t *task) prepared() bool {
-	return t.step == Done || t.step == Skip || t.step == Switch || (t.step == Wait && t.wasReady)
+	caughtUpOnce := t.step == Wait && t.wasReady
+	return t.step == Done || t.step == Skip || t.step == Switch || caughtUpOnce
 }
 
 func (m *Move) showProgress() {
@@ -408,7 +448,7 @@ func (m *Move) showProgress() {
 }
 
 // perform takes the next step of some directories. It begins no more once a site has stopped answering, or a switch has
-// failed after its demotion.
+// failed after its demotion. It reports whether any directory has got further.
 func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acted bool) {
 	var mu sync.Mutex
 	group, begin := errgroup.WithContext(ctx)
@@ -422,8 +462,11 @@ func (m *Move) perform(ctx context.Context, tasks []*task, concurrent int) (acte
 			mu.Lock()
 			defer mu.Unlock()
 			acted = t.record(taken, err) || acted
-			if m.showProgress(); (unanswered(err) && !m.Force) || (t.step == Switch && t.demoted) {
-				return err
+			m.showProgress()
+			siteIsSilent := unanswered(err) && !m.Force
+			leftDemoted := t.step == Switch && t.demoted
+			if siteIsSilent || leftDemoted {
+				return err // the error keeps further steps from beginning
 			}
 			return nil
 		})
@@ -439,13 +482,17 @@ func unanswered(err error) bool {
 
 // record notes the outcome of the task's step, and reports whether it is new.
 func (t *task) record(taken bool, err error) (progress bool) {
-	switch t.err = err; {
+	t.err = err
+	refused := err != nil && !unanswered(err)
+	switch {
 	case t.rolledBack: // its guests have paused once in vain
 		t.attempts = attemptsMax
-	case err != nil && !unanswered(err) && t.step != Promote && !t.here.Promoting:
+	case refused && t.step != Promote && !t.here.Promoting:
 		t.attempts++
 	case err == nil && taken:
-		progress, t.sent, t.attempts = t.sent != t.step, t.step, 0
+		progress = t.sent != t.step
+		t.sent = t.step
+		t.attempts = 0
 		if t.step == Switch || t.step == Promote || t.step == Force {
 			t.step = Done
 		}
@@ -476,7 +523,8 @@ func (m *Move) askOperator() {
 			default:
 				command = p.place().Command("mirror", "demote", t.targetThere())
 			}
-			m.asked[t.name.Path], commands = true, append(commands, command)
+			m.asked[t.name.Path] = true
+			commands = append(commands, command)
 		}
 		if commands != nil {
 			m.Ask(p.Site, slices.Compact(commands))

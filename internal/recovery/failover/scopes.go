@@ -52,7 +52,7 @@ func (m *Move) movedScopes() (scopes []admin.Scope) {
 func (m *Move) condense(left Remarks) {
 	for i, r := range left {
 		steps := slices.Concat(r.Lines...)
-		if len(steps) == 0 || len(steps) != len(r.Lines) {
+		if len(steps) == 0 || len(steps) != len(r.Lines) { // only commands of a single step can be joined
 			continue
 		}
 		steps = condensed(lists.Map(steps, m.narrowed), m.paths())
@@ -64,8 +64,9 @@ func (m *Move) paths() []string {
 	return lists.Map(m.tasks, func(t *task) string { return t.name.Path })
 }
 
-// narrowed limits a move that is offered for the whole scope. A fail-back gets what has failed over, because the rest may
-// be the other site's own guests. Any move keeps to the directories of Only.
+// narrowed limits a fail-over or fail-back that is offered for the whole scope, and returns any other step as it is. A
+// fail-back gets only the directories that have failed over, because the rest may be the other site's own guests. Any
+// move keeps to the directories of Only.
 func (m *Move) narrowed(step hints.Step) hints.Step {
 	at := directoryIndex(step)
 	if at < 0 || !step.Is("failover", "failback") || step.Has(hints.OnlyFlag) {
@@ -76,6 +77,7 @@ func (m *Move) narrowed(step hints.Step) hints.Step {
 	if step.Words[at] != there(argument(m.Scope)) {
 		return step
 	}
+
 	var back, others []string
 	for _, t := range m.tasks {
 		if t.step != Skip && t.failedOver() {
@@ -114,7 +116,8 @@ func (m *Move) findForcedPromotions(ctx context.Context) {
 	defer cancel()
 	var group errgroup.Group
 	group.SetLimit(admin.ConcurrentCallsMax)
-	for _, t := range slices.DeleteFunc(m.at(Done), func(t *task) bool { return !t.isOwn() }) {
+	own := slices.DeleteFunc(m.at(Done), func(t *task) bool { return !t.isOwn() })
+	for _, t := range own {
 		group.Go(func() error {
 			promotion := m.lastPromotion(ctx, t.here.Directory)
 			former, found := lists.Find(m.peers, func(p *peer) bool { return p.Peer.Peer == promotion.PredecessorSite })
@@ -138,14 +141,17 @@ func (s *side) wasFollowedSince(site string, at events.Position) bool {
 // by force. A site records that only for a peer that can follow it.
 func (t *task) isOwn() bool {
 	recorded := t.peer.Direction == events.ReceiveAndSend
-	return t.step == Done && !t.moves && recorded && !t.failedOver() && !t.there.primary()
+	primaryAllAlong := t.step == Done && !t.moves
+	return primaryAllAlong && recorded && !t.failedOver() && !t.there.primary()
 }
 
 // directoryIndex returns the index of a step's argument, if the step does for a tree what it does for each of its
 // directories. It is negative for any other step.
 func directoryIndex(step hints.Step) int {
-	for _, verb := range []string{"failover", "failback", "mirror status", "mirror resume", "mirror set", "mirror demote", "mirror promote --force"} {
-		if at := len(strings.Fields(verb)); step.Is(verb) && at < len(step.Words) {
+	verbs := []string{"failover", "failback", "mirror status", "mirror resume", "mirror set", "mirror demote", "mirror promote --force"}
+	for _, verb := range verbs {
+		at := len(strings.Fields(verb))
+		if step.Is(verb) && at < len(step.Words) {
 			return at
 		}
 	}
@@ -155,22 +161,30 @@ func directoryIndex(step hints.Step) int {
 // condensed joins steps that differ only in their directory. paths are those of all directories in the move's scope. A
 // move that no tree suits lists its directories.
 func condensed(steps hints.Line, paths []string) hints.Line {
-	var common hints.Step
-	var index int
+	var common hints.Step // the steps without their directory
+	var index int         // of the directory in common
 	var names []string
 	for _, step := range steps {
 		at := directoryIndex(step)
-		if at < 0 || !strings.Contains(step.Words[at], "/") || (names != nil && step.With(at, "").String() != common.String()) {
+		if at < 0 || !strings.Contains(step.Words[at], "/") {
 			return steps
 		}
-		common, index, names = step.With(at, ""), at, append(names, strings.TrimSuffix(step.Words[at], "/"))
+		blank := step.With(at, "")
+		if names != nil && blank.String() != common.String() {
+			return steps
+		}
+		common = blank
+		index = at
+		names = append(names, strings.TrimSuffix(step.Words[at], "/"))
 	}
 	if len(names) < 2 {
 		return steps
 	}
+
 	pool, _, _ := strings.Cut(names[0], "/") // as the command's site calls it
 	others := lists.Map(paths, func(path string) string { return strings.TrimSuffix(pool+path, "/") })
-	if others = slices.DeleteFunc(others, func(name string) bool { return slices.Contains(names, name) }); len(others)+len(names) != len(paths) {
+	others = slices.DeleteFunc(others, func(name string) bool { return slices.Contains(names, name) })
+	if len(others)+len(names) != len(paths) {
 		return steps // some name a tree already
 	}
 	scopes := overview.Scopes(names, others)

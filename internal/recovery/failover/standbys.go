@@ -18,7 +18,8 @@ type standbys struct {
 	copied  uint64 // changes while they are filled
 }
 
-// observeStandbys asks the standbys of the replicas that may have no quorum. Just after a resync, policy does not know.
+// observeStandbys asks the standbys of the replicas that may have no quorum. Policy's outcome is not enough, because it is
+// outdated just after a resync.
 func (m *Move) observeStandbys(ctx context.Context) {
 	b, err := m.Here.Connect()
 	if err != nil || m.Force {
@@ -29,17 +30,21 @@ func (m *Move) observeStandbys(ctx context.Context) {
 	var group errgroup.Group
 	group.SetLimit(admin.ConcurrentCallsMax)
 	for _, p := range m.view.pairs {
-		c := p.here.Cluster
+		cluster := p.here.Cluster
+		if cluster == nil || p.here.primary() || p.here.status.State != stateReplaying {
+			continue
+		}
 		t := m.byPath[p.name.Path]
-		renewed := t != nil && !t.wasReady && (t.sent != "" || slices.Contains(t.steps, Wait))
-		if c == nil || p.here.primary() || p.here.status.State != stateReplaying || (c.Outcome == events.OutcomeAgreed && !renewed) {
+		mayBeResynced := t != nil && !t.wasReady && (t.sent != "" || slices.Contains(t.steps, Wait))
+		if cluster.Outcome == events.OutcomeAgreed && !mayBeResynced {
 			continue
 		}
 		group.Go(func() error {
-			p.standbys.lacking = c.Quorum - 1
-			for _, n := range c.Nodes {
-				if p.standbys.lacking > 0 && n.Node != c.Owner && isRunningMaster(n) {
-					s, _ := api.DirectoryStatus.Call(ctx, api.ToSeat(b.Conn(), events.SeatID{Directory: p.here.ID, Node: n.Node}), api.Nothing{})
+			p.standbys.lacking = cluster.Quorum - 1 // the owner counts too
+			for _, n := range cluster.Nodes {
+				if p.standbys.lacking > 0 && n.Node != cluster.Owner && isRunningMaster(n) {
+					seat := events.SeatID{Directory: p.here.ID, Node: n.Node}
+					s, _ := api.DirectoryStatus.Call(ctx, api.ToSeat(b.Conn(), seat), api.Nothing{})
 					p.standbys.add(&s, p.here.status.Position.Position.Tag())
 				}
 			}

@@ -28,12 +28,15 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 		return true, m.promote(ctx, t)
 	default:
 	}
+
 	if m.cancels(t.pair) {
 		return false, m.cancelResync(request, t)
 	}
 	if t.sent == t.step && (t.step == Resync || t.step == Overrule) { // a second request would start it over
 		return false, nil
 	}
+
+	// The other steps demote a site or give up a history, so they need the directory's present state.
 	now, err := m.reread(request, *t.pair)
 	if err != nil || m.decide(now).step != t.step {
 		return false, err
@@ -44,7 +47,8 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 	case Resync:
 		t.lost = m.lossOf(request, now, Resync)
 		if t.emptiesFirst() {
-			return true, api.MirrorEmpty.Do(request, m.Here.HostOnce(now.here.Directory), api.EmptyRequest{End: now.here.status.Position.Position})
+			empty := api.EmptyRequest{End: now.here.status.Position.Position}
+			return true, api.MirrorEmpty.Do(request, m.Here.HostOnce(now.here.Directory), empty)
 		}
 		return true, api.MirrorResync.Do(request, m.Here, api.Resync{DirectoryName: t.name, KeepRefused: !m.Discard})
 	case Overrule:
@@ -52,6 +56,8 @@ func (m *Move) take(ctx context.Context, t *task) (taken bool, err error) {
 		return true, m.overrule(request, now)
 	default:
 	}
+
+	// The step is Switch. A demotion without an answer may have happened, so the promotion is tried then too.
 	if err := demote(request, t.peer.client, t.peer.nameOf(t.name)); err != nil && !unanswered(err) {
 		return false, err
 	}
@@ -97,7 +103,8 @@ func demote(ctx context.Context, at *admin.Client, name events.DirectoryName) er
 	return fault.Ignore(fault.NotPrimary, api.MirrorDemote.Do(ctx, at, name))
 }
 
-// promote repeats an orderly promotion while the replica gets further. After that it gives the directory back.
+// promote repeats an orderly promotion while the replica gets further. If it keeps failing, promote rolls back: it has the
+// demoted site promoted again.
 func (m *Move) promote(ctx context.Context, t *task) (err error) {
 	reached := t.here.status.Position.Position
 	for since := time.Now(); time.Since(since) < m.Timeout/3; wait.Sleep(ctx, admin.RetryDelay) {
@@ -105,13 +112,17 @@ func (m *Move) promote(ctx context.Context, t *task) (err error) {
 		if here, err = m.promoteOnce(ctx, t.name); err == nil {
 			return nil
 		}
-		if at := here.status.Position.Position; at > reached && here.status.Primary == "" { // with a primary it would never end
+		at := here.status.Position.Position
+		if at > reached && here.status.Primary == "" { // a replica that follows a primary would get further for ever
 			reached = at
 			since = time.Now()
 		}
 	}
-	// The other site does not ask a peer that only receives, so it could become a second primary.
-	if t.peer.client != nil && t.peer.Direction == events.ReceiveAndSend && (t.step == Switch || t.there.status.Demoted) {
+
+	// The other site does not ask a peer that only receives for consent, so it could become a second primary.
+	canRollBack := t.peer.client != nil && t.peer.Direction == events.ReceiveAndSend
+	demotedThere := t.step == Switch || t.there.status.Demoted
+	if canRollBack && demotedThere {
 		ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
 		defer cancel()
 		_, refused := t.peer.client.Promote(ctx, t.peer.nameOf(t.name), false)
@@ -125,7 +136,7 @@ func (m *Move) promoteOnce(ctx context.Context, name events.DirectoryName) (here
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout())
 	defer cancel()
 	if _, err = m.Here.Promote(ctx, name, false); err != nil {
-		here, _ = read(ctx, m.Here, name) // the refusal says more
+		here, _ = read(ctx, m.Here, name) // the refusal says more than a failure to read
 	}
 	if here.primary() && here.open() {
 		return here, nil
@@ -141,8 +152,9 @@ func (m *Move) force(ctx context.Context, t *task) error {
 		t.lost = lost
 	}
 	t.unrecorded = err == nil && !recorded
-	if t.degraded = t.unrecorded && t.here.WhenAway == events.AwayWait; t.degraded {
-		// Only the record makes a primary degrade by itself.
+	t.degraded = t.unrecorded && t.here.WhenAway == events.AwayWait
+	if t.degraded {
+		// Without the record of a fail-over, a synchronous primary would wait for the lost site instead of degrading.
 		return api.JournalSet.Do(ctx, m.Here, api.JournalSetRequest{DirectoryName: t.name, WhenAway: events.AwayDegrade})
 	}
 	return err
@@ -170,7 +182,7 @@ func (m *Move) overrule(ctx context.Context, p *pair) error {
 func givenUp(p *pair, step Step) *admin.Loss {
 	sides := p.here.status.Sides()
 	if sides == nil && p.there.status.Sides() != nil {
-		theirs := p.there.status.Sides()
+		theirs := p.there.status.Sides() // as the other site sees them
 		sides = &api.Split{Ours: theirs.Theirs, Theirs: theirs.Ours}
 	}
 	if sides == nil {

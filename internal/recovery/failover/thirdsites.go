@@ -20,7 +20,7 @@ const thirdSiteTimeout = 3 * time.Second
 
 // checkThirdSites blocks the directories whose promotion a third site would prevent after their demotion.
 func (m *Move) checkThirdSites(ctx context.Context) {
-	if len(m.peers) < 2 || m.Force || len(m.at(Promote)) > 0 { // for which guests wait
+	if len(m.peers) < 2 || m.Force || len(m.at(Promote)) > 0 { // the guests of a demoted directory must not wait for this
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.requestTimeout()/3) // the plan needs the rest
@@ -51,16 +51,17 @@ func (m *Move) checkThirdSites(ctx context.Context) {
 // decideThirdSites returns the zero decision if no copy stands in the way of an orderly promotion.
 func (t *task) decideThirdSites(copies []api.PeerCopy) decision {
 	tag := t.there.status.Position.Position.Tag()
-	if t.step == Switch { // also known without a client
+	if t.step == Switch { // the replica here has the primary's tag, so it is also known without a client
 		tag = max(tag, t.here.status.Position.Position.Tag())
 	}
 	for _, c := range copies {
 		at := hints.Place{Site: c.Site, URL: c.URL, Pool: c.RemotePool}
 		status := at.Step("status")
 		switch {
-		case c.Other || c.Site == t.peer.Site:
+		case c.Other || c.Site == t.peer.Site: // a namesake, or no third site
 		case c.Error != "":
-			return because(Blocked, "site %s cannot say how far its copy has come, and a promotion needs that; repair or remove that replica", c.Site).try(status)
+			return because(Blocked, "site %s cannot say how far its copy has come, and a promotion needs that; repair or remove that replica", c.Site).
+				try(status)
 		case c.IsPrimary() && !c.Replaced: // up to release 0.4.0, policy does not tell a replaced primary from another
 			return because(Blocked, "site %s also has the role of its primary, which prevents a promotion; compare the two there, and resync one", c.Site).
 				try(at.Step("mirror", "status", at.NameOf(t.name)))
@@ -95,21 +96,28 @@ func (m *Move) observeReplaced(ctx context.Context) {
 
 // reconsider chooses the other side again, without the primaries that are replaced. It keeps one if there is no other copy.
 func (p *pair) reconsider(peers []*peer, copies []api.PeerCopy) {
-	var rest []*peer
+	var rest []*peer // those whose copy is not replaced
 	for _, at := range peers {
 		s, has := p.copies[at]
-		if has && slices.ContainsFunc(copies, func(c api.PeerCopy) bool { return c.Site == at.Site && c.Replaced }) {
+		if !has {
+			continue
+		}
+		if slices.ContainsFunc(copies, func(c api.PeerCopy) bool { return c.Site == at.Site && c.Replaced }) {
 			s.status.Replaced = &api.Replacement{Site: at.Site}
 			p.copies[at] = s
-		} else if has {
+		} else {
 			rest = append(rest, at)
 		}
 	}
-	if len(rest) == 0 && p.rival != "" {
-		p.there = p.copies[p.peer]
-		p.rival = ""
+
+	if len(rest) == 0 {
+		if p.rival != "" { // replaced primaries are no rivals
+			p.there = p.copies[p.peer]
+			p.rival = ""
+		}
+		return
 	}
-	if len(rest) == 0 || (p.here.primary() && p.rival == "") {
+	if p.here.primary() && p.rival == "" {
 		return
 	}
 	p.there = side{}
@@ -126,30 +134,41 @@ func (s *side) splitWith(site string) bool {
 // strayed reports whether the copy is a replica that has diverged only by following another site.
 func (s *side) strayed() bool {
 	split := s.status.Split
-	return !s.primary() && split != nil && s.status.State != stateResync &&
-		!slices.ContainsFunc(split.Ours.Tags, func(t api.SplitTag) bool { return t.Site == split.Ours.Site })
+	if s.primary() || split == nil || s.status.State == stateResync {
+		return false
+	}
+	hasOwnTag := slices.ContainsFunc(split.Ours.Tags, func(t api.SplitTag) bool { return t.Site == split.Ours.Site })
+	return !hasOwnTag
 }
 
 // leaveForThirdSites lists the copies beside the pair's that cannot follow a directory that is primary here.
 func (m *Move) leaveForThirdSites(t *task, left *Remarks) {
+	if m.Force {
+		return
+	}
 	for _, at := range m.peers {
-		switch s := t.copies[at]; {
-		case m.Force, at == t.peer, s.takesWrites(), s.status.State == stateResync, unrelated(&t.here, &s):
-		case replaced(&s), s.status.Split != nil, !s.open() && t.here.splitWith(at.Site):
+		s := t.copies[at]
+		if at == t.peer || s.takesWrites() || s.status.State == stateResync || unrelated(&t.here, &s) {
+			continue
+		}
+		// A copy that is not open reports no split, but this site may know of one.
+		diverged := replaced(&s) || s.status.Split != nil || (!s.open() && t.here.splitWith(at.Site))
+		if diverged {
 			m.leaveResync(t, at, left)
 		}
 	}
 }
 
 func (m *Move) leaveResync(t *task, at *peer, left *Remarks) {
-	left.Add(t.name.String(), "site "+at.Site+" has another history; resync it, which keeps what only it has as conflict images", hints.Resync(t.name, at.place(), m.site))
+	left.Add(t.name.String(), "site "+at.Site+" has another history; resync it, which keeps what only it has as conflict images",
+		hints.Resync(t.name, at.place(), m.site))
 }
 
-// groupOverrules gives replaced primaries one command for each tree in which it would promote nothing else, such as a
-// replica of a healthy third site.
+// groupOverrules lets one command promote several replaced primaries by force. Each directory's command gets the largest
+// tree in which it would promote nothing else, such as a replica of a healthy third site.
 func (m *Move) groupOverrules() {
-	wanted := map[admin.Scope]int{}
-	mixed := map[admin.Scope]bool{}
+	wanted := map[admin.Scope]int{} // how many directories of a tree need the command
+	mixed := map[admin.Scope]bool{} // the trees that also have other directories
 	for _, t := range m.tasks {
 		for _, tree := range treesAbove(t.name, m.Scope) {
 			if t.overrules != nil {
@@ -161,7 +180,8 @@ func (m *Move) groupOverrules() {
 	}
 	for _, t := range m.tasks {
 		for _, tree := range treesAbove(t.name, m.Scope) {
-			if t.overrules != nil && !mixed[tree] && (wanted[tree] > 1 || tree == m.Scope) {
+			worthNaming := wanted[tree] > 1 || tree == m.Scope
+			if t.overrules != nil && !mixed[tree] && worthNaming {
 				t.overrules = hints.Line{hints.Here("mirror", "promote", "--force", argument(tree))}
 			}
 		}
@@ -171,7 +191,8 @@ func (m *Move) groupOverrules() {
 // treesAbove returns the trees within a scope that contain a directory, the largest last.
 func treesAbove(name events.DirectoryName, scope admin.Scope) (trees []admin.Scope) {
 	for ; scope.Tree && scope.Has(name); name.Path = path.Dir(name.Path) {
-		if trees = append(trees, admin.Scope{DirectoryName: name, Tree: true}); name.Path == "/" {
+		trees = append(trees, admin.Scope{DirectoryName: name, Tree: true})
+		if name.Path == "/" {
 			break
 		}
 	}

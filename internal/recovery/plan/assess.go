@@ -36,39 +36,21 @@ type assessment struct {
 	twice  []*member // the guests that a planned move has seen running on two hypervisors
 }
 
-// assess has no effects. Unless final is set, it passes over what this site has yet to copy.
+// assess places the guests and lists what would fail. It has no effects. Unless final is set, it does not check the
+// definitions that this site has yet to copy.
 func (s *survey) assess(final bool) *assessment {
 	a := &assessment{survey: s, placed: map[*member]*host{}}
 	a.Readiness = Readiness{Plan: s.Plan.Name, Guests: []Prospect{}, Problems: failover.Remarks{}, Warnings: failover.Remarks{}}
 	a.checkSites()
 	a.checkNames()
 	a.place()
+
 	for _, g := range s.members {
-		outdated := (!g.atPrimary && !g.arrived && (g.err != nil || s.Action == Failback)) || g.source.name != g.name
-		if final || !outdated {
-			a.checkGuest(g)
-		} else if g.isGuest() {
-			a.Warnings.Add(g.name.String(), "its definition is checked only when this site has caught up, before any guest is stopped")
-		}
-		if g.isGuest() && s.moves() && !s.Force {
-			a.checkStoppable(g)
-			a.checkActive(g)
-		}
-		if i, active := g.activeHere(); active && i.Paused && g.arrived && s.moves() {
-			a.Warnings.Add(g.name.String(), "it is paused here, and will not come up if an error of a disk has paused it: see `status`")
-		}
-		if s.Force && g.arrived && len(g.users) > 0 && g.record.Permit.Token != "" {
-			a.problem(g, "it will not be started, because %s has its disks open: if you know that it is off, use `guest start --force`", strings.Join(g.users, ", "))
-		}
-		if g.momentErr != nil && (final || s.Action != Failback) {
-			a.unsafe.Add(g.name.String(), "it cannot go back to that moment: "+g.momentErr.Error())
-		}
-		if note := g.moment.ClockNote; note != "" {
-			a.Warnings.Add(g.name.String(), note)
-		}
+		a.checkMember(g, final)
 	}
 	a.offerPowerOffs()
 	a.Problems = append(a.Problems, a.unsafe...)
+
 	for _, group := range s.Plan.Order(s.names((*member).isGuest)) {
 		for _, name := range group.Guests {
 			a.Guests = append(a.Guests, a.prospect(s.member(name), group.Name))
@@ -77,24 +59,64 @@ func (s *survey) assess(final bool) *assessment {
 	return a
 }
 
+// checkMember adds the problems and warnings of one directory and its guest. final is as in [survey.assess].
+func (a *assessment) checkMember(g *member, final bool) {
+	s := a.survey
+	name := g.name.String()
+
+	onlyReplicaSeen := !g.atPrimary && !g.arrived
+	mayChangeInCatchUp := onlyReplicaSeen && (g.err != nil || s.Action == Failback)
+	inOtherPool := g.source.name != g.name // its trial uses this site's copy
+	if final || (!mayChangeInCatchUp && !inOtherPool) {
+		a.checkGuest(g)
+	} else if g.isGuest() {
+		a.Warnings.Add(name, "its definition is checked only when this site has caught up, before any guest is stopped")
+	}
+
+	plannedMove := s.moves() && !s.Force
+	if g.isGuest() && plannedMove {
+		a.checkStoppable(g)
+		a.checkActive(g)
+	}
+	domain, active := g.activeHere()
+	pausedHere := active && domain.Paused
+	if pausedHere && g.arrived && s.moves() {
+		a.Warnings.Add(name, "it is paused here, and will not come up if an error of a disk has paused it: see `status`")
+	}
+	mayRunUnseen := len(g.users) > 0 && g.record.Permit.Token != ""
+	if s.Force && g.arrived && mayRunUnseen {
+		a.problem(g, "it will not be started, because %s has its disks open: if you know that it is off, use `guest start --force`",
+			strings.Join(g.users, ", "))
+	}
+
+	if g.momentErr != nil && (final || s.Action != Failback) {
+		a.unsafe.Add(name, "it cannot go back to that moment: "+g.momentErr.Error())
+	}
+	if note := g.moment.ClockNote; note != "" {
+		a.Warnings.Add(name, note)
+	}
+}
+
 func (a *assessment) problem(g *member, format string, args ...any) {
 	a.Problems.Add(g.name.String(), fmt.Sprintf(format, args...))
 }
 
+// checkSites looks for site names that match no site, and for hypervisors that do not answer or belong to two sites.
 func (a *assessment) checkSites() {
 	s := a.survey
 	known := append(lists.Map(s.peers, func(p api.Peer) string { return p.Site }), s.site)
-	_, described := s.Plan.Sites[s.site]
+	_, describesThisSite := s.Plan.Sites[s.site]
 	for _, site := range slices.Sorted(maps.Keys(s.Plan.Sites)) {
 		text := fmt.Sprintf("the plan names the site %q, which is neither this one (%s) nor its peer", site, s.site)
 		switch {
 		case slices.Contains(known, site):
-		case described:
+		case describesThisSite:
 			a.Warnings.Add("", text)
 		default: // it may be this site, misspelt
 			a.Problems.Add("", text)
 		}
 	}
+
 	for _, h := range s.hosts {
 		if other, found := lists.Find(h.aliases, func(o *host) bool { return o.here != h.here }); found {
 			a.Problems.Add("", fmt.Sprintf("the hypervisors of site %s (%s) and site %s (%s) are one host, so the guests would not change hosts: %s",
@@ -110,6 +132,7 @@ func (a *assessment) checkSites() {
 	}
 }
 
+// checkNames looks for guests that the plan names and the site lacks.
 func (a *assessment) checkNames() {
 	s := a.survey
 	missing := s.Plan.Missing(s.names(func(*member) bool { return true }))
@@ -123,32 +146,24 @@ func (a *assessment) checkNames() {
 	}
 }
 
+// checkGuest checks a guest's replica, stored definition and dry runs.
 func (a *assessment) checkGuest(g *member) {
 	s := a.survey
 	name := g.name.String()
 	if !s.moves() { // a move catches up, or says what is lost
 		a.checkReplica(g)
 	}
-	switch contents := g.copy.status.Contents; {
-	case g.err == nil:
-	case g.isGuest() || (slices.Contains(s.Plan.Named(), name) && !s.Plan.KeepsOff(name)):
-		a.problem(g, "%v", g.err)
-		return
-	case s.Plan.IsVolume(g.name), contents != nil && contents.Images == 0:
-		return
-	case !s.moves() && errors.Is(g.err, ErrNoDefinition): // it fails a drill, but is no reason to keep the other guests down
-		a.problem(g, "%v", g.err)
-		return
-	default:
-		a.Warnings.Add(name, "only the disks move: "+g.err.Error())
-		a.OnlyDisks = append(a.OnlyDisks, name)
+	if g.err != nil {
+		a.checkWithoutDefinition(g)
 		return
 	}
+
 	if left := overview.LeftProtection(g.copy.status.Guest.GuestHolder); left != "" {
 		a.problem(g, "%s: run `guest start` or `guest retire` there", left)
 	}
-	// Its host may not have been able to store what it reports.
-	switch stored, reported := strings.Join(g.record.Unprotected(), ", "), g.copy.status.Guest.Unprotected; {
+	stored := strings.Join(g.record.Unprotected(), ", ")
+	reported := g.copy.status.Guest.Unprotected // its host may not have been able to store what it reports
+	switch {
 	case stored != "", reported != "" && !s.moves():
 		a.problem(g, "%s", LacksDisks(cmp.Or(stored, reported)))
 	case reported != "": // the report may be outdated, and a planned move stores the truth before it checks again
@@ -158,6 +173,26 @@ func (a *assessment) checkGuest(g *member) {
 		a.problem(g, "its check asks the guest agent, but %v", ErrNoAgent)
 	}
 	a.checkTrials(g)
+}
+
+// checkWithoutDefinition decides whether it is a problem that a directory's stored definition is missing or unreadable.
+func (a *assessment) checkWithoutDefinition(g *member) {
+	s := a.survey
+	name := g.name.String()
+	planStartsIt := slices.Contains(s.Plan.Named(), name) && !s.Plan.KeepsOff(name)
+	contents := g.copy.status.Contents
+	isEmpty := contents != nil && contents.Images == 0
+
+	switch {
+	case g.isGuest() || planStartsIt:
+		a.problem(g, "%v", g.err)
+	case s.Plan.IsVolume(g.name), isEmpty: // it need not have a guest
+	case !s.moves() && errors.Is(g.err, ErrNoDefinition): // it fails a drill, but is no reason to keep the other guests down
+		a.problem(g, "%v", g.err)
+	default:
+		a.Warnings.Add(name, "only the disks move: "+g.err.Error())
+		a.OnlyDisks = append(a.OnlyDisks, name)
+	}
 }
 
 // LacksDisks words the problem of a guest with disks outside its directory.
@@ -176,14 +211,20 @@ func (a *assessment) checkTrials(g *member) {
 	name := g.name.String()
 	at := a.placed[g]
 	chosen := g.trials[at]
-	namesake := func(o *member) bool {
-		return o != g && a.placed[o] == at && o.trials[at].err == nil && o.trials[at].Name == chosen.Name
+	hasSameDomainName := func(other *member) bool {
+		if other == g || a.placed[other] != at {
+			return false
+		}
+		return other.trials[at].err == nil && other.trials[at].Name == chosen.Name
 	}
-	if chosen.Name != "" && chosen.err == nil && slices.ContainsFunc(s.members, namesake) {
+	if chosen.Name != "" && chosen.err == nil && slices.ContainsFunc(s.members, hasSameDomainName) {
 		a.problem(g, "%s can have only one domain named %s: rename the others where they run", at.uri, chosen.Name)
 	}
+
+	// A failure at another hypervisor is only a warning if the guest would start at the chosen one.
 	for _, h := range s.hosts {
-		if err := g.trials[h].err; err != nil && chosen.err != nil {
+		err := g.trials[h].err
+		if err != nil && chosen.err != nil {
 			a.problem(g, "%v", err)
 		} else if err != nil {
 			a.Warnings.Add(name, err.Error())
@@ -204,7 +245,8 @@ func (a *assessment) checkReplica(g *member) {
 
 // flaw says why the copy is not fit for a recovery, or returns "".
 func (c localCopy) flaw(t Targets) (why string) {
-	switch limit := cmp.Or(t.DataAge, dataAgeDefault+time.Duration(c.Delay)*time.Second); {
+	ageLimit := cmp.Or(t.DataAge, dataAgeDefault+time.Duration(c.Delay)*time.Second)
+	switch {
 	case c.primary():
 	case c.status.Role == "":
 		why = "its copy here does not answer"
@@ -214,8 +256,8 @@ func (c localCopy) flaw(t Targets) (why string) {
 		why = "its replica is not complete"
 	case c.Paused:
 		why = "its replica is paused"
-	case c.age > limit:
-		why = "its replica is stale: the data is older than " + quantity.Seconds(limit.Seconds())
+	case c.age > ageLimit:
+		why = "its replica is stale: the data is older than " + quantity.Seconds(ageLimit.Seconds())
 	}
 	return why
 }
@@ -225,18 +267,23 @@ func (a *assessment) checkStoppable(g *member) {
 	const remedy = "name its hypervisor in the plan, by a URI that works from this machine, or store its site with `tidemark context add NAME --ssh root@HOST`"
 	why := ""
 	twice, choices := overview.RunsTwice(g.copy.status.Guest)
-	switch active := g.active(); {
+	active := g.active()
+	mayHoldPermitAway := !g.atPrimary && g.record.Permit.Token != "" && !g.seenAway()
+
+	switch {
 	case len(active) > 1:
-		why = fmt.Sprintf("it runs both on %s and on %s: compare the two sides, and power off the one whose writes you give up", active[0].host.uri, active[1].host.uri)
+		why = fmt.Sprintf("it runs both on %s and on %s: compare the two sides, and power off the one whose writes you give up",
+			active[0].host.uri, active[1].host.uri)
 		a.unsafe.Add(g.name.String(), why, hints.Here("mirror", "status", g.name.Pool))
 		a.twice = append(a.twice, g)
 		return
 	case twice != "" && len(g.instances) < 2: // otherwise the survey is newer than the hypervisors' reports
 		why = twice + "; " + choices.String()
-	case len(active) == 1 || g.arrived:
+	case len(active) == 1 || g.arrived: // the move knows where it runs, or need not stop it
 	case len(g.users) > 0:
-		why = fmt.Sprintf("it seems to run where the plan cannot stop it, because %s has its disks open: shut it down, or %s", strings.Join(g.users, ", "), remedy)
-	case !g.atPrimary && g.record.Permit.Token != "" && !g.seenAway():
+		why = fmt.Sprintf("it seems to run where the plan cannot stop it, because %s has its disks open: shut it down, or %s",
+			strings.Join(g.users, ", "), remedy)
+	case mayHoldPermitAway:
 		why = "it may be running at the other site: store a context of that site, or " + remedy
 	}
 	a.unsafe.Add(g.name.String(), why)
@@ -268,7 +315,9 @@ func (a *assessment) checkActive(g *member) {
 	}
 	answers := func(h *host) bool { return !h.here && h.err == nil }
 	silent := func(h *host) bool { return !h.here && h.err != nil }
-	lookedAway := g.seenAway() || (slices.ContainsFunc(s.hosts, answers) && !slices.ContainsFunc(s.hosts, silent))
+	allAwayAnswer := slices.ContainsFunc(s.hosts, answers) && !slices.ContainsFunc(s.hosts, silent)
+	lookedAway := g.seenAway() || allAwayAnswer
+
 	for _, i := range g.active() {
 		if i.host.here && g.arrived {
 			continue
@@ -277,17 +326,20 @@ func (a *assessment) checkActive(g *member) {
 			paused.Add(g.name.String(), "it is paused on "+i.host.uri+", and cannot shut down: resume it if you have paused it, "+
 				"and otherwise see `status` at its site, or power it off")
 		}
-		if i.host.here && s.Action == Failback && !lookedAway && !g.survivor {
+		mayRunAway := !lookedAway && !g.survivor
+		if i.host.here && s.Action == Failback && mayRunAway {
 			a.problem(g, "it runs on %s, and may also run at the other site, whose hypervisors were not seen: %s", i.host.uri, reachRemedy)
 		}
 	}
 }
 
+// seenAway reports whether a hypervisor of another site has the guest's domain, running or not.
 func (g *member) seenAway() bool {
 	return slices.ContainsFunc(g.instances, func(i instance) bool { return !i.host.here })
 }
 
-// place prefers the hypervisors that have had a guest before, which keep what a stored definition cannot bring.
+// place chooses a hypervisor of this site for each guest. It prefers one that has had the guest before, which keeps what
+// a stored definition cannot bring, unless the memory suffices only without that preference.
 func (a *assessment) place() {
 	s := a.survey
 	hosts := slices.DeleteFunc(slices.Clone(s.hosts), func(h *host) bool { return !h.here || h.err != nil })
@@ -305,6 +357,7 @@ func (a *assessment) place() {
 			atHome = append(atHome, narrow)
 		}
 	}
+
 	free := lists.Map(hosts, func(h *host) uint64 { return h.has.free })
 	placed := Place(atHome, free)
 	if shortage(placed) > 0 && shortage(Place(anywhere, free)) == 0 {
@@ -325,14 +378,18 @@ func shortage(placed map[string]Placement) (bytes uint64) {
 	return bytes
 }
 
-// demands offers all hosts to a guest that fits none: a hook may yet create what it lacks.
+// demands returns what a guest needs, twice. anywhere offers it the hosts at which its dry run has passed, and atHome
+// only those among them that have had it before. If no host is left, a demand keeps the wider choice: a hook may yet
+// create what a host lacks.
 func (g *member) demands(hosts []*host) (anywhere, atHome Demand) {
 	narrow := func(d Demand, keep func(*host) bool) Demand {
-		if kept := slices.DeleteFunc(slices.Clone(d.Hosts), func(i int) bool { return !keep(hosts[i]) }); len(kept) > 0 {
+		kept := slices.DeleteFunc(slices.Clone(d.Hosts), func(i int) bool { return !keep(hosts[i]) })
+		if len(kept) > 0 {
 			d.Hosts = kept
 		}
 		return d
 	}
+
 	anywhere.Guest = g.name.String()
 	if g.needs != nil {
 		anywhere.Memory = g.needs.Memory
@@ -341,13 +398,18 @@ func (g *member) demands(hosts []*host) (anywhere, atHome Demand) {
 		anywhere.Hosts = append(anywhere.Hosts, i)
 	}
 	anywhere = narrow(anywhere, func(h *host) bool { return g.trials[h].err == nil })
-	return anywhere, narrow(anywhere, func(h *host) bool {
-		return slices.ContainsFunc(g.instances, func(i instance) bool { return i.host == h })
-	})
+	atHome = narrow(anywhere, g.hasDomainAt)
+	return anywhere, atHome
+}
+
+// hasDomainAt reports whether a hypervisor has the guest's domain, running or not.
+func (g *member) hasDomainAt(h *host) bool {
+	return slices.ContainsFunc(g.instances, func(i instance) bool { return i.host == h })
 }
 
 func (a *assessment) prospect(g *member, group string) Prospect {
-	p := Prospect{Guest: g.name.String(), Group: group, DataAgeSeconds: g.copy.age.Seconds(), Off: a.survey.Plan.KeepsOff(g.name.String())}
+	name := g.name.String()
+	p := Prospect{Guest: name, Group: group, DataAgeSeconds: g.copy.age.Seconds(), Off: a.survey.Plan.KeepsOff(name)}
 	if g.needs != nil && !p.Off {
 		p.MemoryBytes = g.needs.Memory
 		if c := a.survey.Plan.CheckOf(p.Guest, Failover).orAgent(g.needs.Agent); !c.Empty() {
@@ -355,8 +417,9 @@ func (a *assessment) prospect(g *member, group string) Prospect {
 		}
 	}
 	if h := a.placed[g]; h != nil {
-		p.Hypervisor, p.Omitted = h.uri, g.trials[h].Omitted
-		p.Retained = slices.ContainsFunc(g.instances, func(i instance) bool { return i.host == h })
+		p.Hypervisor = h.uri
+		p.Omitted = g.trials[h].Omitted
+		p.Retained = g.hasDomainAt(h)
 	}
 	if active := g.active(); len(active) > 0 {
 		p.RunsOn = active[0].host.uri

@@ -69,6 +69,7 @@ func (p *Plan) AssessInDrill(ctx context.Context, here guest.Site) (Readiness, e
 	return newSurvey(Config{Plan: p, Scope: p.Scope, Here: here, Action: Drill}).checkSite(ctx)
 }
 
+// checkSite assesses the guests of this site, and then looks for directories of other sites that have no replica here.
 func (s *survey) checkSite(ctx context.Context) (Readiness, error) {
 	defer s.Close()
 	r, err := s.check(ctx)
@@ -87,16 +88,26 @@ func (s *survey) checkSite(ctx context.Context) (Readiness, error) {
 	return r, nil
 }
 
-// checkMirrored looks for the replica of a directory that another site has.
+// checkMirrored reports a directory of another site that has no replica here.
 func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
+	if row.Directory == "" { // the row of a silent site; only a warning, because a lost peer shows in the replicas' age
+		r.Warnings.Add("", "another site could not be asked for guests that have no replica here: "+row.Error)
+		return
+	}
+	name, err := admin.ParseDirectory(row.Directory)
+	if err != nil || !s.Scope.Has(name) {
+		return
+	}
+	if hasReplica := s.member(name.String()) != nil; hasReplica {
+		return
+	}
+
 	const lost = "this site has no replica, so it would not come back"
 	add := hints.Here("mirror", "add", row.Directory)
 	removed := row.IsRemovedHere()
-	switch name, err := admin.ParseDirectory(row.Directory); {
-	case row.Directory == "": // a lost peer shows in the replicas' age
-		r.Warnings.Add("", "another site could not be asked for guests that have no replica here: "+row.Error)
-	case err != nil, !s.Scope.Has(name), s.member(name.String()) != nil:
-	case row.Site == "" && (removed || slices.Contains(s.ended, row.Directory)): // it was removed, and is primary nowhere
+	primaryNowhere := row.Site == ""
+	switch {
+	case primaryNowhere && (removed || slices.Contains(s.ended, row.Directory)): // it was removed on purpose
 	case s.Plan.IsVolume(name):
 		r.Warnings.Add(row.Directory, lost, add)
 	case removed:
@@ -106,11 +117,13 @@ func (s *survey) checkMirrored(r *Readiness, row api.AvailableDirectory) {
 	}
 }
 
+// check assesses all directories that this site has in the scope, and the plan's programs.
 func (s *survey) check(ctx context.Context) (Readiness, error) {
 	if err := s.lookAround(ctx); err != nil {
 		return Readiness{}, err
 	}
-	err := s.lookAt(ctx, lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember))
+	members := lists.Map(slices.Collect(maps.Keys(s.copies)), s.newMember)
+	err := s.lookAt(ctx, members)
 	a := s.assess(true)
 	a.checkNetworkNames()
 	if s.Action != Drill {

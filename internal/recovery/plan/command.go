@@ -52,9 +52,13 @@ func (c Command) check(folder string) error {
 		return err
 	}
 	head := headOf(path)
-	if head == "" || (strings.Contains(head, "\x00") && !strings.HasPrefix(head, "\xff\xfe")) { // no text, not even UTF-16
+	isUTF16 := strings.HasPrefix(head, "\xff\xfe")
+	isBinary := strings.Contains(head, "\x00") && !isUTF16
+	if head == "" || isBinary {
 		return nil
 	}
+
+	// It is a script, so its first line must name an interpreter that exists.
 	line, _, _ := strings.Cut(head, "\n")
 	line, found := strings.CutPrefix(line, "#!")
 	interpreter := Command(strings.Fields(line))
@@ -86,11 +90,16 @@ func (c Command) run(ctx context.Context, folder string, env []string) (output s
 	}
 	var end tail
 	cmd := exec.CommandContext(ctx, path, c[1:]...)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = folder, append(os.Environ(), env...), &end, &end
+	cmd.Dir = folder
+	cmd.Env = append(os.Environ(), env...)
+	cmd.Stdout = &end
+	cmd.Stderr = &end
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.WaitDelay = outputTimeout
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	switch err = cmd.Run(); {
+
+	err = cmd.Run()
+	switch {
 	case err == nil, errors.Is(err, exec.ErrWaitDelay):
 		return end.String(), nil
 	case ctx.Err() != nil:

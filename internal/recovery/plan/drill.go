@@ -17,7 +17,8 @@ const crossCheckTimeout = 30 * time.Second
 // that does not exist. Such a command may have asked the real guest.
 func (s Starter) CrossCheck(ctx context.Context, r Result) error {
 	c := s.Plan.CheckOf(r.Guest, Drill)
-	if r.State != Up || len(c.Command) == 0 || !s.Plan.Drill.Checks[r.Guest].implicit() {
+	hasDrillCheck := !s.Plan.Drill.Checks[r.Guest].implicit()
+	if r.State != Up || len(c.Command) == 0 || hasDrillCheck {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, crossCheckTimeout)
@@ -63,7 +64,9 @@ func (p *Plan) UntriedByDrill(guests []string) (parts []string) {
 	replaced := slices.DeleteFunc(slices.Clone(guests), func(name string) bool {
 		usual := p.CheckOf(name, Failover)
 		drilled := p.CheckOf(name, Drill)
-		return usual.Port == "" && (!usual.Agent || drilled.Agent) && (len(usual.Command) == 0 || slices.Equal(usual.Command, drilled.Command))
+		agentTried := !usual.Agent || drilled.Agent
+		commandTried := len(usual.Command) == 0 || slices.Equal(usual.Command, drilled.Command)
+		return usual.Port == "" && agentTried && commandTried // a drill never tries the fail-over's port
 	})
 	if len(replaced) > 0 {
 		parts = append(parts, "the fail-over's own check of "+strings.Join(replaced, ", "))

@@ -85,7 +85,9 @@ func readSite(s *Site) reader {
 		"hypervisors": func(v configfile.Value) {
 			for _, item := range v.List() {
 				uri := item.Text()
-				if u, err := hypervisor.ParseURI(uri); uri != "" && (err != nil || !strings.HasPrefix(u.Scheme, "qemu")) {
+				u, err := hypervisor.ParseURI(uri)
+				isLibvirtURI := err == nil && strings.HasPrefix(u.Scheme, "qemu")
+				if uri != "" && !isLibvirtURI {
 					item.Refuse("write a libvirt URI, such as qemu+ssh://root@HOST/system")
 				} else if slices.Contains(s.Hypervisors, uri) {
 					item.Refuse("it is in the list twice")
@@ -145,6 +147,7 @@ func texts[List ~[]string](into *List) reader {
 	return func(v configfile.Value) { *into = lists.Map(v.List(), configfile.Value.Text) }
 }
 
+// byName reads a section whose keys are free names, and each of its values with read.
 func byName[T any](into *map[string]T, read func(*T) reader) reader {
 	return func(v configfile.Value) {
 		*into = map[string]T{}
@@ -211,9 +214,11 @@ func (p *Plan) resolveGuests() error {
 			if first, twice := groupOf[name.String()]; twice {
 				return fmt.Errorf("guest %s is in %s, and again in %s", name, first, g.Name)
 			}
-			g.Guests[i], groupOf[name.String()] = name.String(), g.Name
+			g.Guests[i] = name.String()
+			groupOf[name.String()] = g.Name
 		}
 	}
+
 	for _, checks := range []*map[string]Check{&p.Checks, &p.Drill.Checks} {
 		resolved := map[string]Check{}
 		for guest, c := range *checks {

@@ -22,16 +22,18 @@ func (s DrillSettings) Connects(d *definition.Definition) bool {
 	return slices.ContainsFunc(d.Interfaces, func(i definition.Interface) bool { return s.Networks[i.Network.Name] != "" })
 }
 
-// DrillCheck finds evidence that a drill's guest has booted: that its qemu runs is none.
+// DrillCheck returns the check that shows that a drill's guest has booted, or an error if there is none. A running qemu
+// is not enough.
 func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error) {
 	c := p.CheckOf(guest, Drill)
 	port := p.CheckOf(guest, Failover).Port
 	switch {
-	case !c.Empty(), c.Waived():
+	case !c.Empty(), c.Waived(): // the plan has decided
 	case d.Agent && !c.WithoutAgent():
 		c.Agent = true
-	case port != "" && !p.Drill.Connects(d):
-		c = Check{Port: port[strings.LastIndexByte(port, ':'):], Timeout: c.Timeout}
+	case port != "" && !p.Drill.Connects(d): // in an isolated network the real guest cannot answer
+		withoutHost := port[strings.LastIndexByte(port, ':'):]
+		c = Check{Port: withoutHost, Timeout: c.Timeout}
 	default:
 		return c, errors.New("nothing shows that it has booted: give it a guest agent, or a check under drill.guests in the plan")
 	}
@@ -40,7 +42,8 @@ func (p *Plan) DrillCheck(guest string, d *definition.Definition) (Check, error)
 
 // forecastDrill warns of what would fail only a drill.
 func (a *assessment) forecastDrill(ctx context.Context) {
-	s, remote := a.survey, false
+	s := a.survey
+	remote := false // whether any hypervisor is another machine
 	hosts := slices.DeleteFunc(slices.Clone(s.hosts), func(h *host) bool { return h.err != nil })
 	for _, h := range hosts {
 		if u, err := hypervisor.ParseURI(h.uri); err == nil && u.Host != "" {
@@ -50,6 +53,7 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 			a.Warnings.Add("", drillFails+err.Error())
 		}
 	}
+
 	var copies []Demand // also of the guests that run here
 	for _, g := range s.members {
 		if g.err == nil && !s.Plan.KeepsOff(g.name.String()) {
@@ -58,7 +62,9 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 			copies = append(copies, demand)
 		}
 	}
-	if short := shortage(Place(copies, lists.Map(hosts, func(h *host) uint64 { return h.has.free }))); short > 0 && len(a.Problems) == 0 {
+	free := lists.Map(hosts, func(h *host) uint64 { return h.has.free })
+	short := shortage(Place(copies, free))
+	if short > 0 && len(a.Problems) == 0 {
 		a.Warnings.Add("", drillFails+"the hypervisors lack "+quantity.Size(short)+" of memory for the copies")
 	}
 }
@@ -67,7 +73,8 @@ func (a *assessment) forecastDrill(ctx context.Context) {
 // hypervisor may be another machine.
 func (p *Plan) doubtOfCheck(guest string, d *definition.Definition, remote bool) string {
 	c, err := p.DrillCheck(guest, d)
-	switch isolatedPort := c.Port != "" && !p.Drill.Connects(d); {
+	isolatedPort := c.Port != "" && !p.Drill.Connects(d)
+	switch {
 	case err != nil:
 		return drillFails + err.Error()
 	case c.Agent && !d.Agent:

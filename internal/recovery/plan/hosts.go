@@ -19,8 +19,9 @@ func (s *survey) listHosts() {
 	if !s.moves() {
 		return
 	}
+
 	others := map[string]Site{}
-	hostOf := map[string]string{}
+	hostOf := map[string]string{} // the URI of each peer's own host
 	maps.Copy(others, s.Plan.Sites)
 	for _, p := range s.peers {
 		if uri := s.PeerHosts[p.Peer]; uri != "" {
@@ -29,19 +30,20 @@ func (s *survey) listHosts() {
 		}
 	}
 	delete(others, s.site)
+
 	for _, site := range slices.Sorted(maps.Keys(others)) {
 		for _, uri := range others[site].Hypervisors {
 			h := &host{driver: s.newDriver(uri, others[site]), uri: withoutPassword(uri), site: site}
 			if first, known := lists.Find(s.hosts, func(o *host) bool { return o.uri == h.uri }); known {
 				first.aliases = append(first.aliases, h)
-			} else if !isThisMachine(uri) || hostOf[site] == LocalHypervisor {
+			} else if !isThisMachine(uri) || hostOf[site] == LocalHypervisor { // a local URI counts only if this is that site's host
 				s.hosts = append(s.hosts, h)
 			}
 		}
 	}
 }
 
-// withoutPassword keeps the user's name, which [redact.URL] takes for a token.
+// withoutPassword returns a URI for messages. Unlike [redact.URL], it keeps the user's name, which that takes for a token.
 func withoutPassword(uri string) string {
 	if u, err := hypervisor.ParseURI(uri); err == nil {
 		return u.Redacted()

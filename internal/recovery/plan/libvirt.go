@@ -88,7 +88,8 @@ func (d *libvirtDriver) close() {
 	}
 }
 
-// options keep the guest's identity also in a pool of another name. A survey leaves clones out.
+// options returns how this hypervisor starts guests. A guest keeps its identity even in a pool of another name. That is
+// safe because a survey leaves clones out.
 func (d *libvirtDriver) options(dryRun bool) guest.StartOptions {
 	o := guest.StartOptions{KeepIdentity: true, DryRun: dryRun, Replace: d.settings.Replace, Networks: map[string]definition.Network{}}
 	for from, to := range d.settings.Networks {
@@ -106,13 +107,15 @@ func (d *libvirtDriver) try(ctx context.Context, g *member) (guest.Started, erro
 	if err != nil {
 		return started, err
 	}
+
 	socket := device.GatewayDefault
 	for _, i := range g.instances {
 		if i.host.driver == d {
 			socket = i.Gateway
 		}
 	}
-	if socket = cmp.Or(d.host.Gateway, socket); d.host.Conn.LacksSocket(ctx, socket) {
+	socket = cmp.Or(d.host.Gateway, socket)
+	if d.host.Conn.LacksSocket(ctx, socket) {
 		return started, fmt.Errorf("the host %s has no gateway at %s: start one, or name its socket in the plan", started.Host, socket)
 	}
 	return started, nil
@@ -127,10 +130,12 @@ func (d *libvirtDriver) tryDrill(ctx context.Context, networks []string) error {
 	if err != nil {
 		return err
 	}
-	bridges, unlisted := conn.Interfaces(ctx) // not every libvirt has that driver
+	bridges, bridgesErr := conn.Interfaces(ctx) // not every libvirt can list them
 	for _, name := range networks {
 		i := slices.IndexFunc(virtual, func(n hypervisor.Network) bool { return n.Name == name })
-		if (i >= 0 && !virtual[i].Active) || (i < 0 && unlisted == nil && !slices.Contains(bridges, name)) {
+		stopped := i >= 0 && !virtual[i].Active
+		missing := i < 0 && bridgesErr == nil && !slices.Contains(bridges, name)
+		if stopped || missing {
 			return fmt.Errorf("%s has no started network %q, which drill.networks names", conn.URI(), name)
 		}
 	}
@@ -170,7 +175,11 @@ func (d *libvirtDriver) start(ctx context.Context, at location, stayOff bool) (M
 // whileBusy repeats, for up to closeTimeout, a request that needs a guest's disks to be closed.
 func whileBusy(ctx context.Context, request func() error) error {
 	for began := time.Now(); ; {
-		if err := request(); fault.CodeOf(err) != fault.Busy || time.Since(began) > closeTimeout || !wait.Sleep(ctx, checkInterval) {
+		err := request()
+		if fault.CodeOf(err) != fault.Busy || time.Since(began) > closeTimeout {
+			return err
+		}
+		if !wait.Sleep(ctx, checkInterval) {
 			return err
 		}
 	}

@@ -59,6 +59,7 @@ func (m *Move) putBack(ctx context.Context, g *member) error {
 	})
 }
 
+// reportMoments adds the moment of each started guest to the report, and marks those that run here from another state.
 func (m *Move) reportMoments(r *Report) {
 	r.RestoredTo = map[string]api.ResolvedPoint{}
 	for i, result := range r.Guests {
@@ -71,6 +72,7 @@ func (m *Move) reportMoments(r *Report) {
 	}
 }
 
+// find resolves a point in time in a directory's history, and finds the directory's latest restore.
 func (s liveStorage) find(ctx context.Context, d api.Directory, at api.PointInTime) (m moment, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
@@ -88,15 +90,20 @@ func (s liveStorage) find(ctx context.Context, d api.Directory, at api.PointInTi
 	return m, err
 }
 
+// restore takes a directory back to a point in time, and waits for that. It first sets a mark on the present state, and
+// returns the mark's name once it is set. With evict, it first evicts the gateways that are not connected.
 func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointInTime, evict bool) (mark string, _ error) {
 	host := s.Client.HostOf(nameOf(d))
 	m, err := s.find(ctx, d, at)
-	if err == nil && m.restoring() { // that of a killed move
-		err = s.await(ctx, host, m.last)
-	}
 	if err != nil {
 		return "", err
 	}
+	if m.restoring() { // a killed move has left its restore running
+		if err := s.await(ctx, host, m.last); err != nil {
+			return "", err
+		}
+	}
+
 	request, cancel := context.WithTimeout(ctx, s.Timeout+closeTimeout)
 	defer cancel()
 	if evict {
@@ -109,9 +116,11 @@ func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointI
 		return "", err
 	}
 	mark = markPrefix + strings.ReplaceAll(now.Position.String(), ".", "-")
-	if _, err := api.MarkSet.Call(request, host, api.MarkRequest{Name: mark}); fault.Ignore(fault.Exists, err) != nil {
+	_, err = api.MarkSet.Call(request, host, api.MarkRequest{Name: mark})
+	if fault.Ignore(fault.Exists, err) != nil {
 		return "", fmt.Errorf("keep the newer state: %w", err)
 	}
+
 	var job api.Job
 	err = whileBusy(request, func() (err error) {
 		job, err = api.PastRestore.Call(request, host, api.RestoreRequest{At: api.PointInTime{Position: m.Position}})
@@ -126,16 +135,26 @@ func (s liveStorage) restore(ctx context.Context, d api.Directory, at api.PointI
 // evictAbsent closes the images of the gateways that were lost with the other site, which would prevent a restore.
 func evictAbsent(ctx context.Context, host api.Target) error {
 	clients, err := api.ClientList.Call(ctx, host, api.Nothing{})
+	if err != nil {
+		return err
+	}
 	for _, c := range clients {
-		if err == nil && c.State != api.ClientConnected && len(c.Open) > 0 {
-			err = api.ClientEvict.Do(ctx, host, api.ClientRequest{Client: c.ID.String()})
+		if c.State == api.ClientConnected || len(c.Open) == 0 {
+			continue
+		}
+		if err := api.ClientEvict.Do(ctx, host, api.ClientRequest{Client: c.ID.String()}); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
+// await polls a restore until it ends or reports an error. It returns nil only if the restore has completed.
 func (s liveStorage) await(ctx context.Context, host api.Target, job api.Job) (err error) {
-	for err == nil && job.Ending == "" && job.Error == "" && wait.Sleep(ctx, admin.RetryDelay) {
+	for err == nil && job.Ending == "" && job.Error == "" {
+		if !wait.Sleep(ctx, admin.RetryDelay) {
+			break
+		}
 		request, cancel := context.WithTimeout(ctx, s.Timeout)
 		job, err = api.JobInfo.Call(request, host, api.JobRequest{ID: job.ID})
 		cancel()

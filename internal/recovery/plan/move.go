@@ -109,6 +109,7 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 	if err != nil {
 		return failover.Plan{}, Readiness{}, err
 	}
+
 	p := m.intended
 	p.Left = m.withPlan(p.Left)
 	if len(m.own) > 0 {
@@ -118,10 +119,12 @@ func (m *Move) Check(ctx context.Context) (_ failover.Plan, _ Readiness, err err
 		p.Err = cmp.Or(p.Err, err)
 		p.Urgent = false
 	}
-	if waits := func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 }; !m.Force && slices.ContainsFunc(m.members, waits) {
+	waitsHere := func(g *member) bool { return g.arrived && g.isGuest() && len(g.active()) == 0 }
+	if !m.Force && slices.ContainsFunc(m.members, waitsHere) {
 		p.Urgent = true // no obstacle keeps down a guest whose directory is here already
 	}
 	m.intended.Err = p.Err
+
 	if running := m.names(m.mustStop); len(running) > 0 && (p.Err == nil || m.Force) {
 		text := "these guests are shut down, and start again here"
 		if m.Force {
@@ -142,6 +145,8 @@ func (m *Move) hasGuest(ctx context.Context, name events.DirectoryName) bool {
 	return g.isGuest() || slices.Contains(m.Plan.Named(), name.String())
 }
 
+// reassess looks again at the guests of the directories that are to move, and replaces m.found. final is as in
+// [survey.assess].
 func (m *Move) reassess(ctx context.Context, final bool) error {
 	var members []*member
 	for _, d := range m.intended.Directories {
@@ -150,7 +155,8 @@ func (m *Move) reassess(ctx context.Context, final bool) error {
 			continue
 		}
 		g := m.newMember(name)
-		if g.arrived = d.Result == failover.AlreadyPrimary; !m.Force {
+		g.arrived = d.Result == failover.AlreadyPrimary
+		if !m.Force {
 			g.source, g.atPrimary = m.primaryOf(g)
 		}
 		members = append(members, g)
@@ -170,18 +176,23 @@ func (m *Move) excludeOwn() {
 	isOwn := func(g *member) bool {
 		runsAway := slices.ContainsFunc(g.active(), func(i instance) bool { return !i.host.here })
 		_, runsHere := g.activeHere()
-		return outcomeOf(m.intended.Report, g).Own && !runsAway && (runsHere || g.permittedHere)
+		belongsHere := !runsAway && (runsHere || g.permittedHere)
+		return outcomeOf(m.intended.Report, g).Own && belongsHere
 	}
 	m.own = m.names(isOwn)
 	for _, g := range m.members {
-		// A move away may have stopped it before the other site was lost, or its start may wait for that site.
-		if _, runs := g.activeHere(); isOwn(g) && !runs && !m.Plan.KeepsOff(g.name.String()) {
-			m.left.Add(g.name.String(), "a guest of this site is off, and was left so; if it should run, start it at its host", hints.Here("guest", "start", g.name.String()))
+		// An own guest can be off because a move away has stopped it before the other site was lost, or because its start
+		// waits for that site.
+		name := g.name.String()
+		if _, runs := g.activeHere(); isOwn(g) && !runs && !m.Plan.KeepsOff(name) {
+			m.left.Add(name, "a guest of this site is off, and was left so; if it should run, start it at its host",
+				hints.Here("guest", "start", name))
 		}
 	}
 	m.members = slices.DeleteFunc(m.members, isOwn)
 }
 
+// primaryOf returns where a guest's directory is primary. If the move cannot reach that site, it returns this site's copy.
 func (m *Move) primaryOf(g *member) (_ location, reached bool) {
 	client, name := m.directories.Primary(g.name)
 	if client == nil {
@@ -194,15 +205,21 @@ func (m *Move) primaryOf(g *member) (_ location, reached bool) {
 // not keep the others down.
 func (m *Move) obstacle() error {
 	guests := lists.Map(m.names((*member).isGuest), m.member)
-	if m.Force && len(guests) > 0 && !slices.ContainsFunc(guests, func(g *member) bool { return g.momentErr == nil }) {
-		return guests[0].momentErr // a mistyped moment, with which no guest would start
-	}
 	if m.Force {
+		hasMoment := func(g *member) bool { return g.momentErr == nil }
+		if len(guests) > 0 && !slices.ContainsFunc(guests, hasMoment) {
+			return guests[0].momentErr // a mistyped moment, with which no guest would start
+		}
 		return nil
 	}
-	begun := m.intended.Urgent || slices.ContainsFunc(guests, func(g *member) bool { return g.arrived })
-	if m.IgnoreProblems || len(m.found.unsafe) > 0 || (begun && len(m.names(m.mustStop)) == 0) {
+
+	if len(m.found.unsafe) > 0 {
 		return sumUp(m.found.unsafe)
+	}
+	begun := m.intended.Urgent || slices.ContainsFunc(guests, func(g *member) bool { return g.arrived })
+	allDown := len(m.names(m.mustStop)) == 0
+	if m.IgnoreProblems || (begun && allDown) {
+		return nil
 	}
 	if err := m.found.Err(); err != nil {
 		return fmt.Errorf("%w; --ignore-problems moves the guests all the same", err)
@@ -217,34 +234,48 @@ func (m *Move) Run(ctx context.Context) (Report, error) {
 	if !m.Force {
 		err = m.prepare(ctx, &r.Report)
 	}
-	if running := m.names(m.mustStop); err == nil && (len(running) > 0 || m.Force) {
+	running := m.names(m.mustStop)
+	if err == nil && (len(running) > 0 || m.Force) {
 		err = m.starter().BeforeStop(ctx, m.names((*member).isGuest))
 	}
 	if !slices.ContainsFunc(m.members, func(g *member) bool { return g.arrived && g.isGuest() }) {
 		r.OutageBegan = time.Now()
 	}
-	if err == nil || m.Force {
+
+	if err == nil || m.Force { // a failed hook does not hold up a forced move
 		r.PossiblyRunning = m.stopAll(ctx)
-		err = cmp.Or(m.Log.Do("move the directories", "", func() (err error) {
+		moveErr := m.Log.Do("move the directories", "", func() (err error) {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
 			r.Report, err = m.directories.Run(ctx)
 			return err
-		}), err)
+		})
+		err = cmp.Or(moveErr, err)
 	} else {
 		err = fmt.Errorf("no guest was stopped: %w", err)
 	}
-	err = cmp.Or(err, m.startAll(ctx, &r))
-	if slices.ContainsFunc(r.Guests, func(g Result) bool { return g.State != Off }) && len(failed(r.Guests)) == 0 && !r.OutageBegan.IsZero() {
-		took := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) }).UpAt.Sub(r.OutageBegan)
-		r.RecoverySeconds = took.Seconds()
-		if target := m.Plan.Targets.RecoveryTime; target > 0 && took > target {
-			m.left.Add("", fmt.Sprintf("the guests took %s to come up, and the target is %s", quantity.Seconds(took.Seconds()), target))
-		}
+
+	// Guests are started after a failure too, so that none stays down needlessly.
+	startErr := m.startAll(ctx, &r)
+	m.reportRecoveryTime(&r)
+	r.Left = append(m.left, m.withPlan(r.Left)...)
+	r.Timeline = m.Log.Steps()
+	return r, cmp.Or(err, startErr)
+}
+
+// reportRecoveryTime records how long the outage took, if it began in this run and all guests have come up.
+func (m *Move) reportRecoveryTime(r *Report) {
+	anyStarted := slices.ContainsFunc(r.Guests, func(g Result) bool { return g.State != Off })
+	if !anyStarted || len(failed(r.Guests)) > 0 || r.OutageBegan.IsZero() {
+		return
 	}
-	r.Left, r.Timeline = append(m.left, m.withPlan(r.Left)...), m.Log.Steps()
-	return r, err
+	last := slices.MaxFunc(r.Guests, func(a, b Result) int { return a.UpAt.Compare(b.UpAt) })
+	took := last.UpAt.Sub(r.OutageBegan)
+	r.RecoverySeconds = took.Seconds()
+	if target := m.Plan.Targets.RecoveryTime; target > 0 && took > target {
+		m.left.Add("", fmt.Sprintf("the guests took %s to come up, and the target is %s", quantity.Seconds(took.Seconds()), target))
+	}
 }
 
 // withPlan adds the plan to the advice of further moves, which would otherwise leave the guests where they are.
@@ -260,7 +291,8 @@ func (m *Move) withPlan(advice failover.Remarks) failover.Remarks {
 		if !slices.Concat(remark.Lines...).Runs("failover", "failback") {
 			continue
 		}
-		advice[i] = remark.With(lists.Map(remark.Lines, func(line hints.Line) hints.Line { return lists.Map(line, add) })...)
+		lines := lists.Map(remark.Lines, func(line hints.Line) hints.Line { return lists.Map(line, add) })
+		advice[i] = remark.With(lines...)
 		if len(m.PeerHosts) == 0 {
 			advice[i].Text += " (run it on a machine of the site that takes over)" // where the plan's local URIs and hooks belong
 		}
@@ -299,6 +331,7 @@ func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
 	if err != nil {
 		return err
 	}
+
 	return m.Log.Do("check the plan again", "", func() error {
 		if err := m.lookAround(ctx); err != nil {
 			return err
@@ -315,7 +348,8 @@ func (m *Move) prepare(ctx context.Context, r *failover.Report) error {
 	})
 }
 
-// syncAll needs the primary. Without it, the hook stores a guest when that stops.
+// syncAll stores the current definitions of the guests that are to stop. That needs the primary. If the move cannot reach
+// it, libvirt's hook stores a definition when its guest stops.
 func (m *Move) syncAll(ctx context.Context) error {
 	for _, g := range m.members {
 		for _, i := range g.active() {
@@ -341,13 +375,18 @@ func (m *Move) starter() Starter {
 // startAll starts here the guests whose directories have come, and meanwhile the others where they were.
 func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 	comes := func(g *member) bool {
-		stopErr, told := m.stops[g]
-		return g.isGuest() && outcomeOf(r.Report, g).IsPrimary() && (m.Force || (stopErr == nil && (told || !m.mustStop(g))))
+		if !g.isGuest() || !outcomeOf(r.Report, g).IsPrimary() {
+			return false
+		}
+		stopErr, toldToStop := m.stops[g]
+		isDown := stopErr == nil && (toldToStop || !m.mustStop(g))
+		return m.Force || isDown
 	}
 	var stayed []Result
 	var returning sync.WaitGroup
 	returning.Go(func() {
-		stayed = m.returnAll(ctx, m.names(func(g *member) bool { return g.isGuest() && !comes(g) }), r.Report)
+		staying := m.names(func(g *member) bool { return g.isGuest() && !comes(g) })
+		stayed = m.returnAll(ctx, staying, r.Report)
 	})
 	r.Guests = []Result{}
 	if coming := m.names(comes); len(coming) > 0 {
@@ -357,9 +396,13 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 		m.reportMoments(r)
 	}
 	returning.Wait()
+
 	for _, result := range r.Guests {
 		g := m.member(result.Guest)
-		if _, ranOn := g.activeHere(); result.State != NotStarted && (!ranOn || g.arrived || m.mustStop(g)) {
+		_, ranHere := g.activeHere()
+		// A guest that has kept running here while its directory moved still depends on its gateway following.
+		keptRunning := ranHere && !g.arrived && !m.mustStop(g)
+		if result.State != NotStarted && !keptRunning {
 			r.GuestStarted(result.Guest)
 		}
 	}
@@ -371,7 +414,7 @@ func (m *Move) startAll(ctx context.Context, r *Report) (err error) {
 	return cmp.Or(failureOf(r.Guests), err)
 }
 
-// missing returns a result for each guest that the plan names in vain.
+// missing returns a result for each guest that the plan names, and that does not exist.
 func (m *Move) missing() (results []Result) {
 	missing := m.Plan.Missing(m.names(func(g *member) bool { return g.isGuest() || m.Plan.KeepsOff(g.name.String()) }))
 	for _, group := range m.Plan.Order(m.Plan.Named()) {
@@ -389,6 +432,7 @@ func outcomeOf(r failover.Report, g *member) failover.Outcome {
 	return o
 }
 
+// start starts a guest at the hypervisor that the assessment has chosen, after any restore that the move asks for.
 func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 	g := m.member(name)
 	h := m.found.placed[g]
@@ -401,10 +445,12 @@ func (m *Move) start(ctx context.Context, name string) (Machine, error) {
 			return Machine{}, err
 		}
 	}
+
 	_, runs := g.activeHere()
-	machine, started, err := h.start(ctx, g.here, m.Plan.KeepsOff(name) && (!runs || m.mustStop(g)))
+	stayOff := m.Plan.KeepsOff(name) && (!runs || m.mustStop(g))
+	machine, started, err := h.start(ctx, g.here, stayOff)
 	for _, warning := range warningsOf(started) {
-		if !m.Force || warning != started.FormerHostWarning { // stopAll knows better
+		if !m.Force || warning != started.FormerHostWarning { // in a forced move, stopAll reports what may still run
 			m.leave(g, warning)
 		}
 	}

@@ -29,7 +29,8 @@ func Place(guests []Demand, free []uint64) map[string]Placement {
 		return cmp.Or(cmp.Compare(len(a.Hosts), len(b.Hosts)), cmp.Compare(b.Memory, a.Memory))
 	})
 	spread, fits := place(guests, free, false)
-	if packed, fitsPacked := place(guests, free, true); !fits && fitsPacked {
+	packed, fitsPacked := place(guests, free, true)
+	if !fits && fitsPacked {
 		return packed
 	}
 	return spread
@@ -52,12 +53,14 @@ func place(guests []Demand, free []uint64, pack bool) (placed map[string]Placeme
 		placed[g.Guest] = Placement{Host: best}
 		fits = fits && left(best) >= 0
 	}
-	// A guest that is too large must not make the small ones beside it look so.
+
+	// Charge each hypervisor's shortage to its largest guests, so that the small ones do not seem too large.
 	clear(used)
 	for _, g := range SmallestFirst(guests) {
 		host := placed[g.Guest].Host
 		used[host] += g.Memory
-		placed[g.Guest] = Placement{Host: host, Short: min(g.Memory, uint64(max(0, -left(host))))}
+		overdrawn := uint64(max(0, -left(host)))
+		placed[g.Guest] = Placement{Host: host, Short: min(g.Memory, overdrawn)}
 	}
 	return placed, fits
 }

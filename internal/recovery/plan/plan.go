@@ -155,7 +155,7 @@ func (p *Plan) Resolve(guest string) (events.DirectoryName, error) {
 		if err == nil && p.Scope.Has(name) && name.Path != "/" {
 			return name, nil
 		}
-		if strings.HasPrefix(guest, p.Scope.Pool+"/") {
+		if strings.HasPrefix(guest, p.Scope.Pool+"/") { // a full name is not tried as a relative one
 			break
 		}
 	}
@@ -196,9 +196,12 @@ func (p *Plan) covers(s admin.Scope) bool {
 // FileFor returns the file of the narrowest plan that covers a scope, or "".
 func FileFor(plans []*Plan, scope string) string {
 	s, err := admin.ParsePoolScope(scope)
+	if err != nil {
+		return ""
+	}
 	best := new(Plan)
 	for _, p := range plans {
-		if err == nil && p.covers(s) && (best.File == "" || !p.covers(best.Scope)) {
+		if p.covers(s) && (best.File == "" || !p.covers(best.Scope)) {
 			best = p
 		}
 	}
@@ -223,7 +226,8 @@ func (p *Plan) CheckOf(guest string, action Action) Check {
 		return c
 	}
 	// The real guest has the same address as its copy, and would answer for it.
-	c.Port, c.portSkipped = "", c.Port != ""
+	c.portSkipped = c.Port != ""
+	c.Port = ""
 	return p.Drill.Checks[guest].or(c)
 }
 

@@ -17,7 +17,8 @@ func ProbeOf(d *hypervisor.Domain) Probe { return domainProbe{d} }
 type domainProbe struct{ domain *hypervisor.Domain }
 
 func (p domainProbe) Running(ctx context.Context) error {
-	switch state, err := p.domain.State(ctx); {
+	state, err := p.domain.State(ctx)
+	switch {
 	case errors.Is(err, hypervisor.ErrNotFound), state == hypervisor.Stopped:
 		return ErrStopped
 	case state == hypervisor.Crashed:
@@ -34,7 +35,8 @@ func (p domainProbe) Ping(ctx context.Context) error {
 	if failure == nil {
 		return nil
 	}
-	if text, err := p.domain.XML(ctx, hypervisor.Live); err == nil && !strings.Contains(text, "name='org.qemu.guest_agent.0'") {
+	text, err := p.domain.XML(ctx, hypervisor.Live)
+	if err == nil && !strings.Contains(text, "name='org.qemu.guest_agent.0'") {
 		return ErrNoAgent
 	}
 	return failure

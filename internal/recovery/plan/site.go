@@ -49,7 +49,7 @@ type localCopy struct {
 // primary reports whether the copy needs no move.
 func (c localCopy) primary() bool { return c.Role == events.Master && c.status.Replaced == nil }
 
-// isCalled reports whether a name that any of the sites has written means a directory of this one.
+// isCalled reports whether written is the name of a directory, either at this site or in the paired pool of a peer.
 func (o outline) isCalled(name events.DirectoryName, written string) bool {
 	return written == name.String() || slices.ContainsFunc(o.peers, func(p api.Peer) bool {
 		return written == events.DirectoryName{Pool: cmp.Or(p.RemotePool, name.Pool), Path: name.Path}.String()
@@ -70,6 +70,7 @@ func (s liveStorage) outline(ctx context.Context, scope admin.Scope) (outline, e
 	if o.peers, err = api.PeerList.Call(ctx, s.Client, api.Pool{Pool: scope.Pool}); err != nil {
 		return o, err
 	}
+
 	all, err := s.Client.ListDirectories(ctx, api.PoolFilter{Pool: scope.Pool})
 	all = slices.DeleteFunc(all, func(d api.Directory) bool { return !scope.Has(nameOf(d)) || d.DrillSince != 0 })
 	for _, d := range all {
@@ -83,7 +84,7 @@ func (s liveStorage) outline(ctx context.Context, scope admin.Scope) (outline, e
 	}
 	for _, a := range admin.CallHosts(ctx, s.Client, all, api.DirectoryStatus) {
 		if a.Err == nil {
-			o.copies[nameOf(a.Directory)] = localCopy{a.Directory, a.Reply, admin.DataAge(a.Reply, time.Now())}
+			o.copies[nameOf(a.Directory)] = localCopy{Directory: a.Directory, status: a.Reply, age: admin.DataAge(a.Reply, time.Now())}
 		}
 	}
 	return o, err
@@ -108,7 +109,8 @@ func (s liveStorage) clear(ctx context.Context, name events.DirectoryName, r rec
 	defer cancel()
 	for _, disk := range r.Disks {
 		if disk.Image != "" {
-			err = cmp.Or(err, api.ClientClearImage.Do(ctx, s.Client.HostOf(name), api.ImageRequest{Image: disk.Image}))
+			clearErr := api.ClientClearImage.Do(ctx, s.Client.HostOf(name), api.ImageRequest{Image: disk.Image})
+			err = cmp.Or(err, clearErr) // the other disks are cleared all the same
 		}
 	}
 	return err

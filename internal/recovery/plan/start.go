@@ -81,22 +81,24 @@ func (s Starter) Run(ctx context.Context, guests []string) (results []Result, er
 	hooks := s.Plan.hooksOf(s.Action)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if err = s.hook(ctx, "before-start", hooks.BeforeStart, guests); err != nil && s.Action == Drill {
+	err = s.hook(ctx, "before-start", hooks.BeforeStart, guests)
+	if err != nil && s.Action == Drill {
 		cancel(err)
 	}
+
 	for _, g := range s.Plan.Order(guests) {
 		if s.Action == Drill {
 			g.Before = nil
 			g.After = nil
 		}
-		before := s.hook(ctx, "before "+g.Name, g.Before, g.Guests, "TIDEMARK_GROUP="+g.Name)
+		beforeErr := s.hook(ctx, "before "+g.Name, g.Before, g.Guests, "TIDEMARK_GROUP="+g.Name)
 		started := s.startGroup(ctx, g)
-		after := s.hook(ctx, "after "+g.Name, g.After, g.Guests, "TIDEMARK_GROUP="+g.Name, failedVariable(started))
+		afterErr := s.hook(ctx, "after "+g.Name, g.After, g.Guests, "TIDEMARK_GROUP="+g.Name, failedVariable(started))
 		results = append(results, started...)
-		err = cmp.Or(err, before, after)
+		err = cmp.Or(err, beforeErr, afterErr)
 	}
-	after := s.hook(ctx, "after-start", hooks.AfterStart, guests, failedVariable(results))
-	return results, cmp.Or(failureOf(results), err, after)
+	afterErr := s.hook(ctx, "after-start", hooks.AfterStart, guests, failedVariable(results))
+	return results, cmp.Or(failureOf(results), err, afterErr)
 }
 
 // BeforeStop runs the hook that comes before guests are stopped: the real ones in a move, their copies in a drill.
@@ -104,6 +106,7 @@ func (s Starter) BeforeStop(ctx context.Context, guests []string) error {
 	return s.hook(ctx, "before-stop", s.Plan.hooksOf(s.Action).BeforeStop, guests)
 }
 
+// startGroup starts a group's guests, at most startsMax at a time, and waits for the checks of all of them.
 func (s Starter) startGroup(ctx context.Context, g Group) []Result {
 	results := make([]Result, len(g.Guests))
 	turns := make(chan struct{}, startsMax)
@@ -113,7 +116,8 @@ func (s Starter) startGroup(ctx context.Context, g Group) []Result {
 		all.Go(func() {
 			began := time.Now()
 			m, err := s.start(ctx, guest)
-			<-turns
+			<-turns // the next guest need not wait for this one to boot
+
 			r := &results[i]
 			*r = Result{Guest: guest, Group: g.Name, Domain: m.Domain, Hypervisor: m.Hypervisor, State: NotStarted}
 			if err != nil {
@@ -125,7 +129,8 @@ func (s Starter) startGroup(ctx context.Context, g Group) []Result {
 				r.Detail = KeptOff
 				return
 			}
-			if r.State, r.Detail = s.check(ctx, *r, m.Probe); r.State.OK() {
+			r.State, r.Detail = s.check(ctx, *r, m.Probe)
+			if r.State.OK() {
 				r.UpAt = time.Now()
 				r.Seconds = time.Since(began).Seconds()
 			}
@@ -149,10 +154,12 @@ func (s Starter) start(ctx context.Context, guest string) (m Machine, err error)
 	return m, err
 }
 
+// check waits until a started guest passes its check, and returns its state with the evidence or the cause of a failure.
 func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, detail string) {
 	c := s.Plan.CheckOf(r.Guest, s.Action)
 	if c.implicit() {
-		c = c.orAgent(!errors.Is(probe.Ping(ctx), ErrNoAgent))
+		hasChannel := !errors.Is(probe.Ping(ctx), ErrNoAgent)
+		c = c.orAgent(hasChannel)
 	}
 	env := s.environmentOf(r)
 	err := s.Log.doWithOutput("check", r.Guest, func() (string, error) { return c.await(ctx, probe, filepath.Dir(s.Plan.File), env) })
@@ -165,6 +172,7 @@ func (s Starter) check(ctx context.Context, r Result, probe Probe) (_ State, det
 	return Up, c.String()
 }
 
+// hook runs one of the plan's programs as a step of the log. An empty command does nothing.
 func (s Starter) hook(ctx context.Context, name string, c Command, guests []string, env ...string) error {
 	if len(c) == 0 || ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -185,7 +193,8 @@ func (s Starter) environment(more ...string) []string {
 }
 
 func (s Starter) environmentOf(r Result) []string {
-	return s.environment("TIDEMARK_GROUP="+r.Group, "TIDEMARK_GUEST="+r.Guest, "TIDEMARK_DOMAIN="+r.Domain, "TIDEMARK_HYPERVISOR="+r.Hypervisor)
+	return s.environment("TIDEMARK_GROUP="+r.Group, "TIDEMARK_GUEST="+r.Guest,
+		"TIDEMARK_DOMAIN="+r.Domain, "TIDEMARK_HYPERVISOR="+r.Hypervisor)
 }
 
 func failed(results []Result) (all []Result) {

@@ -45,10 +45,12 @@ func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
 			each(lists.Map(group.Guests, m.member), stopsMax, func(g *member) { m.stop(ctx, g) })
 		}
 	}
-	silent := slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.here && h.err != nil })
+
+	anyHostSilent := slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.here && h.err != nil })
 	for _, g := range m.members {
-		unseen := g.isGuest() && !m.mustStop(g) && (silent || !g.seenAway())
-		switch failed := m.stops[g] != nil; {
+		unseen := g.isGuest() && !m.mustStop(g) && (anyHostSilent || !g.seenAway())
+		failed := m.stops[g] != nil
+		switch {
 		case m.Force && (failed || unseen):
 			possiblyRunning = append(possiblyRunning, g.name.String())
 			m.leave(g, "POSSIBLY RUNNING at the other site too: make sure that they are off there")
@@ -59,6 +61,7 @@ func (m *Move) stopAll(ctx context.Context) (possiblyRunning []string) {
 	return possiblyRunning
 }
 
+// stop stops all domains that a guest has to leave, and records the outcome in m.stops.
 func (m *Move) stop(ctx context.Context, g *member) {
 	if m.Force {
 		var cancel context.CancelFunc
@@ -76,14 +79,16 @@ func (m *Move) stop(ctx context.Context, g *member) {
 	m.stops[g] = err
 }
 
+// stopAt stops one domain of a guest. If that does not shut down in time and the plan allows it, its power is cut.
 func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 	name, err := admin.ParseDirectory(i.Directory)
 	if err != nil {
 		return err
 	}
-	// A domain that an earlier move has left has nothing to store.
-	at, o := location{g.source.site, name}, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || (!i.Active && g.hasRunHere())}
-	if err = i.host.stop(ctx, at, o); !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
+	at := location{g.source.site, name}
+	leftByEarlierMove := !i.Active && g.hasRunHere() // such a domain has nothing to store
+	err = i.host.stop(ctx, at, guest.StopOptions{Timeout: m.Plan.StopTimeout, Abandon: m.Force || leftByEarlierMove})
+	if !errors.Is(err, guest.ErrStillRunning) || !m.Plan.PowerOff {
 		return err
 	}
 	m.leave(g, "powered off, because a shutdown took longer than "+m.Plan.StopTimeout.String())
@@ -93,7 +98,9 @@ func (m *Move) stopAt(ctx context.Context, g *member, i instance) error {
 // closeDisks tells gateways that a guest whose power was cut will not reconnect. A qemu without its site has to be
 // killed, and its gateway would then keep the disks open for minutes, also at this site.
 func (m *Move) closeDisks(ctx context.Context, g *member) {
-	if err, told := m.stops[g]; m.Force && told && err == nil && m.mustStop(g) && !g.hasRunHere() {
+	stopErr, toldToStop := m.stops[g]
+	powerWasCut := m.Force && toldToStop && stopErr == nil && m.mustStop(g)
+	if powerWasCut && !g.hasRunHere() {
 		// The start finds out whether a failure matters.
 		_ = m.Log.Do("close the disks", g.name.String(), func() error { return m.storage.clear(ctx, g.name, g.record) })
 	}
@@ -104,16 +111,19 @@ func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report
 	for _, group := range m.Plan.Order(guests) {
 		for _, name := range group.Guests {
 			g := m.member(name)
-			result := Result{Guest: name, Group: group.Name, State: Stayed, Detail: cmp.Or(outcomeOf(r, g).Reason, "its directory has not moved")}
+			reason := cmp.Or(outcomeOf(r, g).Reason, "its directory has not moved")
+			result := Result{Guest: name, Group: group.Name, State: Stayed, Detail: reason}
 			if err := m.stops[g]; err != nil {
 				result.Detail = err.Error()
 			}
 			if active := g.active(); len(active) == 0 {
 				result.State = Down
 			} else if err := m.restart(ctx, g, active[0].host); err != nil {
-				result.State, result.Detail = Down, result.Detail+"; not started again: "+err.Error()
+				result.State = Down
+				result.Detail += "; not started again: " + err.Error()
 			} else {
-				result.Domain, result.Hypervisor = active[0].Domain, active[0].host.uri
+				result.Domain = active[0].Domain
+				result.Hypervisor = active[0].host.uri
 			}
 			if result.State == Down && !m.wasLeftOff(g) {
 				m.leave(g, "DOWN: repeat this command, or run it at the other site to start them there")
@@ -124,12 +134,16 @@ func (m *Move) returnAll(ctx context.Context, guests []string, r failover.Report
 	return results
 }
 
-// wasLeftOff reports whether a guest is off at its host with its permit, so that neither this move nor an earlier one has stopped it.
+// wasLeftOff reports whether a guest is off at its host and still has its permit, so that neither this move nor an
+// earlier one has stopped it.
 func (m *Move) wasLeftOff(g *member) bool {
-	_, told := m.stops[g]
-	return !told && !m.Force && g.seenAway() && g.record.Permit.Token != ""
+	if _, toldToStop := m.stops[g]; toldToStop || m.Force {
+		return false
+	}
+	return g.seenAway() && g.record.Permit.Token != ""
 }
 
+// restart starts a guest again at the host where it ran. It does nothing if the move has not stopped the guest.
 func (m *Move) restart(ctx context.Context, g *member, h *host) error {
 	stopErr, told := m.stops[g]
 	at, reached := m.primaryOf(g)

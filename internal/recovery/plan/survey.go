@@ -82,13 +82,17 @@ func (g *member) activeHere() (instance, bool) {
 	return lists.Find(g.active(), func(i instance) bool { return i.host.here })
 }
 
+// isGuest reports whether the directory has a guest: a record, even one that cannot be read, or a running domain.
 func (g *member) isGuest() bool { return fault.CodeOf(g.err) != fault.NotFound || len(g.active()) > 0 }
 
-// hasRunHere relies on a start storing the record with the id of this site's copy. A restore can bring back such a
-// record too, but then the directory has been put back.
+// hasRunHere reports whether the guest has been started at this site. A start stores the record with the ID of this site's
+// copy. A restore can bring back such a record too, but then the directory has been put back already.
 func (g *member) hasRunHere() bool {
+	if !g.arrived || g.moment.restoring() {
+		return false
+	}
 	_, runs := g.activeHere()
-	return g.arrived && !g.moment.restoring() && (runs || g.record.DirectoryID == g.copy.ID)
+	return runs || g.record.DirectoryID == g.copy.ID
 }
 
 // survey is what a command has seen. Looking changes nothing.
@@ -115,7 +119,10 @@ func each[T any](items []T, limit int, f func(T)) {
 	var group errgroup.Group
 	group.SetLimit(limit)
 	for _, item := range items {
-		group.Go(func() error { f(item); return nil })
+		group.Go(func() error {
+			f(item)
+			return nil
+		})
 	}
 	_ = group.Wait() // there are no errors
 }
@@ -168,6 +175,7 @@ func (s *survey) newMember(name events.DirectoryName) *member {
 	return g
 }
 
+// lookAt makes members those of the survey. It reads each one's record, and tries its start at this site's hypervisors.
 func (s *survey) lookAt(ctx context.Context, members []*member) error {
 	slices.SortFunc(members, func(a, b *member) int { return strings.Compare(a.name.Path, b.name.Path) })
 	s.members = members
@@ -186,8 +194,11 @@ func (s *survey) lookAt(ctx context.Context, members []*member) error {
 	return ctx.Err()
 }
 
+// read fills in a member's record, its definition, and the users of its disks. It returns [fault.NotFound] if the directory
+// has no guest.
 func (s *survey) read(ctx context.Context, g *member) (err error) {
-	switch g.record, err = s.storage.read(ctx, g.source); {
+	g.record, err = s.storage.read(ctx, g.source)
+	switch {
 	case fault.CodeOf(err) == fault.NotFound:
 		return fault.New(fault.NotFound, "%w", ErrNoDefinition)
 	case err != nil:
@@ -197,6 +208,7 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 	case !s.isCalled(g.name, g.record.Directory):
 		return fault.New(fault.NotFound, "a clone that has never been started")
 	}
+
 	if g.atPrimary && len(g.active()) == 0 {
 		if g.users, err = s.storage.users(ctx, g.source, g.record); err != nil {
 			return err
@@ -205,7 +217,8 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 	if s.Force && g.arrived && len(g.active()) == 0 {
 		g.users, _ = s.storage.users(ctx, g.here, g.record) // the start asks again, and nothing may hold up a forced move
 	}
-	if i, runs := g.activeHere(); runs && g.source.site.Client != s.Here.Client {
+	readAtOtherSite := g.source.site.Client != s.Here.Client
+	if i, runs := g.activeHere(); runs && readAtOtherSite {
 		g.survivor = i.host.hostname(ctx) == g.record.Permit.Host
 	}
 	if s.Force && g.arrived && g.record.Permit.Token != "" {
@@ -221,7 +234,10 @@ func (s *survey) read(ctx context.Context, g *member) (err error) {
 func (s *survey) concerns(guest string) bool {
 	name, err := admin.ParseDirectory(guest)
 	omitted := failover.Goal{Only: s.Only}.Omits(name)
-	return err == nil && s.Scope.Has(name) && !omitted && !slices.Contains(s.own, guest)
+	if err != nil {
+		return false
+	}
+	return s.Scope.Has(name) && !omitted && !slices.Contains(s.own, guest)
 }
 
 func (s *survey) member(name string) *member {

@@ -131,6 +131,7 @@ func (c Check) try(ctx context.Context, probe Probe, folder string, env []string
 	return c.Command.run(ctx, folder, env)
 }
 
+// tryPort connects to HOST:PORT or, for :PORT, to each address of the guest until one accepts.
 func tryPort(ctx context.Context, probe Probe, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	hosts := []string{host}
