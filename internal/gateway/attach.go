@@ -56,7 +56,8 @@ func (l *link) run(ctx context.Context) {
 		}
 	}()
 	for ctx.Err() == nil {
-		wait.Sleep(ctx, l.disconnected(l.runConn(ctx)))
+		err := l.runConn(ctx)
+		wait.Sleep(ctx, l.disconnected(err))
 	}
 	l.end(context.Cause(ctx))
 }
@@ -68,12 +69,14 @@ func (l *link) runConn(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, conn.Close)()
+	stopClosing := context.AfterFunc(ctx, conn.Close)
+	defer stopClosing()
 	go func(c channel) { // a unix socket is only faster, so it ends with the NATS connection
 		if c.await(conn.Done()) {
 			_ = conn.Break(errors.New("the connection to NATS was lost"))
 		}
 	}(l.route.channel)
+
 	if err := l.resume(conn, reply); err != nil {
 		return err
 	}
@@ -83,7 +86,8 @@ func (l *link) runConn(ctx context.Context) error {
 	defer attached.Store(0)
 	go l.keepReporting(ctx, l.route, conn.Done())
 	go l.watchOwner(ctx, l.route, conn.Done())
-	if err = l.receive(conn); errors.Is(err, transport.ErrSilent) {
+	err = l.receive(conn)
+	if errors.Is(err, transport.ErrSilent) {
 		l.sites[l.route.site].reconnectIfSilent()
 	}
 	return err
@@ -94,7 +98,8 @@ func (l *link) runConn(ctx context.Context) error {
 func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, err error) {
 	l.mu.Lock()
 	req := l.hello
-	req.State, req.Committed = l.state.AttachState, l.committed
+	req.State = l.state.AttachState
+	req.Committed = l.committed
 	req.State.Images = slices.Clone(req.State.Images)
 	name := l.state.Directory
 	hasLog := l.log != nil
@@ -102,6 +107,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 		req.Floor = l.log.floor
 	}
 	l.mu.Unlock()
+
 	candidates := make([]candidate, len(l.sites))
 	if !l.route.chosen {
 		if candidates, err = l.choose(ctx, name, req, hasLog); err != nil {
@@ -111,6 +117,8 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			return nil, reply, err
 		}
 	}
+
+	// Try each site, beginning with the one that was used last.
 	permanent := true
 	for i := range l.sites {
 		at := route{site: (l.route.site + i) % len(l.sites), chosen: l.route.chosen}
@@ -126,16 +134,20 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			l.route = at
 			return conn, reply, nil
 		}
+
 		candidates[at.site].err = why
-		switch permanent = permanent && isPermanent(why, hasLog); {
+		permanent = permanent && isPermanent(why, hasLog)
+		switch {
 		case err == nil:
 			err = why
-		case !hasLog && fault.CodeOf(why) == fault.SplitBrain: // this error needs an operator, and only a new code gets a log line
+		case !hasLog && fault.CodeOf(why) == fault.SplitBrain:
+			// A split brain needs an operator, so its code must prevail: only a new code gets a log line.
 			err = fault.New(fault.SplitBrain, "%w; %w", why, err)
 		default:
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
 		}
 	}
+
 	if hasLog && l.isDiscarded(ctx, name, candidates) {
 		permanent = true
 		err = fault.New(fault.SplitBrain, "every site has given up the history that was served last: %w", err)
@@ -161,7 +173,9 @@ func isPermanent(err error, hasLog bool) bool {
 
 // attach sends the request to one site, and updates at.id and at.channel. If that fails or is slow, it starts a search
 // for a better path, which the next attempt uses. For a probe, conn is nil.
-func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
+func (l *link) attach(
+	ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest,
+) (conn *transport.Conn, reply api.AttachReply, err error) {
 	p := &l.paths[at.site]
 	id := at.id
 	answered, cancel := context.WithTimeout(ctx, attachTimeout)
@@ -172,20 +186,23 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 			go search()
 		}
 	}()
+
 	c, err := p.channel()
-	if at.channel = c; err != nil {
+	at.channel = c
+	if err != nil {
 		return nil, reply, err
 	}
-	go func() {
+	go func() { // give up when the channel is lost
 		if c.await(answered.Done()) {
 			cancel()
 		}
 	}()
-	go func() {
+	go func() { // search again and again while the owner does not answer
 		for wait.Sleep(answered, stallTimeout) {
 			search()
 		}
 	}()
+
 	err = p.callOwner(answered, c.nc, name, &at.id, func(owner api.Target) (err error) {
 		if req.Probe {
 			reply, err = api.ClientAttach.Call(answered, owner, req)
@@ -203,23 +220,26 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 
 // reconcile stores the state that an owner has returned, and records the losses that no replay can repair.
 func (l *link) reconcile(reply api.AttachReply) error {
+	// lastCommon is the last position that the client's history shares with the owner's.
 	lastCommon := cmp.Or(l.route.lastCommon, ongoing)
 	if reply.Common < l.state.Seen {
 		lastCommon = reply.Common
 	}
-	drop := func(written positions) error { return l.recordLostWrites(reply.State, written, lastCommon) }
-	if l.log != nil && reply.Last < l.log.floor {
-		if err := drop(l.state.Written); err != nil {
+	recordLost := func(written positions) error { return l.recordLostWrites(reply.State, written, lastCommon) }
+	if l.log != nil && reply.Last < l.log.floor { // the journal lacks requests that the log no longer has
+		if err := recordLost(l.state.Written); err != nil {
 			return err
 		}
 	}
 	for image, last := range l.state.Written { // replays give them new positions
 		l.state.Written[image] = min(last, lastCommon)
 	}
-	if l.state.Drill = reply.Drill; reply.Drill { // no other site has it, and each night brings new names
+
+	l.state.Drill = reply.Drill
+	if reply.Drill { // no history is stored: no other site has a drill's directory, and each night brings new names
 		return nil
 	}
-	err := l.storeHistory(l.state.Directory, reply.State, drop)
+	err := l.storeHistory(l.state.Directory, reply.State, recordLost)
 	if err != nil && reply.State.Reign == l.state.Reign {
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
 		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
@@ -236,13 +256,14 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	if err := l.reconcile(reply); err != nil {
 		return err
 	}
-	if reply.Common < l.state.Seen {
-		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))
+	if reply.Common < l.state.Seen && (l.common == 0 || reply.Common < l.common) {
+		l.common = reply.Common
 	}
 	reply.State.Images = l.state.Images
 	l.state.AttachState = reply.State
 	if l.log == nil {
-		if l.log, err = createLog(l.fs, filepath.Join(l.data, linksFolder, fmt.Sprintf("%016x", l.state.Line)), l.state); err != nil {
+		dir := filepath.Join(l.data, linksFolder, fmt.Sprintf("%016x", l.state.Line))
+		if l.log, err = createLog(l.fs, dir, l.state); err != nil {
 			return err
 		}
 	}
@@ -250,6 +271,8 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	if err := l.loadReplays(reply); err != nil {
 		return err
 	}
+
+	// Complete the requests that the journal has.
 	l.committed = reply.Last
 	l.unsafe = nil
 	l.next = max(l.next, reply.Last+1)
@@ -264,6 +287,7 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 		l.finish(r, o, o.Version)
 	}
 	l.commit()
+
 	l.conn = conn
 	l.stage = replaying
 	l.pump()
@@ -274,17 +298,20 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 // first request that the journal lacks, or earlier if the reply has outcomes that the client may not have seen.
 func (l *link) loadReplays(reply api.AttachReply) error {
 	l.dropRetired()
+	// The replays are the requests whose numbers lie strictly between after and before.
 	after, before := reply.Last, l.next
 	if len(l.requests) > 0 {
 		before = l.requests[0].number()
 	}
-	if i := slices.IndexFunc(reply.Outcomes, func(o clienttable.Outcome) bool { return o.Made != 0 || l.log.reopened }); i >= 0 {
+	mayBeUnseen := func(o clienttable.Outcome) bool { return o.Made != 0 || l.log.reopened }
+	if i := slices.IndexFunc(reply.Outcomes, mayBeUnseen); i >= 0 {
 		after = reply.Outcomes[i].Number - 1
 	}
 	l.log.reopened = false
 	if after >= min(l.log.highest, before-1) {
 		return nil
 	}
+
 	stored, _, err := readLog(l.fs, l.log.dir)
 	if err != nil {
 		return err
@@ -298,7 +325,8 @@ func (l *link) loadReplays(reply api.AttachReply) error {
 		}
 	}
 	if n := len(replays); n > 0 && replays[n-1].number() > reply.Last {
-		l.logger.Warn("requests that were answered are replayed", "directory", l.state.Directory.String(), "from", reply.Last+1, "to", replays[n-1].number())
+		l.logger.Warn("requests that were answered are replayed", "directory", l.state.Directory.String(),
+			"from", reply.Last+1, "to", replays[n-1].number())
 	}
 	l.requests = append(replays, l.requests...)
 	return nil
@@ -314,6 +342,7 @@ func (l *link) disconnected(err error) time.Duration {
 		l.stop(errLeft)
 		return 0
 	}
+
 	l.cacheWaiting(0)
 	l.cache.waiting = nil // the next owner may have them already, or may give their images other ids
 	l.conn = nil
@@ -326,11 +355,13 @@ func (l *link) disconnected(err error) time.Duration {
 	for _, r := range l.requests {
 		r.inFlight = false
 	}
+	// The other calls are sent again on the next connection, under new IDs.
 	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool {
 		c.ID = 0
 		return c.done == nil || c.Verb == clientproto.Recovered
 	})
-	if l.outage.since.IsZero() {
+
+	if l.outage.since.IsZero() { // the first retry is immediate
 		l.outage.since = time.Now()
 		return 0
 	}
@@ -338,7 +369,8 @@ func (l *link) disconnected(err error) time.Duration {
 		l.logger.Warn("requests wait for the directory's owner", "directory", l.state.Directory.String(), "error", err)
 	}
 	l.outage.why = err
-	return min(max(time.Since(l.outage.since)/20, retryMin), retryMax)
+	delay := time.Since(l.outage.since) / 20
+	return min(max(delay, retryMin), retryMax)
 }
 
 // end fails all waiting requests and calls, and closes the front log. A log that no owner will accept is moved away.
@@ -355,6 +387,7 @@ func (l *link) end(why error) {
 		}
 		return
 	}
+
 	err := l.log.close()
 	if fault.CodeOf(why) == fault.SplitBrain {
 		err = errors.Join(err, l.abandonLog())
@@ -364,7 +397,8 @@ func (l *link) end(why error) {
 	} else if isPermanent(why, true) {
 		err = errors.Join(err, l.moveAway(l.log.dir, why))
 	}
-	if l.log = nil; err != nil {
+	l.log = nil
+	if err != nil {
 		l.logger.Error("a front log cannot be closed", "error", err)
 	}
 }

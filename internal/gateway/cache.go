@@ -26,18 +26,23 @@ func (l *link) cacheFull() bool {
 // mayCache reports whether a queued write may be acknowledged without the owner. Nothing is cached while a barrier is
 // queued, because the barrier may be waiting for the cached writes to be delivered.
 func (l *link) mayCache(r *request) bool {
-	return r.done != nil && !r.inFlight && !r.retired && r.hold.err == nil && l.barriers == 0 &&
-		slices.Contains(l.cache.leases, r.hold.Image)
+	queued := r.done != nil && !r.inFlight && !r.retired
+	if !queued || r.hold.err != nil || l.barriers != 0 {
+		return false
+	}
+	return slices.Contains(l.cache.leases, r.hold.Image)
 }
 
 // cacheWrite stores a queued write in the front log, and acknowledges it. It reports whether the log took it.
 func (l *link) cacheWrite(r *request) bool {
-	r.entry.Before = []events.Position{r.hold.since}
-	if l.log.add(r.entry, l.committed); l.log.write(&l.state, l.committed) != nil {
+	r.entry.Before = []events.Position{r.hold.since} // names the lease
+	l.log.add(r.entry, l.committed)
+	if l.log.write(&l.state, l.committed) != nil {
 		r.entry.Before = nil
 		return false
 	}
-	r.cached, l.cache.last = true, r.number()
+	r.cached = true
+	l.cache.last = r.number()
 	l.cache.pending.add(r, 1)
 	l.answer(&r.waiter, nil)
 	return true
@@ -47,18 +52,19 @@ func (l *link) cacheWrite(r *request) bool {
 // the reserve. A write that can no longer be cached stays in the queue, and is acknowledged after its outcome.
 func (l *link) cacheWaiting(delay time.Duration) {
 	c := &l.cache
-	for ; len(c.waiting) > 0; c.waiting[0], c.waiting = nil, c.waiting[1:] {
+	for len(c.waiting) > 0 {
 		r := c.waiting[0]
-		if !l.mayCache(r) {
-			continue
+		if l.mayCache(r) {
+			if l.cacheFull() {
+				return
+			}
+			if left := delay - time.Since(r.since); left > 0 && l.cacheCrowded() {
+				c.timer.Reset(left)
+				return
+			}
+			l.cacheWrite(r)
 		}
-		if l.cacheFull() {
-			return
-		}
-		if left := delay - time.Since(r.since); left > 0 && l.cacheCrowded() {
-			c.timer.Reset(left)
-			return
-		}
-		l.cacheWrite(r)
+		c.waiting[0] = nil
+		c.waiting = c.waiting[1:]
 	}
 }

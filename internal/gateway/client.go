@@ -103,13 +103,16 @@ func Open(cfg Config) (_ *Client, err error) {
 	if err := os.MkdirAll(c.data, 0o700); err != nil {
 		return nil, fmt.Errorf("prepare the data folder: %w", err)
 	}
-	if c.lock, err = c.fs.Lock(filepath.Join(c.data, lockFile)); errors.Is(err, vfs.ErrLocked) {
+	c.lock, err = c.fs.Lock(filepath.Join(c.data, lockFile))
+	if errors.Is(err, vfs.ErrLocked) {
 		return nil, fault.New(fault.Busy, "another gateway or client runs on %s: stop it, or use another folder", c.data)
 	} else if err != nil {
 		return nil, fmt.Errorf("lock the data folder: %w", err)
 	}
+
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
-	if err = c.loadID(); err == nil && cfg.Gateway {
+	err = c.loadID()
+	if err == nil && cfg.Gateway {
 		c.losses, err = loss.Open(c.fs, c.data, c.logger)
 	}
 	if err == nil {
@@ -143,12 +146,20 @@ func (cfg Config) Check() (err error) {
 	return nil
 }
 
+// env validates the configuration, and returns what all links of a client share, with the defaults filled in.
 func (cfg Config) env() (c clientEnv, err error) {
 	c = clientEnv{
-		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
-		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback, budget: cfg.Budget, runningLinks: new(atomic.Int32),
-		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), refusalsChanged: new(wait.Signal),
-		boot: cmp.Or(cfg.Boot, thisBoot()), freezer: cfg.Freezer, dialer: transport.Dialer{Memory: cfg.InSite},
+		hello:           api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
+		timeout:         cmp.Or(cfg.Timeout, TimeoutDefault),
+		writeback:       cfg.Writeback,
+		budget:          cfg.Budget,
+		runningLinks:    new(atomic.Int32),
+		fs:              cmp.Or(cfg.FS, vfs.OS()),
+		logger:          cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
+		refusalsChanged: new(wait.Signal),
+		boot:            cmp.Or(cfg.Boot, thisBoot()),
+		freezer:         cfg.Freezer,
+		dialer:          transport.Dialer{Memory: cfg.InSite},
 	}
 	if err := cfg.Check(); err != nil {
 		return c, err
@@ -158,11 +169,12 @@ func (cfg Config) env() (c clientEnv, err error) {
 	}
 	host, _ := os.Hostname() // the folder is enough without it
 	c.data, err = filepath.Abs(cfg.Data)
-	c.hello.Name = cmp.Or(cfg.Name, host+":"+c.data)
-	c.hello.Name = strings.ToValidUTF8(c.hello.Name[:min(len(c.hello.Name), nameMax)], "")
+	name := cmp.Or(cfg.Name, host+":"+c.data)
+	c.hello.Name = strings.ToValidUTF8(name[:min(len(name), nameMax)], "") // the cut may have split a character
 	return c, err
 }
 
+// randomNumber returns a random number other than zero.
 func randomNumber() uint64 {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // it does not fail
@@ -177,10 +189,14 @@ func (c *Client) loadID() error {
 	case errors.Is(err, fs.ErrNotExist):
 		c.hello.Client = events.ClientID(randomNumber())
 		return vfs.WriteWhole(c.fs, name, []byte(c.hello.Client.String()+"\n"))
-	case err == nil && (c.hello.Client.UnmarshalText([]byte(strings.TrimSpace(string(text)))) != nil || c.hello.Client == 0):
+	case err != nil:
+		return err
+	}
+	id := strings.TrimSpace(string(text))
+	if c.hello.Client.UnmarshalText([]byte(id)) != nil || c.hello.Client == 0 {
 		return fault.New(fault.Corrupt, "%s holds no client's id: put back the one that `tidemark client list` shows", name)
 	}
-	return err
+	return nil
 }
 
 // resumeLinks starts a link for each existing front log. It moves away logs without a header, and duplicates.
@@ -200,7 +216,11 @@ func (c *Client) resumeLinks() error {
 		case err == nil && c.links[s.Directory] != nil:
 			err = errors.Join(log.close(), c.moveAway(dir, fmt.Errorf("there is another for %s", s.Directory)))
 		case err == nil:
-			c.startLink(s, func(l *link) { l.log, l.committed, l.next = log, committed, log.highest+1 })
+			c.startLink(s, func(l *link) {
+				l.log = log
+				l.committed = committed
+				l.next = log.highest + 1
+			})
 		}
 		if err != nil {
 			return fmt.Errorf("open the front log in %s: %w", dir, err)
@@ -222,6 +242,7 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	prepare(l)
 	l.restoreMappings()
 	l.restoreReservations()
+
 	var ctx context.Context
 	ctx, l.stop = context.WithCancelCause(c.ctx)
 	c.links[s.Directory] = l
@@ -231,6 +252,7 @@ func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 		c.runningLinks.Add(-1)
 		c.mu.Lock()
 		defer c.mu.Unlock()
+		// A link with an unreported eviction stays, so that the directory's next link inherits the eviction.
 		if c.links[s.Directory] == l && !l.unreportedEviction().unreported() {
 			delete(c.links, s.Directory)
 		}
@@ -257,7 +279,8 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 			return nil, errClosed
 		case l == nil || wait.Fired(l.ended):
 			unreported := l.unreportedEviction()
-			l = c.startLink(linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}, func(l *link) {
+			state := linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}
+			l = c.startLink(state, func(l *link) {
 				l.users = 1
 				l.eviction = unreported
 				l.wanted = wanted
@@ -269,6 +292,7 @@ func (c *Client) directoryWith(ctx context.Context, name events.DirectoryName, w
 		if l.addUser() {
 			return &Directory{link: l}, nil
 		}
+		// The link takes no more users. Start a new one when it has ended.
 		if err := wait.For(ctx, l.ended); err != nil {
 			return nil, err
 		}
@@ -292,12 +316,16 @@ func (c *Client) Close(ctx context.Context) error {
 		}
 	}
 	err := c.halt()
-	if slices.Sort(pending); len(pending) > 0 {
-		return errors.Join(err, fault.New(fault.Timeout, "the front log of %s stays in %s, and is delivered after the next start", strings.Join(pending, ", "), c.data))
+	if len(pending) > 0 {
+		slices.Sort(pending)
+		undelivered := fault.New(fault.Timeout, "the front log of %s stays in %s, and is delivered after the next start",
+			strings.Join(pending, ", "), c.data)
+		return errors.Join(err, undelivered)
 	}
 	return err
 }
 
+// halt stops all links and sites, waits for them, and unlocks the data folder.
 func (c *Client) halt() error {
 	c.mu.Lock()
 	c.stop(errClosed)

@@ -19,7 +19,10 @@ import (
 // owner of release 0.3.0 or earlier that is cut off takes the history of its successor for a diverged one, and the link
 // would give up its front log.
 func doubtSplitBrain(ctx context.Context, nc *nats.Conn, err error) error {
-	if fault.CodeOf(err) != fault.SplitBrain || (nc.ConnectedClusterName() == "" && nc.IsConnected()) {
+	if fault.CodeOf(err) != fault.SplitBrain {
+		return err
+	}
+	if nc.ConnectedClusterName() == "" && nc.IsConnected() { // a single node needs no quorum
 		return err
 	}
 	if why := api.ProbeQuorum(ctx, nc); why != nil {
@@ -38,7 +41,9 @@ func hasQuorum(ctx context.Context, nc *nats.Conn) bool {
 
 // probeByAttach replaces a probe with an attach that is closed at once. Release 0.2.0 rejects probes, and returns its
 // history only to a client that attaches.
-func (l *link) probeByAttach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest, s api.AttachState) (api.AttachReply, error) {
+func (l *link) probeByAttach(
+	ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest, s api.AttachState,
+) (api.AttachReply, error) {
 	s.Line = req.State.Line
 	s.Joined = req.State.Joined
 	req.State = s
@@ -49,12 +54,14 @@ func (l *link) probeByAttach(ctx context.Context, at *route, name events.Directo
 	return reply, err
 }
 
-// inheritsTether reports whether an image is as a guest has left it that started under a gateway of release 0.4.0, and
-// whether that guest writes to it. found is the image's version at that start. Either nothing has changed since, or the
-// owner has confirmed the right to write that the earlier gateway had, and no session has used it since.
+// inheritsTether serves a guest that started under a gateway of release 0.4.0. It reports whether the image is still as
+// that guest has left it, and whether the guest writes to it. found is the image's version at the guest's start. There
+// are two proofs: the owner has confirmed the earlier gateway's right to write, and no session has used that right
+// since; or the image has not changed at all.
 func (l *link) inheritsTether(h *hold, now clientproto.Opened, found string) (proven, writes bool) {
 	image := deviceproto.Reply{Identity: l.identityOf(h), Content: *now.Content}
-	if h.restored && h.mode >= events.Writing && l.mappedWriter(h) == nil {
+	keptRight := h.restored && h.mode >= events.Writing
+	if keptRight && l.mappedWriter(h) == nil {
 		return strings.HasPrefix(found, image.Identity.UUID()), true
 	}
 	return found == image.Version() && now.Cleared <= image.Content, false

@@ -70,7 +70,7 @@ type SiteStatus struct {
 func (c *Client) Sites() (all []SiteStatus) {
 	for _, s := range c.sites {
 		state, _ := s.status()
-		all = append(all, SiteStatus{redact.URL(s.URL), state})
+		all = append(all, SiteStatus{URL: redact.URL(s.URL), State: state})
 	}
 	return all
 }
@@ -110,19 +110,21 @@ func (s *site) maintain(ctx context.Context, name string) {
 			}
 			continue
 		}
+
 		nc, err := s.connect(name)
 		switch {
-		case old != nil && old.IsConnected():
+		case old != nil && old.IsConnected(): // old has recovered meanwhile
 			nc.Close()
 		case err == nil:
-			if s.conn.Store(nc); old != nil {
+			s.conn.Store(nc)
+			if old != nil {
 				s.lost.Notify() // old may have reconnected at the last moment, and be in use
 				old.Close()     // this waits for its attempt to end
 			}
 		case old == nil || old.IsClosed():
 			s.record(err, time.Now())
 			wait.Sleep(ctx, s.retryDelay(backoff.Next()))
-		default:
+		default: // old is still reconnecting, and may know a better cause than this attempt
 			if rejection := s.rejection.Swap(nil); rejection != nil && stateAfter(err) == Unreachable {
 				err = *rejection
 			}
@@ -139,7 +141,11 @@ func (s *site) awaitReconnect(ctx context.Context, nc *nats.Conn) {
 		s.state = Unreachable
 	}
 	s.mu.Unlock()
-	for end := time.Now().Add(diagnoseInterval); nc.IsReconnecting() && time.Now().Before(end) && wait.Sleep(ctx, connectDelay); {
+	deadline := time.Now().Add(diagnoseInterval)
+	for nc.IsReconnecting() && time.Now().Before(deadline) {
+		if !wait.Sleep(ctx, connectDelay) {
+			return
+		}
 	}
 }
 
@@ -166,13 +172,16 @@ func (s *site) connect(name string) (*nats.Conn, error) {
 	if s.Trust != nil {
 		options = append(options, keys.Trusting(s.Trust))
 	}
-	b, err := bus.Connect(bus.Config{Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Key: s.Key, Log: s.logger, Options: options})
+	b, err := bus.Connect(bus.Config{
+		Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Key: s.Key, Log: s.logger, Options: options,
+	})
 	if err != nil {
 		return nil, err
 	}
 	return b.Conn(), nil
 }
 
+// retryDelay returns the usual delay, or refusedDelay while the site refuses the client.
 func (s *site) retryDelay(usual time.Duration) time.Duration {
 	if state, _ := s.status(); state.Refused() {
 		return refusedDelay
@@ -230,13 +239,14 @@ func (s *site) record(err error, now time.Time) {
 	case state.Refused():
 		s.refusedAt = now
 	case state == Unreachable && was.Refused() && now.Sub(s.refusedAt) < refusalTimeout:
-		return
+		return // a recent refusal outranks silence
 	}
 	s.state = state
 	s.why = err
 	if state == was {
 		return
 	}
+
 	log := s.logger.With("url", redact.URL(s.URL))
 	switch state {
 	case Connected:
@@ -244,9 +254,11 @@ func (s *site) record(err error, now time.Time) {
 	case Unreachable:
 		log.Warn("a site cannot be reached, and is tried again", "error", err, "advice", s.remedy(err))
 	case KeyRefused:
-		log.Error("a site refuses the key: its directories cannot be served, also after a fail-over", "creds", s.Creds, "error", err, "advice", s.remedy(err))
+		log.Error("a site refuses the key: its directories cannot be served, also after a fail-over",
+			"creds", s.Creds, "error", err, "advice", s.remedy(err))
 	case CertificateRefused:
-		log.Error("a site's certificate is refused: its directories cannot be served, also after a fail-over", "error", err, "advice", s.remedy(err))
+		log.Error("a site's certificate is refused: its directories cannot be served, also after a fail-over",
+			"error", err, "advice", s.remedy(err))
 	}
 	s.changed.Notify()
 }

@@ -35,7 +35,8 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 		return asJSON(s.reply)(nil), s
 	}
 	if err != nil {
-		reply.Code, reply.Message = fault.CodeOf(err), err.Error()
+		reply.Code = fault.CodeOf(err)
+		reply.Message = err.Error()
 	}
 	if errors.Is(err, context.Canceled) { // the gateway is stopping
 		reply.Code = fault.NotReady
@@ -46,24 +47,28 @@ func (c *Client) ServeHelper(ctx context.Context, request []byte) ([]byte, nbd.D
 	return asJSON(reply)(nil), nil
 }
 
-// serveHelper returns a session, which has its own reply, or else may fill reply.
+// serveHelper executes a helper's request. Map and Resume return a session, which carries its own reply. The other verbs
+// return none, and put their results, if any, into reply.
 func (c *Client) serveHelper(ctx context.Context, request []byte, reply *deviceproto.Reply) (*deviceSession, error) {
 	var req deviceproto.Request
-	err := json.Unmarshal(request, &req)
-	if leaving := c.separateFor(req); leaving != nil || req.Verb == deviceproto.Separate {
-		return nil, leaving
+	parseErr := json.Unmarshal(request, &req)
+	if err := c.separateFor(req); err != nil || req.Verb == deviceproto.Separate {
+		return nil, err
 	}
 	if req.Verb == deviceproto.Locate {
 		*reply = c.locate()
 		return nil, nil //nolint:nilnil // it begins no session
 	}
-	if err != nil || (req.ID == "" && req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers) || len(req.ID) > deviceproto.IDMax {
+
+	needsID := req.Verb != deviceproto.Inspect && req.Verb != deviceproto.Peers
+	if parseErr != nil || (needsID && req.ID == "") || len(req.ID) > deviceproto.IDMax {
 		return nil, fault.New(fault.Usage, "the request of the device's helper is malformed")
 	}
 	name, err := events.ParseImage(req.Image)
 	if err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
+
 	switch req.Verb {
 	case deviceproto.Separate, deviceproto.Locate: // answered above, because they name no image
 	case deviceproto.Map:
@@ -85,10 +90,12 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	case deviceproto.Vouch:
 		*reply, err = c.vouch(ctx, name, req.Process)
 		return nil, err
-	case deviceproto.Tethered:
-		return nil, c.withTether(name, func(m *mapping) bool { return m.Process == req.Process }, func(*link, *mapping) {})
+	case deviceproto.Tethered: // only checks that the tether exists
+		ofProcess := func(m *mapping) bool { return m.Process == req.Process }
+		return nil, c.withTether(name, ofProcess, func(*link, *mapping) {})
 	case deviceproto.Arrive:
-		return nil, c.withTether(name, func(m *mapping) bool { return m.ID == req.ID }, (*link).admitDestinations)
+		hasID := func(m *mapping) bool { return m.ID == req.ID }
+		return nil, c.withTether(name, hasID, (*link).admitDestinations)
 	case deviceproto.Unmap:
 		if f := req.Failed; f != nil {
 			c.losses.Reported(loss.Image{History: f.History, ID: f.Image})
@@ -98,7 +105,8 @@ func (c *Client) serveHelper(ctx context.Context, request []byte, reply *devicep
 	return nil, fault.New(fault.Usage, "this gateway has no request %.20q for devices: upgrade it", req.Verb)
 }
 
-// NeededBy words why a guest keeps the gateway out of its site's process. It stays true once the guest no longer does.
+// NeededBy returns the reason why a guest keeps the gateway out of its site's process. The text is in the past tense, so
+// that it stays true once the guest no longer does.
 func NeededBy(guest string) string {
 	return fmt.Sprintf("a restart of the site would have given the guest %.64q I/O errors", guest)
 }
@@ -120,7 +128,7 @@ func (c *Client) separateFor(req deviceproto.Request) error {
 	return fault.New(fault.NotReady, "the gateway is leaving the site's process")
 }
 
-// locate is [deviceproto.Locate].
+// locate answers [deviceproto.Locate]: whether the gateway runs in its site's process, and if not, why.
 func (c *Client) locate() deviceproto.Reply {
 	if c.apart == nil {
 		return deviceproto.Reply{Apart: "it is not set up to run in a site's"}
@@ -129,7 +137,8 @@ func (c *Client) locate() deviceproto.Reply {
 	return deviceproto.Reply{InSite: why == "", Apart: why}
 }
 
-// inspect is [deviceproto.Inspect].
+// inspect answers [deviceproto.Inspect]: it opens an image briefly, and returns its identity, the version of its content
+// and its timeline.
 func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply deviceproto.Reply, _ error) {
 	d, err := c.Directory(ctx, name.DirectoryName)
 	if err != nil {
@@ -152,10 +161,12 @@ func (c *Client) inspect(ctx context.Context, name events.ImageName) (reply devi
 	return reply, err
 }
 
-// mappedLink returns the link that may have a directory's mappings. It starts none, because one with a mapping never leaves.
+// mappedLink returns the link that may have a directory's mappings. It starts no link, because a link that has a mapping
+// never leaves.
 func (c *Client) mappedLink(name events.DirectoryName) (*link, error) {
 	c.mu.Lock()
-	l, closed := c.links[name], c.ctx.Err() != nil
+	l := c.links[name]
+	closed := c.ctx.Err() != nil
 	c.mu.Unlock()
 	switch {
 	case closed:
@@ -186,10 +197,13 @@ func (c *Client) mapImage(ctx context.Context, name events.ImageName, req device
 	if err := c.unmap(ctx, name.DirectoryName, req.ID); err != nil && fault.CodeOf(err) != deviceproto.Ended {
 		return nil, err
 	}
+
+	// An unmap cancels the mapping while it is being begun.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.beginning.Store(req.ID, &cancel)
 	defer c.beginning.CompareAndDelete(req.ID, &cancel)
+
 	d, err := c.directoryWith(ctx, name.DirectoryName, req.Wanted)
 	if err != nil {
 		return nil, err
@@ -203,24 +217,28 @@ func (c *Client) mapImage(ctx context.Context, name events.ImageName, req device
 	if image.info.ReadOnly && !req.ReadOnly {
 		return nil, fault.New(fault.ReadOnly, "%s cannot be written: map it with --read-only", name)
 	}
+
 	l := d.link
 	m := &mapping{ID: req.ID, Boot: c.boot, ReadOnly: req.ReadOnly}
 	opened, err := l.describe(ctx, image.hold, clientproto.LookupRequest{Content: req.ReadOnly})
-	if err == nil {
-		err = l.beginMapping(ctx, m, image, opened)
-	}
 	if err != nil {
 		return nil, err
 	}
-	s, err := l.resumeMapping(ctx, m, req.Image)
-	if err == nil && !m.ReadOnly {
-		if err = s.take(ctx); err != nil {
-			s.detach()
-		}
+	if err := l.beginMapping(ctx, m, image, opened); err != nil {
+		return nil, err
 	}
+
+	s, err := l.resumeMapping(ctx, m, req.Image)
 	if err != nil {
 		l.dropMapping(m, nil)
 		return nil, err
+	}
+	if !m.ReadOnly {
+		if err := s.take(ctx); err != nil {
+			s.detach()
+			l.dropMapping(m, nil)
+			return nil, err
+		}
 	}
 	return s, nil
 }
@@ -237,7 +255,7 @@ func (e *takenError) Unwrap() error { return e.error }
 // cannot keep them apart: beginMapping waits a moment for another writer at this gateway to leave, and then refuses.
 func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opened clientproto.Opened) error {
 	h := image.hold
-	try := func() (mayPass bool, err error) {
+	try := func() (mayEndSoon bool, err error) {
 		l.mu.Lock()
 		defer l.unlock()
 		if h.Snapshot == 0 {
@@ -247,11 +265,16 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 			return false, err
 		}
 		if !m.ReadOnly && !h.shared {
-			if mayPass, err = l.checkNoWriter(h, image.info.Name); err != nil {
-				return mayPass, &takenError{err, deviceproto.Writer{Client: l.hello.Client.String(), Name: l.hello.Name}}
+			if mayEndSoon, err = l.checkNoWriter(h, image.info.Name); err != nil {
+				self := deviceproto.Writer{Client: l.hello.Client.String(), Name: l.hello.Name}
+				return mayEndSoon, &takenError{error: err, by: self}
 			}
 		}
-		m.Image, m.Shared, m.Base, m.BaseIsBound = opened.Description, opened.Shared, max(h.since, l.state.Seen), true
+
+		m.Image = opened.Description
+		m.Shared = opened.Shared
+		m.Base = max(h.since, l.state.Seen)
+		m.BaseIsBound = true
 		if opened.Content != nil {
 			l.adoptContent(m, *opened.Content)
 		}
@@ -261,8 +284,14 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 		l.commit()
 		return false, nil
 	}
-	for deadline := time.Now().Add(helperAwayTimeout + expireInterval); ; {
-		if mayPass, err := try(); !mayPass || time.Now().After(deadline) || !wait.Sleep(ctx, writerPollInterval) {
+
+	deadline := time.Now().Add(helperAwayTimeout + expireInterval)
+	for {
+		mayEndSoon, err := try()
+		if !mayEndSoon || time.Now().After(deadline) {
+			return err
+		}
+		if !wait.Sleep(ctx, writerPollInterval) {
 			return err
 		}
 	}
@@ -270,19 +299,25 @@ func (l *link) beginMapping(ctx context.Context, m *mapping, image *Image, opene
 
 // checkNoWriter returns an error if a guest or a device of this gateway writes to an image, and whether that may end
 // soon. It ends the mapping of a helper that has been away for helperAwayTimeout.
-func (l *link) checkNoWriter(h *hold, name string) (mayPass bool, err error) {
-	if m := l.mappedWriter(h); m != nil && !m.isTether() && m.session == nil && time.Since(m.since) > helperAwayTimeout {
+func (l *link) checkNoWriter(h *hold, name string) (mayEndSoon bool, err error) {
+	m := l.mappedWriter(h)
+	helperAway := m != nil && !m.isTether() && m.session == nil
+	if helperAway && time.Since(m.since) > helperAwayTimeout {
 		l.failMapping(m, "the image was mapped again while its helper was away")
 		m.unneeded = true
 	}
 	l.releaseMappings(nil)
-	switch m := l.mappedWriter(h); {
+
+	m = l.mappedWriter(h)
+	keptForGuest := h.hasGuest() && h.lowering == 0
+	switch {
 	case m != nil && m.isTether():
 		return true, m.errTethered(name)
 	case m != nil:
 		return m.session == nil || m.Ended != "", l.errMapped(name)
-	case h.writers > 0 || l.isReserved(h) || (h.hasGuest() && h.lowering == 0):
-		return true, fault.New(fault.Busy, "image %s is being written by a guest of this gateway (%s): end that first or, if the guest is gone, run `%s`",
+	case h.writers > 0 || l.isReserved(h) || keptForGuest:
+		return true, fault.New(fault.Busy,
+			"image %s is being written by a guest of this gateway (%s): end that first or, if the guest is gone, run `%s`",
 			name, l.hello.Name, hints.Command("client", "clear", name))
 	}
 	return false, nil
@@ -298,7 +333,8 @@ func (l *link) describe(ctx context.Context, h *hold, req clientproto.LookupRequ
 	return callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: h}, req)
 }
 
-// unmap is [deviceproto.Unmap]. If ctx ends first, the link still releases the image.
+// unmap answers [deviceproto.Unmap]: it flushes a mapping's writes, and ends it. A mapping that does not exist is no
+// error. If ctx ends first, the link still releases the image.
 func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string) error {
 	stored, _ := c.beginning.Load(id)
 	if cancel, ok := stored.(*context.CancelFunc); ok { // its helper has given up waiting
@@ -311,8 +347,9 @@ func (c *Client) unmap(ctx context.Context, name events.DirectoryName, id string
 	case err != nil:
 		return err
 	}
-	err = l.flush(ctx, m.hold)
-	return cmp.Or(err, awaitRelease(ctx, func(done func(error)) { l.dropMapping(m, done) }))
+	flushErr := l.flush(ctx, m.hold)
+	releaseErr := awaitRelease(ctx, func(done func(error)) { l.dropMapping(m, done) })
+	return cmp.Or(flushErr, releaseErr)
 }
 
 // dropMapping ends a mapping that has no device. done is as for [link.releaseMappings].
@@ -343,7 +380,7 @@ func (l *link) resumeMapping(ctx context.Context, m *mapping, name string) (*dev
 	m.session = s
 	l.sessions++
 	l.unlock()
-	if previous != nil { // a write that it still has must not follow those that the helper sends from now on
+	if previous != nil { // the previous session's unsent writes must not follow those that the helper sends from now on
 		previous.detach()
 	}
 	var err error
@@ -381,9 +418,11 @@ func (s *deviceSession) describe(ctx context.Context, isNew bool) (deviceproto.R
 // So a poll asks by name, for as long as that leads to the image.
 func (s *deviceSession) lookUp(ctx context.Context, isNew bool) (clientproto.Opened, error) {
 	req := clientproto.LookupRequest{Content: isNew && s.mapping.ReadOnly, Mapped: !s.mapping.ReadOnly}
-	if byName := req; !isNew && s.found.Snapshot == 0 {
+	if !isNew && s.found.Snapshot == 0 {
+		byName := req
 		byName.Image = s.found.Name
-		if opened, err := s.link.describe(ctx, s.hold, byName); err == nil && opened.Subject == s.found.Subject {
+		opened, err := s.link.describe(ctx, s.hold, byName)
+		if err == nil && opened.Subject == s.found.Subject {
 			return opened, nil
 		}
 	}
@@ -398,7 +437,9 @@ func (s *deviceSession) lookUp(ctx context.Context, isNew bool) (clientproto.Ope
 func (s *deviceSession) watch(ctx context.Context) {
 	defer s.hangUp()
 	for wait.Sleep(ctx, describeInterval) {
-		if now, err := s.describe(ctx, false); (err == nil && now != s.reply) || fault.CodeOf(err) == deviceproto.Ended {
+		current, err := s.describe(ctx, false)
+		changed := err == nil && current != s.reply
+		if changed || fault.CodeOf(err) == deviceproto.Ended {
 			return
 		}
 	}
@@ -408,8 +449,8 @@ func (s *deviceSession) watch(ctx context.Context) {
 func (s *deviceSession) take(ctx context.Context) error {
 	c := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: s.hold}
 	reply, err := callJSON[clientproto.RightReply](ctx, s.link, c, clientproto.RightRequest{Identify: true})
-	if r := reply.Rival; r != nil {
-		return &takenError{fault.New(fault.Busy, "%s", r.Refusal), deviceproto.Writer{Client: r.Client, Name: r.Name}}
+	if rival := reply.Rival; rival != nil {
+		return &takenError{error: fault.New(fault.Busy, "%s", rival.Refusal), by: deviceproto.Writer{Client: rival.Client, Name: rival.Name}}
 	}
 	if err == nil {
 		err = s.Take(ctx)
@@ -430,7 +471,8 @@ func (s *deviceSession) detach() (current bool) {
 	l, m := s.link, s.mapping
 	l.mu.Lock()
 	defer l.unlock()
-	if current = m.session == s; current {
+	current = m.session == s
+	if current {
 		m.session = nil
 		m.since = time.Now()
 	}
@@ -461,7 +503,9 @@ func (s *deviceSession) Close(ctx context.Context) error {
 			l.answer(&waiter{done: done}, nil)
 			return
 		}
-		h.refs, l.users = h.refs+1, l.users+1 // the mapping keeps its own reference
+		// The mapping keeps its reference, so add one for release to remove. It then only lowers the mode.
+		h.refs++
+		l.users++
 		l.release(h, l.modeToKeep(h, false), done)
 		l.pump()
 	})

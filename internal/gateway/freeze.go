@@ -28,8 +28,9 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 	if len(order.Images) == 0 {
 		return nil
 	}
+
 	var images []string
-	opens := map[*hold]int{}
+	opens := map[*hold]int{} // to detect an NBD client that opens an image during the freeze
 	for _, id := range order.Images {
 		h := l.holds[clienttable.Subject{Image: id}]
 		if h == nil {
@@ -40,9 +41,11 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 			reportThawed(l.conn, order.ID, err)
 			return nil
 		}
-		name, users := l.state.Directory.Join(h.Name), slices.Sorted(maps.Keys(h.guests))
-		// A tether's process is among the users already.
-		if slices.ContainsFunc(l.state.Mapped, func(m *mapping) bool { return m.hold == h && !m.ReadOnly && !m.isTether() }) {
+		name := l.state.Directory.Join(h.Name)
+		users := slices.Sorted(maps.Keys(h.guests))
+		// A tether does not count as a device, because its process is among the users already.
+		isWritableDevice := func(m *mapping) bool { return m.hold == h && !m.ReadOnly && !m.isTether() }
+		if slices.ContainsFunc(l.state.Mapped, isWritableDevice) {
 			if !h.shared { // only the device can write
 				images = append(images, name)
 				continue
@@ -50,7 +53,8 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 			users = append(users, "a device")
 		}
 		if len(users) > 1 {
-			reportThawed(l.conn, order.ID, fmt.Errorf("%s has several NBD clients, and a hook can vouch for only one: %s", name, strings.Join(users, ", ")))
+			err := fmt.Errorf("%s has several NBD clients, and a hook can vouch for only one: %s", name, strings.Join(users, ", "))
+			reportThawed(l.conn, order.ID, err)
 			return nil
 		}
 		images = append(images, name)
@@ -61,7 +65,8 @@ func (l *link) handleFreeze(order clientproto.Freeze, err error) error {
 	return nil
 }
 
-// freeze has images frozen until thaw is closed or conn ends. opens has the counts of their holds. It runs without the lock.
+// freeze keeps images frozen until thaw is closed or conn ends, and then reports the result to the owner. opens has
+// [hold].opens of each image as the freeze began. It is called without the lock.
 func (l *link) freeze(conn *transport.Conn, id uint64, images []string, opens map[*hold]int, thaw <-chan struct{}) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -82,6 +87,7 @@ func (l *link) freeze(conn *transport.Conn, id uint64, images []string, opens ma
 	reportThawed(conn, id, err)
 }
 
+// reportThawed tells the owner that a freeze has ended, and why it has failed if err is not nil.
 func reportThawed(conn *transport.Conn, id uint64, err error) {
 	report := clientproto.Call{ID: id, Verb: clientproto.Thawed}
 	if err != nil {

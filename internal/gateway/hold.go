@@ -38,7 +38,8 @@ func (l *link) change(r *request) {
 	h := r.hold
 	switch {
 	case h.acquiring || !h.hasMode(l.writeMode()) || l.uncomparedTether(r) != nil:
-		if h.parked = append(h.parked, r); !h.acquiring {
+		h.parked = append(h.parked, r)
+		if !h.acquiring {
 			h.acquiring = true
 			go l.acquire(h)
 		}
@@ -57,8 +58,10 @@ func (l *link) acquire(h *hold) {
 	ctx := context.Background()
 	req := clientproto.RightRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
 	l.unlock()
-	reply, err := callJSON[clientproto.RightReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: h}, req)
-	if r := new(request); err == nil && !reply.Again {
+	awaitRight := &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: h}
+	reply, err := callJSON[clientproto.RightReply](ctx, l, awaitRight, req)
+	if err == nil && !reply.Again { // no other writer is left, so request the right
+		r := new(request)
 		err = l.await(ctx, &r.waiter, h, func() {
 			if len(h.parked) == 0 || h.hasMode(l.writeMode()) {
 				l.answer(&r.waiter, nil)
@@ -66,12 +69,13 @@ func (l *link) acquire(h *hold) {
 			}
 			l.state.addImage(h.Description)
 			l.save()
-			l.submitter(h.modeRequest(r, l.writeMode()))()
+			l.submit(h.modeRequest(r, l.writeMode()))
 		})
 	}
 	if err == nil {
 		err = l.compareTethers(ctx, h)
 	}
+
 	l.mu.Lock()
 	defer l.unlock()
 	if h.handedOverAt != 0 && fault.CodeOf(err) == fault.VersionMismatch {
@@ -81,12 +85,14 @@ func (l *link) acquire(h *hold) {
 	name := l.state.Directory.Join(h.Name)
 	h.parked = nil
 	h.acquiring = false
-	switch err = cmp.Or(err, l.refusal(h, time.Now())); {
+	err = cmp.Or(err, l.refusal(h, time.Now()))
+	switch {
 	case len(parked) == 0:
 	case err != nil:
 		l.logger.Error("an image cannot be written", "image", name, "error", err)
 	case reply.Again:
-		l.logger.Warn("writes wait for an idle writer to close the image", "image", name, "advice", hints.Command("client", "hand-over", name))
+		l.logger.Warn("writes wait for an idle writer to close the image", "image", name,
+			"advice", hints.Command("client", "hand-over", name))
 	}
 	for _, r := range parked {
 		if err != nil {
@@ -100,10 +106,12 @@ func (l *link) acquire(h *hold) {
 // setMode updates a hold after the owner has executed r, a request for a mode.
 func (l *link) setMode(r *request, version events.Position) {
 	h, mode := r.hold, r.entry.Notice.Mode
-	if min(h.mode, mode) < events.Writing { // otherwise the right is the same, with or without a lease
+	keepsRight := h.mode >= events.Writing && mode >= events.Writing // only the lease comes or goes
+	if !keepsRight {
 		h.since = version
 	}
-	if h.mode = mode; mode >= events.Writing && !r.lowers {
+	h.mode = mode
+	if mode >= events.Writing && !r.lowers {
 		h.restored = false
 		h.handedOverAt = 0
 	}
@@ -113,19 +121,20 @@ func (l *link) setMode(r *request, version events.Position) {
 	l.recordWriting(h)
 }
 
-// confirm updates a hold that has survived a recovery. owners is the owner's record of that hold.
-func (l *link) confirm(h *hold, owners clienttable.Hold) {
-	switch h.since = owners.Since; {
-	case h.mode >= events.Writing && owners.Mode < events.Writing:
-		h.mode = owners.Mode
-		h.handedOverAt = owners.Since
+// confirm updates a hold that has survived a recovery. atOwner is the owner's record of that hold.
+func (l *link) confirm(h *hold, atOwner clienttable.Hold) {
+	h.since = atOwner.Since
+	switch {
+	case h.mode >= events.Writing && atOwner.Mode < events.Writing: // the right was handed over
+		h.mode = atOwner.Mode
+		h.handedOverAt = atOwner.Since
 		l.failMappings(h, true, "its right to write was handed over")
 		l.repark(h)
-	case h.mode < events.Writing && owners.Mode >= events.Writing: // a fail-over has lost the hand-over
-		h.mode = owners.Mode
+	case h.mode < events.Writing && atOwner.Mode >= events.Writing: // a fail-over has lost the hand-over
+		h.mode = atOwner.Mode
 		h.handedOverAt = 0
 	case h.restored && l.mappedWriter(h) != nil: // it may have a lease to give up
-		h.mode = owners.Mode
+		h.mode = atOwner.Mode
 	}
 }
 
@@ -134,12 +143,13 @@ func (l *link) repark(h *hold) {
 	later := h.parked
 	h.parked = nil
 	for _, r := range l.requests {
+		pending := !r.retired && !r.cached && !r.abandoned
 		switch {
-		case r.hold != h || r.retired || r.cached || r.abandoned:
-		case r.lowers:
+		case r.hold != h || !pending:
+		case r.lowers: // the hand-over has lowered the mode already
 			r.abandoned = true
 			l.answer(&r.waiter, nil)
-		case !r.isBarrier():
+		case !r.isBarrier(): // a new request takes over the waiter and the data
 			l.change(&request{waiter: r.waiter, entry: events.Entry{Event: r.entry.Event}, buffer: r.buffer, hold: h, process: r.process})
 			r.done = nil
 			r.buffer = nil
@@ -158,8 +168,12 @@ func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	if h.refs > 0 && h.refs == h.mappings { // no guest remains that could need the right to write
 		keep = min(keep, l.modeToKeep(h, true))
 	}
-	switch current := l.holds[h.Subject]; {
-	case l.err != nil, current != nil && current != h, h.refs > 0 && (h.err != nil || h.mode <= keep):
+
+	current := l.holds[h.Subject]
+	replaced := current != nil && current != h // the image has a new hold, which must stay
+	nothingToLower := h.refs > 0 && (h.err != nil || h.mode <= keep)
+	switch {
+	case l.err != nil, replaced, nothingToLower:
 		l.answer(&r.waiter, nil)
 	case h.refs > 0:
 		r.lowers = true
@@ -192,7 +206,10 @@ type reservation struct {
 
 // hasGuest reports whether a guest relies on being the image's only writer. h may be nil.
 func (h *hold) hasGuest() bool {
-	return h != nil && !h.shared && (h.mode >= events.Writing || h.handedOverAt != 0)
+	if h == nil || h.shared {
+		return false
+	}
+	return h.mode >= events.Writing || h.handedOverAt != 0
 }
 
 func (l *link) isReserved(h *hold) bool {
@@ -200,15 +217,18 @@ func (l *link) isReserved(h *hold) bool {
 	return r != nil && r.hold == h
 }
 
-// reserve begins or renews a reservation, if the hold needs one.
+// reserve begins or renews a reservation. Only a gateway reserves, and only for a guest that relies on being the only
+// writer. A writable mapping keeps the right to write by itself.
 func (l *link) reserve(h *hold) {
-	if l.losses == nil || h.err != nil || !h.hasGuest() || l.mappedWriter(h) != nil {
+	guestMayReturn := l.losses != nil && h.err == nil && h.hasGuest()
+	if !guestMayReturn || l.mappedWriter(h) != nil {
 		return
 	}
+	// Take the new reference first, so that the end of an earlier reservation does not end the hold.
 	h.refs++
 	l.users++
 	l.endReservation(h.Image)
-	l.reserved[h.Image] = &reservation{h, time.Now(), l.state.Seen}
+	l.reserved[h.Image] = &reservation{hold: h, since: time.Now(), at: l.state.Seen}
 }
 
 // endReservation ends a reservation. Open sessions keep the right to write, because one of them may be the guest.
@@ -238,11 +258,16 @@ func (l *link) restoreReservations() {
 		return
 	}
 	for _, d := range l.state.Writing {
-		h := cmp.Or(l.holds[d.Subject], &hold{Description: d, seen: map[uint64]events.Position{}}) // a mapping may have one
+		h := l.holds[d.Subject] // a restored mapping may have made one
+		if h == nil {
+			h = &hold{Description: d, seen: map[uint64]events.Position{}}
+		}
 		h.mode = events.Writing
 		h.restored = true
 		l.holds[d.Subject] = h
-		h.abandoned = h.abandoned || h.mappings == 0
+		if h.mappings == 0 {
+			h.abandoned = true
+		}
 		l.reserve(h)
 	}
 }
@@ -254,7 +279,8 @@ func (l *link) recordWriting(h *hold) {
 	}
 	s := &l.state
 	i := slices.IndexFunc(s.Writing, func(d clientproto.Description) bool { return d.Image == h.Image })
-	switch writing := l.holds[h.Subject].hasGuest() || l.reserved[h.Image] != nil; {
+	writing := l.holds[h.Subject].hasGuest() || l.reserved[h.Image] != nil
+	switch {
 	case writing && i < 0:
 		if s.Written == nil {
 			s.Written = positions{}
@@ -308,7 +334,8 @@ func (l *link) recordLostWrites(now api.AttachState, written positions, lastComm
 func (l *link) abandonLog() error {
 	stored, _, logErr := readLog(l.fs, l.log.dir)
 	for _, e := range stored.records {
-		if image, _, _, changes := events.Range(e.Event); changes && e.Version == 0 {
+		image, _, _, changesData := events.Range(e.Event)
+		if changesData && e.Version == 0 { // a cached write without an outcome
 			l.recordLoss(image, l.state.Seen, "no site has taken its cached writes")
 		}
 	}

@@ -51,7 +51,11 @@ func (l *link) hasUsers() bool {
 func (l *link) unfinished() (events.DirectoryName, bool) {
 	l.mu.Lock()
 	defer l.unlock()
-	return l.state.Directory, l.log != nil && (l.losses == nil || l.undelivered().count > 0)
+	if l.log == nil {
+		return l.state.Directory, false
+	}
+	isGateway := l.losses != nil
+	return l.state.Directory, !isGateway || l.undelivered().count > 0
 }
 
 // undelivered returns the acknowledged requests that the owner may lack, and the bytes of their data.
@@ -61,7 +65,8 @@ func (l *link) undelivered() (all load) {
 	}
 	for _, r := range l.requests {
 		if !r.retired && (r.cached || r.replay) {
-			all.count, all.bytes = all.count+1, all.bytes+dataBytes(r.entry)
+			all.count++
+			all.bytes += dataBytes(r.entry)
 		}
 	}
 	return all
@@ -88,7 +93,8 @@ func (d *Directory) Lookup(ctx context.Context, image, snapshot string) (clientp
 	if err := events.CheckName(image); err != nil {
 		return clientproto.Description{}, fault.New(fault.Usage, "%w", err)
 	}
-	return callJSON[clientproto.Description](ctx, d.link, &call{Call: clientproto.Call{Verb: clientproto.Lookup}}, clientproto.Name{Image: image, Snapshot: snapshot})
+	c := &call{Call: clientproto.Call{Verb: clientproto.Lookup}}
+	return callJSON[clientproto.Description](ctx, d.link, c, clientproto.Name{Image: image, Snapshot: snapshot})
 }
 
 // Check blocks until an owner serves the directory and its journal has all writes acknowledged so far. If the client
@@ -113,7 +119,7 @@ func (d *Directory) Operate(ctx context.Context, intent events.Event, version ..
 		return err
 	}
 	r := &request{entry: events.Entry{Event: intent, Before: version}}
-	return d.link.await(ctx, &r.waiter, nil, d.link.submitter(r))
+	return d.link.await(ctx, &r.waiter, nil, func() { d.link.submit(r) })
 }
 
 var errAbandoned = fault.New(fault.NotReady, "the session has ended")
@@ -144,10 +150,13 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	if err != nil {
 		return nil, err
 	}
+	readOnly = readOnly || found.ReadOnly
 	mode := events.Reserving
-	if readOnly = readOnly || found.ReadOnly; readOnly {
+	if readOnly {
 		mode = events.Reading
 	}
+
+	// Join the link's hold on the image, and ask the owner for the mode if the hold lacks it.
 	i := &Image{link: l}
 	r := &request{}
 	err = l.await(ctx, &r.waiter, nil, func() {
@@ -164,11 +173,12 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			return
 		}
 		h.requested = max(h.requested, mode) // this request may overtake another session's, so it must not request less
-		l.submitter(h.modeRequest(r, h.requested))()
+		l.submit(h.modeRequest(r, h.requested))
 	})
 	var opened clientproto.Opened
-	if err == nil { // from here on the image cannot shrink
-		opened, err = callJSON[clientproto.Opened](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}, clientproto.Name{})
+	if err == nil { // look the image up again, now that it cannot shrink
+		lookup := &call{Call: clientproto.Call{Verb: clientproto.Lookup}, hold: i.hold}
+		opened, err = callJSON[clientproto.Opened](ctx, l, lookup, clientproto.Name{})
 	}
 	if err != nil {
 		if i.hold != nil {
@@ -176,17 +186,18 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 		}
 		return nil, err
 	}
+
 	l.mu.Lock()
 	defer l.unlock()
+	h := i.hold
 	l.sessions++
-	i.hold.Size = opened.Size
-	i.hold.shared = opened.Shared
+	h.Size = opened.Size
+	h.shared = opened.Shared
 	i.cleared = opened.Cleared
-	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
-	if !slices.Contains(i.hold.openedAs, image) {
-		i.hold.openedAs = append(i.hold.openedAs, image)
+	if !slices.Contains(h.openedAs, image) {
+		h.openedAs = append(h.openedAs, image)
 	}
-	if h := i.hold; !readOnly && nbd.User(ctx) != "" {
+	if !readOnly && nbd.User(ctx) != "" {
 		if h.guests == nil {
 			h.guests = map[string]int{}
 		}
@@ -194,9 +205,11 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 		h.guests[i.user]++
 		h.opens++
 	}
-	if i.process = nbd.Process(ctx); i.process != 0 {
-		i.hold.local = append(i.hold.local, i)
+	i.process = nbd.Process(ctx)
+	if i.process != 0 {
+		h.local = append(h.local, i)
 	}
+	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
 	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
 	return i, nil
 }
@@ -214,12 +227,16 @@ func (i *Image) change(r *request) {
 		return
 	}
 	r.process = i.process
-	if !i.writer && i.mapping == nil {
-		i.hold.writers++
+	if !i.writer { // the session's first change
+		if i.mapping == nil {
+			i.hold.writers++
+		}
+		i.hold.abandoned = false
+		i.writer = true
 	}
-	i.hold.abandoned = i.hold.abandoned && i.writer
-	i.writer = true
-	i.wrote = i.wrote || r.entry.Event != nil
+	if r.entry.Event != nil {
+		i.wrote = true
+	}
 	i.link.change(r)
 }
 
@@ -228,23 +245,25 @@ func (i *Image) Info() nbd.Info { return i.info }
 
 // Write implements [nbd.Device].
 func (i *Image) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	i.changeRange(ctx, off, uint64(len(p)), events.PayloadMax, fua, done, func(r *request, at, n uint64) func(events.ImageID) events.Event {
+	part := func(r *request, at, n uint64) func(events.ImageID) events.Event {
 		data := r.keepData(p[at-off:][:n])
 		return func(id events.ImageID) events.Event { return events.Written{Image: id, Offset: at, Data: data} }
-	})
+	}
+	i.changeRange(ctx, off, uint64(len(p)), events.PayloadMax, fua, done, part)
 }
 
 // Zero implements [nbd.Device].
 func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	step := (events.ObjectsPerEntryMax - 1) * i.hold.ObjectSize
-	i.changeRange(ctx, z.Offset, z.Length, step, z.FUA, done, func(_ *request, at, n uint64) func(events.ImageID) events.Event {
+	part := func(_ *request, at, n uint64) func(events.ImageID) events.Event {
 		return func(id events.ImageID) events.Event {
 			if z.NoHole {
 				return events.Zeroed{Image: id, Offset: at, Length: n}
 			}
 			return events.Discarded{Image: id, Offset: at, Length: n}
 		}
-	})
+	}
+	step := (events.ObjectsPerEntryMax - 1) * i.hold.ObjectSize // an unaligned range touches one more object
+	i.changeRange(ctx, z.Offset, z.Length, step, z.FUA, done, part)
 }
 
 // changeRange splits a range into requests of at most step bytes, and submits them; with fua a flush follows. part
@@ -263,7 +282,9 @@ func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua b
 			i.Flush(ctx, flushed)
 		}
 	}
-	done = doneAfter((length+step-1)/step, done)
+
+	parts := (length + step - 1) / step
+	done = doneAfter(parts, done)
 	for end := off + length; off < end; off += step {
 		r := &request{hold: i.hold, waiter: i.waiter(ctx)}
 		event := part(r, off, min(step, end-off))
@@ -276,6 +297,7 @@ func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua b
 
 type groupKey struct{}
 
+// waiter returns a waiter of this session. It belongs to the group of the [Image.Await] that ctx comes from, if any.
 func (i *Image) waiter(ctx context.Context) waiter {
 	group, _ := ctx.Value(groupKey{}).(*token)
 	return waiter{session: &i.session, group: group}
@@ -351,7 +373,8 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
 	l := i.link
 	group := new(token)
-	context.AfterFunc(ctx, func() { l.interrupt(ctx.Err(), func(w *waiter) bool { return w.group == group }) })
+	inGroup := func(w *waiter) bool { return w.group == group }
+	context.AfterFunc(ctx, func() { l.interrupt(ctx.Err(), inGroup) })
 	return func(p []byte, off uint64, done func(error)) {
 		c := i.readCall(p, off)
 		c.group = group
@@ -368,7 +391,9 @@ func (i *Image) AsyncReads(ctx context.Context) nbd.StartRead {
 // readCall returns a call that fills p, of at most [clientproto.ReadMax] bytes.
 func (i *Image) readCall(p []byte, off uint64) *call {
 	return &call{
-		Call: clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(p))}, hold: i.hold, waiter: waiter{session: &i.session},
+		Call:   clientproto.Call{Verb: clientproto.Read, Offset: off, Length: uint64(len(p))},
+		hold:   i.hold,
+		waiter: waiter{session: &i.session},
 		onAnswer: func(a clientproto.Answer) error {
 			if copy(p, a.Body) != len(p) {
 				return clientproto.ErrMalformed
@@ -397,18 +422,25 @@ func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, 
 }
 
 func (i *Image) extents(ctx context.Context, bitmap string, off, length uint64) ([]nbd.Extent, error) {
-	c := &call{Call: clientproto.Call{Verb: clientproto.Extents, Offset: off, Length: length}, hold: i.hold, waiter: waiter{session: &i.session}}
+	c := &call{
+		Call:   clientproto.Call{Verb: clientproto.Extents, Offset: off, Length: length},
+		hold:   i.hold,
+		waiter: waiter{session: &i.session},
+	}
 	return callJSON[[]nbd.Extent](ctx, i.link, c, bitmap)
 }
 
 // Bitmaps implements [nbd.Device].
 func (i *Image) Bitmaps(ctx context.Context) (all []nbd.Bitmap) {
-	names, _ := callJSON[[]string](ctx, i.link, &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}, true) // an error yields no bitmaps
+	const withIDs = true
+	c := &call{Call: clientproto.Call{Verb: clientproto.Bitmaps}, hold: i.hold}
+	names, _ := callJSON[[]string](ctx, i.link, c, withIDs) // an error yields no bitmaps
 	for _, name := range names {
 		name, id, _ := strings.Cut(name, "@")
-		all = append(all, nbd.Bitmap{Name: name, ID: id, Extents: func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
+		extents := func(ctx context.Context, off, length uint64, _ int) ([]nbd.Extent, error) {
 			return i.extents(ctx, cmp.Or(id, name), off, length) // the name may be another snapshot's by now
-		}})
+		}
+		all = append(all, nbd.Bitmap{Name: name, ID: id, Extents: extents})
 	}
 	return all
 }
@@ -431,7 +463,9 @@ func (i *Image) end(broken bool) (wrote bool) {
 		i.broken = broken
 		l.sessions--
 		h.local = slices.DeleteFunc(h.local, func(other *Image) bool { return other == i })
-		h.abandoned = h.abandoned || (broken && i.wrote)
+		if broken && i.wrote {
+			h.abandoned = true
+		}
 		if h.guests[i.user] > 1 {
 			h.guests[i.user]--
 		} else {
@@ -453,10 +487,11 @@ func (i *Image) Close(ctx context.Context) (err error) {
 	if nbd.Disconnected(ctx) {
 		i.giveUpTether()
 	}
-	if i.end(false) {
+	if wrote := i.end(false); wrote {
 		err = i.link.flush(ctx, i.hold)
 	}
-	return cmp.Or(err, awaitRelease(ctx, i.release))
+	releaseErr := awaitRelease(ctx, i.release)
+	return cmp.Or(err, releaseErr)
 }
 
 // flush makes the acknowledged writes durable, on behalf of no session.
@@ -489,7 +524,8 @@ func (i *Image) release(done func(error)) {
 	if i.writer {
 		h.writers--
 	}
-	l.release(h, l.modeToKeep(h, i.writer && !i.broken), done)
+	writerLeft := i.writer && !i.broken
+	l.release(h, l.modeToKeep(h, writerLeft), done)
 	l.pump()
 }
 
@@ -497,14 +533,15 @@ func (i *Image) release(done func(error)) {
 // a writer which will not return; its hand-over is then forgotten.
 func (l *link) modeToKeep(h *hold, writerLeft bool) events.HoldMode {
 	switch m := l.mappedWriter(h); {
-	case h.writers > 0, m != nil && m.session != nil:
+	case h.writers > 0, m != nil && m.session != nil: // a writer is connected
+		return events.Caching
 	case l.isReserved(h), m != nil: // a lease would block snapshots while this gateway is stopped
 		return events.Writing
 	case writerLeft:
 		h.handedOverAt = 0
 		return events.Reserving
 	}
-	return events.Caching
+	return events.Caching // the highest mode, so nothing is lowered
 }
 
 // Exports returns the images of the client's sites, for an NBD server. It needs [Config.Gateway].
@@ -517,7 +554,8 @@ func (e exports) List(ctx context.Context) (all []string, _ error) {
 	var errs []error
 	for _, s := range e.client.sites {
 		names, err := s.images(ctx)
-		if all = append(all, names...); err != nil {
+		all = append(all, names...)
+		if err != nil {
 			errs = append(errs, err)
 		}
 	}

@@ -118,7 +118,11 @@ type queue struct {
 
 type load struct{ count, bytes int }
 
-func (l *load) add(r *request, sign int) { l.count, l.bytes = l.count+sign, l.bytes+sign*r.bytes }
+// add counts a request (sign = 1), or takes it out of the count (sign = -1).
+func (l *load) add(r *request, sign int) {
+	l.count += sign
+	l.bytes += sign * r.bytes
+}
 
 type requestPosition struct {
 	number   uint64
@@ -212,14 +216,20 @@ func (cs *calls) prioritize() {
 // mustGoFirst reports whether the requests from number on must wait, because a priority call can be answered without
 // them. It clears starved once there is no such call.
 func (cs *calls) mustGoFirst(number uint64) bool {
-	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
+	if !cs.starved {
+		return false
+	}
+	cs.starved = slices.ContainsFunc(cs.all, func(c *call) bool {
+		holdFailed := c.hold != nil && c.hold.err != nil
 		switch {
-		case !c.priority || c.after >= number || (c.hold != nil && c.hold.err != nil):
+		case !c.priority || c.after >= number || holdFailed:
 			return false
 		case c.ID == 0: // waiting helps an unsent call only if it can get a slot
 			return cs.inFlight < clientproto.CallsMax
+		case c.Verb < clientproto.Flush: // reads, extents and bitmaps
+			return true
 		}
-		return c.Verb < clientproto.Flush || time.Now().Before(c.priorityUntil)
+		return time.Now().Before(c.priorityUntil)
 	})
 	return cs.starved
 }
@@ -283,7 +293,8 @@ func (l *link) unlock() {
 // answer delivers err to w once the lock is released. It does nothing if w is already answered.
 func (l *link) answer(w *waiter, err error) {
 	if done := w.done; done != nil {
-		w.done, l.callbacks = nil, append(l.callbacks, func() { done(err) })
+		w.done = nil
+		l.callbacks = append(l.callbacks, func() { done(err) })
 		if isSetback(err) {
 			l.setbacks++
 		}
@@ -293,19 +304,26 @@ func (l *link) answer(w *waiter, err error) {
 // cancel fails the chosen waiters with err. Their requests are not sent again, unless they lower or end a hold.
 func (l *link) cancel(err error, chosen func(*waiter) bool) {
 	l.cancelRequests(err, chosen)
-	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool { return l.failChosen(&c.waiter, err, chosen) && c.ID == 0 })
+	l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool {
+		failed := l.failChosen(&c.waiter, err, chosen)
+		return failed && c.ID == 0 // a call that was sent stays until its answer arrives
+	})
 }
 
 // cancelRequests is like cancel, but leaves the calls alone, so it is safe while an answer is being handled.
 func (l *link) cancelRequests(err error, chosen func(*waiter) bool) {
 	for _, r := range l.requests {
-		r.abandoned = (l.failChosen(&r.waiter, err, chosen) && !r.endsHold() && !r.lowers) || r.abandoned
+		failed := l.failChosen(&r.waiter, err, chosen)
+		if failed && !r.endsHold() && !r.lowers {
+			r.abandoned = true
+		}
 	}
 	for _, h := range l.holds {
 		h.parked = slices.DeleteFunc(h.parked, func(r *request) bool { return l.failChosen(&r.waiter, err, chosen) })
 	}
 }
 
+// failChosen answers w with err if it is chosen and still waits, and reports whether it did.
 func (l *link) failChosen(w *waiter, err error, chosen func(*waiter) bool) bool {
 	if w.done == nil || !chosen(w) {
 		return false
@@ -340,9 +358,12 @@ func (l *link) expire(now time.Time) {
 	defer l.unlock()
 	l.expireReservations(now)
 	l.expireMappings(now)
-	before, out := len(l.callbacks), l.refusal(nil, now) != nil
-	l.cancel(l.timeoutError(), func(w *waiter) bool { return !w.since.IsZero() && (out || now.Sub(w.since) > l.timeout) })
-	if len(l.callbacks) > before {
+
+	answeredBefore := len(l.callbacks)
+	refusing := l.refusal(nil, now) != nil
+	timedOut := func(w *waiter) bool { return !w.since.IsZero() && (refusing || now.Sub(w.since) > l.timeout) }
+	l.cancel(l.timeoutError(), timedOut)
+	if len(l.callbacks) > answeredBefore {
 		l.logTimeout()
 	}
 }
@@ -400,25 +421,26 @@ func (l *link) start(w *waiter, h *hold, done func(error), begin func()) {
 	begin()
 }
 
-// submitter returns a function that queues and sends r, for [link.await].
-func (l *link) submitter(r *request) func() {
-	return func() {
-		l.enqueue(r)
-		l.pump()
-	}
+// submit queues a request, and sends it if that is possible now.
+func (l *link) submit(r *request) {
+	l.enqueue(r)
+	l.pump()
 }
 
+// dispatch queues a call, and sends it if that is possible now.
 func (l *link) dispatch(c *call) {
 	l.calls.all = append(l.calls.all, c)
 	l.pump()
 }
 
-// callJSON makes a call whose request and reply are JSON.
+// callJSON makes a call whose request and reply are JSON. The call follows the cached writes that overlap its range. A
+// call without a hold follows all queued requests, if any write is cached.
 func callJSON[Reply any](ctx context.Context, l *link, c *call, body any) (reply Reply, err error) {
 	c.Body = asJSON(body)(nil)
 	c.onAnswer = func(a clientproto.Answer) error { return json.Unmarshal(a.Body, &reply) }
 	err = l.await(ctx, &c.waiter, c.hold, func() {
-		if c.after = l.overlapping(c.hold, c.Offset, c.Length); c.hold == nil && l.cache.pending.count > 0 {
+		c.after = l.overlapping(c.hold, c.Offset, c.Length)
+		if c.hold == nil && l.cache.pending.count > 0 {
 			c.after = l.next - 1
 		}
 		l.dispatch(c)

@@ -77,13 +77,17 @@ type frontLog struct {
 // framing leaves the kind out of a frame's length.
 func framing() record.Framing { return record.Framing{Order: binary.BigEndian, Uncounted: 1} }
 
+// appendFrame appends a frame to b. The function body appends the frame's body.
 func appendFrame(b []byte, salt uint32, kind byte, body func([]byte) []byte) []byte {
 	at := len(b)
-	b = body(append(b, 0, 0, 0, 0, 0, 0, 0, 0, kind))
+	b = append(b, 0, 0, 0, 0, 0, 0, 0, 0, kind) // Seal fills in the length and the checksum
+	b = body(b)
 	framing().Seal(b[at:], salt)
 	return b
 }
 
+// asJSON encodes v, and returns a function that appends the encoding to a buffer. Called with nil, that function returns
+// just the encoding.
 func asJSON(v any) func([]byte) []byte {
 	data, _ := json.Marshal(v) // plain data always encode
 	return func(b []byte) []byte { return append(b, data...) }
@@ -91,7 +95,8 @@ func asJSON(v any) func([]byte) []byte {
 
 // cutFrame returns the first frame of b. kind is zero if there is no valid frame.
 func cutFrame(b []byte, salt uint32) (kind byte, body, rest []byte) {
-	if body, rest = framing().Cut(b, salt); body == nil {
+	body, rest = framing().Cut(b, salt)
+	if body == nil {
 		return 0, nil, rest
 	}
 	return body[0], body[1:], rest
@@ -115,7 +120,8 @@ func decodeSegment(file []byte) (s segment, err error) {
 	}
 	for err == nil && kind != 0 {
 		s.bytes = int64(len(file) - len(rest))
-		switch kind, body, rest = cutFrame(rest, s.Salt); kind {
+		kind, body, rest = cutFrame(rest, s.Salt)
+		switch kind {
 		case frameState:
 			s.State = linkState{}
 			err = json.Unmarshal(body, &s.State)
@@ -153,16 +159,21 @@ func readLog(fsys vfs.FS, dir string) (newer segment, floor uint64, err error) {
 	if newer.Generation == 0 {
 		return newer, 0, errNoLog
 	}
+
 	floor = newer.Floor
-	if older.Generation+1 == newer.Generation && older.bytes == newer.Before {
+	olderIsWhole := older.Generation+1 == newer.Generation && older.bytes == newer.Before
+	if olderIsWhole {
 		floor = older.Floor
 		newer.records = append(older.records, newer.records...)
 		newer.outcomes = append(older.outcomes, newer.outcomes...)
 	}
+
+	// Give the cached writes the versions from their outcomes.
 	slices.SortStableFunc(newer.records, byNumber)
 	for _, o := range newer.outcomes {
 		if i, found := slices.BinarySearchFunc(newer.records, o, byNumber); found {
-			newer.records[i].Version, newer.records[i].Before = o.Version, o.Before
+			newer.records[i].Version = o.Version
+			newer.records[i].Before = o.Before
 		}
 	}
 	return newer, floor, nil
@@ -206,23 +217,27 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 	if err != nil {
 		return nil, linkState{}, 0, err
 	}
+
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes, head: s.header, end: s.bytes, reopened: true, spareSerial: spare.Serial}
 	l.highest = max(s.Floor, spare.Floor)
 	l.floor = max(floor, spare.Floor)
-	if spare.Generation == s.Generation && spare.End == s.bytes {
+	if spare.Generation == s.Generation && spare.End == s.bytes { // the log has not grown since, so the spare's state is newer
 		spare.State.Images = s.State.Images
 		s.State = spare.State
 	}
 	_ = l.allocateSpare() // a full disk must not keep the log from being delivered
+
 	for _, e := range s.records {
 		l.highest = max(l.highest, e.Request.Number)
 		committed = max(committed, e.Request.Answered)
 		s.State.Seen = max(s.State.Seen, e.Version)
 		s.State.Written.record(e, e.Version)
-		if e.Version == 0 {
-			l.inherited.count, l.inherited.bytes = l.inherited.count+1, l.inherited.bytes+dataBytes(e)
+		if e.Version == 0 { // a cached write without an outcome
+			l.inherited.count++
+			l.inherited.bytes += dataBytes(e)
 		}
 	}
+
 	if err := l.openFiles(); err != nil {
 		return nil, linkState{}, 0, err
 	}
@@ -234,7 +249,14 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 
 // rotate switches to the other file.
 func (l *frontLog) rotate(s linkState) error {
-	next := header{logFormat, l.head.Generation + 1, rand.Uint32() | 1, l.highest, l.end, s} //nolint:gosec // a guest cannot see it
+	next := header{
+		Format:     logFormat,
+		Generation: l.head.Generation + 1,
+		Salt:       rand.Uint32() | 1, //nolint:gosec // a guest cannot see it
+		Floor:      l.highest,
+		Before:     l.end,
+		State:      s,
+	}
 	frame := appendFrame(nil, 0, frameHeader, asJSON(next))
 	l.floor = max(l.floor, l.head.Floor)
 	file := l.files[next.Generation%2]
@@ -251,16 +273,18 @@ func (l *frontLog) rotate(s linkState) error {
 	return nil
 }
 
-// padPage appends zeroes to frames that are written at an offset, so that they replace all of a page that they are the
-// first to reach. The file has old content up to stale. The kernel may have evicted that by now, and a write to part of
-// a page would wait until it is read from the disk.
+// padPage pads frames, which are to be written at the offset at, with zeroes up to the end of their last page. It does so
+// only if they are the first to reach that page, and the page has old content, which the file has up to stale. The kernel
+// may have evicted that content by now, and a write to part of a page would wait until the page is read from the disk.
 func padPage(frames []byte, at, stale int64) []byte {
 	end := at + int64(len(frames))
-	page := end / pageBytes * pageBytes
-	if page < at || page == end || page+pageBytes > stale {
+	pageStart := end / pageBytes * pageBytes
+	pageEnd := pageStart + pageBytes
+	entersPage := at <= pageStart && pageStart != end
+	if !entersPage || pageEnd > stale {
 		return frames
 	}
-	return append(frames, make([]byte, page+pageBytes-end)...)
+	return append(frames, make([]byte, pageEnd-end)...)
 }
 
 // add adds a request, which is in the log after the next write. committed is how far requests are safe.
@@ -292,11 +316,15 @@ func (l *frontLog) write(s *linkState, committed uint64) error {
 	padded := padPage(frames, l.end, l.stale)
 	l.pending = padded[:0]
 	_, err := l.file().WriteAt(padded, l.end)
-	if l.failing = err != nil; l.failing {
+	l.failing = err != nil
+	if l.failing {
 		l.stale = 0
 		return errors.Join(fmt.Errorf("write to the front log: %w", err), l.file().Truncate(l.end))
 	}
-	if l.end += int64(len(frames)); l.end >= l.limit && l.head.Floor <= committed {
+
+	l.end += int64(len(frames))
+	otherFileIsSafe := l.head.Floor <= committed
+	if l.end >= l.limit && otherFileIsSafe {
 		_ = l.rotate(*s) // this file continues, and the next write retries
 	}
 	return nil
@@ -304,7 +332,8 @@ func (l *frontLog) write(s *linkState, committed uint64) error {
 
 func (l *frontLog) close() (err error) {
 	for i, f := range l.files {
-		if l.files[i] = nil; f != nil {
+		l.files[i] = nil
+		if f != nil {
 			err = errors.Join(err, f.Close())
 		}
 	}
@@ -349,7 +378,7 @@ func (l *frontLog) allocateSpare() error {
 // writeSpare makes a state and the log's floor survive the death of the process.
 func (l *frontLog) writeSpare(s linkState) error {
 	s.Images = nil // only records need them, and the log has those of its records
-	record := spareRecord{l.spareSerial + 1, l.floor, l.head.Generation, l.end, s}
+	record := spareRecord{Serial: l.spareSerial + 1, Floor: l.floor, Generation: l.head.Generation, End: l.end, State: s}
 	frame := appendFrame(nil, 0, frameState, asJSON(record))
 	if len(frame) > spareHalfBytes {
 		return fmt.Errorf("the state of %d images does not fit into the spare file", len(s.Written))
@@ -358,7 +387,8 @@ func (l *frontLog) writeSpare(s linkState) error {
 	if err != nil {
 		return err
 	}
-	if _, err = file.WriteAt(frame, int64(record.Serial%2)*spareHalfBytes); err == nil {
+	half := int64(record.Serial % 2)
+	if _, err = file.WriteAt(frame, half*spareHalfBytes); err == nil {
 		l.spareSerial = record.Serial
 	}
 	return errors.Join(err, file.Close())
@@ -370,7 +400,8 @@ func readSpare(fsys vfs.FS, dir string) (newer spareRecord, err error) {
 	if errors.Is(err, fs.ErrNotExist) { // a log of release 0.2.0
 		return newer, nil
 	}
-	for _, half := range [][]byte{file, file[min(len(file), spareHalfBytes):]} {
+	secondHalf := file[min(len(file), spareHalfBytes):]
+	for _, half := range [][]byte{file, secondHalf} { // cutFrame reads only the first frame
 		var record spareRecord
 		kind, body, _ := cutFrame(half, 0)
 		if kind == frameState && json.Unmarshal(body, &record) == nil && record.Serial > newer.Serial {
@@ -382,7 +413,11 @@ func readSpare(fsys vfs.FS, dir string) (newer spareRecord, err error) {
 
 // IsLog reports whether a file with this beginning belongs to a front log.
 func IsLog(beginning []byte) bool {
-	return len(beginning) > frameHead && beginning[frameHead-1] == frameHeader && bytes.HasPrefix(beginning[frameHead:], []byte(`{"format":`))
+	if len(beginning) <= frameHead {
+		return false
+	}
+	kind, body := beginning[frameHead-1], beginning[frameHead:]
+	return kind == frameHeader && bytes.HasPrefix(body, []byte(`{"format":`))
 }
 
 // LogFile describes one file of a front log, for display.
@@ -402,8 +437,8 @@ func DecodeLog(file []byte) (LogFile, []events.Entry, error) {
 	if err == nil && s.Generation == 0 {
 		err = errors.New("the header of the front log is damaged")
 	}
-	if n := len(s.records); err != nil && n > 0 && s.records[n-1].Event == nil {
+	if n := len(s.records); err != nil && n > 0 && s.records[n-1].Event == nil { // the record that failed to decode
 		s.records = s.records[:n-1]
 	}
-	return LogFile{s.Generation, s.Floor, len(s.records), s.State}, s.records, err
+	return LogFile{Generation: s.Generation, Floor: s.Floor, Requests: len(s.records), linkState: s.State}, s.records, err
 }

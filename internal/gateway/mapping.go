@@ -62,6 +62,7 @@ func (m *mapping) err() error {
 // watchesContent reports whether the image can change under the device without ending its hold.
 func (m *mapping) watchesContent() bool { return m.ReadOnly && !m.Shared && m.Image.Snapshot == 0 }
 
+// findMapping returns the mapping of the device with an id, or nil. It may have ended.
 func (l *link) findMapping(id string) *mapping {
 	found, _ := lists.Find(l.state.Mapped, func(m *mapping) bool { return m.ID == id && !m.isTether() && !m.unneeded })
 	return found
@@ -84,7 +85,8 @@ func (l *link) attachMapping(m *mapping, h *hold) {
 
 // restoreMappings holds the images that an earlier process had mapped. The recovery then confirms or fails those holds.
 func (l *link) restoreMappings() {
-	// Another may have opened such an image since, and must not share its new hold with the mapping.
+	// A mapping whose hold has failed is dropped. Another session may have opened its image since, and must not share
+	// the new hold with the mapping.
 	l.state.Mapped = slices.DeleteFunc(l.state.Mapped, func(m *mapping) bool { return m.HoldFailed })
 	for _, m := range l.state.Mapped {
 		h := l.holds[m.Image.Subject]
@@ -99,7 +101,9 @@ func (l *link) restoreMappings() {
 		if m.Boot != l.boot {
 			m.Ended = "the machine has restarted"
 			m.unneeded = true
-			h.abandoned = h.abandoned || !m.ReadOnly
+			if !m.ReadOnly {
+				h.abandoned = true
+			}
 		}
 		l.attachMapping(m, h)
 	}
@@ -137,7 +141,8 @@ func (l *link) failMapping(m *mapping, why string) {
 // failMappings fails the mappings of a hold, or only those of writable devices.
 func (l *link) failMappings(h *hold, onlyWritable bool, why string) {
 	for _, m := range l.state.Mapped {
-		if m.hold == h && ((!m.ReadOnly && !m.isTether()) || !onlyWritable) {
+		writableDevice := !m.ReadOnly && !m.isTether()
+		if m.hold == h && (writableDevice || !onlyWritable) {
 			m.HoldFailed = h.err != nil
 			l.failMapping(m, why)
 		}
@@ -148,16 +153,18 @@ const reasonChanged = "another client has changed the image since it was mapped"
 
 // followImage records the owner's description of a mapped image, or fails the mapping if its device cannot follow.
 func (l *link) followImage(m *mapping, now clientproto.Opened) {
-	m.Shared, m.hold.shared = now.Shared, now.Shared
+	m.Shared = now.Shared
+	m.hold.shared = now.Shared
 	if now.Size < m.Image.Size {
 		l.failMapping(m, "the image has become smaller, because a fail-over has lost a resize")
 	} else if now.Size > m.Image.Size {
 		m.Image.Size = now.Size
 		l.save()
 	}
+
 	switch {
-	case !m.watchesContent() || now.Content == nil:
-	case m.BaseIsBound && *now.Content <= m.Base:
+	case !m.watchesContent() || now.Content == nil: // there is nothing to compare
+	case m.BaseIsBound && *now.Content <= m.Base: // the exact version replaces the bound
 		l.adoptContent(m, *now.Content)
 		l.save()
 	case *now.Content != m.Base:
@@ -184,7 +191,8 @@ func (l *link) failLostBases() {
 
 // checkRead returns why a device must not see data of these versions, or nil. m may be nil.
 func (l *link) checkRead(m *mapping, versions []events.Position) error {
-	if m != nil && m.watchesContent() && len(versions) > 0 && slices.Max(versions) > m.Base {
+	watched := m != nil && m.watchesContent()
+	if watched && len(versions) > 0 && slices.Max(versions) > m.Base {
 		l.failMapping(m, reasonChanged)
 	}
 	return m.err()
@@ -221,9 +229,10 @@ func (l *link) releaseMappings(done func(error)) {
 		m := l.state.Mapped[i]
 		l.state.Mapped = slices.Delete(l.state.Mapped, i, i+1)
 		l.save()
-		var released func(error)
+		var released func(error) // only the last release gets done
 		if !slices.ContainsFunc(l.state.Mapped, isUnneeded) {
-			released, done = done, nil
+			released = done
+			done = nil
 		}
 		m.hold.mappings--
 		l.release(m.hold, l.modeToKeep(m.hold, !m.ReadOnly), released)

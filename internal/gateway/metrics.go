@@ -28,11 +28,13 @@ func (c *Client) Collector() prometheus.Collector {
 	}
 	perDirectory := func(name, help string) *prometheus.Desc { return desc(name, help, "pool", "directory") }
 	return &collector{
-		client:      c,
-		siteState:   desc("tidemark_gateway_site_state", "1 for the state of the connection to a site, 0 for the other states.", "url", "state"),
-		timeout:     desc("tidemark_gateway_patience_seconds", "How long a request may wait for an owner before it fails."),
-		losses:      desc("tidemark_gateway_losses", "Images that return errors, because writes that were answered are lost."),
-		refused:     desc("tidemark_gateway_refused_logs", "Front logs that cannot be delivered, and stay in the folder refused until an operator deletes them."),
+		client: c,
+		siteState: desc("tidemark_gateway_site_state",
+			"1 for the state of the connection to a site, 0 for the other states.", "url", "state"),
+		timeout: desc("tidemark_gateway_patience_seconds", "How long a request may wait for an owner before it fails."),
+		losses:  desc("tidemark_gateway_losses", "Images that return errors, because writes that were answered are lost."),
+		refused: desc("tidemark_gateway_refused_logs",
+			"Front logs that cannot be delivered, and stay in the folder refused until an operator deletes them."),
 		waiting:     perDirectory("tidemark_gateway_waiting_requests", "Requests that have no answer yet."),
 		wait:        perDirectory("tidemark_gateway_wait_seconds", "How long the oldest request without an answer has waited."),
 		outage:      perDirectory("tidemark_gateway_outage_seconds", "How long no owner has served the directory; 0 while one does."),
@@ -61,17 +63,23 @@ func (m *collector) Collect(out chan<- prometheus.Metric) {
 	if logs, err := c.fs.ReadDir(filepath.Join(c.data, refusedFolder)); err == nil || errors.Is(err, fs.ErrNotExist) {
 		gauge(m.refused, float64(len(logs)))
 	}
+
 	states := map[string]SiteState{}
 	for _, s := range c.Sites() {
 		if !states[s.URL].Refused() { // a site may be named twice
 			states[s.URL] = s.State
 		}
 	}
-	for url, now := range states {
+	for url, current := range states {
 		for _, state := range []SiteState{Connected, Unreachable, KeyRefused, CertificateRefused} {
-			gauge(m.siteState, map[SiteState]float64{now: 1}[state], url, string(state))
+			value := 0.0
+			if state == current {
+				value = 1
+			}
+			gauge(m.siteState, value, url, string(state))
 		}
 	}
+
 	c.mu.Lock()
 	links := maps.Clone(c.links)
 	c.mu.Unlock()

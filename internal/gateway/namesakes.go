@@ -25,12 +25,15 @@ func (h *hold) isKnownAs(name string) bool {
 
 // warnOfNamesakes logs that sites have unrelated directories of a name, because another gateway may choose the other.
 func (l *link) warnOfNamesakes(name events.DirectoryName, all []candidate) {
-	all = slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.state.History == "" })
-	if i := slices.IndexFunc(all, func(c candidate) bool { return c.state.History != all[0].state.History }); i >= 0 {
-		l.namesakesLogged.Do(func() {
-			l.logger.Warn("two sites have unrelated directories of one name", "directory", name.String(), "site", all[0].url, "other_site", all[i].url)
-		})
+	answered := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.state.History == "" })
+	other := slices.IndexFunc(answered, func(c candidate) bool { return c.state.History != answered[0].state.History })
+	if other < 0 {
+		return
 	}
+	l.namesakesLogged.Do(func() {
+		l.logger.Warn("two sites have unrelated directories of one name", "directory", name.String(),
+			"site", answered[0].url, "other_site", answered[other].url)
+	})
 }
 
 // openWanted opens the image of a new mapping, unless its name leads to another than the wanted one.
@@ -58,20 +61,30 @@ func (d *Directory) openWanted(ctx context.Context, name events.ImageName, req d
 	return image, nil
 }
 
-// checkNoGuestExpectsAnother refuses a session if a guest that may be reconnecting has written to another image under its
-// name. That renews the guest's reservation, so that it cannot get through by trying for long enough.
+// checkNoGuestExpectsAnother refuses a session if its name used to mean another image: one to which the session's process
+// is tethered, or one that is reserved for a guest that may be reconnecting. A refusal renews that reservation, so that
+// the guest cannot get through by trying for long enough.
 func (i *Image) checkNoGuestExpectsAnother(name string) error {
 	l := i.link
 	l.mu.Lock()
 	defer l.unlock()
-	if m := l.findTether(func(m *mapping) bool { return m.Process == i.process && m.Image.Name == name }); m != nil && i.hold.Snapshot == 0 && m.hold != i.hold {
-		return fault.New(fault.Busy, "%s is another image now than this guest knows: rename image %s back", i.info.Name, l.identityOf(m.hold).UUID())
+	if i.hold.Snapshot != 0 {
+		return nil
 	}
+
+	tether := l.findTether(func(m *mapping) bool { return m.Process == i.process && m.Image.Name == name })
+	if tether != nil && tether.hold != i.hold {
+		return fault.New(fault.Busy, "%s is another image now than this guest knows: rename image %s back",
+			i.info.Name, l.identityOf(tether.hold).UUID())
+	}
+
 	for _, r := range l.reserved {
-		if h := r.hold; i.hold.Snapshot == 0 && h.Image != i.hold.Image && h.err == nil && h.isKnownAs(name) {
+		h := r.hold
+		if h.Image != i.hold.Image && h.err == nil && h.isKnownAs(name) {
 			r.since = time.Now()
 			former := l.identityOf(h).UUID()
-			err := fault.New(fault.Busy, "%s is image %s now, but a guest that may be reconnecting knows image %s by this name: rename that back or, if the guest is gone, run `%s`",
+			err := fault.New(fault.Busy, "%s is image %s now, but a guest that may be reconnecting knows image %s by this name: "+
+				"rename that back or, if the guest is gone, run `%s`",
 				i.info.Name, l.identityOf(i.hold).UUID(), former, hints.Command("client", "clear", l.state.Directory.Join(former)))
 			l.logger.Warn("a guest is refused", "error", err) // a guest that reconnects shows no error
 			return err

@@ -44,7 +44,7 @@ type channel struct {
 	lost, switched <-chan struct{}
 }
 
-// await returns when the channel is no longer to be used, or with false when done is closed.
+// await returns true when the channel's connection is lost or its path has switched, and false when done is closed.
 func (c channel) await(done <-chan struct{}) (ended bool) {
 	select {
 	case <-c.lost:
@@ -80,8 +80,10 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 	defer time.AfterFunc(searchInterval, func() { p.searching.Store(false) })
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	var probing sync.WaitGroup
 	var deciding sync.Mutex
+	// try switches to the detour d, or to the site's connection if d is nil, if its node is better than the present one.
 	try := func(nc *nats.Conn, d *detour.Conn) {
 		tag, err := p.ownerThrough(ctx, nc, name, id)
 		deciding.Lock()
@@ -93,6 +95,7 @@ func (p *path) search(ctx context.Context, name events.DirectoryName, id events.
 			cancel()
 		}
 	}
+
 	current := p.detour.Load()
 	main := p.conn.Load()
 	if current != nil && !current.IsClosed() {
@@ -113,25 +116,28 @@ func (p *path) givesWay(ctx context.Context, other *nats.Conn, tag events.Tag, n
 	if err != nil {
 		return true
 	}
-	own, err := p.ownerThrough(ctx, c.nc, name, id)
-	switch attached := events.Tag(p.attached.Load()); {
-	case attached != 0 && fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err):
+	ownTag, err := p.ownerThrough(ctx, c.nc, name, id)
+	attached := events.Tag(p.attached.Load())
+	probeTimedOut := fault.CodeOf(err) == fault.Timeout && !rpc.IsNoResponder(err)
+	switch {
+	case attached != 0 && probeTimedOut:
 		// On a slow link the probe queues after the guest's writes. A dead link ends the connection by its heartbeats.
 		return tag > attached
 	case err != nil:
 		return true
-	case own == 0 || tag == 0:
+	case ownTag == 0 || tag == 0: // an owner of release 0.2.0 does not tell its tag
 		return !hasQuorum(ctx, c.nc) && hasQuorum(ctx, other)
 	}
-	return tag > own
+	return tag > ownTag
 }
 
 // reaches reports whether an owner answers through the present node.
 func (p *path) reaches(ctx context.Context, name events.DirectoryName, id events.DirectoryID) bool {
 	c, err := p.channel()
-	if err == nil {
-		_, err = p.ownerThrough(ctx, c.nc, name, id)
+	if err != nil {
+		return false
 	}
+	_, err = p.ownerThrough(ctx, c.nc, name, id)
 	return err == nil
 }
 
@@ -158,13 +164,20 @@ func (l *link) watchOwner(ctx context.Context, at route, ended <-chan struct{}) 
 		return
 	}
 	var before oldest
-	for probed := time.Now(); wait.Sleep(ctx, wait.UntilTick(stallTimeout)) && !wait.Fired(ended); {
+	probed := time.Now()
+	for wait.Sleep(ctx, wait.UntilTick(stallTimeout)) && !wait.Fired(ended) {
 		l.mu.Lock()
-		name, now := l.state.Directory, l.oldest()
+		name := l.state.Directory
+		current := l.oldest()
 		l.unlock()
-		doubt := (now.request != nil && now.request == before.request) || (now.call != nil && now.call == before.call)
-		if before = now; !doubt && time.Since(probed) >= idleProbeInterval {
-			probed, doubt = time.Now(), !p.reaches(ctx, name, at.id)
+
+		requestStalls := current.request != nil && current.request == before.request
+		callStalls := current.call != nil && current.call == before.call
+		before = current
+		doubt := requestStalls || callStalls
+		if !doubt && time.Since(probed) >= idleProbeInterval {
+			probed = time.Now()
+			doubt = !p.reaches(ctx, name, at.id)
 		}
 		if doubt {
 			p.search(ctx, name, at.id)

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/deviceproto"
 )
 
-// awaitedPeers is [deviceproto.Peers].
+// awaitedPeers answers [deviceproto.Peers]: it asks the owner of an image which peer sites it is still waiting for.
 func (c *Client) awaitedPeers(ctx context.Context, name events.ImageName) (*deviceproto.Awaited, error) {
 	d, err := c.Directory(ctx, name.DirectoryName)
 	if err != nil {

@@ -22,9 +22,12 @@ func (l *link) receive(conn *transport.Conn) error {
 		if err != nil {
 			return err
 		}
+
+		// Handle all frames that have arrived, so that they share one write of the front log.
 		l.mu.Lock()
 		for {
-			if err = l.handleFrame(frame); err != nil || !conn.More() {
+			err = l.handleFrame(frame)
+			if err != nil || !conn.More() {
 				break
 			}
 			if frame, err = conn.Next(); err != nil {
@@ -42,6 +45,7 @@ func (l *link) receive(conn *transport.Conn) error {
 	}
 }
 
+// handleFrame handles one frame of the owner. An error ends the connection.
 func (l *link) handleFrame(frame []byte) error {
 	switch kind, body := frame[0], frame[1:]; kind {
 	case clientproto.KindDone:
@@ -64,7 +68,9 @@ func (l *link) handleFrame(frame []byte) error {
 		return l.handleFreeze(clientproto.DecodeFreeze(body))
 	case clientproto.KindLeases:
 		leases, err := clientproto.DecodeLeases(body)
-		if l.cache.leases, l.cache.recall = leases.Images, nil; len(leases.Images) == 0 {
+		l.cache.leases = leases.Images
+		l.cache.recall = nil
+		if len(leases.Images) == 0 { // a recall, which pump answers once all cached writes are delivered
 			l.cache.recall = &leases.Recall
 		}
 		return err
@@ -72,6 +78,7 @@ func (l *link) handleFrame(frame []byte) error {
 	return clientproto.ErrMalformed
 }
 
+// inFlightRequest returns the request with a number if it is in flight, or else nil.
 func (l *link) inFlightRequest(number uint64) *request {
 	l.dropRetired()
 	if i := slices.IndexFunc(l.requests[:l.sent], func(r *request) bool { return r.number() == number && r.inFlight }); i >= 0 {
@@ -82,7 +89,8 @@ func (l *link) inFlightRequest(number uint64) *request {
 
 func (l *link) endOutage() {
 	if !l.outage.since.IsZero() && l.outage.why != nil {
-		l.logger.Info("the directory is served again", "directory", l.state.Directory.String(), "pause", time.Since(l.outage.since).Round(time.Millisecond).String())
+		pause := time.Since(l.outage.since).Round(time.Millisecond)
+		l.logger.Info("the directory is served again", "directory", l.state.Directory.String(), "pause", pause.String())
 	}
 	l.outage = outage{}
 }
@@ -92,8 +100,10 @@ func (l *link) recordPosition(d clientproto.Done) {
 	l.endOutage()
 	l.state.Seen = max(l.state.Seen, d.Position)
 	l.cache.pausedUntil = time.Time{}
-	for l.unsafe = append(l.unsafe, requestPosition{d.Number, d.Position}); len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe; {
-		l.committed, l.unsafe = l.unsafe[0].number, l.unsafe[1:]
+	l.unsafe = append(l.unsafe, requestPosition{number: d.Number, position: d.Position})
+	for len(l.unsafe) > 0 && l.unsafe[0].position <= d.Safe {
+		l.committed = l.unsafe[0].number
+		l.unsafe = l.unsafe[1:]
 	}
 }
 
@@ -104,22 +114,28 @@ func (l *link) finish(r *request, o clienttable.Outcome, position events.Positio
 	if !o.Refused {
 		l.state.Written.record(e, position)
 	}
+
 	created, creates := e.Event.(events.ImageCreated)
+	getsFirstVersion := r.replay && e.Version == 0 && o.Version != 0 // a cached write that is replayed from the log
 	switch {
 	case o.Refused:
 		l.handleRefused(r)
-	case r.replay && creates && l.state.recordCreated(created.Image, o.Made, r.number()):
+	case r.replay && creates && l.state.recordCreated(created.Image, o.Made, r.number()): // the image has a new id
 		l.save()
-	case r.cached || (r.replay && e.Version == 0 && o.Version != 0): // later requests may name that version
+	case r.cached || getsFirstVersion: // the log has its record, and later requests may name its version
 		l.log.addOutcome(o)
 	case !r.replay:
-		if e.Version, e.Before = o.Version, o.Before; creates {
+		e.Version = o.Version
+		e.Before = o.Before
+		if creates {
 			created.Image = o.Made
 			e.Event = created
 		}
 		l.log.add(e, l.committed)
 	}
-	if l.eviction.reported && !r.replay && r.isBarrier() && !r.endsHold() { // the owner forgets it too
+
+	// A new barrier other than a close ends an eviction at the owner, so forget one that a user has received.
+	if l.eviction.reported && !r.replay && r.isBarrier() && !r.endsHold() {
 		l.eviction = eviction{}
 	}
 	if r.hold != nil && e.Notice != nil {
@@ -133,7 +149,9 @@ func (l *link) finish(r *request, o clienttable.Outcome, position events.Positio
 // request, the recovery result determines the consequences.
 func (l *link) handleRefused(r *request) {
 	const why = "a write was refused, and is kept in a conflict image"
-	if image, _, _, changes := events.Range(r.entry.Event); changes && (r.replay || r.cached) {
+	image, _, _, changesData := events.Range(r.entry.Event)
+	acknowledged := r.replay || r.cached
+	if changesData && acknowledged {
 		l.recordLoss(image, l.state.Seen, why)
 	}
 	if h := r.hold; h != nil {
@@ -147,9 +165,9 @@ func (l *link) commit() {
 	if l.log == nil { // it is leaving, and has no requests
 		return
 	}
-	failed := l.log.failing
+	wasFailing := l.log.failing
 	if err := l.log.write(&l.state, l.committed); err != nil {
-		if !failed {
+		if !wasFailing {
 			l.logger.Error("writes are answered only when they are safe", "directory", l.state.Directory.String(), "error", err)
 		}
 		l.commitUnlogged(l.finished)
@@ -176,7 +194,7 @@ func (l *link) commitUnlogged(requests []*request) {
 		case r.done == nil || r.isBarrier():
 		case err != nil && l.losses != nil && r.hold.hasGuest():
 			l.answer(&r.waiter, fault.New(fault.NoSpace, "the gateway cannot record the write in %s: %w", l.data, err))
-		default:
+		default: // a flush takes over the waiter
 			l.calls.all = append(l.calls.all, &call{waiter: r.waiter, Call: clientproto.Call{Verb: clientproto.Flush}, hold: r.hold})
 			r.done = nil
 		}
@@ -216,13 +234,17 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 		return clientproto.ErrMalformed
 	}
 	c := l.calls.all[i]
-	if a.Err == nil && c.done != nil && c.onAnswer != nil {
+	if a.Err == nil && c.done != nil && c.onAnswer != nil { // a canceled call has no done
 		a.Err = c.onAnswer(a)
 	}
-	if clientproto.IsTransient(a.Err) || (a.Err != nil && c.Verb == clientproto.Recovered) {
+	recoveryFailed := a.Err != nil && c.Verb == clientproto.Recovered
+	if clientproto.IsTransient(a.Err) || recoveryFailed {
 		return a.Err
 	}
-	if (c.Verb != clientproto.Recovered && len(l.requests) == 0) || l.cache.paused() {
+
+	// The answer shows progress only if no request waits for the owner, or if the requests are paused on purpose.
+	nothingElseWaits := c.Verb != clientproto.Recovered && len(l.requests) == 0
+	if nothingElseWaits || l.cache.paused() {
 		l.endOutage()
 	}
 	l.calls.all = slices.Delete(l.calls.all, i, i+1)
@@ -236,8 +258,9 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 	first := offset / h.ObjectSize
 	for i, version := range versions {
-		if version > h.seen[first+uint64(i)] {
-			h.seen[first+uint64(i)] = version
+		object := first + uint64(i)
+		if version > h.seen[object] {
+			h.seen[object] = version
 			l.state.Seen = max(l.state.Seen, version)
 		}
 		if h.handedOverAt != 0 && version > h.handedOverAt {
@@ -248,22 +271,26 @@ func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 
 // applyRecovery applies the owner's recovery result to the given holds, fails those that it lacks, and starts serving.
 func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
-	if result.Reason != l.eviction.reason && (result.Reason != "" || !l.eviction.unreported()) {
-		if l.eviction = (eviction{reason: result.Reason}); result.Reason != "" {
+	keepEviction := result.Reason == "" && l.eviction.unreported() // until a user has received it
+	if result.Reason != l.eviction.reason && !keepEviction {
+		l.eviction = eviction{reason: result.Reason}
+		if result.Reason != "" {
 			l.logger.Error("the client was evicted", "directory", l.state.Directory.String(), "why", result.Reason)
 		}
 	}
+
 	for _, h := range holds {
 		if i := slices.IndexFunc(result.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }); i >= 0 {
 			l.confirm(h, result.Holds[i])
 		} else {
 			l.failHold(h, cmp.Or(result.Reason, "the directory does not have it open for this client any more"))
 		}
-		if l.isReserved(h) && result.Cleared[h.Image] > l.reserved[h.Image].at {
+		if l.isReserved(h) && result.Cleared[h.Image] > l.reserved[h.Image].at { // an operator has cleared the image since
 			h.abandoned = false
 			l.endReservation(h.Image)
 		}
 	}
+
 	l.failLostBases()
 	l.save() // with the positions that the replays were given
 	l.stage = serving
@@ -278,14 +305,20 @@ func (l *link) failHold(h *hold, why string) {
 	}
 	h.err = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
 	l.logger.Error("an image is in error", "error", h.err)
+
 	// A reservation alone is no loss: its guest may be gone for good. A device remembers its failure itself.
 	tethered := l.findTether(func(m *mapping) bool { return m.hold == h }) != nil
-	if guests := h.refs - h.mappings; (tethered || guests > 1 || (guests == 1 && !l.isReserved(h))) && h.Snapshot == 0 {
+	sessions := h.refs - h.mappings
+	if l.isReserved(h) {
+		sessions--
+	}
+	if (tethered || sessions > 0) && h.Snapshot == 0 {
 		l.recordLoss(h.Image, l.state.Seen, why)
 		if l.isReserved(h) {
 			l.endReservation(h.Image)
 		}
 	}
+
 	if l.holds[h.Subject] == h {
 		delete(l.holds, h.Subject)
 	}

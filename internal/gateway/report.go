@@ -20,10 +20,15 @@ func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{
 	for !wait.Fired(ended) {
 		sitesChanged := l.refusalsChanged.Watch()
 		losses, lossesChanged := l.watchLosses()
-		now := api.SiteReport{Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses, OneSite: oneSite}
-		if !slices.Equal(now.Refused, reported.Refused) || !slices.Equal(now.Losses, reported.Losses) || now.OneSite != reported.OneSite {
-			switch err := l.report(ctx, at, now); {
-			case oneSite && fault.CodeOf(err) == fault.Usage: // release 0.3.0 takes the rest
+		current := api.SiteReport{
+			Client: l.hello.Client, Incarnation: l.hello.Incarnation, Refused: l.refusedSites(at), Losses: losses, OneSite: oneSite,
+		}
+		upToDate := slices.Equal(current.Refused, reported.Refused) &&
+			slices.Equal(current.Losses, reported.Losses) &&
+			current.OneSite == reported.OneSite
+		if !upToDate {
+			switch err := l.report(ctx, at, current); {
+			case oneSite && fault.CodeOf(err) == fault.Usage: // release 0.3.0 takes a report only without OneSite
 				oneSite = false
 				continue
 			case fault.CodeOf(err) == fault.Usage: // release 0.2.0 takes no reports
@@ -31,7 +36,7 @@ func (l *link) keepReporting(ctx context.Context, at route, ended <-chan struct{
 			case err != nil && wait.Sleep(ctx, diagnoseInterval):
 				continue
 			}
-			reported = now
+			reported = current
 		}
 		select {
 		case <-sitesChanged:
@@ -59,8 +64,11 @@ func (l *link) watchLosses() (all []api.ReportedLoss, changed <-chan struct{}) {
 // refusedSites returns the sites, other than the route's, at which the last attempt to connect has failed.
 func (env *clientEnv) refusedSites(at route) (all []api.RefusedSite) {
 	for i, s := range env.sites {
-		if state, why := s.status(); i != at.site && why != nil && len(all) < api.RefusedSitesMax {
-			all = append(all, api.RefusedSite{URL: redact.URL(s.URL), Certificate: state == CertificateRefused, Unreachable: state == Unreachable})
+		state, why := s.status()
+		if i != at.site && why != nil && len(all) < api.RefusedSitesMax {
+			all = append(all, api.RefusedSite{
+				URL: redact.URL(s.URL), Certificate: state == CertificateRefused, Unreachable: state == Unreachable,
+			})
 		}
 	}
 	return all

@@ -32,7 +32,8 @@ func (e *clientEnv) pendingBytesMax() int {
 	if e.budget.Cached == 0 {
 		return pendingBytesMax
 	}
-	return min(pendingBytesMax, e.budget.Cached/int(max(e.runningLinks.Load(), 1)))
+	links := int(max(e.runningLinks.Load(), 1))
+	return min(pendingBytesMax, e.budget.Cached/links)
 }
 
 // buffers pools the data buffers of writes, indexed by the log2 of their size.
@@ -41,15 +42,20 @@ var buffers [bits.UintSize]sync.Pool //nolint:gochecknoglobals // a pool shared 
 // keepData gives a request a copy of its data.
 func (r *request) keepData(p []byte) []byte {
 	class := bits.Len(uint(len(p) - 1))
-	if r.buffer, _ = buffers[class].Get().(*[]byte); r.buffer == nil {
+	r.buffer, _ = buffers[class].Get().(*[]byte)
+	if r.buffer == nil {
 		r.buffer = new(make([]byte, 1<<class))
 	}
-	return (*r.buffer)[:copy(*r.buffer, p)]
+	n := copy(*r.buffer, p)
+	return (*r.buffer)[:n]
 }
 
+// dropData returns a request's buffer to the pool. It replaces the event, which points into that buffer, by one that
+// still counts as a change of data.
 func (r *request) dropData() {
 	if r.buffer != nil {
-		buffers[bits.Len(uint(len(*r.buffer)-1))].Put(r.buffer)
+		class := bits.Len(uint(len(*r.buffer) - 1))
+		buffers[class].Put(r.buffer)
 		r.buffer = nil
 		r.entry.Event = events.Discarded{}
 	}
@@ -89,11 +95,15 @@ func (l *link) write(r *request) {
 		l.pump()
 		return
 	}
-	if !l.mayCache(r) || l.cacheFull() || !l.cacheWrite(r) {
+	cached := l.mayCache(r) && !l.cacheFull() && l.cacheWrite(r)
+	if !cached {
 		l.pump()
 		return
 	}
-	switch c.lingering.add(r, 1); {
+
+	// The write is acknowledged, so it can wait for others to be sent with.
+	c.lingering.add(r, 1)
+	switch {
 	case c.lingering.count >= lingerMax || c.lingering.bytes >= lingerBytesMax:
 		l.pump()
 	case c.lingering.count == 1:
@@ -106,7 +116,7 @@ func (l *link) pump() {
 	if l.conn == nil {
 		return
 	}
-	alone := l.inFlight.count+l.calls.inFlight == 0
+	alone := l.inFlight.count == 0 && l.calls.inFlight == 0
 	l.cache.lingering = load{}
 	l.cacheWaiting(crowdedDelay)
 	l.sendRequests()
@@ -144,8 +154,11 @@ func (l *link) sendRequests() {
 				l.logBroken("an acknowledged request is dropped without an outcome", r)
 			}
 			l.retire(r)
-		case !r.replay && l.stage != serving, l.barrierInFlight, r.isBarrier() && l.inFlight.count > 0,
-			l.inFlight.count >= clienttable.OutcomesMax || l.inFlight.bytes >= memory.Cap(inFlightBytesMax, l.budget.InFlight):
+		case !r.replay && l.stage != serving: // only replays are sent before the recovery has ended
+			return
+		case l.barrierInFlight, r.isBarrier() && l.inFlight.count > 0: // a barrier is in flight alone
+			return
+		case l.inFlight.count >= clienttable.OutcomesMax, l.inFlight.bytes >= memory.Cap(inFlightBytesMax, l.budget.InFlight):
 			return
 		case !r.replay && l.cache.paused():
 			l.cache.timer.Reset(time.Until(l.cache.pausedUntil))
@@ -161,10 +174,11 @@ func (l *link) sendRequests() {
 			e := l.state.translate(r.entry)
 			e.Request.Answered = l.requests[0].number() - 1
 			if h := r.hold; e.Notice != nil && h != nil && h.handedOverAt != 0 {
-				e.Before = []events.Position{h.handedOverAt}
+				e.Before = []events.Position{h.handedOverAt} // the owner refuses the right if another client has written since
 			}
 			l.conn.Put(func(b []byte) []byte { return clientproto.AppendRequest(b, e) })
-			r.inFlight, l.barrierInFlight = true, r.isBarrier()
+			r.inFlight = true
+			l.barrierInFlight = r.isBarrier()
 			l.inFlight.add(r, 1)
 		}
 		l.sent++
@@ -194,24 +208,29 @@ func (l *link) retire(r *request) {
 	r.dropData()
 }
 
+// dropRetired removes the retired requests at the head of the queue.
 func (l *link) dropRetired() {
 	for len(l.requests) > 0 && l.requests[0].retired {
-		l.requests[0], l.requests, l.sent = nil, l.requests[1:], max(0, l.sent-1)
+		l.requests[0] = nil
+		l.requests = l.requests[1:]
+		l.sent = max(0, l.sent-1)
 	}
 }
 
+// sendCalls sends the calls that can be sent now, and fails those whose hold has failed.
 func (l *link) sendCalls() {
-	dead := false
+	someFailed := false
 	for _, c := range l.calls.all {
+		awaitsRecovery := l.stage != serving && c.Verb < clientproto.Recovered
+		awaitsRequests := len(l.requests) > 0 && l.requests[0].number() <= c.after
 		switch {
-		case c.ID != 0:
+		case c.ID != 0: // it was sent
 			continue
-		case l.stage != serving && c.Verb < clientproto.Recovered, len(l.requests) > 0 && l.requests[0].number() <= c.after,
-			l.calls.inFlight >= clientproto.CallsMax:
+		case awaitsRecovery, awaitsRequests, l.calls.inFlight >= clientproto.CallsMax:
 			continue
 		case c.hold != nil && c.hold.err != nil:
 			l.answer(&c.waiter, c.hold.err)
-			dead = true
+			someFailed = true
 			continue
 		case c.hold != nil:
 			c.Subject = c.hold.Subject
@@ -224,37 +243,47 @@ func (l *link) sendCalls() {
 		l.calls.inFlight++
 		l.conn.Put(c.Append)
 	}
-	if dead {
+	if someFailed {
 		l.calls.all = slices.DeleteFunc(l.calls.all, func(c *call) bool { return c.ID == 0 && c.done == nil })
 	}
 }
 
 // advance moves to the next stage when the current one is complete.
 func (l *link) advance() {
+	replaysDone := len(l.requests) == 0 || !l.requests[0].replay
+	idle := len(l.requests) == 0 && len(l.calls.all) == 0
 	switch {
-	case l.stage == replaying && (len(l.requests) == 0 || !l.requests[0].replay):
+	case l.stage == replaying && replaysDone:
 		l.stage = confirming
 		l.queueRecovered()
-	case l.stage == serving && len(l.requests) == 0 && len(l.calls.all) == 0:
-		if l.endOutage(); l.users > 0 {
-			return
+	case l.stage == serving && idle:
+		l.endOutage()
+		if l.users <= 0 {
+			l.beginLeaving()
 		}
-		if l.storeEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
-			l.cache.timer.Reset(noSpaceDelay)
-			return
-		}
-		if l.cache.pending.count != 0 || l.inFlight.count != 0 {
-			l.logger.Error("broken invariant: a client leaves with undelivered requests", "directory", l.state.Directory.String(),
-				"cached", l.cache.pending.count, "sent", l.inFlight.count)
-		}
-		// Delete the log first. If a restart still found it, the owner would evict the forgotten client as cleared.
-		if err := l.log.remove(); err != nil {
-			l.logger.Warn("a front log that is not needed any more stays", "error", err)
-		}
-		l.stage = leaving
-		l.log = nil
-		l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Leave}, waiter: waiter{done: func(error) { l.stop(errLeft) }}})
 	}
+}
+
+// beginLeaving deletes the front log of an idle link without users, and queues the call Leave. If it cannot store the
+// positions of the link's writes first, it does neither, and a timer tries again.
+func (l *link) beginLeaving() {
+	if l.storeEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
+		l.cache.timer.Reset(noSpaceDelay)
+		return
+	}
+	if l.cache.pending.count != 0 || l.inFlight.count != 0 {
+		l.logger.Error("broken invariant: a client leaves with undelivered requests", "directory", l.state.Directory.String(),
+			"cached", l.cache.pending.count, "sent", l.inFlight.count)
+	}
+
+	// Delete the log first. If a restart still found it, the owner would evict the forgotten client as cleared.
+	if err := l.log.remove(); err != nil {
+		l.logger.Warn("a front log that is not needed any more stays", "error", err)
+	}
+	l.stage = leaving
+	l.log = nil
+	stop := func(error) { l.stop(errLeft) }
+	l.calls.all = append(l.calls.all, &call{Call: clientproto.Call{Verb: clientproto.Leave}, waiter: waiter{done: stop}})
 }
 
 // seenMax bounds the objects listed in one recovery call. With more, the client is assumed to have read lost data.
@@ -267,21 +296,26 @@ func (l *link) queueRecovered() {
 	if renumber := l.state.closeAliases(l.next - 1); renumber != nil {
 		l.renumber(holds, renumber)
 	}
+
 	recovery := clientproto.Recovery{Yields: true, Freezes: l.freezer != nil}
 	for _, h := range holds {
 		recovery.Open = append(recovery.Open, h.Subject)
 		for object, version := range h.seen {
-			if l.common == 0 || version <= l.common {
+			if l.common == 0 || version <= l.common { // the owner's history has it
 				continue
 			}
-			if len(recovery.Read) >= seenMax {
+			if len(recovery.Read) >= seenMax { // name a version that no history has
 				recovery.Read = append(recovery.Read, clientproto.Seen{Image: h.Image, Version: ongoing})
 				break
 			}
 			recovery.Read = append(recovery.Read, clientproto.Seen{Image: h.Image, Object: object, Version: uint64(version)})
 		}
 	}
-	c := &call{Call: clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(recovery)(nil)}, waiter: waiter{done: func(error) {}}}
+
+	c := &call{
+		Call:   clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(recovery)(nil)},
+		waiter: waiter{done: func(error) {}}, // a call without done counts as canceled
+	}
 	c.onAnswer = func(a clientproto.Answer) error {
 		var result clientproto.RecoveryResult
 		if err := json.Unmarshal(a.Body, &result); err != nil {
@@ -296,7 +330,8 @@ func (l *link) queueRecovered() {
 // granted returns the holds that the owner has granted and that a session or a queued request still needs.
 func (l *link) granted() (all []*hold) {
 	add := func(h *hold) {
-		if h != nil && h.mode != events.Unheld && h.err == nil && !slices.Contains(all, h) {
+		usable := h != nil && h.mode != events.Unheld && h.err == nil
+		if usable && !slices.Contains(all, h) {
 			all = append(all, h)
 		}
 	}
@@ -320,7 +355,8 @@ func (l *link) renumber(granted []*hold, renumber func(events.ImageID) events.Im
 	}
 	for _, h := range granted {
 		inUse := all[h.Subject] == h
-		if h.Image = renumber(h.Image); inUse {
+		h.Image = renumber(h.Image)
+		if inUse {
 			l.holds[h.Subject] = h
 		}
 		for _, r := range h.parked {
@@ -338,7 +374,10 @@ func (l *link) overlapping(h *hold, off, length uint64) uint64 {
 		return 0
 	}
 	for _, r := range slices.Backward(l.requests) {
-		if _, at, n, _ := events.Range(r.entry.Event); r.cached && !r.retired && r.hold == h && at < off+length && off < at+n {
+		_, at, n, _ := events.Range(r.entry.Event)
+		undelivered := r.cached && !r.retired
+		overlaps := at < off+length && off < at+n
+		if undelivered && r.hold == h && overlaps {
 			return r.number()
 		}
 	}

@@ -46,7 +46,9 @@ func (s *site) resolve(ctx context.Context, nc *nats.Conn, name events.Directory
 
 // callOwner runs call with the route to a directory's owner, and updates id. It queries policy,
 // which may itself be down, only if the directory is not at that id.
-func (s *site) callOwner(ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(owner api.Target) error) (err error) {
+func (s *site) callOwner(
+	ctx context.Context, nc *nats.Conn, name events.DirectoryName, id *events.DirectoryID, call func(owner api.Target) error,
+) (err error) {
 	if *id != "" {
 		if err := call(api.ToHost(nc, *id)); !rpc.IsNoResponder(err) {
 			return err
@@ -136,14 +138,21 @@ func elect(all []candidate, name events.DirectoryName) error {
 	if len(primaries) < 2 {
 		return nil
 	}
-	i := slices.IndexFunc(primaries, func(c candidate) bool {
-		return !slices.ContainsFunc(primaries, func(other candidate) bool { return !c.beats(other) })
-	})
+	beatsAll := func(c candidate) bool {
+		for _, other := range primaries {
+			if !c.beats(other) {
+				return false
+			}
+		}
+		return true
+	}
+	i := slices.IndexFunc(primaries, beatsAll)
 	if i < 0 {
 		urls := lists.Map(primaries, func(c candidate) string { return c.url })
 		return fault.New(fault.SplitBrain, "%s is primary at %d sites, and none was promoted over the others: demote all but one of %s",
 			name, len(primaries), strings.Join(urls, " and "))
 	}
+
 	winner := primaries[i]
 	for i, c := range all {
 		if c.err == nil && !c.beats(winner) {
@@ -157,9 +166,12 @@ func elect(all []candidate, name events.DirectoryName) error {
 // not primary, and one of them has a copy. Otherwise it returns -1.
 func lonePrimary(all []candidate) int {
 	codes := lists.Map(all, func(c candidate) fault.Code { return fault.CodeOf(c.err) })
+	if !slices.Contains(codes, fault.NotPrimary) { // no other site has a copy
+		return -1
+	}
 	primary := slices.Index(codes, fault.SplitBrain)
 	for i, code := range codes {
-		if (i != primary && code != fault.NotPrimary && code != fault.NotFound) || !slices.Contains(codes, fault.NotPrimary) {
+		if i != primary && code != fault.NotPrimary && code != fault.NotFound {
 			return -1
 		}
 	}
@@ -185,9 +197,11 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	}
 	// The owner validates a log's state, unless a power cut has rolled that state back.
 	logIsCurrent := hasLog && served[req.State.History].Promotion <= req.State.Promotion
-	if len(l.sites) == 1 && (logIsCurrent || (len(served) == 0 && l.wanted.UUID == "")) {
+	nothingToValidate := len(served) == 0 && l.wanted.UUID == ""
+	if len(l.sites) == 1 && (logIsCurrent || nothingToValidate) {
 		return make([]candidate, 1), nil
 	}
+
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
 		c := l.probe(ctx, site, name, req, served)
 		if hasLog {
@@ -225,12 +239,15 @@ func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 				if c.err == nil {
 					startTimeout()
 				}
-				all[i], decided[i] = c, c.err == nil || isPermanent(c.err, false) || fault.CodeOf(c.err) == fault.NotPrimary || s.down()
+				all[i] = c
+				answered := c.err == nil || isPermanent(c.err, false) || fault.CodeOf(c.err) == fault.NotPrimary
+				decided[i] = answered || s.down()
 			})
 		}
 		probing.Wait()
-		found := slices.ContainsFunc(all, func(c candidate) bool { return c.err == nil })
-		if !found || !slices.Contains(decided, false) || !wait.Sleep(ctx, connectDelay) {
+		foundPrimary := slices.ContainsFunc(all, func(c candidate) bool { return c.err == nil })
+		allDecided := !slices.Contains(decided, false)
+		if !foundPrimary || allDecided || !wait.Sleep(ctx, connectDelay) {
 			return all
 		}
 	}
@@ -244,30 +261,36 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 		if fault.CodeOf(err) != fault.Usage {
 			return reply, err
 		}
-		return l.probeByAttach(ctx, &at, name, req, s)
+		return l.probeByAttach(ctx, &at, name, req, s) // release 0.2.0 rejects probes
 	}
+
+	// First ask which history the site has.
 	reply, err := query(api.AttachState{})
 	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.State, promotions: reply.Promotions}
 	last, ok := served[c.state.History]
 	if err != nil || !ok {
 		return c
 	}
+
+	// The client has served that history, so ask whether the site has the state in which the client left it.
+	c.served = true
 	undisputed := reply.Undisputed
 	reply, err = query(last.AttachState)
-	if c.served = true; reply.Common < last.Seen {
+	if reply.Common < last.Seen {
 		c.lastCommon = reply.Common
 	}
 	switch {
 	case fault.CodeOf(err) != fault.SplitBrain:
 		c.err = err
 	case c.promotions == nil || !c.supersedes(last.AttachState):
-		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
+		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), "+
+			"as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
 		if undisputed {
 			c.lastCommon, err = findLastCommon(last, query)
 			c.undisputed = err == nil
 		}
-	default:
+	default: // the site was promoted over the primary that the client has served
 		c.lastCommon, c.err = findLastCommon(last, query)
 	}
 	return c
@@ -276,8 +299,11 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 // findLastCommon finds the newest written position that a site has, for a site that cannot determine where its history
 // diverged from the client's.
 func findLastCommon(last history, query func(api.AttachState) (api.AttachReply, error)) (events.Position, error) {
-	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
-		if reply, err := query(last.AttachState); fault.CodeOf(err) != fault.SplitBrain {
+	written := slices.Sorted(maps.Values(last.Written))
+	for _, position := range slices.Backward(written) {
+		last.Seen = position
+		reply, err := query(last.AttachState)
+		if fault.CodeOf(err) != fault.SplitBrain {
 			return max(1, reply.Common), err
 		}
 	}

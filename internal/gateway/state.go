@@ -74,8 +74,9 @@ func (s *linkState) translate(e events.Entry) events.Entry {
 		return e
 	}
 	resolve := func(id events.ImageID) events.ImageID { return s.resolve(id, e.Request.Number) }
-	if e.Event = events.About(e.Event, resolve); e.Notice != nil {
-		e.Notice = new(*e.Notice)
+	e.Event = events.About(e.Event, resolve)
+	if e.Notice != nil {
+		e.Notice = new(*e.Notice) // a copy, because the queued request keeps its own
 		e.Notice.Image = resolve(e.Notice.Image)
 	}
 	return e
@@ -94,7 +95,7 @@ func (s *linkState) recordCreated(named, made events.ImageID, number uint64) boo
 			first = a.Last + 1
 		}
 	}
-	if first != 0 {
+	if first != 0 { // zero is ongoing+1: the earlier alias covers all later requests already
 		s.Aliases = append(s.Aliases, alias{From: was, To: made, By: number, First: first, Last: ongoing})
 	}
 	return true
@@ -119,9 +120,10 @@ func (s *linkState) closeAliases(last uint64) func(events.ImageID) events.ImageI
 
 // addImage records an image that is about to be written to.
 func (s *linkState) addImage(d clientproto.Description) {
-	const most = 1024 // the owner has the others, unless they were removed
+	const imagesMax = 1024 // the owner has the others, unless they were removed
 	s.Images = slices.DeleteFunc(s.Images, func(other clientproto.Description) bool { return other.Subject == d.Subject })
-	s.Images = append(s.Images[max(0, len(s.Images)+1-most):], d)
+	excess := max(0, len(s.Images)+1-imagesMax)
+	s.Images = append(s.Images[excess:], d)
 }
 
 // histories maps the id of each history of one directory name to the client's last state in it. A recreated directory
@@ -179,14 +181,22 @@ func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState,
 	if err != nil {
 		return err
 	}
-	before, file := all[s.History], env.historiesFile(name)
+	before := all[s.History]
 	written := positions{}
 	maps.Copy(written, before.Written)
-	if err := update(written); err != nil || (before.Seen == s.Seen && maps.Equal(written, before.Written)) {
+	if err := update(written); err != nil {
 		return err
 	}
-	all[s.History] = history{api.AttachState{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}, written}
-	if before.History == "" {
+	if before.Seen == s.Seen && maps.Equal(written, before.Written) {
+		return nil
+	}
+
+	all[s.History] = history{
+		AttachState: api.AttachState{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen},
+		Written:     written,
+	}
+	file := env.historiesFile(name)
+	if before.History == "" { // the folder may not exist yet
 		err = errors.Join(env.fs.MkdirAll(filepath.Dir(file)), env.fs.SyncDir(env.data))
 	}
 	if err == nil {
@@ -211,17 +221,20 @@ func Forget(data string, name events.DirectoryName, log *slog.Logger) error {
 	} else if !errors.Is(lockErr, vfs.ErrLocked) {
 		return lockErr
 	}
+	running := lockErr != nil
+
 	dir, err := c.logOf(name)
 	switch {
 	case err != nil:
 		return err
-	case dir != "" && lockErr != nil:
+	case dir != "" && running:
 		return fault.New(fault.Busy, "the gateway has %s open, or writes to deliver to it: stop the gateway first", name)
 	case dir != "":
 		if err := c.moveAway(dir, errors.New("its history is forgotten")); err != nil {
 			return err
 		}
 	}
+
 	switch err := os.Remove(c.historiesFile(name)); {
 	case !errors.Is(err, fs.ErrNotExist):
 		return err

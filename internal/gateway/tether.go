@@ -28,7 +28,8 @@ const reasonOtherWriter = "another client has changed it"
 
 var errNotTethered = fault.New(deviceproto.Ended, "the gateway could not keep it for the guest, as after an eviction or a loss")
 
-// isAlive also works for the process of another user, which /proc may hide.
+// isAlive reports whether a process exists. It sends signal 0, which also works for the process of another user, which
+// /proc may hide.
 func isAlive(process int) bool { return !errors.Is(syscall.Kill(process, 0), syscall.ESRCH) }
 
 func (m *mapping) isTether() bool { return m.Process != 0 }
@@ -60,15 +61,18 @@ func (l *link) hasSession(process int, image string) bool {
 	return false
 }
 
-// tether is [deviceproto.Tether].
+// tether answers [deviceproto.Tether]: it keeps an image open for a guest's process.
 func (c *Client) tether(ctx context.Context, name events.ImageName, req deviceproto.Request) error {
 	if req.Process <= 0 || name.Snapshot != "" {
 		return fault.New(fault.Usage, "a tether needs a process and an image")
 	}
-	// An open adds to the journal, and a watcher keeps asking.
-	if l, err := c.mappedLink(name.DirectoryName); req.Found == "" && (err != nil || !l.hasSession(req.Process, name.Image)) {
+	// Refuse without opening the image if the process has no session to prove its use of it. Each open adds to the
+	// journal, and a watcher keeps asking.
+	l, err := c.mappedLink(name.DirectoryName)
+	if req.Found == "" && (err != nil || !l.hasSession(req.Process, name.Image)) {
 		return errNotTethered
 	}
+
 	d, err := c.Directory(ctx, name.DirectoryName)
 	if err != nil {
 		return err
@@ -87,15 +91,22 @@ func (c *Client) tether(ctx context.Context, name events.ImageName, req devicepr
 	return d.link.beginTether(image.hold, opened, req)
 }
 
+// beginTether records a tether on an open image, unless the process has one already. It needs proof that the image is as
+// the process has left it: a session of the process, or what [link.inheritsTether] accepts.
 func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.Request) error {
 	l.mu.Lock()
 	defer l.unlock()
-	if err := l.refusal(h, time.Now()); err != nil || l.tetherOf(h, req.Process) != nil {
+	if err := l.refusal(h, time.Now()); err != nil {
 		return err
 	}
-	if l.losses.Has(loss.Image{History: l.state.History, ID: h.Image}) || opened.Content == nil || h.handedOverAt != 0 {
+	if l.tetherOf(h, req.Process) != nil {
+		return nil
+	}
+	hasLoss := l.losses.Has(loss.Image{History: l.state.History, ID: h.Image})
+	if hasLoss || opened.Content == nil || h.handedOverAt != 0 {
 		return errNotTethered
 	}
+
 	session := h.sessionOf(req.Process)
 	proven := session != nil
 	writes := session != nil && session.wrote && h.mode >= events.Writing
@@ -105,7 +116,8 @@ func (l *link) beginTether(h *hold, opened clientproto.Opened, req deviceproto.R
 	if !proven {
 		return errNotTethered
 	}
-	// The id of the guest's former process may have passed to another program.
+
+	// End the tether of the guest's former process, whose id may have passed to another program.
 	if former := l.findTether(func(m *mapping) bool { return m.hold == h && m.ID == req.ID }); former != nil {
 		l.endTether(former)
 	}
@@ -136,15 +148,17 @@ func (c *Client) withTether(name events.ImageName, match func(*mapping) bool, f 
 	return nil
 }
 
-// admitDestinations is [deviceproto.Arrive]. The destination writes before the source has ended. Until then the tether
-// stays, because the migration may fail.
+// admitDestinations answers [deviceproto.Arrive]: the processes that have the image open now may write to it despite the
+// tether. In a migration the destination writes before the source has ended. Until then the tether stays, because the
+// migration may fail.
 func (l *link) admitDestinations(m *mapping) {
 	m.Destinations = lists.Map(m.hold.local, func(i *Image) int { return i.process })
 	l.save()
 	l.commit()
 }
 
-// vouch is [deviceproto.Vouch]. It opens nothing, so it neither ends a loss nor adds to the journal.
+// vouch answers [deviceproto.Vouch]: it succeeds if the image is as a tethered process has left it. With process zero it
+// only checks that an owner answers. It opens nothing, so it neither ends a loss nor adds to the journal.
 func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) (reply deviceproto.Reply, _ error) {
 	l, err := c.mappedLink(name.DirectoryName)
 	if errors.Is(err, errNotMapped) {
@@ -153,7 +167,9 @@ func (c *Client) vouch(ctx context.Context, name events.ImageName, process int) 
 		return reply, err
 	}
 	// This also waits until the owner has room for the cached writes.
-	named, err := (&Directory{link: l}).Lookup(ctx, name.Image, "")
+	d := &Directory{link: l}
+	named, err := d.Lookup(ctx, name.Image, "")
+
 	l.mu.Lock()
 	m := l.findTether(func(m *mapping) bool { return m.Process == process && m.Image.Name == name.Image })
 	reply.Setbacks = fmt.Sprint(l.hello.Incarnation, " ", l.setbacks)
@@ -177,11 +193,13 @@ func (l *link) verifyTether(ctx context.Context, m *mapping, named clientproto.D
 	req := clientproto.LookupRequest{Content: m.ReadOnly || h.handedOverAt != 0}
 	l.unlock()
 	opened, err := l.describe(ctx, h, req)
+
 	l.mu.Lock()
 	defer l.unlock()
-	switch err = cmp.Or(m.err(), err, l.err); {
-	case err != nil:
+	if err := cmp.Or(m.err(), err, l.err); err != nil {
 		return err
+	}
+	switch {
 	case named.Subject != h.Subject:
 		return fault.New(fault.Busy, "its name has passed to another image")
 	case h.handedOverAt != 0 && (opened.Content == nil || *opened.Content > h.handedOverAt):
@@ -197,12 +215,21 @@ func (l *link) verifyTether(ctx context.Context, m *mapping, named clientproto.D
 
 // checkNoOtherWriter refuses a session's change if a device or another guest of this gateway writes to the image.
 func (i *Image) checkNoOtherWriter() error {
+	if i.hold.shared || i.mapping != nil {
+		return nil
+	}
 	for _, m := range i.link.state.Mapped {
-		switch {
-		case m.hold != i.hold || m.ReadOnly || i.hold.shared || i.mapping != nil:
-		case !m.isTether() && !i.writer:
-			return i.link.errMapped(i.info.Name)
-		case m.isTether() && m.Ended == "" && m.Process != i.process && !slices.Contains(m.Destinations, i.process) && isAlive(m.Process):
+		if m.hold != i.hold || m.ReadOnly {
+			continue
+		}
+		if !m.isTether() {
+			if !i.writer {
+				return i.link.errMapped(i.info.Name)
+			}
+			continue
+		}
+		ofAnotherGuest := m.Process != i.process && !slices.Contains(m.Destinations, i.process)
+		if m.Ended == "" && ofAnotherGuest && isAlive(m.Process) {
 			return m.errTethered(i.info.Name)
 		}
 	}
@@ -226,7 +253,8 @@ func (l *link) uncomparedTether(r *request) *mapping {
 // The write would hide that change. The link has the right by now, so no other change can come in between.
 func (l *link) compareTethers(ctx context.Context, h *hold) error {
 	l.mu.Lock()
-	due := h.hasMode(l.writeMode()) && slices.ContainsFunc(h.parked, func(r *request) bool { return l.uncomparedTether(r) != nil })
+	uncompared := func(r *request) bool { return l.uncomparedTether(r) != nil }
+	due := h.hasMode(l.writeMode()) && slices.ContainsFunc(h.parked, uncompared)
 	l.unlock()
 	if !due {
 		return nil
@@ -251,8 +279,8 @@ func (l *link) compareTethers(ctx context.Context, h *hold) error {
 	return nil
 }
 
-// recordTetheredWrite updates the tethers on an image before a write leaves. The writer's own keeps the right to write, and
-// any other ends.
+// recordTetheredWrite updates the tethers on an image before a write is sent. The tether of the writing process becomes
+// writable, and so keeps the right to write. Any other tether ends, unless the image is shared.
 func (l *link) recordTetheredWrite(r *request) {
 	for _, m := range l.state.Mapped {
 		if m.hold != r.hold || !m.isTether() || m.Ended != "" {
@@ -294,10 +322,16 @@ func (i *Image) giveUpTether() {
 // expireTethers ends the tethers of processes that have died.
 func (l *link) expireTethers() {
 	for _, m := range l.state.Mapped {
-		if m.isTether() && m.Ended == "" && m.hold.sessionOf(m.Process) == nil && !isAlive(m.Process) {
-			m.hold.abandoned = m.hold.abandoned || (!m.ReadOnly && m.hold.writers == 0)
-			l.endTether(m)
+		if !m.isTether() || m.Ended != "" {
+			continue
 		}
+		if m.hold.sessionOf(m.Process) != nil || isAlive(m.Process) {
+			continue
+		}
+		if !m.ReadOnly && m.hold.writers == 0 {
+			m.hold.abandoned = true
+		}
+		l.endTether(m)
 	}
 }
 
@@ -312,5 +346,9 @@ func (l *link) failTethers(image events.ImageID, why string) {
 
 // isSetback reports whether a request has failed for a reason that passes.
 func isSetback(err error) bool {
-	return err != nil && slices.Contains([]fault.Code{fault.NoSpace, fault.Timeout}, fault.CodeOf(err))
+	if err == nil {
+		return false
+	}
+	code := fault.CodeOf(err)
+	return code == fault.NoSpace || code == fault.Timeout
 }
