@@ -60,6 +60,8 @@ func (c *Client) Invite(ctx context.Context, role, name string, deliver func(Inv
 	if err == nil {
 		return nil
 	}
+
+	// The site admits a key that the caller has not received.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.Timeouts.Settle)
 	defer cancel()
 	if otherErr := api.AccessRevoke.Do(ctx, c, api.RevokeRequest{Name: reply.Name}); otherErr != nil {
@@ -91,7 +93,9 @@ func (c *Client) invitation(r api.InviteReply, key *keys.Key) (Invitation, error
 	if len(t.URLs) == 0 {
 		t.URLs = []string{c.connectedURL()}
 	}
-	if state, err := c.bus.Conn().TLSConnectionState(); err == nil && t.Authority == "" && c.cfg.CA != "" {
+	state, tlsErr := c.bus.Conn().TLSConnectionState()
+	if tlsErr == nil && t.Authority == "" && c.cfg.CA != "" { // the token then carries the authority that this client trusts
+		var err error
 		if t.Authority, err = authorityIn(c.cfg.CA, state); err != nil {
 			return Invitation{}, fault.New(fault.Usage, "--nats-ca: %w", err)
 		}
@@ -157,6 +161,7 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 	settle, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
 	_ = c.awaitServers(settle, in.Key, true) // the connections decide
+
 	results := make([]error, len(in.Token.URLs))
 	var attempts sync.WaitGroup
 	for i, address := range in.Token.URLs {
@@ -166,12 +171,13 @@ func (c *Client) awaitToken(ctx context.Context, in Invitation) (failures []stri
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, ctx.Err()
 	}
+
 	for i, err := range results {
 		if err != nil {
 			failures = append(failures, fmt.Sprintf("%s (%v): %s", in.Token.URLs[i], err, tokenRemedy(err)))
 		}
 	}
-	if len(failures) < len(results) {
+	if len(failures) < len(results) { // the token works at one address at least
 		return failures, nil
 	}
 	switch err := awaitAdmission(ctx, c.connectedURL(), options); {

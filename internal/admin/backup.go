@@ -26,12 +26,13 @@ func (c *Client) Repo(name string) api.Target {
 		}
 		reloadCtx, cancel := context.WithTimeout(ctx, cmp.Or(call.Silence, c.cfg.Timeouts.Settle))
 		defer cancel()
-		loaded, unasked := c.ReloadRepos(reloadCtx) // a monitor's key may not ask
+		loaded, reloadErr := c.ReloadRepos(reloadCtx) // a monitor's key may not ask
 		if err := nodes.Send(ctx, call); !rpc.IsNoResponder(err) {
 			return err
 		}
+
 		why := hints.AddRepository(name)
-		if unasked == nil && len(loaded) == 0 { // as up to release 0.3.0
+		if reloadErr == nil && len(loaded) == 0 { // nodes up to release 0.3.0 do not answer the reload
 			why = "name it with `serve --backup-repo NAME=FILE`"
 		}
 		for _, n := range loaded {
@@ -57,7 +58,9 @@ func (c *Client) ReloadRepos(ctx context.Context) ([]api.ReposLoaded, error) {
 }
 
 // ListBackups returns the backups in a scope, or all if that is empty. A pool stands for all its directories.
-func ListBackups(ctx context.Context, c *Client, silence time.Duration, repo, scope string, request api.BackupListRequest) ([]api.Backup, error) {
+func ListBackups(
+	ctx context.Context, c *Client, silence time.Duration, repo, scope string, request api.BackupListRequest,
+) ([]api.Backup, error) {
 	in, err := ParseScope(scope)
 	if err != nil && scope != "" {
 		return nil, err
@@ -66,13 +69,16 @@ func ListBackups(ctx context.Context, c *Client, silence time.Duration, repo, sc
 	if scope != "" && !in.Tree {
 		request.Directory = in.String()
 	}
+
 	all, err := api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
-	if rpc.IsUnknownField(err) {
+	if rpc.IsUnknownField(err) { // an earlier release cannot measure
 		request.Measure = false
 		all, err = api.RepoList.At(repo).Call(ctx, api.Watch(c.Repo(repo), silence, nil), request)
 	}
-	return slices.DeleteFunc(all, func(b api.Backup) bool {
-		name, unknown := ParseDirectory(b.Directory) // an unreadable backup may be of any
-		return scope != "" && unknown == nil && !in.Has(name)
-	}), err
+
+	outsideScope := func(b api.Backup) bool {
+		name, parseErr := ParseDirectory(b.Directory) // an unreadable backup may be of any directory, so it is listed
+		return scope != "" && parseErr == nil && !in.Has(name)
+	}
+	return slices.DeleteFunc(all, outsideScope), err
 }

@@ -39,9 +39,11 @@ func probeNew(to api.Target, service string) api.Target {
 		if call.Request.Since <= api.V03 {
 			return to.Send(ctx, call)
 		}
-		return api.Probe(to, func() error {
-			return fault.New(fault.Busy, "%s runs a release that does not serve %s: upgrade its node", service, call.Request).Because(fault.NotServed)
-		}).Send(ctx, call)
+		notServed := func() error {
+			err := fault.New(fault.Busy, "%s runs a release that does not serve %s: upgrade its node", service, call.Request)
+			return err.Because(fault.NotServed)
+		}
+		return api.Probe(to, notServed).Send(ctx, call)
 	})
 }
 
@@ -132,7 +134,7 @@ func CallHosts[Body, Reply any](ctx context.Context, c *Client, dirs []api.Direc
 		calls.Go(func() {
 			defer func() { <-slots }()
 			reply, err := request.Call(ctx, api.ToHost(b.Conn(), d.ID), empty)
-			answers[i] = Answer[Reply]{d, reply, c.hostError(ctx, d, request, err)}
+			answers[i] = Answer[Reply]{Directory: d, Reply: reply, Err: c.hostError(ctx, d, request, err)}
 		})
 	}
 	calls.Wait()
@@ -147,7 +149,8 @@ func (c *Client) policyError(ctx context.Context, request api.Declaration, err e
 func (c *Client) serviceError(ctx context.Context, service string, request api.Declaration, err error) error {
 	switch {
 	case rpc.IsNoResponder(err):
-		return rpc.NoResponder(fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the %s service running there?", request, redact.URL(c.URL()), service))
+		return rpc.NoResponder(fault.New(fault.Timeout,
+			"no service answers %s at %s: is `tidemark serve` with the %s service running there?", request, redact.URL(c.URL()), service))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
 	}
@@ -168,13 +171,13 @@ var errOpening = errors.New("try again in a moment")
 // hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
 func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
-	b, otherErr := c.Connect()
-	if !rpc.IsNoResponder(err) || otherErr != nil {
+	b, connectErr := c.Connect()
+	if !rpc.IsNoResponder(err) || connectErr != nil {
 		return unhostedError(ctx, d, request, err)
 	}
 	if request.String() != api.DirectoryStatus.Name {
-		status, otherErr := api.DirectoryStatus.Call(ctx, api.ToHost(b.Conn(), d.ID), api.Nothing{})
-		if otherErr == nil {
+		status, statusErr := api.DirectoryStatus.Call(ctx, api.ToHost(b.Conn(), d.ID), api.Nothing{})
+		if statusErr == nil {
 			why := errOpening
 			if status.Error != "" {
 				why = errors.New(status.Error)
@@ -190,15 +193,18 @@ func (c *Client) hostError(ctx context.Context, d api.Directory, request api.Dec
 
 // unhostedError uses policy's record of a directory to explain why a request got no answer.
 func unhostedError(ctx context.Context, d api.Directory, request api.Declaration, err error) error {
+	unhosted := rpc.IsNoResponder(err)
 	switch {
-	case rpc.IsNoResponder(err) && d.NoQuorum:
-		return rpc.NoResponder(fault.New(fault.NoQuorum, "no node hosts directory %s, and none can take it over: %w", d.Name, bus.ErrNoQuorum))
-	case rpc.IsNoResponder(err) && d.Error != "" && d.State != overview.Stalled:
+	case unhosted && d.NoQuorum:
+		return rpc.NoResponder(fault.New(fault.NoQuorum,
+			"no node hosts directory %s, and none can take it over: %w", d.Name, bus.ErrNoQuorum))
+	case unhosted && d.Error != "" && d.State != overview.Stalled:
 		return rpc.NoResponder(fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, d.ShortError()))
-	case rpc.IsNoResponder(err) && d.Error != "":
+	case unhosted && d.Error != "":
 		return rpc.NoResponder(fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, d.Error))
-	case rpc.IsNoResponder(err):
-		return rpc.NoResponder(fault.New(fault.Timeout, "no node hosts directory %s: is the journal or replayer service of a node running?", d.Name))
+	case unhosted:
+		return rpc.NoResponder(fault.New(fault.Timeout,
+			"no node hosts directory %s: is the journal or replayer service of a node running?", d.Name))
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
 		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))
 	}

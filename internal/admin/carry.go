@@ -58,6 +58,7 @@ func (c *Client) PlanCarry(ctx context.Context, scope Scope, from CarrySource) C
 	return c.planCarry(ctx, facts, carryTimeout)
 }
 
+// planCarry completes facts with a look at this site, and decides. It checks only the repositories that facts lacks.
 func (c *Client) planCarry(ctx context.Context, facts carryFacts, timeout time.Duration) Carry {
 	facts.here = c.protection(ctx, facts.scope, facts.scope.Pool, timeout)
 	facts.repos = c.checkRepos(ctx, facts.neededRepos(), facts.repos)
@@ -75,6 +76,7 @@ func (p Carry) Apply(ctx context.Context) Carry {
 		return p
 	}
 	done := p.client.planCarry(ctx, p.facts, p.client.cfg.Timeouts.Settle+carryTimeout) // no guest waits any more
+	// Each planned schedule is created, and stays in the result only if that has succeeded.
 	done.Schedules = slices.DeleteFunc(done.Schedules, func(s api.Schedule) bool {
 		err := p.client.createCarried(ctx, s)
 		if err != nil && fault.CodeOf(err) != fault.Exists {
@@ -85,6 +87,7 @@ func (p Carry) Apply(ctx context.Context) Carry {
 	return done
 }
 
+// createCarried creates a tree's schedule at this site, unless a dry run shows that it would remove anything.
 func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle+carryTimeout)
 	defer cancel()
@@ -100,30 +103,37 @@ func (c *Client) createCarried(ctx context.Context, s api.Schedule) error {
 	for _, a := range answers {
 		if a.Err != nil {
 			return a.Err
-		} else if len(a.Reply.Removed)+len(a.Reply.Held)+len(a.Reply.RemovedBackups) > 0 {
+		}
+		if len(a.Reply.Removed)+len(a.Reply.Held)+len(a.Reply.RemovedBackups) > 0 {
 			return fmt.Errorf("it would remove snapshots or backups of %s", a.Directory.Name)
 		}
 	}
-	return api.TreeScheduleCreate.Do(ctx, c, api.TreeScheduleCreateRequest{DirectoryName: treeOf(s).DirectoryName, ScheduleCreateRequest: request})
+	create := api.TreeScheduleCreateRequest{DirectoryName: treeOf(s).DirectoryName, ScheduleCreateRequest: request}
+	return api.TreeScheduleCreate.Do(ctx, c, create)
 }
 
-// protection reads what protects a scope at this site, and gives its trees the name pool.
+// protection reads what protects a scope at this site. In the result, the trees' pool has the name pool.
 func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeout time.Duration) (p siteProtection) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	dirs, err := c.DirectoriesIn(ctx, scope)
 	if err != nil && fault.CodeOf(err) != fault.NotFound {
 		return p
-	} else if err == nil {
+	}
+	if err == nil {
 		p.directories = dirs
 	}
+
 	rules, err := api.TreeScheduleList.Call(ctx, c, api.Nothing{})
-	p.known = err == nil || rpc.IsNoResponder(err) // of a release without schedules
+	p.known = err == nil || rpc.IsNoResponder(err) // a release without schedules does not answer, and has none
 	for _, s := range rules {
-		if tree := treeOf(s); s.Tree != "" && (scope.Has(tree.DirectoryName) || tree.Has(scope.DirectoryName)) {
+		tree := treeOf(s)
+		overlaps := scope.Has(tree.DirectoryName) || tree.Has(scope.DirectoryName)
+		if s.Tree != "" && overlaps {
 			p.rules = append(p.rules, inPool(s, pool))
 		}
 	}
+
 	for _, a := range CallHosts(ctx, c, p.directories, api.DirectoryStatus) {
 		schedules, err := schedulesOf(a)
 		if err != nil { // the move reports a directory that does not answer
@@ -139,6 +149,7 @@ func (c *Client) protection(ctx context.Context, scope Scope, pool string, timeo
 	return p
 }
 
+// inPool returns a schedule whose tree, if it has one, is at the same path in another pool.
 func inPool(s api.Schedule, pool string) api.Schedule {
 	if s.Tree != "" {
 		s.Tree = api.TreeName(events.DirectoryName{Pool: pool, Path: treeOf(s).Path})
@@ -146,7 +157,7 @@ func inPool(s api.Schedule, pool string) api.Schedule {
 	return s
 }
 
-// checkRepos returns known, and the state of each needed repository that it lacks.
+// checkRepos returns the checks in known, together with a new check of each needed repository that known lacks.
 func (c *Client) checkRepos(ctx context.Context, needed map[string]api.LastBackup, known map[string]repoCheck) map[string]repoCheck {
 	all := map[string]repoCheck{}
 	maps.Copy(all, known)
@@ -173,7 +184,8 @@ func (c *Client) checkRepo(ctx context.Context, name, id string) (check repoChec
 	nodes := api.Watch(c.Repo(name), carryTimeout, nil)
 	_, err := api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{Directory: "/"}) // no backup matches, so none is read
 	if err == nil && id != "" {
-		if _, err = api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{ID: id}); fault.CodeOf(err) == fault.NotFound {
+		_, err = api.RepoList.At(name).Call(ctx, nodes, api.BackupListRequest{ID: id})
+		if fault.CodeOf(err) == fault.NotFound {
 			return repoCheck{lacks: id}
 		}
 	}

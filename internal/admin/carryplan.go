@@ -45,7 +45,8 @@ func treeOf(s api.Schedule) Scope {
 func ruleName(s api.Schedule) string { return "schedule " + s.Name + " of " + s.Tree }
 
 func createCommand(s api.Schedule, more ...string) string {
-	return hints.Command(slices.Concat([]string{"schedule", "create", s.Tree, s.Name}, schedule.Flags(s.ScheduleSettings), more)...)
+	words := slices.Concat([]string{"schedule", "create", s.Tree, s.Name}, schedule.Flags(s.ScheduleSettings), more)
+	return hints.Command(words...)
 }
 
 func findRule(all []api.Schedule, like api.Schedule) (api.Schedule, bool) {
@@ -65,8 +66,9 @@ func settingsText(s api.Schedule) string {
 	return text
 }
 
+// leave adds a chore for the operator. command may be empty.
 func (p *Carry) leave(command, format string, args ...any) {
-	p.Left = append(p.Left, Chore{fmt.Sprintf(format, args...), command})
+	p.Left = append(p.Left, Chore{Text: fmt.Sprintf(format, args...), Command: command})
 }
 
 // arriving returns the schedules that the directories bring along.
@@ -94,7 +96,7 @@ func (f carryFacts) theirRules() []api.Schedule {
 func (f carryFacts) neededRepos() map[string]api.LastBackup {
 	needed := map[string]api.LastBackup{}
 	for _, s := range slices.Concat(f.there.rules, f.arriving()) {
-		if own, _ := findRule(f.here.rules, s); own.Backup.Repo != "" {
+		if own, _ := findRule(f.here.rules, s); own.Backup.Repo != "" { // this site's rule of that name stays in force
 			s = own
 		}
 		if s.Backup.Repo != "" {
@@ -109,9 +111,11 @@ func (f carryFacts) neededRepos() map[string]api.LastBackup {
 	return needed
 }
 
+// decide returns the schedules that this site is to get, and the chores that are left for the operator.
 func (f carryFacts) decide() (p Carry) {
 	if !f.here.known {
-		p.leave(hints.Command("schedule", "list", f.scope.String()), "the schedules of this site could not be read, so none of %s is added: run this again", f.site)
+		p.leave(hints.Command("schedule", "list", f.scope.String()),
+			"the schedules of this site could not be read, so none of %s is added: run this again", f.site)
 		return p
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.repos)) {
@@ -123,13 +127,15 @@ func (f carryFacts) decide() (p Carry) {
 	}
 	for _, s := range f.here.rules {
 		if _, found := findRule(theirs, s); f.there.known && !found {
-			p.leave(hints.Command("schedule", "list", s.Tree), "%s applies here, but did not at %s: remove it if it was ended there on purpose", ruleName(s), f.site)
+			p.leave(hints.Command("schedule", "list", s.Tree),
+				"%s applies here, but did not at %s: remove it if it was ended there on purpose", ruleName(s), f.site)
 		}
 	}
 	f.decideSettings(&p)
 	return p
 }
 
+// decideRepo leaves a chore if something is wrong with a repository of this site.
 func (f carryFacts) decideRepo(p *Carry, name string) {
 	list := hints.Command("backup", "list", "--repo", name)
 	switch check := f.repos[name]; {
@@ -138,7 +144,8 @@ func (f carryFacts) decideRepo(p *Carry, name string) {
 	case check.err != nil:
 		p.leave(list, "repository %s could not be read from this site: %v", name, check.err)
 	case check.lacks != "":
-		p.leave(list, "repository %s lacks backup %s of %s: if the sites use different storage, add that of %[3]s here under another name to restore from it",
+		p.leave(list,
+			"repository %s lacks backup %s of %s: if the sites use different storage, add that of %[3]s here under another name to restore from it",
 			name, check.lacks, f.site)
 	}
 }
@@ -147,15 +154,19 @@ func (f carryFacts) decideRepo(p *Carry, name string) {
 // purpose, and their clocks cannot tell which change is the later one.
 func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 	own, exists := findRule(f.here.rules, s)
-	switch weakened := f.weakenedBy(s, p.Schedules); {
+	weakened := f.weakenedBy(s, p.Schedules)
+	switch {
 	case exists:
-		if !own.SameTimes(s.ScheduleSettings) || schedule.Widen(own.ScheduleSettings, s.ScheduleSettings) != own.ScheduleSettings {
+		widened := schedule.Widen(own.ScheduleSettings, s.ScheduleSettings)
+		protectsLess := widened != own.ScheduleSettings
+		if !own.SameTimes(s.ScheduleSettings) || protectsLess {
 			both := s
-			both.ScheduleSettings = schedule.Widen(own.ScheduleSettings, s.ScheduleSettings)
+			both.ScheduleSettings = widened
 			both.EverySeconds = s.EverySeconds
 			both.Cron = s.Cron
 			both.TimeZone = s.TimeZone
-			p.leave(createCommand(both, "--replace"), "%s differs here (%s) from that at %s (%s): the directories that move get this site's times and the protection of both, and new ones only this site's",
+			p.leave(createCommand(both, "--replace"),
+				"%s differs here (%s) from that at %s (%s): the directories that move get this site's times and the protection of both, and new ones only this site's",
 				ruleName(s), settingsText(own), f.site, settingsText(s))
 		}
 	case !f.scope.Tree || !f.scope.Has(treeOf(s).DirectoryName):
@@ -164,7 +175,8 @@ func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 			p.leave(createCommand(s, "--dry-run"), "%s reaches beyond %s, so new directories here do not get it", ruleName(s), f.scope)
 		}
 	case f.repos[s.Backup.Repo].absent:
-		p.leave(createCommand(s), "new directories here do not get %s: create it once this site has repository %s", ruleName(s), s.Backup.Repo)
+		p.leave(createCommand(s),
+			"new directories here do not get %s: create it once this site has repository %s", ruleName(s), s.Backup.Repo)
 	case weakened != "":
 		p.leave(createCommand(s, "--dry-run"), "%s is not added here, because %s would keep less than it does", ruleName(s), weakened)
 	default:
@@ -172,14 +184,16 @@ func (f carryFacts) decideRule(p *Carry, s api.Schedule) {
 	}
 }
 
-// weakenedBy returns a directory that would lose protection if this site got a rule after those of added, or "".
+// weakenedBy returns a directory that would lose protection if this site got rule, in addition to its own rules and those
+// in added. It returns "" if there is none.
 func (f carryFacts) weakenedBy(rule api.Schedule, added []api.Schedule) string {
 	rules := slices.Concat(f.here.rules, added)
 	found, _ := lists.Find(f.here.schedules, func(has api.Schedule) bool {
 		name, _ := ParseDirectory(has.Directory) // its host has formatted it
 		applies := func(r api.Schedule) bool { return r.Name == has.Name && treeOf(r).Has(name) }
 		nearer := slices.ContainsFunc(rules, func(r api.Schedule) bool { return applies(r) && len(r.Tree) > len(rule.Tree) })
-		return has.Tree != "" && applies(rule) && !nearer && schedule.Widen(rule.ScheduleSettings, has.ScheduleSettings) != rule.ScheduleSettings
+		replaced := has.Tree != "" && applies(rule) && !nearer // the directory would get rule instead of has
+		return replaced && schedule.Widen(rule.ScheduleSettings, has.ScheduleSettings) != rule.ScheduleSettings
 	})
 	return found.Directory
 }
@@ -199,10 +213,14 @@ func (f carryFacts) decideSettings(p *Carry) {
 		if other.WhenAway != "" && d.WhenAway == "" {
 			synchronous[other.WhenAway] = append(synchronous[other.WhenAway], d.Name)
 		}
-		if found && ((d.Retain > 0 && other.Retain <= 0) || (d.Delay > 0 && other.Delay == 0) || (d.KeepRemoved > 0 && other.KeepRemoved == 0)) {
+		lacksRetain := d.Retain > 0 && other.Retain <= 0
+		lacksDelay := d.Delay > 0 && other.Delay == 0
+		lacksTrash := d.KeepRemoved > 0 && other.KeepRemoved == 0
+		if found && (lacksRetain || lacksDelay || lacksTrash) {
 			retaining = append(retaining, d.Name)
 		}
 	}
+
 	for _, whenAway := range slices.Sorted(maps.Keys(synchronous)) {
 		names := synchronous[whenAway]
 		target := names[0]
@@ -213,6 +231,7 @@ func (f carryFacts) decideSettings(p *Carry) {
 			"mirroring is synchronous from %s, but not from this site: %s", f.site, overview.Some(names, named))
 	}
 	if len(retaining) > 0 {
-		p.leave("", "the replicas at %s lack the --retain, --delay or --keep-removed that this site has for %s", f.site, overview.Some(retaining, named))
+		p.leave("", "the replicas at %s lack the --retain, --delay or --keep-removed that this site has for %s",
+			f.site, overview.Some(retaining, named))
 	}
 }

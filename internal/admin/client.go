@@ -159,9 +159,11 @@ func connectError(address, creds string, err error) error {
 		if creds != "" {
 			creds = " in " + creds
 		}
-		return fault.New(fault.Denied, "NATS at %s refuses the credentials%s: give others with --creds, or %s", redact.URL(address), creds, InviteAdvice)
+		return fault.New(fault.Denied, "NATS at %s refuses the credentials%s: give others with --creds, or %s",
+			redact.URL(address), creds, InviteAdvice)
 	case errors.As(err, &untrusted):
-		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name its CA with --nats-ca, or %s", redact.URL(address), err, InviteAdvice)
+		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name its CA with --nats-ca, or %s",
+			redact.URL(address), err, InviteAdvice)
 	case errors.As(err, &file):
 		return fault.New(fault.Usage, "%w", err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
@@ -170,7 +172,8 @@ func connectError(address, creds string, err error) error {
 	if refused := rejectionReason(err); refused != "" {
 		return fault.New(fault.Timeout, "NATS at %s %s", redact.URL(address), refused)
 	}
-	return fault.New(fault.Timeout, "no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
+	return fault.New(fault.Timeout,
+		"no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
 }
 
 // diagnose is connectError for a list of URLs. The client library tries them in random order and returns only the last
@@ -195,7 +198,8 @@ func diagnose(cfg bus.Config, err error) error {
 		})
 	}
 	asking.Wait()
-	return cmp.Or(cmp.Or(rejections...), general)
+	firstRejection := cmp.Or(rejections...)
+	return cmp.Or(firstRejection, general)
 }
 
 // rejectionReason explains why a listening server rejected a connection. It returns "" if no server listens.
@@ -229,10 +233,11 @@ func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*
 		err = connectError(cfg.URL, cfg.Creds, err)
 		switch fault.CodeOf(err) {
 		case fault.Denied:
-			if refused++; refused > deniedRetriesMax {
+			refused++
+			if refused > deniedRetriesMax {
 				return nil, err
 			}
-		case fault.Timeout:
+		case fault.Timeout: // no server listens yet
 		default:
 			return nil, err
 		}

@@ -36,7 +36,8 @@ func (c *Client) Conflicts(ctx context.Context, dirs []api.Directory) ([]Answer[
 		if a.Err == nil && a.Directory.Cluster != nil && len(reports.Silent) > 0 {
 			a.Err = fault.New(fault.Timeout, "a node does not answer, and may keep more conflict images of %s", a.Directory.Name)
 		}
-		answers = append(answers, Answer[[]Conflict]{a.Directory, conflictsOf(a.Directory, a.Reply, reports.Diverged), a.Err})
+		conflicts := conflictsOf(a.Directory, a.Reply, reports.Diverged)
+		answers = append(answers, Answer[[]Conflict]{Directory: a.Directory, Reply: conflicts, Err: a.Err})
 	}
 	return answers, nil
 }
@@ -45,18 +46,24 @@ func (c *Client) Conflicts(ctx context.Context, dirs []api.Directory) ([]Answer[
 func conflictsOf(d api.Directory, images []api.Image, diverged []api.DivergedCopy) (all []Conflict) {
 	for _, image := range images {
 		if image.ConflictOf != "" && conflictName.MatchString(image.Image) {
-			all = append(all, Conflict{image, d.Node})
+			all = append(all, Conflict{Image: image, Node: d.Node})
 		}
 	}
 	for _, kept := range diverged {
+		if kept.Name != d.Name {
+			continue
+		}
 		for _, image := range kept.Images {
-			if kept.Name != d.Name || slices.ContainsFunc(all, func(c Conflict) bool { return c.Image.Image == image && c.Node == kept.Node }) {
+			listed := slices.ContainsFunc(all, func(c Conflict) bool { return c.Image.Image == image && c.Node == kept.Node })
+			if listed {
 				continue
 			}
 			name := events.DirectoryName{Pool: d.Pool, Path: d.Path}.Join(image)
-			all = append(all, Conflict{api.Image{
-				Name: name, Image: image, Directory: d.ID, ReadOnly: true, ConflictOf: conflictName.ReplaceAllString(image, ""),
-			}, kept.Node})
+			original := conflictName.ReplaceAllString(image, "")
+			all = append(all, Conflict{
+				Image: api.Image{Name: name, Image: image, Directory: d.ID, ReadOnly: true, ConflictOf: original},
+				Node:  kept.Node,
+			})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Conflict) int { return cmp.Compare(a.Name, b.Name) })

@@ -43,8 +43,10 @@ func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Dire
 	if vault.Number != 0 { // a retained point need not be the last change before the time
 		at.Time = point.Time
 	}
+
 	clone := DrillClone{Point: point, Age: ageAt(status, at, point, time.Now())}
-	clone.Directory, err = api.DrillClone.Call(ctx, c.Retry().To(c), api.DrillCloneRequest{Plan: plan, Source: source.ID, At: point, Vault: vault})
+	request := api.DrillCloneRequest{Plan: plan, Source: source.ID, At: point, Vault: vault}
+	clone.Directory, err = api.DrillClone.Call(ctx, c.Retry().To(c), request)
 	for err == nil && clone.State != overview.Mapped {
 		if why := cmp.Or(clone.Error, clone.Reason); why != "" {
 			return clone, fmt.Errorf("the clone of %s cannot be built: %s", source.Name, strings.TrimPrefix(why, "directory "+clone.Name+": "))
@@ -61,9 +63,11 @@ func (c *Client) CloneForDrill(ctx context.Context, plan string, source api.Dire
 // a replica does just after its first sync.
 func (c *Client) cloneableStatus(ctx context.Context, d api.Directory) (api.Status, error) {
 	_ = c.Retry().Do(ctx, func(ctx context.Context) error { // the search for the point explains what is missing
-		if status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{}); err != nil {
+		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
+		if err != nil {
 			return err
-		} else if status.Applied.Position == 0 { // so the copy cannot know whether it is to keep a history
+		}
+		if status.Applied.Position == 0 { // so the copy cannot know whether it is to keep a history
 			return fault.New(fault.NotReady, "the first sync has not ended")
 		}
 		past, err := api.PastInfo.Call(ctx, c.HostOnce(d), api.Nothing{})
@@ -119,10 +123,12 @@ func (c *Client) RemoveDrillClones(ctx context.Context, plan string) ([]api.Dire
 	for _, d := range found.Clones {
 		err = errors.Join(err, api.DrillRemove.Do(ctx, c, api.DrillRemoveRequest{Plan: plan, ID: d.ID}))
 	}
-	for left := found; err == nil && len(left.Clones) > 0; left, err = c.PlanDrills(ctx, plan) {
+	left := found
+	for err == nil && len(left.Clones) > 0 {
 		if !wait.Sleep(ctx, RetryDelay) {
 			return nil, fmt.Errorf("%s is still being removed: %w", left.Clones[0].Name, ctx.Err())
 		}
+		left, err = c.PlanDrills(ctx, plan)
 	}
 	return found.Clones, err
 }

@@ -27,7 +27,9 @@ func (c *Client) checkSite(b *bus.Bus) error {
 		return fmt.Errorf("whether this is site %.100s is not known: %w", c.cfg.OnlyAt, c.policyError(ctx, api.SiteInfo, err))
 	}
 	if c.cfg.OnlyAt != site.Name && c.cfg.OnlyAt != site.UUID {
-		return fault.New(fault.Busy, "this is site %s, and the command is for site %.100s: run it there, or add --context with a context of that site", site.Name, c.cfg.OnlyAt)
+		return fault.New(fault.Busy,
+			"this is site %s, and the command is for site %.100s: run it there, or add --context with a context of that site",
+			site.Name, c.cfg.OnlyAt)
 	}
 	return nil
 }

@@ -31,26 +31,30 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 		return CreatedImage{}, err
 	}
 	timeout := c.cfg.Timeouts.Settle
-	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
+	awaitsHost := d.Error == "" && d.State != overview.Mapped && !d.NoQuorum
+	if awaitsHost {
 		timeout = untilDeadline
 	}
 	image, err := api.ImageCreate.Call(ctx, retryFor(timeout).To(c.HostOnce(d)), request)
-	return CreatedImage{image, d.SingleMaster}, err
+	return CreatedImage{Image: image, SingleMaster: d.SingleMaster}, err
 }
 
 // ResolveOrCreate returns policy's record of a directory, which it creates if it is missing. An ended replica leaves
 // its name to the new one.
 func (c *Client) ResolveOrCreate(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
 	d, err := c.Resolve(ctx, name)
-	if fault.CodeOf(err) == fault.NotFound || d.Ended != nil {
-		d, err = api.DirectoryCreate.Call(ctx, c, name)
-		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
-			existing, resolveErr := c.Resolve(ctx, name)
-			if fault.CodeOf(resolveErr) != fault.NotFound && existing.Ended == nil {
-				d = existing
-				err = resolveErr
-			}
-		}
+	if fault.CodeOf(err) != fault.NotFound && d.Ended == nil {
+		return d, err
+	}
+	d, err = api.DirectoryCreate.Call(ctx, c, name)
+	if fault.CodeOf(err) != fault.Exists {
+		return d, err
+	}
+
+	// Either another client was faster, or another directory has a name that is too similar.
+	existing, resolveErr := c.Resolve(ctx, name)
+	if fault.CodeOf(resolveErr) != fault.NotFound && existing.Ended == nil {
+		return existing, resolveErr
 	}
 	return d, err
 }
@@ -63,6 +67,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	if fault.CodeOf(ownerErr) != fault.NotFound {
 		return ownerErr
 	}
+
 	d, err := c.Resolve(ctx, name.DirectoryName)
 	if err != nil || d.Cluster == nil {
 		return ownerErr
@@ -78,7 +83,8 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 		seat := events.SeatID{Directory: d.ID, Node: diverged.Node}
 		err := api.ImageRemove.Do(ctx, c.seat(seat, c.policyError), request)
 		if rpc.IsNoResponder(err) {
-			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", diverged.Node, name, diverged.Folder)
+			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there",
+				diverged.Node, name, diverged.Folder)
 		}
 		return err
 	}

@@ -21,9 +21,11 @@ import (
 // takes the operator's from the data folder of a site that serves on this host with --listen, if it addresses that
 // site's loopback listener and may read the folder.
 func (cfg Config) dial() (*bus.Bus, error) {
-	to := bus.Config{Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler)}
-	operator, noKey := cfg.localOperator()
-	if noKey == nil {
+	to := bus.Config{
+		Name: "tidemark command", URL: cfg.URL, Creds: cfg.Creds, CA: cfg.CA, Options: cfg.Options, Log: slog.New(slog.DiscardHandler),
+	}
+	operator, operatorErr := cfg.localOperator()
+	if operatorErr == nil {
 		to.Options = slices.Concat(cfg.Options, operator)
 		to.CA = ""
 	}
@@ -34,21 +36,26 @@ func (cfg Config) dial() (*bus.Bus, error) {
 		to.Options = append(slices.Clip(to.Options), cfg.Signer.Option)
 	}
 	to.Options = append(slices.Clip(to.Options), detour.Allow(api.ProbeQuorum))
+
 	b, err := bus.Connect(to)
 	if err == nil {
 		detour.Settle(context.Background(), b.Conn())
 		go detour.Keep(context.Background(), b.Conn())
 		return b, nil
 	}
+
+	// A refusal of a command without any key gets advice on the operator's.
 	err = diagnose(to, err)
+	hadKey := cfg.Creds != "" || operatorErr == nil
 	switch {
-	case cfg.Creds != "" || noKey == nil || fault.CodeOf(err) != fault.Denied:
+	case hadKey || fault.CodeOf(err) != fault.Denied:
 		return nil, err
-	case errors.Is(noKey, localsite.ErrNone):
+	case errors.Is(operatorErr, localsite.ErrNone):
 		return nil, fault.New(fault.Denied, "%w; at the site's own host, give --creds DATA/operator.nk", err)
 	}
-	return nil, fault.New(fault.Denied, "NATS at %s requires a key, and the operator's cannot be used (%w): run the command as a user that may read the data folder, or %s",
-		redact.URL(cfg.URL), noKey, InviteAdvice)
+	return nil, fault.New(fault.Denied,
+		"NATS at %s requires a key, and the operator's cannot be used (%w): run the command as a user that may read the data folder, or %s",
+		redact.URL(cfg.URL), operatorErr, InviteAdvice)
 }
 
 // localOperator returns the options with the operator's key, if the command has no key and may use that one.

@@ -63,7 +63,8 @@ func ParseSibling(dir events.DirectoryName, s string) (string, error) {
 	case err != nil:
 		return "", err
 	case name.DirectoryName != dir:
-		return "", fault.New(fault.Usage, "new name %q: it is in another directory than %s; an image stays in the directory whose journal it is in", s, dir)
+		return "", fault.New(fault.Usage,
+			"new name %q: it is in another directory than %s; an image stays in the directory whose journal it is in", s, dir)
 	}
 	return name.Image, nil
 }
@@ -132,7 +133,8 @@ func (c *Client) findImage(ctx context.Context, text string) (Target, error) {
 func (c *Client) ExplainDirectorySnapshot(ctx context.Context, name events.ImageName, err error) error {
 	if fault.CodeOf(err) == fault.NotFound {
 		if t, findErr := c.Find(ctx, name.String()); findErr == nil && t.Image == "" {
-			return fault.New(fault.NotFound, "%[1]s is a directory, and this command takes the snapshot of one image: %[1]s/IMAGE@%[2]s", t.Directory.Name, name.Snapshot)
+			return fault.New(fault.NotFound, "%[1]s is a directory, and this command takes the snapshot of one image: %[1]s/IMAGE@%[2]s",
+				t.Directory.Name, name.Snapshot)
 		}
 	}
 	return err

@@ -30,12 +30,13 @@ func (c *Client) TestReceivers(ctx context.Context, timeout time.Duration) ([]ap
 		}
 		groups[key] = append(groups[key], i)
 	}
+
 	var running sync.WaitGroup
 	for _, group := range groups {
 		running.Go(func() {
 			var last api.ReceiverTest
 			for _, i := range group {
-				if !last.LoginRefused {
+				if !last.LoginRefused { // after a refusal, the other receivers of the group get the same result without a test
 					last, failures[i] = api.NotifyTest.At(receivers[i].ID).Call(ctx, c.Notifier(), api.Nothing{})
 				}
 				last.Receiver = receivers[i].Name
@@ -61,7 +62,8 @@ func (c *Client) receivers(ctx context.Context) (all []api.Receiver, _ error) {
 	for _, n := range nodes {
 		for _, r := range n.Receivers {
 			if !seen[r.ID] {
-				seen[r.ID], all = true, append(all, r)
+				seen[r.ID] = true
+				all = append(all, r)
 			}
 		}
 	}

@@ -66,35 +66,43 @@ func (c *Client) AskPeers(ctx context.Context, d api.Directory) (others OtherCop
 	if len(peers) == 0 {
 		return others, err
 	}
+
 	others.MayWrite = lists.Map(peers, func(p api.Peer) string { return p.Site })
 	here, err := status()
 	if err != nil || here.Stream == "" { // there is no position to compare
 		return others, err
 	}
-	if len(peers) == 1 && cmp.Or(here.Primary, here.LastPrimary, peers[0].Site) == peers[0].Site {
+	onlyPeerIsPrimary := len(peers) == 1 && cmp.Or(here.Primary, here.LastPrimary, peers[0].Site) == peers[0].Site
+	if onlyPeerIsPrimary {
 		return OtherCopies{}, nil
 	}
+
 	copies, err := api.MirrorPeers.Call(ctx, c, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 	if err != nil {
 		return others, err
 	}
-	others.MayWrite = slices.DeleteFunc(others.MayWrite, func(site string) bool {
+	knownNotToWrite := func(site string) bool {
 		return slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Site == site && p.Error == "" && !p.TakesWrites() })
-	})
+	}
+	others.MayWrite = slices.DeleteFunc(others.MayWrite, knownNotToWrite)
+
 	if here, err = status(); err != nil { // it may have caught up meanwhile
 		return others, err
 	}
 	others.Better = bestCopy(copies, here.Position)
-	if r := here.Replaced; others.Better.Site == "" && r != nil && r.MoreAt != nil { // the positions of diverged histories may not show it
-		others.Better, _ = lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == r.MoreAt.Site })
+	// The positions of diverged histories may not show which site has more, but a replaced primary may know it.
+	if replaced := here.Replaced; others.Better.Site == "" && replaced != nil && replaced.MoreAt != nil {
+		others.Better, _ = lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == replaced.MoreAt.Site })
 	}
 	return others, nil
 }
 
+// bestCopy returns [OtherCopies.Better] for a copy that ends at here.
 func bestCopy(copies []api.PeerCopy, here events.Mark) (best api.PeerCopy) {
 	for _, p := range copies {
 		// A later position with fewer entries belongs to a newer primary. With as many, it is only a claim.
-		more := p.Position.Entries > here.Entries || (p.Position.Position > here.Position && p.Position.Entries < here.Entries)
+		ofNewerPrimary := p.Position.Position > here.Position && p.Position.Entries < here.Entries
+		more := p.Position.Entries > here.Entries || ofNewerPrimary
 		switch {
 		case p.TakesWrites():
 			return p
@@ -146,9 +154,10 @@ func (l *Loss) DeductShared(ctx context.Context, givenUp, kept Journal, common, 
 	if err != nil {
 		return
 	}
-	switch s := surplus.Find(ctx, ours, theirs, common, end, l.Bytes); {
-	case s == nil:
-	case s.Entries == 0:
+	s := surplus.Find(ctx, ours, theirs, common, end, l.Bytes)
+	switch {
+	case s == nil: // the journals could not be compared
+	case s.Entries == 0: // the other side has all of the writes
 		l.Entries = 0
 		l.Bytes = 0
 		l.Seconds = 0

@@ -26,7 +26,8 @@ func (c *Client) AwaitReceived(ctx context.Context, d api.Directory, when events
 		if err != nil {
 			return lacking
 		}
-		until := receivedUntil(s, cmp.Or(s.Now, events.InstantOf(time.Now())).Time())
+		hostNow := cmp.Or(s.Now, events.InstantOf(time.Now()))
+		until := receivedUntil(s, hostNow.Time())
 		if when <= until {
 			return nil
 		}
@@ -53,6 +54,7 @@ func receivedUntil(s api.Status, now time.Time) events.Instant {
 	default:
 		return s.Position.Time
 	}
-	heard := now.Add(-max(time.Duration(silence*float64(time.Second)), api.SilenceGrace))
+	silentFor := max(time.Duration(silence*float64(time.Second)), api.SilenceGrace)
+	heard := now.Add(-silentFor)
 	return max(s.Position.Time, events.InstantOf(heard))
 }

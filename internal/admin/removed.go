@@ -15,5 +15,6 @@ func (c *Client) RemovedReplicas(ctx context.Context, s Scope) ([]api.Directory,
 	if rpc.IsUnknownField(err) { // an earlier release keeps none
 		return nil, nil
 	}
-	return slices.DeleteFunc(all, func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }), err
+	outsideScope := func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }
+	return slices.DeleteFunc(all, outsideScope), err
 }

@@ -12,9 +12,9 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// PromoteReplacing is a forced [Client.Promote] that also records which primary it replaces, so that this does not come
-// back as one. site is this site's UUID. recorded is false if a service of a release up to 0.3.0 took part: its policy
-// refuses the request for the record, and its other services ignore it.
+// PromoteReplacing is a forced [Client.Promote] that also records which primary it replaces, so that the replaced site does
+// not come back as a primary. site is this site's UUID. recorded is false if a service of a release up to 0.3.0 took
+// part: its policy refuses the request for the record, and its other services ignore it.
 func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName, site string) (recorded bool, err error) {
 	d, err := c.promote(ctx, api.Promote{DirectoryName: name, Force: true, Replace: true})
 	if rpc.IsUnknownField(err) {
@@ -24,16 +24,19 @@ func (c *Client) PromoteReplacing(ctx context.Context, name events.DirectoryName
 	if err != nil {
 		return false, err
 	}
+
+	// The last promotion in the history decides. An orderly one, which was already under way, needs no record.
 	history, err := api.HistoryRead.Call(ctx, c.HostOnce(d), api.HistoryRequest{Site: site})
 	for _, t := range history.Tags {
-		if t.Reason == events.TagForced || t.Reason == events.TagPromoted { // an orderly one was under way, and needs no record
+		if t.Reason == events.TagForced || t.Reason == events.TagPromoted {
 			recorded = t.Reason == events.TagPromoted || t.Note().Replaces
 		}
 	}
 	return recorded, err
 }
 
-// promote sends a promotion and waits for it. For policy a replaced primary is primary already, so its owner promotes it.
+// promote sends a promotion and waits for it. Policy refuses to promote a replaced primary, which it still counts as
+// primary, so that request goes to the directory's owner instead.
 func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, error) {
 	d, err := api.MirrorPromote.Call(ctx, c, r)
 	if err == nil {
@@ -43,11 +46,13 @@ func (c *Client) promote(ctx context.Context, r api.Promote) (api.Directory, err
 		return d, err
 	}
 	primary, _ := c.Resolve(ctx, r.DirectoryName) // without it, the refusal stands
-	switch replaced := c.Replacement(ctx, primary); {
+	replaced := c.Replacement(ctx, primary)
+	switch {
 	case replaced == nil:
 		return d, err
 	case !r.Force, r.Replace:
-		return d, fault.New(fault.Busy, "site %s has replaced this site as the primary of %s: `tidemark failback %s` brings it back with what was written there, and `mirror promote --force` goes on without that",
+		return d, fault.New(fault.Busy,
+			"site %s has replaced this site as the primary of %s: `tidemark failback %s` brings it back with what was written there, and `mirror promote --force` goes on without that",
 			replaced.By, primary.Name, primary.Name)
 	}
 	return primary, c.overrule(ctx, primary)

@@ -80,12 +80,15 @@ type Restore struct {
 func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, error) {
 	nodes := api.Watch(c.Repo(o.Repo), o.Timeout, nil)
 	chosen, err := api.RepoChoose.At(o.Repo).Call(ctx, nodes, o.BackupChooseRequest)
+	// If no node answers this request but one answers an older one, the nodes have the repository and are too old.
 	if errors.Is(err, errNoRepo) && api.RepoList.At(o.Repo).Do(ctx, nodes, api.BackupListRequest{Directory: o.Scope.String()}) == nil {
-		err = fault.New(fault.Busy, "the nodes with repository %s run a release without --at: upgrade them, or restore each backup by its ID", o.Repo)
+		err = fault.New(fault.Busy,
+			"the nodes with repository %s run a release without --at: upgrade them, or restore each backup by its ID", o.Repo)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	r := &Restore{Schedules: []string{}, Warnings: chosen.Warnings, LeftOut: chosen.LeftOut, site: c, options: o}
 	for _, b := range chosen.Backups {
 		name, err := ParseDirectory(b.Directory)
@@ -95,36 +98,44 @@ func (c *Client) PlanRestore(ctx context.Context, o RestoreOptions) (*Restore, e
 		name.Pool = o.Pool
 		r.Directories = append(r.Directories, &DirectoryRestore{Directory: name.String(), Backup: b, State: RestorePlanned, name: name})
 	}
+
 	former := formerNames(chosen, o.Repo)
+	restored := Scope{DirectoryName: o.Scope, Tree: o.Tree}
 	for _, s := range chosen.Schedules {
-		of, err := ParseScope(cmp.Or(s.Tree, s.Directory))
+		scope, err := ParseScope(cmp.Or(s.Tree, s.Directory))
 		if err != nil {
 			return nil, err
 		}
-		// A wider tree has other directories, whose snapshots and backups these counts might expire.
-		if restored := (Scope{o.Scope, o.Tree}); !restored.Tree || !restored.Has(of.DirectoryName) {
-			of = restored
+		// A wider tree has other directories, whose snapshots and backups the schedule's counts might expire.
+		if !restored.Tree || !restored.Has(scope.DirectoryName) {
+			scope = restored
 		}
-		of.Pool = o.Pool
+		scope.Pool = o.Pool
+
 		switch name := s.Backup.Repo; {
-		case name == "":
+		case name == "": // the schedule makes no backups
 		case len(former) == 0 || former[name]:
 			s.Backup.Repo = o.Repo
 		default:
-			r.Warnings = append(r.Warnings, fmt.Sprintf("schedule %s of %s names a repository %s, which may not be this one: add that here, or change --backup in its command", s.Name, of, name))
+			r.Warnings = append(r.Warnings, fmt.Sprintf(
+				"schedule %s of %s names a repository %s, which may not be this one: add that here, or change --backup in its command",
+				s.Name, scope, name))
 		}
-		r.Schedules = append(r.Schedules, hints.Command(slices.Concat([]string{"schedule", "create", of.String(), s.Name}, schedule.Flags(s.ScheduleSettings))...))
+		words := slices.Concat([]string{"schedule", "create", scope.String(), s.Name}, schedule.Flags(s.ScheduleSettings))
+		r.Schedules = append(r.Schedules, hints.Command(words...))
 	}
 	return r, nil
 }
 
-// formerNames returns what the recorded schedules are known to call the repository that has their backups. Each site names
-// its repositories itself.
+// formerNames returns the names under which the recorded schedules refer to the repository that is called present here.
+// Each site names its repositories itself, so a name counts if its schedule has made one of the chosen backups.
 func formerNames(chosen api.BackupsChosen, present string) map[string]bool {
 	names := map[string]bool{}
 	for _, s := range chosen.Schedules {
 		made := func(b api.ChosenBackup) bool {
-			return (s.Tree != "" || s.Directory == b.Directory) && (b.Schedule == s.Name || (b.Base != "" && b.Label == s.Name))
+			covers := s.Tree != "" || s.Directory == b.Directory
+			named := b.Schedule == s.Name || (b.Base != "" && b.Label == s.Name)
+			return covers && named
 		}
 		if name := s.Backup.Repo; name == present || (name != "" && slices.ContainsFunc(chosen.Backups, made)) {
 			names[name] = true
@@ -143,8 +154,10 @@ func (r *Restore) Start(ctx context.Context) error {
 		}
 	}
 	r.each(ctx, RestorePlanned, func(ctx context.Context, d *DirectoryRestore) error {
-		o, refusal := r.options, d.refusal(r.options)
-		o.DryRun = o.DryRun || refusal != nil // an earlier run may have been allowed to restore it
+		o := r.options
+		refusal := d.refusal(o)
+		// A refused directory is still checked in a dry run, because an earlier run may have been allowed to restore it.
+		o.DryRun = o.DryRun || refusal != nil
 		if err := r.start(ctx, d, o); err != nil || d.State != RestorePlanned {
 			return err
 		}
@@ -160,7 +173,8 @@ func (d *DirectoryRestore) refusal(o RestoreOptions) error {
 		if id == "" {
 			return ""
 		}
-		return fmt.Sprintf(", or restore all that is readable with `%s`", hints.Command("backup", "restore", id, d.Directory, "--salvage", "--repo", o.Repo))
+		salvage := hints.Command("backup", "restore", id, d.Directory, "--salvage", "--repo", o.Repo)
+		return fmt.Sprintf(", or restore all that is readable with `%s`", salvage)
 	}
 	switch b := d.Backup; {
 	case b.Gap != "" && !o.SkipDamaged:
@@ -179,18 +193,23 @@ func (r *Restore) Err() error {
 			len(failed), len(r.Directories), failed[0].Directory)
 	}
 	for _, out := range r.LeftOut {
+		if out.Damaged == "" {
+			continue
+		}
 		salvage := "restore that ID with --salvage, "
 		if out.Directory == "" { // its head is lost, and nothing can be read without that
 			salvage = ""
 		}
-		if out.Damaged != "" {
-			return fault.New(fault.Corrupt, "not restored: %s, whose backups are all damaged, such as %s: `%s` names the lost objects; put those back, %sor remove it",
-				cmp.Or(out.Directory, "a directory of unknown name"), out.Damaged, hints.Command("backup", "verify", out.Damaged, "--repo", r.options.Repo), salvage)
-		}
+		verify := hints.Command("backup", "verify", out.Damaged, "--repo", r.options.Repo)
+		return fault.New(fault.Corrupt,
+			"not restored: %s, whose backups are all damaged, such as %s: `%s` names the lost objects; put those back, %sor remove it",
+			cmp.Or(out.Directory, "a directory of unknown name"), out.Damaged, verify, salvage)
 	}
 	return nil
 }
 
+// start starts or finds the job that restores one directory, and updates d. A dry run creates no directory, and leaves a
+// missing one planned.
 func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptions) error {
 	resolve := r.site.ResolveOrCreate
 	if o.DryRun {
@@ -199,12 +218,15 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptio
 	directory, err := resolve(ctx, d.name)
 	if o.DryRun && (fault.CodeOf(err) == fault.NotFound || directory.Ended != nil) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	host := r.site.Retry().To(api.Probe(r.site.HostOnce(directory), func() error {
+
+	tooOld := func() error {
 		return fault.New(fault.Busy, "it is hosted by a release without --at: upgrade node %s", directory.Node)
-	}))
+	}
+	host := r.site.Retry().To(api.Probe(r.site.HostOnce(directory), tooOld))
 	request := api.BackupResumeRequest{Repo: o.Repo, ID: d.Backup.ID, Bandwidth: o.Bandwidth, DryRun: o.DryRun}
 	if o.Until == 0 { // a directory stands for its own latest backup, but not for an earlier time
 		request.History = d.Backup.History
@@ -219,6 +241,7 @@ func (r *Restore) start(ctx context.Context, d *DirectoryRestore, o RestoreOptio
 	return err
 }
 
+// observe updates the directory's state from its job. It returns an error if the job has failed or was cancelled.
 func (d *DirectoryRestore) observe(job api.Job) error {
 	d.job = job
 	d.State = RestoreRunning
@@ -270,14 +293,20 @@ func (r *Restore) each(ctx context.Context, state RestoreState, step func(contex
 	group.SetLimit(restoreCallsMax)
 	for _, d := range r.In(state) {
 		group.Go(func() error {
-			err := errOpening
-			for n := 0; n < stepAttempts && (errors.Is(err, errOpening) || errors.Is(err, rpc.ErrTaken)); n++ {
+			var err error
+			for range stepAttempts {
 				ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
 				err = step(ctx, d)
 				cancel()
+				siteIsWorking := errors.Is(err, errOpening) || errors.Is(err, rpc.ErrTaken)
+				if !siteIsWorking {
+					break
+				}
 			}
 			if err != nil {
-				d.State, d.Error, d.Code = RestoreFailed, err.Error(), fault.CodeOf(err)
+				d.State = RestoreFailed
+				d.Error = err.Error()
+				d.Code = fault.CodeOf(err)
 			}
 			return nil
 		})

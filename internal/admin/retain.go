@@ -27,6 +27,7 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
 	}
+
 	var nodes []string
 	for _, i := range site.Instances {
 		if i.Service == events.ServiceReplayer {
@@ -36,7 +37,9 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 	for _, old := range d.OldCopies { // so that a node which is down is named
 		nodes = append(nodes, old.Node)
 	}
-	nodes = slices.Compact(slices.Sorted(slices.Values(nodes)))
+	slices.Sort(nodes)
+	nodes = slices.Compact(nodes)
+
 	replies := make([][]api.RetainedPoint, len(nodes))
 	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
@@ -51,14 +54,17 @@ func (c *Client) RetainedPoints(ctx context.Context, d api.Directory) ([]api.Ret
 
 // retainedAt is [Client.RetainedPoints] for one node.
 func (c *Client) retainedAt(ctx context.Context, node string, id events.DirectoryID) (points []api.RetainedPoint, _ error) {
-	for request := (api.VaultRequest{Directory: id}); ; {
+	request := api.VaultRequest{Directory: id}
+	for {
 		reply, err := api.VaultList.At(node).Call(ctx, api.ToSite(c.bus.Conn()), request)
 		points = append(points, reply.Points...)
 		switch {
 		case err != nil:
 			return points, fmt.Errorf("node %s does not say what it retains: %w", node, err)
 		case reply.More && len(reply.Points) > 0:
-			request.Vault, request.After = points[len(points)-1].Number, points[len(points)-1].Position
+			last := points[len(points)-1]
+			request.Vault = last.Number
+			request.After = last.Position
 		case len(reply.Errors) > 0:
 			return points, errors.New(reply.Errors[0])
 		default:
@@ -74,15 +80,16 @@ func sortByTime(points []api.RetainedPoint) {
 	for _, p := range points {
 		first[p.VaultID] = cmp.Or(first[p.VaultID], p.Time)
 	}
-	slices.SortStableFunc(points, func(a, b api.RetainedPoint) int {
-		return cmp.Compare(cmp.Or(a.Time, first[a.VaultID]), cmp.Or(b.Time, first[b.VaultID]))
-	})
+	timeOf := func(p api.RetainedPoint) events.Instant { return cmp.Or(p.Time, first[p.VaultID]) }
+	slices.SortStableFunc(points, func(a, b api.RetainedPoint) int { return cmp.Compare(timeOf(a), timeOf(b)) })
 }
 
 // FindMoment resolves at among the points that the site has retained, or else in the directory's history. The vault is
-// zero for the latter.
-// timeout bounds the wait for a copy that may be beyond repair, and notef gets what the user should know of the choice.
-func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointInTime, timeout time.Duration, notef func(string, ...any)) (api.ResolvedPoint, api.VaultID, error) {
+// zero for the latter. timeout bounds the wait for a copy that may be beyond repair, and notef gets what the user should
+// know of the choice.
+func (c *Client) FindMoment(
+	ctx context.Context, d api.Directory, at api.PointInTime, timeout time.Duration, notef func(string, ...any),
+) (api.ResolvedPoint, api.VaultID, error) {
 	inHistory := func() (api.ResolvedPoint, api.VaultID, error) {
 		found, err := api.PastFind.Call(ctx, c.HostUnlessStalled(d), at)
 		if found.ClockNote != "" {
@@ -90,7 +97,11 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 		}
 		return api.ResolvedPoint{Time: found.Time, Position: found.Position}, api.VaultID{}, err
 	}
-	if at == (api.PointInTime{}) || (time.Until(at.Time.Time()) > time.Minute && at.Time.Time().Sub(c.Now(ctx)) > time.Minute) {
+	if at == (api.PointInTime{}) { // the newest moment
+		return inHistory()
+	}
+	inFuture := time.Until(at.Time.Time()) > time.Minute && at.Time.Time().Sub(c.Now(ctx)) > time.Minute // by both clocks
+	if inFuture {
 		return inHistory()
 	}
 	if d.Retain == 0 && d.Role == events.Master { // this site writes the history, so that is asked first
@@ -98,6 +109,7 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 			return found, none, err
 		}
 	}
+
 	points, incomplete := c.RetainedPoints(ctx, d) // vaults outlast a setting that was lost
 	if d.Retain == 0 && len(points) == 0 {
 		return inHistory()
@@ -105,6 +117,7 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 	if incomplete != nil {
 		notef("some retained points may be missing: %v", incomplete)
 	}
+
 	brief, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	mirrored, _ := api.PastFind.Call(brief, c.HostOnce(d), at)
@@ -122,7 +135,8 @@ func (c *Client) FindMoment(ctx context.Context, d api.Directory, at api.PointIn
 	case p.Restoring:
 		notef("%v is from the middle of a restore: its images may be partly restored", p.Position)
 	case at.Time != 0 && mirrored.Position > p.Position:
-		notef("this site has retained %v for that time; by the primary's clock it was at %v, which --at takes too", p.Position, mirrored.Position)
+		notef("this site has retained %v for that time; by the primary's clock it was at %v, which --at takes too",
+			p.Position, mirrored.Position)
 	}
 	return api.ResolvedPoint{Time: cmp.Or(p.Time, p.PrimaryTime), Position: p.Position}, p.VaultID, nil
 }
@@ -145,7 +159,9 @@ func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events
 	if mirrored != 0 {
 		positions = append(positions, mirrored)
 	}
-	if positions = slices.Compact(slices.Sorted(slices.Values(positions))); len(positions) > 1 {
+	slices.Sort(positions)
+	positions = slices.Compact(positions)
+	if len(positions) > 1 {
 		return nil, fault.New(fault.Usage, "the mark %q was set more than once: give --at one of the positions %v", at.Mark, positions)
 	}
 	return first, nil
@@ -154,14 +170,17 @@ func choosePoint(points []api.RetainedPoint, at api.PointInTime, mirrored events
 // pointAtTime is choosePoint for a time: the last point that this site had by then, outside a restore.
 func pointAtTime(points []api.RetainedPoint, at events.Instant, mirrored events.Position, role events.Role) *api.RetainedPoint {
 	timed := slices.DeleteFunc(slices.Clone(points), func(p api.RetainedPoint) bool { return p.Time == 0 || p.Restoring })
-	later := slices.IndexFunc(timed, func(p api.RetainedPoint) bool { return p.Time > at })
+	firstLater := slices.IndexFunc(timed, func(p api.RetainedPoint) bool { return p.Time > at })
+	afterAll := firstLater < 0
 	switch {
-	case len(timed) == 0, later < 0 && role == events.Master && mirrored != 0: // this site has written the history since
+	case len(timed) == 0:
 		return nil
-	case later < 0:
+	case afterAll && role == events.Master && mirrored != 0: // this site has written the history since
+		return nil
+	case afterAll:
 		return &timed[len(timed)-1]
-	case later > 0:
-		return &timed[later-1]
+	case firstLater > 0:
+		return &timed[firstLater-1]
 	case timed[0].PrimaryTime <= at || mirrored > timed[0].Position: // nothing has changed between then and the first point
 		return &timed[0]
 	}

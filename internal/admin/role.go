@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/lists"
 	"tidemark/internal/base/quantity"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
@@ -34,7 +35,8 @@ func (c *Client) Promote(ctx context.Context, name events.DirectoryName, force b
 // AwaitRole waits until a directory has the given role at this site and its host confirms it. initial is policy's reply
 // to the request for the role. The wait fails if policy records a new error for the directory.
 func (c *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
-	for d := initial; ; {
+	d := initial
+	for {
 		if d.Role == role && d.State == overview.Mapped {
 			status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 			if err == nil && status.Role == role {
@@ -45,7 +47,8 @@ func (c *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initi
 			return d, fault.New(fault.NotReady, "directory %s: %s", name, d.Error)
 		}
 		if !wait.Sleep(ctx, rolePollInterval) {
-			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
+			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on",
+				name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
 		}
 		var err error
 		if d, err = c.Resolve(ctx, name); err != nil {
@@ -113,7 +116,8 @@ func (l Loss) extent() string {
 // LossOf returns what a forced promotion of a replica or a replaced primary would discard. Its status has arrived at
 // the time read.
 func LossOf(s api.Status, read time.Time) *Loss {
-	ahead, now := s.Ahead, laterClock(s, read).Add(time.Since(read))
+	ahead := s.Ahead
+	now := laterClock(s, read).Add(time.Since(read))
 	switch {
 	case s.Replaced != nil:
 		return overruledLoss(s.Replaced.By, now.Sub(s.Replaced.At.Time()))
@@ -121,9 +125,10 @@ func LossOf(s api.Status, read time.Time) *Loss {
 		return overruledLoss(ahead.Site, now.Sub(ahead.ReplacedAt.Time()))
 	case ahead == nil || !ahead.Known:
 		return &Loss{}
-	case ahead.Measured:
+	case ahead.Measured: // the last contact is then dated by the host's clock alone
 		now = s.Now.Time().Add(time.Since(read))
 	}
+
 	silence := now.Sub(ahead.LastSeen.Time())
 	if silence < -time.Second { // a clock is wrong
 		return &Loss{}
@@ -156,6 +161,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 			return &Loss{}
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
@@ -167,6 +173,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if err != nil {
 		return &Loss{Doubtful: true}
 	}
+
 	if status := c.primaryStatus(ctx, d); status.Replaced != nil {
 		return LossOf(status, time.Now()).With(others, status.Position)
 	}
@@ -192,18 +199,27 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (impact Im
 	defer cancel()
 	sessions, _ := api.SessionList.Call(ctx, c.HostOnce(d), api.Nothing{}) // notes are best effort
 	clients, _ := api.ClientList.Call(ctx, c.HostOnce(d), api.Nothing{})
-	names := map[bool][]string{}
-	for _, one := range withoutAbsent(sessions, clients) {
-		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
+	var direct, gateways []string
+	for _, session := range withoutAbsent(sessions, clients) {
+		name := session.Client + " on " + session.Image
+		if session.Gateway {
+			gateways = append(gateways, name)
+		} else {
+			direct = append(direct, name)
+		}
 	}
-	if direct := names[false]; len(direct) > 0 {
-		impact.Notes = append(impact.Notes, "attached NBD clients are disconnected, and a mounted file system gets I/O errors: "+overview.Some(direct, sessionsShown))
+	if len(direct) > 0 {
+		impact.Notes = append(impact.Notes,
+			"attached NBD clients are disconnected, and a mounted file system gets I/O errors: "+overview.Some(direct, sessionsShown))
 	}
-	if gateways := names[true]; len(gateways) > 0 {
+	if len(gateways) > 0 {
 		impact.Notes = append(impact.Notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
 	}
+
 	status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
-	if err == nil && status.Stream != "" && status.Split == nil && status.Replaced == nil && !hasRemoteReplica(status) {
+	isOpen := err == nil && status.Stream != ""
+	undisputed := status.Split == nil && status.Replaced == nil // no other site is known to be primary too
+	if isOpen && undisputed && !hasRemoteReplica(status) {
 		impact.NoSuccessor = true
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
 		impact.Notes = append(impact.Notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+back+"` takes it back (with --force while a peer cannot be reached)")
@@ -239,7 +255,8 @@ func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
 	if err != nil {
 		return nil
 	}
-	for deadline := time.Now().Add(demotionGrace); ; {
+	deadline := time.Now().Add(demotionGrace)
+	for {
 		copies, err := api.MirrorPeers.Call(ctx, c, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 		if err != nil {
 			return nil
@@ -256,7 +273,7 @@ func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
 	var notes []string
 	for _, p := range copies {
 		switch {
-		case p.Other:
+		case p.Other: // a different directory of the same name
 		case p.Error != "":
 			notes = append(notes, fmt.Sprintf("whether site %s has everything is not known: %s", p.Site, p.Error))
 		case p.Role == events.Slave && p.Position.Position < end.Position:
@@ -274,7 +291,8 @@ func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, k
 		return api.Directory{}, err
 	}
 	if site.Name != keep {
-		return api.Directory{}, fault.New(fault.Busy, "this is site %s, and the content of %s at site %s is to be kept: set --context or --nats-url to that site", site.Name, name, keep)
+		return api.Directory{}, fault.New(fault.Busy,
+			"this is site %s, and the content of %s at site %s is to be kept: set --context or --nats-url to that site", site.Name, name, keep)
 	}
 	return c.Resolve(ctx, name)
 }
@@ -287,8 +305,10 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 		return err
 	}
 	if site.Name == keep {
-		return fault.New(fault.Busy, "this is site %s, whose content of %s is to be kept: set --context or --nats-url to the site that discards its changes", keep, name)
+		return fault.New(fault.Busy,
+			"this is site %s, whose content of %s is to be kept: set --context or --nats-url to the site that discards its changes", keep, name)
 	}
+
 	d, err := c.Resolve(ctx, name)
 	if err != nil {
 		return err
@@ -302,14 +322,18 @@ func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep st
 			copies[i].Other = false
 		}
 	}
+
 	following, open := "", true
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
 		status, err := api.DirectoryStatus.Call(ctx, c.HostOnce(d), api.Nothing{})
 		following = status.Primary
 		open = err == nil && status.Stream != ""
 	}
-	if err := checkKeptIsPrimary(name, d.Role, keep, following, open, copies); err != nil || d.Role == events.Slave {
+	if err := checkKeptIsPrimary(name, d.Role, keep, following, open, copies); err != nil {
 		return err
+	}
+	if d.Role == events.Slave {
+		return nil
 	}
 	return c.endOwnership(ctx, name)
 }
@@ -341,28 +365,30 @@ func (c *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 // follows, and whether it is open. A copy that is not open loses nothing, so it may be rebuilt when no site is primary.
 func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, following string, open bool, copies []api.PeerCopy) error {
 	owns := func(peer api.PeerCopy) bool { return peer.Role == events.Master && !peer.Other }
-	i := slices.IndexFunc(copies, func(peer api.PeerCopy) bool { return peer.Site == keep })
-	primary := slices.IndexFunc(copies, func(peer api.PeerCopy) bool { return owns(peer) && !peer.Replaced })
+	kept, keepIsPeer := lists.Find(copies, func(peer api.PeerCopy) bool { return peer.Site == keep })
+	primary, hasPrimary := lists.Find(copies, func(peer api.PeerCopy) bool { return owns(peer) && !peer.Replaced })
+	noOwnerKnown := role == events.Slave && !slices.ContainsFunc(copies, owns)
 	switch {
-	case i >= 0 && copies[i].Other:
+	case keepIsPeer && kept.Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
 			keep, name, hints.FollowNamesake(name, keep))
-	case i >= 0 && copies[i].Replaced && primary >= 0: // the resync would take that site's history
+	case keepIsPeer && kept.Replaced && hasPrimary: // the resync would take that site's history
 		return fault.New(fault.Busy, "site %s was replaced as the primary of %s, and site %s is primary: follow that one with --keep %[3]s",
-			keep, name, copies[primary].Site)
-	case following == keep, i >= 0 && owns(copies[i]):
+			keep, name, primary.Site)
+	case following == keep, keepIsPeer && owns(kept):
 		return nil
-	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
+	case !keepIsPeer && noOwnerKnown:
 		return nil // keep may be further along a chain, beyond this site's peers
-	case i < 0:
-		return fault.New(fault.NotFound, "no site %q is known here to be primary of %s; one that only receives from this site can be followed once a token of it was imported here (`%s`)",
+	case !keepIsPeer:
+		return fault.New(fault.NotFound,
+			"no site %q is known here to be primary of %s; one that only receives from this site can be followed once a token of it was imported here (`%s`)",
 			keep, name, hints.Command("mirror", "peer", "import-token", name.Pool))
-	case copies[i].Error != "":
-		return fault.New(fault.NotReady, "whether site %s is primary of %s is not known: %s", keep, name, copies[i].Error)
-	case role == events.Slave && !open && !slices.ContainsFunc(copies, owns):
+	case kept.Error != "":
+		return fault.New(fault.NotReady, "whether site %s is primary of %s is not known: %s", keep, name, kept.Error)
+	case noOwnerKnown && !open:
 		return nil
 	}
-	there := hints.Place{Site: keep, URL: copies[i].URL, Pool: copies[i].RemotePool}
+	there := hints.Place{Site: keep, URL: kept.URL, Pool: kept.RemotePool}
 	promote := there.Command("mirror", "promote", "--keep", keep, there.NameOf(name))
 	return fault.New(fault.Busy, "site %s is not primary of %s, so no site could follow it: `%s` makes it primary", keep, name, promote)
 }
@@ -380,8 +406,8 @@ func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
 		if old.Needed != "" {
 			continue
 		}
-		r, err := api.HostReport.At(old.Node, events.ServiceReplayer).Call(ctx, api.ToSite(b.Conn()),
-			api.ReportRequest{OldCopy: &api.OldCopyRequest{ID: d.ID, DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}})
+		oldCopy := &api.OldCopyRequest{ID: d.ID, DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}
+		r, err := api.HostReport.At(old.Node, events.ServiceReplayer).Call(ctx, api.ToSite(b.Conn()), api.ReportRequest{OldCopy: oldCopy})
 		if err != nil {
 			r.Needed = "whether it is needed is not known: " + err.Error()
 		}

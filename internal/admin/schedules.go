@@ -16,7 +16,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// ExplainNoSchedules adds to the error of a request about schedules that an earlier release does not answer those.
+// ExplainNoSchedules takes the error of a request about schedules. If no service has answered, it adds that earlier
+// releases have no schedules.
 func ExplainNoSchedules(err error) error {
 	if rpc.IsNoResponder(err) {
 		return fault.New(fault.CodeOf(err), "%w (releases up to 0.2.0 have no schedules)", err)
@@ -30,13 +31,14 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 	if err != nil {
 		return nil, nil, err
 	}
-	if s != (Scope{}) && !s.Tree {
+	if s != (Scope{}) && !s.Tree { // a single directory
 		err = c.Retry().Do(ctx, func(ctx context.Context) (err error) {
 			all, err = schedulesOf(CallHosts(ctx, c, dirs, api.DirectoryStatus)[0])
 			return err
 		})
 		return all, nil, err
 	}
+
 	if all, err = api.TreeScheduleList.Call(ctx, c, api.Nothing{}); err != nil {
 		unknown = append(unknown, "the schedules of trees are not listed: "+ExplainNoSchedules(err).Error())
 	}
@@ -44,22 +46,26 @@ func (c *Client) Schedules(ctx context.Context, s Scope) (all []api.Schedule, un
 		tree, _ := ParseScope(cmp.Or(one.Tree, one.Directory)) // policy has checked it
 		return !s.Has(tree.DirectoryName)
 	})
+
 	for _, a := range CallHosts(ctx, c, dirs, api.DirectoryStatus) {
 		more, err := schedulesOf(a)
 		// Policy lists a replica's own schedules too, so those of a replica that is gone or closed can still be found.
 		all = slices.DeleteFunc(all, func(one api.Schedule) bool {
 			return one.Directory == a.Directory.Name && one.BackupOnly && findSchedule(more, one.Name, true).Name != ""
 		})
-		if all = append(all, more...); err != nil {
+		all = append(all, more...)
+		if err != nil {
 			unknown = append(unknown, fmt.Sprintf("the schedules of %s are not listed: %v", a.Directory.Name, err))
 		}
 	}
 	return all, unknown, nil
 }
 
+// schedulesOf returns the schedules in a host's answer, or an error if the answer cannot have any.
 func schedulesOf(a Answer[api.Status]) ([]api.Schedule, error) {
 	if a.Err == nil && a.Reply.Contents == nil {
-		return nil, fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without schedules; its state is %s", a.Directory.Name, a.Reply.State)
+		return nil, fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without schedules; its state is %s",
+			a.Directory.Name, a.Reply.State)
 	}
 	return a.Reply.Schedules, a.Err
 }
@@ -80,14 +86,16 @@ func (c *Client) RemoveSchedule(ctx context.Context, directory events.DirectoryN
 	siteErr := api.TreeScheduleRemove.Do(ctx, c, api.TreeScheduleRequest{DirectoryName: directory, Name: name, OfDirectory: true})
 	if fault.CodeOf(siteErr) == fault.NotFound {
 		return err
-	} else if siteErr == nil {
+	}
+	if siteErr == nil {
 		c.AwaitBackupOnly(ctx, directory, name, nil)
 	}
 	return siteErr
 }
 
-// AwaitBackupOnly waits briefly until the host of a directory has its own schedule of a name that only makes backups with
-// the settings want, or no longer has it if want is nil. So the next command finds the change.
+// AwaitBackupOnly waits briefly until the host of a directory shows a change of a backup-only schedule, so that the next
+// command finds the change. The directory's own schedule of that name must have the settings want, or be gone if want is
+// nil.
 func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.DirectoryName, name string, want *events.ScheduleSettings) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
 	defer cancel()
@@ -95,7 +103,11 @@ func (c *Client) AwaitBackupOnly(ctx context.Context, directory events.Directory
 		all, _, err := c.Schedules(ctx, Scope{DirectoryName: directory})
 		has := findSchedule(all, name, true)
 		own := has.Name != "" && has.Tree == ""
-		if err != nil || (want == nil && !own) || (want != nil && own && has.ScheduleSettings == *want) || !wait.Sleep(ctx, RetryDelay) {
+		changed := !own
+		if want != nil {
+			changed = own && has.ScheduleSettings == *want
+		}
+		if err != nil || changed || !wait.Sleep(ctx, RetryDelay) {
 			return
 		}
 	}
@@ -118,7 +130,8 @@ func (c *Client) AwaitTreeSchedule(ctx context.Context, tree Scope, name string,
 			all, err := schedulesOf(a)
 			done, warning := followsTree(all, tree, name, want)
 			if err != nil || !done {
-				if pending = append(pending, a.Directory); err != nil && ctx.Err() == nil {
+				pending = append(pending, a.Directory)
+				if err != nil && ctx.Err() == nil {
 					why[a.Directory.ID] = ": " + err.Error()
 				}
 			} else if warning != "" {
@@ -150,12 +163,13 @@ func followsTree(all []api.Schedule, tree Scope, name string, want *events.Sched
 	case !tree.Yields(has):
 		return true, "the schedule of that name of " + cmp.Or(has.Tree, "the directory itself") + " prevails"
 	}
-	return has.Overdue || (has.Tree == tree.String() && has.ScheduleSettings == *want), has.Error
+	applied := has.Tree == tree.String() && has.ScheduleSettings == *want
+	return has.Overdue || applied, has.Error
 }
 
-// CallTree sends a request about a schedule to the directories of a tree that selects accepts, given their role and their
-// schedule of that name, which is zero if they have none. A replica's is one that only makes backups. The answers are in
-// the order of the directories.
+// CallTree sends a request about a schedule to some directories of a tree. selects chooses them, given a directory's
+// schedule of that name, which is zero if it has none, and its role. A replica's schedule is one that only makes backups.
+// A primary whose schedules cannot be read gets that error as its answer. The answers are in the order of the directories.
 func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string, selects func(api.Schedule, events.Role) bool,
 	request api.HostRequest[Body, api.ScheduleResult], body Body,
 ) ([]Answer[api.ScheduleResult], error) {
@@ -171,6 +185,7 @@ func CallTree[Body any](ctx context.Context, c *Client, tree Scope, name string,
 			answers = append(answers, Answer[api.ScheduleResult]{Directory: a.Directory, Err: err})
 		}
 	}
+
 	var calls errgroup.Group
 	calls.SetLimit(ConcurrentCallsMax)
 	for i := range answers {

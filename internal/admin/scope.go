@@ -21,7 +21,7 @@ type Scope struct {
 func ParseScope(text string) (Scope, error) {
 	at, tree := api.CutTree(text)
 	name, err := ParseDirectory(at)
-	return Scope{name, tree}, err
+	return Scope{DirectoryName: name, Tree: tree}, err
 }
 
 // ParsePoolScope is [ParseScope] for a command that takes POOL alone as the whole pool, and POOL/ as its root directory.
@@ -52,7 +52,8 @@ func (c *Client) DirectoriesIn(ctx context.Context, s Scope) ([]api.Directory, e
 		return []api.Directory{d}, err
 	}
 	all, err := c.ListDirectories(ctx, api.PoolFilter{Pool: s.Pool})
-	return slices.DeleteFunc(all, func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }), err
+	outsideScope := func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }
+	return slices.DeleteFunc(all, outsideScope), err
 }
 
 // Directories lists the directories that an optional argument selects; see [Select].
@@ -83,9 +84,11 @@ func Select(all []api.Directory, args []string) ([]api.Directory, error) {
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) })
+	outsideScope := func(d api.Directory) bool { return !s.Has(events.DirectoryName{Pool: d.Pool, Path: d.Path}) }
+	all = slices.DeleteFunc(slices.Clone(all), outsideScope)
+	mayBeEmpty := len(args) == 0 || !strings.Contains(args[0], "/")
 	switch {
-	case len(all) > 0 || len(args) == 0 || !strings.Contains(args[0], "/"):
+	case len(all) > 0 || mayBeEmpty:
 		return all, nil
 	case s.Tree:
 		return nil, fault.New(fault.NotFound, "%s matches no directory at this site: see `%s`", s, hints.Command("dir", "list", s.Pool))

@@ -27,18 +27,20 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 		return Survey{}, err
 	}
 	m, err := overview.FetchOutline(ctx, b.Conn())
-	if err == nil {
-		if !all && m.DirectoryCount() > briefAbove {
-			if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
-				if brief.NeedsDirectories() {
-					m.Directories, _ = overview.FetchDirectories(ctx, b.Conn()) // without them, commands have narrower scopes
-				}
-				survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
-				survey.SingleMasters = brief.SingleMasters
-				survey.Copies = brief.Copies
-				return survey, nil
+	if err == nil && !all && m.DirectoryCount() > briefAbove {
+		if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
+			if brief.NeedsDirectories() {
+				m.Directories, _ = overview.FetchDirectories(ctx, b.Conn()) // without them, commands have narrower scopes
 			}
+			survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
+			survey.SingleMasters = brief.SingleMasters
+			survey.Copies = brief.Copies
+			return survey, nil
 		}
+	}
+
+	// The full survey is also the fallback for a brief one that has failed or is incomplete.
+	if err == nil {
 		m.Directories, err = overview.FetchDirectories(ctx, b.Conn())
 	}
 	if err != nil {
@@ -82,17 +84,21 @@ var errNodeHangs = errors.New("the node that holds it does not answer")
 
 // directoryRows returns a row for each directory, and the hosts' reports from which it built them. It queries the
 // directories that no report covers individually. If instances is empty, it requests no reports.
-func (c *Client) directoryRows(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Row, overview.Reports) {
+func (c *Client) directoryRows(
+	ctx context.Context, directories []api.Directory, instances []api.Instance,
+) ([]overview.Row, overview.Reports) {
 	var reports overview.Reports
 	if b, err := c.Connect(); err == nil && len(instances) > 0 {
 		reports = overview.FetchReports(ctx, b.Conn(), instances, false)
 	}
 	rows := reports.Rows(directories)
+
 	var missing []api.Directory
-	var at []int
+	var at []int // the row of each missing directory
 	for i, d := range directories {
-		switch _, ok := reports.Statuses[d.ID]; {
-		case ok:
+		_, reported := reports.Statuses[d.ID]
+		switch {
+		case reported:
 		case reports.Hangs(d.Node, events.ServiceOf(d.Role)):
 			rows[i].Mirror = overview.Unreported(d, errNodeHangs, false)
 		default:

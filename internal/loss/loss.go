@@ -62,12 +62,14 @@ type Tracker struct {
 func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Tracker, error) {
 	t := &Tracker{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
 	var all []record
-	switch text, err := vfs.ReadWhole(fsys, t.file); {
-	case errors.Is(err, fs.ErrNotExist):
+	text, err := vfs.ReadWhole(fsys, t.file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist): // there are no losses
 	case err != nil:
 		return nil, err
 	case json.Unmarshal(text, &all) != nil:
-		return nil, fault.New(fault.Corrupt, "%s is damaged, and named images that have lost writes: shut this host's guests down, then remove the file", t.file)
+		return nil, fault.New(fault.Corrupt,
+			"%s is damaged, and named images that have lost writes: shut this host's guests down, then remove the file", t.file)
 	}
 	for _, r := range all {
 		t.groupOf(r.Image).loss.Store(&r)
@@ -75,6 +77,7 @@ func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Tracker, error) {
 	return t, nil
 }
 
+// groupOf returns an image's group, which it creates if there is none.
 func (t *Tracker) groupOf(image Image) *group {
 	if t.groups[image] == nil {
 		t.groups[image] = &group{}
@@ -87,7 +90,8 @@ func (t *Tracker) groupOf(image Image) *group {
 func (t *Tracker) Record(image Image, at events.Position, reason string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
+	loss := &record{Image: image, At: at, Reason: reason}
+	if t.groupOf(image).loss.CompareAndSwap(nil, loss) { // an earlier loss stays
 		t.log.Error("an image returns errors until a loss has been reported to its guest", "image_id", image.ID, "reason", reason)
 		t.unsaved = true
 	}
@@ -113,13 +117,17 @@ func (t *Tracker) join(image Image, cleared events.Position) *group {
 func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch g.sessions--; {
+	g.sessions--
+	switch {
 	case gotError && !broken:
 		g.reported = true
 	case broken && !gotError: // its client has not seen the error, and may reconnect
 		g.reported = false
 	}
-	if lost := g.loss.Load() != nil; g.sessions == 0 && t.groups[image] == g && (g.reported || !lost) {
+
+	lost := g.loss.Load() != nil
+	wasLast := g.sessions == 0 && t.groups[image] == g // a clear may have replaced the group
+	if wasLast && (g.reported || !lost) {
 		delete(t.groups, image)
 		t.unsaved = t.unsaved || lost
 	}
@@ -166,7 +174,8 @@ func (t *Tracker) save() (err error) {
 		text, _ := json.Marshal(all) // plain data always encode
 		err = vfs.WriteWhole(t.fs, t.file, text)
 	}
-	if t.unsaved = err != nil; t.unsaved {
+	t.unsaved = err != nil
+	if err != nil {
 		return fmt.Errorf("store losses: %w", err)
 	}
 	return nil

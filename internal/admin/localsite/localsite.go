@@ -56,8 +56,10 @@ var ErrNone = errors.New("no site announces itself at this address")
 
 // socketName returns the name of the socket for HOST:PORT. ok is false unless that is on loopback.
 func socketName(address string) (name string, ok bool) {
-	at, err := netip.ParseAddrPort(strings.Replace(strings.ToLower(address), "localhost:", "127.0.0.1:", 1))
-	return "@tidemark/nats/" + at.String(), runtime.GOOS == "linux" && err == nil && at.Addr().IsLoopback()
+	numeric := strings.Replace(strings.ToLower(address), "localhost:", "127.0.0.1:", 1)
+	at, err := netip.ParseAddrPort(numeric)
+	ok = runtime.GOOS == "linux" && err == nil && at.Addr().IsLoopback()
+	return "@tidemark/nats/" + at.String(), ok
 }
 
 // Announce answers the commands that address a loopback HOST:PORT, until stop is called. The caller must be listening
@@ -83,7 +85,8 @@ func answer[T any](ctx context.Context, name string, current func() T) (stop fun
 			conn, err := l.Accept()
 			if errors.Is(err, net.ErrClosed) {
 				return
-			} else if err != nil { // the process has no free descriptor
+			}
+			if err != nil { // the process has no free descriptor
 				time.Sleep(acceptRetryDelay)
 				continue
 			}
@@ -93,7 +96,10 @@ func answer[T any](ctx context.Context, name string, current func() T) (stop fun
 			_ = conn.Close()
 		}
 	}()
-	return func() { _ = l.Close(); <-done }, nil
+	return func() {
+		_ = l.Close()
+		<-done
+	}, nil
 }
 
 // Find returns the options with which a command connects as the operator to a URL like nats://127.0.0.1:4222. It
@@ -128,6 +134,7 @@ func ask(ctx context.Context, natsURL string) (a Announcement, announcer uint32,
 	if !ok {
 		return a, 0, ErrNone
 	}
+
 	conn, err := (&net.Dialer{Timeout: exchangeTimeout}).DialContext(ctx, "unix", name)
 	if err != nil {
 		return a, 0, ErrNone
@@ -147,7 +154,8 @@ func ask(ctx context.Context, natsURL string) (a Announcement, announcer uint32,
 // options returns the options for an announcement that a process of the given user has made.
 func (a Announcement) options(announcer uint32) ([]nats.Option, error) {
 	trusted := x509.NewCertPool()
-	if !trusted.AppendCertsFromPEM([]byte(a.Trusted)) || strings.ContainsFunc(a.Key, func(r rune) bool { return r < ' ' }) {
+	hasControlCharacter := strings.ContainsFunc(a.Key, func(r rune) bool { return r < ' ' })
+	if !trusted.AppendCertsFromPEM([]byte(a.Trusted)) || hasControlCharacter {
 		return nil, errors.New("the announcement of the local site cannot be read")
 	}
 	key, err := readKey(a.Key, announcer)
@@ -169,7 +177,9 @@ func readKey(path string, announcer uint32) (*keys.Key, error) {
 	if err != nil {
 		return nil, err
 	}
-	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || !info.Mode().IsRegular() || (announcer != 0 && announcer != stat.Uid) {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	mayName := ok && (announcer == 0 || announcer == stat.Uid) // root may name any user's key
+	if !mayName || !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("a process of user %d names the key %s, which is no file of that user", announcer, path)
 	}
 	text, err := textfile.Read(f, bytesMax)

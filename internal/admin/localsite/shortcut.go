@@ -53,7 +53,10 @@ func OpenShortcut(ctx context.Context, address string, serve func(net.Listener) 
 		return nil, errors.Join(err, l.Close())
 	}
 	stopServing := serve(l)
-	return func() { stopAnswering(); stopServing() }, nil
+	return func() {
+		stopAnswering()
+		stopServing()
+	}, nil
 }
 
 // Dialer connects to a site by its shortcut, or else over the network. It is for callers that keep trying: a name server
@@ -85,6 +88,7 @@ func (d *Dialer) Dial(network, address string) (conn net.Conn, err error) {
 			return shortcutConn{conn, publicAddress(address)}, nil
 		}
 	}
+
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
