@@ -123,6 +123,8 @@ func (b *BatchBuilder) Seal(tag Tag, previous Mark, safe Position, now Instant) 
 		Bytes:    previous.Bytes + b.bytes,
 		Time:     now,
 	}
+
+	// Appending to the emptied buffer overwrites the space that was reserved for the header, in place.
 	h := appendArray(b.buf[:0], batchFields)
 	h = append(h, FormatVersion)
 	h = appendString(h, batchKind)
@@ -135,6 +137,7 @@ func (b *BatchBuilder) Seal(tag Tag, previous Mark, safe Position, now Instant) 
 	h = appendUint64(h, end.Bytes)
 	h = append(h, mpArray32)
 	binary.BigEndian.AppendUint32(h, b.count)
+
 	end.Chain = Chain(xxhash.Sum64(b.buf))
 	b.buf = appendUint64(b.buf, uint64(end.Chain))
 	return b.buf, end
@@ -170,7 +173,8 @@ func (r *reader) batch(chain Chain) (*Batch, error) {
 	}
 	b.End = Mark{Chain: chain, Time: Instant(r.uint()), Entries: r.uint(), Bytes: r.uint()}
 	n := r.array()
-	if r.err == nil && (n == 0 || b.First == 0 || uint64(b.First)+uint64(n)-1 > MaxEntry) {
+	last := uint64(b.First) + uint64(n) - 1
+	if r.err == nil && (n == 0 || b.First == 0 || last > MaxEntry) {
 		r.fail("its entries are numbered wrongly")
 	}
 	if r.err == nil {

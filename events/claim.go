@@ -85,7 +85,9 @@ func DecodeTagClaimed(msg []byte) (*TagClaimed, error) {
 		PredecessorSite: r.string(),
 	}
 	t.Mark = t.Predecessor
-	t.Mark.Position, t.Mark.Time, t.Mark.Chain = At(t.Tag, 0), Instant(r.uint()), chain
+	t.Mark.Position = At(t.Tag, 0)
+	t.Mark.Time = Instant(r.uint())
+	t.Mark.Chain = chain
 	if err := r.finish(); err != nil {
 		return nil, err
 	}
@@ -121,23 +123,25 @@ func (t *TagClaimed) Ends() Mark { return t.Mark }
 
 // Follows implements [JournalMessage].
 func (b *Batch) Follows(m Mark) bool {
-	return b.Tag == m.Position.Tag() && b.First == m.Position.Entry()+1 && b.Before == m.Chain &&
-		b.End.Entries == m.Entries+uint64(len(b.Entries))
+	isNext := b.Tag == m.Position.Tag() && b.First == m.Position.Entry()+1
+	countsAgree := b.End.Entries == m.Entries+uint64(len(b.Entries))
+	return isNext && b.Before == m.Chain && countsAgree
 }
 
 // Follows implements [JournalMessage].
 func (t *TagClaimed) Follows(m Mark) bool {
-	return t.Predecessor.Same(m) && t.Predecessor.Entries == m.Entries && t.Predecessor.Bytes == m.Bytes &&
-		t.Tag > m.Position.Tag()
+	countsAgree := t.Predecessor.Entries == m.Entries && t.Predecessor.Bytes == m.Bytes
+	return t.Predecessor.Same(m) && countsAgree && t.Tag > m.Position.Tag()
 }
 
 // DecodeJournal decodes any journal message. Errors are those of [DecodeBatch]. For an intact message of an unknown
 // kind it returns [ErrFormat].
 func DecodeJournal(msg []byte) (JournalMessage, error) {
 	r := &reader{b: msg}
-	n := r.array()
-	r.uint()
-	switch kind := r.string(); {
+	fields := r.array()
+	r.uint() // the format version, which the decoder of the kind checks
+	kind := r.string()
+	switch {
 	case r.err != nil:
 		return nil, corrupt("it is not a journal message")
 	case kind == tagKind:
@@ -145,7 +149,7 @@ func DecodeJournal(msg []byte) (JournalMessage, error) {
 	case kind == batchKind:
 		return journalMessage(DecodeBatch(msg))
 	default:
-		if _, _, err := openJournalMessage(msg, kind, n); err != nil {
+		if _, _, err := openJournalMessage(msg, kind, fields); err != nil {
 			return nil, err
 		}
 		return nil, fmt.Errorf("journal message of kind %.40q: %w", kind, ErrFormat)

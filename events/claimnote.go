@@ -36,8 +36,12 @@ func (t *TagClaimed) Note() ClaimNote {
 		return n
 	}
 	return ClaimNote{
-		Replaces: v.Has("replaces"), Started: v.Has("started"), ReplacedBy: v.Get("replaced_by"),
-		Promotion: Tag(number("promotion")), PromotedAt: Instant(number("promoted_at")), LastWrite: Instant(number("last_write")),
+		Replaces:   v.Has("replaces"),
+		Started:    v.Has("started"),
+		ReplacedBy: v.Get("replaced_by"),
+		Promotion:  Tag(number("promotion")),
+		PromotedAt: Instant(number("promoted_at")),
+		LastWrite:  Instant(number("last_write")),
 	}
 }
 
@@ -50,9 +54,10 @@ func (t *TagClaimed) Process() string {
 // SetNote replaces the claim's note. It must precede [TagClaimed.Encode], because the chain covers the note.
 func (t *TagClaimed) SetNote(n ClaimNote) {
 	v := url.Values{}
-	for key, number := range map[string]int64{
+	numbers := map[string]int64{
 		"promotion": int64(n.Promotion), "promoted_at": int64(n.PromotedAt), "last_write": int64(n.LastWrite),
-	} {
+	}
+	for key, number := range numbers {
 		if number != 0 {
 			v.Set(key, strconv.FormatInt(number, 10))
 		}
@@ -66,7 +71,9 @@ func (t *TagClaimed) SetNote(n ClaimNote) {
 	if n.ReplacedBy != "" {
 		v.Set("replaced_by", n.ReplacedBy)
 	}
-	if t.Incarnation = t.Process(); len(v) > 0 {
+
+	t.Incarnation = t.Process()
+	if len(v) > 0 {
 		t.Incarnation += "?" + v.Encode()
 	}
 }

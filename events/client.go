@@ -128,21 +128,27 @@ func (e *Entry) trailingFields() int {
 }
 
 func (q Request) append(b []byte) []byte {
-	return appendBool(appendUints(b, uint64(q.Client), q.Number, q.Number-q.Answered), q.Refused)
+	unanswered := q.Number - q.Answered
+	b = appendUints(b, uint64(q.Client), q.Number, unanswered)
+	return appendBool(b, q.Refused)
 }
 
 func (r *reader) request() Request {
 	q := Request{Client: ClientID(r.uint()), Number: r.uint()}
-	q.Answered, q.Refused = q.Number-r.limited(q.Number, "the count of unanswered requests"), r.bool()
+	unanswered := r.limited(q.Number, "the count of unanswered requests")
+	q.Answered = q.Number - unanswered
+	q.Refused = r.bool()
 	return q
 }
 
 func (n *Notice) append(b []byte) []byte {
-	b = appendString(appendArray(b, noticeFields), string(n.What))
+	b = appendArray(b, noticeFields)
+	b = appendString(b, string(n.What))
 	b = appendUints(b, uint64(n.Client), uint64(n.Image), uint64(n.Snapshot), uint64(n.Mode), n.Line, n.Last, uint64(n.Gap))
 	b = appendString(b, n.Text[:min(len(n.Text), NoticeTextMax)])
 	p := n.Policy
-	b = appendBool(appendBool(b, p.Lenient), p.CommitOnSharing)
+	b = appendBool(b, p.Lenient)
+	b = appendBool(b, p.CommitOnSharing)
 	return appendUints(b, uint64(p.Window), uint64(p.KeepFor), uint64(p.KeepMost))
 }
 
@@ -152,15 +158,28 @@ func (r *reader) notice() *Notice {
 		r.fail("a notice has too few fields")
 	}
 	duration := func() time.Duration { return time.Duration(r.limited(1<<63-1, "a duration")) }
-	n := &Notice{
-		NoticeKind(r.string()), ClientID(r.uint()), r.image(), r.snapshot(), HoldMode(r.limited(255, "a mode")),
-		r.uint(), r.uint(), r.position(), r.string(),
-		ClientPolicy{r.bool(), r.bool(), duration(), duration(), r.uint32("a count of clients")},
+	n := &Notice{ // in the order of the wire
+		What:     NoticeKind(r.string()),
+		Client:   ClientID(r.uint()),
+		Image:    r.image(),
+		Snapshot: r.snapshot(),
+		Mode:     HoldMode(r.limited(255, "a mode")),
+		Line:     r.uint(),
+		Last:     r.uint(),
+		Gap:      r.position(),
+		Text:     r.string(),
+		Policy: ClientPolicy{
+			Lenient:         r.bool(),
+			CommitOnSharing: r.bool(),
+			Window:          duration(),
+			KeepFor:         duration(),
+			KeepMost:        r.uint32("a count of clients"),
+		},
 	}
 	if len(n.Text) > NoticeTextMax {
 		r.fail("a notice is too long")
 	}
-	for range fields - noticeFields {
+	for range fields - noticeFields { // those of a later release
 		r.skip()
 	}
 	return n

@@ -48,5 +48,5 @@ func FirstPath(path string, id DirectoryID) string {
 	if !renamed {
 		return path
 	}
-	return cmp.Or(strings.TrimSuffix(first, "/"), "/")
+	return cmp.Or(strings.TrimSuffix(first, "/"), "/") // EndedPath may have added the slash; the root keeps its own
 }

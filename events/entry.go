@@ -172,6 +172,7 @@ func (r *reader) entry(arena *[]Position) Entry {
 		*arena = append(*arena, Position(r.uint()))
 	}
 	e.Before = (*arena)[start:len(*arena):len(*arena)]
+
 	wanted, known := fieldCount(k)
 	if r.err != nil {
 		return e
@@ -182,11 +183,12 @@ func (r *reader) entry(arena *[]Position) Entry {
 		r.err = fmt.Errorf("entry kind %d: %w", k, ErrFormat)
 		return e
 	}
-	rest := fields - entryFixedFields - wanted
+	rest := fields - entryFixedFields - wanted // the fields that follow those of the kind
 	if rest < 0 {
 		r.fail("an entry has too few fields")
 		return e
 	}
+
 	e.Event = r.event(k)
 	if rest >= partFields {
 		e.Part = r.part()
@@ -194,20 +196,26 @@ func (r *reader) entry(arena *[]Position) Entry {
 	}
 	if rest >= requestFields {
 		e.Request = r.request()
-		if rest -= requestFields; rest > 0 {
+		rest -= requestFields
+		if rest > 0 {
 			e.Notice = r.notice()
 			rest--
 		}
 	}
-	for range rest {
+	for range rest { // those of a later release
 		r.skip()
 	}
 	return e
 }
 
+// part reads an entry's place in its run. It is zero for an entry that is a whole change.
 func (r *reader) part() Part {
-	p := Part{uint32(r.limited(PartsMax-1, "a part's index")), uint32(r.limited(PartsMax, "a part's count"))}
-	if r.err == nil && p != (Part{}) && (p.Count < 2 || p.Index >= p.Count) {
+	p := Part{
+		Index: uint32(r.limited(PartsMax-1, "a part's index")),
+		Count: uint32(r.limited(PartsMax, "a part's count")),
+	}
+	valid := p == (Part{}) || (p.Count >= 2 && p.Index < p.Count)
+	if r.err == nil && !valid {
 		r.fail("a part contradicts itself")
 	}
 	return p
@@ -266,5 +274,11 @@ func RevisionOf(e Event) Revision {
 
 // RevisionOfFeature returns the revision that introduced a feature of images.
 func RevisionOfFeature(feature string) Revision {
-	return map[string]Revision{FeatureLocal: RevisionLocal, FeatureShared: RevisionShared}[feature]
+	switch feature {
+	case FeatureLocal:
+		return RevisionLocal
+	case FeatureShared:
+		return RevisionShared
+	}
+	return 0
 }

@@ -94,11 +94,14 @@ func Unmarshal(msg []byte) (Fact, error) {
 	case n != factFields:
 		return nil, corrupt("it has the wrong number of fields")
 	}
+
 	f, err := newFact(kind)
 	if err != nil {
 		return nil, err
 	}
-	if c := r.b[0]; c&0xf0 != mpFixMap && c != mpMap16 && c != mpMap32 {
+	typeByte := r.b[0] // checkBounds has found all three fields
+	isMap := typeByte&0xf0 == mpFixMap || typeByte == mpMap16 || typeByte == mpMap32
+	if !isMap {
 		return nil, corrupt(kind + ": its fields are not a map")
 	}
 	dec := msgpack.NewDecoder(bytes.NewReader(r.b))

@@ -66,8 +66,15 @@ func DecodeFeedFrame(msg []byte) (FeedFrame, error) {
 	if kind := r.string(); r.err == nil && kind != feedFrameKind {
 		r.fail("this is no frame of a feed")
 	}
-	f := FeedFrame{At: r.uint(), Size: uint32(r.limited(FeedBytesMax, "the size of a frame")), Waited: r.bool(), Items: r.bin()}
-	if f.Shared = fields >= sharedFrameFields; f.Shared {
+
+	f := FeedFrame{
+		At:     r.uint(),
+		Size:   uint32(r.limited(FeedBytesMax, "the size of a frame")),
+		Waited: r.bool(),
+		Items:  r.bin(),
+		Shared: fields >= sharedFrameFields,
+	}
+	if f.Shared {
 		f.Queued = r.uint32("the number of queued feeds")
 		f.Crowded = r.bool()
 	}

@@ -65,14 +65,21 @@ func (e ImageRestored) append(b []byte) []byte {
 func (r *reader) historyEvent(k eventKind) Event {
 	switch k {
 	case kindHistoryConfigured:
-		return HistoryConfigured{time.Duration(r.limited(math.MaxInt64, "an age")), r.uint()}
+		return HistoryConfigured{Keep: time.Duration(r.limited(math.MaxInt64, "an age")), KeepBytes: r.uint()}
 	case kindRestorePointSet:
 		return RestorePointSet{r.string()}
 	case kindRestorePointsDropped:
 		return RestorePointsDropped{list(r, r.position)}
 	case kindImageRestored:
 		return ImageRestored{
-			r.position(), r.uint32("a layer's number"), r.uint(), r.image(), r.uint(), r.uint(), list(r, r.string), r.snapshot(),
+			Point:      r.position(),
+			Layer:      r.uint32("a layer's number"),
+			Overlap:    r.uint(),
+			Image:      r.image(),
+			Size:       r.uint(),
+			ObjectSize: r.uint(),
+			Names:      list(r, r.string),
+			Parent:     r.snapshot(),
 		}
 	default:
 		return nil
@@ -91,7 +98,8 @@ type HistoryStarts string
 func HistoryStartsOf(positions []Position) HistoryStarts {
 	positions = slices.Compact(slices.Sorted(slices.Values(positions)))
 	var words []string
-	for _, p := range positions[max(0, len(positions)-historyStartsMax):] {
+	newest := positions[max(0, len(positions)-historyStartsMax):]
+	for _, p := range newest {
 		words = append(words, p.String())
 	}
 	return HistoryStarts(strings.Join(words, " "))

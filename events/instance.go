@@ -173,5 +173,6 @@ func (f FailureTimeout) Duration() time.Duration {
 
 // Scale lengthens a wait that was chosen for the default timeout, in proportion to f. It never shortens it.
 func (f FailureTimeout) Scale(wait time.Duration) time.Duration {
-	return max(wait, time.Duration(float64(wait)*(float64(f)/float64(FailureTimeoutDefault))))
+	factor := float64(f) / float64(FailureTimeoutDefault)
+	return max(wait, time.Duration(float64(wait)*factor))
 }

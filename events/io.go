@@ -63,13 +63,15 @@ func (e Discarded) append(b []byte) []byte { return appendRange(b, e.Image, e.Of
 func (e Zeroed) append(b []byte) []byte    { return appendRange(b, e.Image, e.Offset, e.Length) }
 
 func (e PatternWritten) append(b []byte) []byte {
-	return appendBin(appendRange(b, e.Image, e.Offset, e.Length), e.Pattern)
+	b = appendRange(b, e.Image, e.Offset, e.Length)
+	return appendBin(b, e.Pattern)
 }
 
 func (e CompareWritten) append(b []byte) []byte {
 	b = appendUint(b, uint64(e.Image))
 	b = appendUint(b, e.Offset)
-	return appendBin(appendBin(b, e.Compare), e.Data)
+	b = appendBin(b, e.Compare)
+	return appendBin(b, e.Data)
 }
 
 func (Flushed) append(b []byte) []byte { return b }
@@ -80,7 +82,7 @@ func appendRange(b []byte, image ImageID, offset, length uint64) []byte {
 	return appendUint(b, length)
 }
 
-// ioEvent reads an IO event. It returns nil for another kind.
+// ioEvent reads an IO event, whose fields are on the wire in the order of its struct. It returns nil for another kind.
 func (r *reader) ioEvent(k eventKind) Event {
 	switch k {
 	case kindWritten:

@@ -86,14 +86,15 @@ func JobVerbs() []JobVerb { return []JobVerb{JobPivot, JobCancel, JobPause, JobR
 
 // Takes reports whether a job in this state accepts a verb. docs/reference/jobs.md has the same table.
 func (s JobState) Takes(verb JobVerb) bool {
-	return slices.Contains(map[JobState][]JobVerb{
+	verbs := map[JobState][]JobVerb{
 		JobIsCreated:    {JobCancel, JobPause, JobLimit},
 		JobIsRunning:    {JobCancel, JobPause, JobLimit},
 		JobIsPaused:     {JobCancel, JobResume, JobLimit},
 		JobIsReady:      {JobPivot, JobCancel, JobPause, JobLimit},
 		JobIsStandby:    {JobPivot, JobCancel, JobResume, JobLimit},
 		JobIsFinalizing: {JobLimit},
-	}[s], verb)
+	}
+	return slices.Contains(verbs[s], verb)
 }
 
 // ErrorPolicy is what a job does when a read or a write fails.
@@ -175,22 +176,32 @@ func (JobConcluded) kind() eventKind   { return kindJobConcluded }
 func (e JobCreated) append(b []byte) []byte {
 	b = appendString(b, string(e.Type))
 	b = appendUints(b, uint64(e.Image), uint64(e.Base), uint64(e.Top))
-	b = appendUint(appendBool(b, e.Delete), e.Bandwidth)
-	return appendUints(appendString(b, string(e.OnError)), e.Bytes, uint64(e.Moment))
+	b = appendBool(b, e.Delete)
+	b = appendUint(b, e.Bandwidth)
+	b = appendString(b, string(e.OnError))
+	return appendUints(b, e.Bytes, uint64(e.Moment))
 }
 
 func (e JobChanged) append(b []byte) []byte {
-	b = appendBool(appendUint(b, uint64(e.Job)), e.Paused)
-	return appendString(appendString(appendUint(b, e.Bandwidth), e.Code), e.Error)
+	b = appendUint(b, uint64(e.Job))
+	b = appendBool(b, e.Paused)
+	b = appendUint(b, e.Bandwidth)
+	b = appendString(b, e.Code)
+	return appendString(b, e.Error)
 }
 
 func (e JobBecameReady) append(b []byte) []byte {
-	return appendUint(appendString(appendUint(b, uint64(e.Job)), e.Keep), uint64(e.Snapshot))
+	b = appendUint(b, uint64(e.Job))
+	b = appendString(b, e.Keep)
+	return appendUint(b, uint64(e.Snapshot))
 }
 
 func (e JobDecided) append(b []byte) []byte {
-	b = appendList(appendString(appendUint(b, uint64(e.Job)), string(e.Ending)), e.Remove)
-	return appendString(appendString(b, e.Code), e.Error)
+	b = appendUint(b, uint64(e.Job))
+	b = appendString(b, string(e.Ending))
+	b = appendList(b, e.Remove)
+	b = appendString(b, e.Code)
+	return appendString(b, e.Error)
 }
 
 func (e JobConcluded) append(b []byte) []byte { return appendUints(b, uint64(e.Job), e.Bytes) }
@@ -200,16 +211,26 @@ func (r *reader) jobEvent(k eventKind) Event {
 	switch k {
 	case kindJobCreated:
 		return JobCreated{
-			JobType(r.string()), r.image(), r.snapshot(), r.snapshot(), r.bool(), r.uint(), ErrorPolicy(r.string()), r.uint(), r.position(),
+			Type:      JobType(r.string()),
+			Image:     r.image(),
+			Base:      r.snapshot(),
+			Top:       r.snapshot(),
+			Delete:    r.bool(),
+			Bandwidth: r.uint(),
+			OnError:   ErrorPolicy(r.string()),
+			Bytes:     r.uint(),
+			Moment:    r.position(),
 		}
 	case kindJobChanged:
-		return JobChanged{r.position(), r.bool(), r.uint(), r.string(), r.string()}
+		return JobChanged{Job: r.position(), Paused: r.bool(), Bandwidth: r.uint(), Code: r.string(), Error: r.string()}
 	case kindJobBecameReady:
-		return JobBecameReady{r.position(), r.string(), r.snapshot()}
+		return JobBecameReady{Job: r.position(), Keep: r.string(), Snapshot: r.snapshot()}
 	case kindJobDecided:
-		return JobDecided{r.position(), JobEnding(r.string()), list(r, r.snapshot), r.string(), r.string()}
+		return JobDecided{
+			Job: r.position(), Ending: JobEnding(r.string()), Remove: list(r, r.snapshot), Code: r.string(), Error: r.string(),
+		}
 	case kindJobConcluded:
-		return JobConcluded{r.position(), r.uint()}
+		return JobConcluded{Job: r.position(), Bytes: r.uint()}
 	default:
 		return r.historyEvent(k)
 	}
@@ -275,14 +296,15 @@ func (f *CopyJobsRecorded) Running() *CopyJob {
 
 // Listed returns the jobs that are running, or that ended at most [JobsKept] ago.
 func (f *CopyJobsRecorded) Listed(now Instant) []CopyJob {
-	return slices.DeleteFunc(slices.Clone(f.Jobs), func(j CopyJob) bool { return j.Ending != "" && now.Sub(j.Ended) > JobsKept })
+	expired := func(j CopyJob) bool { return j.Ending != "" && now.Sub(j.Ended) > JobsKept }
+	return slices.DeleteFunc(slices.Clone(f.Jobs), expired)
 }
 
 // Begin adds a job, and drops the jobs that are no longer listed. No job may be running.
 func (f *CopyJobsRecorded) Begin(t JobType, now Instant) {
 	job := CopyJob{Number: 1, Type: t, Created: f.advance(now)}
 	if n := len(f.Jobs); n > 0 {
-		job.Number += f.Jobs[n-1].Number
+		job.Number = f.Jobs[n-1].Number + 1
 	}
 	jobs := append(f.Listed(now), job)
 	f.Jobs = jobs[max(0, len(jobs)-CopyJobsMax):]
@@ -291,7 +313,8 @@ func (f *CopyJobsRecorded) Begin(t JobType, now Instant) {
 // End ends the running job. why is the error text, and may be empty.
 func (f *CopyJobsRecorded) End(ending JobEnding, why string, now Instant) {
 	job := f.Running()
-	job.Ending, job.Ended = ending, f.advance(now)
+	job.Ending = ending
+	job.Ended = f.advance(now)
 	job.Error = strings.ToValidUTF8(why[:min(len(why), copyJobErrorMax)], "")
 }
 

@@ -44,7 +44,9 @@ type ObjectPart struct {
 
 // Encode returns the message; it ends with a checksum like every journal message.
 func (p ObjectPart) Encode() []byte {
-	b := make([]byte, 0, len(p.Data)+len(p.Blocks)+len(p.Hidden)+len(p.Same)+len(p.Good)+len(p.Bad)+len(p.Expected)+128)
+	const otherBytes = 128 // for the numbers, the headers and the checksum
+	payload := len(p.Data) + len(p.Blocks) + len(p.Hidden) + len(p.Same) + len(p.Good) + len(p.Bad) + len(p.Expected)
+	b := make([]byte, 0, payload+otherBytes)
 	fields := p.fields()
 	b = appendArray(b, fields)
 	b = append(b, FormatVersion)
@@ -90,13 +92,16 @@ func (p *ObjectPart) fields() int {
 // of [DecodeBatch].
 func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 	fields := objectPartFields
-	if n := (&reader{b: msg}).array(); n == firstObjectPartFields || n == secondObjectPartFields || n == thirdObjectPartFields {
+	peek := reader{b: msg}
+	switch n := peek.array(); n {
+	case firstObjectPartFields, secondObjectPartFields, thirdObjectPartFields: // an earlier wire form
 		fields = n
 	}
 	r, _, err := openJournalMessage(msg, objectPartKind, fields)
 	if err != nil {
 		return nil, err
 	}
+
 	p := &ObjectPart{
 		Image:   ImageID(r.limited(1<<32-1, "an image's number")),
 		Index:   r.uint(),
@@ -109,7 +114,9 @@ func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 		Data:    r.bin(),
 	}
 	if fields != firstObjectPartFields {
-		if p.Layer, p.Hidden = r.uint32("a layer's number"), r.bin(); r.err == nil && p.Layer == 0 {
+		p.Layer = r.uint32("a layer's number")
+		p.Hidden = r.bin()
+		if r.err == nil && p.Layer == 0 {
 			r.fail("a part is of no layer")
 		}
 	}
@@ -117,7 +124,9 @@ func DecodeObjectPart(msg []byte) (*ObjectPart, error) {
 		p.Same = r.bin()
 	}
 	if fields == objectPartFields {
-		p.Good, p.Bad, p.Expected = r.bin(), r.bin(), r.bin()
+		p.Good = r.bin()
+		p.Bad = r.bin()
+		p.Expected = r.bin()
 	}
 	if r.err == nil && p.Part >= p.Parts {
 		r.fail("a part has no place among the parts")

@@ -205,11 +205,14 @@ func (SnapshotLimitChanged) kind() eventKind { return kindSnapshotLimitChanged }
 func (e OperationStarted) append(b []byte) []byte {
 	k := e.Intent.kind()
 	fields, _ := fieldCount(k)
-	return e.Intent.append(appendUint(appendArray(b, 1+fields), uint64(k)))
+	b = appendArray(b, 1+fields)
+	b = appendUint(b, uint64(k))
+	return e.Intent.append(b)
 }
 
 func (e OperationFinished) append(b []byte) []byte {
-	return appendString(appendUint(b, uint64(e.Started)), e.Failure)
+	b = appendUint(b, uint64(e.Started))
+	return appendString(b, e.Failure)
 }
 
 func (e ImageCreated) append(b []byte) []byte {
@@ -220,11 +223,14 @@ func (e ImageCreated) append(b []byte) []byte {
 }
 
 func (e ImageFilled) append(b []byte) []byte {
-	return appendUint(appendUint(appendUint(b, uint64(e.Image)), e.Size), e.Parcel)
+	b = appendUint(b, uint64(e.Image))
+	b = appendUint(b, e.Size)
+	return appendUint(b, e.Parcel)
 }
 
 func (e ImageResized) append(b []byte) []byte {
-	return appendUint(appendUint(b, uint64(e.Image)), e.Size)
+	b = appendUint(b, uint64(e.Image))
+	return appendUint(b, e.Size)
 }
 
 func (e ImageRemoved) append(b []byte) []byte { return appendUint(b, uint64(e.Image)) }
@@ -243,11 +249,13 @@ func (e ImageRenamed) append(b []byte) []byte {
 }
 
 func (e ImageLinked) append(b []byte) []byte {
-	return appendString(appendUint(b, uint64(e.Image)), e.Name)
+	b = appendUint(b, uint64(e.Image))
+	return appendString(b, e.Name)
 }
 
 func (e ImageUnlinked) append(b []byte) []byte {
-	return appendString(appendUint(b, uint64(e.Image)), e.Name)
+	b = appendUint(b, uint64(e.Image))
+	return appendString(b, e.Name)
 }
 
 func (e ImageFlattened) append(b []byte) []byte { return appendUint(b, uint64(e.Image)) }
@@ -265,7 +273,8 @@ func (e MetadataSet) append(b []byte) []byte {
 }
 
 func (e MetadataRemoved) append(b []byte) []byte {
-	return appendString(appendUint(b, uint64(e.Image)), e.Key)
+	b = appendUint(b, uint64(e.Image))
+	return appendString(b, e.Key)
 }
 
 func (e SnapshotsCreated) append(b []byte) []byte {
@@ -276,7 +285,8 @@ func (e SnapshotsCreated) append(b []byte) []byte {
 }
 
 func (e SnapshotRemoved) append(b []byte) []byte {
-	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Snapshot))
+	b = appendUint(b, uint64(e.Image))
+	return appendUint(b, uint64(e.Snapshot))
 }
 
 func (e SnapshotRenamed) append(b []byte) []byte {
@@ -286,19 +296,23 @@ func (e SnapshotRenamed) append(b []byte) []byte {
 }
 
 func (e SnapshotProtected) append(b []byte) []byte {
-	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Snapshot))
+	b = appendUint(b, uint64(e.Image))
+	return appendUint(b, uint64(e.Snapshot))
 }
 
 func (e SnapshotUnprotected) append(b []byte) []byte {
-	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Snapshot))
+	b = appendUint(b, uint64(e.Image))
+	return appendUint(b, uint64(e.Snapshot))
 }
 
 func (e SnapshotRolledBack) append(b []byte) []byte {
-	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Snapshot))
+	b = appendUint(b, uint64(e.Image))
+	return appendUint(b, uint64(e.Snapshot))
 }
 
 func (e SnapshotLimitChanged) append(b []byte) []byte {
-	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Limit))
+	b = appendUint(b, uint64(e.Image))
+	return appendUint(b, uint64(e.Limit))
 }
 
 // operationEvent reads the start or finish of an operation, or an intent that is an entry by itself.
@@ -315,7 +329,7 @@ func (r *reader) operationEvent(k eventKind) Event {
 
 // intent reads the intent inside an OperationStarted: [kind, fields…].
 func (r *reader) intent() Event {
-	fields := r.array() - 1
+	fields := r.array() - 1 // without the kind
 	k := eventKind(r.limited(255, "an operation's kind"))
 	wanted, known := fieldCount(k)
 	switch {
@@ -333,13 +347,14 @@ func (r *reader) intent() Event {
 		r.fail("an operation's intent is invalid")
 		return nil
 	}
-	for range fields - wanted {
+	for range fields - wanted { // those of a later release
 		r.skip()
 	}
 	return e
 }
 
-// intentFields reads the fields of an event that can be an intent. It returns nil for another kind.
+// intentFields reads the fields of an event that can be an intent, which are on the wire in the order of its struct. It
+// returns nil for another kind. Each family of events has its own range of kinds.
 func (r *reader) intentFields(k eventKind) Event {
 	if k == kindSnapshotsFrozen {
 		return SnapshotsFrozen{list(r, r.snapshot)}
@@ -383,6 +398,7 @@ func (r *reader) intentFields(k eventKind) Event {
 	}
 }
 
+// snapshotEvent is intentFields for an event about snapshots.
 func (r *reader) snapshotEvent(k eventKind) Event {
 	switch k {
 	case kindSnapshotsCreated:

@@ -52,10 +52,17 @@ const MeasureEvery = 10 * time.Minute
 // Complete, Unheard, `Aside` or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled
 // or halved. Smaller fluctuations are not published, so that they move no directory.
 func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
-	if last == nil || last.Complete != f.Complete || last.Unheard != f.Unheard || last.Aside != f.Aside || last.History != f.History {
+	if last == nil {
 		return true
 	}
-	return f.At.Sub(last.At).Abs() >= MeasureEvery && (differsTwofold(f.Bytes, last.Bytes, 64<<20) || differsTwofold(f.Rate, last.Rate, 64<<10))
+	if last.Complete != f.Complete || last.Unheard != f.Unheard || last.Aside != f.Aside || last.History != f.History {
+		return true
+	}
+	if f.At.Sub(last.At).Abs() < MeasureEvery {
+		return false
+	}
+	const leastBytes, leastRate = 64 << 20, 64 << 10
+	return differsTwofold(f.Bytes, last.Bytes, leastBytes) || differsTwofold(f.Rate, last.Rate, leastRate)
 }
 
 // differsTwofold reports whether two numbers differ by more than a factor of two. Numbers below least count as least.

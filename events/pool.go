@@ -45,7 +45,10 @@ const (
 
 // ScrubInterval returns how often the copies of the pool's directories are scrubbed. Zero means never.
 func (f PoolConfigured) ScrubInterval() time.Duration {
-	return max(cmp.Or(f.ScrubEvery, ScrubEveryDefault), 0)
+	if f.ScrubEvery < 0 { // ScrubNever
+		return 0
+	}
+	return cmp.Or(f.ScrubEvery, ScrubEveryDefault)
 }
 
 // PoolRemoved records that an empty pool was removed.

@@ -172,7 +172,8 @@ func (i *Instant) UnmarshalJSON(b []byte) error {
 	if t == nil {
 		return nil
 	}
-	if *i = InstantOf(*t); !i.Time().Equal(*t) {
+	*i = InstantOf(*t)
+	if !i.Time().Equal(*t) {
 		return fmt.Errorf("time %v is out of range", *t)
 	}
 	return nil

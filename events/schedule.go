@@ -110,16 +110,28 @@ const scheduleSettingsFields = 16
 
 func (e ScheduleSet) append(b []byte) []byte {
 	s := e.Settings
+	// Optional settings that are zero are omitted from the end.
 	optional := []uint64{uint64(s.Backup.VerifySeconds), uint64(s.Backup.ContinuousSeconds), uint64(s.Backup.ContinuousKeepSeconds)}
 	for len(optional) > 0 && optional[len(optional)-1] == 0 {
 		optional = optional[:len(optional)-1]
 	}
-	b = appendArray(appendString(b, e.Name), scheduleSettingsFields+len(optional))
-	b = appendString(appendString(appendUint(b, uint64(s.EverySeconds)), s.Cron), s.TimeZone)
-	b = appendBool(appendKeepCounts(b, s.KeepCounts), s.Freeze)
-	b = appendKeepCounts(appendUint(appendString(b, s.Backup.Repo), s.Backup.Bandwidth), s.Backup.KeepCounts)
+
+	b = appendString(b, e.Name)
+
+	b = appendArray(b, scheduleSettingsFields+len(optional))
+	b = appendUint(b, uint64(s.EverySeconds))
+	b = appendString(b, s.Cron)
+	b = appendString(b, s.TimeZone)
+	b = appendKeepCounts(b, s.KeepCounts)
+	b = appendBool(b, s.Freeze)
+	b = appendString(b, s.Backup.Repo)
+	b = appendUint(b, s.Backup.Bandwidth)
+	b = appendKeepCounts(b, s.Backup.KeepCounts)
 	b = appendUints(b, optional...)
-	return appendString(appendString(appendUint(b, uint64(e.Since)), e.Tree), e.Site)
+
+	b = appendUint(b, uint64(e.Since))
+	b = appendString(b, e.Tree)
+	return appendString(b, e.Site)
 }
 
 func appendKeepCounts(b []byte, k KeepCounts) []byte {
@@ -129,37 +141,54 @@ func appendKeepCounts(b []byte, k KeepCounts) []byte {
 func (e ScheduleRemoved) append(b []byte) []byte { return appendString(b, e.Name) }
 
 func (e ScheduleRan) append(b []byte) []byte {
-	b = appendBool(appendUint(appendString(b, e.Schedule), uint64(e.Due)), e.Manual)
-	return appendList(appendUint(appendString(b, e.Name), uint64(e.First)), e.Images)
+	b = appendString(b, e.Schedule)
+	b = appendUint(b, uint64(e.Due))
+	b = appendBool(b, e.Manual)
+	b = appendString(b, e.Name)
+	b = appendUint(b, uint64(e.First))
+	return appendList(b, e.Images)
 }
 
 // scheduleEvent reads an event about a schedule. It returns nil for another kind.
 func (r *reader) scheduleEvent(k eventKind) Event {
 	switch k {
 	case kindScheduleSet:
-		return ScheduleSet{r.string(), r.scheduleSettings(), Instant(r.uint()), r.string(), r.string()}
+		return ScheduleSet{
+			Name: r.string(), Settings: r.scheduleSettings(), Since: Instant(r.uint()), Tree: r.string(), Site: r.string(),
+		}
 	case kindScheduleRemoved:
 		return ScheduleRemoved{r.string()}
 	case kindScheduleRan:
-		return ScheduleRan{r.string(), Instant(r.uint()), r.bool(), r.string(), r.snapshot(), list(r, r.image)}
+		return ScheduleRan{
+			Schedule: r.string(), Due: Instant(r.uint()), Manual: r.bool(),
+			Name: r.string(), First: r.snapshot(), Images: list(r, r.image),
+		}
 	default:
 		return nil
 	}
 }
 
+// scheduleSettings reads the array of a schedule's settings. Optional ones that it lacks stay zero.
 func (r *reader) scheduleSettings() ScheduleSettings {
 	fields := r.array()
 	if r.err == nil && fields < scheduleSettingsFields {
 		r.fail("a schedule has too few settings")
 	}
-	s := ScheduleSettings{r.uint32("an interval"), r.string(), r.string(), r.keepCounts(), r.bool(), BackupSettings{r.string(), r.uint(), r.keepCounts(), 0, 0, 0}}
+	s := ScheduleSettings{
+		EverySeconds: r.uint32("an interval"),
+		Cron:         r.string(),
+		TimeZone:     r.string(),
+		KeepCounts:   r.keepCounts(),
+		Freeze:       r.bool(),
+		Backup:       BackupSettings{Repo: r.string(), Bandwidth: r.uint(), KeepCounts: r.keepCounts()},
+	}
 	for _, optional := range []*uint32{&s.Backup.VerifySeconds, &s.Backup.ContinuousSeconds, &s.Backup.ContinuousKeepSeconds} {
 		if fields > scheduleSettingsFields {
 			*optional = r.uint32("an interval")
 			fields--
 		}
 	}
-	for range fields - scheduleSettingsFields {
+	for range fields - scheduleSettingsFields { // those of a later release
 		r.skip()
 	}
 	return s
@@ -167,7 +196,7 @@ func (r *reader) scheduleSettings() ScheduleSettings {
 
 func (r *reader) keepCounts() KeepCounts {
 	count := func() uint32 { return r.uint32("a count to keep") }
-	return KeepCounts{count(), count(), count(), count(), count()}
+	return KeepCounts{Last: count(), Hourly: count(), Daily: count(), Weekly: count(), Monthly: count()}
 }
 
 // TreeScheduleSet records a schedule for every directory at and below a path that is primary at this site, including

@@ -78,8 +78,8 @@ type SequencedFact struct {
 	Fact     Fact
 }
 
-// Expand yields the facts of a [StreamSnapshot], or else the fact itself. That is all that a reader needs whose facts
-// no snapshot leaves out unless a newer one replaces them.
+// Expand yields the facts of a [StreamSnapshot], or else the fact itself. That suffices for a reader if snapshots leave
+// out its facts only where a newer fact replaces them.
 func Expand(seq uint64, fact Fact) iter.Seq2[uint64, Fact] {
 	return func(yield func(uint64, Fact) bool) {
 		snapshot, ok := fact.(*StreamSnapshot)
@@ -108,14 +108,15 @@ const partBytes = 256 << 10
 func SplitSnapshot(stream string, begun uint64, facts []KeptFact) ([]*StreamSnapshotPart, *StreamSnapshotEnded) {
 	var parts []*StreamSnapshotPart
 	end := &StreamSnapshotEnded{Stream: stream, Begun: begun, Facts: uint64(len(facts))}
-	for room := 0; len(facts) > 0; facts = facts[1:] {
-		size := len(facts[0].Data)
+	room := 0 // bytes left in the last part
+	for _, fact := range facts {
+		size := len(fact.Data)
 		if len(parts) == 0 || size > room {
 			parts = append(parts, &StreamSnapshotPart{Stream: stream, Begun: begun, Number: len(parts)})
 			room = partBytes
 		}
 		part := parts[len(parts)-1]
-		part.Facts = append(part.Facts, facts[0])
+		part.Facts = append(part.Facts, fact)
 		room -= size
 		end.Bytes += uint64(size)
 	}

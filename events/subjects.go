@@ -85,8 +85,11 @@ func JournalStream(name DirectoryName, id DirectoryID) string {
 	return journalPrefix + directoryInStream(name, id)
 }
 
+// directoryInStream returns the part of a stream's name that identifies a directory: POOL_PATH_ID. It uses the
+// [FirstPath], so that a renamed directory keeps its streams.
 func directoryInStream(name DirectoryName, id DirectoryID) string {
-	path := strings.ReplaceAll(strings.TrimPrefix(FirstPath(name.Path, id), "/"), "/", "_")
+	path := strings.TrimPrefix(FirstPath(name.Path, id), "/")
+	path = strings.ReplaceAll(path, "/", "_")
 	return shorten(Token(name.Pool)) + "_" + shorten(Token(path)) + "_" + string(id)
 }
 

@@ -61,14 +61,14 @@ func appendUint(b []byte, v uint64) []byte {
 
 func appendArray(b []byte, n int) []byte {
 	if n < 16 {
-		return append(b, 0x90|byte(n))
+		return append(b, 0x90|byte(n)) // fixarray
 	}
 	return binary.BigEndian.AppendUint32(append(b, mpArray32), uint32(n))
 }
 
 func appendString(b []byte, s string) []byte {
 	if len(s) < 32 {
-		b = append(b, 0xa0|byte(len(s)))
+		b = append(b, 0xa0|byte(len(s))) // fixstr
 	} else {
 		b = binary.BigEndian.AppendUint16(append(b, mpStr16), uint16(len(s)))
 	}
@@ -87,6 +87,7 @@ type reader struct {
 	err error
 }
 
+// fail records that the input is corrupt, unless there is an error already, and drops the rest of the input.
 func (r *reader) fail(what string) {
 	if r.err == nil {
 		r.err = fmt.Errorf("%w: %s", ErrCorrupt, what)
@@ -94,6 +95,7 @@ func (r *reader) fail(what string) {
 	r.b = nil
 }
 
+// take consumes n bytes. The result aliases the message, and is nil after an error.
 func (r *reader) take(n uint64) []byte {
 	if r.err != nil || n > uint64(len(r.b)) {
 		r.fail("it ends too early")
@@ -125,10 +127,10 @@ func (r *reader) uint() uint64 {
 	switch {
 	case r.err != nil:
 		return 0
-	case c < 0x80:
+	case c < 0x80: // positive fixint
 		return uint64(c)
 	case c >= mpUint8 && c <= mpUint64:
-		return r.bigEndian(1 << (c - mpUint8))
+		return r.bigEndian(1 << (c - mpUint8)) // 1, 2, 4 or 8 bytes
 	}
 	r.fail("a number was expected")
 	return 0
@@ -152,9 +154,9 @@ func (r *reader) array() int {
 	switch {
 	case r.err != nil:
 		return 0
-	case c >= 0x90 && c <= 0x9f:
+	case c >= 0x90 && c <= 0x9f: // fixarray
 		n = uint64(c & 0x0f)
-	case c == 0xdc:
+	case c == 0xdc: // array 16
 		n = r.bigEndian(2)
 	case c == mpArray32:
 		n = r.bigEndian(4)
@@ -174,7 +176,7 @@ func (r *reader) string() string {
 	switch {
 	case r.err != nil:
 		return ""
-	case c >= 0xa0 && c <= 0xbf:
+	case c >= 0xa0 && c <= 0xbf: // fixstr
 		return string(r.take(uint64(c & 0x1f)))
 	case c == mpStr8:
 		return string(r.take(r.bigEndian(1)))
@@ -286,32 +288,33 @@ type shape struct {
 	refused     bool
 }
 
+// shapeOf returns the shape of the value that begins with a type byte. The comments have msgpack's names of the types.
 func shapeOf(c byte) shape {
 	switch {
-	case c < 0x80, c >= 0xe0, c == 0xc0, c == 0xc2, c == 0xc3:
+	case c < 0x80, c >= 0xe0, c == 0xc0, c == 0xc2, c == 0xc3: // fixints, nil, false, true
 		return shape{}
-	case c <= 0x8f:
+	case c <= 0x8f: // fixmap
 		return shape{fixed: uint64(c & 0x0f), values: 2}
-	case c <= 0x9f:
+	case c <= 0x9f: // fixarray
 		return shape{fixed: uint64(c & 0x0f), values: 1}
-	case c <= 0xbf:
+	case c <= 0xbf: // fixstr
 		return shape{fixed: uint64(c & 0x1f)}
-	case c >= 0xc4 && c <= 0xc6:
+	case c >= 0xc4 && c <= 0xc6: // bin 8, 16, 32
 		return shape{lengthBytes: 1 << (c - 0xc4)}
-	case c == 0xca, c == 0xcb:
+	case c == 0xca, c == 0xcb: // float 32, 64
 		return shape{fixed: 4 << (c - 0xca)}
-	case c >= 0xcc && c <= 0xcf:
+	case c >= 0xcc && c <= 0xcf: // uint 8 to 64
 		return shape{fixed: 1 << (c - 0xcc)}
-	case c >= 0xd0 && c <= 0xd3:
+	case c >= 0xd0 && c <= 0xd3: // int 8 to 64
 		return shape{fixed: 1 << (c - 0xd0)}
-	case c >= 0xd9 && c <= 0xdb:
+	case c >= 0xd9 && c <= 0xdb: // str 8, 16, 32
 		return shape{lengthBytes: 1 << (c - 0xd9)}
-	case c == 0xdc, c == 0xdd:
+	case c == 0xdc, c == 0xdd: // array 16, 32
 		return shape{lengthBytes: 2 << (c - 0xdc), values: 1}
-	case c == 0xde, c == 0xdf:
+	case c == 0xde, c == 0xdf: // map 16, 32
 		return shape{lengthBytes: 2 << (c - 0xde), values: 2}
 	}
-	return shape{refused: true}
+	return shape{refused: true} // the extension types, and the unused 0xc1
 }
 
 // skipValue returns the bytes after the first value of b.
@@ -330,10 +333,10 @@ func skipValue(b []byte, depth int) ([]byte, error) {
 	if len(b) < s.lengthBytes {
 		return nil, corrupt("it ends too early")
 	}
-	n := s.fixed
-	var wide [8]byte
+
+	var wide [8]byte // the length field, widened to 64 bits
 	copy(wide[8-s.lengthBytes:], b[:s.lengthBytes])
-	n += binary.BigEndian.Uint64(wide[:])
+	n := s.fixed + binary.BigEndian.Uint64(wide[:])
 	b = b[s.lengthBytes:]
 	if n > uint64(len(b)) {
 		return nil, corrupt("a length exceeds the message")
