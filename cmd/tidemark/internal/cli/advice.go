@@ -19,10 +19,10 @@ import (
 
 // advice completes the commands that a site's answers quote, so that they work when they are pasted.
 //
-// A command for this site gets what has reached it. A command for another site gets a stored context of that site. If
-// there is none, it keeps that site's address where the variables or flags of this command may serve there too: scripts
-// run it with one TIDEMARK_CREDS for all sites. Otherwise it gets --only-at, which works at that site and is refused at
-// every other.
+// A command for this site gets the flags with which this command has reached the site. A command for another site gets a
+// stored context of that site. Without such a context, it keeps that site's address if this command's key may work there
+// too, as when a script uses one TIDEMARK_CREDS for all sites. Otherwise it gets --only-at, which works at that site and
+// is refused at every other.
 type advice struct {
 	cli  *cli
 	root *cobra.Command
@@ -44,15 +44,20 @@ func (a *advice) redirect(ctx context.Context, text string) string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return hints.Redirect(text, func(command string, at hints.Place) string {
-		if !slices.ContainsFunc(a.root.Commands(), func(cmd *cobra.Command) bool { return cmd.Name() == command }) {
+		exists := slices.ContainsFunc(a.root.Commands(), func(cmd *cobra.Command) bool { return cmd.Name() == command })
+		if !exists {
 			return ""
 		}
-		if at == (hints.Place{}) || at.URL == redact.URL(to.URL()) || a.sites(ctx, to).here.IsHere(at) {
-			if !isOperator(to) && (command == "failover" || command == "failback") && a.cli.isLocal(ctx, to) {
+
+		forThisSite := at == (hints.Place{}) || at.URL == redact.URL(to.URL())
+		if forThisSite || a.sites(ctx, to).here.IsHere(at) {
+			movesRole := command == "failover" || command == "failback"
+			if !isOperator(to) && movesRole && a.cli.isLocal(ctx, to) {
 				return a.flagsOf(ctx, a.cli.localTarget())
 			}
 			return a.flagsOf(ctx, to)
 		}
+
 		flags, onlyAt := a.sites(ctx, to).flagsFor(at)
 		if onlyAt != "" && !slices.Contains(a.elsewhere, onlyAt) {
 			a.elsewhere = append(a.elsewhere, onlyAt)
@@ -127,31 +132,37 @@ type knownSites struct {
 
 // lookUpSites asks the site for its peers, on a connection of its own: the command's may be closed already.
 func (c *cli) lookUpSites(ctx context.Context, to contexts.Context) *knownSites {
-	known := &knownSites{ownKey: to.Name != "" && to.Creds+to.CA != ""}
+	hasKeyOrCA := to.Creds != "" || to.CA != ""
+	known := &knownSites{ownKey: to.Name != "" && hasKeyOrCA}
 	s := c.client()
 	defer s.Close()
 	if here, err := s.Outline(ctx); err == nil { // else commands keep the address that they have
 		endpoint := here.Site.Endpoint
-		known.here, known.ownKey = here, known.ownKey || endpoint.Authority != "" || (endpoint.Auth && to.Creds == "")
+		known.here = here
+		if endpoint.Authority != "" || (endpoint.Auth && to.Creds == "") {
+			known.ownKey = true
+		}
 	}
 	known.stored = contexts.UserStore().Readable()
 	return known
 }
 
-// flagsFor returns the flags of a command for another site, or "" if it keeps its own. If the command has to be run at
-// that site, onlyAt names it.
+// flagsFor returns the flags with which a quoted command reaches another site, or "" if the command keeps the flags that
+// it has. If the command has to be run at that site, onlyAt names the site.
 func (k *knownSites) flagsFor(at hints.Place) (flags, onlyAt string) {
 	p, ok := k.here.PeerAt(at)
 	if !ok {
 		return "", at.Site
 	}
 	for _, c := range k.stored {
-		same := c.SiteUUID == p.Peer.Peer || (c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL))
-		if same && (c.Role == "" || c.Role == grants.RoleOperator) { // other keys may not repair anything
+		sameSite := c.SiteUUID == p.Peer.Peer || (c.SiteUUID == "" && overview.ShareAddress(c.URL(), p.URL))
+		mayRepair := c.Role == "" || c.Role == grants.RoleOperator
+		if sameSite && mayRepair {
 			return hints.Words("--"+contextFlag, c.Name), ""
 		}
 	}
-	if at.URL != "" && !k.ownKey && !p.OwnAuthority {
+	keyMayWorkThere := !k.ownKey && !p.OwnAuthority
+	if at.URL != "" && keyMayWorkThere {
 		return "", ""
 	}
 	onlyAt = k.here.NameOf(p.Site, p.Peer.Peer)

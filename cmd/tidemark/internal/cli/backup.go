@@ -48,11 +48,12 @@ func repoCommand(c *cli, cmd *cobra.Command, run func(ctx context.Context, r rep
 		if err := events.CheckName(*name); err != nil {
 			return fault.New(fault.Usage, "say which repository is meant: --repo NAME, with the name from `serve --backup-repo NAME=FILE`")
 		}
-		return run(ctx, repoClient{s, c, *name}, args)
+		return run(ctx, repoClient{Client: s, cli: c, name: *name}, args)
 	})
 	return cmd
 }
 
+// repo returns the target for requests about the repository. --timeout bounds the time between its progress reports.
 func (r repoClient) repo() api.Target { return api.Watch(r.Repo(r.name), r.cli.timeout, nil) }
 
 func bandwidthFlag(cmd *cobra.Command, bandwidth *uint64) {
@@ -123,6 +124,7 @@ With --wait the command prints the backup, and fails if the job does.`,
 		if err := events.CheckName(snapshot); named && err != nil {
 			return fault.New(fault.Usage, "snapshot: %w", err)
 		}
+
 		request.Repo = r.name
 		request.Snapshot = snapshot
 		if request.Freeze {
@@ -150,7 +152,9 @@ With --wait the command prints the backup, and fails if the job does.`,
 }
 
 // runRepoJob starts a backup or a restore at the host of a directory, and perhaps waits for its end.
-func runRepoJob[Body any](ctx context.Context, r repoClient, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body, wait bool) (api.Job, error) {
+func runRepoJob[Body any](
+	ctx context.Context, r repoClient, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body, wait bool,
+) (api.Job, error) {
 	reqCtx, cancel := context.WithTimeout(ctx, r.cli.timeout)
 	defer cancel()
 	d, err := r.Resolve(reqCtx, name)
@@ -238,7 +242,8 @@ with 1 if there are any. It also passes over a lost segment of a continuous back
 		if err != nil {
 			return err
 		}
-		request.Repo, request.ID = r.name, strings.TrimSpace(args[0])
+		request.Repo = r.name
+		request.ID = strings.TrimSpace(args[0])
 		if err := r.prepareRestore(ctx, request, name); err != nil {
 			return err
 		}
@@ -247,7 +252,8 @@ with 1 if there are any. It also passes over a lost segment of a continuous back
 		case rpc.IsUnknownField(err):
 			return fault.New(fault.Busy, "directory %s is hosted by a release without --salvage: upgrade its node", name)
 		case job.Backup != nil && job.Backup.LostBytes > 0:
-			return cmp.Or(c.Show(job, func(t *term.Table) { lostRows(t, *job.Backup) }), err)
+			showErr := c.Show(job, func(t *term.Table) { lostRows(t, *job.Backup) })
+			return cmp.Or(showErr, err)
 		case err != nil:
 			return err
 		}
@@ -266,20 +272,29 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 	if !repo.IsID(request.ID) {
 		return fault.New(fault.NotFound, "there is no backup %.60q: `%s` shows the IDs", request.ID, hints.Command("backup", "list", "--repo", r.name))
 	}
+
+	// Find the backup.
 	found, err := api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID})
 	if fault.CodeOf(err) == fault.Corrupt && repo.LostSegment(err.Error()) != "" {
 		if !request.Salvage {
 			err = fmt.Errorf("%w; add --salvage to restore all that is readable", err)
-		} else if found, err = api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID, Salvage: true}); rpc.IsUnknownField(err) {
-			return fault.New(fault.Busy, "the nodes with repository %s run a release that cannot salvage past a lost index: upgrade them", r.name)
+		} else {
+			found, err = api.RepoList.At(r.name).Call(ctx, r.repo(), api.BackupListRequest{ID: request.ID, Salvage: true})
+			if rpc.IsUnknownField(err) {
+				return fault.New(fault.Busy, "the nodes with repository %s run a release that cannot salvage past a lost index: upgrade them", r.name)
+			}
 		}
 	}
-	if fault.CodeOf(err) == fault.Corrupt { // its head is damaged, which a list does not record
-		_ = api.RepoVerify.At(r.name).Do(ctx, r.repo(), api.BackupVerifyRequest{IDs: []string{request.ID}}) // err says it all
+	if fault.CodeOf(err) == fault.Corrupt {
+		// The backup's head is damaged. A list does not record that in the repository, but a verification does. Its result
+		// adds nothing to err.
+		_ = api.RepoVerify.At(r.name).Do(ctx, r.repo(), api.BackupVerifyRequest{IDs: []string{request.ID}})
 	}
 	if err != nil {
 		return err
 	}
+
+	// Check that it has the image of --image.
 	var images []string
 	for _, b := range found {
 		if request.Image == "" {
@@ -294,6 +309,8 @@ func (r repoClient) prepareRestore(ctx context.Context, request api.BackupRestor
 	if request.Image != "" && !slices.Contains(images, request.Image) {
 		return fault.New(fault.NotFound, "backup %s has no image %q; it has %.300s", request.ID, request.Image, strings.Join(images, ", "))
 	}
+
+	// Create the directory, and first its pool if that is missing.
 	ctx, cancel := context.WithTimeout(ctx, r.cli.timeout)
 	defer cancel()
 	if err := r.EnsureDirectory(ctx, name); fault.CodeOf(err) != fault.NotFound {
@@ -319,15 +336,17 @@ The node goes on if this command is interrupted, and reports damage as an event.
 		request.IDs = args
 		bar := c.Progress()
 		bar.Begin("verifying repository " + r.name)
-		result, err := api.RepoVerify.At(r.name).Call(ctx, api.Watch(r.Client.Repo(r.name), c.timeout, func(p rpc.Progress) {
+		showProgress := func(p rpc.Progress) {
 			if p.BytesTotal > 0 {
 				bar.Update(p.Bytes, p.BytesTotal)
 			}
-		}), request)
+		}
+		result, err := api.RepoVerify.At(r.name).Call(ctx, api.Watch(r.Client.Repo(r.name), c.timeout, showProgress), request)
 		bar.End()
 		if err != nil {
 			return err
 		}
+
 		err = c.Show(result, func(t *term.Table) {
 			for _, d := range result.Damaged {
 				t.Line(d.ID + " is damaged: " + term.OneLine(d.Cause))
@@ -340,6 +359,7 @@ The node goes on if this command is interrupted, and reports damage as an event.
 		if err != nil || len(result.Damaged) == 0 {
 			return err
 		}
+
 		if result.Archived {
 			return fault.New(fault.Corrupt, "repository %s has backups whose objects are %w", r.name, repo.ErrArchived)
 		}

@@ -14,8 +14,9 @@ import (
 // advisedMax bounds the backups that one piece of advice deals with. The next verification names the others.
 const advisedMax = 20
 
-// damageAdvice says what to do about some of all the backups in a repository. A directory first needs a whole backup
-// again. What that has not repaired, such as a segment, no further one will.
+// damageAdvice says what to do about damaged backups. all lists every backup of the repository. The first step is a new
+// backup of each directory that has no whole one after the damaged one. Damage that remains after a new backup, such as
+// a lost segment, is not repaired by a further one.
 func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Backup) string {
 	ids := lists.Map(damaged[:min(len(damaged), advisedMax)], func(d api.DamagedBackup) string { return d.ID })
 	var creates []string
@@ -24,8 +25,10 @@ func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Back
 			creates = append(creates, hints.Command("backup", "create", b.Directory, "--repo", repository, "--wait"))
 		}
 	}
+
+	remove := hints.Command(slices.Concat([]string{"backup", "remove"}, ids, []string{"--repo", repository})...)
 	choices := "put the lost objects back, or save what is left with `backup restore --salvage` unless a head is lost, or give those backups up, " +
-		"a base with all its moments: `" + hints.Command(slices.Concat([]string{"backup", "remove"}, ids, []string{"--repo", repository})...) + "`"
+		"a base with all its moments: `" + remove + "`"
 	ofUnknownDirectory := func(b api.Backup) bool { return slices.Contains(ids, b.ID) && b.Directory == "" }
 	switch {
 	case len(creates) == 0 && slices.ContainsFunc(all, ofUnknownDirectory):
@@ -39,12 +42,14 @@ func damageAdvice(repository string, damaged []api.DamagedBackup, all []api.Back
 	return "first make a new backup, which may repair them too: `" + strings.Join(steps, " && ") + "`; if no site can make one, " + choices
 }
 
+// hasWholeSuccessor reports whether old's directory has another backup that is complete, undamaged and at least as new.
 func hasWholeSuccessor(old api.Backup, all []api.Backup) bool {
 	return slices.ContainsFunc(all, func(b api.Backup) bool {
 		later := b.Time >= old.Time
 		if max(b.Time, old.Time).Time().After(time.Now()) { // a clock was wrong
 			later = b.Position >= old.Position
 		}
-		return later && b.ID != old.ID && b.Directory == old.Directory && b.State == string(repo.Complete) && b.Damage == ""
+		whole := b.State == string(repo.Complete) && b.Damage == ""
+		return later && whole && b.ID != old.ID && b.Directory == old.Directory
 	})
 }

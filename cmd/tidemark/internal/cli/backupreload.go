@@ -53,10 +53,11 @@ A node also looks on SIGHUP, and when it is asked for a name that it does not kn
 	}
 }
 
-// backupRepos returns the values that --backup-repo would have after a restart, as far as they are known despite the error.
+// backupRepos returns the values that --backup-repo would have after a restart. A flag or a variable overrides the
+// configuration file, which is read again. After an error it still returns the values that it knows.
 func (s *settings) backupRepos() ([]string, error) {
 	const key = "backup-repo"
-	var fixed []string
+	var fixed []string // from the flag or the environment
 	source := s.origins[key].Source
 	if source == config.FromFlag || source == config.FromEnvironment {
 		fixed, _ = s.flags.GetStringArray(key) // serve has that flag
@@ -64,6 +65,7 @@ func (s *settings) backupRepos() ([]string, error) {
 	if s.file == "" {
 		return fixed, nil
 	}
+
 	flags := settable(scratchServe())
 	file, err := configfile.Read(s.file)
 	if err == nil {
@@ -72,6 +74,7 @@ func (s *settings) backupRepos() ([]string, error) {
 	if err != nil {
 		return fixed, server.ConfigError{File: s.file, Err: err}
 	}
+
 	inFile, err := flags.GetStringArray(key)
 	if fixed == nil {
 		return inFile, err

@@ -65,6 +65,7 @@ func (s *scopeRestore) addTo(cmd *cobra.Command) {
 	}
 }
 
+// parse sets the options from --at and from the arguments SCOPE [NEWPOOL].
 func (s *scopeRestore) parse(args []string) (err error) {
 	if s.Until, err = flagvalue.ParseBackupMoment(s.at); err != nil {
 		return fmt.Errorf("--at %.80q: %w", s.at, err)
@@ -72,16 +73,22 @@ func (s *scopeRestore) parse(args []string) (err error) {
 	if len(args) < 1 || len(args) > 2 || repo.IsID(args[0]) {
 		return fault.New(fault.Usage, "with --at, name a pool, a tree or a directory, and perhaps a new pool, but no ID")
 	}
+
 	scope, err := admin.ParsePoolScope(args[0])
-	s.Scope, s.Tree, s.Pool, s.From = scope.DirectoryName, scope.Tree, scope.Pool, strings.TrimSpace(s.From)
+	s.Scope = scope.DirectoryName
+	s.Tree = scope.Tree
+	s.Pool = scope.Pool
+	s.From = strings.TrimSpace(s.From)
 	if err != nil || len(args) == 1 {
 		return err
 	}
+
 	pool, err := admin.ParsePool(args[1])
 	s.Pool = pool.Pool
 	return err
 }
 
+// run plans and starts the restores, and shows their states. With wait it first waits for them to end.
 func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, wait bool) error {
 	c := r.cli
 	s.Repo = r.name
@@ -92,8 +99,11 @@ func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, 
 		return err
 	}
 	c.Warn(restore.Warnings...)
+
 	err = restore.Start(ctx)
-	if running := len(restore.In(admin.RestoreRunning)); err == nil && running > 0 && wait && !s.DryRun {
+	running := len(restore.In(admin.RestoreRunning))
+	mustWait := wait && running > 0 && !s.DryRun
+	if err == nil && mustWait {
 		bar := c.Progress()
 		bar.Begin("restoring " + quantity.Count(running, "directory", "directories"))
 		err = restore.Wait(ctx, bar.Update)
@@ -105,13 +115,15 @@ func (s *scopeRestore) run(ctx context.Context, r repoClient, bandwidth uint64, 
 	if len(restore.In(admin.RestoreRunning)) > 0 {
 		c.Infof("the site goes on restoring: the same command with --wait follows that")
 	}
-	if err = cmp.Or(err, restore.Err()); err != nil || !s.DryRun {
+	err = cmp.Or(err, restore.Err())
+	if err != nil || !s.DryRun {
 		return err
 	}
 	return checkRestoreFits(ctx, r, append(restore.In(admin.RestorePlanned), restore.In(admin.RestoreRunning)...))
 }
 
-// checkRestoreFits is for dry runs. A real run is not refused, so that it restores what fits.
+// checkRestoreFits fails if the site lacks the space, the quorum or the nodes for the planned restores. Only a dry run
+// calls it: a real run is not refused, so that it restores what fits.
 func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.DirectoryRestore) error {
 	ctx, cancel := context.WithTimeout(ctx, r.cli.timeout)
 	defer cancel()
@@ -124,9 +136,14 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 		return err
 	}
 	disks := overview.FetchReports(ctx, b.Conn(), site.Instances, false).Disks
-	if err := checkRoom(planned, disks); err != nil || len(planned) == 0 || b.Conn().ConnectedClusterName() == "" {
+	if err := checkRoom(planned, disks); err != nil {
 		return err
 	}
+	if len(planned) == 0 || b.Conn().ConnectedClusterName() == "" {
+		return nil
+	}
+
+	// A cluster also needs a quorum, and enough nodes for the journals of the restores that have not started.
 	if site.NoQuorum {
 		return fault.New(fault.NoQuorum, "this site has no quorum, so it can restore nothing: see `%s`", hints.Command("status"))
 	}
@@ -142,20 +159,23 @@ func checkRestoreFits(ctx context.Context, r repoClient, planned []*admin.Direct
 // checkNodesHaveRoom fails if full disks leave a cluster too few nodes for a new journal.
 func checkNodesHaveRoom(disks map[string]api.Disk) error {
 	const copies = 3 // the fewest of a replicated journal
-	full := slices.DeleteFunc(slices.Sorted(maps.Keys(disks)), func(node string) bool { return disks[node].FreeBytes > disks[node].ReserveBytes })
+	hasRoom := func(node string) bool { return disks[node].FreeBytes > disks[node].ReserveBytes }
+	full := slices.DeleteFunc(slices.Sorted(maps.Keys(disks)), hasRoom)
 	if len(full) > 0 && len(disks)-len(full) < copies {
 		return fault.New(fault.NoSpace, "a new journal needs %d nodes with room, and the disk of %s is full: see `%s`", copies, full[0], hints.Command("df"))
 	}
 	return nil
 }
 
+// checkRoom fails if the planned restores need more space than the site's disks have together.
 func checkRoom(planned []*admin.DirectoryRestore, disks map[string]api.Disk) error {
 	var needed, room uint64
 	for _, d := range planned {
 		needed += max(d.BytesToAdd(), 1) // an empty directory needs space too
 	}
 	for _, d := range disks {
-		room += d.FreeBytes - min(d.FreeBytes, d.ReserveBytes*3/2) // where background work stops
+		kept := d.ReserveBytes * 3 / 2 // background work stops at this much free space
+		room += d.FreeBytes - min(d.FreeBytes, kept)
 	}
 	if len(disks) > 0 && needed > room {
 		return fault.New(fault.NoSpace, "the data to restore take up to %s, and this site has room for %s: free space, or restore fewer directories",
@@ -167,7 +187,8 @@ func checkRoom(planned []*admin.DirectoryRestore, disks map[string]api.Disk) err
 // notedAgeMin is the age from which the row of a restore says how old its backup is.
 const notedAgeMin = 10 * time.Minute
 
-// restoreNotes has the age, because no backup records that its directory was removed later.
+// restoreNotes returns the notes of a backup, with its age if it is old. The age matters because no backup records that
+// its directory was removed later.
 func restoreNotes(b api.Backup) string {
 	notes := backupNotes(b)
 	if age := time.Since(b.Time.Time()); age >= notedAgeMin {
@@ -180,7 +201,8 @@ func restoreRows(t *term.Table, r *admin.Restore) {
 	t.Row("DIRECTORY", "STATE", "BACKUP", "TIME", "DATA", "SITE", "NOTES")
 	for _, d := range r.Directories {
 		b := d.Backup.Backup
-		t.Row(d.Directory, strings.ReplaceAll(string(d.State), "_", " "), b.ID, b.Time.Time().Format(time.RFC3339), quantity.Size(b.Bytes), b.Site, restoreNotes(b))
+		state := strings.ReplaceAll(string(d.State), "_", " ")
+		t.Row(d.Directory, state, b.ID, b.Time.Time().Format(time.RFC3339), quantity.Size(b.Bytes), b.Site, restoreNotes(b))
 	}
 	for _, out := range r.LeftOut {
 		t.Row(cmp.Or(out.Directory, "(unknown)"), "left out", out.Damaged, "", "", "", out.Reason)

@@ -14,7 +14,8 @@ import (
 
 const versionedNote = "the bucket is versioned, so deleting frees no space: a lifecycle rule must expire its noncurrent versions and delete markers"
 
-// backupRows has SITE and NOTES last, because scripts count the columns before them.
+// backupRows prints a table of backups, with the column STATE only if states is set. SITE and NOTES come last, because
+// scripts count the columns before them.
 func backupRows(t *term.Table, states bool, backups ...api.Backup) {
 	const stateColumn = 7
 	row := func(cells ...any) {
@@ -27,11 +28,11 @@ func backupRows(t *term.Table, states bool, backups ...api.Backup) {
 	for _, b := range backups {
 		data := quantity.Size(b.Bytes)
 		added := quantity.Size(b.StoredBytes)
-		if b.Base != "" && b.Base != b.ID { // a listing does not tell
+		if b.Base != "" && b.Base != b.ID { // a listing has no sizes for a moment of a continuous backup
 			data = ""
 			added = ""
 		}
-		if b.State != string(repo.Complete) && b.Bytes == 0 { // it is not known
+		if b.State != string(repo.Complete) && b.Bytes == 0 { // the size is not known
 			data = ""
 		}
 		row(b.ID, b.Directory, b.Time.Time().Format(time.RFC3339), b.Position, data, added, b.Label, b.State, b.Site, backupNotes(b))

@@ -243,7 +243,7 @@ func (c *cli) newCompare() *cobra.Command {
 // the context, and SIGPIPE is discarded.
 func untilHangUp(ctx context.Context) (context.Context, func()) {
 	stop := func() {}
-	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores the signal
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 	}
 	broken := make(chan os.Signal, 1)
@@ -262,10 +262,12 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []demo.Column, err 
 	if err := cfg.checkRounds(); err != nil {
 		return plan, nil, err
 	}
-	plan = compare.Plan{Rounds: cfg.rounds, Duration: cfg.duration, Size: uint64(cfg.size - cfg.size%compare.LargeBlock)}
+	size := cfg.size - cfg.size%compare.LargeBlock // whole blocks
+	plan = compare.Plan{Rounds: cfg.rounds, Duration: cfg.duration, Size: uint64(size)}
 	if plan.Loads, err = compare.Choose(cfg.rows); err != nil {
 		return plan, nil, fmt.Errorf("--rows: %w", err)
 	}
+
 	version := "tidemark " + server.Version().Version
 	products = []demo.Column{{Name: "tidemark", Version: version, Flags: []string{}}}
 	for i, with := range cfg.with {
@@ -287,7 +289,8 @@ func (cfg compareConfig) addBuilds(ctx context.Context, timeout time.Duration, p
 		if err != nil {
 			return nil, fault.New(fault.Usage, "--build %q: %w", file, err)
 		}
-		products = append(products, demo.Column{Name: fmt.Sprintf("tidemark-%d", len(products)+1), Version: version, Flags: []string{}, Build: path})
+		name := fmt.Sprintf("tidemark-%d", len(products)+1)
+		products = append(products, demo.Column{Name: name, Version: version, Flags: []string{}, Build: path})
 	}
 	return products, nil
 }

@@ -180,7 +180,9 @@ func (c *cli) register(flags *pflag.FlagSet) {
 	flags.StringVarP(&c.Format, "output", "o", term.FormatTable, "how to print results: table or json")
 	flagvalue.DurationVar(flags, &c.timeout, "timeout", defaultTimeout, "how long to wait for answers")
 	flags.BoolVar(&c.NoProgress, "no-progress", false, "do not show the progress of long work")
-	c.natsURL, c.creds, c.natsCA = envOr("TIDEMARK_NATS_URL", admin.DefaultURL), envOr("TIDEMARK_CREDS", ""), envOr("TIDEMARK_NATS_CA", "")
+	c.natsURL = envOr("TIDEMARK_NATS_URL", admin.DefaultURL)
+	c.creds = envOr("TIDEMARK_CREDS", "")
+	c.natsCA = envOr("TIDEMARK_NATS_CA", "")
 	flags.Lookup("nats-url").DefValue = redact.URL(c.natsURL) // the help shows it
 }
 
@@ -313,7 +315,9 @@ func takes(least, most int) cobra.PositionalArgs {
 func (c *cli) clientConfig() admin.Config {
 	to, err := c.target()
 	cfg := c.configOf(to)
-	cfg.OnlyAt, cfg.Err, cfg.Unselected = c.site.onlyAt, err, c.unselected()
+	cfg.OnlyAt = c.site.onlyAt
+	cfg.Err = err
+	cfg.Unselected = c.unselected()
 	return cfg
 }
 
@@ -330,6 +334,7 @@ func (c *cli) configOf(to contexts.Context) admin.Config {
 
 func (c *cli) clientOf(to contexts.Context) *admin.Client { return admin.New(c.configOf(to)) }
 
+// client returns a client for the command's site. The commands for the directories of a tree borrow the tree's client.
 func (c *cli) client() *admin.Client {
 	if c.member != nil {
 		return c.member.run.site.Borrow()
@@ -376,22 +381,28 @@ func (c *cli) runUntilDenied(ctx context.Context, command func(context.Context) 
 	var denials rpc.Denials
 	ctx, cancel := context.WithCancelCause(denials.Watch(ctx))
 	defer cancel(nil)
-	c.natsOptions = []nats.Option{nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+	onError := func(_ *nats.Conn, _ *nats.Subscription, err error) {
 		if !errors.Is(err, nats.ErrPermissionViolation) {
 			return
 		}
 		detail := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
 		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key, "+
 			"or --context to a context from `access invite operator`; root at the site's host needs no context", c.keyName(), detail)
-		if subject, _ := jsfile.DeniedSubject(err); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
+		subject, _ := jsfile.DeniedSubject(err)
+		isAPIRequest := strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">"))
+		if isAPIRequest {
 			denials.Deny(subject, denied)
 		} else {
 			cancel(denied)
 		}
-	})}
+	}
+	c.natsOptions = []nats.Option{nats.ErrorHandler(onError)}
+
 	err := command(ctx)
+	cause := context.Cause(ctx)
 	// A command that follows a stream returns nil when its context ends.
-	if cause := context.Cause(ctx); fault.CodeOf(cause) == fault.Denied && (err == nil || errors.Is(err, context.Canceled)) {
+	noOwnError := err == nil || errors.Is(err, context.Canceled)
+	if fault.CodeOf(cause) == fault.Denied && noOwnError {
 		return cause
 	}
 	return err

@@ -137,6 +137,8 @@ connects again, nothing tells it of the loss.`,
 			if fault.CodeOf(err) != fault.NotFound || which != "" || parseErr != nil {
 				return err
 			}
+
+			// There is no such directory, so the argument may name an image.
 			switch imageErr := api.ClientClearImage.Do(ctx, s.HostOf(image.DirectoryName), api.ImageRequest{Image: image.Image}); {
 			case fault.CodeOf(imageErr) == fault.NotFound:
 				return fault.New(fault.NotFound, "%w; nor is there such an image", err)
@@ -224,7 +226,9 @@ clients send those writes again. A client may have read data that stays lost. Wi
 	}
 	f := cmd.Flags()
 	f.Var(optional(&r.Lenient, "mode", parseReads), "reads", "strict or lenient (initially strict)")
-	f.VarPF(optional(&r.CommitOnSharing, "bool", parseBool), "commit-on-sharing", "", "make one client's write safe before another client reads or overwrites the same object").NoOptDefVal = "true"
+	commitOnSharing := f.VarPF(optional(&r.CommitOnSharing, "bool", parseBool), "commit-on-sharing", "",
+		"make one client's write safe before another client reads or overwrites the same object")
+	commitOnSharing.NoOptDefVal = "true"
 	f.Var(optional(&r.Window, "duration", quantity.ParseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (initially 15s)")
 	f.Var(optional(&r.KeepFor, "duration", quantity.ParseDuration), "keep-for", "how long a client may be away before it is stale (initially 7d)")
 	f.Var(optional(&r.KeepMost, "int", parseClientCount), "keep-most", "how many clients that are away are kept (initially 1024)")
@@ -237,12 +241,14 @@ type optionalFlag struct {
 	kind string
 }
 
+// optional returns a flag that parses its text and points *to at the result. kind is the name of its type in the help.
 func optional[T any](to **T, kind string, parse func(string) (T, error)) optionalFlag {
-	return optionalFlag{func(text string) error {
+	set := func(text string) error {
 		v, err := parse(strings.TrimSpace(text))
 		*to = &v
 		return err
-	}, kind}
+	}
+	return optionalFlag{set: set, kind: kind}
 }
 
 // Set implements pflag.Value.
@@ -254,6 +260,7 @@ func (optionalFlag) String() string { return "" }
 // Type implements pflag.Value.
 func (f optionalFlag) Type() string { return f.kind }
 
+// parseReads parses the value of --reads, and returns true for lenient.
 func parseReads(text string) (bool, error) {
 	lenient := strings.EqualFold(text, readsLenient)
 	if !lenient && !strings.EqualFold(text, readsStrict) {

@@ -58,7 +58,8 @@ images.
 			return ofDirectory(cmd, args)
 		}
 		if from, to, ok := inTwoDirectories(args[0], args[1]); ok {
-			return c.action(func(ctx context.Context, _ []string) error { return elsewhere.run(ctx, c, from, to) })(cmd, args)
+			ofSnapshotElsewhere := c.action(func(ctx context.Context, _ []string) error { return elsewhere.run(ctx, c, from, to) })
+			return ofSnapshotElsewhere(cmd, args)
 		}
 		return ofImage(cmd, args)
 	}
@@ -101,6 +102,7 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 	if err != nil {
 		return err
 	}
+
 	s := c.client()
 	defer s.Close()
 	d, err := createClone(ctx, c, s, source, name, at)
@@ -113,10 +115,12 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 	if d.State != overview.Mapped {
 		return abandonClone(ctx, c, s, d)
 	}
+
 	if d.ClonedFrom.Vault != 0 { // a retained point need not be the last change before the time
 		at.Time = 0
 	}
-	c.Infof("%s is %s as of %s", name, source, chosenText(api.ResolvedPoint{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}, at))
+	chosen := api.ResolvedPoint{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}
+	c.Infof("%s is %s as of %s", name, source, chosenText(chosen, at))
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
 
@@ -128,23 +132,29 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 	if err != nil {
 		return d, err
 	}
-	lacking := s.AwaitReceived(ctx, d, at.Time, c.timeout/4)
+
+	notReceived := s.AwaitReceived(ctx, d, at.Time, c.timeout/4)
 	found, vault, err := findMoment(ctx, c, s, d, at)
 	if err != nil {
 		return d, err
 	}
-	if lacking != nil && vault.Number == 0 { // a retained point need not be the last change before the time
-		return d, lacking
+	fromHistory := vault.Number == 0
+	if notReceived != nil && fromHistory { // a point that a vault has retained need not be the last change before the time
+		return d, notReceived
 	}
-	for d.Node == "" && vault.Number == 0 && wait.Sleep(ctx, admin.RetryDelay) { // the host answers before policy has recorded it
+
+	// A host answers before policy has recorded its node.
+	for d.Node == "" && fromHistory && wait.Sleep(ctx, admin.RetryDelay) {
 		if d, err = s.Resolve(ctx, source); err != nil {
 			return d, err
 		}
 	}
+
 	for { // retry while the files of an earlier clone of that name are being deleted
 		_, resolveErr := s.Resolve(ctx, name)
 		clone, err := api.DirectoryClone.Call(ctx, s, api.Clone{DirectoryName: name, Source: d.ID, At: found, Vault: vault})
-		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(resolveErr) == fault.NotFound || !wait.Sleep(ctx, admin.RetryDelay) {
+		mayBeLeftover := fault.CodeOf(err) == fault.Busy && fault.CodeOf(resolveErr) != fault.NotFound
+		if !mayBeLeftover || !wait.Sleep(ctx, admin.RetryDelay) {
 			return clone, err
 		}
 	}
@@ -155,7 +165,8 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (api.Directory, error) {
 	bar := c.Progress()
 	defer bar.End()
-	for lastProgress := time.Now(); d.State != overview.Mapped && d.Error == ""; {
+	lastProgress := time.Now()
+	for d.State != overview.Mapped && d.Error == "" {
 		if bar.Stage() == "" {
 			bar.Begin("building " + d.Name)
 		}
@@ -163,15 +174,17 @@ func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (
 			return d, errors.New("interrupted")
 		}
 		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
-		now, err := s.Resolve(reqCtx, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		latest, err := s.Resolve(reqCtx, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 		cancel()
+
+		replaced := err == nil && latest.ID != d.ID
 		switch {
-		case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.ID:
+		case fault.CodeOf(err) == fault.NotFound || replaced:
 			return api.Directory{Name: d.Name}, nil
-		case err == nil && now.State == overview.Stalled:
-			err = fault.New(fault.Timeout, "%s", now.Reason)
+		case err == nil && latest.State == overview.Stalled:
+			err = fault.New(fault.Timeout, "%s", latest.Reason)
 		case err == nil:
-			d = now
+			d = latest
 			lastProgress = time.Now()
 		}
 		if err != nil && time.Since(lastProgress) >= c.timeout {
@@ -214,7 +227,8 @@ It is a job: see 'tidemark job'.
 				return runFlattenJob(ctx, c, name, pacing, async)
 			}
 			// Unlike the request for a job, this one is accepted by hosts of every release.
-			image, err := api.ImageFlatten.Call(ctx, c.withProgress(name.DirectoryName, "flattening "+name.String()), api.ImageRequest{Image: name.Image})
+			host := c.withProgress(name.DirectoryName, "flattening "+name.String())
+			image, err := api.ImageFlatten.Call(ctx, host, api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
@@ -302,6 +316,7 @@ func (o commitOptions) check() error {
 	return nil
 }
 
+// run starts the commit job, and shows it. With --pivot or --keep-overlay it waits until the job is ready, and ends it.
 func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 	name, err := admin.ParseImage(image)
 	if err != nil {
@@ -313,27 +328,34 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 	decides := o.pivot || o.keepOverlay
 	o.Image = name.Image
 	o.Active = o.Active || decides
+
 	s := c.client()
 	defer s.Close()
 	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImageCommit, o.CommitRequest)
-	if err == nil && (o.wait || decides) {
-		job, err = awaitSuccess(ctx, c, s, d, job)
+	if err != nil {
+		return err
 	}
-	if err == nil && decides {
+	if o.wait || decides {
+		if job, err = awaitSuccess(ctx, c, s, d, job); err != nil {
+			return err
+		}
+	}
+	if decides {
 		verb := events.JobCancel
 		if o.pivot {
 			verb = events.JobPivot
 		}
-		job, err = endJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb})
-	}
-	if err != nil {
-		return err
+		if job, err = endJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb}); err != nil {
+			return err
+		}
 	}
 	return showJob(c, job)
 }
 
 // startJob sends the request that starts a job to the host of a directory.
-func startJob[Body any](ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body) (api.Directory, api.Job, error) {
+func startJob[Body any](
+	ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request api.HostRequest[Body, api.Job], body Body,
+) (api.Directory, api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(ctx, name)

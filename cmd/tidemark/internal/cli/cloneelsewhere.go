@@ -63,12 +63,13 @@ func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImage
 	policy := api.Probe(s, func() error {
 		return fault.New(fault.Busy, "the site runs a release that cannot clone between directories: upgrade its nodes")
 	})
-	cloned, err := api.CloneImage.Call(ctx, s.Retry().To(api.TargetFunc(func(ctx context.Context, call api.Call) error {
+	resolveAndSend := api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		if _, err := s.Resolve(ctx, r.From.DirectoryName); err != nil {
 			return err
 		}
 		return policy.Send(ctx, call)
-	})), r)
+	})
+	cloned, err := api.CloneImage.Call(ctx, s.Retry().To(resolveAndSend), r)
 	if err != nil {
 		return cloned, s.ExplainDirectorySnapshot(ctx, r.From, err)
 	}
@@ -79,17 +80,21 @@ func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImage
 func awaitClonedImage(ctx context.Context, c *cli, s *admin.Client, cloned api.ClonedImage, name events.ImageName) (image api.Image, err error) {
 	d := cloned.Directory
 	if cloned.Job != nil {
-		if _, err = awaitSuccess(ctx, c, s, d, *cloned.Job); fault.CodeOf(err) == fault.NotFound && isForgotten(ctx, c, s, d, *cloned.Job) {
-			err = nil // the image says how it has ended
+		_, err = awaitSuccess(ctx, c, s, d, *cloned.Job)
+		// If the host has forgotten the job, the image shows how the job has ended.
+		forgotten := fault.CodeOf(err) == fault.NotFound && isForgotten(ctx, c, s, d, *cloned.Job)
+		if err != nil && !forgotten {
+			return image, err
 		}
-	} else if d, err = awaitClone(ctx, c, s, d); err != nil {
-		err = fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, d.Name, hints.Command("dir", "remove", d.Name))
-	} else if d.State != overview.Mapped {
-		err = abandonClone(ctx, c, s, d)
+	} else {
+		if d, err = awaitClone(ctx, c, s, d); err != nil {
+			return image, fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, d.Name, hints.Command("dir", "remove", d.Name))
+		}
+		if d.State != overview.Mapped {
+			return image, abandonClone(ctx, c, s, d)
+		}
 	}
-	if err != nil {
-		return image, err
-	}
+
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	image, err = api.ImageInfo.Call(ctx, s.Host(d), api.ImageRequest{Image: name.Image})

@@ -87,9 +87,11 @@ copies are then made in the background, and a new master votes once its copy is 
 		if cmd.Flags().Changed("soft-master") {
 			request.SoftMaster = &softMaster
 		}
-		if request == (api.ClusterSettings{DirectoryName: name}) && !wait {
+		noneGiven := request == api.ClusterSettings{DirectoryName: name}
+		if noneGiven && !wait {
 			return fault.New(fault.Usage, "nothing to set: give --masters, --slaves, --soft-slave or --soft-master")
 		}
+
 		reply, err := api.ClusterSet.Call(ctx, s, request)
 		if err != nil {
 			return err
@@ -145,6 +147,7 @@ the command also shows the writes that it has not yet delivered to the owner.`,
 	}
 }
 
+// undeliveredText describes the writes that a soft master has not yet delivered to the owner.
 func undeliveredText(l api.SoftLog) string {
 	text := "nothing at " + l.Node
 	if l.Unknown {
@@ -167,7 +170,8 @@ func clusterRows(t *term.Table, c api.Cluster) {
 	} else {
 		t.Row("outcome:", strings.TrimSuffix(fmt.Sprintf("%s: %s", c.Outcome, c.Reason), ": "))
 	}
-	t.Row("flags:", cmp.Or(strings.Trim(fmt.Sprint(c.Flags), "[]"), "-"))
+	flags := strings.Trim(fmt.Sprint(c.Flags), "[]") // with blanks between
+	t.Row("flags:", cmp.Or(flags, "-"))
 	if c.SoftFocus != "" {
 		t.Row("soft focus:", c.SoftFocus)
 	}
@@ -180,6 +184,7 @@ func clusterRows(t *term.Table, c api.Cluster) {
 	if c.SingleMaster {
 		t.Message("note: " + overview.SingleMasterText([]string{c.Directory}, 1))
 	}
+
 	t.Gap()
 	t.Row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")
 	for _, m := range c.Nodes {
@@ -265,6 +270,7 @@ func resolutionOf(r quorum.Resolution) resolution {
 	return out
 }
 
+// shownFocus returns a focus as `cluster resolve` shows it: the index of its node, nil for none, or "conflict".
 func shownFocus(index int) any {
 	switch index {
 	case quorum.NoFocus:
@@ -290,7 +296,8 @@ func (r resolution) rows(t *term.Table) {
 		flags = append(flags, string(f))
 	}
 	t.Row("OUTCOME", "POSITION", "QUORUM", "FOCUS", "SOFT FOCUS", "READERS", "FLAGS")
-	t.Row(r.Outcome, orNone(r.Position), r.Quorum, orNone(r.Focus), orNone(r.SoftFocus), orNone(strings.Join(readers, ",")), orNone(strings.Join(flags, ",")))
+	t.Row(r.Outcome, orNone(r.Position), r.Quorum, orNone(r.Focus), orNone(r.SoftFocus),
+		orNone(strings.Join(readers, ",")), orNone(strings.Join(flags, ",")))
 }
 
 const (
@@ -375,6 +382,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	if _, err := r.site.Connect(); err != nil {
 		return err
 	}
+
 	// Check first, so that nothing moves for a removal that would be refused. A node that uses --nats-url has no server.
 	hasServer := r.site.InEmbeddedCluster()
 	var noServer error
@@ -386,19 +394,25 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 			return err
 		}
 	}
-	held := false
-	err := pollRemoval(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, func(left api.Retiring) string {
+
+	heldDirectories := false
+	describeRemaining := func(left api.Retiring) string {
 		r.warning = left.Warning
 		if left.Directories == 0 {
 			return ""
 		}
-		held = true
-		return strings.TrimSuffix(fmt.Sprintf("%s still holds %s: %s", r.node, quantity.Count(left.Directories, "directory", "directories"), left.Waiting), ": ")
-	})
+		heldDirectories = true
+		count := quantity.Count(left.Directories, "directory", "directories")
+		return strings.TrimSuffix(fmt.Sprintf("%s still holds %s: %s", r.node, count, left.Waiting), ": ")
+	}
+	err := pollRemoval(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, describeRemaining)
+
+	// Policy may not know the node of a server. The server is removed all the same.
+	onlyServerIsKnown := hasServer && fault.CodeOf(err) == fault.NotFound
 	switch {
-	case err != nil && (!hasServer || fault.CodeOf(err) != fault.NotFound): // a server's node may be unknown to policy
+	case err != nil && !onlyServerIsKnown:
 		return err
-	case noServer != nil && !held:
+	case noServer != nil && !heldDirectories:
 		return noServer
 	case !hasServer:
 		r.cli.Infof("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
@@ -408,7 +422,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 }
 
 // check returns the reason for which the removal of the node's NATS server would be refused. A busy node can miss a roll
-// call, so too few nodes count only if they do so twice. Waiting longer would delay a refusal that is right.
+// call, so a refusal for too few nodes counts only if it comes twice. Waiting longer would delay a refusal that is right.
 func (r *nodeRemoval) check(ctx context.Context) error {
 	once := func() error {
 		return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
@@ -422,31 +436,40 @@ func (r *nodeRemoval) check(ctx context.Context) error {
 // removeServer moves the streams away from the node's NATS server. Another node that is busy copying them can miss a
 // roll call, and so count as down for a moment. That refusal ends the removal only if it lasts.
 func (r *nodeRemoval) removeServer(ctx context.Context) error {
-	return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, func(left api.Removing) string {
+	describeRemaining := func(left api.Removing) string {
 		if left.Done {
 			return ""
 		}
-		return fmt.Sprintf("%s still keeps %s; %s being copied", r.node, quantity.Count(left.Streams, "stream", "streams"), quantity.Count(left.Short, "is", "are"))
-	}, fault.Busy)
+		return fmt.Sprintf("%s still keeps %s; %s being copied",
+			r.node, quantity.Count(left.Streams, "stream", "streams"), quantity.Count(left.Short, "is", "are"))
+	}
+	return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, describeRemaining, fault.Busy)
 }
 
 // pollRemoval repeats a request until describeRemaining returns "" for the reply, and prints each new description. It
 // tolerates errors from elections and from the departing server for up to --timeout, and also the codes in tolerated.
-func pollRemoval[Body, Reply any](ctx context.Context, r *nodeRemoval, request api.Request[Body, Reply], body Body, describeRemaining func(Reply) string, tolerated ...fault.Code) error {
+func pollRemoval[Body, Reply any](
+	ctx context.Context, r *nodeRemoval, request api.Request[Body, Reply], body Body,
+	describeRemaining func(Reply) string, tolerated ...fault.Code,
+) error {
 	tolerated = append(tolerated, fault.Timeout, fault.NoQuorum, fault.NotReady)
-	for answered := time.Now(); ; {
+	lastAnswer := time.Now()
+	for {
 		reqCtx, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalCallTimeout))
 		reply, err := request.Call(reqCtx, r.site, body)
 		cancel()
-		if err != nil && (!slices.Contains(tolerated, fault.CodeOf(err)) || time.Since(answered) > r.cli.timeout) {
-			return err
-		}
-		if err == nil {
+
+		if err != nil {
+			if !slices.Contains(tolerated, fault.CodeOf(err)) || time.Since(lastAnswer) > r.cli.timeout {
+				return err
+			}
+		} else {
 			line := describeRemaining(reply)
 			if line == "" {
 				return nil
 			}
-			if answered = time.Now(); line != r.lastLine && !r.cli.NoProgress {
+			lastAnswer = time.Now()
+			if line != r.lastLine && !r.cli.NoProgress {
 				r.lastLine = line
 				r.cli.Infof("%s", line)
 			}
@@ -504,12 +527,15 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 	if err := natsd.Settle(cfg); err != nil {
 		return err
 	}
-	if node, err := natsd.Rescued(cfg.Dir); err != nil {
+	node, err := natsd.Rescued(cfg.Dir)
+	if err != nil {
 		return err
-	} else if node != "" {
+	}
+	if node != "" {
 		c.Infof("%s has been rescued already: start node %s with its usual flags", data, node)
 		return c.Show(rescueResult{Done: true}, func(*term.Table) {})
 	}
+
 	plan, err := streamrepair.PlanRescue(ctx, cfg, data)
 	if err != nil {
 		return err
@@ -524,11 +550,12 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 			return errors.Join(err, plan.Discard())
 		}
 	}
+
 	if err := plan.Execute(ctx); err != nil {
 		return fmt.Errorf("the rescue is not complete, and the same command goes on with it: %w", err)
 	}
 	if yes {
-		err = c.Show(rescueResult{plan, true}, rows)
+		err = c.Show(rescueResult{Rescue: plan, Done: true}, rows)
 	}
 	c.Infof("done; the old NATS store is kept in %s. Now start node %s with its usual flags", plan.Kept, plan.Node)
 	return err

@@ -31,8 +31,7 @@ func (c *cli) addCompletion(root *cobra.Command) {
 		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			var kind string
 			kind, f.Usage = pflag.UnquoteUsage(f) // the shell would show the backquotes
-			// This fails only for a flag that has its own function already.
-			_ = cmd.RegisterFlagCompletionFunc(f.Name, func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+			completeValue := func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 				if f.Name == contextFlag { // also the gateway's own
 					return c.complete(cmd, "CONTEXT", args, typed)
 				}
@@ -40,7 +39,8 @@ func (c *cli) addCompletion(root *cobra.Command) {
 					return matching(words, typed, f.Value.Type() == "stringSlice")
 				}
 				return c.complete(cmd, kind, args, typed)
-			})
+			}
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, completeValue) // fails only for a flag that has its own function already
 		})
 	})
 }
@@ -49,7 +49,7 @@ func (c *cli) addCompletion(root *cobra.Command) {
 func placeholder(use string, n int) string {
 	use, _, _ = strings.Cut(use, " --")
 	words := strings.Fields(use)[1:]
-	if strings.Contains(use, "…") {
+	if strings.Contains(use, "…") { // the last word may be repeated
 		n = min(n, len(words)-1)
 	}
 	if n >= len(words) {
@@ -93,6 +93,8 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	case c.checkFlags() != nil:
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
+
+	// The other placeholders stand for names that only the site knows.
 	wait := c.timeouts.Completion
 	if cmd.Flags().Changed("timeout") {
 		wait = c.timeout
@@ -108,7 +110,8 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	go func() { // connecting cannot be cancelled
 		s := c.client()
 		defer s.Close()
-		found <- nameSearch{s, command, args, typed}.names(ctx, kind)
+		search := nameSearch{site: s, command: command, args: args, typed: typed}
+		found <- search.names(ctx, kind)
 	}()
 	select {
 	case names := <-found:
@@ -179,6 +182,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	case n.command == "mirror add":
 		return n.available(ctx)
 	}
+
 	dirs, _ := n.site.ListDirectories(ctx, api.PoolFilter{})
 	var trees []string
 	if takesTree(n.command) {
@@ -257,15 +261,16 @@ func (n nameSearch) available(ctx context.Context) []string {
 func treesOf(directories []string, typed string) (trees []string) {
 	members := map[string]int{}
 	for _, name := range directories {
-		at := ""
+		prefix := ""
 		for part := range strings.SplitSeq(strings.TrimSuffix(name, "/"), "/") {
-			at += part + "/"
-			members[at]++
+			prefix += part + "/"
+			members[prefix]++
 		}
 	}
-	for at, n := range members {
-		if at != "/" && (n > 1 || strings.HasPrefix(typed, at+".")) {
-			trees = append(trees, at+"...")
+	for prefix, count := range members {
+		dotTyped := strings.HasPrefix(typed, prefix+".")
+		if prefix != "/" && (count > 1 || dotTyped) {
+			trees = append(trees, prefix+"...")
 		}
 	}
 	return trees
@@ -278,9 +283,12 @@ func (n nameSearch) paths(ctx context.Context, kind string, dirs []api.Directory
 	withSlash := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
 	path, _, _ := strings.Cut(n.typed, "@")
 	isAncestor := func(d api.Directory) bool { return strings.HasPrefix(path+"/", withSlash(d)) }
-	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !isAncestor(d) && !strings.HasPrefix(withSlash(d), n.typed) })
+	mayMatch := func(d api.Directory) bool { return isAncestor(d) || strings.HasPrefix(withSlash(d), n.typed) }
+	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !mayMatch(d) })
+
+	creates := n.command == "dir create" || n.command == "image create" || n.command == "image import"
 	switch {
-	case n.command == "dir create", n.command == "image create", n.command == "image import", kind == "POOL/NEWDIR":
+	case creates || kind == "POOL/NEWDIR":
 		return append(n.pools(ctx, "/"), lists.Map(dirs, withSlash)...)
 	case strings.Contains(kind, "[/DIR]"):
 		return append(n.pools(ctx, ""), lists.Map(dirs, name)...)
@@ -311,12 +319,13 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 	case strings.Contains(kind, "@"):
 		for _, a := range admin.CallHosts(ctx, n.site, dirs, api.SnapList) {
 			for _, s := range a.Reply {
-				if names = append(names, s.Name); s.Group && wholeDirectory {
+				names = append(names, s.Name)
+				if s.Group && wholeDirectory {
 					names = append(names, a.Directory.Name+"@"+s.Snapshot)
 				}
 			}
 		}
-		if !strings.Contains(kind, "[@") {
+		if !strings.Contains(kind, "[@") { // the snapshot is not optional, so an image alone is no candidate
 			return names
 		}
 	}

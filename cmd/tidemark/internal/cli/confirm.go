@@ -15,14 +15,16 @@ func (c *cli) yesFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask for confirmation (env TIDEMARK_YES)")
 }
 
-// planFlag defines --yes for a command that shows a script only its plan without it. TIDEMARK_YES does not stand for it.
+// planFlag defines --yes for a command that, in a script, only shows its plan unless --yes is given. TIDEMARK_YES does not
+// replace the flag there.
 func (c *cli) planFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask for confirmation")
 }
 
 // agreed reports whether the user has answered every question in advance.
 func (c *cli) agreed() bool {
-	return c.yes || !slices.Contains([]string{"", "0", "false", "no", "n", "off"}, strings.ToLower(envOr("TIDEMARK_YES", "")))
+	variable := strings.ToLower(envOr("TIDEMARK_YES", ""))
+	return c.yes || !slices.Contains([]string{"", "0", "false", "no", "n", "off"}, variable)
 }
 
 // asks reports whether [cli.confirm] would ask. Scripts are never asked.

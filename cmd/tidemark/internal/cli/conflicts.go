@@ -82,7 +82,9 @@ func (c *cli) listConflicts(ctx context.Context, s *admin.Client, args []string)
 	var all []admin.Conflict
 	var items []treeItem
 	for _, a := range found {
-		all, items = append(all, a.Reply...), append(items, (&treeMember{Directory: a.Directory, err: a.Err}).item())
+		all = append(all, a.Reply...)
+		member := &treeMember{Directory: a.Directory, err: a.Err}
+		items = append(items, member.item())
 	}
 	if err := c.Show(term.List(all), func(t *term.Table) { conflictRows(t, all) }); err != nil {
 		return err
@@ -121,6 +123,7 @@ func (c *cli) removeConflicts(ctx context.Context, s *admin.Client, args []strin
 	if len(found) == 0 {
 		return c.Show([]treeItem{}, func(*term.Table) {})
 	}
+
 	r := &treeRun{scope: scope, site: s}
 	images := map[*treeMember][]admin.Conflict{}
 	var names []string
@@ -142,10 +145,11 @@ func (c *cli) removeConflicts(ctx context.Context, s *admin.Client, args []strin
 
 // removeConflictsOf removes conflict images of one directory, and goes on after a failure.
 func (c *cli) removeConflictsOf(ctx context.Context, m *treeMember, images []admin.Conflict) {
+	directory := events.DirectoryName{Pool: m.Pool, Path: m.Path}
 	removed := []string{}
 	for _, image := range images {
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
-		err := m.run.site.RemoveImage(ctx, events.ImageName{DirectoryName: events.DirectoryName{Pool: m.Pool, Path: m.Path}, Image: image.Image.Image})
+		err := m.run.site.RemoveImage(ctx, events.ImageName{DirectoryName: directory, Image: image.Image.Image})
 		cancel()
 		switch {
 		case err == nil:
@@ -156,5 +160,6 @@ func (c *cli) removeConflictsOf(ctx context.Context, m *treeMember, images []adm
 			m.err = cmp.Or(m.err, fault.Ignore(fault.NotFound, err))
 		}
 	}
-	m.output.Result, m.output.Rows = map[string][]string{"removed": removed}, [][]string{{"removed:", strings.Join(removed, ", ")}}
+	m.output.Result = map[string][]string{"removed": removed}
+	m.output.Rows = [][]string{{"removed:", strings.Join(removed, ", ")}}
 }

@@ -57,7 +57,8 @@ func showContext(store contexts.Store, name string) shownContext {
 	selected, _ := store.Selected() // `context list` reports that error
 	one, err := store.Load(name)
 	shown := shownContext{
-		Name: name, Selected: name == selected, Site: one.Site, SiteUUID: one.SiteUUID, Role: one.Role, URLs: []string{}, Creds: one.Creds, CA: one.CA, SSH: one.SSH,
+		Name: name, Selected: name == selected, Site: one.Site, SiteUUID: one.SiteUUID, Role: one.Role,
+		URLs: []string{}, Creds: one.Creds, CA: one.CA, SSH: one.SSH,
 	}
 	if err != nil {
 		shown.Error = err.Error()
@@ -71,7 +72,8 @@ func newContextAdd(c *cli) *cobra.Command {
 	var tokenFile, login string
 	var force bool
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Store a context, from a token, an ssh login or flags", Args: takes(1, 1), SuggestFor: []string{"create", "new", "save"},
+		Use: "add NAME", Short: "Store a context, from a token, an ssh login or flags", Args: takes(1, 1),
+		SuggestFor: []string{"create", "new", "save"},
 		Long: `Stores a context from the token that 'tidemark access invite' printed. The token's file
 is not needed afterwards. The context is not selected.
 
@@ -98,6 +100,7 @@ they name others.`,
 			if err := refreshExport(store, name); err != nil {
 				return err
 			}
+
 			shown := showContext(store, name)
 			err = c.Show(shown, func(t *term.Table) {
 				about := ""
@@ -164,24 +167,28 @@ func (c *cli) draftContext(ctx context.Context, name, tokenFile, login string) (
 	}, nil
 }
 
-// draftFromFlags ignores the flags' variables, which may hold the key of another site. A site that does not answer is
-// stored without its identity, so that a machine can be prepared first.
+// draftFromFlags returns the context that --nats-url, --creds and --nats-ca describe. It ignores the flags' variables,
+// which may hold the key of another site. A site that does not answer is stored without its identity, so that a machine
+// can be prepared first.
 func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft, err error) {
 	if err := admin.CheckURL(c.natsURL); err != nil {
 		return d, err
 	}
-	d.URLs = strings.Split(strings.Join(strings.Fields(c.natsURL), ""), ",")
+	withoutBlanks := strings.Join(strings.Fields(c.natsURL), "")
+	d.URLs = strings.Split(withoutBlanks, ",")
 	if c.site.changed("creds") && c.creds != "" {
 		d.Creds = absolute(c.creds)
-		_, err = keys.Credentials(d.Creds)
+		if _, err := keys.Credentials(d.Creds); err != nil {
+			return d, fault.New(fault.Usage, "%w", err)
+		}
 	}
-	if c.site.changed("nats-ca") && c.natsCA != "" && err == nil {
+	if c.site.changed("nats-ca") && c.natsCA != "" {
 		d.CA = absolute(c.natsCA)
-		_, err = keys.Trust(d.CA)
+		if _, err := keys.Trust(d.CA); err != nil {
+			return d, fault.New(fault.Usage, "%w", err)
+		}
 	}
-	if err != nil {
-		return d, fault.New(fault.Usage, "%w", err)
-	}
+
 	d.Name = name
 	site, err := c.identify(ctx, d.Context)
 	if err != nil {
@@ -195,11 +202,13 @@ func (c *cli) draftFromFlags(ctx context.Context, name string) (d contexts.Draft
 func newContextUse(c *cli) *cobra.Command {
 	var none bool
 	cmd := &cobra.Command{
-		Use: "use [CONTEXT]", Short: "Select the context that commands use by default", Args: takes(0, 1), SuggestFor: []string{"select", "switch", "unselect"},
+		Use: "use [CONTEXT]", Short: "Select the context that commands use by default", Args: takes(0, 1),
+		SuggestFor: []string{"select", "switch", "unselect"},
 		RunE: c.action(func(_ context.Context, args []string) (err error) {
 			name := strings.Join(args, "")
+			hasName := len(args) == 1
 			switch {
-			case none == (len(args) == 1):
+			case none == hasName: // both, or neither
 				return fault.New(fault.Usage, "name a context, or select none with --none: `tidemark context list` shows them")
 			case none:
 				err = contexts.UserStore().SelectNone()
@@ -331,15 +340,19 @@ func (c *cli) exportedContext(ctx context.Context, args []string) (d contexts.Dr
 	if d.Context, err = c.target(); err != nil || d.Name != "" {
 		return d, err
 	}
-	d.Name, d.Creds, d.CA = "tidemark", absolute(d.Creds), absolute(d.CA)
+	d.Name = "tidemark"
+	d.Creds = absolute(d.Creds)
+	d.CA = absolute(d.CA)
 	if d.Creds != "" {
 		return d, admin.CheckURL(d.URL())
 	}
-	// Nothing shows whether the site needs a key. At its own host a command finds one, but nats does not.
+	// Without --creds, the site may still need a key. At the site's own host a tidemark command finds that key by itself,
+	// but the nats command does not, so the export names it.
 	s := c.client()
 	defer s.Close()
 	site, err := s.Identity(ctx)
-	if key, noKey := localsite.KeyFile(ctx, d.URL()); err == nil && noKey == nil {
+	key, keyErr := localsite.KeyFile(ctx, d.URL())
+	if err == nil && keyErr == nil {
 		d.URLs = strings.Split(site.Endpoint.URL, ",")
 		d.Creds = key
 		d.Authority = site.Endpoint.Authority

@@ -32,7 +32,8 @@ func newAccessSign(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return sshsigner.Serve(c.In, c.Out, sshsigner.Hello{Site: site.Name, UUID: site.UUID, URL: site.Endpoint.URL, Authority: site.Endpoint.Authority}, key)
+			hello := sshsigner.Hello{Site: site.Name, UUID: site.UUID, URL: site.Endpoint.URL, Authority: site.Endpoint.Authority}
+			return sshsigner.Serve(c.In, c.Out, hello, key)
 		}),
 	}
 }
@@ -48,9 +49,12 @@ func (c *cli) draftFromLogin(text string) (d contexts.Draft, _ error) {
 	}
 	signer := sshsigner.Signer{Login: login.String()}
 	defer signer.Close()
-	h, err := signer.Hello()
-	d.Context = contexts.Context{URLs: strings.Split(h.URL, ","), SSH: signer.Login, Site: h.Site, SiteUUID: h.UUID, Role: grants.RoleOperator}
-	if d.Authority = h.Authority; c.site.changed("nats-ca") {
+	hello, err := signer.Hello()
+	d.Context = contexts.Context{
+		URLs: strings.Split(hello.URL, ","), SSH: signer.Login, Site: hello.Site, SiteUUID: hello.UUID, Role: grants.RoleOperator,
+	}
+	d.Authority = hello.Authority
+	if c.site.changed("nats-ca") {
 		d.CA = absolute(c.natsCA)
 	}
 	return d, err

@@ -74,7 +74,8 @@ func (c *cli) addQuestions(root *cobra.Command) {
 	all := dangers()
 	eachCommand(root, func(cmd *cobra.Command) {
 		risk, dangerous := lists.Find(hints.Dangers(), func(d hints.Danger) bool {
-			return d.Command == commandName(cmd) && d.Harm != hints.Abandons // what the abandoned one has is not deleted
+			// A command that only abandons something deletes no data, so it does not ask.
+			return d.Command == commandName(cmd) && d.Harm != hints.Abandons
 		})
 		if !dangerous {
 			return
@@ -88,10 +89,11 @@ func (c *cli) addQuestions(root *cobra.Command) {
 			if !c.asks() || !risk.AppliesWith(in.has) || (d.notForTrees && isTree(args[0])) {
 				return nil
 			}
-			return c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
+			ask := c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
 				in.site = s
 				return c.askAbout(ctx, d, in)
-			})(cmd, args)
+			})
+			return ask(cmd, args)
 		}
 	})
 }
@@ -107,8 +109,10 @@ func (c *cli) askAbout(ctx context.Context, d danger, in invocation) error {
 	switch code := fault.CodeOf(err); {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case code == fault.Usage, code == fault.NotFound, code == fault.Denied, err == nil && len(losses) == 0:
+	case code == fault.Usage, code == fault.NotFound, code == fault.Denied:
 		return nil // the command reports such errors in its own words
+	case err == nil && len(losses) == 0:
+		return nil
 	case err != nil:
 		losses = []string{in.args[0] + ": " + unknownLoss(err)}
 	}
@@ -135,6 +139,7 @@ func inScope(parse func(string) (admin.Scope, error), loss func(context.Context,
 		if err != nil {
 			return nil, err
 		}
+
 		losses := make([]string, len(dirs))
 		var asking errgroup.Group
 		asking.SetLimit(admin.ConcurrentCallsMax)
@@ -149,6 +154,7 @@ func inScope(parse func(string) (admin.Scope, error), loss func(context.Context,
 			})
 		}
 		err = asking.Wait()
+
 		var alike alikeMessages
 		for i, d := range dirs {
 			alike.add(d.Name, losses[i])

@@ -74,18 +74,19 @@ func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, 
 		return overview.Usage{}, err
 	}
 	selected := map[string]bool{}
-	items := ""
 	for _, d := range dirs {
 		selected[d.Name] = true
 	}
+	detailsOf := ""
 	if !only.Tree {
-		items = only.String()
+		detailsOf = only.String()
 	}
+
 	b, err := s.Connect()
 	if err != nil {
 		return overview.Usage{}, err
 	}
-	u := overview.FetchUsage(ctx, b.Conn(), m, items)
+	u := overview.FetchUsage(ctx, b.Conn(), m, detailsOf)
 	u.Pools = slices.DeleteFunc(u.Pools, func(p overview.PoolUsage) bool { return only.Pool != "" && p.Pool != only.Pool })
 	u.Directories = slices.DeleteFunc(u.Directories, func(d overview.DirectoryUsage) bool { return !selected[d.Directory] })
 	return u, nil
@@ -94,7 +95,7 @@ func fetchUsage(ctx context.Context, c *cli, s *admin.Client, only admin.Scope, 
 // incompleteUsage returns an error that names the nodes whose figures are missing, if there are any.
 func incompleteUsage(nodes []overview.NodeUsage) error {
 	var problems []string
-	code := fault.VersionMismatch
+	code := fault.VersionMismatch // unless a node fails for another reason than its release
 	for _, n := range nodes {
 		if n.Error != "" {
 			problems = append(problems, "node "+n.Node+": "+n.Error)
@@ -122,6 +123,7 @@ func usageRows(t *term.Table, u overview.Usage, detailed bool) {
 	if !slices.ContainsFunc(u.Nodes, func(n overview.NodeUsage) bool { return n.UsedBytes > 0 }) {
 		return // zeroes would say that nothing is stored
 	}
+
 	t.Gap()
 	t.Row("USED BY", "TOTAL", "IMAGES", "SNAPSHOTS", "HISTORY", "(MARKS)", "TRASH", "JOURNALS", "OTHER")
 	for _, n := range u.Nodes {
@@ -160,7 +162,10 @@ func leftoverRows(t *term.Table, nodes []overview.NodeUsage) {
 
 func spaceRow(t *term.Table, name string, s api.Space) {
 	cells := []any{name}
-	for _, bytes := range []uint64{s.UsedBytes, s.ImageBytes, s.SnapshotBytes, s.HistoryBytes, s.MarkBytes, s.TrashBytes, s.JournalBytes, s.OtherBytes} {
+	columns := []uint64{
+		s.UsedBytes, s.ImageBytes, s.SnapshotBytes, s.HistoryBytes, s.MarkBytes, s.TrashBytes, s.JournalBytes, s.OtherBytes,
+	}
+	for _, bytes := range columns {
 		cells = append(cells, quantity.Size(bytes))
 	}
 	t.Row(cells...)

@@ -56,7 +56,8 @@ Its replicas end. An empty one is freed. One that still has images, trash, histo
 or retained points stays, and 'tidemark status' at its site asks what to do with it.`,
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 			marks := c.markNames(ctx, s, name)
-			if err := api.DirectoryRemove.Do(ctx, s, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
+			removal := api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}
+			if err := api.DirectoryRemove.Do(ctx, s, removal); err != nil {
 				return err
 			}
 			return c.Show(removedDirectory{name.String(), marks}, func(t *term.Table) {
@@ -106,7 +107,9 @@ func (c *cli) requestDirectory(f func(context.Context, *admin.Client, events.Dir
 }
 
 // changeDirectory sends a request with a directory's name, and prints the directory in the reply.
-func (c *cli) changeDirectory(ctx context.Context, s *admin.Client, request api.Request[events.DirectoryName, api.Directory], name events.DirectoryName) error {
+func (c *cli) changeDirectory(
+	ctx context.Context, s *admin.Client, request api.Request[events.DirectoryName, api.Directory], name events.DirectoryName,
+) error {
 	d, err := request.Call(ctx, s, name)
 	if err != nil {
 		return err
@@ -192,7 +195,8 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("durability:", status.Durability)
 		t.Row("journal:", status.Stream, quantity.Size(status.Bytes)+" of "+quantity.Size(status.BytesLimit))
 		for _, follower := range status.Followers {
-			t.Row("client:", follower.ID, overview.FollowerStateText(follower.State, follower.SilentFor), follower.Position, quantity.Size(follower.Bytes)+" behind")
+			state := overview.FollowerStateText(follower.State, follower.SilentFor)
+			t.Row("client:", follower.ID, state, follower.Position, quantity.Size(follower.Bytes)+" behind")
 		}
 	})
 }

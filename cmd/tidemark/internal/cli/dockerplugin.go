@@ -36,7 +36,9 @@ backup-keep-daily and so on, as in 'tidemark schedule create'.`,
 		RunE: c.action(func(ctx context.Context, _ []string) (err error) {
 			site := &siteConnection{cli: c}
 			defer site.close()
-			cfg.Connect, cfg.Devices, cfg.Log = site.connect, device.Remote{Socket: devices}, c.Logger(slog.LevelInfo)
+			cfg.Connect = site.connect
+			cfg.Devices = device.Remote{Socket: devices}
+			cfg.Log = c.Logger(slog.LevelInfo)
 			if cfg.Folder == "" || socket == "" {
 				return fault.New(fault.Usage, "--mounts and --socket cannot be empty")
 			}

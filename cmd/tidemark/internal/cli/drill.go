@@ -50,7 +50,9 @@ one has left.`,
 	flags.BoolVar(&clean, "clean", false, "only remove what earlier drills of the plan have left")
 	flagvalue.DurationVar(flags, &d.Limit, "limit", api.DefaultDrillLimit, "fail a drill that takes longer than this")
 	cmd.RunE = c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {
-		d.Site, d.Host, d.At = guest.Site{Client: s, Timeout: c.timeout}, c.targetHypervisor(), at.PointInTime
+		d.Site = guest.Site{Client: s, Timeout: c.timeout}
+		d.Host = c.targetHypervisor()
+		d.At = at.PointInTime
 		if d.At != (api.PointInTime{}) {
 			d.Moment = at.String()
 		}
@@ -73,10 +75,12 @@ one has left.`,
 	return cmd
 }
 
+// runDrill runs a drill and shows its report. page is the value of --report: a file, a folder, or "" for no HTML report.
 func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 	ctx, stop := untilHangUp(ctx)
 	defer stop()
-	d.Operator, d.Version = operatorName(), server.Version().Version
+	d.Operator = operatorName()
+	d.Version = server.Version().Version
 	d.Log = &plan.Log{Began: func(s plan.Step) { c.Infof("%s", strings.TrimSpace(s.Name+" "+s.Guest)) }}
 	d.Save = func(r drill.Report) error {
 		if page == "" {
@@ -89,6 +93,7 @@ func runDrill(ctx context.Context, c *cli, d drill.Drill, page string) error {
 		c.Infof("wrote the report %s", file)
 		return nil
 	}
+
 	report, failure := d.Run(ctx)
 	if report == nil {
 		return failure
@@ -120,6 +125,7 @@ func operatorName() string {
 	return name
 }
 
+// saveDrillReport writes a report as HTML, and returns the file's name. If to is a folder, the file gets a dated name in it.
 func (c *cli) saveDrillReport(r drill.Report, to string) (file string, _ error) {
 	page, err := r.HTML(c.Redirect)
 	if err != nil {
@@ -133,11 +139,13 @@ func (c *cli) saveDrillReport(r drill.Report, to string) (file string, _ error) 
 
 func drillReportRows(t *term.Table, r drill.Report) {
 	if len(r.Guests) == 0 {
-		for _, problem := range r.Problems[min(1, len(r.Problems)):] { // the command's error has the first
+		further := r.Problems[min(1, len(r.Problems)):] // the command's error has the first
+		for _, problem := range further {
 			t.Message("problem: " + problem)
 		}
 		return
 	}
+
 	result := map[bool]string{true: "passed", false: "failed"}
 	t.Row("GUEST", "RESULT", "DATA AGE", "UP AFTER", "DETAIL")
 	for _, g := range r.Guests {
@@ -169,5 +177,6 @@ func drillReportRows(t *term.Table, r drill.Report) {
 	for _, problem := range r.OtherProblems() {
 		t.Message("problem: " + problem)
 	}
-	t.Message(fmt.Sprintf("drill %s %s: %d of %s passed", r.Plan, result[r.Passed], r.GuestsPassed(), quantity.Count(len(r.Guests), "guest", "guests")) + r.Caveat())
+	guests := quantity.Count(len(r.Guests), "guest", "guests")
+	t.Message(fmt.Sprintf("drill %s %s: %d of %s passed", r.Plan, result[r.Passed], r.GuestsPassed(), guests) + r.Caveat())
 }

@@ -55,6 +55,7 @@ type streamPrinter struct {
 	mu     sync.Mutex // held while a line is printed
 }
 
+// print prints the named stream, or all of the site's streams: one after the other, or with --follow all at once.
 func (p *streamPrinter) print(ctx context.Context, s *admin.Client, stream string) error {
 	b, err := s.Connect()
 	if err != nil {
@@ -72,6 +73,7 @@ func (p *streamPrinter) print(ctx context.Context, s *admin.Client, stream strin
 		}
 		return nil
 	}
+
 	reading, cancel := context.WithCancel(ctx)
 	defer cancel()
 	failed := make(chan error, len(streams))
@@ -126,41 +128,48 @@ func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream s
 	if err != nil {
 		return err
 	}
-	if !p.follow && (state.Last == 0 || state.Last < state.First) {
+	empty := state.Last == 0 || state.Last < state.First
+	if !p.follow && empty {
 		return nil
 	}
-	// If the stream's last message is purged meanwhile, it never arrives.
+	// Without --follow, a timer ends the wait for the stream's last message, which never arrives if it is purged meanwhile.
 	silence := time.AfterFunc(p.cli.timeout, cancel)
 	defer silence.Stop()
 	if p.follow {
 		silence.Stop()
 	}
-	for from := state.First; ; {
-		if from, err = p.printSnapshot(ctx, b, stream, from); err != nil || (!p.follow && from > state.Last) {
-			return err
-		}
-		err := b.Follow(ctx, stream, from, func(m bus.Message) error {
-			if !p.follow {
-				silence.Reset(p.cli.timeout)
-				if m.Sequence > state.Last {
-					return errReadAll
-				}
-			}
-			if err := p.printMessage(stream, m); err != nil {
-				return err
-			}
-			if !p.follow && m.Sequence == state.Last {
+	printNext := func(m bus.Message) error {
+		if !p.follow {
+			silence.Reset(p.cli.timeout)
+			if m.Sequence > state.Last {
 				return errReadAll
 			}
+		}
+		if err := p.printMessage(stream, m); err != nil {
+			return err
+		}
+		if !p.follow && m.Sequence == state.Last {
+			return errReadAll
+		}
+		return nil
+	}
+
+	from := state.First
+	for {
+		if from, err = p.printSnapshot(ctx, b, stream, from); err != nil {
+			return err
+		}
+		if !p.follow && from > state.Last {
 			return nil
-		})
+		}
+		err := b.Follow(ctx, stream, from, printNext)
 		var gap *bus.GapError
 		switch {
 		case errors.Is(err, errReadAll):
 			return nil
 		case errors.As(err, &gap) && gap.Got > from:
 			from = gap.Got
-		case parent.Err() == nil && ctx.Err() != nil:
+		case parent.Err() == nil && ctx.Err() != nil: // the timer has fired
 			return fault.New(fault.Timeout, "stream %s: timed out before its last message", stream)
 		default:
 			return err

@@ -89,6 +89,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 		if err := c.chooseOperator(ctx, f.DryRun); err != nil {
 			return err
 		}
+
 		s := c.client()
 		others := c.otherSites(ctx)
 		defer s.Close()
@@ -107,6 +108,7 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 			}
 			cfg.From = c.clientOf(from)
 		}
+
 		m, err := failover.New(ctx, cfg)
 		if err != nil {
 			return err
@@ -121,6 +123,8 @@ func (c *cli) moveCommand(f *moveFlags, name, short, long string) *cobra.Command
 	return cmd
 }
 
+// moveConfig returns the configuration of a move that shows its progress, and prints the commands that the operator has
+// to run at another site.
 func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.Progress) failover.Config {
 	progress.SetUnit(func(n uint64) string { return quantity.Count(int(n), "directory", "directories") })
 	cfg := failover.Config{
@@ -140,7 +144,7 @@ func (c *cli) moveConfig(goal failover.Goal, here *admin.Client, progress *term.
 			for _, command := range commands {
 				_, _ = fmt.Fprintln(c.Messages, "  "+c.Redirect(command)) // never wrapped, and best effort as all messages
 			}
-			c.adviceNote() // the first line has said where, and at the end the note would refer to nothing
+			c.adviceNote() // discards the note: the first line has said where to run the commands
 		},
 	}
 	if c.Interactive() && !c.site.changed("timeout") {
@@ -154,7 +158,8 @@ func isOperator(to contexts.Context) bool { return to.Role == "" || to.Role == g
 // move shows the plan, asks if that is dangerous, carries it out, and shows the result.
 func (c *cli) move(ctx context.Context, m *failover.Move, dryRun bool, progress *term.Progress) error {
 	plan, err := m.Check(ctx)
-	if progress.End(); err != nil {
+	progress.End()
+	if err != nil {
 		return err
 	}
 	if dryRun || plan.Refused() {
@@ -186,6 +191,7 @@ func (c *cli) showIntended(plan failover.Plan, result any, more func(*term.Table
 	return err
 }
 
+// confirmMove prints the plan. If the plan has dangers, it asks at a terminal, and otherwise only warns.
 func (c *cli) confirmMove(ctx context.Context, plan failover.Plan) error {
 	for _, line := range planLines(plan) {
 		c.Infof("%s", line)
@@ -216,6 +222,7 @@ func moveRows(t *term.Table, r failover.Report) {
 	remarkRows(t, "left to do:", r.Left)
 }
 
+// outcomeRows prints what a move has done with each directory, and compares the sides of those that have two histories.
 func outcomeRows(t *term.Table, r failover.Report) {
 	isCompared := func(d failover.Outcome) bool { return d.Compared != nil }
 	listed := r.Directories
@@ -231,13 +238,13 @@ func outcomeRows(t *term.Table, r failover.Report) {
 	if slices.ContainsFunc(r.Directories, wasReplayed) {
 		t.Message("LOST does not apply to the gateways that have followed: they have sent their writes again")
 	}
-	below := len(listed) > 0
+	needsGap := len(listed) > 0
 	for _, title := range []string{splitTitle, namesakeTitle} {
 		for _, splits := range r.Comparisons(title == namesakeTitle) {
-			if below {
+			if needsGap {
 				t.Gap()
 			}
-			below = true
+			needsGap = true
 			sideRows(t, title, splits)
 		}
 	}
@@ -249,6 +256,7 @@ func outcomeRows(t *term.Table, r failover.Report) {
 	}
 }
 
+// wasReplayed reports whether a gateway has followed a forced promotion, and so has sent its writes again.
 func wasReplayed(d failover.Outcome) bool {
 	return d.Result == failover.Forced && slices.ContainsFunc(d.Gateways, func(g failover.Gateway) bool { return g.Followed })
 }
@@ -269,41 +277,54 @@ func remarkRows(t *term.Table, title string, remarks failover.Remarks) {
 	}
 }
 
+// moveLossText is the cell LOST: what a move has lost of a directory's writes, as far as that is known.
 func moveLossText(d failover.Outcome) string {
-	l := d.Lost
+	lost := d.Lost
 	switch {
-	case l == nil:
+	case lost == nil:
 		return ""
-	case !l.Known && l.AtRisk > 0:
-		return fmt.Sprintf("all writes of %s since its promotion %s ago", l.Site, quantity.Seconds(l.AtRisk))
-	case !l.Known && d.NewConflicts:
+	case !lost.Known && lost.AtRisk > 0:
+		return fmt.Sprintf("all writes of %s since its promotion %s ago", lost.Site, quantity.Seconds(lost.AtRisk))
+	case !lost.Known && d.NewConflicts:
 		return "see its conflict images"
-	case !l.Known:
+	case !lost.Known:
 		return "unknown"
-	case l.Synchronous:
+	case lost.Synchronous:
 		return "no flushed write"
-	case l.Heard > 0 && l.Entries == 0:
-		return "any writes of the last " + quantity.Seconds(l.Heard)
-	case l.Heard > 0 && l.AtRisk-l.Seconds-l.Heard >= 1: // a backlog: the two periods do not add up to the age of the copy
-		return fmt.Sprintf("%s written within %s, up to %s ago, and any writes of the last %s",
-			quantity.Size(l.Bytes), quantity.Seconds(max(l.Seconds, 1)), quantity.Seconds(l.AtRisk), quantity.Seconds(l.Heard))
-	case l.Heard > 0 && l.Seconds >= 1:
-		return fmt.Sprintf("%s written within %s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Seconds), quantity.Seconds(l.Heard))
-	case l.Heard > 0:
-		return fmt.Sprintf("%s, and any writes of the last %s", quantity.Size(l.Bytes), quantity.Seconds(l.Heard))
-	case l.Entries == 0:
+	}
+
+	size := quantity.Size(lost.Bytes)
+	if lost.Heard > 0 {
+		// The primary may also have taken writes since this site last heard from it.
+		silence := quantity.Seconds(lost.Heard)
+		hadBacklog := lost.AtRisk-lost.Seconds-lost.Heard >= 1 // the two periods do not add up to the age of the copy
+		switch {
+		case lost.Entries == 0:
+			return "any writes of the last " + silence
+		case hadBacklog:
+			return fmt.Sprintf("%s written within %s, up to %s ago, and any writes of the last %s",
+				size, quantity.Seconds(max(lost.Seconds, 1)), quantity.Seconds(lost.AtRisk), silence)
+		case lost.Seconds >= 1:
+			return fmt.Sprintf("%s written within %s, and any writes of the last %s", size, quantity.Seconds(lost.Seconds), silence)
+		}
+		return fmt.Sprintf("%s, and any writes of the last %s", size, silence)
+	}
+
+	switch {
+	case lost.Entries == 0:
 		return "nothing"
 	case d.NewConflicts:
-		return fmt.Sprintf("%s of %s, kept in conflict images", quantity.Size(l.Bytes), l.Site)
+		return fmt.Sprintf("%s of %s, kept in conflict images", size, lost.Site)
 	}
-	return fmt.Sprintf("%s of %s", quantity.Size(l.Bytes), l.Site)
+	return fmt.Sprintf("%s of %s", size, lost.Site)
 }
 
 func followedText(gateways []failover.Gateway) string {
 	if len(gateways) == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("%d of %d followed", lists.Count(gateways, func(g failover.Gateway) bool { return g.Followed }), len(gateways))
+	followed := lists.Count(gateways, func(g failover.Gateway) bool { return g.Followed })
+	text := fmt.Sprintf("%d of %d followed", followed, len(gateways))
 	if slices.ContainsFunc(gateways, func(g failover.Gateway) bool { return g.LostWrites }) {
 		text += ", writes lost"
 	}

@@ -102,16 +102,22 @@ func (s *gatewaySettings) load(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.apply(cmd, file, func(key string) (name, value string) { return gatewayVariable(key), envOr(gatewayVariable(key), "") }); err != nil {
+	variable := func(key string) (name, value string) { return gatewayVariable(key), envOr(gatewayVariable(key), "") }
+	if err := s.apply(cmd, file, variable); err != nil {
 		return err
 	}
-	// Sites that are named in one way replace all that a weaker source names in the other.
-	strength := func(key string) int {
-		return slices.Index([]config.Source{config.FromDefault, config.FromFile, config.FromEnvironment, config.FromFlag}, s.origins[key].Source)
+
+	// Sites are named by contexts or by URLs. The way that the stronger source uses replaces the other way.
+	weakestFirst := []config.Source{config.FromDefault, config.FromFile, config.FromEnvironment, config.FromFlag}
+	strength := func(key string) int { return slices.Index(weakestFirst, s.origins[key].Source) }
+	rules := []struct{ key, replaces string }{
+		{contextFlag, "nats-url"}, {contextFlag, "creds"}, {contextFlag, "nats-ca"}, {"nats-url", contextFlag},
 	}
-	for _, pair := range [][2]string{{contextFlag, "nats-url"}, {contextFlag, "creds"}, {contextFlag, "nats-ca"}, {"nats-url", contextFlag}} {
-		if list, ok := s.flags.Lookup(pair[1]).Value.(pflag.SliceValue); ok && strength(pair[0]) > strength(pair[1]) {
-			s.origins[pair[1]], err = config.Origin{Source: config.FromDefault}, cmp.Or(err, list.Replace(nil))
+	for _, rule := range rules {
+		list, isList := s.flags.Lookup(rule.replaces).Value.(pflag.SliceValue)
+		if isList && strength(rule.key) > strength(rule.replaces) {
+			s.origins[rule.replaces] = config.Origin{Source: config.FromDefault}
+			err = cmp.Or(err, list.Replace(nil))
 		}
 	}
 	return err
@@ -157,7 +163,9 @@ func isGatewayFile(name string) bool {
 	ofServe := settable(scratchServe())
 	signs := 0
 	ofGateway.VisitAll(func(f *pflag.Flag) {
-		if (file.Has(f.Name) && ofServe.Lookup(f.Name) == nil) || (slices.Contains(connectionFlags(), f.Name) && file.Count(f.Name) > 1) {
+		keyOnlyOfGateway := file.Has(f.Name) && ofServe.Lookup(f.Name) == nil
+		severalSites := slices.Contains(connectionFlags(), f.Name) && file.Count(f.Name) > 1
+		if keyOnlyOfGateway || severalSites {
 			signs++
 		}
 	})

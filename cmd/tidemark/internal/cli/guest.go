@@ -32,7 +32,8 @@ const hookInputBytesMax = 4 << 20
 
 func newGuest(c *cli) *cobra.Command {
 	return group("guest", "Protect libvirt guests, and start them at any host",
-		newGuestProtect(c), newGuestReload(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c), newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
+		newGuestProtect(c), newGuestReload(c), newGuestRelease(c), newGuestRetire(c), newGuestStart(c),
+		newGuestSync(c), newGuestList(c), newGuestWatch(c), newGuestHook(c),
 		newGuestPrepareGateway(c), newGuestAwaitResumes(c),
 	)
 }
@@ -113,15 +114,18 @@ whose socket is --gateway. 'guest protect' later moves the guest into a site.`,
 			}
 		}
 		o.DryRun = o.DryRun || o.Draft
+
 		started, err := guest.Start(ctx, site, host, name, o)
 		c.Warn(lists.Map(started.Omitted, func(part string) string { return "left out: " + part })...)
-		if c.Warn(started.Warnings...); err != nil {
+		c.Warn(started.Warnings...)
+		if err != nil {
 			return err
 		}
 		return c.showStarted(started, o)
 	})
 }
 
+// readOwnXML reads the definition that --xml names. The file "-" is standard input.
 func (c *cli) readOwnXML(file string, o guest.StartOptions) (*guest.OwnXML, error) {
 	if len(o.Networks) > 0 {
 		return nil, fault.New(fault.Usage, "--network does not change the file of --xml: name the network in that file")
@@ -146,10 +150,11 @@ func (c *cli) showStarted(started guest.Started, o guest.StartOptions) error {
 	result := "started"
 	switch {
 	case o.Draft && c.JSON():
-		return c.ShowVerbatim(struct {
+		withXML := struct {
 			guest.Started
 			XML string `json:"xml"`
-		}{started, started.XML}, func(*term.Table) {})
+		}{Started: started, XML: started.XML}
+		return c.ShowVerbatim(withXML, func(*term.Table) {})
 	case o.Draft:
 		_, err := fmt.Fprintln(c.Out, strings.TrimSpace(started.XML))
 		return err
@@ -166,6 +171,7 @@ func (c *cli) showStarted(started guest.Started, o guest.StartOptions) error {
 	})
 }
 
+// parseNetworkFlags parses the values OLD=NEW of --network, and returns the new networks by the names of the old ones.
 func parseNetworkFlags(pairs []string) (map[string]definition.Network, error) {
 	networks := map[string]definition.Network{}
 	for _, pair := range pairs {
@@ -237,8 +243,9 @@ started, while a site that may have replaced it does not follow it.`,
 		for _, g := range all {
 			c.warnOfGuest(g.Domain, g.Directory, g.Error, g.Unprotected)
 		}
-		if n := lists.Count(all, func(g guest.Synced) bool { return g.Error != "" || len(g.Unprotected) > 0 }); n > 0 {
-			return fmt.Errorf("%s not completely protected", quantity.Count(n, "guest is", "guests are"))
+		incomplete := lists.Count(all, func(g guest.Synced) bool { return g.Error != "" || len(g.Unprotected) > 0 })
+		if incomplete > 0 {
+			return fmt.Errorf("%s not completely protected", quantity.Count(incomplete, "guest is", "guests are"))
 		}
 		return err
 	})
@@ -276,7 +283,7 @@ give I/O errors. 'guest reload' ends that.`,
 			if err := host.Annotate(ctx, all); err != nil {
 				return err
 			}
-		} else if flags != (guestFlags{}) {
+		} else if flags != (guestFlags{}) { // a machine without libvirt is an error only if a flag names a hypervisor
 			return err
 		}
 		err = c.Show(term.List(all), func(t *term.Table) { guestRows(t, all) })
@@ -325,9 +332,12 @@ func guestRows(t *term.Table, all []guest.Summary) {
 		if !g.Stored.IsZero() {
 			stored = g.Stored.Format(time.RFC3339)
 		}
-		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), cmp.Or(string(g.Left), string(g.Phase), "unknown"), cmp.Or(g.Host, "-"),
-			cmp.Or(string(g.State), "-"), disksOutside(g.Unprotected, g.Skipped), stored)
+		state := cmp.Or(string(g.Left), string(g.Phase), "unknown")
+		stateHere := cmp.Or(string(g.State), "-")
+		outside := disksOutside(g.Unprotected, g.Skipped)
+		t.Row(g.Directory, role, cmp.Or(g.Name, "-"), state, cmp.Or(g.Host, "-"), stateHere, outside, stored)
 	}
+
 	exposed := map[string][]string{}
 	for _, g := range all {
 		if g.Exposed {
@@ -353,7 +363,9 @@ may run, and installs and stores UEFI variables and TPM state. It needs no key.`
 			if err != nil {
 				return err
 			}
-			call.Operation, call.Reason, call.XML = args[1], args[3], string(input)
+			call.Operation = args[1]
+			call.Reason = args[3]
+			call.XML = string(input)
 			if err := guest.Hook(ctx, call); err != nil {
 				return err
 			}

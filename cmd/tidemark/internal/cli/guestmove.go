@@ -56,7 +56,9 @@ the gateway is only a pause, provided that tidemark-guest-watch.service runs.
 		if err != nil {
 			return move.Result{}, err
 		}
-		how := move.Protection{Directory: name, Attach: move.Attachment(strings.ToLower(attach)), History: time.Duration(history.Duration), Disks: disks}
+		how := move.Protection{
+			Directory: name, Attach: move.Attachment(strings.ToLower(attach)), History: time.Duration(history.Duration), Disks: disks,
+		}
 		if !slices.Contains([]move.Attachment{"", move.NBD, move.Device}, how.Attach) {
 			return move.Result{}, fault.New(fault.Usage, "--attach %q: it is nbd or device", attach)
 		}
@@ -87,8 +89,11 @@ released, so that no other host starts the guest from it.
 	})
 }
 
-// movingDisks gives a command what protect and release share. done joins the domain and its directory in the last line.
-func (c *cli) movingDisks(cmd *cobra.Command, done string, f func(context.Context, move.Options, []string) (move.Result, error)) *cobra.Command {
+// movingDisks gives a command the flags and the progress bar that protect and release share, and makes it run f. done is
+// the phrase between the domain and its directory in the last line, such as "is released from".
+func (c *cli) movingDisks(
+	cmd *cobra.Command, done string, f func(context.Context, move.Options, []string) (move.Result, error),
+) *cobra.Command {
 	var o move.Options
 	cmd.Flags().Var((*flagvalue.Rate)(&o.Bandwidth), "bandwidth", "bytes to copy per second, like 100MiB; 0: no bound")
 	cmd.Flags().BoolVar(&o.IgnoreSize, "ignore-size", false, "begin although the disks seem too large; the copy still stops when space runs out")
@@ -96,10 +101,14 @@ func (c *cli) movingDisks(cmd *cobra.Command, done string, f func(context.Contex
 		ctx, stop := untilHangUp(ctx) // the guest must not stay paused
 		defer stop()
 		bar := c.Progress()
-		o.Site, o.Host, o.Domain, o.Progress = site, host, args[0], bar
+		o.Site = site
+		o.Host = host
+		o.Domain = args[0]
+		o.Progress = bar
 		result, err := f(ctx, o, args)
 		bar.End()
-		if c.Warn(result.Warnings...); err != nil {
+		c.Warn(result.Warnings...)
+		if err != nil {
 			return err
 		}
 		return c.ShowVerbatim(result, func(t *term.Table) { movedRows(t, result, done) })

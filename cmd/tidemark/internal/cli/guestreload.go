@@ -28,13 +28,13 @@ interrupted or a restore fails, run the same command again.`,
 	all := cmd.Flags().Bool("all", false, "take all exposed guests of the host, and finish interrupted reloads")
 	dryRun := cmd.Flags().Bool("dry-run", false, "only check each guest, and say how much space and time it would take")
 	cmd.Args = func(_ *cobra.Command, names []string) error {
-		if *all == (len(names) > 0) {
+		if *all == (len(names) > 0) { // both, or neither
 			return errors.New("give either the names of domains or --all")
 		}
 		return nil
 	}
 	return c.atHypervisor(cmd, func(ctx context.Context, site guest.Site, host guest.Host, names []string) (err error) {
-		// The operator's session may lead through the guest, and its end must not leave that off.
+		// The operator's session may lead through the guest. If the session ends, the guest must still be restored.
 		ctx, stop := untilHangUp(ctx)
 		defer stop()
 		if *all {
@@ -43,7 +43,8 @@ interrupted or a restore fails, run the same command again.`,
 			}
 		}
 		o := guest.ReloadOptions{DryRun: *dryRun, Announce: func(r guest.ReloadResult) { c.announceReload(r, *dryRun) }}
-		return c.reloadEach(ctx, names, func(name string) (guest.ReloadResult, error) { return guest.Reload(ctx, site, host, name, o) })
+		reload := func(name string) (guest.ReloadResult, error) { return guest.Reload(ctx, site, host, name, o) }
+		return c.reloadEach(ctx, names, reload)
 	})
 }
 
@@ -61,7 +62,8 @@ func (c *cli) announceReload(r guest.ReloadResult, dryRun bool) {
 	}
 }
 
-// reloadEach goes on after a failure, and then fails with the code of the first.
+// reloadEach reloads the guests one by one, and shows the results. It goes on after a failure, and in the end fails with the
+// code of the first.
 func (c *cli) reloadEach(ctx context.Context, names []string, reload func(name string) (guest.ReloadResult, error)) error {
 	var results []guest.ReloadResult
 	var failures []error
@@ -80,6 +82,7 @@ func (c *cli) reloadEach(ctx context.Context, names []string, reload func(name s
 			c.Warn(err.Error())
 		}
 	}
+
 	err := c.Show(term.List(results), func(t *term.Table) { reloadRows(t, results) })
 	switch {
 	case len(results) < len(names):

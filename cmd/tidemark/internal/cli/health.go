@@ -49,11 +49,12 @@ answer.`,
 		if err != nil {
 			return err
 		}
-		if err := c.Show(parts, func(t *term.Table) {
+		err = c.Show(parts, func(t *term.Table) {
 			for _, p := range parts {
 				t.Row(p.Part, p.State)
 			}
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		return healthError(parts)

@@ -132,7 +132,8 @@ func suggestCommands(parent *cobra.Command, word string) []string {
 	if near := spelling.Nearest(word, names); near != "" && len(deeper) == 0 {
 		return []string{near}
 	}
-	slices.SortStableFunc(deeper, func(a, b string) int { return strings.Count(a, " ") - strings.Count(b, " ") })
+	byDepth := func(a, b string) int { return strings.Count(a, " ") - strings.Count(b, " ") }
+	slices.SortStableFunc(deeper, byDepth)
 	return deeper[:min(len(deeper), suggestionsMax)]
 }
 

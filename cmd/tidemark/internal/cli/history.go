@@ -39,7 +39,7 @@ or had.
 	flagvalue.DurationVar(cmd.Flags(), &request.Span, "span", 10*time.Minute, "how far --around looks to either side")
 	flagvalue.DurationVar(cmd.Flags(), &request.Step, "step", 0, "sum the writes of --around by this time, like 1s or 10m, instead of by the minute")
 	cmd.Flags().StringVar(&request.Image, "image", "", "with --around, list only this image of the directory")
-	cmd.RunE = c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
+	run := func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
 		if request, err = checkAround(cmd, name, request); err != nil {
 			return err
 		}
@@ -49,7 +49,8 @@ or had.
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		return showHistory(ctx, c, s, name, api.PastInfo, api.Nothing{})
-	}))
+	}
+	cmd.RunE = c.withClient(named(admin.ParseDirectory, run))
 	cmd.AddCommand(newHistorySet(c))
 	return cmd
 }
@@ -104,7 +105,9 @@ snapshots to make room. Settings that are not given stay unchanged.`,
 }
 
 // showHistory sends a request whose reply describes a directory's retained history, and prints that.
-func showHistory[Body any](ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request api.HostRequest[Body, api.RetainedHistory], body Body) error {
+func showHistory[Body any](
+	ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request api.HostRequest[Body, api.RetainedHistory], body Body,
+) error {
 	history, err := request.Call(ctx, s.HostOf(name), body)
 	if err != nil {
 		return err
@@ -124,11 +127,13 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 	}
 	if history.CapacitySeconds > 0 {
 		const day = 24 * 60 * 60
-		if capacity = quantity.Seconds(history.CapacitySeconds); history.CapacitySeconds > 3*day {
+		capacity = quantity.Seconds(history.CapacitySeconds)
+		if history.CapacitySeconds > 3*day {
 			capacity = fmt.Sprintf("%.0f days", history.CapacitySeconds/day)
 		}
 		capacity += " at today's " + quantity.Size(uint64(history.Rate)) + "/s"
 	}
+
 	takes := quantity.Size(history.Bytes)
 	switch {
 	case history.KeepBytes > 0 && history.MarkBytes > 0: // the limit does not count marks
@@ -139,6 +144,7 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 	case history.MarkBytes > 0:
 		takes += ", of which marks hold " + quantity.Size(history.MarkBytes)
 	}
+
 	t.Row("directory:", history.Name)
 	t.Row("keep:", cmp.Or(settingText(history.KeepSeconds), "off"))
 	t.Row("reaches back to:", reaches)
@@ -159,23 +165,26 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 	if err != nil {
 		return err
 	}
-	if at.Mark != "" || at.Position != 0 {
+	if at.Mark != "" || at.Position != 0 { // the request takes only a time
 		found, err := api.PastFind.Call(reqCtx, s.Host(d), at)
 		if err != nil {
 			return err
 		}
 		at.Time = found.Time
 	}
-	if request.Time = at.Time; at.Time == 0 {
+	request.Time = at.Time
+	if at.Time == 0 {
 		request.Time = events.InstantOf(s.Now(reqCtx))
 	}
+
 	around, err := api.PastAround.Call(ctx, api.Watch(s.Host(d), c.timeout, nil), request)
 	if rpc.IsUnknownField(err) {
 		return fault.New(fault.VersionMismatch, "node %s runs release 0.2.0, which knows neither --step nor --image", d.Node)
 	} else if err != nil {
 		return err
 	}
-	around.Minutes, around.Operations = term.List(around.Minutes), term.List(around.Operations)
+	around.Minutes = term.List(around.Minutes)
+	around.Operations = term.List(around.Operations)
 	return c.Show(around, func(t *term.Table) { aroundRows(t, around) })
 }
 
@@ -189,6 +198,7 @@ func aroundRows(t *term.Table, around api.Activity) {
 	default:
 		step = "these " + quantity.Seconds(around.StepSeconds)
 	}
+
 	var lines []api.Operation
 	for _, m := range around.Minutes {
 		what := fmt.Sprintf("writes in %s: %d, %s", step, m.Writes, quantity.Size(m.Bytes))
@@ -317,7 +327,8 @@ without a progress report, not the total time.
 	return cmd
 }
 
-// noteClocks says so if the clocks disagreed about the time of a restore. Like [restoreTarget], it ignores a failure.
+// noteClocks prints the host's note if the clocks disagree about the time that a restore returns to. Like [restoreTarget],
+// it ignores a failure.
 func noteClocks(ctx context.Context, c *cli, s *admin.Client, d api.Directory, at api.PointInTime) {
 	if at.Time == 0 {
 		return

@@ -26,9 +26,9 @@ import (
 
 func newImage(c *cli) *cobra.Command {
 	return group("image", "Manage disk images",
-		newImageCreate(c), listingConflicts(c, newImageList(c)), newImageInfo(c), newImageResize(c), removingConflicts(c, newImageRemove(c)),
-		newImageRename(c), newImageLink(c), newImageMeta(c), newImageFeature(c), newImageFill(c), newImageCompareAndWrite(c),
-		newImageRepair(c), newImageImport(c), newImageExport(c))
+		newImageCreate(c), listingConflicts(c, newImageList(c)), newImageInfo(c), newImageResize(c),
+		removingConflicts(c, newImageRemove(c)), newImageRename(c), newImageLink(c), newImageMeta(c), newImageFeature(c),
+		newImageFill(c), newImageCompareAndWrite(c), newImageRepair(c), newImageImport(c), newImageExport(c))
 }
 
 func newImageCreate(c *cli) *cobra.Command {
@@ -153,9 +153,11 @@ has taken for itself go with it.
 With --with-snapshots all its snapshots go too, and no schedule can take another in
 between. If one of them is protected or open, nothing is removed.`,
 		RunE: c.request(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
-			err := s.RemoveImage(ctx, name) // first, because it also serves conflict images and earlier releases
+			// The plain removal comes first, because it also works for conflict images and at earlier releases.
+			err := s.RemoveImage(ctx, name)
 			if fault.CodeOf(err) == fault.Busy && withSnapshots {
-				err = purgeError(err, api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image}))
+				purgeErr := api.ImagePurge.Do(ctx, s.HostOf(name.DirectoryName), api.ImageRequest{Image: name.Image})
+				err = purgeError(err, purgeErr)
 			} else if fault.ReasonOf(err) == fault.HasSnapshots {
 				err = fmt.Errorf("%w: --with-snapshots removes its snapshots too", err)
 			}
@@ -229,13 +231,15 @@ func newImageMeta(c *cli) *cobra.Command {
 		&cobra.Command{
 			Use: "set POOL/DIR/IMAGE KEY VALUE", Short: "Set the value of a key", Args: takes(3, 3),
 			RunE: c.requestKey(func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
-				if len(args[1]) > events.MetadataValueMax || !utf8.ValidString(args[1]) {
-					return fault.New(fault.Usage, "value of %q: it has at most %d bytes of UTF-8", args[0], events.MetadataValueMax)
+				key, value := args[0], args[1]
+				if len(value) > events.MetadataValueMax || !utf8.ValidString(value) {
+					return fault.New(fault.Usage, "value of %q: it has at most %d bytes of UTF-8", key, events.MetadataValueMax)
 				}
-				if err := api.MetadataSet.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]}); err != nil {
+				request := api.MetadataRequest{Image: name.Image, Key: key, Value: value}
+				if err := api.MetadataSet.Do(ctx, s.HostOf(name.DirectoryName), request); err != nil {
 					return err
 				}
-				return c.showMetadata(args[0], args[1])
+				return c.showMetadata(key, value)
 			}),
 		},
 		&cobra.Command{
@@ -275,7 +279,8 @@ func newImageMeta(c *cli) *cobra.Command {
 		&cobra.Command{
 			Use: "remove POOL/DIR/IMAGE KEY", Short: "Remove a key", Args: takes(2, 2),
 			RunE: c.requestKey(func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) error {
-				if err := api.MetadataUnset.Do(ctx, s.HostOf(name.DirectoryName), api.MetadataRequest{Image: name.Image, Key: args[0]}); err != nil {
+				request := api.MetadataRequest{Image: name.Image, Key: args[0]}
+				if err := api.MetadataUnset.Do(ctx, s.HostOf(name.DirectoryName), request); err != nil {
 					return err
 				}
 				return c.ShowRemoved(args[0])
@@ -297,8 +302,8 @@ func (c *cli) requestKey(f func(context.Context, *admin.Client, events.ImageName
 }
 
 func checkKey(key string) error {
-	bad := key == "" || len(key) > events.MetadataKeyMax || !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl)
-	if bad {
+	wrongLength := key == "" || len(key) > events.MetadataKeyMax
+	if wrongLength || !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
 		return fault.New(fault.Usage, "key %.300q: it has 1 to %d bytes of UTF-8 without control characters", key, events.MetadataKeyMax)
 	}
 	return nil
@@ -396,7 +401,8 @@ func newImageCompareAndWrite(c *cli) *cobra.Command {
 	var at flagvalue.Offset
 	var compare, data string
 	cmd := &cobra.Command{
-		Use: "compare-and-write POOL/DIR/IMAGE --offset N --compare FILE --data FILE", Short: "Write a range only if it contains the expected data", Args: takes(1, 1),
+		Use:   "compare-and-write POOL/DIR/IMAGE --offset N --compare FILE --data FILE",
+		Short: "Write a range only if it contains the expected data", Args: takes(1, 1),
 		Long: `Compares a range of the image with the --compare file and, if they match, writes
 the --data file there, atomically (SCSI COMPARE AND WRITE). Both files have the
 same length. On a mismatch nothing is written and the exit code is 5. One file
@@ -441,7 +447,10 @@ func requireFlags(cmd *cobra.Command, flags ...string) error {
 // showRange prints what part of an image was written.
 func (c *cli) showRange(name events.ImageName, at, length uint64) error {
 	result := map[string]any{"image": name.String(), "offset": at, "length": length}
-	return c.Show(result, func(t *term.Table) { t.Row("IMAGE", "OFFSET", "WRITTEN"); t.Row(name, at, quantity.Size(length)) })
+	return c.Show(result, func(t *term.Table) {
+		t.Row("IMAGE", "OFFSET", "WRITTEN")
+		t.Row(name, at, quantity.Size(length))
+	})
 }
 
 func newImageRepair(c *cli) *cobra.Command {
@@ -460,14 +469,19 @@ To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 			if err != nil {
 				return err
 			}
-			r, err := api.ImageRepair.Call(ctx, c.withProgress(name.DirectoryName, "reading "+name.String()), api.ImageRequest{Image: name.Image})
+			host := c.withProgress(name.DirectoryName, "reading "+name.String())
+			r, err := api.ImageRepair.Call(ctx, host, api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
-			if err := c.Show(r, func(t *term.Table) { repairedRows(t, r) }); err != nil || len(r.Left) == 0 {
+			if err := c.Show(r, func(t *term.Table) { repairedRows(t, r) }); err != nil {
 				return err
 			}
-			return fault.New(fault.Corrupt, "image %s: %d of %d damaged blocks still cannot be read: %s", name, r.Damaged-r.Repaired, r.Damaged, r.Left[0].Cause)
+			if len(r.Left) == 0 {
+				return nil
+			}
+			return fault.New(fault.Corrupt, "image %s: %d of %d damaged blocks still cannot be read: %s",
+				name, r.Damaged-r.Repaired, r.Damaged, r.Left[0].Cause)
 		}),
 	}
 }

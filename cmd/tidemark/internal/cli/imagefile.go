@@ -39,11 +39,13 @@ is compressed, is refused without --format. Formats other than raw need qemu-img
 	}
 	cmd.RunE = c.transfer(func(ctx context.Context, s imageio.Session, args []string) error {
 		name, err := admin.ParseImage(args[1])
-		if err == nil && cmd.Flags().Changed("format") {
-			o.Format, err = diskfile.ParseFormat(format)
-		}
 		if err != nil {
 			return err
+		}
+		if cmd.Flags().Changed("format") {
+			if o.Format, err = diskfile.ParseFormat(format); err != nil {
+				return err
+			}
 		}
 		o.ObjectSize = uint64(objectBytes)
 		image, err := s.Import(ctx, args[0], name, o)
@@ -102,6 +104,7 @@ func (c *cli) transfer(f func(context.Context, imageio.Session, []string) error)
 		if c.site.changed("timeout") {
 			timeout = c.timeout
 		}
-		return f(ctx, imageio.Session{Site: s, Console: &c.Console, Progress: c.Progress(), In: c.In, Out: c.Out, Timeout: timeout}, args)
+		session := imageio.Session{Site: s, Console: &c.Console, Progress: c.Progress(), In: c.In, Out: c.Out, Timeout: timeout}
+		return f(ctx, session, args)
 	})
 }

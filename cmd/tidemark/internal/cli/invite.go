@@ -77,7 +77,9 @@ only you can read, and replaces an existing file.`,
 
 // prepareTokenFile prepares the file of --out, so that no token is created if the path is wrong.
 func prepareTokenFile(path string) (*privatefile.Draft, error) {
-	if info, err := os.Lstat(path); path == "" || (err == nil && !info.Mode().IsRegular()) {
+	info, err := os.Lstat(path)
+	isOtherThanFile := err == nil && !info.Mode().IsRegular()
+	if path == "" || isOtherThanFile {
 		return nil, fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
 	}
 	file, err := privatefile.NewDraft(path)
@@ -91,7 +93,7 @@ func prepareTokenFile(path string) (*privatefile.Draft, error) {
 func (c *cli) showInvitation(in admin.Invitation, file string) error {
 	result := invitation{AccessKey: in.AccessKey, Site: in.Token.Site, URLs: in.Token.URLs, Written: file, Warnings: invitationWarnings(in)}
 	line := "token written to " + file
-	source := filepath.Base(file)
+	source := filepath.Base(file) // the value of --token-file in the advice
 	if file == "" {
 		result.Token = string(in.Line)
 		line = string(in.Line)
@@ -106,12 +108,13 @@ func (c *cli) showInvitation(in admin.Invitation, file string) error {
 	for _, warning := range result.Warnings {
 		c.Infof("%s", warning)
 	}
-	stored := in.Token.Site
-	if contexts.CheckName(stored) != nil {
-		stored = "site"
+
+	contextName := in.Token.Site
+	if contexts.CheckName(contextName) != nil {
+		contextName = "site"
 	}
 	c.Infof("invited %s as %s; on its host, give the token to:", in.Name, in.Role)
-	c.Infof("  %s", hints.Command("context", "add", stored, "--token-file", source))
+	c.Infof("  %s", hints.Command("context", "add", contextName, "--token-file", source))
 	return nil
 }
 

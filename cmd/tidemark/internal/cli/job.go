@@ -84,18 +84,21 @@ func findJobTarget(ctx context.Context, s *admin.Client, text string) (admin.Tar
 	if strings.Contains(text, "@") {
 		return admin.Target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
 	}
-	t, findErr := s.Find(ctx, text)
+	target, findErr := s.Find(ctx, text)
 	name, err := admin.ParseImage(text)
 	if fault.CodeOf(findErr) != fault.NotFound || err != nil {
-		return t, findErr
+		return target, findErr
 	}
+
+	// Nothing has that name now. Look for the jobs of an image that had it.
 	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil {
-		return t, findErr
+		return target, findErr
 	}
 	jobs, err := api.JobList.Call(ctx, s.Host(d), api.ImageRequest{Image: name.Image})
-	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
-		return t, findErr
+	answered := err == nil || fault.CodeOf(err) == fault.NotFound
+	if answered && len(jobs) == 0 {
+		return target, findErr
 	}
 	return admin.Target{Directory: d, Image: name.Image}, err
 }
@@ -199,7 +202,10 @@ func newJobLimit(c *cli) *cobra.Command {
 		}),
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if _, word, _ := strings.Cut(err.Error(), " in -"); strings.IndexAny(word, "0123456789") == 0 { // a negative rate was parsed as a flag
+		// pflag takes a negative rate for short flags, and its error then ends in " in -10MiB".
+		_, word, _ := strings.Cut(err.Error(), " in -")
+		beginsWithDigit := strings.IndexAny(word, "0123456789") == 0
+		if beginsWithDigit {
 			return fmt.Errorf("rate -%s: it cannot be negative; 0 is no bound", word)
 		}
 		return suggestFlag(cmd, err)
@@ -207,12 +213,13 @@ func newJobLimit(c *cli) *cobra.Command {
 	return cmd
 }
 
-// hostThatCan returns the target for the host of a directory. It does not wait for a host of an earlier release, which
-// never answers, and so cannot do what.
+// hostThatCan returns the target for the host of a directory. A host of an earlier release never answers the request, so
+// the target fails instead of waiting. The error says that this release cannot do what, such as "make backups".
 func hostThatCan(s *admin.Client, d api.Directory, what string) api.Target {
-	return s.Retry().To(api.Probe(s.HostOnce(d), func() error {
+	tooOld := func() error {
 		return fault.New(fault.Busy, "directory %s is hosted by a release that cannot %s: upgrade node %s", d.Name, what, d.Node)
-	}))
+	}
+	return s.Retry().To(api.Probe(s.HostOnce(d), tooOld))
 }
 
 // controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
@@ -321,24 +328,27 @@ func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job a
 	}
 	r.JobRequest = api.JobRequest{ID: job.ID}
 	settings := api.MirrorSettings{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}
-	paused := r.Verb == events.JobPause
-	arrived := func() bool { return (job.State == events.JobIsPaused) == paused }
+	var applied func() bool // whether job, as it was last read, shows the new setting
 	switch r.Verb {
 	case events.JobPause, events.JobResume:
+		paused := r.Verb == events.JobPause
 		settings.Paused = &paused
+		applied = func() bool { return (job.State == events.JobIsPaused) == paused }
 	case events.JobLimit:
 		settings.Limit = &r.Bandwidth
-		arrived = func() bool { return job.Bandwidth == r.Bandwidth }
+		applied = func() bool { return job.Bandwidth == r.Bandwidth }
 	default:
 		return api.JobControl.Call(ctx, s.Host(d), r)
 	}
 	if err := api.MirrorSet.Do(ctx, s, settings); err != nil {
 		return api.Job{}, err
 	}
+
+	// Wait until the setting has reached the host.
 	for range settingPollsMax {
 		var err error
 		job, err = api.JobInfo.Call(ctx, s.Host(d), r.JobRequest)
-		if err != nil || job.Ending != "" || arrived() {
+		if err != nil || job.Ending != "" || applied() {
 			return job, err
 		}
 		wait.Sleep(ctx, settingPollInterval)
@@ -361,16 +371,19 @@ func (c *cli) awaitJob(ctx context.Context, s *admin.Client, d api.Directory, jo
 	return followJob(ctx, c, s, d, job, events.JobIsReady, events.JobIsStandby, events.JobIsConcluded)
 }
 
-// followJob is awaitJob with a choice of the states to wait for.
+// followJob shows the progress of a job until it is in one of the states until, has failed or is paused by an error. It
+// retries through a take-over of the directory, until --timeout has passed without a progress report.
 func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, until ...events.JobState) (api.Job, error) {
 	bar := c.Progress()
 	defer bar.End()
 	lastReport := time.Now()
 	onProgress := func(p rpc.Progress) {
-		if lastReport = time.Now(); p.BytesTotal > 0 {
+		lastReport = time.Now()
+		if p.BytesTotal > 0 {
 			bar.Update(p.Bytes, p.BytesTotal)
 		}
 	}
+
 	for jobError(job) == nil && !slices.Contains(until, job.State) {
 		stage := jobTitle(job)
 		if job.State != events.JobIsCreated && job.State != events.JobIsRunning {
@@ -381,10 +394,12 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 		} else {
 			wait.Sleep(ctx, jobPollInterval)
 		}
-		now, err := api.JobWait.Call(ctx, api.Watch(s.HostOnce(d), min(c.timeout, jobSilenceTimeout), onProgress), api.JobRequest{Image: job.Image, ID: job.ID})
+
+		host := api.Watch(s.HostOnce(d), min(c.timeout, jobSilenceTimeout), onProgress)
+		latest, err := api.JobWait.Call(ctx, host, api.JobRequest{Image: job.Image, ID: job.ID})
 		switch {
 		case err == nil:
-			job = now
+			job = latest
 			lastReport = time.Now()
 		case ctx.Err() != nil:
 			return job, stillRunningError(job, errors.New("interrupted"))
@@ -397,6 +412,7 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 			return job, stillRunningError(job, err)
 		}
 	}
+
 	if bar.Stage() != "" && job.End > 0 {
 		bar.Update(job.Cur, job.End)
 	}
@@ -450,6 +466,7 @@ func (c *cli) withProgress(name events.DirectoryName, stage string) api.Target {
 		if err != nil {
 			return err
 		}
+
 		bar := c.Progress()
 		bar.SetUnit(func(n uint64) string { return quantity.Count(n, "object", "objects") })
 		begin := sync.OnceFunc(func() { bar.Begin(stage) })
@@ -457,11 +474,12 @@ func (c *cli) withProgress(name events.DirectoryName, stage string) api.Target {
 			begin()
 		}
 		defer bar.End()
-		return api.Watch(s.Host(d), c.timeout, func(p rpc.Progress) {
+		onProgress := func(p rpc.Progress) {
 			begin()
 			if p.ObjectsTotal > 0 { // otherwise the total is not known yet
 				bar.Update(p.Objects, p.ObjectsTotal)
 			}
-		}).Send(ctx, call)
+		}
+		return api.Watch(s.Host(d), c.timeout, onProgress).Send(ctx, call)
 	})
 }

@@ -48,7 +48,8 @@ SEEN is when the client last reported its position.`,
 			Use: "tags POOL/DIR", Short: "List a journal's primaries over time", Args: takes(1, 1),
 			RunE: c.requestDirectory(c.journalTags),
 		},
-		newJournalInspect(c), newJournalExport(c), newJournalImport(c), newJournalReset(c), newJournalKept(c), newJournalDiscard(c), newJournalDisconnect(c), newJournalSet(c),
+		newJournalInspect(c), newJournalExport(c), newJournalImport(c), newJournalReset(c),
+		newJournalKept(c), newJournalDiscard(c), newJournalDisconnect(c), newJournalSet(c),
 	)
 }
 
@@ -71,12 +72,15 @@ func (c *cli) journalInfo(ctx context.Context, s *admin.Client, name events.Dire
 			t.Row("front log:", describeFrontLog(f))
 		}
 		t.Row("limit:", quantity.Size(j.BytesLimit))
-		t.Row("flushed at:", quantity.Size(j.FlushBytes), "or", limitText(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
-			"or after", time.Duration(j.FlushSeconds*float64(time.Second)))
+		flushEntries := limitText(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries"))
+		flushAge := time.Duration(j.FlushSeconds * float64(time.Second))
+		t.Row("flushed at:", quantity.Size(j.FlushBytes), "or", flushEntries, "or after", flushAge)
 		t.Row("at once until a flush:", j.Writethrough)
 		t.Row("appends in flight:", j.InFlight)
 		t.Row("data in one entry:", quantity.Size(j.PayloadBytes))
-		t.Row("disconnects at:", limitText(j.LagBytes > 0, quantity.Size(j.LagBytes)), "or", limitText(j.LagSeconds > 0, quantity.Seconds(j.LagSeconds)))
+		lagBytes := limitText(j.LagBytes > 0, quantity.Size(j.LagBytes))
+		lagAge := limitText(j.LagSeconds > 0, quantity.Seconds(j.LagSeconds))
+		t.Row("disconnects at:", lagBytes, "or", lagAge)
 		describeJournalSettings(t, j)
 	})
 }
@@ -122,7 +126,9 @@ func (c *cli) journalTags(ctx context.Context, s *admin.Client, name events.Dire
 		names := s.SiteNames(ctx, name.Pool)
 		t.Row("TAG", "REASON", "SITE", "NODE", "CONTINUES", "SINCE")
 		for _, tag := range tags {
-			t.Row(tag.Tag, tag.Reason, cmp.Or(names[tag.Site], tag.Site), tag.Node, events.At(tag.Predecessor.Tag, tag.Predecessor.Entry), tag.At.Time().Format(time.RFC3339))
+			site := cmp.Or(names[tag.Site], tag.Site)
+			continues := events.At(tag.Predecessor.Tag, tag.Predecessor.Entry)
+			t.Row(tag.Tag, tag.Reason, site, tag.Node, continues, tag.At.Time().Format(time.RFC3339))
 		}
 	})
 }
@@ -152,7 +158,8 @@ func describeFrontLog(f *api.FrontLog) string {
 	if f.Frames == 0 {
 		return f.Mode
 	}
-	return fmt.Sprintf("%s (has answered %s, and %s early)", f.Mode, quantity.Count(f.Flushes, "flush", "flushes"), quantity.Count(f.Early, "message", "messages"))
+	return fmt.Sprintf("%s (has answered %s, and %s early)",
+		f.Mode, quantity.Count(f.Flushes, "flush", "flushes"), quantity.Count(f.Early, "message", "messages"))
 }
 
 func (c *cli) journalSession(s *admin.Client) *journalio.Session {
@@ -180,7 +187,8 @@ func (s *journalSetting[T]) Set(text string) (err error) {
 			return err
 		}
 	}
-	*s.to, s.text = v, text
+	*s.to = v
+	s.text = text
 	return nil
 }
 
@@ -208,14 +216,20 @@ three quarters of the limit.`,
 		}),
 	}
 	f := cmd.Flags()
-	f.Var(&journalSetting[int64]{to: &r.LimitBytes, parse: parseBytes, kind: "size"}, "limit", "how much the journal may hold, at least 64MiB")
-	f.Var(&journalSetting[int64]{to: &r.LagBytes, parse: orNever(parseBytes), kind: "size"}, "lag-bytes", "lag at which a replica is disconnected, or never")
-	f.Var(&journalSetting[time.Duration]{to: &r.LagAge, parse: orNever(parsePositiveDuration), kind: "duration"}, "lag-age", "how long a lagging replica may make no progress before it is disconnected, or never")
+	f.Var(&journalSetting[int64]{to: &r.LimitBytes, parse: parseBytes, kind: "size"}, "limit",
+		"how much the journal may hold, at least 64MiB")
+	f.Var(&journalSetting[int64]{to: &r.LagBytes, parse: orNever(parseBytes), kind: "size"}, "lag-bytes",
+		"lag at which a replica is disconnected, or never")
+	f.Var(&journalSetting[time.Duration]{to: &r.LagAge, parse: orNever(parsePositiveDuration), kind: "duration"}, "lag-age",
+		"how long a lagging replica may make no progress before it is disconnected, or never")
 	f.Var(&journalSetting[[]string]{to: &r.NeverDisconnect, parse: parseSiteNames, kind: "site,…"}, "never-disconnect",
 		"sites that are never disconnected; writers wait when the journal is full")
-	f.Var(&journalSetting[int64]{to: &r.FlushBytes, parse: parseBytes, kind: "size"}, "flush-bytes", "size at which a batch of entries is sent, up to 512KiB")
-	f.Var(&journalSetting[int64]{to: &r.FlushEntries, parse: parseEntriesOrNone, kind: "int"}, "flush-entries", "number of entries at which a waiting batch is sent; 0: no limit")
-	f.Var(&journalSetting[time.Duration]{to: &r.FlushAge, parse: parseDurationOrNone, kind: "duration"}, "flush-age", "how long a batch waits for more entries, up to 1m; 0: not at all")
+	f.Var(&journalSetting[int64]{to: &r.FlushBytes, parse: parseBytes, kind: "size"}, "flush-bytes",
+		"size at which a batch of entries is sent, up to 512KiB")
+	f.Var(&journalSetting[int64]{to: &r.FlushEntries, parse: parseEntriesOrNone, kind: "int"}, "flush-entries",
+		"number of entries at which a waiting batch is sent; 0: no limit")
+	f.Var(&journalSetting[time.Duration]{to: &r.FlushAge, parse: parseDurationOrNone, kind: "duration"}, "flush-age",
+		"how long a batch waits for more entries, up to 1m; 0: not at all")
 	f.Var(&journalSetting[int]{to: &r.WritethroughUntilFlush, parse: parseSwitch, kind: "bool"}, "writethrough-until-flush",
 		"ignore --flush-age until a guest has sent its first flush: true or false")
 	return cmd
@@ -230,14 +244,20 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 	if err != nil {
 		return err
 	}
+
+	// Wait until the primary has applied the settings.
 	if set.Role == events.Master && set.At != 0 {
 		var j api.Journal
 		err := s.Retry().Do(ctx, func(ctx context.Context) (err error) {
 			j, err = api.JournalInfo.Call(ctx, s.HostOnce(api.Directory{ID: set.Directory, Name: r.String()}), api.Nothing{})
-			if err == nil && (j.Set == nil || j.Set.At < set.At || j.Settling) {
-				err = fault.New(fault.NotReady, "its primary has not applied it yet")
+			if err != nil {
+				return err
 			}
-			return err
+			received := j.Set != nil && j.Set.At >= set.At
+			if !received || j.Settling {
+				return fault.New(fault.NotReady, "its primary has not applied it yet")
+			}
+			return nil
 		})
 		switch {
 		case err != nil:
@@ -247,12 +267,11 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 				r.DirectoryName, quantity.Size(j.BytesLimit), j.LimitRefused)
 		}
 	}
+
 	return c.Show(set, func(t *term.Table) {
 		t.Row("SETTING", "VALUE")
 		for _, one := range journalSettings(set) {
-			value := one.value
-			value = cmp.Or(value, "default")
-			t.Row(one.flag, value)
+			t.Row(one.flag, cmp.Or(one.value, "default"))
 		}
 		if set.Role != events.Master {
 			t.Gap()
@@ -281,10 +300,11 @@ func journalSettings(s api.JournalSettings) []struct{ flag, value string } {
 
 // optionalText formats a setting: "" if v is nil, none if *v is zero, and otherwise show(*v).
 func optionalText[T comparable](v *T, none string, show func(T) string) string {
+	var zero T
 	switch {
 	case v == nil:
 		return ""
-	case *v == *new(T):
+	case *v == zero:
 		return none
 	}
 	return show(*v)
@@ -325,6 +345,7 @@ func parseBytes(text string) (int64, error) {
 	return int64(min(n, math.MaxInt64)), err
 }
 
+// parsePositiveDuration refuses zero, for which parseDurationOrNone returns -1.
 func parsePositiveDuration(text string) (time.Duration, error) {
 	d, err := parseDurationOrNone(text)
 	if err == nil && d < 0 {
@@ -333,6 +354,7 @@ func parsePositiveDuration(text string) (time.Duration, error) {
 	return d, err
 }
 
+// parseDurationOrNone returns -1 for a duration of zero, because zero means that a setting has its default.
 func parseDurationOrNone(text string) (time.Duration, error) {
 	d, err := quantity.ParseDuration(text)
 	switch {
@@ -344,6 +366,7 @@ func parseDurationOrNone(text string) (time.Duration, error) {
 	return d, err
 }
 
+// parseEntriesOrNone returns -1 for "0", because zero means that a setting has its default.
 func parseEntriesOrNone(text string) (int64, error) {
 	n, err := strconv.ParseUint(text, 10, 31)
 	switch {
@@ -417,13 +440,17 @@ replicas are not affected.`,
 			if local {
 				return c.resetLocal(ctx, name)
 			}
+
+			// Say what the reset gives up, and then reset.
 			lost, err := api.JournalLoss.Call(ctx, c.withProgress(name, "reading the journal of "+name.String()), api.Nothing{})
 			if err == nil {
 				c.Infof("%s: %s", name, resetLossText(lost))
 			} else if !rpc.IsNoResponder(err) { // release 0.1.0 does not serve this request
 				return err
 			}
-			reply, err := api.JournalReset.Call(ctx, c.withProgress(name, "keeping the journal of "+name.String()), api.JournalResetRequest{Discard: discard})
+
+			host := c.withProgress(name, "keeping the journal of "+name.String())
+			reply, err := api.JournalReset.Call(ctx, host, api.JournalResetRequest{Discard: discard})
 			if fault.CodeOf(err) == fault.Usage {
 				return fault.New(fault.NotReady, "the journal of %s is left as it is: its node runs an earlier version, which does not keep old journals; update that first", name)
 			} else if err != nil {
@@ -456,12 +483,15 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	if err != nil {
 		return err
 	}
+
+	hosted := d.Role == events.Master && d.State == overview.Mapped
+	endedWait := !hosted && s.AbandonLocal(reqCtx, d.ID)
 	outcome := "a node that lacks the content of the local images opens it without, at the next try"
-	if hosted := d.Role == events.Master && d.State == overview.Mapped; hosted || !s.AbandonLocal(reqCtx, d.ID) {
+	if !endedWait {
 		outcome, err = api.JournalResetLocal.Call(ctx, api.Watch(s.Host(d), c.timeout, nil), api.Nothing{})
-	}
-	if err != nil {
-		return err
+		if err != nil {
+			return err
+		}
 	}
 	c.Infof("%s: %s", name, outcome)
 	return c.ShowDone("reset", name.String())
@@ -474,7 +504,8 @@ func resetLossText(l api.JournalLost) string {
 		parts = append(parts, fmt.Sprintf("gives up what was written after %v, up to %v at least: the images continue like disks that lost power there", l.After, l.Until))
 	}
 	if l.Messages > 0 {
-		parts = append(parts, fmt.Sprintf("takes %s of entries, logged since %s, out of the journal", quantity.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
+		parts = append(parts, fmt.Sprintf("takes %s of entries, logged since %s, out of the journal",
+			quantity.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
 	}
 	if len(l.Followers) > 0 {
 		parts = append(parts, "needing a resync: "+strings.Join(l.Followers, ", "))
@@ -584,7 +615,8 @@ func newJournalDiscard(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := api.JournalDiscard.Do(ctx, s, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID, Kept: args[1]}); err != nil {
+			request := api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID, Kept: args[1]}
+			if err := api.JournalDiscard.Do(ctx, s, request); err != nil {
 				return err
 			}
 			return c.ShowDone("discarded", args[1])

@@ -24,32 +24,34 @@ type deviceFlags struct {
 
 // register defines the named flags. Each has a variable, which gives its default.
 func (f *deviceFlags) register(cmd *cobra.Command, names ...string) {
+	known := map[string]struct {
+		value            *string
+		otherwise, usage string
+	}{
+		"gateway": {&f.host.Gateway, device.GatewayDefault, "the gateway's unix `socket`"},
+		"state":   {&f.host.State, device.StateDefault, "`folder` of the devices' records"},
+		"links":   {&f.host.Links, device.LinksDefault, "`folder` of the devices' links"},
+		"driver":  {&f.driver, "", "nbd or fuse; by default nbd if the kernel has it"},
+		"socket":  {&f.socket, "", "ask the 'tidemark map serve' at this `socket`, whose settings then apply"},
+	}
 	for _, name := range names {
 		variable := "TIDEMARK_DEVICE_" + strings.ToUpper(name)
-		flag := map[string]struct {
-			value            *string
-			otherwise, usage string
-		}{
-			"gateway": {&f.host.Gateway, device.GatewayDefault, "the gateway's unix `socket`"},
-			"state":   {&f.host.State, device.StateDefault, "`folder` of the devices' records"},
-			"links":   {&f.host.Links, device.LinksDefault, "`folder` of the devices' links"},
-			"driver":  {&f.driver, "", "nbd or fuse; by default nbd if the kernel has it"},
-			"socket":  {&f.socket, "", "ask the 'tidemark map serve' at this `socket`, whose settings then apply"},
-		}[name]
+		flag := known[name]
 		cmd.Flags().StringVar(flag.value, name, flag.otherwise, flag.usage+" (env "+variable+")")
 		*flag.value = envOr(variable, flag.otherwise)
 	}
 }
 
 func (f *deviceFlags) localHost(c *cli) device.Host {
-	f.host.Driver, f.host.Log = device.Driver(strings.ToLower(f.driver)), c.Logger(slog.LevelInfo)
+	f.host.Driver = device.Driver(strings.ToLower(f.driver))
+	f.host.Log = c.Logger(slog.LevelInfo)
 	return f.host
 }
 
 // action is [cli.action] with the host's mapper and a deadline of --timeout.
 func (f *deviceFlags) action(c *cli, do func(ctx context.Context, m device.Mapper, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		return c.action(func(ctx context.Context, args []string) error {
+		run := c.action(func(ctx context.Context, args []string) error {
 			ctx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
 			if f.socket == "" {
@@ -61,7 +63,8 @@ func (f *deviceFlags) action(c *cli, do func(ctx context.Context, m device.Mappe
 				}
 			}
 			return do(ctx, device.Remote{Socket: f.socket, Log: c.Logger(slog.LevelInfo)}, args)
-		})(cmd, args)
+		})
+		return run(cmd, args)
 	}
 }
 

@@ -15,7 +15,8 @@ import (
 
 // addMarkVerbs gives mark the subcommands that other nouns have.
 func addMarkVerbs(c *cli, mark *cobra.Command) {
-	asMark := func(cmd *cobra.Command, args []string) error { return mark.RunE(cmd, args) } // as it is wrapped by then
+	// mark.RunE is read at each call, because it is wrapped after this function has returned.
+	asMark := func(cmd *cobra.Command, args []string) error { return mark.RunE(cmd, args) }
 	const trees = " POOL/TREE/... does so in each primary\nat and below a path."
 	mark.AddCommand(&cobra.Command{
 		Use: "create POOL/DIR NAME", Short: mark.Short, Args: takes(2, 2), RunE: asMark,
@@ -45,11 +46,13 @@ func addMarkVerbs(c *cli, mark *cobra.Command) {
 	}
 }
 
-// yieldToPool keeps the meaning of `mark POOL NAME` for the root directory of a pool that is named like a verb.
+// yieldToPool resolves a clash between a verb of mark and a pool of the same name. If a pool "list" has a root directory,
+// `mark list NAME` sets a mark there, as `mark POOL NAME` does for any other pool.
 func (c *cli) yieldToPool(mark, verb *cobra.Command) {
 	remove := *mark.Flag("remove")
 	remove.Hidden = true
 	verb.Flags().AddFlag(&remove)
+
 	check, run := verb.Args, verb.RunE
 	ambiguous := func(args []string) bool { return len(args) == 1 && !strings.Contains(args[0], "/") }
 	verb.Args = func(cmd *cobra.Command, args []string) error {
@@ -65,9 +68,11 @@ func (c *cli) yieldToPool(mark, verb *cobra.Command) {
 		})
 		if ambiguous(args) && hasRoot(cmd, nil) == nil {
 			return mark.RunE(cmd, []string{cmd.CalledAs(), args[0]})
-		} else if remove.Changed {
+		}
+		if remove.Changed {
 			return fault.New(fault.Usage, "mark %s takes no --remove", cmd.Name())
-		} else if err := check(cmd, args); err != nil {
+		}
+		if err := check(cmd, args); err != nil {
 			return fault.New(fault.Usage, "%w", err)
 		}
 		return run(cmd, args)

@@ -61,12 +61,15 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 // repairStreams plans a repair of the streams, prints the plan, and executes it if yes is set or the user confirms.
 func (c *cli) repairStreams(ctx context.Context, data string, yes bool) error {
 	cfg := natsd.Config{Name: "mend", Dir: filepath.Join(data, "nats"), Log: c.Logger(slog.LevelError)}
-	if clustered, err := natsd.Clustered(cfg.Dir); err != nil {
+	clustered, err := natsd.Clustered(cfg.Dir)
+	if err != nil {
 		return err
-	} else if clustered {
+	}
+	if clustered {
 		return fault.New(fault.NotReady, "%s is the folder of a node of a cluster, whose streams the other nodes have too. While most of them run, start a new node with an empty --data, "+
 			"then `tidemark cluster remove` this one. If most are lost for good, `%s` makes a site of this folder", data, hints.Command("cluster", "rescue", "--data", data))
 	}
+
 	plan, err := streamrepair.PlanRepair(ctx, cfg, data)
 	if err != nil {
 		return err
@@ -86,12 +89,13 @@ func (c *cli) repairStreams(ctx context.Context, data string, yes bool) error {
 			return fault.New(fault.NotReady, "nothing was changed: --yes rebuilds the streams")
 		}
 	}
+
 	if err := plan.Execute(ctx, cfg); err != nil {
 		return fmt.Errorf("rebuild streams: %w", err)
 	}
 	result.Done = true
 	c.Infof("done; what was replaced is kept in folders called aside")
-	if !yes {
+	if !yes { // the plan was shown before the question
 		return nil
 	}
 	return c.showRepair(result)

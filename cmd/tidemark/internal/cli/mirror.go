@@ -42,7 +42,8 @@ func newMirror(c *cli) *cobra.Command {
 		newMirrorStatus(c),
 		newMirrorPromote(c),
 		newMirrorDemote(c),
-		newMirrorResync(c), newMirrorSet(c), newMirrorDirmap(c), newMirrorDiscard(c), newMirrorDistribution(c), newMirrorDaemons(c), newMirrorPlacement(c), newMirrorVerify(c),
+		newMirrorResync(c), newMirrorSet(c), newMirrorDirmap(c), newMirrorDiscard(c), newMirrorDistribution(c),
+		newMirrorDaemons(c), newMirrorPlacement(c), newMirrorVerify(c),
 		newMirrorAvailable(c), newMirrorPause(c), newMirrorResume(c), newMirrorTrash(c), newMirrorRetained(c),
 		newPeer(c),
 	)
@@ -75,14 +76,18 @@ may be added before its source exists: the command warns, and the replica waits.
 			if tree {
 				return c.followTree(ctx, s, request)
 			}
+
+			// A copy that was kept after its removal needs no source. The request reports any error of this lookup.
+			kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name})
+			needsSource := len(kept) == 0
+			onlyPoolNamed := !strings.Contains(args[0], "/")
 			var warnings []string
-			bare := !strings.Contains(args[0], "/")
-			kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name}) // such a copy needs no source; the request reports errors
-			if bare && len(kept) == 0 {
+			if onlyPoolNamed && needsSource {
 				if warnings, err = c.checkRootSource(ctx, s, name); err != nil {
 					return err
 				}
 			}
+
 			d, err := api.MirrorAdd.Call(ctx, s, request)
 			if fault.CodeOf(err) == fault.Exists {
 				return explainNamesake(ctx, s, request, err)
@@ -90,7 +95,7 @@ may be added before its source exists: the command warns, and the replica waits.
 			if err != nil {
 				return err
 			}
-			if !bare && len(kept) == 0 {
+			if !onlyPoolNamed && needsSource {
 				warnings = sourceWarnings(ctx, s, name)
 			}
 			c.Warn(warnings...)
@@ -102,7 +107,8 @@ may be added before its source exists: the command warns, and the replica waits.
 	return cmd
 }
 
-// explainNamesake adds a way on to the refusal of a replica whose name an unrelated primary directory has here.
+// explainNamesake adds advice to the refusal of `mirror add`, if a primary directory here and an unrelated directory of a
+// peer have the same name.
 func explainNamesake(ctx context.Context, s *admin.Client, r api.Track, refusal error) error {
 	if d, err := s.Resolve(ctx, r.DirectoryName); err != nil || d.Role != events.Master {
 		return refusal
@@ -132,7 +138,8 @@ func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track
 		return err
 	}
 	available := hints.Command("mirror", "available", request.Pool)
-	if tree.Copies+tree.Troubled+len(tree.Silent) == 0 {
+	matchesNothing := tree.Copies == 0 && tree.Troubled == 0 && len(tree.Silent) == 0
+	if matchesNothing {
 		c.Infof("%s matches no directory of a peer yet; those created later are followed (`%s` lists what the peers have)", tree.Tree, available)
 	}
 	if tree.Troubled > 0 {
@@ -258,7 +265,8 @@ and how long the rest takes.`,
 func stateRows(t *term.Table, states []overview.Mirror) {
 	t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 	for _, m := range states {
-		t.Row(m.Directory, m.Role, m.ShownPrimary(), m.ShownState(), m.Position, overview.LagText(m.Lag), quantity.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
+		t.Row(m.Directory, m.Role, m.ShownPrimary(), m.ShownState(), m.Position,
+			overview.LagText(m.Lag), quantity.Seconds(m.Lag.Seconds), len(m.Nodes), remark(m))
 	}
 	for _, m := range states {
 		if m.Progress != nil {
@@ -310,7 +318,8 @@ func newMirrorSet(c *cli) *cobra.Command {
 		} else if err != nil {
 			return err
 		}
-		if d.Delay > 0 && d.AutoResync && (request.Delay != nil || request.AutoResync != nil) {
+		changesEither := request.Delay != nil || request.AutoResync != nil
+		if d.Delay > 0 && d.AutoResync && changesEither {
 			c.Warn("an automatic resync ignores the delay, and copies any mistake at the primary: to decide yourself, set --auto-resync=false")
 		}
 		if retain.Duration > 0 {
@@ -326,7 +335,7 @@ func requestedSettings(flags *pflag.FlagSet, name events.DirectoryName) api.Mirr
 	r := api.MirrorSettings{DirectoryName: name}
 	durations := map[string]**time.Duration{"delay": &r.Delay, "target-rpo": &r.TargetRPO, "keep-removed": &r.KeepRemoved}
 	flags.Visit(func(f *pflag.Flag) {
-		switch value := f.Value.(type) {
+		switch value := f.Value.(type) { // only --limit is a Rate, and only --retain a Retention
 		case *flagvalue.Rate:
 			r.Limit = (*uint64)(value)
 		case *flagvalue.Retention:
@@ -345,15 +354,17 @@ func requestedSettings(flags *pflag.FlagSet, name events.DirectoryName) api.Mirr
 
 // mirrorSet applies the requested settings. Steps that may be refused come first, so that a refusal changes nothing.
 func (c *cli) mirrorSet(ctx context.Context, s *admin.Client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
-	if synchronous.given() && r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
+	noReplicaSettings := r == api.MirrorSettings{DirectoryName: r.DirectoryName}
+	if synchronous.given() && noReplicaSettings {
 		return synchronous.set(ctx, c, s, r.DirectoryName)
 	}
-	err := checkSettings(r)
-	if err == nil && synchronous.given() {
-		_, err = synchronous.set(ctx, c, s, r.DirectoryName)
-	}
-	if err != nil {
+	if err := checkSettings(r); err != nil {
 		return api.Directory{}, err
+	}
+	if synchronous.given() {
+		if _, err := synchronous.set(ctx, c, s, r.DirectoryName); err != nil {
+			return api.Directory{}, err
+		}
 	}
 	return api.MirrorSet.Call(ctx, s, r)
 }
@@ -362,7 +373,8 @@ func checkSettings(r api.MirrorSettings) error {
 	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
 		return fault.New(fault.Usage, "nothing is to be set: give --synchronous, --delay, --target-rpo, --limit, --auto-resync, --keep-removed or --retain")
 	}
-	for flag, d := range map[string]*time.Duration{"delay": r.Delay, "target-rpo": r.TargetRPO, "keep-removed": r.KeepRemoved, "retain": r.Retain} {
+	durations := map[string]*time.Duration{"delay": r.Delay, "target-rpo": r.TargetRPO, "keep-removed": r.KeepRemoved, "retain": r.Retain}
+	for flag, d := range durations {
 		if d != nil && (*d < 0 || *d > api.SettingMax) {
 			return fault.New(fault.Usage, "--%s %s: it is from 0s to %s", flag, *d, api.SettingMax)
 		}
@@ -418,6 +430,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, nam
 	if err := api.JournalSet.Do(ctx, s, r); err != nil {
 		return api.Directory{}, err
 	}
+
 	d, err := s.Resolve(ctx, name)
 	switch {
 	case err != nil:
@@ -435,11 +448,12 @@ func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directo
 	err := s.Retry().Do(ctx, func(ctx context.Context) error {
 		status, err := api.DirectoryStatus.Call(ctx, s.HostOnce(d), api.Nothing{})
 		m = overview.MirrorOf(d, status)
-		var now api.Synchrony
+		var inForce api.Synchrony
 		if status.Synchronous != nil {
-			now = *status.Synchronous
+			inForce = *status.Synchronous
 		}
-		if err == nil && (now.WhenAway != d.WhenAway || now.Starting) {
+		applied := inForce.WhenAway == d.WhenAway && !inForce.Starting
+		if err == nil && !applied {
 			err = fault.New(fault.NotReady, "its primary has not applied it yet")
 		}
 		return err
@@ -505,7 +519,7 @@ source that does not answer; a --timeout other than the default can shorten that
 				request.SilenceSeconds = c.timeout.Seconds()
 			}
 			v, err := api.MirrorVerify.Call(ctx, host, request)
-			if rpc.IsUnknownField(err) { // of a release up to 0.3.0
+			if rpc.IsUnknownField(err) { // releases up to 0.3.0 do not know SilenceSeconds
 				v, err = api.MirrorVerify.Call(ctx, host, api.VerifyRequest{Repair: repair})
 			}
 			if err != nil {
@@ -528,9 +542,10 @@ func verifiedError(directory string, v api.Verified) error {
 		return nil
 	}
 	rest := fmt.Sprintf(", `%s` the rest", hints.Command("mirror", "resync", directory))
-	if slices.ContainsFunc(v.Mismatches, func(m api.Mismatch) bool {
+	damagedAtSource := func(m api.Mismatch) bool {
 		return !m.Repaired && (m.Damaged == api.DamagedSource || m.Damaged == api.DamagedBoth)
-	}) {
+	}
+	if slices.ContainsFunc(v.Mismatches, damagedAtSource) {
 		rest = ". The source is damaged, so do not resync from it"
 	}
 	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` repairs what it can%s",
@@ -567,7 +582,9 @@ func verifiedRows(t *term.Table, v api.Verified) {
 	if len(v.Mismatches) > 0 {
 		t.Gap()
 	}
+	images := quantity.Count(v.Images, "image", "images")
+	snapshots := quantity.Count(v.Snapshots, "snapshot", "snapshots")
+	objects := quantity.Count(v.Objects, "object", "objects")
 	t.Row(fmt.Sprintf("compared at %v: %s, %s, %s, %s in %.1fs; %d differed, %d repaired",
-		v.Position, quantity.Count(v.Images, "image", "images"), quantity.Count(v.Snapshots, "snapshot", "snapshots"), quantity.Count(v.Objects, "object", "objects"),
-		quantity.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
+		v.Position, images, snapshots, objects, quantity.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
 }

@@ -55,16 +55,24 @@ func (c *cli) showDefaults(all []api.MirrorSettings) error {
 	seconds := func(d time.Duration) *float64 { return new(d.Seconds()) }
 	trees := lists.Map(all, func(d api.MirrorSettings) treeDefaults {
 		return treeDefaults{
-			Tree: api.TreeName(d.DirectoryName), Delay: ifSet(d.Delay, seconds), TargetRPO: ifSet(d.TargetRPO, seconds), Limit: d.Limit,
-			Retain: ifSet(d.Retain, seconds), KeepRemoved: ifSet(d.KeepRemoved, seconds), AutoResync: d.AutoResync,
+			Tree:        api.TreeName(d.DirectoryName),
+			Delay:       ifSet(d.Delay, seconds),
+			TargetRPO:   ifSet(d.TargetRPO, seconds),
+			Limit:       d.Limit,
+			Retain:      ifSet(d.Retain, seconds),
+			KeepRemoved: ifSet(d.KeepRemoved, seconds),
+			AutoResync:  d.AutoResync,
 		}
 	})
+
+	// A cell is empty if the tree does not set it, and "off" if the tree sets it to zero.
 	span := func(s float64) string { return cmp.Or(settingText(s), "off") }
 	rate := func(limit uint64) string { return cmp.Or(limitRateText(api.Following{Limit: limit}), "off") }
 	return c.Show(term.List(trees), func(t *term.Table) {
 		t.Row("TREE", "DELAY", "TARGET RPO", "LIMIT", "RETAIN", "KEEP REMOVED", "AUTO RESYNC")
 		for _, d := range trees {
-			t.Row(d.Tree, ifSet(d.Delay, span), ifSet(d.TargetRPO, span), ifSet(d.Limit, rate), ifSet(d.Retain, span), ifSet(d.KeepRemoved, span), ifSet(d.AutoResync, yesNo))
+			t.Row(d.Tree, ifSet(d.Delay, span), ifSet(d.TargetRPO, span), ifSet(d.Limit, rate),
+				ifSet(d.Retain, span), ifSet(d.KeepRemoved, span), ifSet(d.AutoResync, yesNo))
 		}
 	})
 }

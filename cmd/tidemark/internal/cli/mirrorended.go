@@ -43,7 +43,8 @@ func (c *cli) eachEnded(ctx context.Context, s *admin.Client, scope admin.Scope,
 		return err
 	}
 	if len(all) == 0 {
-		return fault.New(fault.NotFound, "%s matches no ended replica that awaits a choice: see `%s`", scope, hints.Command("mirror", "status", scope.Pool))
+		return fault.New(fault.NotFound, "%s matches no ended replica that awaits a choice: see `%s`",
+			scope, hints.Command("mirror", "status", scope.Pool))
 	}
 	var names []string
 	for _, d := range all {
@@ -72,12 +73,14 @@ func endedLosses(ctx context.Context, in invocation, scope admin.Scope) (losses 
 func exclusionNote(names []string) overview.Cause {
 	first, _ := admin.ParseScope(names[0]) // policy has checked the name
 	return overview.Cause{
-		Condition: "excluded", Rank: condition.Noted, What: overview.Some(names, 1), Message: "not mirrored here, even if it is created again",
-		Advice: "see what the peers have, and how to add it:", Command: hints.Command("mirror", "available", first.Pool),
+		Condition: "excluded", Rank: condition.Noted, What: overview.Some(names, 1),
+		Message: "not mirrored here, even if it is created again",
+		Advice:  "see what the peers have, and how to add it:",
+		Command: hints.Command("mirror", "available", first.Pool),
 	}
 }
 
-// exclusionRow names all of them.
+// exclusionRow prints a note that names every directory and tree that is excluded from mirroring, if there are any.
 func (s siteStatus) exclusionRow(t *term.Table) {
 	if len(s.Excluded) > 0 {
 		t.Message("NOTE  excluded from mirroring here, until `mirror add`: " + overview.Some(s.Excluded, len(s.Excluded)))

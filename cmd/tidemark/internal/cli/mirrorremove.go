@@ -41,14 +41,15 @@ nothing. --ended deletes only such a replica or, with a tree, all of them that
 			case err != nil:
 				return err
 			case r.Ended:
-				return c.eachEnded(ctx, s, admin.Scope{DirectoryName: name, Tree: tree}, "removed", func(name events.DirectoryName) error {
+				removeEnded := func(name events.DirectoryName) error {
 					r.DirectoryName = name
 					err := api.MirrorRemove.Do(ctx, s, r)
 					if rpc.IsUnknownField(err) {
 						return fault.New(fault.VersionMismatch, "a node of this site runs a release that cannot free an ended replica: upgrade every node first")
 					}
 					return err
-				})
+				}
+				return c.eachEnded(ctx, s, admin.Scope{DirectoryName: name, Tree: tree}, "removed", removeEnded)
 			case tree && r.Force:
 				return c.deleteKept(ctx, s, r)
 			case tree:
@@ -64,12 +65,14 @@ nothing. --ended deletes only such a replica or, with a tree, all of them that
 	return cmd
 }
 
+// removeReplica removes one replica, and says if the site has kept its data.
 func (c *cli) removeReplica(ctx context.Context, s *admin.Client, r api.Removal) error {
 	if err := api.MirrorRemove.Do(ctx, s, r); err != nil {
 		return err
 	}
 	name := r.DirectoryName
-	if kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name}); len(kept) == 0 { // it is removed in any case
+	kept, _ := s.RemovedReplicas(ctx, admin.Scope{DirectoryName: name}) // the replica is removed even if this lookup fails
+	if len(kept) == 0 {
 		return c.ShowRemoved(name.String())
 	}
 	message := "its primary cannot be reached, so its copy is kept: " + hints.Kept(name)
@@ -133,12 +136,13 @@ Their data take space until 'tidemark mirror remove --force' deletes them.
 	}
 }
 
-// noteKept says so if the site keeps removed replicas, which no other listing shows.
+// noteKept prints a note if the site keeps the data of removed replicas, which no other listing shows.
 func (c *cli) noteKept(ctx context.Context, s *admin.Client) {
 	if c.JSON() || s.FromLog() {
 		return
 	}
 	if kept, _ := s.RemovedReplicas(ctx, admin.Scope{}); len(kept) > 0 { // a note is best effort
-		c.Infof("the data of %s are kept: `%s`", quantity.Count(len(kept), "removed replica", "removed replicas"), hints.Command("mirror", "removed"))
+		count := quantity.Count(len(kept), "removed replica", "removed replicas")
+		c.Infof("the data of %s are kept: `%s`", count, hints.Command("mirror", "removed"))
 	}
 }

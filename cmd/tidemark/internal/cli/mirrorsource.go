@@ -13,7 +13,8 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// sourceTimeout bounds the look at the peers after a replica was added, which needs no peer that answers.
+// sourceTimeout bounds the query of the peers after a replica was added. It is short, because the command succeeds even if
+// no peer answers.
 const sourceTimeout = 2 * time.Second
 
 // peerOffer is what the peers have at and below the name of a new replica.
@@ -57,15 +58,17 @@ func (c *cli) checkRootSource(ctx context.Context, s *admin.Client, root events.
 	case offer.silent || offer.below == 0:
 		return []string{fmt.Sprintf("nothing is mirrored yet: %s alone is the pool's root directory, which no peer is known to have; %s", root.Pool, whole)}, nil
 	}
-	return nil, fault.New(fault.NotFound, "%s alone is the pool's root directory, which no peer has: %s; to wait for a root directory, write %s", root.Pool, whole, root)
+	return nil, fault.New(fault.NotFound, "%s alone is the pool's root directory, which no peer has: %s; to wait for a root directory, write %s",
+		root.Pool, whole, root)
 }
 
-// sourceWarnings says so if the peers answer, and none has the directory of a new replica.
+// sourceWarnings returns a warning if all peers answer, and none has the directory of a new replica.
 func sourceWarnings(ctx context.Context, s *admin.Client, name events.DirectoryName) []string {
 	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
 	copies, err := api.MirrorPeers.Call(ctx, s, name)
-	if err != nil || slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role != "" || p.Other || p.Error != "" }) {
+	mayHaveIt := func(p api.PeerCopy) bool { return p.Role != "" || p.Other || p.Error != "" }
+	if err != nil || slices.ContainsFunc(copies, mayHaveIt) {
 		return nil
 	}
 	next := "`" + hints.Command("mirror", "available", name.Pool) + "` lists what they have"

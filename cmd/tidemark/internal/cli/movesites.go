@@ -15,8 +15,8 @@ import (
 // localTarget is where the command would go without a context.
 func (c *cli) localTarget() contexts.Context { return contexts.Context{URLs: []string{c.natsURL}} }
 
-// localSite returns the site on this machine, if the command uses a context although it may read that site's
-// operator's key. Otherwise it is zero.
+// localSite returns the site on this machine, if the command uses a context and may also read that site's operator's key.
+// Otherwise it returns the zero value.
 func (c *cli) localSite(ctx context.Context) (site api.Site) {
 	if to, _ := c.site.used(); to.Name == "" {
 		return site
@@ -27,6 +27,7 @@ func (c *cli) localSite(ctx context.Context) (site api.Site) {
 	return site
 }
 
+// isLocal reports whether a context leads to the site of [cli.localSite].
 func (c *cli) isLocal(ctx context.Context, to contexts.Context) bool {
 	return to.SiteUUID != "" && c.localSite(ctx).UUID == to.SiteUUID
 }
@@ -38,14 +39,18 @@ func (c *cli) chooseOperator(ctx context.Context, dryRun bool) error {
 	if err != nil || isOperator(to) {
 		return err
 	}
-	if c.site.changed(contextFlag) || envOr(contexts.Variable, "") != "" || !c.isLocal(ctx, to) {
+
+	namedExplicitly := c.site.changed(contextFlag) || envOr(contexts.Variable, "") != ""
+	if namedExplicitly || !c.isLocal(ctx, to) {
 		if dryRun { // a monitor may look
 			return nil
 		}
 		return fault.New(fault.Denied, "context %s has the role %s, and no permission for this command: name an operator's context, "+
 			"or run it as root at the site's host without one", to.Name, to.Role)
 	}
-	c.Infof("the selected context %s has the role %s, so this command uses the operator's key of site %s on this machine", to.Name, to.Role, to.Site)
+
+	c.Infof("the selected context %s has the role %s, so this command uses the operator's key of site %s on this machine",
+		to.Name, to.Role, to.Site)
 	c.site.mu.Lock()
 	defer c.site.mu.Unlock()
 	*c.site.chosen = c.localTarget()
@@ -74,7 +79,9 @@ func (c *cli) otherSites(ctx context.Context) otherSites {
 // clientsOfPeer returns a client for each way that may lead to a peer.
 func (o otherSites) clientsOfPeer(p api.Peer) (clients []*admin.Client) {
 	for _, to := range append([]contexts.Context{o.local}, o.stored...) {
-		likely := to.SiteUUID == "" && to.Name != "" && (to.Name == p.Site || overview.ShareAddress(to.URL(), p.URL))
+		// A stored context that lacks the site's identity is tried if its name or an address fits.
+		unidentified := to.SiteUUID == "" && to.Name != ""
+		likely := unidentified && (to.Name == p.Site || overview.ShareAddress(to.URL(), p.URL))
 		if to.SiteUUID == p.Peer || likely {
 			clients = append(clients, o.clientOf(to))
 		}

@@ -64,7 +64,8 @@ func receiverRows(t *term.Table, results []api.ReceiverTest) {
 // receiversNote describes a site that tells no person of its problems, in the form of a cause.
 func receiversNote() overview.Cause {
 	return overview.Cause{
-		Condition: "no receivers", Rank: condition.Noted, What: "this site", Message: "sends no message when something fails: it lacks --notify and --heartbeat",
+		Condition: "no receivers", Rank: condition.Noted, What: "this site",
+		Message: "sends no message when something fails: it lacks --notify and --heartbeat",
 		Command: "tidemark help notify",
 	}
 }

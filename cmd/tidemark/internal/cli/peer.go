@@ -102,10 +102,11 @@ type peerStatus struct {
 	api.Reach
 }
 
+// peerStatuses pairs each peer with the state of the contact. Without a known contact, a peer in this site counts as reachable.
 func peerStatuses(peers []api.Peer, known api.Contacts) []peerStatus {
 	lines := make([]peerStatus, len(peers))
 	for i, p := range peers {
-		lines[i] = peerStatus{p, api.Reach{State: api.ContactUnknown}}
+		lines[i] = peerStatus{Peer: p, Reach: api.Reach{State: api.ContactUnknown}}
 		if p.SameSite {
 			lines[i].State = api.Reachable
 		}
@@ -121,12 +122,12 @@ func peerStatuses(peers []api.Peer, known api.Contacts) []peerStatus {
 func contactRows(t *term.Table, lines []peerStatus, peers []api.Peer) {
 	t.Row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL", "BANDWIDTH")
 	for _, p := range lines {
-		since := "-"
+		stateSince := "-"
 		if p.StateSince != 0 {
-			since = p.StateSince.Time().Format(time.RFC3339)
+			stateSince = p.StateSince.Time().Format(time.RFC3339)
 		}
-		t.Row(admin.PeerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries,
-			cmp.Or(p.RemotePool, "-"), cmp.Or(peerCap(p.Peer), "-"))
+		t.Row(admin.PeerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339),
+			p.State, stateSince, p.Failures, p.Recoveries, cmp.Or(p.RemotePool, "-"), cmp.Or(peerCap(p.Peer), "-"))
 	}
 }
 
@@ -161,7 +162,7 @@ as --nats-ca.`,
 				return err
 			}
 			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires}
-			if authority != "" {
+			if authority != "" { // set even if false, so that a node of release 0.2.0 refuses the request: see createToken
 				request.OmitAuthority = new(authorityFile != "")
 			}
 			if authorityFile != "" {
@@ -169,6 +170,7 @@ as --nats-ca.`,
 					return err
 				}
 			}
+
 			if out != "-" {
 				return c.saveToken(ctx, s, request, out)
 			}
@@ -195,7 +197,8 @@ func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	nodes, _ := api.LogDamaged.Call(ctx, b.Conn(), api.Nothing{}) // the request for the token reports a failure
+	// Every node answers this request, and includes its endpoint. The request for the token reports a failure.
+	nodes, _ := api.LogDamaged.Call(ctx, b.Conn(), api.Nothing{})
 	for _, node := range nodes {
 		if node.Log != nil && node.Log.Endpoint.Authority != "" {
 			return node.Log.Endpoint.Authority, nil
@@ -206,13 +209,16 @@ func siteAuthority(ctx context.Context, s *admin.Client) (string, error) {
 
 // saveAuthority writes the certificate of the site's authority to path, which must differ from the token's.
 func (c *cli) saveAuthority(authority, path, tokenPath string) error {
-	if info, err := os.Lstat(path); path == "-" || filepath.Clean(path) == filepath.Clean(tokenPath) || (err == nil && !info.Mode().IsRegular()) {
+	info, err := os.Lstat(path)
+	isOtherThanFile := path == "-" || (err == nil && !info.Mode().IsRegular())
+	if isOtherThanFile || filepath.Clean(path) == filepath.Clean(tokenPath) {
 		return fault.New(fault.Usage, "--ca-out %q: name a regular file, and not the token's", path)
 	}
 	if authority == "" {
 		return fault.New(fault.Usage, "--ca-out: the site has no authority of its own, so every release can read its tokens: leave the flag out")
 	}
-	err := privatefile.Replace(path, authority)
+
+	err = privatefile.Replace(path, authority)
 	if err == nil {
 		err = os.Chmod(path, 0o644) // it is no secret
 	}

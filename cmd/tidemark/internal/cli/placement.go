@@ -43,14 +43,17 @@ func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) 
 
 func dirmapRows(t *term.Table, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.Row(d.Name, d.Role, d.MappedTo, overview.MappingName(d.State), d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), cmp.Or(d.Reason, d.Error, overview.SettingsText(d)))
+	reason := cmp.Or(d.Reason, d.Error, overview.SettingsText(d))
+	t.Row(d.Name, d.Role, d.MappedTo, overview.MappingName(d.State), d.Epoch,
+		settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), reason)
 	for _, old := range d.OldCopies {
 		state := "old copy"
 		if !old.Alive {
 			state += ", node is gone"
 		}
 		discard := hints.Command("mirror", "discard", d.Name, "--node", old.Node)
-		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
+		remark := fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it"))
+		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), remark)
 	}
 }
 
@@ -168,33 +171,35 @@ func addOldCopies(shares map[string]nodeShare, dirs []api.Directory) {
 // distribution counts the directories that are mapped to each node, sorted by node name.
 func distribution(dirs []api.Directory, instances []api.Instance) []nodeShare {
 	type instance struct{ node, service string }
-	of := map[string]nodeShare{}
+	byNode := map[string]nodeShare{}
 	live := map[instance]bool{}
 	for _, i := range instances {
 		live[instance{i.Node, i.Service}] = true
-		of[i.Node] = nodeShare{Node: i.Node, State: nodeLive}
+		byNode[i.Node] = nodeShare{Node: i.Node, State: nodeLive}
 	}
+
 	for _, d := range dirs {
 		if d.MappedTo == "" {
 			continue
 		}
-		n := of[d.MappedTo]
-		n.Node = d.MappedTo
-		n.Directories++
+		share := byNode[d.MappedTo]
+		share.Node = d.MappedTo
+		share.Directories++
 		if d.Role == events.Master {
-			n.Primaries++
+			share.Primaries++
 		} else {
-			n.Replicas++
+			share.Replicas++
 		}
 		if !live[instance{d.MappedTo, events.ServiceOf(d.Role)}] {
-			n.State = nodeDead
+			share.State = nodeDead
 		}
-		of[d.MappedTo] = n
+		byNode[d.MappedTo] = share
 	}
-	addOldCopies(of, dirs)
-	shares := make([]nodeShare, 0, len(of))
-	for _, node := range slices.Sorted(maps.Keys(of)) {
-		shares = append(shares, of[node])
+	addOldCopies(byNode, dirs)
+
+	shares := make([]nodeShare, 0, len(byNode))
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		shares = append(shares, byNode[node])
 	}
 	return shares
 }
@@ -317,9 +322,10 @@ func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 			if i.Node != n.Node {
 				continue
 			}
-			d.Instances = append(d.Instances, daemonInstance{i.Service, i.Incarnation, i.Since})
-			_, ok := reports.Held[[2]string{i.Node, i.Service}]
-			reported = reported || ok
+			d.Instances = append(d.Instances, daemonInstance{Service: i.Service, InstanceID: i.Incarnation, Since: i.Since})
+			if _, ok := reports.Held[[2]string{i.Node, i.Service}]; ok {
+				reported = true
+			}
 			if reports.Hangs(i.Node, i.Service) {
 				d.Error = "its " + i.Service + " service does not answer"
 			}
@@ -343,9 +349,10 @@ func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemo
 		if !ok {
 			continue
 		}
-		c := counts[nodePool{s.Node, d.Pool}]
-		c.add(daemonCounts{1, s.Failures, s.Recoveries})
-		counts[nodePool{s.Node, d.Pool}] = c
+		key := nodePool{node: s.Node, pool: d.Pool}
+		sum := counts[key]
+		sum.add(daemonCounts{Directories: 1, Failures: s.Failures, Recoveries: s.Recoveries})
+		counts[key] = sum
 	}
 	return counts
 }

@@ -52,7 +52,8 @@ works with a key for drills. It exits with 0 only if it has found no problem.`,
 			if err != nil {
 				return err
 			}
-			return cmp.Or(c.Show(r, func(t *term.Table) { readinessRows(t, r, false) }), r.Err())
+			showErr := c.Show(r, func(t *term.Table) { readinessRows(t, r, false) })
+			return cmp.Or(showErr, r.Err())
 		}),
 	})
 }
@@ -92,25 +93,33 @@ func (f *moveFlags) read(args []string) (scope admin.Scope, p *plan.Plan, err er
 	if p, err = plan.Read(f.file); err != nil {
 		return scope, nil, err
 	}
-	if scope = p.Scope; len(args) > 0 {
-		scope, err = p.Part(args[0])
+
+	scope = p.Scope
+	if len(args) > 0 {
+		if scope, err = p.Part(args[0]); err != nil {
+			return scope, p, err
+		}
 	}
-	if err == nil {
-		f.Only, err = p.Directories(f.Only)
+	if f.Only, err = p.Directories(f.Only); err != nil {
+		return scope, p, err
 	}
-	if err == nil && scope.Tree && len(f.Only) != 1 && f.at.Position != 0 {
-		err = fault.New(fault.Usage, "a position belongs to one directory: name a guest, or give --at a time or a mark")
+
+	oneDirectory := !scope.Tree || len(f.Only) == 1
+	if !oneDirectory && f.at.Position != 0 {
+		return scope, p, fault.New(fault.Usage, "a position belongs to one directory: name a guest, or give --at a time or a mark")
 	}
-	return scope, p, err
+	return scope, p, nil
 }
 
-// noteGuests says so if a move without a plan has taken guests' disks. A note is not worth a long wait.
+// noteGuests adds a remark to r for each directory that a move without a plan has brought here although it holds a guest.
+// It waits only briefly, because the remark is only advice.
 func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	for _, d := range r.Directories {
 		name, err := admin.ParseDirectory(d.Directory)
-		if err != nil || !d.IsPrimary() || d.Result == failover.AlreadyPrimary || ctx.Err() != nil {
+		moved := d.IsPrimary() && d.Result != failover.AlreadyPrimary
+		if err != nil || !moved || ctx.Err() != nil {
 			continue
 		}
 		if _, err := api.ImageInfo.Call(ctx, here.HostOf(name), api.ImageRequest{Image: api.GuestImage}); err == nil {
@@ -120,41 +129,59 @@ func noteGuests(ctx context.Context, here *admin.Client, r *failover.Report) {
 }
 
 // moveGuests is [cli.move] with a recovery plan.
-func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *plan.Plan, others otherSites, f *moveFlags, progress *term.Progress) error {
+func (c *cli) moveGuests(
+	ctx context.Context, directories *failover.Move, p *plan.Plan, others otherSites, f *moveFlags, progress *term.Progress,
+) error {
 	cfg := plan.Config{
-		Plan: p, Scope: f.Scope, Only: f.Only, Here: guest.Site{Client: directories.Here, Timeout: c.timeout}, Action: plan.Failover,
-		Force: f.Force, IgnoreProblems: f.ignoreProblems, At: f.at.PointInTime, Log: new(plan.Log), PeerHosts: others.hypervisors(),
+		Plan: p, Scope: f.Scope, Only: f.Only, Action: plan.Failover,
+		Here:  guest.Site{Client: directories.Here, Timeout: c.timeout},
+		Force: f.Force, IgnoreProblems: f.ignoreProblems, At: f.at.PointInTime,
+		Log: new(plan.Log), PeerHosts: others.hypervisors(),
 	}
 	if f.Back {
 		cfg.Action = plan.Failback
 	}
 	m := plan.NewMove(cfg, directories)
 	defer m.Close()
+
 	intended, ready, err := m.Check(ctx)
-	if progress.End(); err != nil {
+	progress.End()
+	if err != nil {
 		return err
 	}
 	if f.DryRun || intended.Refused() {
 		type ofDirectories = failover.Plan // a name that leaves the key "plan" to the recovery plan
-		return c.showIntended(intended, struct {
+		result := struct {
 			ofDirectories
 			plan.Readiness
-		}{intended, ready}, func(t *term.Table) { t.Gap(); readinessRows(t, ready, intended.Err != nil) })
+		}{intended, ready}
+		return c.showIntended(intended, result, func(t *term.Table) {
+			t.Gap()
+			readinessRows(t, ready, intended.Err != nil)
+		})
 	}
 	c.Warn(lists.Map(append(ready.Problems, ready.Warnings...), failover.Remark.String)...)
 	if err := c.confirmMove(ctx, intended); err != nil {
 		return err
 	}
-	// The operator's session may lead through a guest that is about to stop, and its end must not leave all of them down.
+
+	// The operator's session may lead through a guest that is about to stop. If the session ends, the move must go on, or
+	// all guests would stay down.
 	discarded := make(chan os.Signal, 1)
 	signal.Notify(discarded, syscall.SIGHUP, syscall.SIGPIPE)
 	defer signal.Stop(discarded)
-	cfg.Log.Ended = func(s plan.Step) { progress.End(); c.printStep(s) }
+	cfg.Log.Ended = func(s plan.Step) {
+		progress.End()
+		c.printStep(s)
+	}
 	report, failure := m.Run(ctx)
+
 	err = c.Show(report, func(t *term.Table) { movedGuestRows(t, report) })
 	if f.report != "" {
 		page := drill.OfMove(cfg, report, failure)
-		page.Operator, page.Version, page.Moment = operatorName(), server.Version().Version, f.at.String()
+		page.Operator = operatorName()
+		page.Version = server.Version().Version
+		page.Moment = f.at.String()
 		if _, err := c.saveDrillReport(page, f.report); err != nil { // the exit code is about the guests
 			c.Warn("the report cannot be written: " + err.Error())
 		}
@@ -162,7 +189,8 @@ func (c *cli) moveGuests(ctx context.Context, directories *failover.Move, p *pla
 	return cmp.Or(failure, err)
 }
 
-// printStep bypasses the completion of advice, because a program's output is only text.
+// printStep prints a finished step of a plan, with the output of its program. It does not complete the commands in that
+// text as it would in advice, because a program's output is only text.
 func (c *cli) printStep(s plan.Step) {
 	if c.JSON() {
 		return
@@ -174,7 +202,8 @@ func (c *cli) printStep(s plan.Step) {
 	c.Print(text)
 }
 
-// readinessRows gives no all-clear for a move that is refused, whose guests may not have been checked.
+// readinessRows prints a plan's guests with their warnings and problems. It gives no all-clear for a move that is refused,
+// whose guests may not have been checked.
 func readinessRows(t *term.Table, r plan.Readiness, refused bool) {
 	t.Row("GUEST", "GROUP", "HYPERVISOR", "MEMORY", "DATA AGE", "UP WHEN")
 	for _, g := range r.Guests {
@@ -184,7 +213,8 @@ func readinessRows(t *term.Table, r plan.Readiness, refused bool) {
 		t.Row(g.Guest, g.Group, g.Hypervisor, quantity.Size(g.MemoryBytes), quantity.Seconds(g.DataAgeSeconds), g.Check)
 	}
 	remarkRows(t, "warnings:", r.Warnings)
-	if remarkRows(t, "problems:", r.Problems); len(r.Problems) == 0 && !refused {
+	remarkRows(t, "problems:", r.Problems)
+	if len(r.Problems) == 0 && !refused {
 		t.Gap()
 		t.Line("the guests have no problems")
 	}

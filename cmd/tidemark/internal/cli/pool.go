@@ -76,9 +76,10 @@ days unless you set it.`,
 		if request == (api.PoolSettings{Pool: pool.Pool}) {
 			return fault.New(fault.Usage, "nothing to set: give --masters or --scrub-every")
 		}
-		reply, err := api.PoolSet.Call(ctx, api.Probe(s, func() error {
+		tooOld := func() error {
 			return fault.New(fault.NotReady, "the site runs a version whose pools have no settings: upgrade it first")
-		}), request)
+		}
+		reply, err := api.PoolSet.Call(ctx, api.Probe(s, tooOld), request)
 		if err != nil {
 			return err
 		}

@@ -53,7 +53,8 @@ after the point. EXPIRES IN counts only the time during which the node runs.`,
 			} else if d.Retain == 0 {
 				c.Infof("%s retains nothing new: `%s` at a replica begins that", name, hints.Command("mirror", "set", d.Name, "--retain", "7d"))
 			}
-			return errors.Join(c.Show(term.List(points), func(t *term.Table) { retainedRows(t, points) }), incomplete)
+			showErr := c.Show(term.List(points), func(t *term.Table) { retainedRows(t, points) })
+			return errors.Join(showErr, incomplete)
 		}),
 	}
 }

@@ -67,10 +67,16 @@ directory, which holds the images named POOL/IMAGE. POOL/TREE/... is a tree.
 		role: events.Master, done: "promoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
 			if keep != "" {
-				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || (d.Role == events.Master && s.Replacement(ctx, d) == nil) {
+				d, err := s.ResolveAtSite(ctx, name, keep)
+				if err != nil {
 					return roleChange{Directory: d}, err
 				}
+				if d.Role == events.Master && s.Replacement(ctx, d) == nil { // this site is primary already
+					return roleChange{Directory: d}, nil
+				}
 			}
+
+			// A certain loss is printed before the promotion, and a doubtful one only once the promotion has succeeded.
 			var lost *admin.Loss
 			if force {
 				lost = s.PromotionLoss(ctx, name)
@@ -115,12 +121,15 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 	if len(all) == 0 && scope.Path != "/" { // scripts rely on success for an empty pool
 		return fault.New(fault.NotFound, "%s matches no directory at this site", scope)
 	}
+
+	// A primary that another site has replaced needs the promotion again, although it has the role.
 	var replaced map[events.DirectoryID]bool
 	if v.role == events.Master {
 		replaced = s.ReplacedAmong(ctx, all)
 	}
-	dirs := slices.DeleteFunc(slices.Clone(all), func(d api.Directory) bool { return d.Role == v.role && !replaced[d.ID] })
-	dirs = c.withoutEnded(dirs)
+	needsNoChange := func(d api.Directory) bool { return d.Role == v.role && !replaced[d.ID] }
+	dirs := c.withoutEnded(slices.DeleteFunc(slices.Clone(all), needsNoChange))
+
 	changes := make([]roleChange, len(dirs))
 	errs := make([]error, len(dirs))
 	slots := make(chan struct{}, roleChangesMax)
@@ -131,7 +140,8 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 			defer func() { <-slots }()
 			change, err := c.changeRole(ctx, s, v, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 			if err != nil {
-				change.Directory, change.Code = d, fault.CodeOf(err)
+				change.Directory = d
+				change.Code = fault.CodeOf(err)
 				change.Error = term.OneLine(err.Error())
 			}
 			changes[i] = change
@@ -139,6 +149,7 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 		})
 	}
 	changing.Wait()
+
 	if err := c.Show(term.List(changes), func(t *term.Table) { roleRows(t, changes) }); err != nil {
 		return err
 	}
@@ -147,6 +158,8 @@ func (c *cli) changeTreeRoles(ctx context.Context, s *admin.Client, v *roleComma
 		c.Warn(withoutSuccessor(scope, changes)...)
 		return err
 	}
+
+	// After a promotion, warn of the directories that only the peers have.
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Details)
 	defer cancel()
 	available, listErr := api.MirrorAvailable.Call(ctx, s, api.PoolFilter{Pool: scope.Pool})
@@ -186,23 +199,32 @@ func withoutSuccessor(scope admin.Scope, changes []roleChange) []string {
 		overview.Some(names, leftOutShown), hints.Words("failover", scope.String()))}
 }
 
-// notPromoted warns of the peers' directories in a scope that a promotion of those here has left out.
+// notPromoted warns of the peers' directories in a scope that a promotion has left out, because this site has no replica
+// of them or no site is their primary. here lists this site's directories. complete is false if the peers could not be
+// listed.
 func notPromoted(scope admin.Scope, here []api.Directory, peers api.Available, complete bool) (warnings []string) {
-	bySite := map[string][]string{}
+	bySite := map[string][]string{} // by their primary site, or "" for none
 	for _, row := range peers.Directories {
-		complete = complete && row.Directory != ""
+		if row.Directory == "" { // the row is about a peer that does not answer
+			complete = false
+		}
 		name, err := admin.ParseDirectory(row.Directory)
-		known := slices.ContainsFunc(here, func(d api.Directory) bool { return d.Path == name.Path && d.Ended == nil })
-		if err == nil && scope.Has(name) && (row.Site == "" || !known) {
+		if err != nil || !scope.Has(name) {
+			continue
+		}
+		isHere := slices.ContainsFunc(here, func(d api.Directory) bool { return d.Path == name.Path && d.Ended == nil })
+		if row.Site == "" || !isHere {
 			bySite[row.Site] = append(bySite[row.Site], row.Directory)
 		}
 	}
+
 	for _, site := range slices.Sorted(maps.Keys(bySite)) {
 		state := "ONLY AT SITE " + site
 		if site == "" {
 			state = "PRIMARY NOWHERE"
 		}
-		warnings = append(warnings, fmt.Sprintf("%s: %s. `%s` moves what is left", state, overview.Some(bySite[site], leftOutShown), hints.Command("failover", scope.String())))
+		warnings = append(warnings, fmt.Sprintf("%s: %s. `%s` moves what is left",
+			state, overview.Some(bySite[site], leftOutShown), hints.Command("failover", scope.String())))
 	}
 	if !complete {
 		warnings = append(warnings, "a peer does not answer: directories that only it has are not promoted, and cannot be listed")
@@ -237,7 +259,8 @@ func (c *cli) reportTreeRoles(v *roleCommand, scope admin.Scope, errs []error) e
 		if err == nil {
 			continue
 		}
-		if failed++; failed == 1 {
+		failed++
+		if failed == 1 {
 			first = err
 			code = fault.CodeOf(err)
 		}
@@ -245,15 +268,17 @@ func (c *cli) reportTreeRoles(v *roleCommand, scope admin.Scope, errs []error) e
 			code = fault.Internal
 		}
 	}
+
 	where := scope.String()
 	if scope.Path == "/" {
 		where = "pool " + scope.Pool
 	}
-	c.Infof("%s %d of %s of %s", v.done, len(errs)-failed, quantity.Count(len(errs), "directory", "directories"), where)
+	total := quantity.Count(len(errs), "directory", "directories")
+	c.Infof("%s %d of %s of %s", v.done, len(errs)-failed, total, where)
 	if failed == 0 {
 		return nil
 	}
-	return fault.New(code, "%d of %s of %s were not %s; the first: %w", failed, quantity.Count(len(errs), "directory", "directories"), where, v.done, first)
+	return fault.New(code, "%d of %s of %s were not %s; the first: %w", failed, total, where, v.done, first)
 }
 
 func newMirrorDemote(c *cli) *cobra.Command {
@@ -271,8 +296,9 @@ the pool's root directory, which holds the images named POOL/IMAGE. POOL/TREE/..
 	cmd.RunE = c.changeRoles(&roleCommand{
 		role: events.Slave, done: "demoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
+			// The impact is queried first, because the demotion closes the copy briefly.
 			var impact admin.Impact
-			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master { // query first: the demotion closes the copy briefly
+			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
 				impact = s.DemotionImpact(ctx, d)
 				impact.Notes = append(impact.Notes, localImageNotes(ctx, s, d)...)
 			}
@@ -318,9 +344,8 @@ it to SITE's directory of this name, even an unrelated one, and implies
 					return err
 				}
 			}
-			d, err := api.MirrorResync.Call(ctx, s, api.Resync{
-				DirectoryName: name, KeepRefused: keepRefused || (from != "" && !cmd.Flags().Changed("keep-refused")), From: from,
-			})
+			impliedByFrom := from != "" && !cmd.Flags().Changed("keep-refused")
+			d, err := api.MirrorResync.Call(ctx, s, api.Resync{DirectoryName: name, KeepRefused: keepRefused || impliedByFrom, From: from})
 			if err != nil {
 				return err
 			}

@@ -51,6 +51,7 @@ reads the data of an image, and checks their checksums.`,
 		if err != nil {
 			return err
 		}
+
 		var rows [][]any
 		var problems, warnings []string
 		add := func(name string, found []string) {
@@ -71,6 +72,7 @@ reads the data of an image, and checks their checksums.`,
 				add(i.Image, i.Problems)
 			}
 		}
+
 		err = c.ShowVerbatim(copies, func(t *term.Table) {
 			t.Row("IMAGE", "SIZE", "ROLE", "POSITION", "AS OF", "COPY")
 			for _, row := range rows {
@@ -90,7 +92,8 @@ reads the data of an image, and checks their checksums.`,
 func newSalvageExport(c *cli) *cobra.Command {
 	var r salvage.Request
 	cmd := &cobra.Command{
-		Use: "export FOLDER POOL/DIR/IMAGE[@SNAPSHOT] FILE", Short: "Write an image from a stopped node's data folder to a raw file", Args: takes(3, 3),
+		Use:   "export FOLDER POOL/DIR/IMAGE[@SNAPSHOT] FILE",
+		Short: "Write an image from a stopped node's data folder to a raw file", Args: takes(3, 3),
 		Long: `Writes an image or a snapshot to a sparse raw file outside the data folder, and checks
 its checksums. It needs no site, and changes nothing in the folder.
 
@@ -110,11 +113,16 @@ If the file may be wrong or old, the command keeps it, says why, and exits with 
 		r.File = args[2]
 		r.Progress = progress.Update
 		done, err := folder.Export(ctx, r)
-		if progress.End(); err != nil {
+		progress.End()
+		if err != nil {
 			return err
 		}
-		if err := c.ShowVerbatim(done, func(t *term.Table) { salvagedRows(t, done) }); err != nil || len(done.Problems) == 0 {
+
+		if err := c.ShowVerbatim(done, func(t *term.Table) { salvagedRows(t, done) }); err != nil {
 			return err
+		}
+		if len(done.Problems) == 0 {
+			return nil
 		}
 		return fault.New(fault.Corrupt, "%s was written, but may be wrong or old: %s", done.File, strings.Join(done.Problems, "; "))
 	})

@@ -27,14 +27,20 @@ import (
 const scopeUsage = "POOL/DIR|POOL/TREE/..."
 
 func newSchedule(c *cli) *cobra.Command {
-	return group("schedule", "Take snapshots and make backups by schedule, and remove the old ones", newScheduleCreate(c), newScheduleList(c), newScheduleRun(c), newScheduleRemove(c))
+	return group("schedule", "Take snapshots and make backups by schedule, and remove the old ones",
+		newScheduleCreate(c), newScheduleList(c), newScheduleRun(c), newScheduleRemove(c))
 }
 
 // requestSchedule is [cli.request] for a command whose arguments are a directory or a tree, and a schedule.
-func (c *cli) requestSchedule(f func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error) func(*cobra.Command, []string) error {
+func (c *cli) requestSchedule(
+	f func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error,
+) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 		scope, err := admin.ParseScope(args[0])
-		if err = cmp.Or(err, schedule.CheckName(args[1])); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := schedule.CheckName(args[1]); err != nil {
 			return err
 		}
 		return admin.ExplainNoSchedules(f(ctx, s, scope, args[1]))
@@ -103,7 +109,7 @@ without snapshots. backup restore --at and backup serve open each such moment.`,
 	cmd.Flags().BoolVar(&r.Replace, "replace", false, "replace all settings of the schedule of that name, if there is one")
 	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the next time, and the snapshots and backups that these settings would remove now")
 	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error {
-		if cmd.Flags().Changed("every") == cmd.Flags().Changed("cron") {
+		if cmd.Flags().Changed("every") == cmd.Flags().Changed("cron") { // both, or neither
 			return fault.New(fault.Usage, "schedule create needs either --every or --cron")
 		}
 		if err := schedule.CheckInterval(every); err != nil && cmd.Flags().Changed("every") {
@@ -112,7 +118,9 @@ without snapshots. backup restore --at and backup serve open each such moment.`,
 		if err := schedule.CheckInterval(verifyEvery); err != nil && cmd.Flags().Changed("verify-every") {
 			return fault.New(fault.Usage, "--verify-every: %w", err)
 		}
-		r.Name, r.Settings = name, typedSettings(r.Settings, every, verifyEvery)
+
+		r.Name = name
+		r.Settings = typedSettings(r.Settings, every, verifyEvery)
 		if err := setContinuous(&r.Settings.Backup); err != nil {
 			return err
 		}
@@ -160,6 +168,7 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 		}
 		atReplica = d.Role != events.Master
 	}
+
 	was, err := replacedSchedule(ctx, s, scope, r, atReplica)
 	switch {
 	case err != nil:
@@ -175,6 +184,7 @@ func createSchedule(ctx context.Context, c *cli, s *admin.Client, scope admin.Sc
 	} else if err != nil {
 		return err
 	}
+
 	c.Warn(endedProtection(was, r)...)
 	if !atReplica && r.Settings.KeepCounts == (events.KeepCounts{}) {
 		c.Infof("without a --keep flag all snapshots stay, and the schedule fails once an image has %d", events.SnapshotsMax)
@@ -187,7 +197,9 @@ const inheritedTimeout = 3 * time.Second
 
 // replacedSchedule returns the schedule whose place a new one takes, which is zero if there is none. For a tree, that
 // may be the schedule of a tree around it.
-func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest, atReplica bool) (was api.Schedule, err error) {
+func replacedSchedule(
+	ctx context.Context, s *admin.Client, scope admin.Scope, r api.ScheduleCreateRequest, atReplica bool,
+) (was api.Schedule, err error) {
 	var all []api.Schedule
 	if scope.Tree {
 		all, err = api.TreeScheduleList.Call(ctx, s, api.Nothing{})
@@ -196,26 +208,36 @@ func replacedSchedule(ctx context.Context, s *admin.Client, scope admin.Scope, r
 		status, err = api.DirectoryStatus.Call(ctx, s.HostOf(scope.DirectoryName), api.Nothing{})
 		all = status.Schedules
 	}
+
 	for _, one := range all {
-		applies := !scope.Tree || (len(one.Tree) > len(was.Tree) && strings.HasPrefix(scope.String(), strings.TrimSuffix(one.Tree, "...")))
-		if applies && one.Name == r.Name && one.BackupOnly == atReplica {
+		if one.Name != r.Name || one.BackupOnly != atReplica {
+			continue
+		}
+		// Of the trees that contain the scope, the innermost one counts.
+		containsScope := strings.HasPrefix(scope.String(), strings.TrimSuffix(one.Tree, "..."))
+		furtherIn := len(one.Tree) > len(was.Tree)
+		if !scope.Tree || (containsScope && furtherIn) {
 			was = one
 		}
 	}
-	if scope.Tree && err == nil { // its directories may have brought more protection from another site
-		ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
-		defer cancel()
-		all, _, _ = s.Schedules(ctx, scope) // the creation reports what is wrong
-		for _, one := range all {
-			if one.Name == r.Name && one.Next != 0 && !one.BackupOnly && scope.Yields(one) { // only a primary has a next time
-				was.ScheduleSettings = schedule.Widen(was.ScheduleSettings, one.ScheduleSettings)
-			}
+	if !scope.Tree || err != nil {
+		return was, err
+	}
+
+	// The tree's directories may have brought more protection from another site.
+	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
+	defer cancel()
+	all, _, _ = s.Schedules(ctx, scope) // the creation reports what is wrong
+	for _, one := range all {
+		runsAtPrimary := one.Next != 0 && !one.BackupOnly // only a primary has a next time
+		if one.Name == r.Name && runsAtPrimary && scope.Yields(one) {
+			was.ScheduleSettings = schedule.Widen(was.ScheduleSettings, one.ScheduleSettings)
 		}
 	}
-	return was, err
+	return was, nil
 }
 
-// endedProtection says what a schedule has done, and no longer does after a request.
+// endedProtection returns a warning for each thing that the schedule was has done, and that its replacement r does not do.
 func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []string) {
 	verb := "will"
 	if r.DryRun {
@@ -224,13 +246,15 @@ func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []
 	ends := func(what, flag string) {
 		warnings = append(warnings, fmt.Sprintf("schedule %s %s no longer %s: to go on with that, give %s again", r.Name, verb, what, flag))
 	}
-	switch before, after := was.Backup, r.Settings.Backup; {
+
+	before, after := was.Backup, r.Settings.Backup
+	switch {
 	case before.Repo != "" && before.Repo != after.Repo:
 		ends("make backups to "+before.Repo+", where the existing ones stay", "--backup "+before.Repo)
 	case before.VerifySeconds != 0 && after.VerifySeconds == 0:
 		ends("verify its backups", "--verify-every")
 	}
-	if before, after := was.Backup, r.Settings.Backup; before.ContinuousSeconds != 0 && after.ContinuousSeconds == 0 {
+	if before.ContinuousSeconds != 0 && after.ContinuousSeconds == 0 {
 		ends("ship its changes, and the existing moments stay", "--continuous")
 	} else if after.ContinuousKeepSeconds < before.ContinuousKeepSeconds {
 		ends("keep its moments as long", "the earlier --continuous-keep")
@@ -241,9 +265,11 @@ func endedProtection(was api.Schedule, r api.ScheduleCreateRequest) (warnings []
 	return warnings
 }
 
-// typedSettings completes the settings of the flags, and removes what only their typing has added.
+// typedSettings adds the intervals to the settings from the flags, and normalizes their white space and the case of "UTC".
 func typedSettings(s events.ScheduleSettings, every, verifyEvery time.Duration) events.ScheduleSettings {
-	s.EverySeconds, s.Cron, s.TimeZone = uint32(every/time.Second), term.OneLine(s.Cron), strings.TrimSpace(s.TimeZone)
+	s.EverySeconds = uint32(every / time.Second)
+	s.Cron = term.OneLine(s.Cron)
+	s.TimeZone = strings.TrimSpace(s.TimeZone)
 	s.Backup.Repo = strings.TrimSpace(s.Backup.Repo)
 	s.Backup.VerifySeconds = uint32(verifyEvery / time.Second)
 	if strings.EqualFold(s.TimeZone, "UTC") {
@@ -253,7 +279,9 @@ func typedSettings(s events.ScheduleSettings, every, verifyEvery time.Duration) 
 }
 
 // callSchedule sends a request about a schedule to a directory, and prints the result.
-func callSchedule[Body any](ctx context.Context, c *cli, s *admin.Client, scope admin.Scope, request api.HostRequest[Body, api.ScheduleResult], body Body) error {
+func callSchedule[Body any](
+	ctx context.Context, c *cli, s *admin.Client, scope admin.Scope, request api.HostRequest[Body, api.ScheduleResult], body Body,
+) error {
 	result, err := request.Call(ctx, s.HostOf(scope.DirectoryName), body)
 	if err != nil {
 		return err
@@ -282,17 +310,20 @@ func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica
 		r.Settings.Freeze = false
 		r.Settings.KeepCounts = events.KeepCounts{}
 	}
+
 	trial := r
 	trial.DryRun = true
 	preview, err := api.ScheduleCreate.Call(ctx, s.HostOf(replica.DirectoryName), trial)
 	if err != nil {
 		return err
 	}
+
 	result, err := createSiteSchedule(ctx, s, replica, r)
 	if err != nil {
 		return err
 	}
-	if result.Error = preview.Error; r.DryRun {
+	result.Error = preview.Error
+	if r.DryRun {
 		result.RemovedBackups = preview.RemovedBackups
 		result.LastBackupOf = preview.LastBackupOf
 	} else {
@@ -301,15 +332,18 @@ func createReplicaSchedule(ctx context.Context, c *cli, s *admin.Client, replica
 	return c.Show(result, func(t *term.Table) { scheduleResultRows(t, result) })
 }
 
+// createTreeSchedule creates the schedule of a tree, and waits until its directories have it. A dry run instead collects
+// from the directories what the schedule would remove.
 func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin.Scope, r api.ScheduleCreateRequest) error {
 	result, err := createSiteSchedule(ctx, s, tree, r)
 	if err != nil {
 		return err
 	}
 	if r.DryRun {
-		answers, err := admin.CallTree(ctx, s, tree, r.Name, func(has api.Schedule, role events.Role) bool {
+		wouldGetIt := func(has api.Schedule, role events.Role) bool {
 			return tree.Yields(has) && (role == events.Master || r.Settings.Backup.Repo != "")
-		}, api.ScheduleCreate, r)
+		}
+		answers, err := admin.CallTree(ctx, s, tree, r.Name, wouldGetIt, api.ScheduleCreate, r)
 		if err != nil {
 			return err
 		}
@@ -318,7 +352,8 @@ func createTreeSchedule(ctx context.Context, c *cli, s *admin.Client, tree admin
 			maps.Copy(result.LastBackupOf, a.Reply.LastBackupOf)
 			result.Removed = append(result.Removed, a.Reply.Removed...)
 			result.Held = append(result.Held, a.Reply.Held...)
-			if result.RemovedBackups = append(result.RemovedBackups, a.Reply.RemovedBackups...); a.Err != nil {
+			result.RemovedBackups = append(result.RemovedBackups, a.Reply.RemovedBackups...)
+			if a.Err != nil {
 				c.Warn(a.Err.Error())
 			} else if a.Reply.Error != "" {
 				c.Warn(a.Directory.Name + ": " + a.Reply.Error)
@@ -342,7 +377,7 @@ those of its own site that back it up.`,
 				if scope, err = admin.ParseScope(args[0]); err != nil {
 					return err
 				}
-				scope.Tree = scope.Tree || !strings.Contains(args[0], "/")
+				scope.Tree = scope.Tree || !strings.Contains(args[0], "/") // POOL alone is the whole pool
 			}
 			all, unknown, err := s.Schedules(ctx, scope)
 			if err != nil {
@@ -371,10 +406,13 @@ replica backs up the newest snapshot, unless it has done so already.`,
 	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "change nothing; show the snapshot that would be taken, and the snapshots and backups that would be removed")
 	cmd.PreRun = func(*cobra.Command, []string) { c.allowFreeze() }
 	cmd.RunE = c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error {
-		if r.Name = name; !scope.Tree {
+		r.Name = name
+		if !scope.Tree {
 			return callSchedule(ctx, c, s, scope, api.ScheduleRun, r)
 		}
-		answers, err := admin.CallTree(ctx, s, scope, name, func(has api.Schedule, _ events.Role) bool { return has.Name != "" }, api.ScheduleRun, r)
+
+		hasSchedule := func(has api.Schedule, _ events.Role) bool { return has.Name != "" }
+		answers, err := admin.CallTree(ctx, s, scope, name, hasSchedule, api.ScheduleRun, r)
 		if err != nil {
 			return err
 		}
@@ -396,13 +434,15 @@ func showTreeRun(c *cli, answers []admin.Answer[api.ScheduleResult]) error {
 			results = append(results, a.Reply)
 			continue
 		}
-		if c.Warn(a.Err.Error()); fault.CodeOf(a.Err) != fault.NotFound {
+		c.Warn(a.Err.Error())
+		if fault.CodeOf(a.Err) != fault.NotFound {
 			failed = append(failed, a.Err)
 		}
 	}
 	err := c.Show(term.List(results), func(t *term.Table) { scheduleRunRows(t, results...) })
 	if len(failed) > 0 {
-		return fault.New(fault.CodeOf(failed[0]), "it has failed in %d of %d directories; the first: %s", len(failed), len(answers), failed[0].Error())
+		return fault.New(fault.CodeOf(failed[0]), "it has failed in %d of %d directories; the first: %s",
+			len(failed), len(answers), failed[0].Error())
 	}
 	return err
 }
@@ -412,13 +452,14 @@ func newScheduleRemove(c *cli) *cobra.Command {
 		Use: "remove " + scopeUsage + " NAME", Short: "Remove a schedule; its snapshots and backups stay", Args: takes(2, 2),
 		Long: `Ends a schedule. Its snapshots and backups stay until you remove them, or until a
 later schedule of the same name takes them over.`,
-		RunE: c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) (err error) {
-			if !scope.Tree {
-				err = s.RemoveSchedule(ctx, scope.DirectoryName, name)
-			} else if err = api.TreeScheduleRemove.Do(ctx, s, api.TreeScheduleRequest{DirectoryName: scope.DirectoryName, Name: name}); err == nil {
+		RunE: c.requestSchedule(func(ctx context.Context, s *admin.Client, scope admin.Scope, name string) error {
+			if scope.Tree {
+				request := api.TreeScheduleRequest{DirectoryName: scope.DirectoryName, Name: name}
+				if err := api.TreeScheduleRemove.Do(ctx, s, request); err != nil {
+					return err
+				}
 				c.Warn(s.AwaitTreeSchedule(ctx, scope, name, nil)...)
-			}
-			if err != nil {
+			} else if err := s.RemoveSchedule(ctx, scope.DirectoryName, name); err != nil {
 				return err
 			}
 			return c.ShowRemoved(name)
@@ -426,6 +467,8 @@ later schedule of the same name takes them over.`,
 	}
 }
 
+// scheduleRows prints a table of schedules, and below it their failures. The two columns about backups appear only if a
+// schedule makes any.
 func scheduleRows(t *term.Table, all ...api.Schedule) {
 	head := []any{"OF", "SCHEDULE", "WHEN", "KEEPS", "SNAPSHOTS", "LAST", "NEXT", "FROM", "BACKUPS", "LAST BACKUP"}
 	if !slices.ContainsFunc(all, func(s api.Schedule) bool { return s.Backup.Repo != "" }) {
@@ -438,8 +481,10 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 			keeps = schedule.KeepText(s.KeepCounts)
 		}
 		if s.Directory != "" {
-			if from = s.Tree; !s.BackupOnly {
-				snapshots, last = strconv.Itoa(s.Snapshots), overview.SnapshotAgeText(s)
+			from = s.Tree
+			if !s.BackupOnly {
+				snapshots = strconv.Itoa(s.Snapshots)
+				last = overview.SnapshotAgeText(s)
 			}
 		}
 		if s.LastBackup != nil {
@@ -451,6 +496,7 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 		}
 		t.Row(cells[:len(head)]...)
 	}
+
 	for _, s := range all {
 		if s.Error != "" {
 			t.Message(fmt.Sprintf("schedule %s of %s fails: %s", s.Name, s.Directory, term.OneLine(s.Error)))
@@ -458,18 +504,22 @@ func scheduleRows(t *term.Table, all ...api.Schedule) {
 		if s.Unfrozen != "" {
 			t.Message(fmt.Sprintf("the last snapshot of schedule %s of %s is not frozen: %s", s.Name, s.Directory, term.OneLine(s.Unfrozen)))
 		}
-		if s.LastBackup != nil && s.LastBackup.Error != "" {
-			t.Message(fmt.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(s.LastBackup.Error)))
+		b := s.LastBackup
+		if b == nil {
+			continue
 		}
-		if b := s.LastBackup; b != nil && b.Continuous != nil && b.Continuous.Error != "" {
-			t.Message(fmt.Sprintf("the continuous backup of schedule %s of %s lags or fails: %s", s.Name, s.Directory, term.OneLine(b.Continuous.Error)))
+		if b.Error != "" {
+			t.Message(fmt.Sprintf("the backups of schedule %s of %s fail: %s", s.Name, s.Directory, term.OneLine(b.Error)))
 		}
-		if b := s.LastBackup; b != nil {
-			coverageLines(t, fmt.Sprintf("the backups of schedule %s of %s ", s.Name, s.Directory), b.BackupCoverage)
+		if b.Continuous != nil && b.Continuous.Error != "" {
+			t.Message(fmt.Sprintf("the continuous backup of schedule %s of %s lags or fails: %s",
+				s.Name, s.Directory, term.OneLine(b.Continuous.Error)))
 		}
+		coverageLines(t, fmt.Sprintf("the backups of schedule %s of %s ", s.Name, s.Directory), b.BackupCoverage)
 	}
 }
 
+// coverageLines says which images some backups omit, and when they were verified. Each line begins with subject.
 func coverageLines(t *term.Table, subject string, c api.BackupCoverage) {
 	if len(c.OmittedLocal) > 0 {
 		t.Message(subject + "omit local images: " + strings.Join(c.OmittedLocal, ", "))
@@ -506,6 +556,7 @@ func nextText(s api.Schedule) string {
 	return s.Next.Time().Format(time.RFC3339)
 }
 
+// scheduleResultRows prints schedules, and what they have taken and removed or, in a dry run, would.
 func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 	all := lists.Map(results, func(r api.ScheduleResult) api.Schedule { return r.Schedule })
 	scheduleRows(t, all...)
@@ -537,7 +588,8 @@ func scheduleResultRows(t *term.Table, results ...api.ScheduleResult) {
 			}
 			t.Line(line)
 		}
-		if r.DryRun && len(r.Removed)+len(r.RemovedBackups) == 0 && r.Error == "" {
+		removesNothing := len(r.Removed) == 0 && len(r.RemovedBackups) == 0
+		if r.DryRun && removesNothing && r.Error == "" {
 			t.Line(removed + "nothing of " + cmp.Or(r.Directory, r.Tree))
 		}
 	}

@@ -89,6 +89,7 @@ func (c *cli) addScopes(root *cobra.Command) {
 		if slices.Contains(treeListings(), name) {
 			cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + treeListingHelp
 		}
+
 		rule, ok := rules[name]
 		if !ok {
 			return
@@ -99,12 +100,13 @@ func (c *cli) addScopes(root *cobra.Command) {
 		}
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
 			switch {
-			case c.member != nil:
+			case c.member != nil: // this run is for one directory of a tree
 				return single(cmd, c.member.adapt(cmd.Flags(), args))
 			case isTree(args[0]):
-				return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
+				forTree := c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 					return c.runTree(ctx, &treeRun{site: s, flags: cmd.Flags(), timeout: c.timeout}, rule, args[0])
-				})(cmd, args)
+				})
+				return forTree(cmd, args)
 			}
 			return c.explainBarePool(cmd.Context(), args[0], single(cmd, args))
 		}
@@ -135,7 +137,8 @@ func (c *cli) explainBarePool(ctx context.Context, arg string, err error) error 
 	if listErr != nil || slices.ContainsFunc(all, func(d api.Directory) bool { return d.Path == "/" }) {
 		return err
 	}
-	return fmt.Errorf("%w; for all directories of the pool, write %s", err, hints.Words(pool+"/..."+arg[len(pool):]))
+	snapshot := arg[len(pool):] // "@NAME", or empty
+	return fmt.Errorf("%w; for all directories of the pool, write %s", err, hints.Words(pool+"/..."+snapshot))
 }
 
 // adapt turns the flags and arguments that were given for the tree into those for this directory.
@@ -144,14 +147,18 @@ func (m *treeMember) adapt(flags *pflag.FlagSet, args []string) []string {
 		_ = flags.Set(m.implied, "true") // the rule names a boolean flag of its command
 	}
 	flags.Visit(func(f *pflag.Flag) {
-		own, isMoment := f.Value.(*flagvalue.PointInTime)
-		if first, ok := m.run.flags.Lookup(f.Name).Value.(*flagvalue.PointInTime); ok && isMoment {
-			*own = *first // "10m ago" is one moment for all directories
+		own, ownIsMoment := f.Value.(*flagvalue.PointInTime)
+		ofTree, treeHasMoment := m.run.flags.Lookup(f.Name).Value.(*flagvalue.PointInTime)
+		if ownIsMoment && treeHasMoment {
+			*own = *ofTree // "10m ago" is one moment for all directories
 		}
 	})
-	// The slash tells the directory from an image of the same name, and one that is named "..." from a tree.
+
 	tree, _, _ := strings.Cut(args[0], "@")
-	return append([]string{strings.TrimSuffix(m.Name, "/") + "/" + args[0][len(tree):]}, args[1:]...)
+	snapshot := args[0][len(tree):] // "@NAME", or empty
+	// The slash tells the directory from an image of the same name, and one that is named "..." from a tree.
+	directory := strings.TrimSuffix(m.Name, "/") + "/"
+	return append([]string{directory + snapshot}, args[1:]...)
 }
 
 // runTree runs the command for each directory of a tree to which it applies, and goes on after a failure.
@@ -195,12 +202,14 @@ func (c *cli) confirmTree(ctx context.Context, r *treeRun, rule treeRule) error 
 			}
 		})
 	}
+
 	var losses alikeMessages
 	for _, m := range chosen {
 		losses.add(m.Name, m.atStake)
 	}
 	names := overview.Some(lists.Map(chosen, func(m *treeMember) string { return m.Name }), questionNamesMax)
-	return c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), append([]string{"This applies to " + names}, losses.lines("")...)...)
+	lines := append([]string{"This applies to " + names}, losses.lines("")...)
+	return c.confirm(ctx, fmt.Sprintf(rule.question, directoriesText(len(chosen))), lines...)
 }
 
 // chooseMembers lists the tree's directories, and marks those that the command skips. It changes nothing at the site.
@@ -208,12 +217,14 @@ func (c *cli) chooseMembers(ctx context.Context, r *treeRun, rule treeRule) erro
 	listCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	all, err := r.site.Directories(listCtx, []string{r.scope.String()})
-	if err != nil && (fault.CodeOf(err) != fault.NotFound || !rule.coversNew(r)) {
+	mayBeEmpty := fault.CodeOf(err) == fault.NotFound && rule.coversNew(r)
+	if err != nil && !mayBeEmpty {
 		return err
 	}
 	r.members = lists.Map(all, func(d api.Directory) *treeMember {
 		return &treeMember{Directory: d, run: r, skipped: rule.wrongRole(d)}
 	})
+
 	if rule.plan != nil {
 		if err := rule.plan(ctx, r); err != nil {
 			return err
@@ -235,9 +246,11 @@ func (c *cli) runMembers(ctx context.Context, r *treeRun, rule treeRule) {
 	bar := c.Progress()
 	defer bar.End()
 	bar.SetUnit(func(n uint64) string { return directoriesText(int(n)) })
-	if (rule.long || r.flags.Changed("wait")) && len(chosen) > 0 && !c.JSON() {
+	takesLong := rule.long || r.flags.Changed("wait")
+	if takesLong && len(chosen) > 0 && !c.JSON() {
 		bar.Begin("working on " + r.scope.String())
 	}
+
 	var mu sync.Mutex
 	var done uint64
 	inParallel(chosen, treeRunsMax, func(m *treeMember) {
@@ -251,9 +264,11 @@ func (c *cli) runMembers(ctx context.Context, r *treeRun, rule treeRule) {
 			}
 			m.err = one.execute(ctx, newRoot(one), c.line)
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
-		if done++; bar.Stage() != "" {
+		done++
+		if bar.Stage() != "" {
 			bar.Update(done, uint64(len(chosen)))
 		}
 	})

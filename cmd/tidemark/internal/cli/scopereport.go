@@ -42,7 +42,9 @@ func (m *treeMember) item() treeItem {
 		item.Outcome = outcomeSkipped
 		item.Reason = m.skipped
 	case m.err != nil:
-		item.Outcome, item.Code, item.Error = outcomeFailed, fault.CodeOf(m.err), term.OneLine(m.err.Error())
+		item.Outcome = outcomeFailed
+		item.Code = fault.CodeOf(m.err)
+		item.Error = term.OneLine(m.err.Error())
 	}
 	return item
 }
@@ -59,6 +61,8 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 	if allHave(fault.Usage) { // the command line is wrong, and not a directory
 		return chosen[0].err
 	}
+
+	// A directory that lacks what the command names counts as skipped, unless all of them lack it.
 	mayLack := rule.mayLack && !allHave(fault.NotFound)
 	table := term.Merged{Lead: []string{"DIRECTORY", "RESULT"}}
 	var notes, warnings, skips alikeMessages
@@ -71,6 +75,7 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 		warnings.add(m.Name, m.output.Warnings...)
 		skips.add(m.Name, m.skipped)
 	}
+
 	items := lists.Map(r.members, (*treeMember).item)
 	if err := c.Show(items, table.Fill); err != nil {
 		return err
@@ -79,10 +84,12 @@ func (c *cli) reportTree(r *treeRun, rule treeRule) error {
 		c.Infof("%s", line)
 	}
 	c.Warn(warnings.lines("")...)
+
+	hasRightRole := func(m *treeMember) bool { return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep }
 	switch {
 	case len(chosen) > 0, rule.coversNew(r):
 		return c.treeError(r.scope.String(), items)
-	case slices.ContainsFunc(r.members, func(m *treeMember) bool { return rule.wrongRole(m.Directory) == "" && m.skipped != resyncNeedsKeep }):
+	case slices.ContainsFunc(r.members, hasRightRole):
 		c.Warn("nothing was done: every directory of " + r.scope.String() + " is skipped")
 		return nil
 	}
@@ -102,10 +109,12 @@ func (c *cli) treeError(scope string, items []treeItem) error {
 	}
 	for _, item := range failed {
 		failures.add(item.Directory, item.Error)
-		if code = cmp.Or(code, item.Code); exit(code) != exit(item.Code) {
+		code = cmp.Or(code, item.Code)
+		if exit(code) != exit(item.Code) {
 			code = fault.Internal
 		}
 	}
+
 	lines := failures.lines("")
 	for _, line := range lines[1:] {
 		c.Infof("failed for %s", line)
@@ -137,7 +146,8 @@ func (a *alikeMessages) add(directory string, texts ...string) {
 		group := a.byPattern[pattern]
 		if group == nil {
 			group = &alikeGroup{text: text}
-			a.byPattern[pattern], a.groups = group, append(a.groups, group)
+			a.byPattern[pattern] = group
+			a.groups = append(a.groups, group)
 		}
 		group.directories = append(group.directories, directory)
 	}
@@ -147,7 +157,8 @@ func (a *alikeMessages) add(directory string, texts ...string) {
 func (a *alikeMessages) lines(prefix string) []string {
 	return lists.Map(a.groups, func(g *alikeGroup) string {
 		names := g.directories[0]
-		text := strings.TrimPrefix(strings.TrimPrefix(g.text, "directory "+names+": "), names+": ")
+		text := strings.TrimPrefix(g.text, "directory "+names+": ")
+		text = strings.TrimPrefix(text, names+": ")
 		if len(g.directories) > 1 {
 			names += " (likewise " + overview.Some(g.directories[1:], alikeNamesMax) + ")"
 		}
@@ -155,8 +166,8 @@ func (a *alikeMessages) lines(prefix string) []string {
 	})
 }
 
-// briefCells returns what a tree's table shows of a command's output. That is its first table, unless that has details
-// instead of a summary.
+// briefCells returns what a tree's table shows of a command's output for one directory. That is the command's first table,
+// or a summary for the kinds of result whose table has details.
 func (rule treeRule) briefCells(output term.Record) [][]string {
 	brief := term.Cells(func(t *term.Table) {
 		switch r := output.Result.(type) {

@@ -54,6 +54,7 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 		planNamesakeResync(ctx, r, only)
 		return nil
 	}
+
 	all, err := settledStates(ctx, r)
 	if err != nil {
 		return err
@@ -74,14 +75,20 @@ func planTreeResync(ctx context.Context, r *treeRun) error {
 		}
 		m.atStake = resyncStake(state, choice.mustKeep || m.implied != "")
 	}
+
+	// A present or former primary is resynced only if another site has taken over.
 	inParallel(r.chosen(), admin.ConcurrentCallsMax, func(m *treeMember) {
-		if state := states[m.Name]; m.Role == events.Master || (state.Demoted && !state.Broken) {
-			ctx, cancel := context.WithTimeout(ctx, r.timeout)
-			defer cancel()
-			var copies []api.PeerCopy
-			if copies, m.err = api.MirrorPeers.Call(ctx, r.site, events.DirectoryName{Pool: m.Pool, Path: m.Path}); m.err == nil {
-				m.skipped, m.err = skipWithoutSuccessor(copies, r.flag("keep"))
-			}
+		state := states[m.Name]
+		demotedAndWhole := state.Demoted && !state.Broken
+		if m.Role != events.Master && !demotedAndWhole {
+			return
+		}
+		ctx, cancel := context.WithTimeout(ctx, r.timeout)
+		defer cancel()
+		var copies []api.PeerCopy
+		copies, m.err = api.MirrorPeers.Call(ctx, r.site, events.DirectoryName{Pool: m.Pool, Path: m.Path})
+		if m.err == nil {
+			m.skipped, m.err = skipWithoutSuccessor(copies, r.flag("keep"))
 		}
 	})
 	return nil
@@ -105,7 +112,8 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 		defer cancel()
 		name := events.DirectoryName{Pool: m.Pool, Path: m.Path}
 		copies, err := api.MirrorPeers.Call(ctx, r.site, name)
-		switch there, found := lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == from }); {
+		there, found := lists.Find(copies, func(p api.PeerCopy) bool { return p.Site == from })
+		switch {
 		case err != nil:
 			m.err = err
 		case !found:
@@ -120,7 +128,8 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 			m.skipped = "one of the two is a drill; name it alone to resync it anyway"
 		case m.Role == events.Master && len(only) == 0:
 			status, err := api.DirectoryStatus.Call(ctx, r.site.HostOf(name), api.Nothing{})
-			if m.err = err; status.NamesakeOrder[from] == api.Older {
+			m.err = err
+			if status.NamesakeOrder[from] == api.Older {
 				m.skipped = "the one here is the newer; name it alone to resync it anyway"
 			}
 		}
@@ -133,16 +142,21 @@ func planNamesakeResync(ctx context.Context, r *treeRun, only []string) {
 func settledStates(ctx context.Context, r *treeRun) ([]overview.Mirror, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
-	for deadline := time.Now().Add(r.timeout / 3); ; {
+	deadline := time.Now().Add(r.timeout / 3)
+	for {
 		all, err := r.site.MirrorStates(ctx, []string{r.scope.String()})
-		if !slices.ContainsFunc(all, isStarting) || time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
+		settled := !slices.ContainsFunc(all, isStarting)
+		if settled || time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
 			return all, err
 		}
 	}
 }
 
+// isStarting reports whether a replica is stopped only because it has not heard its primary yet.
 func isStarting(m overview.Mirror) bool {
-	return m.Role == events.Slave && m.State == overview.Stopped && !m.Paused && !m.Demoted && m.Place == 0 && m.Ended == nil
+	queued := m.Place != 0
+	hasOtherCause := m.Paused || m.Demoted || queued || m.Ended != nil
+	return m.Role == events.Slave && m.State == overview.Stopped && !hasOtherCause
 }
 
 // resyncChoice is what decides which directories of a tree are resynced.
@@ -151,8 +165,9 @@ type resyncChoice struct {
 	mustKeep bool // the user has asked for conflict images
 }
 
-// skip says why a directory is not resynced, or returns "". A site that was just demoted may not know of its split
-// brain yet.
+// skip says why a directory is not resynced, or returns "" if it is. It returns an error if the directory cannot be
+// resynced as asked, or if its need is not known. A demoted copy always counts, because a site that was just demoted may
+// not know of its split brain yet.
 func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 	switch {
 	case m.Ended != nil, m.Ending:
@@ -174,18 +189,22 @@ func (c resyncChoice) skip(m overview.Mirror) (string, error) {
 // checkOneDirection refuses to give up the older side of some split brains and the newer side of others. Skipping
 // the latter would not do: the same command would give them up when it is run again.
 func (c resyncChoice) checkOneDirection(all []overview.Mirror) error {
-	byLast := map[bool][]string{}
+	var hereLast, thereLast []string // the split brains, by the site that was promoted last
 	for _, m := range all {
-		if why, _ := c.skip(m); why == "" && m.Split != nil {
-			here := promotedHereLast(m.Split)
-			byLast[here] = append(byLast[here], m.Directory)
+		skipped, _ := c.skip(m)
+		switch {
+		case skipped != "" || m.Split == nil:
+		case promotedHereLast(m.Split):
+			hereLast = append(hereLast, m.Directory)
+		default:
+			thereLast = append(thereLast, m.Directory)
 		}
 	}
-	if len(byLast) < 2 {
+	if len(hereLast) == 0 || len(thereLast) == 0 {
 		return nil
 	}
 	return fault.New(fault.SplitBrain, "nothing was done, because this site was promoted last for %s, and not for %s",
-		overview.Some(byLast[true], alikeNamesMax), overview.Some(byLast[false], alikeNamesMax))
+		overview.Some(hereLast, alikeNamesMax), overview.Some(thereLast, alikeNamesMax))
 }
 
 // resyncStake says what the resync of a directory gives up.
@@ -213,12 +232,14 @@ func promotedHereLast(s *api.Split) bool {
 	return last(s.Ours) > last(s.Theirs)
 }
 
-// skipWithoutSuccessor skips a present or demoted primary unless another site has taken over. If keep is not empty,
-// that must be the site.
+// skipWithoutSuccessor says why a present or demoted primary is not resynced, or returns "" if another site has taken
+// over. If keep is not empty, only that site counts.
 func skipWithoutSuccessor(copies []api.PeerCopy, keep string) (string, error) {
 	copies = slices.DeleteFunc(slices.Clone(copies), func(p api.PeerCopy) bool { return keep != "" && p.Site != keep })
-	switch silent, isSilent := lists.Find(copies, func(p api.PeerCopy) bool { return p.Error != "" }); {
-	case slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role == events.Master && !p.Other }):
+	takenOver := slices.ContainsFunc(copies, func(p api.PeerCopy) bool { return p.Role == events.Master && !p.Other })
+	silent, isSilent := lists.Find(copies, func(p api.PeerCopy) bool { return p.Error != "" })
+	switch {
+	case takenOver:
 		return "", nil
 	case isSilent:
 		return "", fault.New(fault.NotReady, "whether site %s is its primary is not known: %s", silent.Site, silent.Error)

@@ -79,13 +79,19 @@ func treeRules() map[string]treeRule {
 		"mirror resume":      {settings: true, role: replica},
 		"mirror resync":      resyncRule(),
 		"mirror retained":    {},
-		"mirror set":         {settings: true, alsoNew: storeDefaults, skip: skipUnmirrored, help: "Drills are skipped, and with --synchronous so are primaries without a replica."},
-		"mirror verify":      {role: replica, long: true},
-		"restore":            {role: primary, long: true, loss: restoreLoss, question: "Put all images of %s back to that moment?", help: "Give a time or a mark: a position belongs to one directory."},
-		"scrub":              {single: []string{"trust", "range"}},
-		"snap create":        {role: primary, skip: skipWithoutImages, help: ownMomentHelp},
-		"snap list":          {},
-		"snap remove":        {role: primary, mayLack: true, question: "Remove that snapshot from %s?"},
+		"mirror set": {
+			settings: true, alsoNew: storeDefaults, skip: skipUnmirrored,
+			help: "Drills are skipped, and with --synchronous so are primaries without a replica.",
+		},
+		"mirror verify": {role: replica, long: true},
+		"restore": {
+			role: primary, long: true, loss: restoreLoss, question: "Put all images of %s back to that moment?",
+			help: "Give a time or a mark: a position belongs to one directory.",
+		},
+		"scrub":       {single: []string{"trust", "range"}},
+		"snap create": {role: primary, skip: skipWithoutImages, help: ownMomentHelp},
+		"snap list":   {},
+		"snap remove": {role: primary, mayLack: true, question: "Remove that snapshot from %s?"},
 	}
 }
 
@@ -97,8 +103,10 @@ func treeListings() []string {
 // treeAware returns the commands that give a tree a meaning of their own, which their help explains.
 func treeAware() []string {
 	return []string{
-		"backup list", "backup restore", "failback", "failover", "mirror add", "mirror demote", "mirror keep", "mirror promote", "mirror remove",
-		"mark create", "mark remove", "mirror defaults remove", "schedule create", "schedule list", "schedule remove", "schedule run",
+		"backup list", "backup restore", "failback", "failover",
+		"mirror add", "mirror demote", "mirror keep", "mirror promote", "mirror remove",
+		"mark create", "mark remove", "mirror defaults remove",
+		"schedule create", "schedule list", "schedule remove", "schedule run",
 	}
 }
 
@@ -169,7 +177,8 @@ func (rule treeRule) checkFlags(flags *pflag.FlagSet) (err error) {
 	return err
 }
 
-// planTreeRemoval keeps the directories for which policy would refuse --force out of the question.
+// planTreeRemoval marks as failed the directories for which policy would refuse --force, so that the question does not
+// name them.
 func planTreeRemoval(_ context.Context, r *treeRun) error {
 	for _, m := range r.chosen() {
 		if r.flag("force") == "true" && m.ClonedFrom == nil {
@@ -202,7 +211,8 @@ func skipForBackup(ctx context.Context, m *treeMember) string {
 	return skipWithoutImages(ctx, m)
 }
 
-// skipWithoutJob looks before the command does, for which a job that vanishes later is a failure.
+// skipWithoutJob skips a directory that has no job. It checks before the command runs, because for the command a job that
+// it cannot find is a failure.
 func skipWithoutJob(ctx context.Context, m *treeMember) string {
 	if err := api.JobInfo.Do(ctx, m.run.site.HostOnce(m.Directory), api.JobRequest{}); fault.CodeOf(err) == fault.NotFound {
 		return "it has no job"
@@ -231,11 +241,13 @@ func skipUnmirrored(ctx context.Context, m *treeMember) string {
 	if m.DrillSince != 0 {
 		return skippedDrill
 	}
-	if m.Role != events.Master || m.run.flag("synchronous") != "true" || m.WhenAway != "" {
+	turnsSynchronous := m.Role == events.Master && m.run.flag("synchronous") == "true" && m.WhenAway == ""
+	if !turnsSynchronous {
 		return ""
 	}
 	status, err := api.DirectoryStatus.Call(ctx, m.run.site.HostOnce(m.Directory), api.Nothing{})
-	if err == nil && !slices.ContainsFunc(status.Replicas, func(r api.Replica) bool { return !r.SameSite }) {
+	atOtherSite := func(r api.Replica) bool { return !r.SameSite }
+	if err == nil && !slices.ContainsFunc(status.Replicas, atOtherSite) {
 		return "no other site has a replica that could confirm its flushes"
 	}
 	return ""

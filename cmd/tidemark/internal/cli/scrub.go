@@ -50,7 +50,7 @@ Where copies differ without a majority of independent ones, a scrub overwrites n
 Read those ranges at each copy. Then name the right copy with --trust: the scrub
 overwrites the others' blocks there, for good.`,
 	}
-	cmd.RunE = c.withClient(named(admin.ParseDirectory, func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
+	run := func(ctx context.Context, s *admin.Client, name events.DirectoryName, _ []string) (err error) {
 		var request api.ScrubRequest
 		if cmd.Flags().Changed("bandwidth") {
 			request.Bandwidth = &bandwidth
@@ -58,6 +58,7 @@ overwrites the others' blocks there, for good.`,
 		if request.Trust, err = parseTrust(trusted, within); err != nil {
 			return err
 		}
+
 		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		d, err := s.Resolve(reqCtx, name)
@@ -75,7 +76,8 @@ overwrites the others' blocks there, for good.`,
 			return showJob(c, job)
 		}
 		return awaitScrub(ctx, c, s, d, job)
-	}))
+	}
+	cmd.RunE = c.withClient(named(admin.ParseDirectory, run))
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the scrub has ended, and print its result")
 	cmd.Flags().Var((*flagvalue.Rate)(&bandwidth), "bandwidth", "bytes per second that each copy may read, like 10MiB; 0: no bound")
 	cmd.Flags().StringVar(&trusted, "trust", "", "the `node` or peer whose blocks replace the others' where no majority decides")
@@ -94,12 +96,15 @@ func parseTrust(trusted, within string) (trust *api.ScrubTrust, _ error) {
 	if within == "" {
 		return trust, nil
 	}
+
+	// The form is IMAGE:FIRST-LAST.
 	colon := strings.LastIndex(within, ":")
 	first, last, _ := strings.Cut(within[colon+1:], "-")
 	var firstErr, lastErr error
 	trust.First, firstErr = strconv.ParseUint(first, 10, 64)
 	trust.Last, lastErr = strconv.ParseUint(last, 10, 64)
-	if colon < 1 || firstErr != nil || lastErr != nil || trust.First > trust.Last {
+	validRange := firstErr == nil && lastErr == nil && trust.First <= trust.Last
+	if colon < 1 || !validRange {
 		return nil, fault.New(fault.Usage, "--range %q: write it like disk0:20480-24575", within)
 	}
 	trust.Image = within[:colon]
@@ -164,18 +169,23 @@ func scrubRows(t *term.Table, rows []overview.Row) {
 	}
 	t.Gap()
 	t.Row("SCRUB OF", "PROVEN", "LAST", "RESULT")
+
 	var unproven []string
 	for _, d := range rows {
 		last, result := "never", ""
 		if r := d.Scrub.Last; r != nil {
-			last, result = r.Ended.Time().Format(time.RFC3339), overview.ScrubText(r)
+			last = r.Ended.Time().Format(time.RFC3339)
+			result = overview.ScrubText(r)
 		}
 		proven := overview.ProvenText(d.Scrub)
 		if d.Scrub.ProvisionalBytes > 0 {
 			proven += " (" + overview.ChecksumsText(d.Scrub) + " with checksums)"
 		}
 		t.Row(d.Directory, proven, last, result)
-		if d.Scrub.UnprovenBytes > d.Scrub.ProvisionalBytes && !slices.ContainsFunc(d.Jobs, func(j api.Job) bool { return j.Type == events.JobScrub }) {
+
+		lacksChecksums := d.Scrub.UnprovenBytes > d.Scrub.ProvisionalBytes
+		isScrub := func(j api.Job) bool { return j.Type == events.JobScrub }
+		if lacksChecksums && !slices.ContainsFunc(d.Jobs, isScrub) {
 			unproven = append(unproven, d.Directory)
 		}
 	}

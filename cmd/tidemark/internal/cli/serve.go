@@ -122,7 +122,11 @@ func (s *settings) load(cmd *cobra.Command, args []string) error {
 // TIDEMARK_NATS_URL for the client commands, the others for nats-server and the systemd units. Alone they must not
 // change a site's NATS server or node name. TIDEMARK_SITE, which the units also set, applies only if there is a file.
 func (s *settings) variableFor(key string, file configfile.File) string {
-	if (slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key) && !file.Has(key)) || (key == "site" && s.file == "") {
+	needsKeyInFile := slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key)
+	if needsKeyInFile && !file.Has(key) {
+		return ""
+	}
+	if key == "site" && s.file == "" {
 		return ""
 	}
 	return envOr(config.Variable(key), "")
@@ -144,7 +148,8 @@ func (s *settings) check(c *cli) (err error) {
 	}
 	cfg := &s.cfg
 	if s.flags.Changed("nats-url") {
-		if cfg.NATSURL = c.natsURL; cfg.NATSURL != "" && s.flags.Changed("nats-listen") {
+		cfg.NATSURL = c.natsURL
+		if cfg.NATSURL != "" && s.flags.Changed("nats-listen") {
 			return fault.New(fault.Usage, "--nats-url uses a NATS server, --nats-listen runs one: give one of them")
 		}
 	}
@@ -212,13 +217,13 @@ func newConfigLoader(c *cli, cmd *cobra.Command) func(args []string) (loaded, er
 				}
 				return s.cfg.CheckStart()
 			}
-			return loaded{&s.sources, "serve", check, s.cfg.Doubts}, s.load(cmd, args)
+			return loaded{sources: &s.sources, command: "serve", check: check, doubts: s.cfg.Doubts}, s.load(cmd, args)
 		}
 		g, err := loadAsGateway(cmd, args)
 		if err != nil {
 			return loaded{}, err
 		}
-		return loaded{&g.sources, "gateway", g.check, g.cfg.Doubts}, nil
+		return loaded{sources: &g.sources, command: "gateway", check: g.check, doubts: g.cfg.Doubts}, nil
 	}
 }
 
@@ -249,14 +254,16 @@ expands, a number with a leading zero.`,
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		c.started = true
 		var s loaded
-		if err := c.preserveFormat(func() (err error) {
-			if s, err = load(args); err == nil {
-				err = s.locate(s.firstError())
+		loadAndCheck := func() (err error) {
+			if s, err = load(args); err != nil {
+				return err
 			}
-			return err
-		}); err != nil {
+			return s.locate(s.firstError())
+		}
+		if err := c.preserveFormat(loadAndCheck); err != nil {
 			return fault.New(fault.Usage, "%w", err)
 		}
+
 		for _, warning := range s.origins.Overrides() {
 			c.Infof("warning: %s", warning)
 		}
@@ -297,13 +304,15 @@ setting without a value, the flag's description says what applies.`,
 			return err
 		}
 		var all []shownSetting
-		if err := c.preserveFormat(func() error {
+		collect := func() error {
 			s, err := load(args)
-			if err == nil {
-				s.flags.VisitAll(func(f *pflag.Flag) { all = append(all, showSetting(f, s.origins[f.Name])) })
+			if err != nil {
+				return err
 			}
-			return err
-		}); err != nil {
+			s.flags.VisitAll(func(f *pflag.Flag) { all = append(all, showSetting(f, s.origins[f.Name])) })
+			return nil
+		}
+		if err := c.preserveFormat(collect); err != nil {
 			return err
 		}
 		return c.Show(all, func(t *term.Table) {
@@ -322,13 +331,13 @@ func showSetting(f *pflag.Flag, origin config.Origin) shownSetting {
 		for _, item := range items.GetSlice() {
 			values = append(values, withoutSecret(f.Name, item))
 		}
-		return shownSetting{f.Name, values, origin, strings.Join(values, ",")}
+		return shownSetting{Key: f.Name, Value: values, Origin: origin, text: strings.Join(values, ",")}
 	}
 	value := withoutSecret(f.Name, f.Value.String())
 	if f.Name == "nats-url" && !f.Changed {
 		value = "" // serve embeds NATS; the flag's default is for the client commands
 	}
-	return shownSetting{f.Name, value, origin, value}
+	return shownSetting{Key: f.Name, Value: value, Origin: origin, text: value}
 }
 
 // withoutSecret hides the passwords and tokens in the value of a setting.

@@ -31,28 +31,34 @@ const (
 
 // sideRows compares two sides. Directories that are alike share a row if one for each would not fit on a screen.
 func sideRows(t *term.Table, title string, splits overview.Splits) {
-	first, forAll := splits[0].Split, splits.Keep()
-	t.Row(title, "USED AT "+first.Ours.Site, "LAST WRITE UTC", "DIFFERS", "USED AT "+first.Theirs.Site, "LAST WRITE UTC", "DIFFERS", "KEEP")
+	first := splits[0].Split
+	keepForAll := splits.Keep()
+	t.Row(title,
+		"USED AT "+first.Ours.Site, "LAST WRITE UTC", "DIFFERS",
+		"USED AT "+first.Theirs.Site, "LAST WRITE UTC", "DIFFERS", "KEEP")
 	rows := sharedRows(splits)
 	for _, row := range rows {
 		cells := []any{overview.Some(row.Directories(), 1)}
 		for _, sides := range sidesOf(row) {
 			cells = append(cells, sideCells(sides)...)
 		}
-		t.Row(append(cells, cmp.Or(forAll, row[0].Split.Keep, "?"))...)
+		t.Row(append(cells, cmp.Or(keepForAll, row[0].Split.Keep, "?"))...)
 	}
+
 	shared := slices.DeleteFunc(rows, func(row overview.Splits) bool { return len(row) == 1 })
 	if len(shared) > 0 {
 		t.Message("a row for several directories has their latest write and their sum; the mirror status of one has its own")
 	}
 	for _, row := range shared {
-		if len(shared) > 1 || isUsed(row) { // otherwise it has all that no other row names
+		// A single shared row of unused directories needs no list: it has all those that no other row names.
+		if len(shared) > 1 || isUsed(row) {
 			t.Message("one row: " + strings.Join(memberTexts(row), ", "))
 		}
 	}
 }
 
-// sharedRows divides directories into rows. Those in use share one only if the table is still too long otherwise.
+// sharedRows divides directories into the rows of a table. Each has its own row, unless the table is too long. Then alike
+// directories share a row: first the unused ones and, if the table is still too long, those in use.
 func sharedRows(splits overview.Splits) []overview.Splits {
 	rows := slices.Collect(slices.Chunk(splits, 1))
 	for _, used := range []bool{false, true} {
@@ -78,31 +84,42 @@ func alikeSplits(splits overview.Splits) (groups []overview.Splits) {
 		keep         string
 	}
 	traitsOf := func(s, other api.SplitSide) traits {
-		return traits{s.InUse(), s.UsersKnown, s.Unmeasured, s.Entries > 0, s.Writes.Until != 0, s.Writes.Until > other.Writes.Until}
+		return traits{
+			inUse:      s.InUse(),
+			usersKnown: s.UsersKnown,
+			unmeasured: s.Unmeasured,
+			changed:    s.Entries > 0,
+			written:    s.Writes.Until != 0,
+			wroteLast:  s.Writes.Until > other.Writes.Until,
+		}
 	}
-	at := map[kind]int{}
+
+	index := map[kind]int{} // into groups
 	for _, m := range splits {
 		s := m.Split
-		k := kind{traitsOf(s.Ours, s.Theirs), traitsOf(s.Theirs, s.Ours), s.Keep}
-		if _, known := at[k]; !known {
-			at[k] = len(groups)
+		k := kind{ours: traitsOf(s.Ours, s.Theirs), theirs: traitsOf(s.Theirs, s.Ours), keep: s.Keep}
+		if _, known := index[k]; !known {
+			index[k] = len(groups)
 			groups = append(groups, nil)
 		}
-		groups[at[k]] = append(groups[at[k]], m)
+		groups[index[k]] = append(groups[index[k]], m)
 	}
 	return lists.Map(groups, withoutOutliers)
 }
 
+// withoutOutliers drops the directories in which far more differs, on either side, than in the group's median.
 func withoutOutliers(alike overview.Splits) overview.Splits {
 	limit := func(sides []api.SplitSide) uint64 {
 		sizes := lists.Map(sides, func(s api.SplitSide) uint64 { return s.Bytes })
 		slices.Sort(sizes)
-		return max(outlierFactor*sizes[len(sizes)/2], outlierBytesMin)
+		median := sizes[len(sizes)/2]
+		return max(outlierFactor*median, outlierBytesMin)
 	}
 	sides := sidesOf(alike)
-	ours := limit(sides[0])
-	theirs := limit(sides[1])
-	return slices.DeleteFunc(alike, func(m overview.Mirror) bool { return m.Split.Ours.Bytes > ours || m.Split.Theirs.Bytes > theirs })
+	oursMax := limit(sides[0])
+	theirsMax := limit(sides[1])
+	standsOut := func(m overview.Mirror) bool { return m.Split.Ours.Bytes > oursMax || m.Split.Theirs.Bytes > theirsMax }
+	return slices.DeleteFunc(alike, standsOut)
 }
 
 // sidesOf returns this site's sides of some directories, and the other site's.
@@ -135,7 +152,8 @@ func sideCells(sides []api.SplitSide) []any {
 		bytes += side.Bytes
 	}
 	written := ""
-	if last := slices.MaxFunc(sides, func(a, b api.SplitSide) int { return cmp.Compare(a.Writes.Until, b.Writes.Until) }); last.Writes.Until != 0 {
+	last := slices.MaxFunc(sides, func(a, b api.SplitSide) int { return cmp.Compare(a.Writes.Until, b.Writes.Until) })
+	if last.Writes.Until != 0 {
 		written = lastWrite(last.Writes, "01-02 15:04:05")
 	}
 	return []any{users, written, quantity.Size(bytes)}

@@ -68,8 +68,12 @@ func (s *siteChoice) checkAlone() error {
 
 // overridden reports whether a connection flag or its variable is set.
 func (s *siteChoice) overridden() bool {
-	return s.flags == nil || slices.ContainsFunc(connectionFlags(), func(flag string) bool {
-		return s.changed(flag) || (s.own != nil && s.own.Changed(flag)) || envOr(config.Variable(flag), "") != ""
+	if s.flags == nil {
+		return true
+	}
+	return slices.ContainsFunc(connectionFlags(), func(flag string) bool {
+		given := s.changed(flag) || (s.own != nil && s.own.Changed(flag))
+		return given || envOr(config.Variable(flag), "") != ""
 	})
 }
 

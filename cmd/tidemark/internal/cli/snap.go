@@ -165,7 +165,8 @@ func newSnapRollback(c *cli) *cobra.Command {
 at every site, unless another snapshot has them. Stop all writers first: a
 mounted file system does not notice the rollback.`,
 		RunE: c.request(named(admin.ParseSnapshot, func(ctx context.Context, s *admin.Client, name events.ImageName, _ []string) error {
-			if err := api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot}); err != nil {
+			request := api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot}
+			if err := api.SnapRollback.Do(ctx, s.HostOf(name.DirectoryName), request); err != nil {
 				return s.ExplainDirectorySnapshot(ctx, name, err)
 			}
 			return c.ShowDone("rolled_back", name.String())
@@ -183,7 +184,9 @@ func newSnapProtection(c *cli, verb, short string, request api.HostRequest[api.S
 }
 
 // changeSnapshot sends a request and prints the snapshot in the reply.
-func changeSnapshot[Body any](ctx context.Context, c *cli, s *admin.Client, name events.ImageName, request api.HostRequest[Body, api.Snapshot], body Body) error {
+func changeSnapshot[Body any](
+	ctx context.Context, c *cli, s *admin.Client, name events.ImageName, request api.HostRequest[Body, api.Snapshot], body Body,
+) error {
 	snapshot, err := request.Call(ctx, s.HostOf(name.DirectoryName), body)
 	if err != nil {
 		return s.ExplainDirectorySnapshot(ctx, name, err)
@@ -201,7 +204,10 @@ func newSnapLimit(c *cli) *cobra.Command {
 			return err
 		}
 		result := map[string]any{"image": name.String(), "snapshot_limit": limit}
-		return c.Show(result, func(t *term.Table) { t.Row("image:", name); t.Row("limit:", snapshotLimitText(limit)) })
+		return c.Show(result, func(t *term.Table) {
+			t.Row("image:", name)
+			t.Row("limit:", snapshotLimitText(limit))
+		})
 	}
 	return group("limit", "Limit the number of snapshots of an image",
 		&cobra.Command{
@@ -228,7 +234,8 @@ func snapshotLimitText(limit uint32) string {
 	return strconv.FormatUint(uint64(limit), 10)
 }
 
-// snapshotRows has the column FROZEN only if a snapshot is frozen, because scripts take the UUID from the end of a line.
+// snapshotRows prints a table of snapshots. It has the column FROZEN only if a snapshot is frozen, because scripts take the
+// UUID from the end of a line.
 func snapshotRows(t *term.Table, snapshots ...api.Snapshot) {
 	anyFrozen := slices.ContainsFunc(snapshots, func(s api.Snapshot) bool { return s.Frozen })
 	row := func(cells ...any) {
@@ -239,6 +246,7 @@ func snapshotRows(t *term.Table, snapshots ...api.Snapshot) {
 	}
 	row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID", "FROZEN")
 	for _, s := range snapshots {
-		row(s.Name, quantity.Size(s.Size), quantity.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
+		row(s.Name, quantity.Size(s.Size), quantity.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339),
+			yesNo(s.Protected), s.Children, s.UUID, yesNo(s.Frozen))
 	}
 }

@@ -20,8 +20,9 @@ import (
 // sharedWritesTimeout bounds how long a status compares journals. The other site may be away.
 const sharedWritesTimeout = 3 * time.Second
 
-// omitSharedWrites takes the writes that gateways have replayed out of the split brains. The hosts count them, because
-// they compare the sides every few seconds, and finding them reads both journals.
+// omitSharedWrites corrects the figures of the split brains in states: it takes out the writes that gateways have replayed,
+// which both sides have. The hosts' figures include those writes, because the hosts compare the sides every few seconds,
+// and finding the shared writes means reading both journals.
 func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []overview.Mirror) {
 	ctx, cancel := context.WithTimeout(ctx, sharedWritesTimeout)
 	defer cancel()
@@ -31,9 +32,12 @@ func (c *cli) omitSharedWrites(ctx context.Context, s *admin.Client, states []ov
 			byPool[m.Pool()] = append(byPool[m.Pool()], &states[i])
 		}
 	}
+
 	for pool, split := range byPool {
 		scope, _ := admin.ParsePoolScope(pool) // policy has checked the names
-		sites, err := failover.New(ctx, failover.Config{Goal: failover.Goal{Scope: scope}, Here: s, Find: c.otherSites(ctx).clientsOfPeer, Timeout: c.timeout})
+		sites, err := failover.New(ctx, failover.Config{
+			Goal: failover.Goal{Scope: scope}, Here: s, Find: c.otherSites(ctx).clientsOfPeer, Timeout: c.timeout,
+		})
 		if err != nil {
 			continue // the hosts' figures are upper bounds
 		}
@@ -55,8 +59,10 @@ func splitRows(t *term.Table, directory string, s *api.Split) {
 		if side.Writes.Until != 0 {
 			written = lastWrite(side.Writes, time.RFC3339)
 		}
-		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, quantity.Size(side.Bytes), side.Objects, written, overview.UsersText(side), whatHappened(side))
+		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, quantity.Size(side.Bytes), side.Objects,
+			written, overview.UsersText(side), whatHappened(side))
 	}
+
 	switch {
 	case s.Keep != "":
 		t.Row(s.Why + ", so the first choice keeps it; what a choice gives up stays in conflict images")
@@ -117,6 +123,7 @@ func mirrorRows(t *term.Table, states []overview.Mirror) {
 	isSplit := func(m overview.Mirror) bool { return m.Split != nil }
 	// A primary with an error needs its row of the first table too.
 	onlyHasNamesake := func(m overview.Mirror) bool { return len(m.Namesakes) > 0 && m.Error == "" }
+	// With many split brains, one table of sides replaces their rows and their separate descriptions.
 	compact := lists.Count(states, isSplit) > detailedSplitsMax
 	listed := slices.Clone(states)
 	if compact {
@@ -128,8 +135,9 @@ func mirrorRows(t *term.Table, states []overview.Mirror) {
 	if len(listed) > 0 || len(states) == 0 {
 		stateRows(t, listed)
 	}
+
 	for i, splits := range overview.SplitsOf(states) {
-		if !compact && len(splits) == 1 {
+		if !compact && len(splits) == 1 { // stateRows has shown its choices
 			continue
 		}
 		if i > 0 || len(listed) > 0 {
@@ -164,7 +172,8 @@ func namesakeRows(t *term.Table, states []overview.Mirror, below bool) {
 		}
 		t.Message("these directories share only their names, and " + advice + "; what a choice gives up stays in conflict images, or in an ended replica:")
 		for _, choice := range namesakes.NamesakeChoices(nil) {
-			choice.Purpose, choice.Effect = "", choice.Purpose
+			choice.Effect = choice.Purpose
+			choice.Purpose = ""
 			t.Line(choice.String())
 		}
 	}

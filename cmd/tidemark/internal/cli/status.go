@@ -92,7 +92,9 @@ exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is a
 has no undelivered writes is listed, and does not count for a check. Nor does a NOTE
 about directories that have one master in a cluster, or that are being set up or removed.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
-			survey, err := s.Survey(ctx, everything || (c.JSON() && check == checkOff), briefAbove)
+			// Monitoring and the plain screen do not need the healthy directories of a large site.
+			needsAll := everything || (c.JSON() && check == checkOff)
+			survey, err := s.Survey(ctx, needsAll, briefAbove)
 			status := statusOf(survey)
 			if check != checkOff {
 				return c.showCheck(check, status, err)
@@ -111,34 +113,48 @@ about directories that have one master in a cluster, or that are being set up or
 		}),
 	}
 	cmd.Flags().BoolVar(&everything, "all", false, "list every problem, node, directory, job and peer")
-	cmd.Flags().VarPF(&check, "check", "", "print a one-line result; --check=nagios also uses the exit codes of monitoring plugins").NoOptDefVal = "true"
+	checkFlag := cmd.Flags().VarPF(&check, "check", "", "print a one-line result; --check=nagios also uses the exit codes of monitoring plugins")
+	checkFlag.NoOptDefVal = "true"
 	return cmd
 }
 
+// statusOf turns a survey of the site into the output of `status`.
 func statusOf(survey admin.Survey) siteStatus {
 	m := survey.Map
 	status := siteStatus{
-		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
-		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Rows), FromLog: survey.FromLog,
-		Certificates: survey.Details.Certificates, Jobs: []api.Job{}, worstLag: survey.Reports.WorstLag,
-		SingleMasters: survey.SingleMasters, Protection: survey.Protection(), Drills: m.Site.Drills,
+		Site:          siteName{Name: m.Site.Name, UUID: m.Site.UUID, Number: m.Site.Number},
+		Nodes:         nodesOf(m.Site.Instances),
+		Pools:         term.List(m.Pools),
+		Peers:         term.List(m.Peers),
+		Directories:   term.List(survey.Rows),
+		FromLog:       survey.FromLog,
+		Certificates:  survey.Details.Certificates,
+		Jobs:          []api.Job{},
+		worstLag:      survey.Reports.WorstLag,
+		SingleMasters: survey.SingleMasters,
+		Protection:    survey.Protection(),
+		Drills:        m.Site.Drills,
 	}
 	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
+
 	warnings := survey.Warnings()
 	status.setAttention(warnings)
 	status.Causes = term.List(survey.Causes(warnings))
+
 	status.transitions = survey.TransitionNotes()
 	status.Hypervisors = survey.Reports.Hypervisors
 	status.notes = overview.ExposureNotes(status.Hypervisors)
 	if len(survey.SingleMasters) > 0 {
 		status.notes = append(status.notes, singleMasterNote(survey.Survey, survey.SingleMasters))
 	}
-	if status.Excluded = survey.Map.Site.Excluded; len(status.Excluded) > 0 {
+	status.Excluded = survey.Map.Site.Excluded
+	if len(status.Excluded) > 0 {
 		status.notes = append(status.notes, exclusionNote(status.Excluded))
 	}
-	if status.NoReceivers = survey.LacksReceivers(); status.NoReceivers {
+	status.NoReceivers = survey.LacksReceivers()
+	if status.NoReceivers {
 		status.notes = append(status.notes, receiversNote())
 	}
 	return status
@@ -179,10 +195,12 @@ func (s siteStatus) table(t *term.Table) {
 	}
 	s.singleMasterRow(t)
 	s.exclusionRow(t)
-	if note := receiversNote(); s.NoReceivers {
+	if s.NoReceivers {
+		note := receiversNote()
 		t.Message("NOTE  " + note.What + "  " + note.Message)
 		t.Gap()
 	}
+
 	t.Row("site:", s.Site.Name)
 	for _, n := range s.Nodes {
 		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))
@@ -193,6 +211,7 @@ func (s siteStatus) table(t *term.Table) {
 	for _, line := range overview.GatewayPlaces(s.Hypervisors) {
 		t.Message(line)
 	}
+
 	t.Gap()
 	protectionRows(t, s.Protection)
 	t.Gap()
@@ -247,10 +266,12 @@ func (s siteStatus) directoryRows(t *term.Table) {
 	}
 	t.Gap()
 	head := []any{"DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL", "QUORUM"}
-	if len(s.SingleMasters) == 0 && !slices.ContainsFunc(shown, func(d overview.Row) bool { return d.Cluster != nil }) {
+	hasCluster := slices.ContainsFunc(shown, func(d overview.Row) bool { return d.Cluster != nil })
+	if len(s.SingleMasters) == 0 && !hasCluster { // no column QUORUM
 		head = head[:len(head)-1]
 	}
 	t.Row(head...)
+
 	atRisk := slices.ContainsFunc(s.Attention, func(a overview.Attention) bool { return a.Condition == condition.ServerNotSyncing })
 	for _, d := range shown {
 		if atRisk && d.Durability != "" {
@@ -261,7 +282,8 @@ func (s siteStatus) directoryRows(t *term.Table) {
 			quorum = "one master" // the durability "quorum" alone would suggest more
 		}
 		cells := []any{
-			d.Directory, d.Role, d.ShownPrimary(), d.ShownState(), d.Position, overview.LagText(d.ShownLag()), d.Node, d.Durability, quantity.Size(d.Bytes), quorum,
+			d.Directory, d.Role, d.ShownPrimary(), d.ShownState(), d.Position, overview.LagText(d.ShownLag()),
+			d.Node, d.Durability, quantity.Size(d.Bytes), quorum,
 		}
 		t.Row(cells[:len(head)]...)
 	}
@@ -355,7 +377,7 @@ func (m *checkMode) args(cmd *cobra.Command, args []string) error {
 
 // hasNagiosFlag searches for --check=nagios in a command line that may have been parsed only in part.
 func hasNagiosFlag(args []string) bool {
-	line := strings.ToLower(strings.Join(args, "=")) + "="
+	line := strings.ToLower(strings.Join(args, "=")) + "=" // so that "--check nagios" matches too
 	return slices.Contains(args, "status") && strings.Contains(line, "--check=nagios=")
 }
 
@@ -391,28 +413,30 @@ func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
 	if surveyErr != nil {
 		return pluginUnknown, checkResult{Message: surveyErr.Error()}
 	}
-	n := len(s.Attention) - s.ignored
+	problems := len(s.Attention) - s.ignored
 	directories := 0
 	for _, p := range s.Pools {
 		directories += p.Directories
 	}
-	v := checkResult{
-		Message:     s.Site.Name + ": ",
-		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0", s.critical, n-s.critical, directories, s.worstLag),
+	result := checkResult{
+		Message: s.Site.Name + ": ",
+		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0",
+			s.critical, problems-s.critical, directories, s.worstLag),
 	}
-	if n == 0 {
-		v.Site = s.Site.Name
-		v.Message += "nothing needs attention"
-		return pluginOK, v
+
+	if problems == 0 {
+		result.Site = s.Site.Name
+		result.Message += "nothing needs attention"
+		return pluginOK, result
 	}
-	if n > 1 {
-		v.Message += fmt.Sprintf("%d things need attention, first ", n)
+	if problems > 1 {
+		result.Message += fmt.Sprintf("%d things need attention, first ", problems)
 	}
-	v.Message += s.Attention[0].What + ": " + s.Attention[0].Message
+	result.Message += s.Attention[0].What + ": " + s.Attention[0].Message
 	if s.critical > 0 {
-		return pluginCritical, v
+		return pluginCritical, result
 	}
-	return pluginWarning, v
+	return pluginWarning, result
 }
 
 // line formats the result for a monitoring system, which reads everything after the first bar as performance data.
@@ -426,19 +450,21 @@ func (v checkResult) line() string {
 
 // showCheck prints the result of a check, and returns the error that determines the exit code.
 func (c *cli) showCheck(mode checkMode, status siteStatus, err error) error {
-	state, v := status.check(err)
-	v.State = state.String()
+	state, result := status.check(err)
+	result.State = state.String()
 	switch {
 	case state == pluginOK:
 	case mode == checkNagios:
 		err = pluginStateError{state}
 	case err == nil:
-		err = fault.New(fault.NotReady, "%s", v.Message)
+		err = fault.New(fault.NotReady, "%s", result.Message)
 	}
+
 	if err != nil && mode == checkOwn && c.JSON() {
 		return err // a single JSON document, as in release 0.1.0
 	}
-	return cmp.Or(c.Show(v, func(t *term.Table) { t.Line(v.line()) }), err)
+	showErr := c.Show(result, func(t *term.Table) { t.Line(result.line()) })
+	return cmp.Or(showErr, err)
 }
 
 // pluginExit returns the exit code of --check=nagios for err, and prints the result if that has not happened yet. A

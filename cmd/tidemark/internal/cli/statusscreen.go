@@ -27,19 +27,22 @@ const (
 func (s siteStatus) screen(t *term.Table) {
 	const frame = 6 // the headline, two gaps, the summary's header, the inventory and the last line
 	pools := s.Protection
-	if len(pools) > poolsShown {
+	if len(pools) > poolsShown { // the last row sums up the rest
 		rest := overview.TotalProtection(pools[poolsShown-1:])
 		rest.Pool = fmt.Sprintf("(%d more)", len(pools)-poolsShown+1)
 		pools = append(slices.Clone(pools[:poolsShown-1]), rest)
 	}
 	places := overview.GatewayPlaces(s.Hypervisors)
 	remarks := places[:min(len(places), namesListed)]
-	if each := lists.Map(s.Drills, func(p api.PlanDrills) string { return p.Plan + " " + overview.DrillSummary(p) }); len(each) > 0 {
-		remarks = append(remarks, "drills: "+overview.Some(each, namesListed))
+	drills := lists.Map(s.Drills, func(p api.PlanDrills) string { return p.Plan + " " + overview.DrillSummary(p) })
+	if len(drills) > 0 {
+		remarks = append(remarks, "drills: "+overview.Some(drills, namesListed))
 	}
+
 	t.Message(s.headline())
 	t.Gap()
-	causeLines(t, slices.Concat(s.Causes, s.transitions, s.notes), screenLines-frame-len(pools)-t.Height(screenColumns, remarks...))
+	room := screenLines - frame - len(pools) - t.Height(screenColumns, remarks...)
+	causeLines(t, slices.Concat(s.Causes, s.transitions, s.notes), room)
 	protectionRows(t, pools)
 	for _, line := range remarks {
 		t.Message(line)
@@ -73,7 +76,7 @@ func (s siteStatus) headline() string {
 	return line
 }
 
-// causeLines prints as many causes as fit in some lines, but at least one, and names the others.
+// causeLines prints as many causes as fit in room lines, but at least one, and names the others.
 func causeLines(t *term.Table, causes []overview.Cause, room int) {
 	for i, c := range causes {
 		label := "ATTENTION"
@@ -88,8 +91,13 @@ func causeLines(t *term.Table, causes []overview.Cause, room int) {
 		if c.Advice == "" {
 			lines = slices.Delete(lines, 1, 2)
 		}
+
 		room -= t.Height(screenColumns, lines...)
-		if i > 0 && room < min(1, len(causes)-i-1) {
+		reserved := 0
+		if i < len(causes)-1 {
+			reserved = 1 // for the line that names the remaining causes
+		}
+		if i > 0 && room < reserved {
 			names := lists.Map(causes[i:], func(c overview.Cause) string { return strings.ReplaceAll(string(c.Condition), "_", " ") })
 			t.Message(label + "  not shown: " + overview.Some(names, namesListed))
 			break
@@ -107,8 +115,9 @@ func causeLines(t *term.Table, causes []overview.Cause, room int) {
 // singleMasterNote describes the directories that would not survive their node, in the form of a cause.
 func singleMasterNote(survey overview.Survey, names []string) overview.Cause {
 	return overview.Cause{
-		Condition: "one master", Rank: condition.Noted, What: overview.Some(names, 1), Message: "one master, which would not survive the loss of its node",
-		Advice: "with three nodes, keep three:", Command: survey.SingleMasterCommand(names),
+		Condition: "one master", Rank: condition.Noted, What: overview.Some(names, 1),
+		Message: "one master, which would not survive the loss of its node",
+		Advice:  "with three nodes, keep three:", Command: survey.SingleMasterCommand(names),
 	}
 }
 
@@ -117,10 +126,11 @@ func protectionRows(t *term.Table, pools []overview.PoolProtection) {
 	t.Row("POOL", "DIRECTORIES", "COPIES", "OLDEST REPLICA", "OLDEST SNAPSHOT", "OLDEST BACKUP")
 	for _, p := range pools {
 		directories := fmt.Sprintf("%d (%d primary)", p.Directories, p.Primaries)
-		if p.Directories == 0 || p.Replica.Unknown > 0 { // a host that tells nothing does not tell the roles either
+		if p.Directories == 0 || p.Replica.Unknown > 0 { // if a host does not report, the roles are not known either
 			directories = fmt.Sprint(p.Directories)
 		}
-		t.Row(p.Pool, directories, p.CopiesText(), overview.CoverageText(p.Replica), overview.CoverageText(p.Snapshot), overview.CoverageText(p.Backup))
+		t.Row(p.Pool, directories, p.CopiesText(),
+			overview.CoverageText(p.Replica), overview.CoverageText(p.Snapshot), overview.CoverageText(p.Backup))
 	}
 }
 
@@ -134,6 +144,7 @@ func (s siteStatus) inventory() string {
 	if len(s.Jobs) > 0 {
 		jobs = fmt.Sprintf("%d (%s)", len(s.Jobs), jobs)
 	}
-	return "nodes: " + some(lists.Map(s.Nodes, func(n nodeStatus) string { return n.Node })) +
-		"; peers: " + some(lists.Map(s.Peers, func(p overview.PoolPeer) string { return p.Site })) + "; jobs: " + jobs
+	nodes := some(lists.Map(s.Nodes, func(n nodeStatus) string { return n.Node }))
+	peers := some(lists.Map(s.Peers, func(p overview.PoolPeer) string { return p.Site }))
+	return "nodes: " + nodes + "; peers: " + peers + "; jobs: " + jobs
 }

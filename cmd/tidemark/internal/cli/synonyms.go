@@ -39,7 +39,8 @@ func synonyms() map[string][]synonym {
 	}
 }
 
-// addSynonyms comes after all else that wraps commands, so that those see only a command's own form.
+// addSynonyms gives the commands their synonyms. It must run after everything else that wraps commands, so that those
+// wrappers see only a command's own form.
 func addSynonyms(root *cobra.Command) {
 	all := synonyms()
 	eachCommand(root, func(cmd *cobra.Command) {
@@ -51,7 +52,7 @@ func addSynonyms(root *cobra.Command) {
 
 func alsoRemove(cmd *cobra.Command) { cmd.Aliases = append(cmd.Aliases, "remove", "rm") }
 
-// sameFlag gives the flag own the further name usual.
+// sameFlag returns a synonym that adds the flag called usual as another name for the command's flag called own.
 func sameFlag(usual, own string) synonym {
 	return func(cmd *cobra.Command) {
 		f := cmd.Flags().Lookup(own)
@@ -59,7 +60,8 @@ func sameFlag(usual, own string) synonym {
 		if kind, _ := pflag.UnquoteUsage(f); strings.Contains(f.Usage, "`") {
 			usage = "the same `" + kind + "` as --" + own
 		}
-		cmd.Flags().VarPF(flagSynonym{f.Value, cmd.Flags(), own}, usual, "", usage).NoOptDefVal = f.NoOptDefVal
+		alias := cmd.Flags().VarPF(flagSynonym{Value: f.Value, flags: cmd.Flags(), own: own}, usual, "", usage)
+		alias.NoOptDefVal = f.NoOptDefVal
 	}
 }
 
@@ -79,7 +81,8 @@ func (s flagSynonym) Set(text string) error {
 	return err
 }
 
-// waitsAnyway gives --wait to a command that waits unless it has, and gets, --async.
+// waitsAnyway gives --wait to a command that waits by default. If the command has --async, --wait=false means that flag.
+// Otherwise --wait=false is refused.
 func waitsAnyway(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	wait := flags.Bool("wait", false, "wait until it has ended, as it does by default")
@@ -124,6 +127,7 @@ func clientAsArgument(cmd *cobra.Command) {
 	})
 }
 
+// translateArguments passes a command's arguments through translate, both for their validation and for the run.
 func translateArguments(cmd *cobra.Command, translate func([]string) []string) {
 	check, run := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, args []string) error { return check(cmd, translate(args)) }

@@ -38,17 +38,21 @@ gets a new name in the trash, under which you can also read it over NBD.`,
 			for _, a := range admin.CallHosts(ctx, s, dirs, api.TrashList) {
 				images = append(images, a.Reply.Images...)
 				unanswered = errors.Join(unanswered, a.Err)
-				if a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave && len(dirs) == 1 {
+				keepsNothing := a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave
+				if keepsNothing && len(dirs) == 1 {
 					keep := hints.Command("mirror", "set", "--keep-removed", "7d", a.Directory.Name)
 					c.Infof("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.Directory.Name, keep)
 				}
 			}
-			if err := c.Show(term.List(images), func(t *term.Table) {
+
+			err = c.Show(term.List(images), func(t *term.Table) {
 				t.Row("IMAGE", "KEPT AS", "SIZE", "USED", "REMOVED", "KEPT UNTIL")
 				for _, i := range images {
-					t.Row(i.Name, i.Image, quantity.Size(i.Size), quantity.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
+					t.Row(i.Name, i.Image, quantity.Size(i.Size), quantity.Size(i.UsedBytes),
+						i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
 				}
-			}); err != nil {
+			})
+			if err != nil {
 				return err
 			}
 			return unanswered // the directories that did not answer
@@ -67,22 +71,26 @@ complete. The restore continues if this command is interrupted.`,
 		RunE: c.withClient(named(admin.ParseImage, func(ctx context.Context, s *admin.Client, name events.ImageName, args []string) (err error) {
 			into := events.ImageName{DirectoryName: name.DirectoryName, Image: args[1]}
 			if strings.Contains(args[1], "/") {
-				into, err = admin.ParseImage(args[1])
-			} else if err = events.CheckName(args[1]); err != nil {
-				err = fault.New(fault.Usage, "new name: %w", err)
+				if into, err = admin.ParseImage(args[1]); err != nil {
+					return err
+				}
+			} else if err := events.CheckName(args[1]); err != nil {
+				return fault.New(fault.Usage, "new name: %w", err)
 			}
-			if err != nil {
-				return err
-			}
+
 			reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
 			from, removed, err := s.RemovedImage(reqCtx, name)
-			if err == nil && into.DirectoryName != name.DirectoryName { // an ended replica is not to lose its name to its own image
-				err = s.EnsureDirectory(reqCtx, into.DirectoryName)
-			}
 			if err != nil {
 				return err
 			}
+			// Only another directory is created. Creating this one would take the name from an ended replica.
+			if into.DirectoryName != name.DirectoryName {
+				if err := s.EnsureDirectory(reqCtx, into.DirectoryName); err != nil {
+					return err
+				}
+			}
+
 			image, err := api.TrashRestore.Call(ctx, c.withProgress(into.DirectoryName, "restoring "+into.String()),
 				api.TrashRestoreRequest{From: from.ID, Image: removed.Image, NewName: into.Image})
 			if err != nil {

@@ -53,7 +53,7 @@ func newLettersCommand(c *cli, use, short string, request api.Request[api.Letter
 	cmd := &cobra.Command{
 		Use: use, Short: short, Args: takes(0, lettersMax),
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
-			if all == (len(args) > 0) {
+			if all == (len(args) > 0) { // both, or neither
 				return fault.New(fault.Usage, "say which letters, as `tidemark webhook dead list` names them, or --all")
 			}
 			requests, err := parseLetters(args)
@@ -109,8 +109,8 @@ func webhookRows(t *term.Table, hooks []api.Webhook) {
 func letterRows(t *term.Table, letters []api.DeadLetter) {
 	t.Row("LETTER", "HOST", "WHAT", "ABOUT", "TRIES", "GIVEN UP", "ERROR")
 	for _, l := range letters {
-		about := l.Event.Pool + l.Event.Path
-		about = cmp.Or(about, l.Event.Node+"/"+l.Event.With)
-		t.Row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Event.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
+		letter := l.Webhook + "/" + strconv.FormatUint(l.Sequence, 10)
+		about := cmp.Or(l.Event.Pool+l.Event.Path, l.Event.Node+"/"+l.Event.With)
+		t.Row(letter, l.Host, l.Event.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
 	}
 }
