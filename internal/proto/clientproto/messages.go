@@ -143,7 +143,10 @@ func (s Soft) Append(b []byte) []byte {
 // DecodeSoft decodes a [Soft], whose request aliases the frame.
 func DecodeSoft(frame []byte) (s Soft, err error) {
 	r := newReader(frame)
-	s.Size, s.ObjectSize, s.ImageVersion, s.Name = r.Uint(), r.Uint(), events.Position(r.Uint()), r.Text()
+	s.Size = r.Uint()
+	s.ObjectSize = r.Uint()
+	s.ImageVersion = events.Position(r.Uint())
+	s.Name = r.Text()
 	s.Request = r.Rest()
 	return s, r.check()
 }

@@ -79,8 +79,13 @@ func (d *Done) Append(b []byte) []byte {
 // DecodeDone decodes a [Done]. Like the other decoders, it takes the bytes after the kind.
 func DecodeDone(frame []byte) (d Done, err error) {
 	r := newReader(frame)
-	d.Number, d.Version, d.Refused, d.Made = r.Uint(), events.Position(r.Uint()), r.Uint() != 0, events.ImageID(r.Uint())
-	d.Position, d.Safe, d.Before = events.Position(r.Uint()), events.Position(r.Uint()), list[events.Position](&r)
+	d.Number = r.Uint()
+	d.Version = events.Position(r.Uint())
+	d.Refused = r.Uint() != 0
+	d.Made = events.ImageID(r.Uint())
+	d.Position = events.Position(r.Uint())
+	d.Safe = events.Position(r.Uint())
+	d.Before = list[events.Position](&r)
 	return d, r.check()
 }
 
@@ -98,7 +103,7 @@ func (f Failed) Append(b []byte) []byte {
 // DecodeFailed decodes a [Failed].
 func DecodeFailed(frame []byte) (Failed, error) {
 	r := newReader(frame)
-	f := Failed{r.Uint(), r.error()}
+	f := Failed{Number: r.Uint(), Err: r.error()}
 	if f.Err == nil {
 		return f, ErrMalformed
 	}
@@ -116,14 +121,20 @@ type Call struct {
 
 // Append appends the frame.
 func (c *Call) Append(b []byte) []byte {
-	return append(appendNumbers(append(b, KindCall), c.ID, uint64(c.Verb), uint64(c.Image), uint64(c.Snapshot), c.Offset, c.Length), c.Body...)
+	b = append(b, KindCall)
+	b = appendNumbers(b, c.ID, uint64(c.Verb), uint64(c.Image), uint64(c.Snapshot), c.Offset, c.Length)
+	return append(b, c.Body...)
 }
 
 // DecodeCall decodes a [Call], whose body aliases the frame.
 func DecodeCall(frame []byte) (c Call, err error) {
 	r := newReader(frame)
-	c.ID, c.Verb, c.Image, c.Snapshot = r.Uint(), Verb(r.Uint()), events.ImageID(r.Uint()), events.SnapshotID(r.Uint())
-	c.Offset, c.Length = r.Uint(), r.Uint()
+	c.ID = r.Uint()
+	c.Verb = Verb(r.Uint())
+	c.Image = events.ImageID(r.Uint())
+	c.Snapshot = events.SnapshotID(r.Uint())
+	c.Offset = r.Uint()
+	c.Length = r.Uint()
 	c.Body = r.Rest()
 	return c, r.check()
 }
@@ -138,13 +149,19 @@ type Answer struct {
 
 // Append appends the frame.
 func (a *Answer) Append(b []byte) []byte {
-	return append(appendList(appendError(appendNumbers(append(b, KindAnswer), a.ID), a.Err), a.Versions), a.Body...)
+	b = append(b, KindAnswer)
+	b = appendNumbers(b, a.ID)
+	b = appendError(b, a.Err)
+	b = appendList(b, a.Versions)
+	return append(b, a.Body...)
 }
 
 // DecodeAnswer decodes an [Answer], whose body aliases the frame.
 func DecodeAnswer(frame []byte) (a Answer, err error) {
 	r := newReader(frame)
-	a.ID, a.Err, a.Versions = r.Uint(), r.error(), list[events.Position](&r)
+	a.ID = r.Uint()
+	a.Err = r.error()
+	a.Versions = list[events.Position](&r)
 	a.Body = r.Rest()
 	return a, r.check()
 }
@@ -164,7 +181,7 @@ func (l Leases) Append(b []byte) []byte {
 // DecodeLeases decodes [Leases].
 func DecodeLeases(frame []byte) (Leases, error) {
 	r := newReader(frame)
-	l := Leases{r.Uint(), list[events.ImageID](&r)}
+	l := Leases{Recall: r.Uint(), Images: list[events.ImageID](&r)}
 	return l, r.check()
 }
 
@@ -186,7 +203,7 @@ func (f Freeze) Append(b []byte) []byte {
 // DecodeFreeze decodes a [Freeze].
 func DecodeFreeze(frame []byte) (Freeze, error) {
 	r := newReader(frame)
-	f := Freeze{r.Uint(), list[events.ImageID](&r)}
+	f := Freeze{ID: r.Uint(), Images: list[events.ImageID](&r)}
 	return f, r.check()
 }
 
@@ -220,7 +237,8 @@ func appendError(b []byte, err error) []byte {
 	if err == nil {
 		return append(b, 0)
 	}
-	return record.AppendText(record.AppendText(b, string(fault.CodeOf(err))), err.Error())
+	b = record.AppendText(b, string(fault.CodeOf(err)))
+	return record.AppendText(b, err.Error())
 }
 
 // reader decodes a frame.
@@ -236,6 +254,7 @@ func (r *reader) check() error {
 	return nil
 }
 
+// error reads what [appendError] has appended.
 func (r *reader) error() error {
 	if code := r.Text(); code != "" {
 		return &fault.Error{Code: fault.Code(code), Message: r.Text()}

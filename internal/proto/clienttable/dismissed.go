@@ -27,6 +27,7 @@ func (t *Table) FindDismissed(id events.ClientID, line uint64) (_ Dismissed, fou
 	return lists.Find(t.Dismissed, func(d Dismissed) bool { return d.ID == id && d.Line == line })
 }
 
+// dismiss records what remains of a client that the owner removes.
 func (t *Table) dismiss(c *Client) {
 	d := Dismissed{ID: c.ID, Line: c.Line, Last: c.Last}
 	if c.FullyEvicted() {
@@ -37,16 +38,18 @@ func (t *Table) dismiss(c *Client) {
 			d.Refusals = append(d.Refusals, Outcome{Number: o.Number, Version: o.Version, Refused: true})
 		}
 	}
-	t.Dismissed = append(t.Dismissed[max(0, len(t.Dismissed)+1-dismissedMax):], d)
+	dropped := max(0, len(t.Dismissed)+1-dismissedMax) // the oldest records, to make room
+	t.Dismissed = append(t.Dismissed[dropped:], d)
 }
 
-// readmit returns its refusals to a client that has just joined, if it continues where it was dismissed. An owner of an
-// older release lets it continue elsewhere.
+// readmit gives a client that has just joined its refusals back, if it continues at the request at which it was dismissed.
+// An owner of an older release lets it continue at another. Either way, the records of its dismissal are dropped.
 func (t *Table) readmit(c *Client) {
 	if d, found := t.FindDismissed(c.ID, c.Line); found && d.Last == c.Last {
 		c.Outcomes = slices.Clone(d.Refusals)
 	}
-	if t.Dismissed = slices.DeleteFunc(t.Dismissed, func(d Dismissed) bool { return d.ID == c.ID }); len(t.Dismissed) == 0 {
+	t.Dismissed = slices.DeleteFunc(t.Dismissed, func(d Dismissed) bool { return d.ID == c.ID })
+	if len(t.Dismissed) == 0 {
 		t.Dismissed = nil // as after it was stored and loaded
 	}
 }

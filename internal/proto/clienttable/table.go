@@ -106,14 +106,17 @@ func Effective(p events.ClientPolicy) events.ClientPolicy {
 
 // Empty reports whether the table has no content.
 func (t *Table) Empty() bool {
-	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed)+len(t.Cleared)+len(t.Dismissed) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
+	records := len(t.Clients) + len(t.Orphans) + len(t.Replayed) + len(t.Cleared) + len(t.Dismissed)
+	return records == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
 }
 
 // Clone returns a copy of the table. Either can be folded without affecting the other.
 func (t *Table) Clone() Table {
 	clone := *t
-	clone.Clients, clone.Orphans = maps.Clone(t.Clients), slices.Clone(t.Orphans)
-	clone.Replayed, clone.Cleared = maps.Clone(t.Replayed), maps.Clone(t.Cleared)
+	clone.Clients = maps.Clone(t.Clients)
+	clone.Orphans = slices.Clone(t.Orphans)
+	clone.Replayed = maps.Clone(t.Replayed)
+	clone.Cleared = maps.Clone(t.Cleared)
 	clone.Dismissed = slices.Clone(t.Dismissed)
 	for id, c := range clone.Clients {
 		clone.Clients[id] = c.Clone()
@@ -127,7 +130,8 @@ func (c *Client) Clone() *Client {
 		return nil
 	}
 	clone := *c
-	clone.Outcomes, clone.Holds = slices.Clone(c.Outcomes), slices.Clone(c.Holds)
+	clone.Outcomes = slices.Clone(c.Outcomes)
+	clone.Holds = slices.Clone(c.Holds)
 	clone.EvictedFrom = maps.Clone(c.EvictedFrom)
 	return &clone
 }
@@ -142,7 +146,8 @@ func (t *Table) Valid() bool {
 			return false
 		}
 	}
-	return len(t.Dismissed) <= dismissedMax && !slices.ContainsFunc(t.Dismissed, func(d Dismissed) bool { return len(d.Refusals) > OutcomesMax })
+	tooManyRefusals := func(d Dismissed) bool { return len(d.Refusals) > OutcomesMax }
+	return len(t.Dismissed) <= dismissedMax && !slices.ContainsFunc(t.Dismissed, tooManyRefusals)
 }
 
 // ClientHold is a hold with its client.
@@ -157,7 +162,7 @@ func (t *Table) Holds(match func(Hold) bool) (all []ClientHold) {
 	for _, c := range t.Clients {
 		for _, h := range c.Holds {
 			if match(h) {
-				all = append(all, ClientHold{h, c.ID, c.Name})
+				all = append(all, ClientHold{Hold: h, Client: c.ID, Name: c.Name})
 			}
 		}
 	}
@@ -175,7 +180,7 @@ func Concerns(e *events.Entry) bool {
 // release maintained for a while has missed the joins.
 func (t *Table) Fold(e *events.Entry, position events.Position) {
 	c := t.Clients[e.Request.Client]
-	version := cmp.Or(e.Version, position)
+	version := cmp.Or(e.Version, position) // a replay keeps its old version
 	switch event := e.Event.(type) {
 	case events.OperationStarted:
 		if c != nil {
@@ -211,11 +216,14 @@ func (t *Table) finishOperation(e events.OperationFinished, position events.Posi
 		if o == nil || o.Started != e.Started {
 			continue
 		}
-		if c.Begun = nil; e.Failure != "" {
+		c.Begun = nil
+		if e.Failure != "" {
 			return
 		}
 		outcome.Made = o.Made
-		c.Evicted = c.Evicted && outcome.Version < c.EvictedAt
+		if outcome.Version >= c.EvictedAt { // a replayed operation from before an eviction does not end that
+			c.Evicted = false
+		}
 		c.recordOutcome(o.Request, position, outcome)
 		if o.Orphan != 0 {
 			t.Orphans = append(t.Orphans, o.Orphan)
@@ -225,11 +233,13 @@ func (t *Table) finishOperation(e events.OperationFinished, position events.Posi
 
 // recordOutcome records the client's newest request, and drops the outcomes that the client has already received.
 func (c *Client) recordOutcome(request events.Request, position events.Position, o Outcome) {
-	received := max(0, len(c.Outcomes)+1-OutcomesMax)
+	received := max(0, len(c.Outcomes)+1-OutcomesMax) // at least so many must go to make room
 	for received < len(c.Outcomes) && c.Outcomes[received].Number <= request.Answered {
 		received++
 	}
-	o.Number, o.Refused, o.Before = request.Number, request.Refused, slices.Clone(o.Before) // Before aliases the message
+	o.Number = request.Number
+	o.Refused = request.Refused
+	o.Before = slices.Clone(o.Before) // it aliases the message
 	c.Last = request.Number
 	c.Position = position
 	c.Outcomes = append(c.Outcomes[received:], o)
@@ -271,6 +281,7 @@ func (t *Table) applyNotice(n *events.Notice, version events.Position, requested
 	}
 }
 
+// applyNotice applies a notice about the client. A notice without an image is about the client as a whole.
 func (c *Client) applyNotice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
 	case events.ClientMissed:
@@ -281,18 +292,32 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 		c.Evicted = true
 		c.EvictedAt = version
 		c.Reason = n.Text
-		c.Spoiled = c.Spoiled && n.Image != 0
+		if n.Image == 0 {
+			c.Spoiled = false
+		}
 		c.evict(n.Image, version)
 	case events.RequestRefused:
 		c.Reason = n.Text
-		c.Spoiled = c.Spoiled || n.Image == 0
+		if n.Image == 0 {
+			c.Spoiled = true
+		}
+		subject := Subject{Image: n.Image, Snapshot: n.Snapshot}
 		for i := range c.Holds {
-			c.Holds[i].Spoiled = c.Holds[i].Spoiled || c.Holds[i].Subject == Subject{n.Image, n.Snapshot}
+			if c.Holds[i].Subject == subject {
+				c.Holds[i].Spoiled = true
+			}
 		}
 	case events.ImageHeld:
-		c.setHold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !requested && n.Mode == events.Reserving})
-		c.Evicted = c.Evicted && (!requested || version < c.EvictedAt || n.Mode == events.Unheld)
-		if requested && n.Mode != events.Unheld && n.Snapshot == 0 {
+		subject := Subject{Image: n.Image, Snapshot: n.Snapshot}
+		handedOver := !requested && n.Mode == events.Reserving
+		c.setHold(Hold{Subject: subject, Mode: n.Mode, Since: version, HandedOver: handedOver})
+
+		// Opening something ends an eviction, unless the request is a replay from before that.
+		opens := requested && n.Mode != events.Unheld
+		if opens && version >= c.EvictedAt {
+			c.Evicted = false
+		}
+		if opens && n.Snapshot == 0 {
 			c.endEviction(n.Image, version)
 		}
 	default:
@@ -301,14 +326,17 @@ func (c *Client) applyNotice(n *events.Notice, version events.Position, requeste
 
 // evict ends the holds on an image, or on all images if that is zero, and records the images that the client has lost.
 func (c *Client) evict(image events.ImageID, version events.Position) {
-	lost := []events.ImageID{image} // even without a hold: the journal may have lost that
+	lost := []events.ImageID{image} // even without a hold, because the journal may have lost the hold
 	c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool {
 		if image == 0 && h.Snapshot == 0 {
 			lost = append(lost, h.Image)
 		}
 		return image == 0 || h.Image == image
 	})
-	for _, id := range slices.DeleteFunc(lost, func(id events.ImageID) bool { return id == 0 }) {
+	for _, id := range lost {
+		if id == 0 {
+			continue
+		}
 		if c.EvictedFrom == nil {
 			c.EvictedFrom = map[events.ImageID]events.Position{}
 		}
@@ -335,7 +363,7 @@ func (c *Client) setHold(h Hold) {
 	case h.Mode == events.Unheld:
 	case i < 0:
 		c.Holds = append(c.Holds, h)
-	case min(c.Holds[i].Mode, h.Mode) >= events.Writing: // the right is the same, with or without a lease
+	case c.Holds[i].Mode >= events.Writing && h.Mode >= events.Writing: // the right is the same, with or without a lease
 		c.Holds[i].Mode = h.Mode
 	default:
 		c.Holds[i] = h
@@ -360,7 +388,8 @@ func (t *Table) Prune(exists func(events.ImageID) bool) {
 	maps.DeleteFunc(t.Cleared, gone)
 	for _, c := range t.Clients {
 		c.Holds = slices.DeleteFunc(c.Holds, func(h Hold) bool { return !exists(h.Image) })
-		if maps.DeleteFunc(c.EvictedFrom, gone); len(c.EvictedFrom) == 0 {
+		maps.DeleteFunc(c.EvictedFrom, gone)
+		if len(c.EvictedFrom) == 0 {
 			c.EvictedFrom = nil
 		}
 	}

@@ -57,7 +57,7 @@ type Conn struct {
 // dialer, its write timeout, and its handlers for being connected, being closed and discovering servers.
 func Allow(probe Probe, more ...string) nats.Option {
 	return func(o *nats.Options) error {
-		c := &cluster{dialer: dialer{o, o.CustomDialer}, probe: probe, listed: slices.Concat(o.Servers, more)}
+		c := &cluster{dialer: dialer{options: o, base: o.CustomDialer}, probe: probe, listed: slices.Concat(o.Servers, more)}
 		o.CustomDialer = c
 		o.ConnectedCB = c.remember
 		o.DiscoveredServersCB = c.remember
@@ -105,7 +105,11 @@ type dialer struct {
 
 // Dial implements [nats.CustomDialer].
 func (d dialer) Dial(network, address string) (net.Conn, error) {
-	conn, err := cmp.Or[nats.CustomDialer](d.base, &net.Dialer{Timeout: d.options.Timeout}).Dial(network, address)
+	base := d.base
+	if base == nil {
+		base = &net.Dialer{Timeout: d.options.Timeout}
+	}
+	conn, err := base.Dial(network, address)
 	if err != nil {
 		return nil, err
 	}
@@ -150,6 +154,7 @@ type server struct {
 	dialed, probed memo
 }
 
+// clusterOf returns what a connection knows of its cluster. It returns nil for nil, and for a connection without [Allow].
 func clusterOf(nc *nats.Conn) *cluster {
 	if nc == nil {
 		return nil
@@ -173,6 +178,7 @@ func (c *cluster) remember(nc *nats.Conn) {
 	}
 	_, noTLS := nc.TLSConnectionState()
 	own, _ := url.Parse(nc.ConnectedUrl()) // the client has parsed it before
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if host := own.Hostname(); host != "" && net.ParseIP(host) == nil {
@@ -181,7 +187,8 @@ func (c *cluster) remember(nc *nats.Conn) {
 	c.name = name
 	c.secure = c.secure || noTLS == nil
 	for _, u := range append(all, c.inherited...) {
-		if len(c.servers) < serversMax && !slices.ContainsFunc(c.servers, func(s *server) bool { return s.url.Host == u.Host }) {
+		isKnown := func(s *server) bool { return s.url.Host == u.Host }
+		if len(c.servers) < serversMax && !slices.ContainsFunc(c.servers, isKnown) {
 			c.servers = append(c.servers, &server{url: u})
 		}
 	}
@@ -225,6 +232,8 @@ func Usable(ctx context.Context, nc *nats.Conn) iter.Seq[*Conn] {
 	return clusterOf(nc).find(ctx, nc, true)
 }
 
+// find opens the detours to the other servers side by side, and yields each as it is ready, once for each server. With
+// probed, it yields only those that pass the probe. c may be nil.
 func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq[*Conn] {
 	return func(yield func(*Conn) bool) {
 		if c == nil || (probed && c.probe == nil) {
@@ -236,26 +245,39 @@ func (c *cluster) find(ctx context.Context, nc *nats.Conn, probed bool) iter.Seq
 		for _, s := range servers {
 			go func() { found <- c.open(ctx, s, probed) }()
 		}
-		seen := []string{own, ""} // a server may have several addresses, and a closed detour has no id
+
+		// A server may have several addresses, so detours are told apart by their server's id. A closed detour has an empty id.
+		seen := []string{own, ""}
 		for range servers {
-			if d := <-found; d != nil && !slices.Contains(seen, d.ConnectedServerId()) {
-				if seen = append(seen, d.ConnectedServerId()); !yield(d) {
-					return
-				}
+			d := <-found
+			if d == nil || slices.Contains(seen, d.ConnectedServerId()) {
+				continue
+			}
+			seen = append(seen, d.ConnectedServerId())
+			if !yield(d) {
+				return
 			}
 		}
 	}
 }
 
-// open returns the detour to a server, or nil.
+// open returns the detour to a server. It returns nil if the server cannot be reached, or if probed is set and the server
+// fails the probe.
 func (c *cluster) open(ctx context.Context, s *server, probed bool) *Conn {
-	if !s.dialed.get(ctx, func() bool { return c.dial(s) }) {
+	dial := func() bool { return c.dial(s) }
+	if !s.dialed.get(ctx, dial) {
 		return nil
 	}
 	c.mu.Lock()
 	d := s.conn
 	c.mu.Unlock()
-	if probed && !s.probed.get(ctx, func() bool { return c.passes(context.WithoutCancel(ctx), d.Conn, probeTimeout) }) {
+	if !probed {
+		return d
+	}
+
+	// Other callers share the probe's result, so this caller's context must not cancel it.
+	probe := func() bool { return c.passes(context.WithoutCancel(ctx), d.Conn, probeTimeout) }
+	if !s.probed.get(ctx, probe) {
 		return nil
 	}
 	return d
@@ -276,9 +298,14 @@ func (c *cluster) dial(s *server) (connected bool) {
 	tlsName := c.tlsName
 	o.Secure = o.Secure || c.secure // an announced address must not get the key without TLS
 	c.mu.Unlock()
-	if ended || (old != nil && !old.IsClosed()) {
-		return !ended
+	if ended {
+		return false
 	}
+	if old != nil && !old.IsClosed() {
+		return true
+	}
+
+	// The detour has the main connection's options, but stays with this one server.
 	closed := make(chan struct{})
 	o.Url = s.url.String()
 	o.Servers = nil
@@ -301,12 +328,13 @@ func (c *cluster) dial(s *server) (connected bool) {
 	if err != nil {
 		return false
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed || nc.ConnectedClusterName() != c.name { // the address may have gone to another site
 		nc.Close()
 		return false
 	}
-	s.conn = &Conn{nc, closed, byName}
+	s.conn = &Conn{Conn: nc, Closed: closed, byName: byName}
 	return true
 }

@@ -47,6 +47,7 @@ func (m *memo) get(ctx context.Context, attempt func() bool) bool {
 	left := attemptTimeout - time.Since(m.began)
 	silent := m.silent && time.Since(m.ended) < silenceTimeout
 	m.mu.Unlock()
+
 	if running == nil || silent {
 		return !failed
 	}

@@ -32,7 +32,10 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
-	failed, earlier := make(chan struct{}), nc.LastError() // the client keeps an error until the next one
+
+	// Probe the connection's own server. If that passes, cancelling ends the loop below.
+	failed := make(chan struct{})
+	earlier := nc.LastError() // the client keeps an error until the next one
 	go func() {
 		if c.probe(ctx, nc) == nil {
 			cancel()
@@ -40,6 +43,8 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 			close(failed)
 		}
 	}()
+
+	// After the head start, look for a usable server again and again, and a last time when the probe has failed.
 	for delay, last := headStart, false; !last; delay = pollInterval {
 		select {
 		case <-failed:
@@ -60,7 +65,10 @@ func Settle(ctx context.Context, nc *nats.Conn) {
 // ctx ends.
 func Keep(ctx context.Context, nc *nats.Conn) {
 	c := clusterOf(nc)
-	for c != nil && wait.Sleep(ctx, wait.Until(keepInterval)) && !nc.IsClosed() {
+	if c == nil {
+		return
+	}
+	for wait.Sleep(ctx, wait.Until(keepInterval)) && !nc.IsClosed() {
 		if Possible(nc) && !c.passes(ctx, nc, probeTimeout) {
 			c.leave(ctx, nc, probeTimeout)
 		}
@@ -91,8 +99,9 @@ func (c *cluster) move(nc *nats.Conn, to string) {
 		return
 	}
 	// The client goes on to the first server of its pool that is not the current one.
-	pool := slices.DeleteFunc(slices.Clone(c.listed), func(u string) bool { return u == to || u == from })
-	if nc.SetServerPool(slices.Concat([]string{to}, pool, []string{from})) != nil || nc.ForceReconnect() != nil {
+	rest := slices.DeleteFunc(slices.Clone(c.listed), func(u string) bool { return u == to || u == from })
+	pool := slices.Concat([]string{to}, rest, []string{from})
+	if nc.SetServerPool(pool) != nil || nc.ForceReconnect() != nil {
 		return // the connection is closed
 	}
 	for began := time.Now(); nc.IsReconnecting() && time.Since(began) < probeTimeout; {

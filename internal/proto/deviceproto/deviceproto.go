@@ -96,7 +96,7 @@ type Wanted struct {
 
 // IsIn reports whether the image belongs to the directory with a history.
 func (w Wanted) IsIn(history string) bool {
-	return w.UUID == "" || w.UUID == Identity{history, w.Image}.UUID()
+	return w.UUID == "" || w.UUID == Identity{History: history, Image: w.Image}.UUID()
 }
 
 // Check refuses another image that a gateway has found under a name.
@@ -104,7 +104,9 @@ func (w Wanted) Check(name string, found Identity) error {
 	if w.UUID == "" || w.UUID == found.UUID() {
 		return nil
 	}
-	return fault.New(fault.SplitBrain, "%s is image %s at the gateway, but image %s is wanted: it was just renamed, or the gateway serves another site's directory of this name",
+	return fault.New(fault.SplitBrain,
+		"%s is image %s at the gateway, but image %s is wanted: "+
+			"it was just renamed, or the gateway serves another site's directory of this name",
 		name, found.UUID(), w.UUID)
 }
 

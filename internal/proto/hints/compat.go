@@ -14,28 +14,42 @@ var (
 
 // FirstLine finds the first commands that a text offers, which && joins, and returns the text before them.
 func FirstLine(text string) (before string, steps Line) {
-	at := lineStart.FindStringSubmatchIndex(text)
-	if at == nil {
+	match := lineStart.FindStringSubmatchIndex(text)
+	if match == nil {
 		return text, nil
 	}
-	for rest, more := " "+text[at[2]:], true; more; rest, more = strings.CutPrefix(rest, " &&") {
+	start := match[2] // of "tidemark"
+	rest := " " + text[start:]
+	for more := true; more; {
 		var words []string
-		for m := nextWord.FindStringSubmatch(rest); m != nil; m = nextWord.FindStringSubmatch(rest) {
-			word := m[1]
-			if rest = rest[len(m[0]):]; strings.HasSuffix(word, ",") && prose.MatchString(rest) {
-				word = strings.TrimSuffix(word, ",")
-				rest = ""
-			}
-			words = append(words, withoutQuotes(word))
-		}
-		if len(words) < 2 || words[0] != "tidemark" || strings.HasPrefix(rest, " <") {
+		words, rest = cutWords(rest)
+		isCommand := len(words) >= 2 && words[0] == "tidemark"
+		if !isCommand || strings.HasPrefix(rest, " <") {
 			return text, nil
 		}
 		steps = append(steps, stepOf(words[1:]))
+		rest, more = strings.CutPrefix(rest, " &&")
 	}
-	return text[:at[2]], steps
+	return text[:start], steps
 }
 
+// cutWords returns the shell words with which a text begins, each after a space, and the text that follows them. A comma
+// before prose ends the words, and nothing follows then.
+func cutWords(text string) (words []string, rest string) {
+	rest = text
+	for m := nextWord.FindStringSubmatch(rest); m != nil; m = nextWord.FindStringSubmatch(rest) {
+		word := m[1]
+		rest = rest[len(m[0]):]
+		if strings.HasSuffix(word, ",") && prose.MatchString(rest) {
+			word = strings.TrimSuffix(word, ",")
+			rest = ""
+		}
+		words = append(words, withoutQuotes(word))
+	}
+	return words, rest
+}
+
+// stepOf returns the step for the words after "tidemark", which may begin with a flag that names the site.
 func stepOf(words []string) Step {
 	switch {
 	case len(words) > 2 && words[0] == urlFlag:
@@ -70,7 +84,9 @@ func (d *Diagnosis) OrRead(text string) Diagnosis {
 		read.Cause = cause
 	}
 	for i, part := range strings.Split(text, "`") {
-		if before, steps := FirstLine(part); i%2 == 1 && before == "" && steps != nil {
+		inBackticks := i%2 == 1
+		before, steps := FirstLine(part)
+		if inBackticks && before == "" && steps != nil {
 			read.Remedies = read.Remedies.Or("", steps...)
 		}
 	}

@@ -55,6 +55,7 @@ func Diagnose(err error) *Diagnosis {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		d.Kind += fmt.Sprintf("/%d", errno)
 	}
+	// Collect the remedies of all wrapped errors, the innermost first.
 	for advised := new(advisedError); errors.As(err, &advised); err = advised.error {
 		d.Remedies = append(append(Advice{}, advised.remedies...), d.Remedies...)
 		if cause := errors.Unwrap(advised.error); cause != nil {

@@ -93,7 +93,9 @@ func ReplaceNamesake(name events.DirectoryName, there Place, self string) Step {
 // Kept says how to get back, and how to delete, the copy that is kept of a removed replica.
 func Kept(name events.DirectoryName) string {
 	directory := Place{}.NameOf(name)
-	return "`" + Command("mirror", "add", directory) + "` brings it back, and `" + Command("mirror", "remove", "--force", directory) + "` deletes it"
+	add := Command("mirror", "add", directory)
+	remove := Command("mirror", "remove", "--force", directory)
+	return "`" + add + "` brings it back, and `" + remove + "` deletes it"
 }
 
 // ResetLocal returns the command that discards a directory's local journal.
@@ -129,7 +131,9 @@ func Words(words ...string) string {
 // quoted quotes a word for a shell, if necessary.
 func quoted(word string) string {
 	plain := func(r rune) bool {
-		return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("_@%+=:,./-", r)
+		isLetter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
+		isDigit := r >= '0' && r <= '9'
+		return isLetter || isDigit || strings.ContainsRune("_@%+=:,./-", r)
 	}
 	if word != "" && strings.TrimFunc(word, plain) == "" {
 		return word

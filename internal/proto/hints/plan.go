@@ -9,14 +9,16 @@ import (
 )
 
 // moveCommand matches a fail-over or a fail-back up to its verb, and then up to its scope.
-var moveCommand = regexp.MustCompile("(tidemark(?: (?:" + urlFlag + "|" + siteFlag + ") " + shellWord + ")? fail(?:over|back))(?: --force)? (" + shellWord + ")")
+var moveCommand = regexp.MustCompile(
+	"(tidemark(?: (?:" + urlFlag + "|" + siteFlag + ") " + shellWord + ")? fail(?:over|back))(?: --force)? (" + shellWord + ")")
 
 // WithPlan adds --plan to each fail-over and fail-back in a text for whose scope fileFor returns a file.
 func WithPlan(text string, fileFor func(scope string) string) string {
 	return moveCommand.ReplaceAllStringFunc(text, func(command string) string {
 		m := moveCommand.FindStringSubmatch(command)
-		if file := fileFor(unquoted(m[2])); file != "" {
-			return m[1] + " " + Words("--plan", file) + command[len(m[1]):]
+		upToVerb, scope := m[1], m[2]
+		if file := fileFor(unquoted(scope)); file != "" {
+			return upToVerb + " " + Words("--plan", file) + command[len(upToVerb):]
 		}
 		return command
 	})
@@ -45,7 +47,7 @@ func Only(directories []string) []string {
 	return []string{OnlyFlag, strings.TrimSuffix(line.String(), "\n")}
 }
 
-// unquoted also drops the comma that follows a command in a sentence.
+// unquoted removes a word's quotes, and the comma that follows a command in a sentence.
 func unquoted(word string) string { return withoutQuotes(strings.TrimSuffix(word, ",")) }
 
 // quoting matches the two forms of quoting that [quoted] uses.

@@ -43,26 +43,30 @@ func Redirect(text string, flags func(command string, at Place) string) string {
 		if m == nil {
 			break
 		}
+
+		// m has the bounds of the groups of commandStart: the program, the site's flag and its value, and the first word.
 		start := m[2]
-		first := m[8]
-		words, end := wordsFrom(text, first-1)
+		wordStart, wordEnd := m[8], m[9]
+		words, end := wordsFrom(text, wordStart-1)
 		var at Place
-		if m[4] >= 0 {
+		if namesSite := m[4] >= 0; namesSite {
+			flag := text[m[4]:m[5]]
 			value := unquoted(text[m[6]:m[7]])
-			if text[m[4]:m[5]] == urlFlag {
+			if flag == urlFlag {
 				at.URL = value
 			} else {
 				at.Site = value
 			}
 		}
+
 		replacement := ""
 		if needsSite(words) && !insideName.MatchString(text[:start]) {
-			replacement = flags(text[first:m[9]], at)
+			replacement = flags(text[wordStart:wordEnd], at)
 		}
 		if replacement == "" {
 			out.WriteString(text[:end])
 		} else {
-			out.WriteString(text[:start] + "tidemark " + replacement + " " + text[first:end])
+			out.WriteString(text[:start] + "tidemark " + replacement + " " + text[wordStart:end])
 		}
 		text = text[end:]
 	}
@@ -81,10 +85,12 @@ func wordsFrom(text string, offset int) (words []string, end int) {
 	}
 }
 
+// needsSite reports whether a command is for a running site, and has no context or address of its own among its words.
 func needsSite(words []string) bool {
 	line := strings.Join(words, " ") + " "
-	return !slices.ContainsFunc(Local(), func(local string) bool { return strings.HasPrefix(line, local+" ") }) &&
-		!slices.Contains(words, "--context") && !slices.Contains(words, urlFlag)
+	isLocal := slices.ContainsFunc(Local(), func(local string) bool { return strings.HasPrefix(line, local+" ") })
+	hasAddress := slices.Contains(words, "--context") || slices.Contains(words, urlFlag)
+	return !isLocal && !hasAddress
 }
 
 // WithSite adds --nats-url to the commands in a text that name no site, because the operator may have selected another.

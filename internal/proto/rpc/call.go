@@ -41,6 +41,7 @@ const (
 	Paced
 )
 
+// options returns the options that a request announces. [Plain] and [Each] have none.
 func (e Exchange) options() options {
 	return [...]options{
 		Query: {optionTake, optionParts},
@@ -82,7 +83,8 @@ func fetchAnswer(ctx context.Context, nc *nats.Conn, subject string, request any
 	answer, err := roundTrip(ctx, nc, subject, body, o)
 	if undelivered(err) && !o.Direct {
 		for other := range detour.Usable(ctx, nc) {
-			if answer, err = roundTrip(ctx, other.Conn, subject, body, o); !undelivered(err) {
+			answer, err = roundTrip(ctx, other.Conn, subject, body, o)
+			if !undelivered(err) {
 				break
 			}
 		}
@@ -109,8 +111,9 @@ func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, 
 		if !isTooLarge(msg.Data) {
 			return msg.Data, nil
 		}
-		opts = options{optionParts} // without optionTake, which needs a further permission
+		opts = options{optionParts} // ask again, for parts, but without optionTake, which needs a further permission
 	}
+
 	x, err := openExchange(nc, subject, body, opts, o.Header)
 	if err != nil {
 		return nil, err
@@ -167,6 +170,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	if err != nil && !IsNoResponder(err) {
 		return nil, noAnswerError(ctx, nc, subject, body, err)
 	}
+
 	var all []Reply
 	for ; err == nil; end, err = x.nextWithin(ctx, quietTimeout) {
 		reply, err := decodeAnswer[Reply](subject, end.data)

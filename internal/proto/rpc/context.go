@@ -23,7 +23,8 @@ func Caller(ctx context.Context) string {
 
 // withCaller returns the context of a request with a reply subject.
 func withCaller(ctx context.Context, reply string) context.Context {
-	return context.WithValue(ctx, callerKey{}, reply[:max(0, strings.LastIndexByte(reply, '.'))])
+	prefixEnd := max(0, strings.LastIndexByte(reply, '.'))
+	return context.WithValue(ctx, callerKey{}, reply[:prefixEnd])
 }
 
 // readsHeader carries the journal revision that the sender of a request can read. It is not a field, because a source
@@ -58,6 +59,7 @@ func Reads(ctx context.Context) events.Revision {
 	return reads
 }
 
+// withFollowerHeaders reverses [FollowerHeader]: it puts the values of a request's header into the handler's context.
 func withFollowerHeaders(ctx context.Context, header nats.Header) context.Context {
 	if lag, err := time.ParseDuration(header.Get(lagAllowedHeader)); err == nil {
 		ctx = WithLagAllowed(ctx, max(lag, 0))

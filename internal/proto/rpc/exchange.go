@@ -66,7 +66,7 @@ func (x *exchange) next(ctx context.Context) (frame, error) {
 				err = x.sendControl(controlGo)
 			}
 		case frameReturned:
-			if x.pace != "" && x.pace == string(f.data) {
+			if x.pace != "" && x.pace == string(f.data) { // the member that got the go-ahead has stopped without it
 				x.begun = false
 				x.pace = ""
 				err = x.nc.PublishMsg(x.request)
@@ -93,7 +93,8 @@ func (x *exchange) nextWithin(ctx context.Context, timeout time.Duration) (frame
 func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
 	for x.untaken() || x.options.has(optionPaced) {
 		msg, err := receiveWithin(ctx, x.inbox, remindInterval)
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+		timeToRemind := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
+		if !timeToRemind {
 			return msg, err
 		}
 		if err := x.remind(); err != nil {
@@ -103,6 +104,7 @@ func (x *exchange) receive(ctx context.Context) (*nats.Msg, error) {
 	return x.inbox.NextMsgWithContext(ctx)
 }
 
+// remind repeats a request that no member has taken, and else sends a keep-alive.
 func (x *exchange) remind() error {
 	if x.untaken() {
 		return x.nc.PublishMsg(x.request)

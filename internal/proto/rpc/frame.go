@@ -153,14 +153,16 @@ func encodeAnswer(reply any, err error) []byte {
 			return out
 		}
 	}
-	out, _ := json.Marshal(errorAnswer{&Refusal{fault.CodeOf(err), err.Error(), fault.ReasonOf(err)}}) // strings always encode
+	refusal := &Refusal{Code: fault.CodeOf(err), Message: err.Error(), Reason: fault.ReasonOf(err)}
+	out, _ := json.Marshal(errorAnswer{refusal}) // strings always encode
 	return out
 }
 
 // tooLarge returns what a service sends in place of an answer that exceeds a message. Callers up to release 0.5.0 know it by
 // its words, so those must not change.
 func tooLarge(subject string) []byte {
-	return encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", subject, nats.ErrMaxPayload).Because(fault.TooLarge))
+	err := fault.New(fault.Internal, "the answer to %s is too large: %w", subject, nats.ErrMaxPayload)
+	return encodeAnswer(nil, err.Because(fault.TooLarge))
 }
 
 // isTooLarge recognises the answers of [tooLarge], without decoding a reply.
@@ -181,7 +183,7 @@ func decodeAnswer[Reply any](subject string, data []byte) (Reply, error) {
 		return none, malformed(subject, err)
 	case answer.Error != nil:
 		return none, answer.Error.err()
-	case answer.Reply == nil:
+	case answer.Reply == nil: // the reply is null
 		return none, nil
 	case reply == nil:
 		return none, malformed(subject, errors.New("it holds neither a reply nor an error"))
@@ -195,8 +197,11 @@ func malformed(subject string, err error) error {
 
 // AnsweredError returns the error that a message of a series encodes, or nil if the message is not an error.
 func AnsweredError(msg []byte) error {
+	if len(msg) == 0 || msg[0] != '{' {
+		return nil
+	}
 	var answer errorAnswer
-	if len(msg) == 0 || msg[0] != '{' || json.Unmarshal(msg, &answer) != nil || answer.Error == nil {
+	if json.Unmarshal(msg, &answer) != nil || answer.Error == nil {
 		return nil //nolint:nilerr // a message that does not decode is not an error
 	}
 	return answer.Error.err()

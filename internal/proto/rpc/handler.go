@@ -114,7 +114,9 @@ func (h Handler) respond(ctx context.Context, r *response) error {
 	if !r.take(ctx) {
 		return nil
 	}
-	reply, err := h.handle(withFollowerHeaders(withCaller(ctx, r.request.Reply), r.request.Header), r)
+	ctx = withCaller(ctx, r.request.Reply)
+	ctx = withFollowerHeaders(ctx, r.request.Header)
+	reply, err := h.handle(ctx, r)
 	if h.series && err == nil {
 		return nil // the parts themselves mark the last one
 	}
@@ -212,7 +214,13 @@ func (r *response) startProgress(ctx context.Context) (onProgress func(Progress)
 			}
 		}
 	})
-	return func(p Progress) { newest.Store(&p) }, func() { cancel(); sending.Wait() }
+
+	onProgress = func(p Progress) { newest.Store(&p) }
+	stop = func() {
+		cancel()
+		sending.Wait()
+	}
+	return onProgress, stop
 }
 
 // sendPart sends a message of a series, once the caller has requested it.
@@ -220,7 +228,7 @@ func (r *response) sendPart(ctx context.Context, data []byte) (err error) {
 	switch {
 	case !r.options.has(optionPaced):
 		return r.send(frame{kind: framePart, data: data})
-	case r.pace == nil:
+	case r.pace == nil: // the first part needs no request
 		r.pace, err = r.nc.SubscribeSync(PaceSubject())
 	default:
 		err = r.awaitNext(ctx)
@@ -231,6 +239,7 @@ func (r *response) sendPart(ctx context.Context, data []byte) (err error) {
 	return r.send(frame{kind: framePart, pace: r.pace.Subject, data: data})
 }
 
+// awaitNext waits until the caller requests the next part. Each keep-alive restarts the timeout.
 func (r *response) awaitNext(ctx context.Context) error {
 	for {
 		control, err := receiveWithin(ctx, r.pace, r.silence)
@@ -246,10 +255,11 @@ func (r *response) awaitNext(ctx context.Context) error {
 // sendEnd sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have
 // in flight.
 func (r *response) sendEnd(answer []byte) error {
-	for ; r.options.has(optionParts) && len(answer) > partBytes; answer = answer[partBytes:] {
+	for r.options.has(optionParts) && len(answer) > partBytes {
 		if err := r.send(frame{kind: framePart, data: answer[:partBytes]}); err != nil {
 			return err
 		}
+		answer = answer[partBytes:]
 	}
 	return r.send(frame{kind: frameEnd, data: answer})
 }

@@ -51,16 +51,18 @@ func (m *Mux) Serve(ctx context.Context, log *slog.Logger, answered func(), hand
 		m.inbox = make(chan *nats.Msg, nats.DefaultMaxChanLen)
 		go m.dispatch(m.nc.StatusChanged(nats.CLOSED))
 	})
+
 	s := newServing(ctx, m.nc, log)
 	s.answered = answered
 	routes := make([]route, len(handlers))
 	m.mu.Lock()
 	for i := range handlers {
 		h := &handlers[i]
-		routes[i] = route{s, h, m.routes[h.Subject]}
+		routes[i] = route{serving: s, handler: h, earlier: m.routes[h.Subject]}
 		m.routes[h.Subject] = &routes[i]
 	}
 	m.mu.Unlock()
+
 	stop = func() {
 		m.remove(routes)
 		s.stop()
@@ -85,7 +87,8 @@ func subjectsFor(handlers []Handler) (subjects []string) {
 	matching := map[string][]string{}
 	for _, h := range handlers {
 		tokens := strings.Split(h.Subject, ".")
-		wildcard := strings.Join(append(tokens[:max(len(tokens)-2, 0)], "*", "*"), ".")
+		common := tokens[:max(len(tokens)-2, 0)]
+		wildcard := strings.Join(append(common, "*", "*"), ".")
 		matching[wildcard] = append(matching[wildcard], h.Subject)
 	}
 	for wildcard, matched := range matching {
@@ -181,7 +184,8 @@ func (m *Mux) drain(r *route, q *requestQueue, msg *nats.Msg) {
 		q.bytes -= len(msg.Data)
 		q.waiting[0] = nil
 		msg = nil
-		if q.waiting = q.waiting[1:]; len(q.waiting) > 0 {
+		q.waiting = q.waiting[1:]
+		if len(q.waiting) > 0 {
 			msg = q.waiting[0]
 		} else {
 			delete(m.queues, r)

@@ -74,7 +74,10 @@ type serving struct {
 
 func newServing(ctx context.Context, nc *nats.Conn, log *slog.Logger) *serving {
 	ctx, cancel := context.WithCancel(ctx)
-	return &serving{ctx: ctx, cancel: cancel, nc: nc, log: log, slots: make(chan struct{}, requestsMax), longSlots: make(chan struct{}, requestsMax)}
+	return &serving{
+		ctx: ctx, cancel: cancel, nc: nc, log: log,
+		slots: make(chan struct{}, requestsMax), longSlots: make(chan struct{}, requestsMax),
+	}
 }
 
 // answer waits for a free slot, and then starts the request's handler in a goroutine.
@@ -94,6 +97,7 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 		s.refuseLate(h, r)
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {

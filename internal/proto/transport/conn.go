@@ -90,7 +90,7 @@ func (c *Conn) Put(build func([]byte) []byte) {
 		return
 	}
 	at := len(c.out)
-	c.out = build(append(c.out, 0, 0, 0, 0))
+	c.out = build(append(c.out, 0, 0, 0, 0)) // the length is filled in once it is known
 	binary.BigEndian.PutUint32(c.out[at:], uint32(len(c.out)-at-lengthBytes))
 	if len(c.out) > unsentMax {
 		c.breakLocked(errBacklog)
@@ -102,8 +102,10 @@ func (c *Conn) Put(build func([]byte) []byte) {
 func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if alone && c.peer == nil && !c.writing && len(c.out) > 0 {
-		c.out = c.out[:copy(c.out, c.writer.Send(c.out))]
+	streamIdle := c.peer == nil && !c.writing
+	if alone && streamIdle && len(c.out) > 0 {
+		unsent := c.writer.Send(c.out)
+		c.out = c.out[:copy(c.out, unsent)]
 		c.sent = true
 	}
 	if len(c.out) > 0 {
@@ -158,14 +160,19 @@ func (c *Conn) writeLoop() {
 		last := c.finishing
 		c.mu.Unlock()
 		c.taken.Notify()
+
 		var err error
 		if len(out) > 0 {
 			err = c.writer.WriteAll(out)
 		}
+
 		c.mu.Lock()
-		// Data that the other end sent before it closed its socket must still be read.
+		c.writing = false
 		hungUp := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
-		if c.writing, c.finishing = false, c.finishing || hungUp; !hungUp && (err != nil || last) {
+		if hungUp {
+			// The connection is not broken yet: data that the other end sent before it closed its socket must still be read.
+			c.finishing = true
+		} else if err != nil || last {
 			c.breakLocked(cmp.Or(err, errClosed))
 		}
 		c.mu.Unlock()
@@ -184,13 +191,15 @@ func (c *Conn) heartbeatLoop() {
 			return
 		}
 		c.mu.Lock()
-		if (c.reading.Load() || c.finishing) && c.missedHeartbeats.Add(1) > missedHeartbeatsMax {
+		awaitsPeer := c.reading.Load() || c.finishing
+		if awaitsPeer && c.missedHeartbeats.Add(1) > missedHeartbeatsMax {
 			c.breakLocked(ErrSilent)
 		}
 		if !c.sent && len(c.out) == 0 {
-			c.out = append(c.out, 0, 0, 0, 0)
+			c.out = append(c.out, 0, 0, 0, 0) // a heartbeat
 		}
-		if c.sent = false; len(c.out) > 0 {
+		c.sent = false
+		if len(c.out) > 0 {
 			c.wake()
 		}
 		c.mu.Unlock()
@@ -210,7 +219,8 @@ func (c *Conn) Next() ([]byte, error) {
 			}
 		default:
 			frame := c.in[c.from+lengthBytes : c.from+need]
-			if c.from += need; len(frame) > 0 {
+			c.from += need
+			if len(frame) > 0 { // an empty frame is a heartbeat
 				return frame, nil
 			}
 		}
@@ -230,7 +240,8 @@ func (c *Conn) More() bool {
 
 // peekFrame returns the size of the first buffered frame as far as it is known, and whether the frame is complete.
 func (c *Conn) peekFrame() (need int, whole bool) {
-	if need = lengthBytes; c.to-c.from >= need {
+	need = lengthBytes
+	if c.to-c.from >= lengthBytes {
 		need += int(binary.BigEndian.Uint32(c.in[c.from:]))
 	}
 	return need, c.to-c.from >= need
@@ -242,10 +253,14 @@ func (c *Conn) fill(need int) error {
 		return c.takeFromPeer()
 	}
 	rest := c.in[c.from:c.to]
-	if full := c.to == len(c.in); need > len(c.in) || (full && len(c.in) < readMax) {
-		c.in = make([]byte, max(need, min(2*len(c.in), readMax)))
+	filledByLoad := c.to == len(c.in) && len(c.in) < readMax
+	if need > len(c.in) || filledByLoad {
+		doubled := min(2*len(c.in), readMax)
+		c.in = make([]byte, max(need, doubled))
 	}
-	c.from, c.to = 0, copy(c.in, rest)
+	c.from = 0
+	c.to = copy(c.in, rest)
+
 	c.reading.Store(true)
 	n, err := c.reader.Read(c.in[c.to:])
 	c.reading.Store(false)

@@ -24,8 +24,10 @@ func dialMemory(subject string) *Conn {
 
 // withdraw ends the offer in memory, and closes the connection of a client that has taken it too late.
 func (o *Offered) withdraw() {
-	if _, open := offers.LoadAndDelete(o.Subject); !open && o.inMemory != nil {
-		(<-o.inMemory).Close()
+	_, stillOpen := offers.LoadAndDelete(o.Subject)
+	if !stillOpen && o.inMemory != nil { // a client has taken the offer, and Accept has not returned its connection
+		conn := <-o.inMemory
+		conn.Close()
 	}
 }
 
@@ -39,7 +41,9 @@ func (c *Conn) takeFromPeer() error {
 			peer.breakLocked(errClosed)
 		}
 		peer.mu.Unlock()
-		if c.from, c.to = 0, len(c.in); c.to > 0 {
+		c.from = 0
+		c.to = len(c.in)
+		if c.to > 0 {
 			peer.taken.Notify()
 			return nil
 		}

@@ -84,7 +84,8 @@ func (s *natsStream) Write(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		chunk := p[n:min(len(p), n+chunkMax)]
 		s.sent++
-		s.out = append(binary.BigEndian.AppendUint64(s.out[:0], s.sent), chunk...)
+		s.out = binary.BigEndian.AppendUint64(s.out[:0], s.sent)
+		s.out = append(s.out, chunk...)
 		n += len(chunk)
 		err = s.nc.Publish(s.to, s.out)
 	}

@@ -51,6 +51,8 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 		go o.Socket.accept(ctx, o.listener, sockets)
 	}
 	defer o.withdraw()
+
+	// The client chooses one of three ways: memory, the socket or NATS.
 	var err error
 	select {
 	case conn := <-o.inMemory:
@@ -94,6 +96,8 @@ func (d Dialer) Dial(ctx context.Context, nc *nats.Conn, request func(inbox stri
 		stream.abandon()
 		return nil, err
 	}
+
+	// Take the most direct way that works: memory, then the socket, then NATS.
 	if d.Memory {
 		if conn := dialMemory(offer.Subject); conn != nil {
 			stream.abandon()
@@ -196,9 +200,13 @@ func sendSecret(conn net.Conn, secret string) bool {
 	return err == nil
 }
 
+// receiveSecret reports whether the other end sends a secret in time.
 func receiveSecret(conn net.Conn, secret string) bool {
 	received := make([]byte, len(secret))
 	_ = conn.SetReadDeadline(time.Now().Add(handshakeTimeout)) // the read reports a closed connection
 	_, err := io.ReadFull(conn, received)
-	return err == nil && subtle.ConstantTimeCompare(received, []byte(secret)) == 1 && conn.SetReadDeadline(time.Time{}) == nil
+	if err != nil || subtle.ConstantTimeCompare(received, []byte(secret)) != 1 {
+		return false
+	}
+	return conn.SetReadDeadline(time.Time{}) == nil
 }
