@@ -51,22 +51,27 @@ type report struct {
 // demand is what a lane uses, and for how many shares it counts.
 type demand struct{ used, shares float64 }
 
-func (r report) feeds() demand { return demand{r.Used.Feeds, float64(max(r.Queued, 1))} }
-func (r report) syncs() demand { return demand{r.Used.Syncs, 1} }
+func (r report) feeds() demand { return demand{used: r.Used.Feeds, shares: float64(max(r.Queued, 1))} }
+func (r report) syncs() demand { return demand{used: r.Used.Syncs, shares: 1} }
 
 // allot returns what a node may use of a cap, given what it and the other nodes use.
 func allot(limit float64, own report, others []report) rates {
 	all := own.Used
 	for _, r := range others {
-		all = rates{all.Feeds + r.Used.Feeds, all.Syncs + r.Used.Syncs}
+		all.Feeds += r.Used.Feeds
+		all.Syncs += r.Used.Syncs
 	}
+	// Each kind of traffic gets the cap less what the other kind uses, but the other kind counts only up to its share.
+	forFeeds := limit - min(all.Syncs, limit*SyncShare)
+	forSyncs := limit - min(all.Feeds, limit*(1-SyncShare))
 	return rates{
-		Feeds: fairShare(limit-min(all.Syncs, limit*SyncShare), own.feeds(), lists.Map(others, report.feeds)),
-		Syncs: fairShare(limit-min(all.Feeds, limit*(1-SyncShare)), own.syncs(), lists.Map(others, report.syncs)),
+		Feeds: fairShare(forFeeds, own.feeds(), lists.Map(others, report.feeds)),
+		Syncs: fairShare(forSyncs, own.syncs(), lists.Map(others, report.syncs)),
 	}
 }
 
-// fairShare returns what is left of total if each of the others gets what it uses, but no more for a share than own does.
+// fairShare returns the part of total that own may use. Each of the others gets what it uses, up to its share of what is
+// left. They are served in the order of their use per share, so what a light user leaves goes to the rest.
 func fairShare(total float64, own demand, others []demand) float64 {
 	shares := own.shares
 	for _, other := range others {
@@ -168,7 +173,7 @@ func (c *Caps) adjust() (reports []report, capped bool) {
 	defer c.mu.Unlock()
 	limits := c.limits()
 	for peer, p := range c.peers {
-		p.used = rates{p.feeds.measure(p.used.Feeds), p.syncs.measure(p.used.Syncs)}
+		p.used = rates{Feeds: p.feeds.measure(p.used.Feeds), Syncs: p.syncs.measure(p.used.Syncs)}
 		maps.DeleteFunc(p.others, func(_ string, r report) bool { return time.Since(r.at) > reportLifetime })
 		own := report{Node: c.node, Peer: peer, Used: p.used, Queued: p.feeds.queued.Load()}
 		allowed := allot(float64(limits[peer]), own, slices.Collect(maps.Values(p.others)))

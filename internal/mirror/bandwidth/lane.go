@@ -77,14 +77,21 @@ func (l *Lane) draw(n float64) time.Duration {
 	if l.rate == 0 {
 		return 0
 	}
+
 	now := time.Now()
-	l.tokens, l.filledAt = min(l.tokens+l.rate*now.Sub(l.filledAt).Seconds(), l.rate*2*step.Seconds()), now
+	refill := l.rate * now.Sub(l.filledAt).Seconds()
+	tokensMax := l.rate * 2 * step.Seconds()
+	l.tokens = min(l.tokens+refill, tokensMax)
+	l.filledAt = now
+
+	// The tokens move to the credit until that covers n, so n may be larger than the bucket.
 	got := min(l.tokens, max(n-l.credit, 0))
 	l.tokens -= got
 	l.credit += got
 	l.drawn += got
 	if missing := n - l.credit; missing >= 1 {
-		return min(time.Duration(missing/l.rate*float64(time.Second))+time.Millisecond, step)
+		untilCovered := time.Duration(missing / l.rate * float64(time.Second))
+		return min(untilCovered+time.Millisecond, step)
 	}
 	l.credit -= n
 	return 0

@@ -119,6 +119,7 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	if err := wait.For(ctx, c.subscribed); err != nil {
 		return nil, api.FeedReply{}, err
 	}
+
 	part.Data = slices.Clip(part.Data) // the caller may give it to another feed too
 	f := &Feed{client: c, part: part, ready: make(chan struct{}, 1), bufferLimit: bufferMax}
 	c.mu.Lock()
@@ -126,12 +127,16 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	f.id = c.lastID
 	c.feeds[f.id] = f
 	c.mu.Unlock()
-	r.To, r.Feed, r.Window = c.sub.Subject, f.id, min(c.window.Left(), c.cappedWindow())
+
+	r.To = c.sub.Subject
+	r.Feed = f.id
+	r.Window = min(c.window.Left(), c.cappedWindow())
 	if c.BufferBudget > 0 {
 		r.Readers = max(c.BufferBudget/events.MessageBytesMax, 2)
 	}
 	r.Sequence = part.Sequence
 	r.Offset = uint32(len(part.Data))
+
 	reply, err := send(ctx, r)
 	if err == nil && reply.Relation == api.FeedContinues {
 		c.mu.Lock()
@@ -166,9 +171,11 @@ func (c *Client) receive(msg *nats.Msg) {
 		c.log.Warn("a frame of a feed cannot be read", "error", err)
 		return
 	}
+
 	c.mu.Lock()
 	src := c.ensureSource(msg.Reply)
-	lost := (!src.lastSeen.IsZero() && int64(frame.At) != src.received) || src.overdue()
+	gap := !src.lastSeen.IsZero() && int64(frame.At) != src.received
+	lost := gap || src.overdue()
 	before := src.lastSeen
 	if !lost {
 		c.charge(src, len(msg.Data))
@@ -180,6 +187,7 @@ func (c *Client) receive(msg *nats.Msg) {
 	}
 	queued := c.queuedBeside(nil)
 	c.mu.Unlock()
+
 	c.lane.SetQueued(queued)
 	waitedForLink := frame.Waited && c.window.Left()/2 < c.cappedWindow() // and not for the cap
 	c.window.recordFrame(len(msg.Data), waitedForLink, queued > 0)
@@ -187,7 +195,8 @@ func (c *Client) receive(msg *nats.Msg) {
 		c.dropSource(msg.Reply, fmt.Errorf("a part of what was sent did not arrive: %w", ErrLost))
 		return
 	}
-	var strays []uint32
+
+	var strays []uint32 // feeds that are unknown here
 	items, err := c.unpack.unpack(frame)
 	roomLeft := len(items) < frameMin
 	if err == nil {
@@ -204,6 +213,7 @@ func (c *Client) receive(msg *nats.Msg) {
 		c.dropSource(msg.Reply, err)
 		return
 	}
+
 	c.mu.Lock()
 	src.dateHeads(frame, before, roomLeft)
 	c.mu.Unlock()
@@ -228,6 +238,7 @@ func (c *Client) deliver(i events.FeedItem) (known bool, err error) {
 	return true, c.handleItem(f, i)
 }
 
+// handleItem passes a piece, a head or an end to its feed.
 func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 	switch i.Kind {
 	case events.FeedPiece:
@@ -243,7 +254,7 @@ func (c *Client) handleItem(f *Feed, i events.FeedItem) error {
 			return fmt.Errorf("head of the source: %w", err)
 		}
 		if head, ok := fact.(*events.HeadAdvanced); ok {
-			f.setHead(Head{head, i.Sequence, time.Now(), f.heldSince()})
+			f.setHead(Head{HeadAdvanced: head, Last: i.Sequence, At: time.Now(), HeldSince: f.heldSince()})
 		}
 	case events.FeedEnd:
 		var why rpc.Refusal
@@ -288,7 +299,9 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	c.mu.Lock()
 	window := min(c.shareOf(src, c.window.Left()), c.cappedWindowOf(src))
 	taken, urgent := src.taken(window)
-	if addFeeds == nil && !urgent && taken-src.acked < min(window, src.window)/4 && time.Since(src.ackedAt) < paceInterval {
+	littleToAck := taken-src.acked < min(window, src.window)/4
+	canWait := addFeeds == nil && !urgent && littleToAck
+	if canWait && time.Since(src.ackedAt) < paceInterval {
 		c.mu.Unlock()
 		return
 	}
@@ -300,6 +313,7 @@ func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	src.window = pace.Window
 	src.ackedAt = time.Now()
 	c.mu.Unlock()
+
 	if addFeeds != nil {
 		addFeeds(&pace)
 	}
@@ -346,7 +360,7 @@ func (c *Client) keepAlive() {
 		case <-c.done:
 			return
 		}
-		var all []*sourceState
+		var alive []*sourceState
 		var silent []string
 		delivered := c.window.DeliveredUntil()
 		c.mu.Lock()
@@ -354,17 +368,18 @@ func (c *Client) keepAlive() {
 			if time.Since(src.lastSeen) > 2*heartbeatInterval {
 				c.notifyQuiet(src)
 			}
-			if delivered.Sub(later(src.lastSeen, src.since)) > sourceTimeout || src.overdue() {
+			silentFor := delivered.Sub(later(src.lastSeen, src.since))
+			if silentFor > sourceTimeout || src.overdue() {
 				silent = append(silent, src.pace)
 			} else {
-				all = append(all, src)
+				alive = append(alive, src)
 			}
 		}
 		c.mu.Unlock()
 		for _, pace := range silent {
 			c.dropSource(pace, fmt.Errorf("nothing was received from there for %s: %w", sourceTimeout, ErrLost))
 		}
-		for _, src := range all {
+		for _, src := range alive {
 			c.sendPace(src, nil)
 		}
 	}

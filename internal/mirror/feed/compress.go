@@ -22,6 +22,7 @@ const (
 // size, speed the compressor's bytes per second, and rate the link's. A rate of zero is unknown, so that every saved
 // byte is a gain.
 func worthCompressing(ratio, speed, rate float64) bool {
+	// cost is the time to compress and send a frame, as a fraction of the time to send it uncompressed.
 	cost := ratio
 	if rate > 0 {
 		cost += rate / speed
@@ -59,7 +60,9 @@ func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	began := time.Now()
 	p.out = p.encoder.EncodeAll(items, p.out[:0])
 	took := max(time.Since(began), time.Microsecond)
-	p.observe(float64(len(p.out))/float64(len(items)), float64(len(items))/took.Seconds())
+	ratio := float64(len(p.out)) / float64(len(items))
+	speed := float64(len(items)) / took.Seconds()
+	p.observe(ratio, speed)
 	if !worthCompressing(p.ratio, p.speed, rate) {
 		p.off = skipFrames
 	}
@@ -87,7 +90,8 @@ type unpacker struct {
 }
 
 func newUnpacker() (*unpacker, error) {
-	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(events.FeedBytesMax), zstd.WithDecoderLowmem(true))
+	decoder, err := zstd.NewReader(nil,
+		zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(events.FeedBytesMax), zstd.WithDecoderLowmem(true))
 	return &unpacker{decoder: decoder}, err
 }
 

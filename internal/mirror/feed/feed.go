@@ -76,6 +76,8 @@ func (f *Feed) addPiece(i events.FeedItem) error {
 	if len(f.part.Data) < int(i.Size) {
 		return nil
 	}
+
+	// The message is complete.
 	f.messages = append(f.messages, bus.Message{Sequence: i.Sequence, Data: f.part.Data})
 	f.addBytes(len(f.part.Data))
 	f.last = i.Sequence
@@ -84,7 +86,7 @@ func (f *Feed) addPiece(i events.FeedItem) error {
 	return nil
 }
 
-// addBytes changes the count of buffered bytes. It is called under the lock.
+// addBytes changes the count of buffered bytes, and the client's count of feeds that have any. It is called under the lock.
 func (f *Feed) addBytes(more int) {
 	switch was := f.bytes; {
 	case was == 0 && more > 0:
@@ -97,16 +99,19 @@ func (f *Feed) addBytes(more int) {
 
 // limit is how many bytes may wait. It is called under the lock.
 func (f *Feed) limit() int {
-	return min(f.bufferLimit, memory.Cap(waitingMax, f.client.BufferBudget)/int(max(f.client.waiting.Load(), 1)))
+	sharing := int(max(f.client.waiting.Load(), 1))
+	return min(f.bufferLimit, memory.Cap(waitingMax, f.client.BufferBudget)/sharing)
 }
 
 // pauseIfFull pauses the feed if too much is buffered, and reports whether this call paused it.
 func (f *Feed) pauseIfFull() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	changed := f.bytes > f.limit() && !f.paused
-	f.paused = f.paused || changed
-	return changed
+	if f.paused || f.bytes <= f.limit() {
+		return false
+	}
+	f.paused = true
+	return true
 }
 
 func (f *Feed) isPaused() bool {

@@ -75,7 +75,9 @@ func (s *Server) Open(log *bus.Log, feedEnded *wait.Signal, admit func(site stri
 		}
 		go j.end() // it has expired, or its stream is gone
 	}
-	j := &Journal{server: s, log: log, admit: admit, feedEnded: feedEnded, feeds: map[*feed]bool{}, departed: map[string]time.Time{}, users: 1}
+	j := &Journal{
+		server: s, log: log, admit: admit, feedEnded: feedEnded, feeds: map[*feed]bool{}, departed: map[string]time.Time{}, users: 1,
+	}
 	s.journals[log.Name()] = j
 	return j
 }
@@ -130,6 +132,7 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	if err := j.admit(r.Site); err != nil {
 		return api.FeedReply{}, err
 	}
+
 	reply := api.FeedReply{Relation: api.FeedContinues}
 	reply.Made, _ = j.log.Opened()
 	if r.Journal {
@@ -137,6 +140,7 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 			return reply, err
 		}
 	}
+
 	snd, err := j.server.ensureSender(r)
 	if err != nil {
 		return api.FeedReply{}, err
@@ -144,9 +148,10 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	reply.Pace = snd.paceSub.Subject
 	f := &feed{sender: snd, journal: j, id: r.Feed, follower: r.Follower, site: r.Site, carriesMessages: r.Journal, next: reply.Sequence}
 	f.backlog.feed = f.id
-	if r.Sequence == reply.Sequence {
+	if r.Sequence == reply.Sequence { // the follower has the beginning of the next message
 		f.offset = r.Offset
 	}
+
 	j.mu.Lock()
 	closed := j.closed || j.users == 0
 	if !closed {
@@ -237,15 +242,16 @@ func (j *Journal) refreshHead() (head []byte, last uint64) {
 	if j.currentAt.IsZero() || age < heartbeatInterval {
 		return j.head, j.last
 	}
-	now := j.current
-	now.At += events.Instant(age)
-	if now.Origin != nil && now.Origin.At != 0 {
-		origin := *now.Origin
+
+	aged := j.current
+	aged.At += events.Instant(age)
+	if aged.Origin != nil && aged.Origin.At != 0 {
+		origin := *aged.Origin
 		origin.At += events.Instant(age)
-		now.Origin = &origin
+		aged.Origin = &origin
 	}
-	if data, err := events.Marshal(&now); err == nil { // it was encoded before
-		j.current = now
+	if data, err := events.Marshal(&aged); err == nil { // it was encoded before
+		j.current = aged
 		j.currentAt = j.currentAt.Add(age)
 		j.head = data
 	}
@@ -319,7 +325,8 @@ const closeGrace = 5 * time.Second
 func (j *Journal) Close() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.users--; j.users > 0 {
+	j.users--
+	if j.users > 0 {
 		return
 	}
 	time.AfterFunc(closeGrace, func() {
@@ -390,7 +397,9 @@ func (f *feed) onHead(last uint64) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.reading || f.paused || f.ended || last < f.next || f.sender.ctx.Err() != nil {
+	hasMore := last >= f.next
+	halted := f.paused || f.ended
+	if f.reading || halted || !hasMore || f.sender.ctx.Err() != nil {
 		return
 	}
 	f.reading = true

@@ -50,7 +50,7 @@ func (q *queue) push(b *backlog, m bus.Message, offset int) {
 	}
 	if len(b.messages) == 0 {
 		b.offset = offset
-		b.served = max(b.served, q.level-creditBytes)
+		b.served = max(b.served, q.level-creditBytes) // an idle feed saves up at most creditBytes
 		q.waiting = append(q.waiting, b)
 	}
 	b.messages = append(b.messages, m)
@@ -62,20 +62,23 @@ func (q *queue) appendPieces(items []byte, size int) []byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.waiting) > 0 && size-len(items) > pieceMin {
-		b := slices.MinFunc(q.waiting, func(a, b *backlog) int { return cmp.Compare(a.served, b.served) })
-		m := b.messages[0]
-		n := min(len(m.Data)-b.offset, size-len(items)-events.FeedItemBytes)
+		next := slices.MinFunc(q.waiting, func(a, b *backlog) int { return cmp.Compare(a.served, b.served) })
+		m := next.messages[0]
+		room := size - len(items) - events.FeedItemBytes
+		n := min(len(m.Data)-next.offset, room)
 		if len(q.waiting) > 1 {
 			n = min(n, turnBytes)
 		}
 		items = events.FeedItem{
-			Feed: b.feed, Kind: events.FeedPiece, Sequence: m.Sequence,
-			Size: uint32(len(m.Data)), Offset: uint32(b.offset), Data: m.Data[b.offset : b.offset+n],
+			Feed: next.feed, Kind: events.FeedPiece, Sequence: m.Sequence,
+			Size: uint32(len(m.Data)), Offset: uint32(next.offset), Data: m.Data[next.offset : next.offset+n],
 		}.Append(items)
-		b.served += int64(n)
-		q.level = max(q.level, b.served-turnBytes)
-		if b.offset += n; b.offset == len(m.Data) {
-			q.removeFirst(b)
+
+		next.served += int64(n)
+		q.level = max(q.level, next.served-turnBytes)
+		next.offset += n
+		if next.offset == len(m.Data) {
+			q.removeFirst(next)
 		}
 	}
 	return items

@@ -68,8 +68,8 @@ type idleTimer struct {
 	checks  atomic.Int64 // how many more times the timer may fire before it ends the reader
 }
 
-// newIdleTimer returns a timer that allows readIdleTimeout for the first message, even if others wait. It exists: a
-// reader that gave up on a busy server would start again at once, and make the server busier.
+// newIdleTimer returns a timer that allows readIdleTimeout for the first message, even if others wait. That message is
+// known to exist, so a reader that gave up on a busy server would start again at once, and make the server busier.
 func (r readers) newIdleTimer(end func()) *idleTimer {
 	t := &idleTimer{waiting: r.waiting}
 	t.Timer = time.AfterFunc(readIdleTimeout, func() {
@@ -138,12 +138,17 @@ func (f *feed) follow(ctx context.Context, end func()) error {
 	})
 }
 
-// fetch passes on a light feed's messages without a consumer, if no slot is free, and reports whether it got any. Otherwise
-// the feed would wait for the backlogs of heavy ones. And more lightly written journals than slots would create and delete
-// a consumer for each write; JetStream serves those requests before the queries that every command and change of role needs.
+// fetch passes on a light feed's messages without a consumer, if no slot is free, and reports whether it got any.
+//
+// Without it, a light feed would wait for the backlogs of heavy ones. Also, if more journals are lightly written than there
+// are slots, each write would create and delete a consumer. JetStream serves those requests before the queries that every
+// command and change of role needs.
 func (f *feed) fetch(ctx context.Context) (got bool) {
-	all, next, last := f.sender.readers, f.nextSequence(), f.journal.lastSequence()
-	if len(all.slots) < cap(all.slots) || f.heavy {
+	all := f.sender.readers
+	next := f.nextSequence()
+	last := f.journal.lastSequence()
+	slotFree := len(all.slots) < cap(all.slots)
+	if slotFree || f.heavy {
 		return false
 	}
 	select {
@@ -153,18 +158,22 @@ func (f *feed) fetch(ctx context.Context) (got bool) {
 		return false
 	}
 	defer f.awaitSent()
+
 	for fetched := 0; next <= last; next++ {
 		request, cancel := context.WithTimeout(ctx, readIdleTimeout)
 		m, err := f.journal.log.Get(request, next)
+		cancel()
 		// A consumer tells why a message is missing, and notices if a closed journal's stream has been replaced.
-		if cancel(); err != nil || !f.journal.isOpen() {
+		if err != nil || !f.journal.isOpen() {
 			break
 		}
 		fetched += len(m.Data)
-		if f.heavy = fetched > fetchBytes; f.heavy {
+		f.heavy = fetched > fetchBytes
+		if f.heavy {
 			break
 		}
-		if got = true; f.handOver(ctx, m) != nil {
+		got = true
+		if f.handOver(ctx, m) != nil {
 			break
 		}
 	}

@@ -121,7 +121,7 @@ type ending struct {
 func (s *sender) end(f *feed, why *fault.Error) {
 	f.journal.forget(f)
 	f.mu.Lock()
-	was := f.ended
+	alreadyEnded := f.ended
 	f.ended = true
 	f.unwanted = why == nil
 	f.mu.Unlock()
@@ -133,7 +133,7 @@ func (s *sender) end(f *feed, why *fault.Error) {
 	if s.feeds[f.id] == f {
 		delete(s.feeds, f.id)
 	}
-	if was || why == nil {
+	if alreadyEnded || why == nil {
 		return
 	}
 	s.ends = append(s.ends, ending{f, encodeRefusal(why)})
@@ -161,28 +161,22 @@ func (s *sender) onPace(msg *nats.Msg) {
 		s.server.log.Debug("invalid pace message from a follower", "error", err)
 		return
 	}
+
 	s.mu.Lock()
 	s.seenAt = time.Now()
 	s.window = s.server.usable(pace.Window)
 	s.rate = float64(pace.Rate)
 	s.allowed = max(s.allowed, pace.Taken+s.window)
-	var resumed, paused, ended []*feed
-	for _, list := range []struct {
-		ids   []uint32
-		feeds *[]*feed
-	}{{pace.Resume, &resumed}, {pace.Hold, &paused}, {pace.End, &ended}} {
-		for _, id := range list.ids {
-			if f := s.feeds[id]; f != nil {
-				*list.feeds = append(*list.feeds, f)
-			}
-		}
-	}
-	for _, end := range s.ends { // it may still have a backlog
+	resumed := s.feedsByID(pace.Resume)
+	paused := s.feedsByID(pace.Hold)
+	ended := s.feedsByID(pace.End)
+	for _, end := range s.ends { // a feed that has ended here may still have a backlog
 		if slices.Contains(pace.End, end.feed.id) {
 			ended = append(ended, end.feed)
 		}
 	}
 	s.mu.Unlock()
+
 	for _, f := range paused {
 		f.setPaused(true)
 	}
@@ -196,6 +190,16 @@ func (s *sender) onPace(msg *nats.Msg) {
 	s.signal()
 }
 
+// feedsByID returns those of the feeds with these IDs that exist. The caller holds mu.
+func (s *sender) feedsByID(ids []uint32) (feeds []*feed) {
+	for _, id := range ids {
+		if f := s.feeds[id]; f != nil {
+			feeds = append(feeds, f)
+		}
+	}
+	return feeds
+}
+
 func (f *feed) setPaused(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -204,13 +208,14 @@ func (f *feed) setPaused(on bool) {
 
 // watch ends the sender when its follower is gone, and ends the feeds that are no longer admitted.
 func (s *sender) watch() {
-	for changed := s.server.Admissions.Watch(); ; {
+	changed := s.server.Admissions.Watch()
+	for {
 		if !wait.Receive(s.ctx, wait.Tick(admitInterval)) {
 			return
 		}
 		s.mu.Lock()
 		gone := time.Since(s.seenAt) > paceTimeout
-		var feeds []*feed
+		var feeds []*feed // to check; only a new feed or a change of the admissions calls for that
 		if s.joined || wait.Fired(changed) {
 			feeds = slices.Collect(maps.Values(s.feeds))
 			changed = s.server.Admissions.Watch()
@@ -257,8 +262,10 @@ func (s *sender) run() {
 		if s.ctx.Err() != nil {
 			return
 		}
+
 		size := s.frameSize() // the items are chosen only now, so that a write that came meanwhile can go first
-		items := s.queue.appendPieces(s.appendControl(buf[:0], size), size)
+		items := s.appendControl(buf[:0], size)
+		items = s.queue.appendPieces(items, size)
 		s.mu.Lock()
 		rate, sent := s.rate, s.sent
 		s.mu.Unlock()
@@ -274,8 +281,11 @@ func (s *sender) run() {
 			s.server.log.Debug("a feed ends", "error", err)
 			return
 		}
+
 		s.out.busy = waited
-		s.out.headBudget = min(max(s.out.headBudget, -frameMin)+len(data)/headShare, frameMin)
+		// Each frame earns the heads a part of its size. The budget stays within frameMin on either side of zero.
+		earned := len(data) / headShare
+		s.out.headBudget = min(max(s.out.headBudget, -frameMin)+earned, frameMin)
 		s.mu.Lock()
 		s.sent += int64(len(data))
 		s.mu.Unlock()
@@ -302,7 +312,8 @@ func (s *sender) close() {
 
 // awaitItems waits until there is something to send. It returns false if a heartbeat is due first.
 func (s *sender) awaitItems() bool {
-	for heartbeat := wait.Tick(heartbeatInterval); s.ctx.Err() == nil; {
+	heartbeat := wait.Tick(heartbeatInterval)
+	for s.ctx.Err() == nil {
 		if s.queue.feeds() > 0 {
 			return true
 		}
@@ -340,7 +351,11 @@ func (s *sender) appendControl(b []byte, size int) []byte {
 		b = events.FeedItem{Feed: end.feed.id, Kind: events.FeedEnd, Data: end.why}.Append(b)
 		return true
 	})
-	for len(s.heads) > 0 && len(b) < size && (!s.out.busy || s.out.headBudget > 0) {
+
+	for len(s.heads) > 0 && len(b) < size {
+		if s.out.busy && s.out.headBudget <= 0 {
+			break
+		}
 		f := s.heads[0]
 		s.heads = s.heads[1:]
 		f.mu.Lock()
@@ -369,7 +384,9 @@ func (f *feed) isHeadQueued() bool {
 func (s *sender) queueHead(f *feed) {
 	f.mu.Lock()
 	skip := f.headQueued || f.ended
-	f.headQueued = f.headQueued || !f.ended
+	if !skip {
+		f.headQueued = true
+	}
 	f.mu.Unlock()
 	if skip {
 		return
@@ -413,10 +430,10 @@ func (s *Server) Close() {
 // sendEnds sends a final frame that ends the feeds, after the last one that run has sent.
 func (s *sender) sendEnds(feeds []*feed) {
 	why := encodeRefusal(errClosed())
-	items := []byte(nil)
+	var items []byte
 	for _, f := range feeds {
-		if item := (events.FeedItem{Feed: f.id, Kind: events.FeedEnd, Data: why}); len(items) < frameMax {
-			items = item.Append(items)
+		if len(items) < frameMax {
+			items = events.FeedItem{Feed: f.id, Kind: events.FeedEnd, Data: why}.Append(items)
 		}
 	}
 	frame := events.FeedFrame{At: uint64(s.sent), Items: items}

@@ -32,9 +32,11 @@ type feedLoad struct {
 	credit int64
 }
 
+// sample ends the period that s has measured, and begins the next.
 func (l *feedLoad) sample(s Sample) {
 	feeds := Sample{Bytes: l.received, Over: s.Over}
-	*l = feedLoad{inFlight: int64(feeds.rate() * s.Trip.Seconds()), waitedBefore: l.waited, credit: l.credit}
+	inFlight := int64(feeds.rate() * s.Trip.Seconds())
+	*l = feedLoad{inFlight: inFlight, waitedBefore: l.waited, credit: l.credit}
 }
 
 // recordFrame records that a frame has arrived, whether it has waited for the window, and whether any feed has more.
@@ -50,7 +52,8 @@ func (w *Window) recordFrame(bytes int, waited, more bool) {
 		w.feeds.waitedBefore = false
 	}
 	w.feeds.received += int64(bytes)
-	w.addCredit(int64(float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare)))
+	earned := float64(bytes) * bandwidth.SyncShare / (1 - bandwidth.SyncShare) // the syncs' share for what the feeds got
+	w.addCredit(int64(earned))
 	w.wake()
 }
 
@@ -71,7 +74,8 @@ func (w *Window) Left() int64 {
 func (w *Window) TakeRequest(ctx context.Context, n int64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	err := w.awaitTurn(ctx, &w.requests, func() bool { return w.requests.bytes == 0 || w.requests.bytes+n <= w.capacity() })
+	fits := func() bool { return w.requests.bytes == 0 || w.requests.bytes+n <= w.capacity() }
+	err := w.awaitTurn(ctx, &w.requests, fits)
 	if err == nil {
 		w.requests.bytes += n
 	}
@@ -125,9 +129,9 @@ func (w *Window) syncFits(n int64) bool {
 	switch {
 	case w.syncs.bytes == 0:
 		return true
-	case w.feeds.credit > 0:
+	case w.feeds.credit > 0: // the syncs have got less than their share
 		return n <= free
-	case w.feeds.waited || w.feeds.waitedBefore:
+	case w.feeds.waited || w.feeds.waitedBefore: // the feeds want more than they get
 		return false
 	}
 	return n <= free-w.feeds.inFlight

@@ -26,7 +26,8 @@ func (c *Client) cappedWindow() int64 {
 	if rate == 0 {
 		return math.MaxInt64
 	}
-	return int64(min(max(rate*(0.25+1.5*c.window.Trip().Seconds()), windowMin), windowMax))
+	seconds := 0.25 + 1.5*c.window.Trip().Seconds() // of the lane's traffic
+	return int64(min(max(rate*seconds, windowMin), windowMax))
 }
 
 // cappedWindowOf returns a source's part of [Client.cappedWindow]. A source that sends whole messages in turn gets all of
@@ -78,22 +79,25 @@ func (c *Client) pay(src *sourceState) {
 // then gets one frame in advance, so that it does not count as lost.
 func (s *sourceState) taken(window int64) (bytes int64, urgent bool) {
 	bytes = s.received - s.pending
-	if urgent = s.pending > 0 && time.Since(s.lastSeen) > heartbeatInterval/2; urgent {
+	urgent = s.pending > 0 && time.Since(s.lastSeen) > heartbeatInterval/2
+	if urgent {
 		bytes = max(bytes, s.received-window+1)
 	}
 	return bytes, urgent
 }
 
-// dateHeads takes a delivered frame, and the arrival of the one before. roomLeft means that heads have not filled it.
-// See [sender.appendControl] for the heads that a source holds back.
+// dateHeads updates headsAt and waitedAt for a delivered frame. before is the arrival of the previous frame, and roomLeft
+// means that heads have not filled this one. See [sender.appendControl] for the heads that a source holds back.
 func (s *sourceState) dateHeads(frame events.FeedFrame, before time.Time, roomLeft bool) {
-	switch complete := roomLeft && !s.waited; {
-	case before.IsZero(), complete && (frame.Shared || !frame.Waited):
+	hasAllHeads := roomLeft && !s.waited // of those that were queued when the source gathered the frame
+	switch {
+	case before.IsZero(), hasAllHeads && (frame.Shared || !frame.Waited):
 		s.headsAt = s.lastSeen
-	case complete: // up to release 0.5.0, a source gathers a frame before it waits
+	case hasAllHeads: // up to release 0.5.0, a source gathers a frame before it waits
 		s.headsAt = before
 	}
-	if s.waited = frame.Waited; s.waited {
+	s.waited = frame.Waited
+	if s.waited {
 		s.waitedAt = s.lastSeen
 	}
 }
@@ -138,7 +142,9 @@ func (f *Feed) exceedsShare(bytes uint64, rate float64) (shared, exceeds bool) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
 	share := rate / float64(max(f.client.queuedBeside(nil), 1))
-	return f.source != nil && f.source.shared, share > 0 && float64(bytes) > share
+	shared = f.source != nil && f.source.shared
+	exceeds = share > 0 && float64(bytes) > share
+	return shared, exceeds
 }
 
 // heldSince returns [Head.HeldSince] for a head that is being delivered.

@@ -59,7 +59,7 @@ func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Mill
 func nextLimit(limit int64, s Sample) int64 {
 	queue := s.Trip - s.Least
 	tolerated := targetQueueDelay + s.Least/2
-	fitting := int64(s.rate() * (s.Least + tolerated).Seconds())
+	fitting := int64(s.rate() * (s.Least + tolerated).Seconds()) // the bytes in flight that cause the tolerated queue
 	switch {
 	case s.Full && queue < tolerated/8:
 		limit *= 2
@@ -118,11 +118,13 @@ func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, li
 func (w *Window) Fit(s Sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s.Full, w.full = w.full, false
+	s.Full = w.full
+	w.full = false
 	w.trip = s.Trip
 	w.deliveredUntil = time.Now().Add(-s.Trip)
 	w.feeds.sample(s)
 	defer w.wake()
+
 	if w.lull.samples > 0 {
 		w.continueLull(s)
 		return
@@ -131,6 +133,7 @@ func (w *Window) Fit(s Sample) {
 		w.lull.ended = false
 		return
 	}
+
 	if s.Full { // otherwise the received bytes do not show the link's capacity
 		w.rate = s.rate()
 		w.peak = max(w.peak, w.limit)
@@ -140,10 +143,12 @@ func (w *Window) Fit(s Sample) {
 	}
 	s.Least = w.minTrip
 	w.limit = min(nextLimit(w.limit, s), w.limitMax)
+
 	due := s.At.Truncate(lullInterval)
 	isDue := !w.lull.due.IsZero() && !due.Equal(w.lull.due)
 	collapsed := s.Full && w.limit <= w.peak/collapsePart
-	if w.lull.due = due; isDue || collapsed {
+	w.lull.due = due
+	if isDue || collapsed {
 		w.lull = lull{due: due, samples: 1, minTrip: s.Trip}
 	}
 }

@@ -91,9 +91,13 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 			if peers.ClassifyDialError(failed.err, "").Code == fault.Denied {
 				admitting = slices.DeleteFunc(admitting, func(url string) bool { return url == failed.url })
 			}
-			if failure = peers.MoreInformative(failure, failed.err); attempts.started < len(to.urls) {
+			failure = peers.MoreInformative(failure, failed.err)
+			if attempts.started < len(to.urls) { // an untried node takes the failed attempt's place at once
 				attempts.begin()
-			} else if underway--; underway == 0 || len(admitting) == 0 { // all were refused: the caller waits before it retries
+				continue
+			}
+			underway--
+			if underway == 0 || len(admitting) == 0 { // all were refused: the caller waits before it retries
 				return nil, peers.ClassifyDialError(failure, "the key of this site")
 			}
 		case <-ctx.Done():
@@ -167,7 +171,7 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 		}
 		return nil, err
 	}
-	return &Wire{b, url, d.socket, d.traffic, ended}, nil
+	return &Wire{Bus: b, url: url, socket: d.socket, traffic: d.traffic, Ended: ended}, nil
 }
 
 // dialer makes connections that end with ctx until they are kept.
@@ -182,8 +186,10 @@ type dialer struct {
 
 // install is a nats.Option that routes all connections through d, including those to a server in this process.
 func (d *dialer) install(o *nats.Options) error {
-	if o.CustomDialer = d; o.InProcessServer != nil {
-		d.inProcess, o.InProcessServer = o.InProcessServer, d
+	o.CustomDialer = d
+	if o.InProcessServer != nil {
+		d.inProcess = o.InProcessServer
+		o.InProcessServer = d
 	}
 	return nil
 }
@@ -198,7 +204,8 @@ func (d *dialer) Dial(network, address string) (net.Conn, error) {
 
 // watch takes the result of a dial, and returns a connection that counts its bytes and is closed when ctx ends.
 func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
-	if d.err = err; err != nil {
+	d.err = err
+	if err != nil {
 		return nil, err
 	}
 	d.stop = append(d.stop, context.AfterFunc(d.ctx, func() { _ = conn.Close() }))

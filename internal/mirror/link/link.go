@@ -105,9 +105,17 @@ func (k *Link) AcquireSlot(ctx context.Context) (slot context.Context, done func
 		<-k.requests
 		return ctx, func() {}, err
 	}
-	end := sync.OnceFunc(func() { k.Window.GiveRequest(requestBytes); <-k.requests })
-	late := time.AfterFunc(slotTimeout+2*k.Window.Trip(), end)
-	return context.WithValue(ctx, slotKey{}, k), func() { late.Stop(); end() }, nil
+
+	release := sync.OnceFunc(func() {
+		k.Window.GiveRequest(requestBytes)
+		<-k.requests
+	})
+	late := time.AfterFunc(slotTimeout+2*k.Window.Trip(), release)
+	done = func() {
+		late.Stop()
+		release()
+	}
+	return context.WithValue(ctx, slotKey{}, k), done, nil
 }
 
 // idleTimeout is how long an unused link is kept.
@@ -179,24 +187,30 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	link, urls := Over(nil, nil), l.preferredFirst(url, peers.Shuffled(url)) // one order, so that both connections likely reach one node
-	to := func(what string) address {
-		return address{l.name + what, urls, peer.Auth, l.log.With("site", peer.Site), options}
+
+	link := Over(nil, nil)
+	urls := l.preferredFirst(url, peers.Shuffled(url)) // one order, so that both connections likely reach one node
+	to := func(suffix string) address {
+		return address{name: l.name + suffix, urls: urls, peerUser: peer.Auth, log: l.log.With("site", peer.Site), options: options}
 	}
 	if len(urls) > 1 {
 		link.nodes = &nodes{to: to(""), prefer: func(node string) { l.preferred.Store(url, node) }}
 	}
-	if link.Window = feed.NewWindowWithin(l.Budget); peer.SameSite {
+	link.Window = feed.NewWindowWithin(l.Budget)
+	if peer.SameSite {
 		link.Window = feed.NewWindowUpTo(sameSiteBytes)
 	}
 	link.FeedLane, link.SyncLane = l.Caps.Lanes(peer.Peer)
+
 	var group errgroup.Group
-	for what, wire := range map[string]**Wire{"": &link.Talk, ", data": &link.Bulk} {
-		group.Go(func() (err error) {
-			*wire, err = dial(l.ctx, to(what))
-			return err
-		})
-	}
+	group.Go(func() (err error) {
+		link.Talk, err = dial(l.ctx, to(""))
+		return err
+	})
+	group.Go(func() (err error) {
+		link.Bulk, err = dial(l.ctx, to(", data"))
+		return err
+	})
 	err = group.Wait()
 	if err == nil {
 		link.Feeds, err = feed.NewClient(link.Bulk.Conn(), link.Window, link.FeedLane, l.log)
@@ -225,7 +239,8 @@ func (k *Link) close() {
 func (l *Links) Leave(link *Link) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if link.users--; link.users > 0 {
+	link.users--
+	if link.users > 0 {
 		return
 	}
 	if link.idleTimer != nil {
@@ -285,7 +300,8 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 			least = trip
 		}
 		least += least / 256 // a link's path may change
-		now, bytes := time.Now(), w.traffic.bytes.Load()
+		now := time.Now()
+		bytes := w.traffic.bytes.Load()
 		if adapt {
 			window.Fit(feed.Sample{At: now, Trip: trip, Bytes: bytes - before, Over: now.Sub(since)})
 		}
@@ -352,7 +368,8 @@ func (w *Wire) measureTrip(ctx context.Context, least time.Duration, ping func(c
 		case err := <-answered:
 			return time.Since(began), err
 		case now := <-tick.C:
-			if quiet := min(now.Sub(began), w.traffic.silent(now)); quiet > silenceTimeout+2*least {
+			quiet := min(now.Sub(began), w.traffic.silent(now))
+			if quiet > silenceTimeout+2*least {
 				w.abort()
 				return 0, fmt.Errorf("no byte has come for %s: %w", quiet.Round(time.Second/10), feed.ErrLost)
 			}

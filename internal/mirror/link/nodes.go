@@ -65,6 +65,7 @@ func (k *Link) CheckNode(peer events.PeerAdded, id events.DirectoryID, interval 
 	}()
 }
 
+// checkNode is the work of [Link.CheckNode]. serves reports whether a wire's node is good enough.
 func (k *Link) checkNode(serves func(context.Context, *Wire) bool) {
 	step := func(f func(context.Context) bool) bool {
 		ctx, cancel := context.WithTimeout(k.Ended, checkTimeout+checkTrips*k.Window.Trip())
@@ -84,10 +85,12 @@ func (k *Link) checkNode(serves func(context.Context, *Wire) bool) {
 			defer w.Close()
 			return serves(ctx, w)
 		}
-		if (url == k.Talk.url && url == k.Bulk.url) || !step(there) {
+		isCurrent := url == k.Talk.url && url == k.Bulk.url
+		if isCurrent || !step(there) {
 			continue
 		}
-		if !step(here) && k.Ended.Err() == nil { // or else an election or a take-over has just ended
+		// The link's own node gets a second check, because an election or a take-over may have just ended.
+		if !step(here) && k.Ended.Err() == nil {
 			k.nodes.to.log.Info("the link moves to another node")
 			k.nodes.prefer(url)
 			k.end()

@@ -85,10 +85,12 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 		select {
 		case <-next:
 		case t := <-ended:
-			if underway--; t.err != nil {
+			underway--
+			if t.err != nil {
 				failure = MoreInformative(failure, t.err)
 				continue
 			}
+			// The attempts that succeed later are closed.
 			go func(late int) {
 				for range late {
 					if t := <-ended; t.err == nil {

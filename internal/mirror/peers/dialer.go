@@ -63,7 +63,8 @@ func (d Dialer) loginKey(peer events.PeerAdded) (*keys.Key, error) {
 	case !peer.Auth:
 		return nil, nil //nolint:nilnil // a nil key does not authenticate
 	case d.Key == nil:
-		return nil, fault.New(fault.Denied, "site %s admits only known users, and this process has no key of this site: name it with --site-key", peer.Site)
+		return nil, fault.New(fault.Denied,
+			"site %s admits only known users, and this process has no key of this site: name it with --site-key", peer.Site)
 	case peer.DialsWithPairingKey:
 		return d.Key.Pairing(peer.Peer)
 	}
@@ -114,7 +115,11 @@ type Endpoint struct {
 
 // EndpointOf returns the endpoint of a peer.
 func EndpointOf(peer events.PeerAdded) Endpoint {
-	return Endpoint{api.Endpoint{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority}, peer.Peer, peer.Auth && peer.DialsWithPairingKey}
+	return Endpoint{
+		Endpoint:   api.Endpoint{URL: peer.URL, Auth: peer.Auth, Authority: peer.Authority},
+		peer:       peer.Peer,
+		pairingKey: peer.Auth && peer.DialsWithPairingKey,
+	}
 }
 
 // ClassifyDialError classifies a failure to reach another site's NATS by what an operator must do about it. whose
@@ -151,7 +156,9 @@ const connectTimeout = 5 * time.Second
 
 // Visit connects to another site for a few requests. They should use the returned context, which ends when one of them
 // is denied. leave closes the connection, as does the end of ctx.
-func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (nc *nats.Conn, visit context.Context, leave func(), err error) {
+func (d Dialer) Visit(
+	ctx context.Context, peer events.PeerAdded, from string,
+) (nc *nats.Conn, visit context.Context, leave func(), err error) {
 	key, err := d.loginKey(peer)
 	if err != nil {
 		return nil, ctx, nil, err
@@ -160,6 +167,7 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 	if err != nil {
 		return nil, ctx, nil, err
 	}
+
 	visit, end := context.WithCancelCause(ctx)
 	dialler := &visitDialer{ctx: visit}
 	// A connection that is for no existing directory has a small grant; see [grants.ConnectionFor].
@@ -173,14 +181,21 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 	if key != nil {
 		options = append(options, nats.CustomInboxPrefix(grants.HelloInbox(key.Public())))
 	}
+
 	if nc, err = Reach(peer.URL, options...); err != nil {
 		end(nil)
-		if failed := dialler.err.Load(); failed != nil && *failed != nil && ClassifyDialError(err, "").Code == fault.Timeout {
-			err = *failed // nats.go reports only that there is no server
+		dialErr := dialler.err.Load()
+		dialFailed := dialErr != nil && *dialErr != nil
+		if dialFailed && ClassifyDialError(err, "").Code == fault.Timeout {
+			err = *dialErr // nats.go reports only that there is no server
 		}
 		return nil, ctx, nil, ClassifyDialError(err, "the key of this site")
 	}
-	return nc, visit, func() { nc.Close(); end(nil) }, nil
+	leave = func() {
+		nc.Close()
+		end(nil)
+	}
+	return nc, visit, leave, nil
 }
 
 // visitDialer makes connections that end with ctx.
@@ -192,7 +207,8 @@ type visitDialer struct {
 // Dial implements [nats.CustomDialer].
 func (d *visitDialer) Dial(network, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{}).DialContext(d.ctx, network, address)
-	if d.err.Store(&err); err != nil {
+	d.err.Store(&err)
+	if err != nil {
 		return nil, err
 	}
 	context.AfterFunc(d.ctx, func() { _ = conn.Close() })
@@ -212,7 +228,8 @@ func Cause(err error) string {
 		return syscall.ECONNREFUSED.Error()
 	case rpc.IsNoResponder(err):
 		return "its NATS server runs, but no service answers"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, nats.ErrTimeout):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled),
+		errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, nats.ErrTimeout):
 		return "no answer"
 	}
 	return err.Error()

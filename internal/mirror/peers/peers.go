@@ -3,7 +3,6 @@
 package peers
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -108,8 +107,11 @@ func (p *Peers) Bandwidths() map[string]uint64 {
 	caps := map[string]uint64{}
 	for _, peers := range p.byPool {
 		for site, peer := range peers {
-			if peer.Bandwidth != 0 {
-				caps[site] = min(peer.Bandwidth, cmp.Or(caps[site], peer.Bandwidth))
+			if peer.Bandwidth == 0 {
+				continue
+			}
+			if lowest, known := caps[site]; !known || peer.Bandwidth < lowest {
+				caps[site] = peer.Bandwidth
 			}
 		}
 	}
@@ -150,7 +152,11 @@ func (p *Peers) HasSuccessor(former events.PeerAdded) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for pool, peers := range p.byPool {
-		if peer, ok := peers[former.Peer]; ok && pool != former.Pool && !peer.SameSite && peer.PoolThere() == former.PoolThere() {
+		peer, ok := peers[former.Peer]
+		if !ok || pool == former.Pool {
+			continue
+		}
+		if !peer.SameSite && peer.PoolThere() == former.PoolThere() {
 			return true
 		}
 	}
