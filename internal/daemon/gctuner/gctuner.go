@@ -51,9 +51,14 @@ type goal struct {
 
 // tune sets a new goal after each collection, until ctx ends.
 func tune(ctx context.Context, g goal, set func(percent int) int, idle *idler) {
-	for idle.awaitCollection(ctx); ctx.Err() == nil; idle.awaitCollection(ctx) {
+	for {
+		idle.awaitCollection(ctx)
+		if ctx.Err() != nil {
+			return
+		}
 		before := g.percent
-		if g = g.next(time.Now(), float64(readMetric("/gc/heap/live:bytes"))); g.percent != before {
+		g = g.next(time.Now(), float64(readMetric("/gc/heap/live:bytes")))
+		if g.percent != before {
 			set(g.percent) // it briefly stops the world
 		}
 	}
@@ -62,9 +67,11 @@ func tune(ctx context.Context, g goal, set func(percent int) int, idle *idler) {
 // next returns the goal after a collection that has left live bytes.
 func (g goal) next(now time.Time, live float64) goal {
 	live = max(live, liveMin)
-	kept := min(g.bytes, retainedMax) * math.Exp2(-now.Sub(g.decided).Seconds()/halvingInterval.Seconds())
+	halvings := now.Sub(g.decided).Seconds() / halvingInterval.Seconds()
+	kept := min(g.bytes, retainedMax) * math.Exp2(-halvings)
 	bytes := max(kept, 2*live)
-	return goal{bytes: bytes, percent: min(int((bytes/live-1)*100), percentMax), decided: now}
+	percent := int((bytes/live - 1) * 100) // GOGC is the growth over the live heap
+	return goal{bytes: bytes, percent: min(percent, percentMax), decided: now}
 }
 
 // nextCollection returns a channel that is closed after the next collection.

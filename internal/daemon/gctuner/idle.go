@@ -55,20 +55,27 @@ func (i *idler) awaitCollection(ctx context.Context) {
 		return
 	}
 	withoutPeriodicGC(func() {
-		for idle := true; idle && !i.releaseIfDue(time.Now()); {
-			idle = timesOut(ctx, collected, wait.UntilTick(idleTimeout))
+		for !i.releaseIfDue(time.Now()) {
+			if !timesOut(ctx, collected, wait.UntilTick(idleTimeout)) { // a collection has run by itself, or ctx has ended
+				return
+			}
 		}
 	})
 }
 
 // releaseIfDue returns free memory to the system if that is due, and reports whether it was.
 func (i *idler) releaseIfDue(now time.Time) bool {
-	if !(sinceRelease{now.Sub(i.released), i.scan, i.left, uint64(memory.InUse()), wait.Fired(i.freedSince)}).due() {
+	since := sinceRelease{
+		passed: now.Sub(i.released), scan: i.scan, left: i.left, inUse: uint64(memory.InUse()), freed: wait.Fired(i.freedSince),
+	}
+	if !since.due() {
 		return false
 	}
 	i.freedSince = i.freed.Watch()
 	i.release()
-	i.released, i.scan, i.left = now, readMetric("/gc/scan/total:bytes"), uint64(memory.InUse())
+	i.released = now
+	i.scan = readMetric("/gc/scan/total:bytes")
+	i.left = uint64(memory.InUse())
 	return true
 }
 
@@ -83,8 +90,10 @@ func release() {
 func withoutPeriodicGC(wait func()) {
 	goal := readMetric("/gc/heap/goal:bytes")
 	headroom := goal - min(goal, readMetric("/memory/classes/heap/objects:bytes"))
-	limit := debug.SetMemoryLimit(-1)
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(min(limit, int64(memory.InUse())+int64(headroom))))
-	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	limit := debug.SetMemoryLimit(-1) // a negative value only reads the limit
+	previousLimit := debug.SetMemoryLimit(min(limit, int64(memory.InUse())+int64(headroom)))
+	defer debug.SetMemoryLimit(previousLimit)
+	previousPercent := debug.SetGCPercent(-1)
+	defer debug.SetGCPercent(previousPercent)
 	wait()
 }

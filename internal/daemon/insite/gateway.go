@@ -61,7 +61,9 @@ func (g *Gateway) Run(ctx context.Context) error {
 		delay = 0
 	}
 	go g.accept(ctx, program, sites)
-	for short := 0; ; {
+
+	shortStays := 0 // in a row
+	for {
 		site, err := g.serveUntilSite(ctx, delay, sites)
 		if site == nil {
 			return err
@@ -70,13 +72,16 @@ func (g *Gateway) Run(ctx context.Context) error {
 		if err := g.serveAt(ctx, site); err != nil || ctx.Err() != nil {
 			return err
 		}
+
 		// The delay also lets a killed site's lock on the folder end, which may outlast its connection.
-		if delay = g.ReturnDelay; g.apart.Load() != nil {
+		delay = g.ReturnDelay
+		if g.apart.Load() != nil {
 			delay = 0
 		}
-		if short++; time.Since(began) >= shortStay {
-			short = 0
-		} else if short >= shortStaysMax {
+		shortStays++
+		if time.Since(began) >= shortStay {
+			shortStays = 0
+		} else if shortStays >= shortStaysMax {
 			g.separate("the site's process keeps ending")
 		}
 	}
@@ -94,7 +99,11 @@ func (g *Gateway) accept(ctx context.Context, program string, sites chan<- *net.
 			return
 		}
 		var hello message
-		err = errors.Join(site.SetReadDeadline(time.Now().Add(helloTimeout)), json.NewDecoder(site).Decode(&hello), site.SetReadDeadline(time.Time{}))
+		err = errors.Join(
+			site.SetReadDeadline(time.Now().Add(helloTimeout)),
+			json.NewDecoder(site).Decode(&hello),
+			site.SetReadDeadline(time.Time{}),
+		)
 		switch {
 		case err != nil: // such as a second gateway, which tests whether the socket is in use
 		case hello.Program != program:
@@ -142,6 +151,7 @@ func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites
 		g.Log.Info("the gateway runs in its own process, until a site whose --host-gateway names its folder connects")
 		g.Status("in its own process, until the site connects")
 	}
+
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
 	ended := make(chan error)
@@ -168,24 +178,34 @@ func (g *Gateway) serveUntilSite(ctx context.Context, delay time.Duration, sites
 	}
 }
 
-// serveAt lets a site serve, and returns when that has stopped doing so.
+// serveAt hands the gateway's log, sockets and settings to a site, and returns when the site has stopped serving.
 func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
 	defer site.Close()
-	if g.apart.Load() != nil || sendFiles(site, append([]*os.File{g.LogFile}, g.Sockets...)) != nil ||
-		json.NewEncoder(site).Encode(message{Settings: g.Settings}) != nil {
+	if g.apart.Load() != nil {
+		return nil
+	}
+	files := append([]*os.File{g.LogFile}, g.Sockets...)
+	if sendFiles(site, files) != nil || json.NewEncoder(site).Encode(message{Settings: g.Settings}) != nil {
 		return nil // the site's process has ended
 	}
-	defer context.AfterFunc(ctx, func() { _ = site.CloseWrite() })() // the read reports a broken connection
-	defer interruptReads(ctx, site, g.StopTimeout)()
+
+	// When ctx ends, closing this half of the connection tells the site to stop.
+	stopClosing := context.AfterFunc(ctx, func() { _ = site.CloseWrite() }) // the read reports a broken connection
+	defer stopClosing()
+	stopInterrupting := interruptReads(ctx, site, g.StopTimeout)
+	defer stopInterrupting()
 	// The gateway cannot take its folder from a process that may wake up, so it only tells the operator.
 	silence := time.AfterFunc(g.SilenceTimeout, func() {
 		g.Log.Error("the site's process hangs, and all clients with it: kill that process, and the gateway serves by itself")
 		g.Status("in the site's process, which hangs: kill it")
 	})
 	defer silence.Stop()
-	for messages := json.NewDecoder(site); ; {
+
+	messages := json.NewDecoder(site)
+	for {
 		var m message
-		switch err := messages.Decode(&m); {
+		err := messages.Decode(&m)
+		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return fmt.Errorf("the site's process has not stopped the gateway within %s: if it is frozen, kill it", g.StopTimeout)
 		case err != nil:
@@ -193,7 +213,7 @@ func (g *Gateway) serveAt(ctx context.Context, site *net.UnixConn) error {
 			return nil
 		case m.Apart != "":
 			g.separate(m.Apart)
-		case m.Ready == "":
+		case m.Ready == "": // a heartbeat
 			if !silence.Reset(g.SilenceTimeout) {
 				g.Log.Info("the site's process answers again")
 				g.Status("in the site's process")

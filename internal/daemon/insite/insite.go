@@ -88,6 +88,7 @@ func withListeners(sockets []*os.File, serve func([]net.Listener) error) error {
 	return serve(all)
 }
 
+// sendFiles passes the descriptors of files over conn, along with one byte of data.
 func sendFiles(conn *net.UnixConn, files []*os.File) error {
 	var descriptors []int
 	for _, f := range files {
@@ -97,6 +98,7 @@ func sendFiles(conn *net.UnixConn, files []*os.File) error {
 	return err
 }
 
+// receiveFiles is the other end of sendFiles.
 func receiveFiles(conn *net.UnixConn) (files []*os.File, _ error) {
 	control := make([]byte, syscall.CmsgSpace(4*filesMax))
 	_, n, _, _, err := conn.ReadMsgUnix(make([]byte, 1), control)

@@ -32,26 +32,31 @@ func (s Site) Run(ctx context.Context) error {
 	if _, err := os.Stat(filepath.Dir(s.Socket)); err != nil {
 		s.Log.Warn("the folder of --host-gateway cannot be used yet", "error", err)
 	}
-	for reported := ""; ; {
+	reported := "" // the last error that was logged
+	for {
 		err := s.stay(ctx)
 		absent := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
-		if err != nil && !absent && ctx.Err() == nil && err.Error() != reported {
+		failed := err != nil && !absent && ctx.Err() == nil
+		if failed && err.Error() != reported {
 			reported = err.Error()
 			s.Log.Warn("the gateway does not run in this process: see also its own log", "error", err)
 		}
-		if s.Settled(); !wait.Sleep(ctx, dialInterval) {
+		s.Settled()
+		if !wait.Sleep(ctx, dialInterval) {
 			return nil
 		}
 	}
 }
 
+// stay connects to the gateway, and serves for it until the gateway or ctx ends the stay. See the package comment.
 func (s Site) stay(ctx context.Context) error {
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.Socket})
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer interruptReads(ctx, conn, 0)()
+	stopInterrupting := interruptReads(ctx, conn, 0)
+	defer stopInterrupting()
 	send := func(m message) error { // a frozen gateway reads nothing
 		return errors.Join(conn.SetWriteDeadline(time.Now().Add(helloTimeout)), json.NewEncoder(conn).Encode(m))
 	}
@@ -95,9 +100,10 @@ func (s Site) stay(ctx context.Context) error {
 			return false
 		},
 	}
-	err = withListeners(files[1:], func(listeners []net.Listener) error {
+	logFile, sockets := files[0], files[1:]
+	err = withListeners(sockets, func(listeners []net.Listener) error {
 		stay.Listeners = listeners
-		return s.Serve(serving, m.Settings, files[0], stay)
+		return s.Serve(serving, m.Settings, logFile, stay)
 	})
 	if err != nil && serving.Err() == nil {
 		stay.Separate("it has failed there: " + err.Error())

@@ -71,7 +71,8 @@ func choose(limits []Limit, command string, minimum int) (tightest Limit, err er
 		minimum = memory.HeapWithin(minimum)
 	}
 	if len(limits) > 0 && tightest.Bytes < minimum {
-		return Limit{}, fault.New(fault.Usage, "%s is %d MiB, but %s needs at least %d MiB: raise that limit", tightest.Source, tightest.Bytes>>20, command, minimum>>20)
+		return Limit{}, fault.New(fault.Usage, "%s is %d MiB, but %s needs at least %d MiB: raise that limit",
+			tightest.Source, tightest.Bytes>>20, command, minimum>>20)
 	}
 	return tightest, nil
 }
@@ -87,10 +88,13 @@ func find() (limits []Limit, err error) {
 		add(uint64(debug.SetMemoryLimit(-1)), Environment)
 	}
 	add(lowestHigh(os.DirFS("/")), CgroupHigh)
-	switch bytes, err := memlimit.FromCgroup(); {
+	bytes, err := memlimit.FromCgroup()
+	unlimited := errors.Is(err, memlimit.ErrNoLimit) || errors.Is(err, memlimit.ErrNoCgroup) ||
+		errors.Is(err, memlimit.ErrCgroupsNotSupported)
+	switch {
 	case err == nil:
 		add(bytes, CgroupMax)
-	case !errors.Is(err, memlimit.ErrNoLimit) && !errors.Is(err, memlimit.ErrNoCgroup) && !errors.Is(err, memlimit.ErrCgroupsNotSupported):
+	case !unlimited:
 		return limits, fmt.Errorf("read the control group: %w", err)
 	}
 	return limits, nil
@@ -103,12 +107,17 @@ func lowestHigh(root fs.FS) uint64 {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // without it there is no group
 	for line := range strings.Lines(string(groups)) {
 		group, unified := strings.CutPrefix(strings.TrimSpace(line), "0::")
-		for group = path.Join("/", group); unified; group = path.Dir(group) {
+		if !unified {
+			continue
+		}
+		for group = path.Join("/", group); ; group = path.Dir(group) {
 			text, _ := fs.ReadFile(root, path.Join("sys/fs/cgroup", group, "memory.high")) // missing, or "max": no limit here
 			if bytes, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err == nil {
 				lowest = min(lowest, bytes)
 			}
-			unified = group != "/"
+			if group == "/" {
+				break
+			}
 		}
 	}
 	return lowest

@@ -69,7 +69,8 @@ type Guard struct {
 func New(cfg Config) (*Guard, error) {
 	g := &Guard{cfg: cfg, file: cfg.File, users: grants.NewPeerUsers(cfg.Name)}
 	var err error
-	if g.book, err = load(g.file); err == nil && g.book.Site == "" {
+	g.book, err = load(g.file)
+	if err == nil && g.book.Site == "" {
 		g.book, err = load(cfg.Fallback)
 	}
 	if g.book.Site != cfg.Site {
@@ -89,7 +90,7 @@ func (g *Guard) Run(ctx context.Context) error {
 
 // follow reads the log from its newest snapshot on, and from a newer one if a purge overtakes it.
 func (g *Guard) follow(ctx context.Context) error {
-	var overtaken error
+	var overtaken error // the gap that ended the previous round; only a newer snapshot gets past it
 	for {
 		state, err := g.cfg.Bus.State(ctx, events.StreamPools)
 		if err != nil {
@@ -107,6 +108,7 @@ func (g *Guard) follow(ctx context.Context) error {
 				return err
 			}
 		}
+
 		from := max(state.First, snapshot.Sequence+1)
 		if from > state.Last {
 			g.onCaughtUp()
@@ -139,6 +141,7 @@ func (g *Guard) restart(ctx context.Context, s bus.Snapshot) error {
 			users.Evolve(fact)
 		}
 	}
+
 	g.mu.Lock()
 	g.users = users
 	g.read = s.End.Begun - 1
@@ -156,7 +159,8 @@ func (g *Guard) restart(ctx context.Context, s bus.Snapshot) error {
 func (g *Guard) apply(m bus.Message) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.read, g.chain = m.Sequence, g.chain.Extend(m.Data)
+	g.read = m.Sequence
+	g.chain = g.chain.Extend(m.Data)
 	if fact, err := events.Unmarshal(m.Data); err == nil { // the services report malformed messages
 		g.users.Evolve(fact)
 	}
@@ -172,8 +176,9 @@ func (g *Guard) onCaughtUp() {
 	defer g.mu.Unlock()
 	if !g.caughtUp {
 		g.caughtUp = true
-		oldKeyInUse := slices.ContainsFunc(g.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
-		g.restored = g.restored || g.read < g.book.Read || oldKeyInUse
+		oldKeyInUse := slices.ContainsFunc(g.book.Replaced, g.isOwnKey)
+		logIsShorter := g.read < g.book.Read
+		g.restored = g.restored || logIsShorter || oldKeyInUse
 		if g.restored {
 			g.noteRestored()
 			g.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and users that were removed since may be admitted again: see `tidemark access compare`",
@@ -183,6 +188,11 @@ func (g *Guard) onCaughtUp() {
 	if !g.restored {
 		g.write()
 	}
+}
+
+// isOwnKey reports whether one of the site's own users has this key now.
+func (g *Guard) isOwnKey(key string) bool {
+	return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key)
 }
 
 // noteRestored records a detected restore in the guestbook, because a compaction may purge the messages that prove it.
@@ -204,8 +214,8 @@ func (g *Guard) admitted() []api.Principal {
 }
 
 // changes returns the differences between the guestbook and the admitted users. It omits a changed key of the site's
-// own users unless that key was replaced earlier: any other is a fresh key, such as an operator must create after a
-// restore, and no outsider has it. The caller holds mu.
+// own users, unless the new key is one that was replaced earlier. Any other key is fresh, such as an operator must create
+// after a restore, and no outsider has it. The caller holds mu.
 func (g *Guard) changes() []api.AccessChange {
 	return slices.DeleteFunc(Compare(g.book.Guests, g.admitted()), func(c api.AccessChange) bool {
 		return c.Kind == api.KindOwnUser && c.Change == api.AccessRekeyed && !slices.Contains(g.book.Replaced, c.Key)
@@ -216,11 +226,13 @@ func (g *Guard) changes() []api.AccessChange {
 func (g *Guard) write() {
 	next := guestbook{Site: g.cfg.Site, Read: g.read, Chain: hex.EncodeToString(g.chain[:]), Guests: g.admitted(), Replaced: g.book.Replaced}
 	for _, was := range g.book.Guests {
-		if key := g.cfg.Own[was.Name]; was.Kind == api.KindOwnUser && key != "" && key != was.Key {
+		key := g.cfg.Own[was.Name]
+		rekeyed := was.Kind == api.KindOwnUser && key != "" && key != was.Key
+		if rekeyed {
 			next.Replaced = append(next.Replaced, was.Key)
 		}
 	}
-	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
+	next.Replaced = slices.DeleteFunc(next.Replaced, g.isOwnKey)
 	if g.store(next) {
 		g.book = next
 		g.restored = false
@@ -247,6 +259,8 @@ func (g *Guard) Handlers() []rpc.Handler {
 	return []rpc.Handler{g.handler(api.AccessCompare), g.handler(api.AccessAccept)}
 }
 
+// handler serves one of the two requests. Both reply with the changes, but [api.AccessAccept] first records the current
+// users in the guestbook.
 func (g *Guard) handler(request api.EachRequest[api.Nothing, api.AccessReport]) rpc.Handler {
 	return request.Handle(func(context.Context, api.Nothing) (api.AccessReport, error) {
 		g.mu.Lock()
@@ -277,7 +291,7 @@ type guestbook struct {
 }
 
 // differsFrom reports whether a snapshot covers another log than the one that the guestbook recorded. It continues the
-// recorded chain through the messages in between, and if some of them are purged, returns what it found before.
+// recorded chain through the messages in between. If some of them are purged, it returns the guestbook's earlier finding.
 func (b guestbook) differsFrom(ctx context.Context, log *bus.Bus, end events.StreamSnapshotEnded) (bool, error) {
 	if b.Read == 0 || b.Read >= end.Begun {
 		return false, nil

@@ -21,7 +21,10 @@ func newContentCheck(folder string) (contentCheck, error) {
 	if err != nil {
 		return contentCheck{}, err
 	}
-	c := contentCheck{folder, st.Applied().Position, map[events.Position]bool{}, map[events.Position]events.Event{}}
+	c := contentCheck{
+		folder: folder, checkpoint: st.Applied().Position,
+		points: map[events.Position]bool{}, started: map[events.Position]events.Event{},
+	}
 	_, points, _ := st.RestorePoints().Points()
 	for _, point := range points {
 		c.points[point.Position] = !point.Partial
@@ -55,6 +58,7 @@ func (c *contentCheck) canApply(message events.JournalMessage) bool {
 	return true
 }
 
+// has reports whether the copy has the content that an operation's intent refers to.
 func (c *contentCheck) has(intent events.Event) bool {
 	switch e := intent.(type) {
 	case events.ImageFilled:

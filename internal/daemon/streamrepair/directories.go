@@ -44,14 +44,19 @@ func (d *directory) ownerMapped(f *events.DirectoryMapped) {
 	d.owner.applyMapping(f)
 	d.vacate(f.Node)
 	if f.TakeOver != nil {
-		d.copyAt(f.TakeOver.From).applyMapping(&events.DirectoryMapped{Node: f.TakeOver.From, Role: events.Master, Epoch: f.Epoch - 1})
+		standby := &events.DirectoryMapped{Node: f.TakeOver.From, Role: events.Master, Epoch: f.Epoch - 1}
+		d.copyAt(f.TakeOver.From).applyMapping(standby)
 	}
 }
 
 // restate sets the seats as a snapshot has recorded them.
 func (d *directory) restate(f *events.DirectoryRestated) {
 	set := func(s *seat, r events.SeatRecord) {
-		if s.node, s.role, s.epoch, s.fenced = r.Node, r.Role, r.Epoch, r.Fenced; r.Vacated {
+		s.node = r.Node
+		s.role = r.Role
+		s.epoch = r.Epoch
+		s.fenced = r.Fenced
+		if r.Vacated {
 			s.node = ""
 		}
 	}
@@ -68,6 +73,7 @@ func (d *directory) vacate(node string) {
 	}
 }
 
+// copyAt returns the seat of the standby at a node, which it creates if there is none.
 func (d *directory) copyAt(node string) *seat {
 	if d.copies[node] == nil {
 		d.copies[node] = &seat{id: events.SeatID{Directory: d.id, Node: node}}
@@ -135,13 +141,14 @@ func (rem remnant) directories() map[events.DirectoryID]*directory {
 
 // existing returns the directories that are not forgotten, sorted by name.
 func existing(all map[events.DirectoryID]*directory) []*directory {
-	return slices.SortedFunc(func(yield func(*directory) bool) {
-		for d := range maps.Values(all) {
-			if !d.forgotten && !yield(d) {
-				return
-			}
+	var dirs []*directory
+	for _, d := range all {
+		if !d.forgotten {
+			dirs = append(dirs, d)
 		}
-	}, func(a, b *directory) int {
+	}
+	slices.SortFunc(dirs, func(a, b *directory) int {
 		return cmp.Or(cmp.Compare(a.name.String(), b.name.String()), cmp.Compare(a.id, b.id))
 	})
+	return dirs
 }

@@ -44,7 +44,8 @@ func PlanRepair(ctx context.Context, cfg natsd.Config, data string) (*Plan, erro
 		if err != nil {
 			return err
 		}
-		plan, err = s.plan(func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }, now())
+		begin := func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }
+		plan, err = s.plan(begin, now())
 		return err
 	})
 	return plan, err
@@ -67,8 +68,9 @@ func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string
 			rem.absent = false // a missing stream is created at startup as usual
 			s.streams[stream.Name] = rem
 		}
+		begin := func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }
 		var err error
-		plan, err = s.planAutomatic(&Plan{}, s.directories(), func(d *directory) (events.Mark, error) { return journalBegin(ctx, b, d) }, now())
+		plan, err = s.planAutomatic(&Plan{}, s.directories(), begin, now())
 		return err
 	})
 	if err != nil || plan.Empty() {
@@ -81,7 +83,8 @@ func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string
 // leaves either the old streams, or a replacement that the next start completes.
 func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 	for _, folder := range p.moveAway {
-		if err := os.Rename(folder, folder+movedSuffix+strconv.FormatInt(time.Now().Unix(), 10)); err != nil {
+		movedTo := folder + movedSuffix + strconv.FormatInt(time.Now().Unix(), 10)
+		if err := os.Rename(folder, movedTo); err != nil {
 			return fmt.Errorf("move a copy away: %w", err)
 		}
 	}
@@ -144,13 +147,17 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 		}
 	}
 	if len(unlogged) > 0 {
-		p.addLost("the journals of %s: each copy goes on from its last checkpoint after `tidemark journal reset` at a primary, `tidemark mirror resync` at a replica", joinNames(unlogged))
+		p.addLost("the journals of %s: each copy goes on from its last checkpoint after `tidemark journal reset` at a primary, `tidemark mirror resync` at a replica",
+			joinNames(unlogged))
 	}
+
 	directories := s.directories()
 	self := s.identity()
 	if self.UUID == "" {
-		return nil, fault.New(fault.NotFound, "nothing here says which site this was: neither site.json in the data folder nor the stream %s", events.StreamPools)
+		return nil, fault.New(fault.NotFound,
+			"nothing here says which site this was: neither site.json in the data folder nor the stream %s", events.StreamPools)
 	}
+
 	if s.directoriesNeedRepair() {
 		rem := s.streams[events.StreamDirectories]
 		rem.compacted = rem.compacted || s.compacted() // a compacted POOLS relies on the gap in this stream
@@ -164,6 +171,7 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 		rem.unpack()
 		directories = rem.directories()
 	}
+
 	if s.poolsNeedRepair() {
 		p.addRestored("site %s (%s), number %d", self.Name, self.UUID, self.Number)
 		identity := &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: self.Number, At: now, Compacted: s.compacted()}
@@ -188,7 +196,8 @@ func (s *survey) planCopies(p *Plan) {
 		switch {
 		case e.name.Path != "" && e.role(self) == events.Master && c.whole:
 			p.moveAway = append(p.moveAway, c.folder)
-			p.addRestored("the copy of %s, from its journal, when the site starts; the old one is kept in %s%sTIME", e.name, c.folder, movedSuffix)
+			p.addRestored("the copy of %s, from its journal, when the site starts; the old one is kept in %s%sTIME",
+				e.name, c.folder, movedSuffix)
 		case e.name.Path != "" && e.role(self) == events.Slave:
 			p.addLost("the copy of %s: `%s` rebuilds it when the site runs", e.name, hints.Command("mirror", "resync", e.name.String()))
 		default:
@@ -223,10 +232,14 @@ func (p *Plan) addLost(format string, args ...any) {
 }
 
 // planAutomatic plans the repair of the streams that need no operator's decision.
-func (s *survey) planAutomatic(p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
+func (s *survey) planAutomatic(
+	p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant,
+) (*Plan, error) {
 	for _, stream := range events.SiteStreams() {
 		rem := s.streams[stream.Name]
-		if (!rem.damaged && !rem.absent) || len(NeedOperator([]string{rem.Name})) > 0 {
+		intact := !rem.damaged && !rem.absent
+		needsOperator := len(NeedOperator([]string{rem.Name})) > 0
+		if intact || needsOperator {
 			continue
 		}
 		var r rebuiltStream
@@ -265,23 +278,26 @@ func (s *survey) peers() map[string]string {
 // copy or a journal, in the role of its last tag and above every known epoch.
 func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []events.Fact {
 	rem := s.streams[events.StreamDirectories]
-	p.addLost("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for", rem.describeLoss(), rem.Name)
+	p.addLost("%s of stream %s: settings of replicas (delay, target RPO, limit) and of copies (cluster set), resyncs and removals that were asked for",
+		rem.describeLoss(), rem.Name)
 	directories := s.directories()
 	taken := map[events.DirectoryName]bool{}
 	for _, d := range existing(directories) {
 		taken[d.name] = true
 	}
+
 	var facts []events.Fact
 	for _, e := range s.known() {
 		role := e.role(site)
 		id := e.id
 		pool := e.name.Pool
 		path := e.name.Path
-		d := directories[id]
+		d := directories[id] // nil if the stream has lost the directory
+		onlyNameLeft := e.tag == nil && !e.owned
 		switch {
 		case d != nil && d.forgotten:
 			continue
-		case d == nil && ((e.tag == nil && !e.owned) || taken[e.name]):
+		case d == nil && (onlyNameLeft || taken[e.name]):
 			p.addLost("directory %s (%s): nothing but its name is left, or another one has that", e.name, id)
 			continue
 		case d == nil && role == events.Master:
@@ -290,13 +306,16 @@ func (s *survey) directoryFacts(p *Plan, site string, now events.Instant) []even
 			facts = append(facts, &events.DirectoryTracked{Directory: id, Pool: pool, Path: path, History: e.history, At: now})
 		case d.role != role && e.tag != nil:
 			facts = append(facts, &events.RoleChangeRefused{
-				Directory: id, Pool: pool, Role: role, Operation: placeholder, Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost", At: now,
+				Directory: id, Pool: pool, Role: role, Operation: placeholder, At: now,
+				Code: string(fault.Corrupt), Message: "the role is that of the last tag: what was asked for is lost",
 			})
 		default:
 			role = d.role
 		}
 		taken[e.name] = true
-		facts = append(facts, &events.DirectoryMapped{Directory: id, Pool: pool, Node: s.nodeOf(e, site), Role: role, Epoch: e.epoch + 1, At: now})
+		facts = append(facts, &events.DirectoryMapped{
+			Directory: id, Pool: pool, Node: s.nodeOf(e, site), Role: role, Epoch: e.epoch + 1, At: now,
+		})
 		p.addRestored("directory %s as a %s", e.name, overview.RoleName(role))
 	}
 	return facts
@@ -326,7 +345,8 @@ func (rem remnant) describeLoss() string {
 // directory. If a pool's creation is lost, its surviving facts are repeated after the new one.
 func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instant) []events.Fact {
 	rem := s.streams[events.StreamPools]
-	p.addLost("%s of stream %s: peers, tokens, invited keys, settings of pools, mirroring and placement that were set there, and whether peers, tokens or keys were taken back", rem.describeLoss(), rem.Name)
+	p.addLost("%s of stream %s: peers, tokens, invited keys, settings of pools, mirroring and placement that were set there, and whether peers, tokens or keys were taken back",
+		rem.describeLoss(), rem.Name)
 	facts := []events.Fact{self}
 	exists := map[string]bool{}
 	surviving := map[string][]events.Fact{}
@@ -344,15 +364,22 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 			}
 		}
 	})
+
 	pools := lists.Map(s.known(), func(e *evidence) string { return e.name.Pool })
 	slices.Sort(pools)
 	for _, pool := range slices.Compact(pools) {
 		if exists[pool] {
 			continue
 		}
-		facts = append(append(facts, &events.PoolCreated{Pool: pool, At: now}), surviving[pool]...)
-		p.addRestored("pool %s, with %s", pool, cmp.Or(map[bool]string{true: "what can still be read of its settings"}[len(surviving[pool]) > 0], "no peers"))
+		facts = append(facts, &events.PoolCreated{Pool: pool, At: now})
+		facts = append(facts, surviving[pool]...)
+		restored := "no peers"
+		if len(surviving[pool]) > 0 {
+			restored = "what can still be read of its settings"
+		}
+		p.addRestored("pool %s, with %s", pool, restored)
 	}
+
 	for _, k := range invited.List() {
 		p.addRestored("invited key %s, unless it had been revoked: see `tidemark access list`", k.Name)
 	}

@@ -34,10 +34,12 @@ func refillNotifications(rem remnant, directories map[events.DirectoryID]*direct
 			}
 		}
 	})
+
 	var facts []events.Fact
 	for _, d := range existing(directories) {
 		for _, s := range d.seats() {
-			if s.epoch == 0 || s.node == "" || held[s.id] >= s.epoch {
+			vacant := s.epoch == 0 || s.node == ""
+			if vacant || held[s.id] >= s.epoch {
 				continue
 			}
 			a := events.Assignment{
@@ -64,7 +66,10 @@ func hostsOf(f *events.AssignmentsRestated) []events.HostRecord {
 
 // refillPositions restores the fences. It puts each follower whose commit position is lost at the start of its journal,
 // so that nothing is trimmed. begin returns where a directory's journal starts.
-func refillPositions(rem remnant, directories map[events.DirectoryID]*directory, peers map[string]string, begin func(*directory) (events.Mark, error), now events.Instant) (rebuiltStream, error) {
+func refillPositions(
+	rem remnant, directories map[events.DirectoryID]*directory, peers map[string]string,
+	begin func(*directory) (events.Mark, error), now events.Instant,
+) (rebuiltStream, error) {
 	fences := map[events.SeatID]uint64{}
 	rem.facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.PositionsFenced); ok {
@@ -79,6 +84,7 @@ func refillPositions(rem remnant, directories map[events.DirectoryID]*directory,
 			}
 		}
 	}
+
 	for _, subject := range rem.lost {
 		id, follower, ok := followerOf(subject)
 		d := directories[id]
@@ -103,7 +109,8 @@ func followerOf(subject string) (id events.DirectoryID, follower string, ok bool
 	if len(tokens) != 4 || !strings.HasPrefix(subject, strings.TrimSuffix(events.PositionsSubject, ">")) {
 		return "", "", false
 	}
-	id, follower = events.DirectoryID(tokens[2]), decodeToken(tokens[3])
+	id = events.DirectoryID(tokens[2])
+	follower = decodeToken(tokens[3])
 	return id, follower, events.PositionSubject(id, follower) == subject
 }
 

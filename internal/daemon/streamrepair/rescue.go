@@ -45,7 +45,8 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 	for _, stream := range store.Incomplete {
 		r.Warnings = append(r.Warnings, "the last messages of stream "+stream+" cannot be read")
 	}
-	if err = r.repairDraft(ctx, data); err == nil {
+	err = r.repairDraft(ctx, data)
+	if err == nil {
 		err = withPrivateServer(store.Draft, func(b *bus.Bus) error { return r.prepare(ctx, b, data) })
 	}
 	if err != nil {
@@ -77,10 +78,12 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 	c := s.cluster(r.Node)
 	at := now()
 	c.incomplete = r.store.Incomplete
-	r.Site, r.LostNodes = c.site.Name, c.lostNodes()
+	r.Site = c.site.Name
+	r.LostNodes = c.lostNodes()
 	if c.retired[r.Node] {
 		r.Warnings = append(r.Warnings, "node "+r.Node+" was being removed from the site, and is given nothing: start it with another --node")
 	}
+
 	facts := c.retirementFacts(at)
 	for _, d := range existing(s.directories()) {
 		local, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
@@ -92,8 +95,10 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 			r.moveAway = append(r.moveAway, local.folder)
 		}
 		r.Directories = append(r.Directories, rescued)
-		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOverFacts(d, s.evidenceFor(d.id), rescued, at)...)
+		takeOver := c.takeOverFacts(d, s.evidenceFor(d.id), rescued, at)
+		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], takeOver...)
 	}
+
 	for _, stream := range slices.Sorted(maps.Keys(facts)) {
 		for _, f := range facts[stream] {
 			if _, err := b.Publish(ctx, stream, f); err != nil {
@@ -109,7 +114,7 @@ func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (loca
 	local.folder = folder
 	copied, err := store.Summarize(vfs.OS(), folder)
 	switch {
-	case errors.Is(err, store.ErrNotFound):
+	case errors.Is(err, store.ErrNotFound): // the node has no copy
 	case fault.CodeOf(err) == fault.Corrupt, err == nil && copied.Syncing:
 		local.unusable = true
 	case err != nil:
@@ -118,16 +123,23 @@ func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (loca
 		local.copy = copied
 		local.content, local.openErr = newContentCheck(folder)
 	}
-	if _, err := b.State(ctx, events.LocalStream(d.name, d.id)); ignoreMissing(err) != nil {
-		return local, err
-	} else if err == nil {
-		local.hasLocalJournal = true
-	}
-	if err := local.scanJournal(ctx, b, d); err != nil || local.end.Position >= local.copy.Reach {
+
+	_, err = b.State(ctx, events.LocalStream(d.name, d.id))
+	if ignoreMissing(err) != nil {
 		return local, err
 	}
-	local = localData{folder: folder, hasLocalJournal: local.hasLocalJournal, unusable: true} // the copy's first sync has not reached a consistent state
-	return local, local.scanJournal(ctx, b, d)
+	local.hasLocalJournal = err == nil
+	if err := local.scanJournal(ctx, b, d); err != nil {
+		return local, err
+	}
+	if local.end.Position >= local.copy.Reach {
+		return local, nil
+	}
+
+	// The copy's first sync has not reached a consistent state, so the journal is read again without the copy.
+	local = localData{folder: folder, hasLocalJournal: local.hasLocalJournal, unusable: true}
+	err = local.scanJournal(ctx, b, d)
+	return local, err
 }
 
 var errBreak = errors.New("the journal does not continue")
@@ -146,23 +158,29 @@ func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *director
 		return err
 	}
 	from := local.copy.Sequence + 1
-	local.broken = state.Last < max(local.copy.Sequence, local.copy.SafeSequence) || state.First > from
-	if state.First > from || state.Last < local.copy.Sequence {
+	trimmed := state.First > from
+	local.broken = trimmed || state.Last < max(local.copy.Sequence, local.copy.SafeSequence)
+	if trimmed || state.Last < local.copy.Sequence {
 		return nil
 	}
+
+	// The reading begins with the copy's last message, if the journal still has it, to check that both have one history.
 	err = log.ReadTo(ctx, max(local.copy.Sequence, state.First, 1), state.Last, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
+		isNew := m.Sequence >= from
 		switch {
 		case errors.Is(err, events.ErrFormat):
 			return fmt.Errorf("%w; a newer version of Tidemark has written it: rescue with that one", err)
-		case err != nil, m.Sequence < from && !message.Ends().Same(local.end), m.Sequence >= from && !message.Follows(local.end):
+		case err != nil:
+			return errBreak
+		case !isNew && !message.Ends().Same(local.end), isNew && !message.Follows(local.end):
 			return errBreak
 		}
-		if m.Sequence >= from && local.openErr == nil && !local.content.canApply(message) {
+		if isNew && local.openErr == nil && !local.content.canApply(message) {
 			local.lacksContent = true
 			return errBreak
 		}
-		if claim, ok := message.(*events.TagClaimed); ok && m.Sequence >= from {
+		if claim, ok := message.(*events.TagClaimed); ok && isNew {
 			local.tags = append(local.tags, *claim)
 		}
 		local.end = message.Ends()
@@ -180,7 +198,8 @@ func (r *Rescue) Discard() error { return r.store.Discard() }
 
 // Execute turns the data folder into that of a site with one node. A crash leaves either that, or the cluster's node.
 func (r *Rescue) Execute(ctx context.Context) error {
-	if err := (&Plan{moveAway: r.moveAway}).Execute(ctx, r.store.Draft); err != nil {
+	moves := &Plan{moveAway: r.moveAway}
+	if err := moves.Execute(ctx, r.store.Draft); err != nil {
 		return err
 	}
 	return r.store.Commit(r.LostNodes)

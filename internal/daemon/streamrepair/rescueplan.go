@@ -68,7 +68,8 @@ type localData struct {
 
 // source returns the data from which the directory can continue.
 func (local localData) source() Source {
-	switch copied := local.copy.Committed.Position > 0; {
+	copied := local.copy.Committed.Position > 0
+	switch {
 	case copied && local.broken:
 		return FromCheckpoint
 	case copied:
@@ -93,6 +94,7 @@ type cluster struct {
 	incomplete []string
 }
 
+// cluster folds the facts of all streams into the state of the nodes, for the rescue of node.
 func (s *survey) cluster(node string) *cluster {
 	c := &cluster{
 		site: s.identity(), node: node, nodes: map[string]bool{}, retired: map[string]bool{}, alive: map[[2]string]*events.InstanceAdded{},
@@ -149,7 +151,9 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 			&events.InstanceRemoved{Node: f.Node, Service: f.Service, Incarnation: f.Incarnation, Reason: "left", At: at})
 	}
 	for _, f := range slices.Concat(slices.Collect(maps.Values(c.followers))...) {
-		if node, inSite := strings.CutPrefix(f.Client, c.site.Name+"."); inSite && node != c.node && c.nodes[node] && f.State != events.ClientRemoved {
+		node, inSite := strings.CutPrefix(f.Client, c.site.Name+".")
+		atOtherNode := inSite && node != c.node && c.nodes[node]
+		if atOtherNode && f.State != events.ClientRemoved {
 			removed := *f
 			removed.State = events.ClientRemoved
 			removed.Registered = false
@@ -165,7 +169,8 @@ func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 // decide returns the outcome for a directory, with notes on what it loses.
 func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDirectory {
 	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []string{}}
-	r.Unreadable = slices.Contains(c.incomplete, events.JournalStream(d.name, d.id)) || slices.Contains(c.incomplete, events.LocalStream(d.name, d.id))
+	r.Unreadable = slices.Contains(c.incomplete, events.JournalStream(d.name, d.id)) ||
+		slices.Contains(c.incomplete, events.LocalStream(d.name, d.id))
 	highest := max(c.tags[d.id], local.end.Position.Tag(), local.copy.Safe.Position.Tag())
 	if e.tag != nil {
 		highest = max(highest, e.tag.Tag)
@@ -178,11 +183,18 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 	}
 	r.noteDoubts(local)
 	r.moveCopyAway = local.unusable && (r.Source == FromJournal || r.Source == FromNothing)
+
+	// A follower of a primary may have reported entries that this node lacks.
 	for _, f := range c.followers[d.id] {
-		if d.role != events.Master || f.State == events.ClientRemoved || f.Mark.Position <= r.Position || (r.Source != FromNothing && f.Mark.Entries <= local.end.Entries) {
+		if d.role != events.Master || f.State == events.ClientRemoved {
 			continue
 		}
-		switch r.Missing = true; {
+		hasMoreEntries := r.Source == FromNothing || f.Mark.Entries > local.end.Entries
+		if f.Mark.Position <= r.Position || !hasMoreEntries {
+			continue
+		}
+		r.Missing = true
+		switch {
 		case f.Site == c.site.UUID:
 			r.addNote("%s had it up to %v", f.Client, f.Mark.Position)
 		case r.Source == FromNothing:
@@ -191,14 +203,19 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 			r.addNote("replica %s has it up to %v: to keep that, promote it there with --force, and resync here", f.Client, f.Mark.Position)
 		}
 	}
-	if last := len(local.tags) - 1; local.hasLocalJournal && last >= 0 && r.Role == events.Master && local.tags[last].Node != c.node {
-		r.addNote("its local images were at node %s, and are empty unless their journal still holds all their content", local.tags[last].Node)
+
+	if local.hasLocalJournal && r.Role == events.Master && len(local.tags) > 0 {
+		if lastHost := local.tags[len(local.tags)-1].Node; lastHost != c.node {
+			r.addNote("its local images were at node %s, and are empty unless their journal still holds all their content", lastHost)
+		}
 	}
-	if s := c.settings[d.id]; s != nil && s.SoftMaster != "" && s.SoftMaster != c.node {
-		r.addNote("writes that the soft master %s had not delivered are lost", s.SoftMaster)
-	}
-	if s := c.settings[d.id]; s != nil && s.Masters+s.Slaves > 1 {
-		r.addNote("it has one copy from now on; after growing, %s", howCopiesReturn(r.Name, s))
+	if settings := c.settings[d.id]; settings != nil {
+		if settings.SoftMaster != "" && settings.SoftMaster != c.node {
+			r.addNote("writes that the soft master %s had not delivered are lost", settings.SoftMaster)
+		}
+		if settings.Masters+settings.Slaves > 1 {
+			r.addNote("it has one copy from now on; after growing, %s", howCopiesReturn(r.Name, settings))
+		}
 	}
 	return r
 }
@@ -233,15 +250,16 @@ func (c *cluster) tagSkip() events.Tag {
 // or another site's tag: the node's streams may have lagged by different amounts. It adds a note to r about the result.
 // opened is set if any tag of the directory is known.
 func (c *cluster) decideRole(r *RescuedDirectory, local localData, opened bool) {
-	primary := r.Role == events.Master
+	wasPrimary := r.Role == events.Master
 	if len(local.tags) > 0 && !c.owns(local.tags[len(local.tags)-1]) {
 		r.Role = events.Slave
 	}
 	if r.Role == events.Slave && r.Source == FromJournal { // only a primary builds its copy from the journal
 		r.Source = FromNothing
 	}
+
 	switch {
-	case r.Source == FromNothing && !primary:
+	case r.Source == FromNothing && !wasPrimary:
 		r.addNote("this node has no copy of it: it is copied again from its primary")
 	case r.Source == FromNothing && opened:
 		r.Role = events.Slave
@@ -249,10 +267,12 @@ func (c *cluster) decideRole(r *RescuedDirectory, local localData, opened bool) 
 			hints.Command("mirror", "remove", r.Name))
 	case r.Source == FromNothing:
 		r.addNote("nothing shows that it was ever opened")
-	case primary && r.Role == events.Slave:
-		r.addNote("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable", hints.Command("mirror", "promote", "--force", hints.Directory(r.Name)))
-	case primary && r.Source == FromCheckpoint:
-		r.addNote("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it", local.end.Position)
+	case wasPrimary && r.Role == events.Slave:
+		r.addNote("its history here ends while this site was not primary, so it is a replica: `%s` makes it writable",
+			hints.Command("mirror", "promote", "--force", hints.Directory(r.Name)))
+	case wasPrimary && r.Source == FromCheckpoint:
+		r.addNote("the journal here does not continue this node's copy, and is given up: all after %v is lost, though the images may hold parts of it",
+			local.end.Position)
 	}
 }
 
@@ -269,6 +289,7 @@ func (r *RescuedDirectory) noteDoubts(local localData) {
 	}
 }
 
+// owns reports whether a claim makes this site the primary.
 func (c *cluster) owns(t events.TagClaimed) bool {
 	return t.Site == c.site.UUID && t.Reason != events.TagDemoted
 }
@@ -283,7 +304,8 @@ func (c *cluster) takeOverFacts(d *directory, e *evidence, r RescuedDirectory, a
 	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}
 	if r.Role != d.role {
 		facts = append(facts, &events.RoleChangeRefused{
-			Directory: id, Pool: pool, Role: r.Role, Operation: placeholder, Code: string(fault.NotReady), Message: "the rescued node has no copy that it could be primary with", At: at,
+			Directory: id, Pool: pool, Role: r.Role, Operation: placeholder, At: at,
+			Code: string(fault.NotReady), Message: "the rescued node has no copy that it could be primary with",
 		})
 	}
 	if was := c.settings[id]; was != nil {

@@ -30,9 +30,11 @@ func firstNeeded(ctx context.Context, b *bus.Bus, stream string) (first uint64, 
 func (rem *remnant) unpack() {
 	var facts []bus.Message
 	for _, m := range rem.messages {
-		switch fact, _ := events.Unmarshal(m.Data); f := fact.(type) {
+		fact, _ := events.Unmarshal(m.Data)
+		switch f := fact.(type) {
 		case *events.StreamSnapshotPart:
-			for _, k := range f.Facts { // one that was made for the snapshot sums up all before its beginning
+			// A fact without a sequence was made for the snapshot, and sums up all that came before the snapshot began.
+			for _, k := range f.Facts {
 				facts = append(facts, bus.Message{Sequence: cmp.Or(k.Sequence, f.Begun), Data: k.Data})
 			}
 			rem.compacted = true
@@ -63,10 +65,12 @@ func (rem remnant) refillCompacted(facts []events.Fact) (rebuiltStream, error) {
 			identity = f
 		}
 	}
+
 	head := events.Barrier(rem.Name, identity)
 	r.begun = r.first + uint64(len(head))
 	parts, end := events.SplitSnapshot(rem.Name, r.begun, kept)
-	end.Barrier, end.At = r.first, now()
+	end.Barrier = r.first
+	end.At = now()
 	head = append(head, &events.StreamSnapshotBegun{Stream: rem.Name, At: end.At})
 	for _, part := range parts {
 		head = append(head, part)
@@ -75,11 +79,13 @@ func (rem remnant) refillCompacted(facts []events.Fact) (rebuiltStream, error) {
 	return r, err
 }
 
-// store creates the stream.
+// store creates the stream, and purges the gap subject before its snapshot, if it has both.
 func (r rebuiltStream) store(ctx context.Context, b *bus.Bus) error {
-	err := b.Refill(ctx, r.Stream, r.first, r.messages)
-	if gap := events.GapSubject(r.Name); err == nil && r.begun > 0 && gap != "" {
-		err = b.Purge(ctx, r.Name, gap, r.begun)
+	if err := b.Refill(ctx, r.Stream, r.first, r.messages); err != nil {
+		return err
 	}
-	return err
+	if gap := events.GapSubject(r.Name); r.begun > 0 && gap != "" {
+		return b.Purge(ctx, r.Name, gap, r.begun)
+	}
+	return nil
 }

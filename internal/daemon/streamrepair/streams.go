@@ -74,12 +74,15 @@ func readRemnant(ctx context.Context, b *bus.Bus, s events.Stream) (remnant, err
 		m.Data = slices.Clone(m.Data)
 		messages = append(messages, m)
 	})
-	if rem.messages = messages; rem.damaged || rem.snapshotAt != 0 {
+	rem.messages = messages
+	if rem.damaged || rem.snapshotAt != 0 {
 		rem.unpack()
 	}
 	if err != nil || !rem.damaged || !s.LastPerSubject {
 		return rem, err
 	}
+
+	// The lost subjects are those that the server lists, and that no readable message has.
 	subjects, err := b.Subjects(ctx, s.Name)
 	if err != nil {
 		return rem, err
@@ -135,7 +138,8 @@ func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
 		r.messages = rem.messages
 	} else if rem.last >= rem.first {
 		next := rem.first
-		for _, m := range append(slices.Clip(rem.messages), bus.Message{Sequence: rem.last + 1}) {
+		end := bus.Message{Sequence: rem.last + 1} // a sentinel, so that a hole at the end is filled too
+		for _, m := range append(slices.Clip(rem.messages), end) {
 			for ; next < m.Sequence; next++ {
 				filler, err := message(fillerFact(rem.Name))
 				if err != nil {
@@ -203,10 +207,12 @@ func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger
 		if err != nil {
 			return nil, fmt.Errorf("look for damage: %w", err)
 		}
-		if streams[stream.Name] = rem; rem.damaged {
+		streams[stream.Name] = rem
+		if rem.damaged {
 			damaged = append(damaged, stream.Name)
 		}
 	}
+
 	pools := streams[events.StreamPools]
 	directories := streams[events.StreamDirectories]
 	if err := s.ReadFailure(); err != nil {
@@ -235,7 +241,9 @@ func examine(ctx context.Context, b *bus.Bus, s events.Stream) (rem remnant, err
 		} else {
 			rem, err = scan(ctx, b, s, func(bus.Message) {})
 		}
-		if err != nil || !rem.damaged || try == scansMax || (!s.LastPerSubject && rem.snapshotAt == 0) {
+		mayBeFalse := s.LastPerSubject || rem.snapshotAt != 0 // a writer may have replaced or purged a message meanwhile
+		scanAgain := rem.damaged && mayBeFalse && try != scansMax
+		if err != nil || !scanAgain {
 			return rem, ignoreMissing(err)
 		}
 	}

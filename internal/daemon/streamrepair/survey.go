@@ -76,6 +76,8 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 	if err := s.scanCopies(data); err != nil {
 		return nil, err
 	}
+
+	// A stream that seems whole has still lost messages if it lacks what the copies or the other stream refer to.
 	if rem := s.streams[events.StreamDirectories]; !rem.damaged && !rem.absent {
 		if rem.damaged, err = rem.lacksCopy(ctx, b, data); err != nil {
 			return nil, err
@@ -86,6 +88,7 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 		rem.damaged = rem.damaged || rem.lacksPool(s.directories())
 		s.streams[rem.Name] = rem
 	}
+
 	if err := s.scanJournals(ctx, b); err != nil {
 		return nil, err
 	}
@@ -138,14 +141,16 @@ func (s *survey) scanStreams() {
 				noteName(f.Directory, f.Pool, f.Path)
 				s.evidenceFor(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.evidenceFor(f.Directory).clonedFrom)
 			case *events.AcquireAcknowledged:
-				if noteEpoch(f.Assignment); f.Code == "" && !f.Copy {
+				noteEpoch(f.Assignment)
+				if f.Code == "" && !f.Copy {
 					s.evidenceFor(f.Directory).node = f.Node
 				}
 			case *events.AssignmentsRestated:
 				noteName(f.Directory, f.Pool, f.Path)
 				s.evidenceFor(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.evidenceFor(f.Directory).clonedFrom)
 				for _, host := range hostsOf(f) {
-					if noteEpoch(host.Assignment); host.Acquired && !host.Assignment.Copy {
+					noteEpoch(host.Assignment)
+					if host.Acquired && !host.Assignment.Copy {
 						s.evidenceFor(f.Directory).node = host.Assignment.Node
 					}
 				}
@@ -160,6 +165,7 @@ func (s *survey) scanStreams() {
 			}
 		})
 	}
+
 	for id, d := range s.directories() {
 		e := s.evidenceFor(id)
 		e.name = d.name
@@ -239,6 +245,7 @@ func (s *survey) scanJournals(ctx context.Context, b *bus.Bus) error {
 			e.addClaim(t)
 		}
 	}
+
 	for i := range s.broken {
 		c := &s.broken[i]
 		var rebuilt localData
@@ -262,14 +269,14 @@ func ignoreMissing(err error) error {
 func (s *survey) identity() site.Site {
 	home := site.Site{UUID: s.home.Site, Name: s.home.Name, Number: s.home.Number}
 	var last site.Site
-	remembered := home.UUID == ""
+	poolsSuffices := home.UUID == "" // the folder records no identity, or one that POOLS still has
 	s.streams[events.StreamPools].facts(func(fact events.Fact) {
 		if f, ok := fact.(*events.SiteNumbered); ok && (home.UUID == "" || f.Site == home.UUID) {
 			last = site.Site{UUID: f.Site, Name: f.Name, Number: f.Number}
-			remembered = remembered || last == home
+			poolsSuffices = poolsSuffices || last == home
 		}
 	})
-	if remembered {
+	if poolsSuffices {
 		return last
 	}
 	return home
@@ -288,7 +295,11 @@ func (s *survey) compacted() bool {
 
 // role returns the role of this site's copy of a directory, according to the last tag found.
 func (e *evidence) role(site string) events.Role {
-	if (e.tag == nil && e.owned) || (e.tag != nil && e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.secondCopy) {
+	primary := e.owned
+	if e.tag != nil {
+		primary = e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.secondCopy
+	}
+	if primary {
 		return events.Master
 	}
 	return events.Slave
@@ -329,12 +340,14 @@ func (s *survey) markSecondCopies() {
 	directories := s.directories()
 	for _, e := range s.known() {
 		original := e.owned || (directories[e.id] != nil && directories[e.id].role == events.Master)
-		e.secondCopy = !original && (copyPools[e.name.Pool] || slices.ContainsFunc(byPath[e.name.Path], e.isTwin))
+		mayBeCopy := copyPools[e.name.Pool] || slices.ContainsFunc(byPath[e.name.Path], e.isTwin)
+		e.secondCopy = !original && mayBeCopy
 	}
 }
 
 // isTwin reports whether other, a directory of the same path, is in another pool and has the same history.
 func (e *evidence) isTwin(other *evidence) bool {
 	sameTag := e.tag != nil && other.tag != nil && e.tag.Mark.Same(other.tag.Mark)
-	return e.name.Pool != other.name.Pool && (sameTag || (e.history != "" && e.history == cmp.Or(other.history, string(other.id))))
+	sameHistory := e.history != "" && e.history == cmp.Or(other.history, string(other.id))
+	return e.name.Pool != other.name.Pool && (sameTag || sameHistory)
 }

@@ -55,7 +55,8 @@ type Config struct {
 func Handler(cfg Config) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(cfg.Metrics, promhttp.HandlerOpts{}))
-	mux.Handle("GET /healthz", report([]Check{{"process", func() error { return nil }}}, cfg.Live))
+	running := Check{Name: "process", Test: func() error { return nil }}
+	mux.Handle("GET /healthz", report([]Check{running}, cfg.Live))
 	mux.Handle("GET /readyz", report(cfg.Live, cfg.Ready))
 	mux.Handle("GET /process", page(cfg))
 	if cfg.Home != nil {
@@ -79,6 +80,7 @@ const pageText = `<!doctype html>
 
 type pageRow struct{ Name, State string }
 
+// page serves the page about this process, which shows the result of each check.
 func page(cfg Config) http.HandlerFunc {
 	text := template.Must(template.New("page").Parse(pageText))
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -191,8 +193,10 @@ func report(checks ...[]Check) http.HandlerFunc {
 func requireKnownHost(names []string, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := hostOf(r.Host)
-		if !isHealthRequest(r) && host != "localhost" && net.ParseIP(host) == nil && !slices.Contains(names, host) {
-			http.Error(w, fmt.Sprintf("this is not answered under the name %.100q: ask by address or as localhost, or start with --http-name", host), http.StatusForbidden)
+		known := host == "localhost" || net.ParseIP(host) != nil || slices.Contains(names, host)
+		if !known && !isHealthRequest(r) {
+			refusal := fmt.Sprintf("this is not answered under the name %.100q: ask by address or as localhost, or start with --http-name", host)
+			http.Error(w, refusal, http.StatusForbidden)
 			return
 		}
 		h.ServeHTTP(w, r)

@@ -32,10 +32,11 @@ func RunEmbedded(ctx context.Context, b *bus.Bus, server Embedded, site, node st
 	for _, u := range own {
 		builtIn = append(builtIn, api.AccessKey{Name: u.Name, Role: u.Name, Key: u.Key, BuiltIn: true})
 	}
-	stop, err := rpc.Serve(ctx, b.Conn(), log, api.AccessAdmitted.Handle(func(_ context.Context, q api.AdmittedRequest) (api.Admitted, error) {
+	answer := func(_ context.Context, q api.AdmittedRequest) (api.Admitted, error) {
 		admitted := slices.ContainsFunc(*r.users.Load(), func(u grants.User) bool { return u.Key == q.Key })
 		return api.Admitted{Node: node, Admitted: admitted, BuiltIn: builtIn}, nil
-	}))
+	}
+	stop, err := rpc.Serve(ctx, b.Conn(), log, api.AccessAdmitted.Handle(answer))
 	if err != nil {
 		return fmt.Errorf("answer requests about keys: %w", err)
 	}

@@ -83,14 +83,18 @@ func (s *syncer) evolve(_ uint64, fact events.Fact) error {
 // a partial state would disconnect users that later facts admit.
 func (s *syncer) run(ctx context.Context, caughtUp *sync.WaitGroup) error {
 	read := make(chan struct{})
-	go func() { caughtUp.Wait(); close(read) }() // ends with the process if a stream is never read
+	go func() { // ends with the process if a stream is never read
+		caughtUp.Wait()
+		close(read)
+	}()
 	if !wait.Receive(ctx, read) {
 		return nil
 	}
 	for {
 		began := time.Now()
 		delay := s.update()
-		wait.Sleep(ctx, min(max(cooldownMin, cooldownFactor*time.Since(began)), cooldownMax))
+		cooldown := max(cooldownMin, cooldownFactor*time.Since(began))
+		wait.Sleep(ctx, min(cooldown, cooldownMax))
 		timer := time.NewTimer(delay)
 		select {
 		case <-s.changed:
