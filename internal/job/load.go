@@ -60,7 +60,8 @@ func (l *Load) GuestsWrite(now time.Time) bool {
 func (l *Load) SharedPause(r Rule, step time.Duration, now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	pause := min(max(l.resumes.Sub(now), 0)+r.pause(step), r.PauseMax)
+	earlierPauses := max(l.resumes.Sub(now), 0) // what is left of them
+	pause := min(earlierPauses+r.pause(step), r.PauseMax)
 	l.resumes = now.Add(pause)
 	return pause
 }

@@ -96,7 +96,8 @@ func (m *Meter) Progress() (done, left uint64) {
 func (m *Meter) Reset(done, left uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.done, m.total = done, done+left
+	m.done = done
+	m.total = done + left
 	m.backlog = 0
 	m.accountedAt = time.Time{}
 	m.pause = 0
@@ -133,13 +134,16 @@ func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 	m.backlog += float64(bytes)
 	m.pause = 0
 	m.mu.Unlock()
+
 	for ctx.Err() == nil {
 		limit, changed, err := m.limit()
 		if err != nil {
 			return err
 		}
-		if most := m.rule.BusyBandwidth; most > 0 && m.rule.busy() && (limit.Bandwidth == 0 || limit.Bandwidth > most) {
-			limit.Bandwidth = most
+		if most := m.rule.BusyBandwidth; most > 0 && m.rule.busy() {
+			if limit.Bandwidth == 0 || limit.Bandwidth > most {
+				limit.Bandwidth = most
+			}
 		}
 		delay := max(m.account(limit, bytes, time.Now()), time.Until(resumes))
 		if delay <= 0 {
@@ -167,6 +171,7 @@ func (m *Meter) account(limit Limit, step uint64, now time.Time) time.Duration {
 	if !m.accountedAt.IsZero() {
 		m.backlog -= rate * now.Sub(m.accountedAt).Seconds()
 	}
+	// A negative backlog is credit. The rule bounds it, but a rule with any credit lets the job keep up to one step.
 	if m.rule.Credit == 0 || m.backlog < -float64(step) {
 		m.backlog = max(m.backlog, -rate*m.rule.Credit.Seconds())
 	}

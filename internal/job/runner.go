@@ -90,7 +90,8 @@ func ClosedError(directory events.DirectoryName) error {
 	return fault.New(fault.NotReady, "the copy of %s here is not open, or its first sync has not ended", directory)
 }
 
-// Start starts a job at the bandwidth that it describes. A cancel ends the first context of do, and not the second.
+// Start runs do as a job, at the bandwidth that described has. The operator's cancel ends only the first context of do.
+// The second lasts as long as the opening.
 func (r *Runner) Start(described api.Job, rule Rule, do func(ctx, opening context.Context, run *Run) error) (*Run, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -109,7 +110,7 @@ func (r *Runner) Start(described api.Job, rule Rule, do func(ctx, opening contex
 		r.record(described)
 		err := do(ctx, opening, run)
 		switch {
-		case err == nil || ctx.Err() == nil:
+		case err == nil || ctx.Err() == nil: // the job has ended by itself
 		case errors.Is(context.Cause(ctx), ErrCancelled):
 			err = ErrCancelled
 		default:
@@ -120,6 +121,7 @@ func (r *Runner) Start(described api.Job, rule Rule, do func(ctx, opening contex
 	return run, nil
 }
 
+// end concludes a job whose work has returned err, and records that before it wakes the job's waiters.
 func (r *Runner) end(run *Run, err error) {
 	r.mu.Lock()
 	run.job = conclude(run.describe(), err, time.Now())
@@ -131,8 +133,8 @@ func (r *Runner) end(run *Run, err error) {
 	close(run.ended)
 }
 
-// dropSurplus drops the job that has ended first, if more than [endedMax] have ended. The one that has begun first may
-// have just ended, and a command may be waiting for it.
+// dropSurplus drops the job that has ended first, if more than [endedMax] have ended. It does not go by the start, because
+// the job that has begun first may have just ended, and a command may be waiting for it.
 func dropSurplus(jobs []*Run) []*Run {
 	ended := slices.DeleteFunc(slices.Clone(jobs), func(j *Run) bool { return j.job.Ending == "" })
 	if len(ended) <= endedMax {
@@ -154,7 +156,9 @@ func conclude(j api.Job, err error, now time.Time) api.Job {
 	case errors.Is(err, ErrCancelled):
 		j.Ending = events.JobCancelled
 	default:
-		j.Ending, j.Error, j.Code = events.JobFailed, err.Error(), fault.CodeOf(err)
+		j.Ending = events.JobFailed
+		j.Error = err.Error()
+		j.Code = fault.CodeOf(err)
 	}
 	return j
 }
@@ -218,7 +222,7 @@ func (r *Run) Describe() api.Job {
 	return r.describe()
 }
 
-// describe needs the runner's lock.
+// describe is [Run.Describe] for a caller that holds the runner's lock.
 func (r *Run) describe() api.Job {
 	j := r.job
 	if j.Ending == "" {

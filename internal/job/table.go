@@ -64,7 +64,7 @@ func (t Table) rows(ctx context.Context, image string) (all []row, _ error) {
 			return nil, err
 		}
 		for _, j := range jobs {
-			all = append(all, row{j, source, changed})
+			all = append(all, row{Job: j, source: source, changed: changed})
 		}
 	}
 	if len(all) == 0 {
@@ -89,6 +89,7 @@ func (t Table) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 	return found.Job, err
 }
 
+// find is [Table.Find] with the job's source. An empty request refers to the jobs of the whole directory.
 func (t Table) find(ctx context.Context, r api.JobRequest) (row, error) {
 	image := r.Image
 	if r.ID != "" {
@@ -98,7 +99,11 @@ func (t Table) find(ctx context.Context, r api.JobRequest) (row, error) {
 	if err != nil {
 		return row{}, err
 	}
-	all = slices.DeleteFunc(all, func(j row) bool { return (r.ID != "" && j.ID != r.ID) || (r == api.JobRequest{} && j.Image != "") })
+	all = slices.DeleteFunc(all, func(j row) bool {
+		otherID := r.ID != "" && j.ID != r.ID
+		unwantedImage := r == api.JobRequest{} && j.Image != ""
+		return otherID || unwantedImage
+	})
 	if len(all) == 0 {
 		name := t.Name.String()
 		if r.Image != "" {
@@ -125,12 +130,17 @@ func preferredJob(all []row) row {
 
 // Wait blocks until a job is concluded or needs a command to continue.
 func (t Table) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Progress)) (api.Job, error) {
-	for reported := (time.Time{}); ; {
+	var reported time.Time
+	for {
 		j, err := t.find(ctx, r)
-		if err != nil || j.State == events.JobIsConcluded || j.State.Takes(events.JobPivot) || j.State.Takes(events.JobResume) {
+		if err != nil {
 			return j.Job, err
 		}
-		r.ID = j.ID
+		needsCommand := j.State.Takes(events.JobPivot) || j.State.Takes(events.JobResume)
+		if j.State == events.JobIsConcluded || needsCommand {
+			return j.Job, nil
+		}
+		r.ID = j.ID // so that a newer job does not take its place
 		if time.Since(reported) >= progressInterval {
 			reported = time.Now()
 			onProgress(rpc.Progress{Bytes: j.Cur, BytesTotal: j.End})
@@ -149,7 +159,10 @@ func (t Table) control(ctx context.Context, r api.JobVerbRequest) (api.Job, erro
 		return api.Job{}, fault.New(fault.Usage, "unknown job verb %.40q", r.Verb)
 	}
 	j, err := t.find(ctx, r.JobRequest)
-	if err = cmp.Or(err, j.CheckVerb(r.Verb)); err != nil {
+	if err != nil {
+		return api.Job{}, err
+	}
+	if err := j.CheckVerb(r.Verb); err != nil {
 		return api.Job{}, err
 	}
 	return j.source.Control(ctx, j.Job, r)

@@ -39,7 +39,10 @@ func (c drillCollector) Collect(out chan<- prometheus.Metric) {
 	for _, p := range c.last() {
 		values := map[*prometheus.Desc]float64{c.clones: float64(len(p.Clones)), c.lastPassed: p.LastPassed.Sub(0).Seconds()}
 		if r := p.Last; r != nil {
-			values[c.passed], values[c.ended], values[c.took], values[c.dataAge] = 0, p.Ended.Sub(0).Seconds(), r.Seconds, r.DataAgeSeconds
+			values[c.ended] = p.Ended.Sub(0).Seconds()
+			values[c.took] = r.Seconds
+			values[c.dataAge] = r.DataAgeSeconds
+			values[c.passed] = 0
 			if r.Passed {
 				values[c.passed] = 1
 			}

@@ -38,14 +38,16 @@ func (c collector) Describe(out chan<- *prometheus.Desc) {
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
 		// A subject that is not UTF-8 cannot be a label. It is still counted.
-		if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, append([]string{c.site}, labels...)...); err == nil {
+		all := append([]string{c.site}, labels...)
+		if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, all...); err == nil {
 			out <- m
 		}
 	}
 	holding, succeeded := c.last()
 	counts := map[condition.Name]int{}
 	for _, f := range holding {
-		if counts[f.Condition]++; counts[f.Condition] <= subjectsMax {
+		counts[f.Condition]++
+		if counts[f.Condition] <= subjectsMax {
 			pool, _, _ := strings.Cut(f.Directory, "/")
 			gauge(c.each, 1, string(f.Condition), string(f.Severity), f.What, pool, f.Directory)
 		}

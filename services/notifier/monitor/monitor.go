@@ -90,13 +90,19 @@ func (m *Monitor) lastDrills() []api.PlanDrills {
 func (m *Monitor) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	running.Go(func() {
-		for err := m.publish(ctx); ctx.Err() == nil; err = m.publish(ctx) {
+		for {
+			err := m.publish(ctx)
+			if ctx.Err() != nil {
+				return
+			}
 			m.deps.Log.Warn("the publisher of conditions restarts", "error", err)
 			wait.Sleep(ctx, restartDelay)
 		}
 	})
+
 	interval := m.deps.Timeouts.Interval
-	for pause := interval; wait.Sleep(ctx, pause); { // the first pause lets the other services start
+	pause := interval // the first pause lets the other services start
+	for wait.Sleep(ctx, pause) {
 		began := time.Now()
 		m.assess(ctx)
 		pause = min(max(interval, costFactor*time.Since(began)), intervalsMax*interval)
@@ -139,13 +145,17 @@ func (m *Monitor) publish(ctx context.Context) error {
 		return fold.Follow(ctx, bus.Source{Stream: events.StreamLifecycle, From: last + 1, Evolve: m.evolve})
 	})
 	g.Go(func() error {
-		err := fold.CatchUp(ctx, events.StreamLifecycle)
-		for err == nil {
-			if err = wait.For(ctx, m.assessed); err == nil {
-				err = fold.Reconcile(ctx, events.StreamLifecycle, m.next)
+		if err := fold.CatchUp(ctx, events.StreamLifecycle); err != nil {
+			return err
+		}
+		for {
+			if err := wait.For(ctx, m.assessed); err != nil {
+				return err
+			}
+			if err := fold.Reconcile(ctx, events.StreamLifecycle, m.next); err != nil {
+				return err
 			}
 		}
-		return err
 	})
 	return fmt.Errorf("publish conditions: %w", g.Wait())
 }
@@ -160,7 +170,8 @@ func (m *Monitor) load(ctx context.Context) (last uint64, err error) {
 	subjects := func(what events.Lifecycle) string {
 		return strings.TrimSuffix(events.LifecyclesSubject, ">") + "*." + string(what) + ".*"
 	}
-	messages, err := m.deps.Bus.Matching(ctx, events.StreamLifecycle, state.Last, subjects(events.ConditionBegan), subjects(events.ConditionEnded))
+	messages, err := m.deps.Bus.Matching(ctx, events.StreamLifecycle, state.Last,
+		subjects(events.ConditionBegan), subjects(events.ConditionEnded))
 	if err != nil {
 		return 0, err
 	}

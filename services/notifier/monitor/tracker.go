@@ -48,8 +48,10 @@ type openProblem struct {
 	absent time.Time
 }
 
+// warning rebuilds the problem's warning from the event with which it began.
 func (o openProblem) warning() overview.Warning {
-	note, directory := o.began.Condition, ""
+	note := o.began.Condition
+	directory := ""
 	if o.began.Pool != "" {
 		directory = events.DirectoryName{Pool: o.began.Pool, Path: o.began.Path}.String()
 	}
@@ -77,7 +79,7 @@ func (t *tracker) observe(at time.Time, warnings []overview.Warning, covers func
 	for _, w := range warnings {
 		p := problemOf(w)
 		if _, twice := found[p]; !twice {
-			found[p] = finding{w, cmp.Or(t.found[p].since, at)}
+			found[p] = finding{Warning: w, since: cmp.Or(t.found[p].since, at)}
 		}
 	}
 	t.assessed = at
@@ -99,13 +101,13 @@ func (t *tracker) evolve(event events.LifecycleNoted) {
 	}
 	p := problem{condition.Name(event.Condition.Name), event.Condition.Subject}
 	switch {
-	case p.condition.Row().Alert == "":
+	case p.condition.Row().Alert == "": // this release does not know the condition
 	case event.What == events.ConditionBegan:
 		t.open[p] = openProblem{began: event}
 	case event.What == events.ConditionEnded:
 		delete(t.open, p)
 		if f, holds := t.found[p]; holds { // this monitor's assessment may be the older one, so it must settle again
-			t.found[p] = finding{f.Warning, t.assessed}
+			t.found[p] = finding{Warning: f.Warning, since: t.assessed}
 		}
 	}
 }
@@ -125,17 +127,21 @@ func (t *tracker) next() *events.LifecycleNoted {
 		}
 		opened[p.condition]++
 	}
+
 	var due []problem
 	delays := t.beginDelays()
 	for p, f := range t.found {
-		if _, isOpen := t.open[p]; !isOpen && opened[p.condition] < subjectsMax && t.assessed.Sub(f.since) >= delays[p.condition] {
+		_, isOpen := t.open[p]
+		settled := t.assessed.Sub(f.since) >= delays[p.condition]
+		if !isOpen && settled && opened[p.condition] < subjectsMax {
 			due = append(due, p)
 		}
 	}
 	if len(due) == 0 {
 		return nil
 	}
-	return t.beginning(t.found[slices.MinFunc(due, compareProblems)].Warning)
+	first := slices.MinFunc(due, compareProblems)
+	return t.beginning(t.found[first].Warning)
 }
 
 // beginDelays returns how long each condition must last before it begins: one Timeouts.Settle for each minute that its
@@ -143,11 +149,14 @@ func (t *tracker) next() *events.LifecycleNoted {
 func (t *tracker) beginDelays() map[condition.Name]time.Duration {
 	delays := map[condition.Name]time.Duration{}
 	for _, c := range condition.All() {
-		delays[c.Name] = t.settle * min(max(c.For/time.Minute, 1), settlesMax)
+		settles := min(max(c.For/time.Minute, 1), settlesMax)
+		delays[c.Name] = t.settle * settles
 	}
 	return delays
 }
 
+// endDelay returns how long a problem must be absent before it ends. That is much longer if another live node began it,
+// because the monitors of two nodes may disagree.
 func (t *tracker) endDelay(o openProblem) time.Duration {
 	if by := o.began.Node; by != t.node && slices.ContainsFunc(t.alive, func(i api.Instance) bool { return i.Node == by }) {
 		return t.settle * foreignSettles
@@ -155,6 +164,7 @@ func (t *tracker) endDelay(o openProblem) time.Duration {
 	return t.settle
 }
 
+// beginning returns the event with which a warning's problem begins.
 func (t *tracker) beginning(w overview.Warning) *events.LifecycleNoted {
 	note := &events.ConditionNote{
 		Name: string(w.Condition), Subject: w.What, Severity: string(w.Severity),
@@ -185,7 +195,7 @@ func (t *tracker) holding() []finding {
 	all := slices.Collect(maps.Values(t.found))
 	for p, o := range t.open {
 		if _, found := t.found[p]; !found && o.absent.IsZero() {
-			all = append(all, finding{o.warning(), o.began.At.Time()})
+			all = append(all, finding{Warning: o.warning(), since: o.began.At.Time()})
 		}
 	}
 	slices.SortFunc(all, func(a, b finding) int {

@@ -68,7 +68,7 @@ func ParseEndpoint(raw string, allowPrivate bool) (Endpoint, error) {
 		return Endpoint{}, &BlockedError{addr}
 	}
 	sum := sha256.Sum256([]byte(raw))
-	return Endpoint{raw, hex.EncodeToString(sum[:])[:nameDigits], u.Host}, nil
+	return Endpoint{url: raw, Name: hex.EncodeToString(sum[:])[:nameDigits], Host: u.Host}, nil
 }
 
 func isPort(text string) bool {
@@ -104,8 +104,10 @@ func ParseSecrets(text []byte) ([]Secret, error) {
 		}
 		encoded, ok := strings.CutPrefix(string(line), secretPrefix)
 		key, err := base64.StdEncoding.DecodeString(encoded)
-		if !ok || err != nil || len(key) < secretBytesMin || len(key) > secretBytesMax {
-			return nil, fmt.Errorf("a line of it is no secret: %s and the base64 of %d to %d random bytes", secretPrefix, secretBytesMin, secretBytesMax)
+		rightLength := len(key) >= secretBytesMin && len(key) <= secretBytesMax
+		if !ok || err != nil || !rightLength {
+			return nil, fmt.Errorf("a line of it is no secret: %s and the base64 of %d to %d random bytes",
+				secretPrefix, secretBytesMin, secretBytesMax)
 		}
 		all = append(all, Secret{key})
 	}

@@ -79,12 +79,12 @@ type Attempts struct {
 // after the event: wall is its current reading, and steady what it would read without the step. ageOf uses the one that
 // gives a non-negative age, or the shorter age if both do.
 func ageOf(stored, wall, steady time.Time) time.Duration {
-	a := wall.Sub(stored)
-	b := steady.Sub(stored)
-	if a < 0 || (b >= 0 && b < a) {
-		return b
+	byWall := wall.Sub(stored)
+	bySteady := steady.Sub(stored)
+	if byWall < 0 || (bySteady >= 0 && bySteady < byWall) {
+		return bySteady
 	}
-	return a
+	return byWall
 }
 
 // retryPeriod returns for how long delivery of an event has been attempted, not counting clock steps or time without a
@@ -103,7 +103,8 @@ func (p Policy) retryPeriod(t Attempts) time.Duration {
 
 // delay returns the longest delay after the n-th attempt.
 func (p Policy) delay(n uint64) time.Duration {
-	return wait.Delay(p.First, p.Last, int(min(max(n, 1)-1, math.MaxInt32)))
+	doublings := max(n, 1) - 1
+	return wait.Delay(p.First, p.Last, int(min(doublings, math.MaxInt32)))
 }
 
 // Decide returns the action after an attempt, and the delay before the next one. jitter, from 0 to 1, scales the delay
@@ -111,10 +112,11 @@ func (p Policy) delay(n uint64) time.Duration {
 // give-up time, so that the last attempt happens then.
 func (p Policy) Decide(o Outcome, t Attempts, jitter float64) (Step, time.Duration) {
 	age := p.retryPeriod(t)
+	refusedTooOften := o.Refused() && t.Refusals >= p.Refusals
 	switch {
 	case o.Accepted():
 		return Deliver, 0
-	case o.Status == http.StatusGone, o.Refused() && t.Refusals >= p.Refusals, age >= p.GiveUp:
+	case o.Status == http.StatusGone, refusedTooOften, age >= p.GiveUp:
 		return Abandon, 0
 	}
 	delay := p.delay(t.Tries)

@@ -44,13 +44,14 @@ func newLetters() *letters {
 
 // follow folds the stream until ctx ends.
 func (l *letters) follow(ctx context.Context, b *bus.Bus, log *slog.Logger, m *metrics) {
-	var once sync.Once
+	caughtUp := sync.OnceFunc(func() { close(l.known) })
+	evolve := func(seq uint64, fact events.Fact) error {
+		deadCount := l.evolve(seq, fact)
+		m.dead.Set(float64(deadCount))
+		return nil
+	}
 	for {
-		err := b.Watch(ctx, events.StreamDeliveries, events.LettersSubject("*"), func() { once.Do(func() { close(l.known) }) },
-			func(seq uint64, fact events.Fact) error {
-				m.dead.Set(float64(l.evolve(seq, fact)))
-				return nil
-			})
+		err := b.Watch(ctx, events.StreamDeliveries, events.LettersSubject("*"), caughtUp, evolve)
 		if ctx.Err() != nil {
 			return
 		}
@@ -131,10 +132,12 @@ func apiDeadLetter(d deadLetter) api.DeadLetter {
 func (s *Service) retry(ctx context.Context, r api.Letters) ([]api.DeadLetter, error) {
 	return s.resolveLetters(ctx, r, func(d deadLetter) (events.Fact, error) {
 		if !s.configured(d.Webhook) {
-			if r.Webhook == "" {
+			if r.Webhook == "" { // a request for all webhooks skips this one
 				return nil, nil
 			}
-			return nil, fault.New(fault.NotReady, "webhook %s at %s is not configured any more: start the notifier with its URL, or `tidemark webhook dead discard` it", d.Webhook, d.Host)
+			return nil, fault.New(fault.NotReady,
+				"webhook %s at %s is not configured any more: start the notifier with its URL, or `tidemark webhook dead discard` it",
+				d.Webhook, d.Host)
 		}
 		return &events.LetterResent{
 			Webhook: d.Webhook, Host: d.Host, Sequence: d.Sequence, Turn: d.Turn, At: events.InstantOf(time.Now()),
@@ -151,13 +154,17 @@ func (s *Service) discard(ctx context.Context, r api.Letters) ([]api.DeadLetter,
 
 // resolveLetters calls factFor on each selected dead letter, and publishes the fact unless it is nil. It returns the
 // letters whose fact was stored.
-func (s *Service) resolveLetters(ctx context.Context, r api.Letters, factFor func(deadLetter) (events.Fact, error)) ([]api.DeadLetter, error) {
+func (s *Service) resolveLetters(
+	ctx context.Context, r api.Letters, factFor func(deadLetter) (events.Fact, error),
+) ([]api.DeadLetter, error) {
 	if err := s.letters.await(ctx); err != nil {
 		return nil, err
 	}
 	settled := []api.DeadLetter{}
 	for _, d := range s.letters.list() {
-		if (r.Webhook != "" && r.Webhook != d.Webhook) || (r.Sequence != 0 && r.Sequence != d.Sequence) {
+		otherWebhook := r.Webhook != "" && r.Webhook != d.Webhook
+		otherEvent := r.Sequence != 0 && r.Sequence != d.Sequence
+		if otherWebhook || otherEvent {
 			continue
 		}
 		fact, err := factFor(d)
@@ -169,7 +176,7 @@ func (s *Service) resolveLetters(ctx context.Context, r api.Letters, factFor fun
 		}
 		_, err = s.bus.PublishOver(ctx, events.StreamDeliveries, d.recordSequence, fact)
 		switch {
-		case errors.Is(err, bus.ErrOvertaken):
+		case errors.Is(err, bus.ErrOvertaken): // another request has resolved the letter
 		case err != nil:
 			return settled, err
 		default:

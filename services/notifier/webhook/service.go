@@ -118,7 +118,7 @@ func (s *Service) measureBacklog(ctx context.Context) {
 // webhooks describes the webhooks that are configured here.
 func (s *Service) webhooks(ctx context.Context) []api.Webhook {
 	var all []api.Webhook
-	at := map[string]int{}
+	at := map[string]int{} // the index in all of each webhook, which has two workers
 	for _, w := range s.workers {
 		i, known := at[w.endpoint.Name]
 		if !known {

@@ -146,10 +146,12 @@ func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o
 	} else {
 		w.refusals = 0
 	}
+
 	now := time.Now()
 	running := now.Sub(w.began) // by the monotonic clock
 	age := ageOf(d.Stored, now, w.began.Add(running))
-	step, delay := w.policy.Decide(o, Attempts{d.Tries, w.refusals, age, running}, rand.Float64())
+	attempts := Attempts{Tries: d.Tries, Refusals: w.refusals, Age: age, Running: running}
+	step, delay := w.policy.Decide(o, attempts, rand.Float64())
 	w.recordOutcome(o, step)
 	switch step {
 	case Deliver:
@@ -161,7 +163,8 @@ func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o
 		return d.Done(ctx)
 	case Retry:
 	}
-	w.log.Debug("webhook delivery will be retried", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
+	w.log.Debug("webhook delivery will be retried",
+		"webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
 	w.whileAssigned(ctx, d, func() { wait.Sleep(ctx, delay) })
 	return d.Again(0)
 }
@@ -204,6 +207,7 @@ func (w *worker) abandon(ctx context.Context, tries uint64, l letter, o Outcome)
 	return nil
 }
 
+// shorten cuts s to at most errorBytesMax bytes of valid UTF-8.
 func shorten(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), errorBytesMax)], "")
 }
