@@ -20,8 +20,15 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
+// label returns the label that the guest gets at this host.
 func (s *starter) label() Label {
-	return Label{Directory: s.dir.name.String(), Gateway: s.host.gateway(s.local.label()), UUID: s.result.UUID, Drill: s.options.Drill, Backup: s.options.Backup}
+	return Label{
+		Directory: s.dir.name.String(),
+		Gateway:   s.host.gateway(s.local.label()),
+		UUID:      s.result.UUID,
+		Drill:     s.options.Drill,
+		Backup:    s.options.Backup,
+	}
 }
 
 // build returns the guest's definition for this host, and changes nothing.
@@ -42,13 +49,18 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if err := s.checkStateIsStored(stored); err != nil && !s.lenient {
 		return "", err
 	}
+
 	version, err := s.host.Conn.Version(ctx)
 	if err != nil {
 		return "", err
 	}
 	o := definition.Options{
-		Name: s.result.Name, UUID: s.result.UUID, Metadata: s.label().XML() + s.options.Metadata, Variables: s.stored.Firmware.NVRAM,
-		Disks: s.sources(s.stored.Disks, s.stored.Definition, s.label(), version), Libvirt: uint64(version),
+		Name:      s.result.Name,
+		UUID:      s.result.UUID,
+		Metadata:  s.label().XML() + s.options.Metadata,
+		Variables: s.stored.Firmware.NVRAM,
+		Disks:     s.sources(s.stored.Disks, s.stored.Definition, s.label(), version),
+		Libvirt:   uint64(version),
 	}
 	if o.Capabilities, err = s.capabilities(ctx, stored); err != nil {
 		return "", err
@@ -59,6 +71,7 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if o.Networks, err = s.networks(ctx, stored); err != nil {
 		return "", err
 	}
+
 	built, err := s.buildStored(stored, &o)
 	if err != nil {
 		return "", err
@@ -66,15 +79,20 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	if s.isCopy && !s.options.KeepMACs {
 		built.XML = withOwnMACs(built, stored.Interfaces)
 	}
-	if s.result.Omitted = built.Omitted; s.local.handle != nil {
-		o.Metadata, o.Disks = s.local.label().XML(), s.sources(s.local.disks(s.local.label()), s.local.text, s.local.label(), version)
+	s.result.Omitted = built.Omitted
+
+	if s.local.handle != nil { // the host has an earlier definition, which o now describes
+		earlier := s.local.label()
+		o.Metadata = earlier.XML()
+		o.Disks = s.sources(s.local.disks(earlier), s.local.text, earlier, version)
 		o.Libvirt = stored.Libvirt(o.Libvirt) // the operator has not removed what the other host's libvirt could not hold
 		built.XML, err = s.keepLocalParts(ctx, built.XML, o)
 	}
 	return withPolicy(built.XML, s.permits.policy(s.label())), err
 }
 
-// buildStored takes the UEFI variables out of o if a draft cannot be built with them.
+// buildStored builds the stored definition. If a draft cannot be built with the UEFI variables, it takes them out of o
+// and tries again.
 func (s *starter) buildStored(stored *definition.Definition, o *definition.Options) (definition.Domain, error) {
 	built, err := stored.Build(*o)
 	if err == nil || !s.lenient || len(o.Variables) == 0 {
@@ -96,6 +114,7 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	if err != nil {
 		return "", err
 	}
+
 	o.Networks = map[string]definition.Network{}
 	for _, card := range local.Interfaces {
 		o.Networks[card.Network.Name] = card.Network
@@ -107,6 +126,7 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	if err != nil {
 		return "", err
 	}
+
 	merged, replaced, err := merge(withPolicy(text, ""), base.XML, built)
 	if len(replaced) > 0 && len(base.Omitted) > 0 {
 		s.warn("these parts of this host's earlier definition are replaced as a whole: %s", strings.Join(replaced, ", "))
@@ -115,8 +135,11 @@ func (s *starter) keepLocalParts(ctx context.Context, built string, o definition
 	return merged, err
 }
 
-// loaders measures the host's UEFI firmware, and that of its earlier definition, if stored variables must fit one.
-func (s *starter) loaders(ctx context.Context, stored *definition.Definition, host *libvirtxml.DomainCaps) (sizes map[string]uint64, _ error) {
+// loaders returns the sizes of the host's UEFI firmware files, and of the one that its earlier definition names. It
+// returns none if the guest has no stored variables that a firmware must fit.
+func (s *starter) loaders(
+	ctx context.Context, stored *definition.Definition, host *libvirtxml.DomainCaps,
+) (sizes map[string]uint64, _ error) {
 	if !stored.UEFI || len(s.stored.Firmware.NVRAM) == 0 {
 		return sizes, nil
 	}
@@ -153,24 +176,29 @@ func (s *starter) checkFirmwareIsFree(ctx context.Context, stored *definition.De
 	domains, err := s.host.domains(ctx)
 	for _, d := range domains {
 		if d.UUID != s.result.UUID && strings.Contains(d.nvramFile(), "/"+s.result.Name+"_VARS.") {
-			return fault.New(fault.Exists, "the domain %s uses the file %s: choose another name for the guest with --name", d.Name, d.nvramFile())
+			return fault.New(fault.Exists, "the domain %s uses the file %s: choose another name for the guest with --name",
+				d.Name, d.nvramFile())
 		}
 	}
 	return err
 }
 
-// sources attaches disks in the way that a definition did. A drill is too short to need mapped devices.
+// sources returns how each disk with an image is attached, by target: as a mapped device if the definition in like had
+// such devices, and else over NBD. A drill is too short to need mapped devices.
 func (s *starter) sources(disks []record.Disk, like string, l Label, version hypervisor.Version) map[string]definition.Source {
 	sources := map[string]definition.Source{}
 	was, err := parseDomain(like)
-	mapped := err == nil && len(was.devices()) > 0 && !l.Drill && l.Backup == ""
+	hadDevices := err == nil && len(was.devices()) > 0
+	mapped := hadDevices && !l.Drill && l.Backup == ""
 	for _, disk := range disks {
 		switch {
 		case disk.Image == "":
 		case mapped:
 			sources[disk.Target] = definition.Source{Device: device.LinksDefault + "/" + s.dir.name.Join(disk.Image)}
 		default:
-			sources[disk.Target] = definition.Source{Export: l.export(s.dir.name, disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD()}
+			sources[disk.Target] = definition.Source{
+				Export: l.export(s.dir.name, disk.Image), Socket: l.Gateway, Reconnect: version.ReconnectsNBD(),
+			}
 		}
 	}
 	return sources
@@ -187,6 +215,7 @@ func (s *starter) capabilities(ctx context.Context, d *definition.Definition) (*
 	return caps, nil
 }
 
+// networks chooses a virtual network or a bridge of the host for each network that the definition names.
 func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[string]definition.Network, error) {
 	virtual, err := s.host.Conn.Networks(ctx)
 	if err != nil {
@@ -194,20 +223,23 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 	}
 	devices, err := s.host.Conn.Interfaces(ctx)
 	listed := err == nil // not every libvirt has that driver; a missing bridge then fails the start
+
 	chosen := map[string]definition.Network{}
 	for _, card := range d.Interfaces {
 		from := card.Network
 		to, mapped := s.options.Networks[from.Name]
 		to.Name = cmp.Or(to.Name, from.Name)
 		network, isVirtual := lists.Find(virtual, func(n hypervisor.Network) bool { return n.Name == to.Name })
+		wantsBridge := mapped || from.Kind == definition.Bridge
+		mayHaveDevice := !listed || slices.Contains(devices, to.Name)
 		switch {
-		case to.Kind != "":
+		case to.Kind != "": // the options have chosen the kind
 		case isVirtual && !network.Active && !s.lenient:
 			return nil, fault.New(fault.NotReady, "the network %q of the host %s is not started: run `%s` there",
 				to.Name, s.result.Host, hints.Words("virsh", "net-start", to.Name))
 		case isVirtual:
 			to.Kind = definition.Virtual
-		case (mapped || from.Kind == definition.Bridge) && (!listed || slices.Contains(devices, to.Name)):
+		case wantsBridge && mayHaveDevice:
 			to.Kind = definition.Bridge
 		case s.lenient && from.Kind == definition.Bridge:
 			to.Kind = definition.Bridge
@@ -222,13 +254,15 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 	return chosen, nil
 }
 
-// withOwnMACs derives the addresses from the UUID, so that a repeated start chooses the same.
+// withOwnMACs returns the XML of a copy with new MAC addresses. It derives them from the copy's UUID, so that a repeated
+// start chooses the same ones.
 func withOwnMACs(built definition.Domain, cards []definition.Interface) string {
 	var pairs []string
 	for _, card := range cards {
 		if card.MAC != "" {
 			sum := sha256.Sum256([]byte(built.UUID + card.MAC))
-			pairs = append(pairs, "address='"+card.MAC+"'", "address='"+net.HardwareAddr{0x52, 0x54, 0, sum[0], sum[1], sum[2]}.String()+"'")
+			own := net.HardwareAddr{0x52, 0x54, 0, sum[0], sum[1], sum[2]}
+			pairs = append(pairs, "address='"+card.MAC+"'", "address='"+own.String()+"'")
 		}
 	}
 	return strings.NewReplacer(pairs...).Replace(built.XML)

@@ -25,13 +25,15 @@ func (s *starter) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !s.atHome() || !s.active() { // or else a start leaves it alone
+	leftAlone := s.atHome() && s.active() // a start does not define such a guest again
+	if !leftAlone {
 		if err := s.validate(ctx, text); errors.Is(err, hypervisor.ErrUnreachable) {
 			return err
 		} else if err != nil {
 			return s.withWayPast(err)
 		}
 	}
+
 	hooks, err := s.host.Conn.Files().List(ctx, path.Dir(HookFile))
 	if vfs.IgnoreMissing(err) != nil || slices.Contains(hooks, path.Base(HookFile)) {
 		return err
@@ -41,11 +43,13 @@ func (s *starter) check(ctx context.Context) error {
 
 // validate finds what would keep the host from starting a definition.
 func (s *starter) validate(ctx context.Context, text string) error {
-	if d, err := definition.Parse(text); err == nil { // libvirt validates what only an operator may write
+	// Only an operator's XML can fail to parse here, and libvirt validates that XML below.
+	if d, err := definition.Parse(text); err == nil {
 		if err := s.host.checkCPU(ctx, d); err != nil {
 			return fault.New(fault.NotReady, "the host %s %w: %w", s.result.Host, errLacksCPU, err)
 		}
 	}
+
 	n, err := s.needsOf(text)
 	if err != nil {
 		return err
@@ -57,6 +61,7 @@ func (s *starter) validate(ctx context.Context, text string) error {
 	if missing := has.missing(n); len(missing) > 0 {
 		return fault.New(fault.NotFound, "the host %s lacks %s", s.result.Host, strings.Join(missing, ", and "))
 	}
+
 	if err := s.host.Conn.Validate(ctx, text); err != nil {
 		return fault.New(fault.NotReady, "libvirt at the host %s refuses its definition: %w", s.result.Host, err)
 	}
@@ -72,6 +77,7 @@ func (n needs) hasFilters() bool {
 	return slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" })
 }
 
+// needsOf returns what a definition needs of the host, without the parts that the hook or a drill will provide.
 func (s *starter) needsOf(text string) (n needs, err error) {
 	err = xml.Unmarshal([]byte(text), &n)
 	if len(s.stored.Firmware.NVRAM) > 0 { // the hook writes the file, so libvirt copies no template
@@ -114,8 +120,8 @@ func (s *starter) supplies(ctx context.Context, withFilters bool) (supplies, err
 	})
 }
 
-// supplies reads the network filters only on demand, because a host need not run their daemon. It calls unknown for each
-// file that it cannot look for.
+// supplies returns what the host has for guests. It reads the network filters only on demand, because a host need not
+// run their daemon. The result's lacks calls unknown for each file that it cannot look for.
 func (h Host) supplies(ctx context.Context, withFilters bool, unknown func(file string, _ error)) (has supplies, err error) {
 	has.lacks = func(file string) bool {
 		lacks, err := h.Conn.Lacks(ctx, file)
@@ -134,9 +140,11 @@ func (h Host) supplies(ctx context.Context, withFilters bool, unknown func(file 
 	return has, err
 }
 
+// checkCPU fails if the host cannot provide the CPU model that a definition names.
 func (h Host) checkCPU(ctx context.Context, d *definition.Definition) error {
 	cpu := d.CPU
-	if cpu == nil || cpu.Model == nil || cpu.Model.Value == "" || cmp.Or(cpu.Mode, "custom") != "custom" {
+	namesModel := cpu != nil && cpu.Model != nil && cpu.Model.Value != ""
+	if !namesModel || cmp.Or(cpu.Mode, "custom") != "custom" {
 		return nil
 	}
 	platform := hypervisor.Platform{Type: d.Type, Arch: d.Arch, Machine: d.Machine}
@@ -147,7 +155,8 @@ func (h Host) checkCPU(ctx context.Context, d *definition.Definition) error {
 		}
 		return h.Conn.CompareCPU(ctx, platform, text)
 	}
-	// Such a guest starts without the features that the host lacks, if qemu knows the model.
+
+	// With check='none' the guest starts without the features that the host lacks, if qemu knows the model.
 	caps, err := h.Conn.DomainCapabilities(ctx, platform)
 	if err != nil || caps.CPU == nil {
 		return err
@@ -162,6 +171,7 @@ func (h Host) checkCPU(ctx context.Context, d *definition.Definition) error {
 	return fmt.Errorf("the model %q is unknown there", cpu.Model.Value)
 }
 
+// withoutHook decides about a host that lacks the hook. It refuses a guest with stored firmware state, and else warns.
 func (s *starter) withoutHook() error {
 	const remedy = "install it as " + HookFile + ", and restart libvirt's daemon"
 	if f := s.stored.Firmware; len(f.NVRAM)+len(f.TPM) > 0 {

@@ -101,7 +101,7 @@ func (s clockSetter) afterResume(ctx context.Context, clock *guestClock, g clock
 	ctx, cancel := context.WithCancel(ctx)
 	earlier := *clock
 	ended := make(chan struct{})
-	*clock = guestClock{cancel, ended}
+	*clock = guestClock{cancel: cancel, ended: ended}
 	go func() {
 		defer close(ended)
 		defer cancel()
@@ -115,6 +115,7 @@ func (s clockSetter) afterResume(ctx context.Context, clock *guestClock, g clock
 	}()
 }
 
+// set waits for [clockDelay] and a free turn, and then sets the clock, unless the host's settings forbid that.
 func (s clockSetter) set(ctx context.Context, g clocked) error {
 	if !wait.Sleep(ctx, clockDelay) {
 		return nil

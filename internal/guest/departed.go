@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// byUUID returns a domain without a handle if the host has none.
+// byUUID returns the host's domain with a UUID. If the host has none, the result has no handle, and there is no error.
 func (h Host) byUUID(ctx context.Context, uuid string) (d defined, _ error) {
 	handle, err := h.Conn.DomainByUUID(ctx, uuid)
 	if err == nil {
@@ -57,10 +57,11 @@ func syncDeparted(ctx context.Context, site Site, host Host, names []string, dom
 	}
 	guests, err := site.List(ctx)
 	if err != nil {
-		return []Synced{{Domain: "-", Directory: "-", Outcome: Failed, Error: "look for the guests that this host no longer has: " + err.Error()}}
+		text := "look for the guests that this host no longer has: " + err.Error()
+		return []Synced{{Domain: "-", Directory: "-", Outcome: Failed, Error: text}}
 	}
 	for _, g := range guests {
-		if held[g.UUID].Epoch == 0 {
+		if held[g.UUID].Epoch == 0 { // this host has no permit for it, or still has its label
 			continue
 		}
 		if err := noteDeparture(ctx, site, host, g.name); err != nil {
@@ -85,12 +86,18 @@ func noteDeparture(ctx context.Context, site Site, host Host, name events.Direct
 		return err
 	}
 	d, err := host.byUUID(ctx, r.UUID)
-	switch {
-	case err != nil, d.protected(), !p.holds(r.Permit), r.Incoming.Token != "", r.Phase == record.Protecting:
+	if err != nil {
 		return err
+	}
+
+	permittedHere := p.holds(r.Permit) && r.Incoming.Token == ""
+	switch {
+	case d.protected(), !permittedHere, r.Phase == record.Protecting: // the guest has not left at this host
+		return nil
 	case r.Phase == record.Released: // the release was interrupted at its last step
 		return host.forget(ctx, r.UUID)
 	}
+
 	replaceable, err := dir.checkPrimary(ctx)
 	if err == nil && !replaceable {
 		err = dir.noteGuest(ctx, r, d.departure())
@@ -105,7 +112,10 @@ func noteDeparture(ctx context.Context, site Site, host Host, name events.Direct
 // the record is this domain's own.
 func (s *starter) redefined(ctx context.Context, domains []defined) (defined, error) {
 	i := slices.IndexFunc(domains, func(d defined) bool { return d.UUID == s.result.UUID && !d.protected() })
-	if i < 0 || s.hasOwnDisks() || s.stored.Directory != s.dir.name.String() {
+	if i < 0 {
+		return defined{}, nil
+	}
+	if s.hasOwnDisks() || s.stored.Directory != s.dir.name.String() {
 		return defined{}, nil
 	}
 	d := domains[i]
@@ -135,6 +145,7 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 	if r.Directory != name.String() {
 		return fault.New(fault.NotFound, "%s is a copy of %s, and has no guest of its own", name, r.Directory)
 	}
+
 	d, err := host.byUUID(ctx, r.UUID)
 	if err != nil {
 		return err
@@ -143,30 +154,37 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 	if err != nil {
 		return err
 	}
-	if d.belongsTo(name) && slices.ContainsFunc(slices.Concat(d.disks(d.label()), live.disks(d.label())), hasImage) {
-		return fault.New(fault.Busy, "%s still uses %s: shut it down and run `%s`, or move it to files with `guest release`",
-			d.Name, name, hints.Words("virsh", "undefine", "--nvram", d.Name))
-	}
 	if d.belongsTo(name) {
+		disks := slices.Concat(d.disks(d.label()), live.disks(d.label()))
+		if slices.ContainsFunc(disks, hasImage) {
+			return fault.New(fault.Busy, "%s still uses %s: shut it down and run `%s`, or move it to files with `guest release`",
+				d.Name, name, hints.Words("virsh", "undefine", "--nvram", d.Name))
+		}
 		if err := CheckOverlays(ctx, d.handle); err != nil {
 			return err
 		}
 	}
-	if _, err = dir.checkPrimary(ctx); err == nil {
-		err = dir.locked(ctx, func(image record.Device) error { return dir.retire(ctx, image, host, force) })
-	} else if r.Phase == record.Released {
-		err = nil
-	}
-	if err == nil && d.belongsTo(name) {
-		err = host.removeLabel(ctx, d.handle)
-	}
-	if err != nil || (d.protected() && !d.belongsTo(name)) { // then the marker and the permits are those of another directory
+
+	if _, err := dir.checkPrimary(ctx); err == nil {
+		if err := dir.locked(ctx, func(image record.Device) error { return dir.retire(ctx, image, host, force) }); err != nil {
+			return err
+		}
+	} else if r.Phase != record.Released { // a record that is released already needs no primary
 		return err
+	}
+
+	if d.belongsTo(name) {
+		if err := host.removeLabel(ctx, d.handle); err != nil {
+			return err
+		}
+	} else if d.protected() { // the marker and the permits are those of another directory
+		return nil
 	}
 	return host.forget(ctx, r.UUID)
 }
 
-// removeLabel first takes Tidemark's error policy from the disks, which are all outside the directory.
+// removeLabel removes a domain's label. It first takes Tidemark's error policy from the disks, which are all outside the
+// directory by now.
 func (h Host) removeLabel(ctx context.Context, handle *hypervisor.Domain) error {
 	if err := h.applyPolicy(ctx, handle); err != nil {
 		return err
@@ -174,6 +192,7 @@ func (h Host) removeLabel(ctx context.Context, handle *hypervisor.Domain) error 
 	return handle.SetMetadata(ctx, Namespace, "", "")
 }
 
+// retire marks the record in image as released, and takes its permits away. The caller has locked the record.
 func (d directory) retire(ctx context.Context, image record.Device, host Host, force bool) error {
 	r, err := record.Read(ctx, image)
 	if err != nil {
@@ -189,13 +208,17 @@ func (d directory) retire(ctx context.Context, image record.Device, host Host, f
 		return err
 	case r.Phase == record.Released:
 		return d.noteGuest(ctx, r, "")
-	case force:
+	case force: // skips the two checks below
 	case len(u.current) > 0:
 		return fault.New(fault.Busy, "%s may still run, because %s has its disks open: shut it down, or add --force if you know that it is off", r.Name, u.current[0])
 	case r.Permit.Token != "" && !p.holds(r.Permit):
 		return fault.New(fault.Busy, "%s belongs to the host %s: run the command there, or add --force if that host no longer has it", r.Name, r.Permit.Host)
 	}
-	r.Phase, r.Permit, r.Incoming = record.Released, record.Permit{Epoch: max(r.Permit.Epoch, r.Incoming.Epoch) + 1, Host: r.Permit.Host}, record.Permit{}
+
+	epoch := max(r.Permit.Epoch, r.Incoming.Epoch) + 1
+	r.Phase = record.Released
+	r.Permit = record.Permit{Epoch: epoch, Host: r.Permit.Host} // without a token, no host may run the guest
+	r.Incoming = record.Permit{}
 	if err := record.Write(ctx, image, r); err != nil { // this commits it
 		return err
 	}

@@ -46,7 +46,8 @@ func (d diskDriver) restore(note string) diskDriver {
 	if d.Discard == "unmap" && own["discard"] == "" {
 		d.Discard = ""
 	}
-	d.CopyOnRead, d.DiscardNoUnref = cmp.Or(d.CopyOnRead, own["copy_on_read"]), cmp.Or(d.DiscardNoUnref, own["discard_no_unref"])
+	d.CopyOnRead = cmp.Or(d.CopyOnRead, own["copy_on_read"])
+	d.DiscardNoUnref = cmp.Or(d.DiscardNoUnref, own["discard_no_unref"])
 	if size, err := strconv.Atoi(own["metadata_cache"]); err == nil {
 		d.MetadataCache = &libvirtxml.DomainDiskMetadataCache{MaxSize: &libvirtxml.DomainDiskMetadataCacheSize{Unit: "bytes", Value: size}}
 	}
@@ -59,7 +60,8 @@ func OwnDriver(text, target string) (_ libvirtxml.DomainDiskDriver, known bool, 
 	d, err := parseDomain(withPolicy(text, ""))
 	k, _ := d.disk(target)
 	note, known := parseNotes(d.Metadata.Label.Settings)[target]
-	if k.Driver.Type = "qcow2"; known {
+	k.Driver.Type = "qcow2"
+	if known {
 		k.Driver = k.Driver.restore(note)
 	}
 	return libvirtxml.DomainDiskDriver(k.Driver), known, err

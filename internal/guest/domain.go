@@ -44,7 +44,9 @@ func (l Label) export(dir events.DirectoryName, image string) string {
 func (l Label) attributes() string {
 	text := fmt.Sprintf(`directory="%s" gateway="%s" uuid="%s" drill="%t"`,
 		html.EscapeString(l.Directory), html.EscapeString(l.Gateway), html.EscapeString(l.UUID), l.Drill)
-	text = withAttribute(withAttribute(withAttribute(text, "backup", l.Backup), "skipped", l.Skipped), "settings", l.Settings)
+	text = withAttribute(text, "backup", l.Backup)
+	text = withAttribute(text, "skipped", l.Skipped)
+	text = withAttribute(text, "settings", l.Settings)
 	return text + ` policies="` + html.EscapeString(cmp.Or(l.Policies, noPolicies)) + `"`
 }
 
@@ -164,7 +166,7 @@ func parseDomain(text string) (domain, error) {
 	return d, nil
 }
 
-// label leaves the notes on disks out, so that labels are equal if they name the same disks.
+// label returns the domain's label without its notes on disks, so that labels are equal if they name the same disks.
 func (d domain) label() Label {
 	l := d.Metadata.Label
 	l.Policies = ""
@@ -173,6 +175,7 @@ func (d domain) label() Label {
 	return l
 }
 
+// protected reports whether the domain has a label of its own, and not one that was copied from another domain.
 func (d domain) protected() bool { return d.label().Directory != "" && d.label().UUID == d.UUID }
 
 // sharesDisks reports whether the domain is a copy of a protected one, and still names that one's disks.
@@ -184,7 +187,9 @@ func (d domain) sharesDisks() bool {
 // none of the guest's data, and is left out, as is a skipped disk.
 func (d domain) disks(l Label) (all []record.Disk) {
 	for _, disk := range d.Disks {
-		if image := disk.Source.imageIn(l); image != "" || (!disk.removable() && !d.skips(disk)) {
+		image := disk.Source.imageIn(l)
+		leftOut := image == "" && (disk.removable() || d.skips(disk))
+		if !leftOut {
 			all = append(all, record.Disk{Target: disk.Target.Dev, Image: image})
 		}
 	}
@@ -202,12 +207,15 @@ func (s source) export() (_ events.ImageName, found bool) {
 	return name, found && err == nil && name.Snapshot == ""
 }
 
+// imageIn returns the name of the image in the label's directory that the source is, or "" if it is anything else.
 func (s source) imageIn(l Label) string {
 	if l.Backup != "" {
 		s.Name = strings.TrimSuffix(s.Name, "@"+l.Backup)
 	}
 	name, found := s.export()
-	if !found || name.DirectoryName.String() != l.Directory || (s.Protocol == "nbd" && s.Host.Socket != l.Gateway) {
+	inDirectory := found && name.DirectoryName.String() == l.Directory
+	atOtherSocket := s.Protocol == "nbd" && s.Host.Socket != l.Gateway
+	if !inDirectory || atOtherSocket {
 		return ""
 	}
 	return name.Image

@@ -18,7 +18,8 @@ func (s *starter) dryRun(ctx context.Context) error {
 		return refusal
 	}
 	if s.result.XML == "" {
-		if s.lenient = true; s.permits == nil {
+		s.lenient = true
+		if s.permits == nil { // the check failed before it had read them
 			s.permits = &permits{}
 		}
 		if _, err := s.nextDefinition(ctx); err != nil {
@@ -29,15 +30,16 @@ func (s *starter) dryRun(ctx context.Context) error {
 	return nil
 }
 
-// nearestCapabilities returns those of the host's newest machine type of the same family, whose emulator and firmware will
-// suit the type that the operator chooses. It returns nil if the host has none.
+// nearestCapabilities returns the capabilities of the host's newest machine type of the same family, whose emulator and
+// firmware will suit the type that the operator chooses. It returns nil if the host has no such type.
 func (s *starter) nearestCapabilities(ctx context.Context, d *definition.Definition) *libvirtxml.DomainCaps {
 	family, _, _ := strings.Cut(d.Machine, "-")
 	if strings.Contains(d.Machine, "q35") {
 		family = "q35"
 	}
 	for _, kind := range []string{d.Type, ""} {
-		if caps, err := s.host.Conn.DomainCapabilities(ctx, hypervisor.Platform{Type: kind, Arch: d.Arch, Machine: family}); err == nil {
+		platform := hypervisor.Platform{Type: kind, Arch: d.Arch, Machine: family}
+		if caps, err := s.host.Conn.DomainCapabilities(ctx, platform); err == nil {
 			return caps
 		}
 	}

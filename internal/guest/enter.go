@@ -27,6 +27,7 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 	if _, err := dir.checkPrimary(ctx); err != nil {
 		return err
 	}
+
 	setPhase := func(r *record.Record) { r.Phase = phase }
 	if phase != record.Released {
 		if err := dir.checkLasting(); err != nil {
@@ -38,9 +39,13 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 		if err := host.Conn.Files().Touch(ctx, markerFile(d.UUID)); err != nil {
 			return err
 		}
-		failure := cmp.Or(host.applyPolicy(ctx, d.handle), dir.noteFirstTimelines(ctx, host, d.domain))
-		return cmp.Or(dir.update(ctx, host, d.handle, setPhase), failure)
+		// The phase is stored even if one of these two steps fails.
+		policyErr := host.applyPolicy(ctx, d.handle)
+		timelinesErr := dir.noteFirstTimelines(ctx, host, d.domain)
+		updateErr := dir.update(ctx, host, d.handle, setPhase)
+		return cmp.Or(updateErr, policyErr, timelinesErr)
 	}
+
 	if d.protected() {
 		if err := dir.update(ctx, host, d.handle, setPhase); err != nil {
 			return err
@@ -71,7 +76,7 @@ func storeFirst(ctx context.Context, dir directory, image record.Device, host Ho
 	if fault.Ignore(fault.NotFound, err) != nil {
 		return err
 	}
-	taken := err == nil && old.Phase != record.Released
+	taken := err == nil && old.Phase != record.Released // the directory has a guest already
 	p, err := host.permits(ctx, d.UUID)
 	switch {
 	case err != nil:
@@ -81,6 +86,7 @@ func storeFirst(ctx context.Context, dir directory, image record.Device, host Ho
 	case taken:
 		return checkIdentity(d.domain, old)
 	}
+
 	hostname, err := host.Conn.Hostname(ctx)
 	if err != nil {
 		return err

@@ -38,8 +38,8 @@ func (d domain) exposed() bool {
 	}
 	own := d.ownPolicies()
 	return slices.ContainsFunc(d.ownDisks(), func(k domainDisk) bool {
-		usersWrites := k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy())
-		return k.failsAtRestart() && !usersWrites && k.readsMayPause()
+		userChoseWritePolicy := k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy())
+		return k.failsAtRestart() && !userChoseWritePolicy && k.readsMayPause()
 	})
 }
 
@@ -47,7 +47,7 @@ func (d domain) exposed() bool {
 func (h Host) Exposed(ctx context.Context) (names []string, _ error) {
 	handles, err := h.Conn.Domains(ctx)
 	for _, handle := range handles {
-		if handle.Run() < 0 {
+		if handle.Run() < 0 { // it has no qemu process
 			continue
 		}
 		switch d, err := describe(ctx, handle, hypervisor.Live); {

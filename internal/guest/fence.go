@@ -26,19 +26,22 @@ func (s *starter) fence(ctx context.Context) error {
 		if image, found := s.dir.image(disk.Image); !found || image.ReadOnly {
 			continue
 		}
-		if err := api.MetadataSet.Do(ctx, s.dir, api.MetadataRequest{Image: disk.Image, Key: keyStartedAt, Value: s.result.Host}); err != nil {
+		req := api.MetadataRequest{Image: disk.Image, Key: keyStartedAt, Value: s.result.Host}
+		if err := api.MetadataSet.Do(ctx, s.dir, req); err != nil {
 			return fmt.Errorf("fence %s: %w", s.dir.name.Join(disk.Image), err)
 		}
 	}
+
 	u, err := s.dir.users(ctx, r)
 	if err != nil {
 		return err
 	}
-	if err := s.checkUsers(r, u); err != nil { // one may have come since the last check
+	if err := s.checkUsers(r, u); err != nil { // a client may have come since the last check
 		return err
 	}
 	for _, id := range u.writers {
-		if err := fault.Ignore(fault.NotFound, api.ClientEvict.Do(ctx, s.dir, api.ClientRequest{Client: id.String()})); err != nil {
+		err := api.ClientEvict.Do(ctx, s.dir, api.ClientRequest{Client: id.String()})
+		if fault.Ignore(fault.NotFound, err) != nil {
 			return fmt.Errorf("evict client %v from %s: %w", id, s.dir.name, err)
 		}
 	}

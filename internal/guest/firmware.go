@@ -30,7 +30,7 @@ func nvramStem(domain string) string { return definition.VariablesStem(domain) }
 // checkLeftovers keeps a stored name or UUID from selecting the firmware files of a domain that was undefined, which the
 // guest would read, or the hook replace. Only the files of the guest's earlier definition at the host are its own.
 func checkLeftovers(ctx context.Context, at files, stored *definition.Definition, as Started, earlier domain) error {
-	var stems []string
+	var stems []string // how the paths of the guest's firmware files begin
 	if stem := nvramStem(as.Name); stored.UEFI && !strings.HasPrefix(earlier.nvramFile(), stem) {
 		stems = append(stems, stem)
 	}
@@ -54,7 +54,8 @@ func checkLeftovers(ctx context.Context, at files, stored *definition.Definition
 // newestFirmware returns the state that the record should have: the host's, unless that is stale. ran is set if the
 // guest runs at the host, or has until now.
 func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, ran bool) (f record.Firmware, err error) {
-	if current := p.basedOn(r) || (ran && p.used(r.Permit)); !current {
+	current := p.basedOn(r) || (ran && p.used(r.Permit))
+	if !current {
 		return r.Firmware, nil
 	}
 	if f.NVRAM, err = readSteady(ctx, p.files, d.nvramFile(), r.Firmware.NVRAM); err != nil {

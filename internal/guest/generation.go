@@ -35,7 +35,8 @@ func (p *permits) stayedOn(image, timeline string) bool {
 	return slices.Equal(p.notesWith(timelineStem(image)), []string{timelineNote(image, timeline)})
 }
 
-// noteTimeline ignores the empty timeline, which a site or a gateway of release 0.4.0 gives.
+// noteTimeline notes that the guest uses an image on a timeline. It ignores the empty timeline, which a site or a gateway
+// of release 0.4.0 gives.
 func (p *permits) noteTimeline(ctx context.Context, image, timeline string) error {
 	note := timelineNote(image, timeline)
 	if timeline == "" || slices.Contains(p.notes, note) {
@@ -66,10 +67,12 @@ func (d domain) generationDisks() []domainDisk {
 // noteTimelines notes the present timelines, and returns an image that the guest has also used on another.
 func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
 	for _, k := range h.domain.generationDisks() {
-		reply, err := h.ask(ctx, h.domain.label().Gateway, deviceproto.Request{Verb: deviceproto.Inspect, Image: k.image()})
+		req := deviceproto.Request{Verb: deviceproto.Inspect, Image: k.image()}
+		reply, err := h.ask(ctx, h.domain.label().Gateway, req)
 		if cannotTell(err) || fault.CodeOf(err) == fault.NotFound { // qemu says what is missing
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return "", h.unserved(err)
 		}
 		if err := h.permits.noteTimeline(ctx, k.image(), reply.Timeline); err != nil {
@@ -101,30 +104,44 @@ func (h *hook) adoptTimelines(ctx context.Context) error {
 	return h.checkGeneration(ctx)
 }
 
+// timeline returns the present timeline of the image that a domain has as the disk k, or "" if it is not known.
 func (d directory) timeline(of domain, k domainDisk) string {
 	image, _ := d.image(k.Source.imageIn(of.label()))
 	return image.Timeline
 }
 
-// noteFirstTimelines covers the disks that a guest has got without the hook: by `guest protect`, or before an upgrade.
+// noteFirstTimelines notes the present timeline of each disk that has no such note. A guest has got those disks without
+// the hook: by `guest protect`, or before an upgrade.
 func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain) error {
 	if of.GenerationID == nil {
 		return nil
 	}
 	p, err := host.permits(ctx, of.UUID)
+	if err != nil {
+		return err
+	}
 	for _, k := range of.generationDisks() {
-		if err == nil && len(p.notesWith(timelineStem(k.image()))) == 0 {
-			err = p.noteTimeline(ctx, k.image(), d.timeline(of, k))
+		if len(p.notesWith(timelineStem(k.image()))) > 0 {
+			continue
+		}
+		if err := p.noteTimeline(ctx, k.image(), d.timeline(of, k)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // renews reports whether a start renews the generation ID. It does unless the guest is known not to have gone back.
 func (s *starter) renews() bool {
-	return !s.atHome() || (!s.active() && slices.ContainsFunc(s.local.generationDisks(), func(k domainDisk) bool {
+	if !s.atHome() {
+		return true
+	}
+	if s.active() {
+		return false
+	}
+	return slices.ContainsFunc(s.local.generationDisks(), func(k domainDisk) bool {
 		return !s.permits.stayedOn(k.image(), s.dir.timeline(s.local.domain, k))
-	}))
+	})
 }
 
 // withGeneration empties an ID that is to be renewed. libvirt then makes one when it defines the domain.

@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -76,8 +75,10 @@ func Hook(ctx context.Context, call HookCall) error {
 	return localHook().run(ctx, call)
 }
 
+// run takes the step that belongs to the call's operation. For a domain without protection, it only checks at "prepare"
+// that the domain is neither a copy nor an old definition of a protected guest.
 func (h *hook) run(ctx context.Context, call HookCall) (err error) {
-	step := map[string]func(context.Context) error{
+	steps := map[string]func(context.Context) error{
 		"migrate": func(context.Context) error { return h.enter(announced) },
 		"restore": h.restore,
 		"prepare": h.prepareWithDisks,
@@ -85,10 +86,12 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 		"release": func(ctx context.Context) error {
 			return errors.Join(h.keepErrors(), h.release(ctx, call.Reason), h.unmapDisks(ctx))
 		},
-	}[call.Operation]
+	}
+	step := steps[call.Operation]
 	if step == nil { // above all "reconnect", whose failure would kill a running guest
 		return nil
 	}
+
 	if h.domain, err = parseDomain(call.XML); err != nil {
 		return err
 	}
@@ -102,6 +105,7 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 	if !h.domain.protected() {
 		return nil
 	}
+
 	h.timeout = call.Timeout
 	if h.permits, err = loadPermits(ctx, h.files, h.domain.UUID); err != nil {
 		return err
@@ -114,6 +118,8 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 
 func (h *hook) stageFile() string { return path.Join(runFolder, h.domain.UUID) }
 
+// stage returns the stage that the hook's last call has left. A file that cannot be read counts as a plain start, and so
+// does an announcement that has expired.
 func (h *hook) stage() stage {
 	file := h.files.path(h.stageFile())
 	info, err := os.Stat(file)
@@ -121,12 +127,16 @@ func (h *hook) stage() stage {
 		return settled
 	}
 	text, err := os.ReadFile(file)
-	if err != nil || (stage(text) == announced && time.Since(info.ModTime()) > announcementTimeout) {
+	if err != nil {
+		return starting
+	}
+	if stage(text) == announced && time.Since(info.ModTime()) > announcementTimeout {
 		return starting
 	}
 	return stage(text)
 }
 
+// enter stores a stage for the hook's next call.
 func (h *hook) enter(s stage) error {
 	if s == settled {
 		return vfs.IgnoreMissing(os.Remove(h.files.path(h.stageFile())))
@@ -134,6 +144,8 @@ func (h *hook) enter(s stage) error {
 	return h.files.write(h.stageFile(), []byte(s))
 }
 
+// checkPermit fails unless the host has the record's permit and no migration is under way. If it fails, it also removes
+// the permits that the record has replaced.
 func (h *hook) checkPermit(ctx context.Context, r record.Record) error {
 	if !h.permits.holds(r.Permit) || r.Incoming.Token != "" {
 		return errors.Join(notPermitted(h.domain, r), h.permits.dropEarlier(ctx, r))
@@ -181,41 +193,64 @@ func (h *hook) restore(ctx context.Context) error {
 	return h.admitStart(ctx, h.checkMemory)
 }
 
+// prepare runs before libvirt starts qemu. It decides whether the guest may start, and gives it its firmware files.
 func (h *hook) prepare(ctx context.Context) error {
-	next := cmp.Or(map[stage]stage{announced: arriving, restoring: restoring}[h.stage()], starting)
+	next := starting
+	switch h.stage() {
+	case announced:
+		next = arriving
+	case restoring:
+		next = restoring
+	default:
+	}
 	if err := h.enter(next); err != nil {
 		return err
 	}
-	if next != arriving {
-		return h.admitStart(ctx, func(ctx context.Context, r record.Record) error {
-			replaced := h.domain.withoutOverlays(r, domain{}).replacements(r, domain{})
-			if err := h.domain.refuseReplacements(replaced); err != nil && next == starting {
-				return err
-			}
-			if !h.permits.used(r.Permit) || ((h.givenUp() || h.commanded()) && next == starting) {
-				if err := h.acceptLosses(ctx); err != nil {
-					return err
-				}
-			}
-			if err := h.checkGeneration(ctx); err != nil {
-				return err
-			}
-			return h.adoptFirmware(ctx, r)
+
+	if next == arriving {
+		return h.withRecord(ctx, h.timeout, func(ctx context.Context, _ record.Device, r record.Record) error {
+			return h.prepareArrival(ctx, r)
 		})
 	}
-	return h.withRecord(ctx, h.timeout, func(ctx context.Context, _ record.Device, r record.Record) error {
-		if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
-			return errors.Join(h.enter(starting), h.checkGeneration(ctx), h.adoptFirmware(ctx, r))
-		}
-		// The state arrives with the guest, but libvirt needs a file for the NVRAM.
-		if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
-			return err
-		}
+	return h.admitStart(ctx, func(ctx context.Context, r record.Record) error {
+		return h.prepareStart(ctx, r, next == starting)
+	})
+}
+
+// prepareStart prepares a guest that this host may run. boots is false if the guest gets its saved memory back.
+func (h *hook) prepareStart(ctx context.Context, r record.Record, boots bool) error {
+	var notRunning domain
+	replaced := h.domain.withoutOverlays(r, notRunning).replacements(r, notRunning)
+	if err := h.domain.refuseReplacements(replaced); err != nil && boots {
+		return err
+	}
+
+	firstUnderPermit := !h.permits.used(r.Permit)
+	if firstUnderPermit || ((h.givenUp() || h.commanded()) && boots) {
 		if err := h.acceptLosses(ctx); err != nil {
 			return err
 		}
-		return h.adoptTimelines(ctx)
-	})
+	}
+
+	if err := h.checkGeneration(ctx); err != nil {
+		return err
+	}
+	return h.adoptFirmware(ctx, r)
+}
+
+// prepareArrival prepares a guest whose migration was announced. At the host with the permit, it is a plain start.
+func (h *hook) prepareArrival(ctx context.Context, r record.Record) error {
+	if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
+		return errors.Join(h.enter(starting), h.checkGeneration(ctx), h.adoptFirmware(ctx, r))
+	}
+	// The state arrives with the guest, but libvirt needs a file for the NVRAM.
+	if err := h.install(record.Firmware{NVRAM: r.Firmware.NVRAM}, false); err != nil {
+		return err
+	}
+	if err := h.acceptLosses(ctx); err != nil {
+		return err
+	}
+	return h.adoptTimelines(ctx)
 }
 
 // adoptFirmware makes the stored state the base of the host's files.
@@ -232,12 +267,16 @@ func (h *hook) adoptFirmware(ctx context.Context, r record.Record) error {
 	return h.permits.addBase(ctx, r.Permit, r.Firmware)
 }
 
+// install writes firmware state to the domain's files. Without replace, it only creates the files that are missing.
 func (h *hook) install(f record.Firmware, replace bool) error {
 	if err := definition.CheckVariables(f.NVRAM); err != nil {
 		return err
 	}
 	for file, data := range map[string][]byte{h.domain.nvramFile(): f.NVRAM, h.domain.tpmFile(): f.TPM} {
-		if file == "" || len(data) == 0 || (!replace && h.files.exists(file)) {
+		if file == "" || len(data) == 0 {
+			continue
+		}
+		if !replace && h.files.exists(file) {
 			continue
 		}
 		if err := h.files.write(file, data); err != nil {
@@ -253,10 +292,10 @@ func (h *hook) started(ctx context.Context) error {
 		return err
 	}
 	if h.stage() == arriving {
-		switch live, err := h.files.awaitsMigration(h.domain); {
+		switch migrating, err := h.files.awaitsMigration(h.domain); {
 		case err != nil:
 			return err
-		case live:
+		case migrating:
 			h.announceArrival(ctx)
 			return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, _ record.Record) error {
 				return errors.Join(h.rewrite(ctx, image, h.beginMigration), h.settle(ctx))
@@ -269,6 +308,7 @@ func (h *hook) started(ctx context.Context) error {
 	})
 }
 
+// beginMigration returns the record with an incoming permit for this host, whose file it has created.
 func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Record, error) {
 	hostname, err := os.Hostname()
 	if err != nil {
@@ -290,19 +330,27 @@ func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Reco
 // release stores the firmware state of a guest that has stopped, and ends a migration.
 func (h *hook) release(ctx context.Context, reason string) error {
 	ran := h.stage() == settled
-	if err := h.enter(settled); err != nil || !ran || len(h.permits.names) == 0 {
+	if err := h.enter(settled); err != nil {
 		return err
 	}
+	if !ran || len(h.permits.names) == 0 {
+		return nil
+	}
+
+	// stopped returns the record as it should be now that the guest is off at this host.
 	stopped := func(ctx context.Context, r record.Record) (_ record.Record, err error) {
 		switch {
-		case h.permits.holds(r.Incoming):
-			return endMigration(r, reason == "shutdown" || reason == "saved"), nil
+		case h.permits.holds(r.Incoming): // this host is the destination of a migration
+			arrived := reason == "shutdown" || reason == "saved"
+			return endMigration(r, arrived), nil
 		case h.permits.holds(r.Permit):
 			r.Firmware, err = newestFirmware(ctx, h.permits, h.domain, r, true)
-			return endMigration(r, r.Incoming.Token != "" && (reason == "-" || reason == "migrated")), err
+			migrated := r.Incoming.Token != "" && (reason == "-" || reason == "migrated")
+			return endMigration(r, migrated), err
 		}
 		return r, h.permits.dropEarlier(ctx, r)
 	}
+
 	h.timeout = min(h.timeout, briefTimeout)
 	return h.withRecord(ctx, h.timeout, func(ctx context.Context, image record.Device, r record.Record) error {
 		next, err := stopped(ctx, r)
@@ -313,7 +361,8 @@ func (h *hook) release(ctx context.Context, reason string) error {
 			return err
 		}
 		err = errors.Join(err, h.noteDisks(ctx, reason))
-		_, unnoted := h.noteTimelines(ctx) // its gateway may have followed a forced fail-over, which a resync can undo
-		return errors.Join(err, unnoted)
+		// The guest's gateway may have followed a forced fail-over, which a resync can undo.
+		_, timelinesErr := h.noteTimelines(ctx)
+		return errors.Join(err, timelinesErr)
 	})
 }

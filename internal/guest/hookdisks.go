@@ -27,7 +27,8 @@ func Mapper(gateway string) device.Mapper {
 // devices returns the images of its directory that a domain uses as mapped devices.
 func (d domain) devices() (images []string) {
 	for _, disk := range d.Disks {
-		if name, _ := disk.Source.export(); disk.Source.Dev != "" && disk.Source.imageIn(d.label()) != "" {
+		if disk.Source.Dev != "" && disk.Source.imageIn(d.label()) != "" {
+			name, _ := disk.Source.export()
 			images = append(images, name.String())
 		}
 	}
@@ -47,6 +48,7 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 	if err := vfs.IgnoreMissing(vfs.OS().SyncDir(h.files.path("/etc/libvirt/qemu"))); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
 	if h.domain.failsAtRestart() {
@@ -68,12 +70,16 @@ func (h *hook) prepareWithDisks(ctx context.Context) error {
 // mapWorking maps an image, and replaces a device that has failed.
 func mapWorking(ctx context.Context, m device.Mapper, image string) error {
 	d, err := m.Map(ctx, device.Request{Image: image})
-	if err != nil || (d.State != device.Failed && d.State != device.Dead) {
+	if err != nil {
 		return err
 	}
-	if err = m.Unmap(ctx, image); err == nil {
-		_, err = m.Map(ctx, device.Request{Image: image})
+	if d.State != device.Failed && d.State != device.Dead {
+		return nil
 	}
+	if err := m.Unmap(ctx, image); err != nil {
+		return err
+	}
+	_, err = m.Map(ctx, device.Request{Image: image})
 	return err
 }
 
@@ -82,7 +88,8 @@ func (h *hook) unmapDisks(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
 	for _, image := range h.domain.devices() {
-		err = errors.Join(err, fault.Ignore(fault.NotFound, Mapper(h.domain.label().Gateway).Unmap(ctx, image)))
+		unmapErr := Mapper(h.domain.label().Gateway).Unmap(ctx, image)
+		err = errors.Join(err, fault.Ignore(fault.NotFound, unmapErr))
 	}
 	return err
 }

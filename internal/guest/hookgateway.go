@@ -41,7 +41,9 @@ func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 		if err == nil {
 			return conn, nil
 		}
-		if refusal, ok := errors.AsType[*nbdclient.RefusedError](err); (ok && refusal.Reply != wire.RepErrShutdown) || !wait.Sleep(ctx, dialInterval) {
+		refusal, refused := errors.AsType[*nbdclient.RefusedError](err)
+		refusedForGood := refused && refusal.Reply != wire.RepErrShutdown
+		if refusedForGood || !wait.Sleep(ctx, dialInterval) {
 			return nil, err
 		}
 	}
@@ -56,10 +58,12 @@ func (h *hook) withRecord(ctx context.Context, timeout time.Duration, f func(con
 	if err != nil {
 		return h.unserved(err)
 	}
+
 	ctx, cancel = context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()
 	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
-	if l := h.domain.label(); image.ReadOnly() {
+	if image.ReadOnly() {
+		l := h.domain.label()
 		return fault.New(fault.NotPrimary, "%s is not primary at the site of %s, and a guest runs only on a primary", l.Directory, l.Gateway)
 	}
 	r, err := h.read(ctx, image)
@@ -69,6 +73,7 @@ func (h *hook) withRecord(ctx context.Context, timeout time.Duration, f func(con
 	return f(ctx, image, r)
 }
 
+// read returns the record, which must be that of the hook's domain. A failure of the connection counts as unserved.
 func (h *hook) read(ctx context.Context, image record.Device) (record.Record, error) {
 	r, err := record.Read(ctx, image)
 	if err == nil {
@@ -98,7 +103,7 @@ func (h *hook) unserved(cause error) error {
 
 // acceptLosses ends the losses that this host's gateway remembers of the guest's earlier run, as after a forced
 // fail-over. The guest now boots after a [Start], or arrives from another host, so it expects none of those writes.
-// The error that it takes was meant for a person, so it leaves a note, which [Start] reports.
+// The I/O error that ends a loss was meant to alert a person, so the hook leaves a note, which [Start] reports.
 func (h *hook) acceptLosses(ctx context.Context) error {
 	for _, disk := range h.domain.disks(h.domain.label()) {
 		if disk.Image == "" {
@@ -108,7 +113,8 @@ func (h *hook) acceptLosses(ctx context.Context) error {
 		if err != nil {
 			return h.unserved(err)
 		}
-		if _ = image.Close(ctx); hadLoss { // it has not written
+		_ = image.Close(ctx) // it has not written
+		if hadLoss {
 			if err := h.files.Touch(ctx, h.permits.noteFile(lossNote)); err != nil {
 				return err
 			}
@@ -126,15 +132,21 @@ func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _
 		if err != nil {
 			return nil, false, err
 		}
-		if err := image.ReadAt(ctx, make([]byte, 512), 0); err == nil || losses == lossesMax {
-			return image, err == nil && losses > 0, nil
+		readErr := image.ReadAt(ctx, make([]byte, 512), 0)
+		if readErr == nil {
+			return image, losses > 0, nil
+		}
+		if losses == lossesMax {
+			return image, false, nil
 		}
 		_ = image.Close(ctx) // it has not written
 	}
 }
 
 // rewrite changes the record under its lock.
-func (h *hook) rewrite(ctx context.Context, image record.Device, change func(context.Context, record.Record) (record.Record, error)) error {
+func (h *hook) rewrite(
+	ctx context.Context, image record.Device, change func(context.Context, record.Record) (record.Record, error),
+) error {
 	if err := record.Lock(ctx, image); err != nil {
 		return err
 	}

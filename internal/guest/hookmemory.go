@@ -17,21 +17,25 @@ import (
 func (h *hook) noteDisks(ctx context.Context, reason string) error {
 	l := h.domain.label()
 	file := h.permits.noteFile(disksNote)
-	if (reason != "saved" && reason != "-") || l.Backup != "" || h.files.exists(file) {
+	mayBeSaved := reason == "saved" || reason == "-" // libvirt before 10.5 gives no reason
+	if !mayBeSaved || l.Backup != "" || h.files.exists(file) {
 		return nil
 	}
+
 	versions := map[string]string{}
 	for _, disk := range h.domain.Disks {
-		if name, _ := disk.Source.export(); disk.Source.imageIn(l) != "" {
-			version, err := h.version(ctx, l.Gateway, name.String())
-			if err != nil {
-				return fault.Ignore(fault.Usage, err) // of a gateway of release 0.3.0
-			}
-			if h.givenUp() { // its memory belongs to no content that is known
-				version = "unknown"
-			}
-			versions[name.String()] = version
+		if disk.Source.imageIn(l) == "" {
+			continue
 		}
+		name, _ := disk.Source.export()
+		version, err := h.version(ctx, l.Gateway, name.String())
+		if err != nil {
+			return fault.Ignore(fault.Usage, err) // a gateway of release 0.3.0 does not know the question
+		}
+		if h.givenUp() { // the guest's memory belongs to no content that is known
+			version = "unknown"
+		}
+		versions[name.String()] = version
 	}
 	text, _ := json.Marshal(versions) // plain data always encode
 	return h.files.write(file, text)
@@ -47,6 +51,7 @@ func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
 	if !h.permits.basedOn(r) {
 		return outdated()
 	}
+
 	file := h.files.path(h.permits.noteFile(disksNote))
 	text, err := os.ReadFile(file)
 	if err != nil {

@@ -40,7 +40,8 @@ func setting(settings, name string) (value string) {
 
 // peerWait returns why a directory's guest waits for other sites, or "" if it does not.
 func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
-	bound, remark := peerWaitDefault, ""
+	bound := peerWaitDefault
+	remark := ""
 	if text := setting(settings, peerWaitSetting); text != "" {
 		if parsed, err := quantity.ParseDuration(text); err == nil && parsed >= 0 {
 			bound = parsed
@@ -48,6 +49,7 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 			remark = " (" + peerWaitSetting + " is no duration, and is ignored)"
 		}
 	}
+
 	exempt := strings.Fields(strings.ReplaceAll(setting(settings, ExemptSetting), ",", " "))
 	if len(awaited.Sites) == 0 || awaited.For >= bound || slices.Contains(exempt, directory) {
 		return ""
@@ -55,8 +57,9 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 	if awaited.Offline {
 		return "its site has started without a network, and tries for some seconds to ask " + strings.Join(awaited.Sites, " and ")
 	}
+	minutesLeft := (bound-awaited.For-1)/time.Minute + 1 // rounded up
 	return fmt.Sprintf("its site was down for long, and %s may have taken it over; the wait ends within %d min%s",
-		strings.Join(awaited.Sites, " or "), (bound-awaited.For-1)/time.Minute+1, remark)
+		strings.Join(awaited.Sites, " or "), minutesLeft, remark)
 }
 
 // cannotTell reports whether a server does not know the question: a gateway of release 0.4.0, or a site's own NBD socket.
@@ -73,12 +76,13 @@ func (h *hook) awaitPeers(ctx context.Context) error {
 	}
 	for {
 		awaited, err := h.awaited(ctx, l.Gateway, l.Directory+"/"+record.ImageName)
-		switch settings, _ := os.ReadFile(h.files.path(SettingsFile)); { // the file is optional
+		settings, _ := os.ReadFile(h.files.path(SettingsFile)) // the file is optional
+		switch {
 		case cannotTell(err), h.commanded():
 			h.peerWait = ""
 		case err == nil:
 			h.peerWait = peerWait(awaited, string(settings), l.Directory)
-		case ctx.Err() == nil || h.peerWait == "":
+		case ctx.Err() == nil || h.peerWait == "": // otherwise the time ran out during a wait, whose reason stays
 			h.peerWait = ""
 			return h.unserved(err)
 		}

@@ -17,6 +17,7 @@ type Host struct {
 	Gateway string
 }
 
+// gateway returns the socket for a guest at this host. had is the guest's earlier label, or zero.
 func (h Host) gateway(had Label) string {
 	if had.Backup != "" {
 		had.Gateway = "" // that socket is no gateway's
@@ -28,6 +29,7 @@ func (h Host) permits(ctx context.Context, uuid string) (*permits, error) {
 	return loadPermits(ctx, h.Conn.Files(), uuid)
 }
 
+// dropPermits removes all permits, bases and notes that the host has for a guest.
 func (h Host) dropPermits(ctx context.Context, uuid string) error {
 	p, err := h.permits(ctx, uuid)
 	if err != nil {
@@ -57,9 +59,10 @@ func describe(ctx context.Context, handle *hypervisor.Domain, view hypervisor.Vi
 
 func inspect(ctx context.Context, handle *hypervisor.Domain) (d defined, err error) {
 	d.handle = handle
-	if d.domain, err = describe(ctx, handle, hypervisor.Inactive); err == nil {
-		d.state, err = handle.State(ctx)
+	if d.domain, err = describe(ctx, handle, hypervisor.Inactive); err != nil {
+		return d, err
 	}
+	d.state, err = handle.State(ctx)
 	return d, err
 }
 
@@ -71,6 +74,7 @@ func (h Host) domain(ctx context.Context, name string) (defined, error) {
 	return inspect(ctx, handle)
 }
 
+// domains returns the host's domains, without those that vanish while it reads them.
 func (h Host) domains(ctx context.Context) (all []defined, _ error) {
 	handles, err := h.Conn.Domains(ctx)
 	for _, handle := range handles {

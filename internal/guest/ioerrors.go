@@ -66,10 +66,14 @@ func (d domain) fallibleDisks() []domainDisk {
 // IgnoreEarlierErrors keeps the errors that some disks of a running guest have had so far from being reported.
 func (h Host) IgnoreEarlierErrors(ctx context.Context, handle *hypervisor.Domain, targets []string) error {
 	d, err := describe(ctx, handle, hypervisor.Live)
-	disks := slices.DeleteFunc(d.Disks, func(k domainDisk) bool { return k.alwaysPauses() || !slices.Contains(targets, k.Target.Dev) })
-	if err != nil || len(disks) == 0 {
+	if err != nil {
 		return err
 	}
+	disks := slices.DeleteFunc(d.Disks, func(k domainDisk) bool { return k.alwaysPauses() || !slices.Contains(targets, k.Target.Dev) })
+	if len(disks) == 0 {
+		return nil
+	}
+
 	failed, err := handle.FailedRequests(ctx)
 	if err != nil {
 		return err
@@ -98,7 +102,8 @@ func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[stri
 		return err
 	}
 	for _, k := range d.fallibleDisks() {
-		count, baselines := failed[k.Alias.Name], baselinesIn(names, d.UUID, k.Target.Dev)
+		count := failed[k.Alias.Name]
+		baselines := baselinesIn(names, d.UUID, k.Target.Dev)
 		switch {
 		case count == 0, slices.Contains(baselines, count): // a lower count is that of a disk that was attached again
 		case len(baselines) == 0:
@@ -116,6 +121,7 @@ func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[stri
 	return nil
 }
 
+// replaceBaselines makes count a disk's only baseline. It creates the new file before it removes the old ones.
 func (root localFiles) replaceBaselines(ctx context.Context, uuid, target string, old []uint64, count uint64) error {
 	file := func(count uint64) string { return path.Join(runFolder, baselineName(uuid, target, count)) }
 	if err := root.Touch(ctx, file(count)); err != nil {
@@ -134,15 +140,21 @@ func (root localFiles) replaceBaselines(ctx context.Context, uuid, target string
 
 func dropBaselines(ctx context.Context, at files, uuid string) error {
 	names, err := at.List(ctx, runFolder)
+	if err != nil {
+		return vfs.IgnoreMissing(err)
+	}
 	for _, name := range names {
-		if err == nil && strings.HasPrefix(name, baselinePrefix(uuid)) {
-			err = vfs.IgnoreMissing(at.Remove(ctx, path.Join(runFolder, name)))
+		if !strings.HasPrefix(name, baselinePrefix(uuid)) {
+			continue
+		}
+		if err := vfs.IgnoreMissing(at.Remove(ctx, path.Join(runFolder, name))); err != nil {
+			return err
 		}
 	}
-	return vfs.IgnoreMissing(err)
+	return nil
 }
 
-// keepErrors copies the note of a guest that has stopped.
+// keepErrors copies the note of a stopped guest's errors to [keptErrorsFile], which outlasts a reboot of the host.
 func (h *hook) keepErrors() error {
 	text, err := os.ReadFile(h.files.path(errorsFile(h.domain.UUID)))
 	if err != nil {
@@ -158,8 +170,9 @@ func (h *hook) resetErrors(ctx context.Context) error {
 		return err
 	}
 	for _, k := range h.domain.fallibleDisks() {
-		_ = h.files.replaceBaselines(ctx, uuid, k.Target.Dev, nil, 0) // without it, errors are still reported
+		_ = h.files.replaceBaselines(ctx, uuid, k.Target.Dev, nil, 0) // without a baseline, errors are still reported
 	}
+
 	var err error
 	if h.stage() != restoring {
 		err = vfs.IgnoreMissing(h.files.Remove(ctx, errorsFile(uuid)))
@@ -189,7 +202,7 @@ type errorCounter struct {
 	failure lastFailure
 }
 
-// round is a [duty].
+// round is a [duty]. It reports the guests that have a note of errors, and looks for new errors of those that run.
 func (w *errorWatch) round(ctx context.Context, host Host, domains []watched) (all []Trouble) {
 	if err := w.subscribe(ctx, host.Conn); err != nil {
 		w.log.Warn("the watch over disk errors is incomplete", "error", err)
@@ -198,7 +211,8 @@ func (w *errorWatch) round(ctx context.Context, host Host, domains []watched) (a
 		if !d.live.lasting() {
 			continue
 		}
-		if text, found := w.files.notedErrors(d.UUID); found && (d.state.Active() || w.mayRun(ctx, d.UUID)) {
+		text, noted := w.files.notedErrors(d.UUID)
+		if noted && (d.state.Active() || w.mayRun(ctx, d.UUID)) {
 			all = append(all, d.trouble(condition.GuestIOErrors, "the first was on "+text))
 		}
 		if d.state.Active() && len(d.live.fallibleDisks()) > 0 {
@@ -232,6 +246,7 @@ func (w *errorWatch) subscribe(ctx context.Context, conn *hypervisor.Conn) error
 	return err
 }
 
+// noteEvent notes an error that libvirt has reported for the disk with an alias, if that disk is in the guest's directory.
 func (w *errorWatch) noteEvent(ctx context.Context, handle *hypervisor.Domain, alias string) error {
 	if w.files.exists(errorsFile(handle.UUID())) {
 		return nil
@@ -257,7 +272,8 @@ func (w *errorWatch) count(ctx context.Context, d watched) {
 	}
 	go func() {
 		defer c.busy.Unlock()
-		if !c.outdated.Swap(false) && c.counted == d.live.text {
+		outdated := c.outdated.Swap(false)
+		if !outdated && c.counted == d.live.text {
 			return
 		}
 		c.counted = ""

@@ -49,6 +49,7 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 		return nil, err
 	}
 	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return d.Ended != nil }) // their guests were removed
+
 	all := make([]Summary, len(dirs))
 	var group errgroup.Group
 	group.SetLimit(listConcurrency)
@@ -61,7 +62,8 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 				Name: r.Name, UUID: r.UUID, Phase: r.Phase, Stored: r.Stored, name: name,
 			}
 			if r.Phase != record.Released {
-				all[i].Unprotected, all[i].Skipped = r.Unprotected(), r.Skipped
+				all[i].Unprotected = r.Unprotected()
+				all[i].Skipped = r.Skipped
 			}
 			if r.Phase == record.Protected {
 				all[i].addReports(ctx, directory{Directory: d, site: s})
@@ -76,7 +78,8 @@ func (s Site) List(ctx context.Context) ([]Summary, error) {
 		})
 	}
 	err = group.Wait()
-	return slices.DeleteFunc(all, func(g Summary) bool { return g.Name == "" && g.Error == "" }), err
+	hasNoGuest := func(g Summary) bool { return g.Name == "" && g.Error == "" }
+	return slices.DeleteFunc(all, hasNoGuest), err
 }
 
 // addReports adds what the guest's host has told the site.
@@ -86,7 +89,8 @@ func (g *Summary) addReports(ctx context.Context, dir directory) {
 		g.Error = err.Error()
 	}
 	g.Exposed = slices.ContainsFunc(status.Guest.Reports, func(r api.GuestReport) bool { return r.Exposed })
-	if g.Left = status.Guest.Left; len(g.Unprotected) == 0 && status.Guest.Unprotected != "" {
+	g.Left = status.Guest.Left
+	if len(g.Unprotected) == 0 && status.Guest.Unprotected != "" {
 		g.Unprotected = strings.Split(status.Guest.Unprotected, ", ")
 	}
 }
@@ -99,7 +103,8 @@ func (h Host) Annotate(ctx context.Context, guests []Summary) error {
 		if i < 0 || d.label().Backup != "" {
 			continue
 		}
-		if guests[i].State = d.state; !d.state.Active() { // its definition may be outdated
+		guests[i].State = d.state
+		if !d.state.Active() { // its definition may be outdated
 			continue
 		}
 		live, err := describe(ctx, d.handle, hypervisor.Live)
@@ -107,7 +112,7 @@ func (h Host) Annotate(ctx context.Context, guests []Summary) error {
 			return err
 		}
 		guests[i].Exposed = live.exposed()
-		guests[i].Unprotected = record.Record{Disks: protectedDisks(d.disks(d.label()), live.disks(d.label()))}.Unprotected()
+		guests[i].Unprotected = d.unprotectedDisks(live)
 	}
 	return err
 }

@@ -37,20 +37,30 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	}
 	// A release removes the label and then the marker, and may have done both since d was read.
 	now, err := describe(ctx, d.handle, hypervisor.Inactive)
-	if now.protected() || (err != nil && !errors.Is(err, hypervisor.ErrNotFound)) {
+	if now.protected() {
+		return err
+	}
+	if err != nil && !errors.Is(err, hypervisor.ErrNotFound) {
 		return err
 	}
 	return dropMarkers(ctx, at, d.UUID)
 }
 
+// dropMarkers removes a guest's own marker, and those of its old disks.
 func dropMarkers(ctx context.Context, at files, uuid string) error {
 	names, err := at.List(ctx, permitFolder)
+	if err != nil {
+		return vfs.IgnoreMissing(err)
+	}
 	for _, name := range names {
-		if err == nil && (name == markerPrefix+uuid || strings.HasPrefix(name, oldPrefix+uuid)) {
-			err = vfs.IgnoreMissing(at.Remove(ctx, permitFolder+"/"+name))
+		if name != markerPrefix+uuid && !strings.HasPrefix(name, oldPrefix+uuid) {
+			continue
+		}
+		if err := vfs.IgnoreMissing(at.Remove(ctx, permitFolder+"/"+name)); err != nil {
+			return err
 		}
 	}
-	return vfs.IgnoreMissing(err)
+	return nil
 }
 
 // forget removes the markers, the tethers and the permits of a guest whose protection has ended.
@@ -69,8 +79,13 @@ func (h Host) forget(ctx context.Context, uuid string) error {
 func latestPermits(names []string) map[string]record.Permit {
 	latest := map[string]record.Permit{}
 	for _, name := range names {
-		if parts := strings.Split(name, "."); len(parts) == 3 && !strings.HasPrefix(name, oldPrefix) && epochOf(name) > latest[parts[0]].Epoch {
-			latest[parts[0]] = record.Permit{Epoch: epochOf(name), Token: parts[2]}
+		parts := strings.Split(name, ".") // a permit is UUID.EPOCH.TOKEN
+		if len(parts) != 3 || strings.HasPrefix(name, oldPrefix) {
+			continue
+		}
+		uuid, token := parts[0], parts[2]
+		if epoch := epochOf(name); epoch > latest[uuid].Epoch {
+			latest[uuid] = record.Permit{Epoch: epoch, Token: token}
 		}
 	}
 	return latest

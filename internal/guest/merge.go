@@ -18,13 +18,14 @@ func merge(local, base, changed string) (_ string, replaced []string, _ error) {
 	if err := errors.Join(errOurs, errWas, errTheirs); err != nil {
 		return "", nil, err
 	}
+
 	added := slices.DeleteFunc(theirs.keys, func(key string) bool { return ours.parts[key] != "" })
 	texts := []string{ours.open}
 	for _, key := range slices.Concat(ours.keys, added) {
 		text := ours.parts[key]
 		switch {
-		case was.parts[key] == theirs.parts[key]:
-		case text == "":
+		case was.parts[key] == theirs.parts[key]: // unchanged, so the local text stays
+		case text == "": // only the changed side has it
 			text = theirs.parts[key]
 		case key == "devices" || key == "metadata":
 			inner, within, err := merge(text, was.parts[key], theirs.parts[key])
@@ -72,9 +73,11 @@ func (c child) key() string {
 	return strings.TrimSpace(c.XMLName.Local + " " + which)
 }
 
+// split takes the text of one element apart, into its own tags and the text of each child.
 func split(text string) (container, error) {
 	c := container{parts: map[string]string{}}
-	for decoder := xml.NewDecoder(strings.NewReader(text)); ; {
+	decoder := xml.NewDecoder(strings.NewReader(text))
+	for {
 		begin := decoder.InputOffset()
 		token, err := decoder.Token()
 		if err != nil {
@@ -89,7 +92,7 @@ func split(text string) (container, error) {
 			}
 			return c, nil
 		case xml.StartElement:
-			if c.open == "" {
+			if c.open == "" { // the element's own start tag
 				c.open = text[:decoder.InputOffset()]
 				continue
 			}

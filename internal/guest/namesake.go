@@ -35,10 +35,12 @@ func (h Host) MarkOldDisk(ctx context.Context, d *hypervisor.Domain, location st
 func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
 	names, _ := root.List(ctx, permitFolder) // no failure of Tidemark's may stop another domain
 	var markers []string
-	match := func(trait, file string) {
+	match := func(trait, file string) { // file is empty unless the trait is a disk's file
 		for _, name := range names {
 			marker := path.Join(permitFolder, name)
-			if strings.HasSuffix(name, oldSuffix(d.Name, trait)) && !strings.HasPrefix(name, oldPrefix+d.UUID) && !root.writtenAfter(file, marker) {
+			hasTrait := strings.HasSuffix(name, oldSuffix(d.Name, trait))
+			ofOtherGuest := !strings.HasPrefix(name, oldPrefix+d.UUID)
+			if hasTrait && ofOtherGuest && !root.writtenAfter(file, marker) {
 				markers = append(markers, marker)
 			}
 		}
@@ -52,14 +54,20 @@ func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
 	if len(markers) == 0 {
 		return nil
 	}
+
+	remove := hints.Words(append([]string{"rm"}, markers...)...)
 	return fault.New(fault.Busy, "%s is protected by Tidemark, but was defined again with a new UUID, and may now have old disks that lack all that it has written since. "+
 		"`%s` names its directory. After `%s`, `guest start POOL/DIR` puts it back on its disks. To start it as it is, on purpose: %s",
-		d.Name, hints.Command("guest", "list"), hints.Words("virsh", "undefine", "--nvram", d.Name), hints.Words(append([]string{"rm"}, markers...)...))
+		d.Name, hints.Command("guest", "list"), hints.Words("virsh", "undefine", "--nvram", d.Name), remove)
 }
 
-// writtenAfter tells a new guest's file from the old one whose path it has.
+// writtenAfter reports whether a regular file has changed since a marker was made. Such a file is a new guest's, although
+// it has the path of an old disk.
 func (root localFiles) writtenAfter(file, marker string) bool {
 	disk, errDisk := os.Stat(root.path(file))
 	marked, errMarker := os.Stat(root.path(marker))
-	return errDisk == nil && errMarker == nil && disk.Mode().IsRegular() && disk.ModTime().After(marked.ModTime())
+	if errDisk != nil || errMarker != nil {
+		return false
+	}
+	return disk.Mode().IsRegular() && disk.ModTime().After(marked.ModTime())
 }

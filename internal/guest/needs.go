@@ -93,7 +93,8 @@ func (has supplies) missing(n needs) (all []string) {
 		}
 	}
 	for _, file := range files {
-		if file = strings.TrimSpace(file); path.IsAbs(file) && has.lacks(file) {
+		file = strings.TrimSpace(file)
+		if path.IsAbs(file) && has.lacks(file) {
 			all = append(all, file)
 		}
 	}
@@ -107,17 +108,21 @@ func (d neededDevice) file() string {
 		n, _ := strconv.ParseUint(text, 0, 32) // libvirt has validated it, and takes a missing one for 0
 		return n
 	}
-	switch s, a := d.Source, d.Source.Address; {
-	case s.Policy == "optional", strings.HasPrefix(s.Dev, device.LinksDefault+"/"): // the hook maps those
+	source, address := d.Source, d.Source.Address
+	switch {
+	case source.Policy == "optional":
 		return ""
-	case a.UUID != "":
-		return "/sys/bus/mdev/devices/" + a.UUID + "/uevent"
-	case a.Slot != "":
-		return fmt.Sprintf("/sys/bus/pci/devices/%04x:%02x:%02x.%x/uevent", number(a.Domain), number(a.Bus), number(a.Slot), number(a.Function))
-	case d.Type == "dev", s.Mode == "connect", s.Mode == "client":
-		return s.Path
+	case strings.HasPrefix(source.Dev, device.LinksDefault+"/"): // the hook maps Tidemark's devices
+		return ""
+	case address.UUID != "":
+		return "/sys/bus/mdev/devices/" + address.UUID + "/uevent"
+	case address.Slot != "":
+		return fmt.Sprintf("/sys/bus/pci/devices/%04x:%02x:%02x.%x/uevent",
+			number(address.Domain), number(address.Bus), number(address.Slot), number(address.Function))
+	case d.Type == "dev", source.Mode == "connect", source.Mode == "client":
+		return source.Path
 	default:
-		return cmp.Or(s.File, s.Dev, s.Dir, s.Evdev)
+		return cmp.Or(source.File, source.Dev, source.Dir, source.Evdev)
 	}
 }
 
@@ -130,15 +135,19 @@ func (has supplies) networkOf(card neededDevice) (hypervisor.Network, libvirtxml
 	return network, group
 }
 
+// missingPortGroup names the port group that a card asks for, if its network exists and lacks it. Otherwise it returns "".
 func (has supplies) missingPortGroup(card neededDevice) string {
-	if network, group := has.networkOf(card); network.Name != "" && card.Source.PortGroup != "" && group.Name == "" {
+	network, group := has.networkOf(card)
+	if network.Name != "" && card.Source.PortGroup != "" && group.Name == "" {
 		return fmt.Sprintf("the port group %q in the network %q", card.Source.PortGroup, network.Name)
 	}
 	return ""
 }
 
+// missingNetwork names what the host lacks to connect a card, or returns "".
 func (has supplies) missingNetwork(card neededDevice) string {
-	switch network, group := has.networkOf(card); {
+	network, group := has.networkOf(card)
+	switch {
 	case card.Type == "bridge":
 		return has.missingBridge(card.Source.Bridge, card.Port.Type == openVSwitch, card.VLAN != nil)
 	case card.Type == "direct" && has.lacks(linksFolder+card.Source.Dev+"/ifindex"):
@@ -158,21 +167,25 @@ func (has supplies) missingNetwork(card neededDevice) string {
 	return ""
 }
 
-// missingBridge tells the bridges of Linux from those of Open vSwitch, because libvirt does not.
-func (has supplies) missingBridge(name string, switched, tagged bool) string {
-	switch native := !has.lacks(linksFolder + name + "/bridge/bridge_id"); {
-	case switched && (native || has.lacks(linksFolder+name+"/ifindex")):
-		return fmt.Sprintf("an Open vSwitch bridge %q", name)
-	case switched:
-	case !native:
+// missingBridge names what the host lacks of a bridge, or returns "". It tells the bridges of Linux from those of Open
+// vSwitch, because libvirt does not.
+func (has supplies) missingBridge(name string, needsOpenVSwitch, needsVLAN bool) string {
+	isLinuxBridge := !has.lacks(linksFolder + name + "/bridge/bridge_id")
+	switch {
+	case needsOpenVSwitch:
+		if isLinuxBridge || has.lacks(linksFolder+name+"/ifindex") {
+			return fmt.Sprintf("an Open vSwitch bridge %q", name)
+		}
+	case !isLinuxBridge:
 		return fmt.Sprintf("a Linux bridge %q", name)
-	case tagged && has.version < bridgeVLANsSince:
+	case needsVLAN && has.version < bridgeVLANsSince:
 		return fmt.Sprintf("libvirt %s, for a VLAN on the Linux bridge %q", bridgeVLANsSince, name)
 	}
 	return ""
 }
 
-// missingFilter relies on libvirt's refusal of filters that include themselves.
+// missingFilter names the first filter that the host lacks, among a network filter and those that it includes, or returns
+// "". The recursion ends because libvirt refuses filters that include themselves.
 func (has supplies) missingFilter(name string) (missing string) {
 	included, found := has.filters[name]
 	if !found && name != "" {

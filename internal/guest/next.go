@@ -14,12 +14,19 @@ import (
 
 // permitted reports whether the host may run the guest already.
 func (s *starter) permitted() bool {
-	return !s.isCopy && s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == "" && !s.untouchedBackup(s.stored)
+	if s.isCopy {
+		return false
+	}
+	hasPermit := s.permits.holds(s.stored.Permit) && s.stored.Incoming.Token == ""
+	return hasPermit && !s.untouchedBackup(s.stored)
 }
 
 // atHome reports whether the host's definition is the guest's current one, of which the record has only a copy.
 func (s *starter) atHome() bool {
-	return s.local.protected() && s.permits != nil && s.permitted() && len(s.replaced) == 0
+	if !s.local.protected() || s.permits == nil {
+		return false
+	}
+	return s.permitted() && len(s.replaced) == 0
 }
 
 // nextDefinition returns the definition that a start would use, and puts it into the result. It changes nothing.
@@ -29,7 +36,8 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 		text, err = s.ownDefinition(ctx)
 	case s.keepsDefinition():
 		s.kept, err = s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
-		if text = s.kept; err == nil && !s.active() && !s.lenient {
+		text = s.kept
+		if err == nil && !s.active() && !s.lenient {
 			text = s.replaceHardware(text)
 			err = s.dir.checkDisks(s.newest())
 		}
@@ -39,6 +47,7 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	if err != nil {
 		return "", s.withWayPast(err)
 	}
+
 	s.reportSkips(text)
 	s.reportDetached(text)
 	text = s.withGeneration(text)
@@ -48,22 +57,29 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 
 // keepsDefinition reports whether the host's definition has the right disks and networks, and needs no filter.
 func (s *starter) keepsDefinition() bool {
-	return s.atHome() && (s.active() || (len(s.options.Networks) == 0 && s.label() == s.local.label()))
+	if !s.atHome() {
+		return false
+	}
+	return s.active() || (len(s.options.Networks) == 0 && s.label() == s.local.label())
 }
 
 // newest returns the record with the guest's current definition.
 func (s *starter) newest() record.Record {
 	r := s.stored
 	if s.atHome() {
-		r.Definition, r.Disks = s.local.text, s.local.disks(s.local.label())
+		r.Definition = s.local.text
+		r.Disks = s.local.disks(s.local.label())
 		r.Skipped = s.local.skipped()
 	}
 	return r
 }
 
-// fromNewest calls build while s.stored has the current definition, with the replacements.
+// fromNewest calls build while s.stored has the current definition, with the plan's replacements of hardware. It then
+// restores s.stored, because a start that loses a race writes that record back.
 func (s *starter) fromNewest(ctx context.Context, build func(context.Context) (string, error)) (string, error) {
-	defer func(stored record.Record) { s.stored = stored }(s.stored) // a start that loses a race writes it back
+	original := s.stored
+	defer func() { s.stored = original }()
+
 	s.stored = s.newest()
 	s.stored.Definition = s.replaceHardware(s.stored.Definition)
 	text, err := build(ctx)
@@ -89,15 +105,17 @@ var (
 
 // withWayPast adds to the refusal of a definition how to start the guest all the same.
 func (s *starter) withWayPast(err error) error {
-	if code := fault.CodeOf(err); err == nil || code == fault.Exists || code == fault.Timeout { // no definition helps
+	code := fault.CodeOf(err)
+	if err == nil || code == fault.Exists || code == fault.Timeout { // no other definition would help
 		return err
 	}
-	if s.options.Own != nil || s.options.Draft { // the operator is on that way
+	if s.options.Own != nil || s.options.Draft { // the operator follows that advice already
 		return err
 	}
+
 	command := []string{"guest", "start", s.dir.name.String(), "--print-xml"}
 	if s.dir.isDrill() {
-		command[2] = s.dir.ClonedFrom.Name
+		command[2] = s.dir.ClonedFrom.Name // in place of the drill's clone
 	}
 	if s.options.Backup != "" {
 		command = append(command, "--backup", s.options.Backup, "--gateway", s.host.Gateway)
@@ -109,5 +127,6 @@ func (s *starter) withWayPast(err error) error {
 	case errors.Is(err, errMachineType), strings.Contains(text, "machine type"):
 		setting = "choose another machine type with sites.SITE.machines in a plan, or "
 	}
-	return fmt.Errorf("%w; to get past this, %sedit what `%s` prints at that host, and start the guest with --xml FILE", err, setting, hints.Command(command...))
+	return fmt.Errorf("%w; to get past this, %sedit what `%s` prints at that host, and start the guest with --xml FILE",
+		err, setting, hints.Command(command...))
 }

@@ -28,7 +28,8 @@ func parseNotes(attribute string) notes {
 func (n notes) String() string {
 	var words []string
 	for _, target := range slices.Sorted(maps.Keys(n)) {
-		words = append(words, target+"="+(&url.URL{Path: n[target]}).EscapedPath())
+		escaped := (&url.URL{Path: n[target]}).EscapedPath()
+		words = append(words, target+"="+escaped)
 	}
 	return strings.Join(words, " ")
 }
@@ -41,16 +42,19 @@ func setLabel(ctx context.Context, handle *hypervisor.Domain, l Label) error {
 func (d domain) notedLabel(l Label) Label {
 	settings := notes{}
 	if d.protected() { // a copy of a domain has the notes of the original
-		l.Skipped, settings = d.Metadata.Label.Skipped, parseNotes(d.Metadata.Label.Settings)
+		l.Skipped = d.Metadata.Label.Skipped
+		settings = parseNotes(d.Metadata.Label.Settings)
 	}
 	for _, k := range d.Disks {
-		// A disk on a backup has Tidemark's settings already.
 		_, noted := settings[k.Target.Dev]
-		if !k.removable() && k.Source.imageIn(l) == "" && (!noted || k.Source.Protocol != "nbd") {
+		mayMoveIn := !k.removable() && k.Source.imageIn(l) == ""
+		onBackup := noted && k.Source.Protocol == "nbd" // such a disk has Tidemark's settings already
+		if mayMoveIn && !onBackup {
 			settings[k.Target.Dev] = k.Driver.note()
 		}
 	}
-	l.Policies, l.Settings = strings.Join(d.ownPolicies(), " "), settings.String()
+	l.Policies = strings.Join(d.ownPolicies(), " ")
+	l.Settings = settings.String()
 	return l
 }
 
@@ -62,17 +66,20 @@ func (s *starter) withNotes(text string) string {
 		return text
 	}
 	stored, _ := parseDomain(s.stored.Definition)
-	own := s.local.Metadata.Label
+	settings := cmp.Or(stored.Metadata.Label.Settings, s.local.Metadata.Label.Settings)
 	skips := skipNotes(s.stored.Skipped)
 	for _, k := range d.Disks {
 		if s.local.skips(k) {
 			skips[k.Target.Dev] = k.Source.location()
 		}
 	}
-	return withFreeSlots(editTags(text, func(path, tag string) string {
+
+	text = editTags(text, func(path, tag string) string {
 		if path != labelPath {
 			return tag
 		}
-		return withAttribute(withAttribute(tag, "skipped", skips.String()), "settings", cmp.Or(stored.Metadata.Label.Settings, own.Settings))
-	}))
+		tag = withAttribute(tag, "skipped", skips.String())
+		return withAttribute(tag, "settings", settings)
+	})
+	return withFreeSlots(text)
 }

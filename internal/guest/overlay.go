@@ -15,11 +15,12 @@ import (
 func (d domain) withoutOverlays(r record.Record, live domain) domain {
 	d.Disks = slices.Clone(d.Disks)
 	for i, k := range d.Disks {
-		for b := k.Backing; b != nil; b = b.Next {
-			image := b.Source.imageIn(d.label())
+		for link := k.Backing; link != nil; link = link.Next {
+			image := link.Source.imageIn(d.label())
 			same := func(other record.Disk) bool { return other.Image == image }
-			if image != "" && slices.ContainsFunc(r.Disks, same) && !slices.ContainsFunc(live.disks(live.label()), same) {
-				d.Disks[i].Source = b.Source
+			inRecord := image != "" && slices.ContainsFunc(r.Disks, same)
+			if inRecord && !slices.ContainsFunc(live.disks(live.label()), same) {
+				d.Disks[i].Source = link.Source
 			}
 		}
 	}
@@ -34,9 +35,10 @@ func CheckOverlays(ctx context.Context, handle *hypervisor.Domain) error {
 		return err
 	}
 	live, err := d.running(ctx)
+	dir := d.label().Directory
 	for _, k := range slices.Concat(d.Disks, live.Disks) {
-		for b := k.Backing; b != nil; b = b.Next {
-			if image, dir := b.Source.imageIn(d.label()), d.label().Directory; image != "" {
+		for link := k.Backing; link != nil; link = link.Next {
+			if image := link.Source.imageIn(d.label()); image != "" {
 				return fault.New(fault.Busy, "the disk %s of %s is an overlay that needs %s/%s: first merge the two with `%s`",
 					k.Target.Dev, d.Name, dir, image, hints.Command("guest", "protect", d.Name, dir))
 			}

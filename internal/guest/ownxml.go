@@ -36,8 +36,9 @@ func ReadOwnXML(from io.Reader) (*OwnXML, error) {
 	var root struct {
 		XMLName xml.Name `xml:"domain"`
 	}
-	d, err := parseDomain(text)
-	if err = cmp.Or(xml.Unmarshal([]byte(text), &root), err); err != nil {
+	d, parseErr := parseDomain(text)
+	rootErr := xml.Unmarshal([]byte(text), &root)
+	if err := cmp.Or(rootErr, parseErr); err != nil {
 		return nil, fault.New(fault.Usage, "it is no definition of a libvirt domain: %w", err)
 	}
 	return &OwnXML{d}, nil
@@ -66,6 +67,7 @@ func (s *starter) ownDefinition(ctx context.Context) (string, error) {
 	return d.text, s.checkOwnFirmware(ctx, d)
 }
 
+// checkOwnTakesEffect fails if a start would not use the operator's XML: the guest is active, or has saved memory.
 func (s *starter) checkOwnTakesEffect(ctx context.Context) error {
 	if s.options.DryRun {
 		return nil
@@ -83,6 +85,7 @@ func (s *starter) checkOwnTakesEffect(ctx context.Context) error {
 		s.local.Name, hints.Words("virsh", "managedsave-remove", s.local.Name))
 }
 
+// labelOwn gives the operator's XML the guest's name, UUID, label and error policy, in place of any that it has.
 func (s *starter) labelOwn() (domain, error) {
 	own, as := s.options.Own, s.result
 	if id := strings.TrimSpace(own.UUID); id != "" && !strings.EqualFold(id, as.UUID) {
@@ -91,14 +94,20 @@ func (s *starter) labelOwn() (domain, error) {
 	if err := definition.CheckName(as.Name); err != nil {
 		return domain{}, err
 	}
+
 	const metadata = "domain metadata"
-	text := withoutElements(withPolicy(own.text, ""), "domain name", "domain uuid", labelPath, metadata+" {urn:tidemark:move:1}move")
+	text := withPolicy(own.text, "")
+	text = withoutElements(text, "domain name", "domain uuid", labelPath, metadata+" {urn:tidemark:move:1}move")
+
 	identity := "<name>" + html.EscapeString(as.Name) + "</name><uuid>" + as.UUID + "</uuid>"
-	if withoutElements(text, metadata) == text {
+	lacksMetadata := withoutElements(text, metadata) == text
+	if lacksMetadata {
 		identity += "<metadata/>"
 	}
-	text = withFirstChild(withFirstChild(text, "domain", identity), metadata, s.label().XML())
-	return parseDomain(withPolicy(s.withNotes(text), s.permits.policy(s.label())))
+	text = withFirstChild(text, "domain", identity)
+	text = withFirstChild(text, metadata, s.label().XML())
+	text = s.withNotes(text)
+	return parseDomain(withPolicy(text, s.permits.policy(s.label())))
 }
 
 // checkOwnDisks refuses a file from before `guest protect`, or that of a clone's original. The guest would run on disks
@@ -107,20 +116,27 @@ func (s *starter) checkOwnDisks(d domain) error {
 	const remedy = "take the <disk> elements from the output of --print-xml"
 	next := record.Record{Disks: d.disks(d.label())}
 	for _, k := range d.Disks {
-		if name, found := k.Source.export(); found && s.isCopy && name.DirectoryName.String() == s.stored.Directory {
+		name, found := k.Source.export()
+		if found && s.isCopy && name.DirectoryName.String() == s.stored.Directory {
 			return fault.New(fault.Usage, "the XML names %s, which is a disk of the original guest: %s", name, remedy)
 		}
 	}
+
 	for _, had := range s.newest().Disks {
+		kept := slices.ContainsFunc(next.Disks, func(k record.Disk) bool { return k.Image == had.Image })
+		replaced := slices.Contains(next.Disks, record.Disk{Target: had.Target}) // by a disk that is no image
 		switch {
-		case had.Image == "", slices.ContainsFunc(next.Disks, func(k record.Disk) bool { return k.Image == had.Image }):
-		case slices.Contains(next.Disks, record.Disk{Target: had.Target}), len(d.ownDisks()) == 0:
-			return fault.New(fault.Usage, "the XML does not take the disk %s from %s at the socket %s: %s", had.Target, s.dir.name.Join(had.Image), d.label().Gateway, remedy)
+		case had.Image == "", kept:
+		case replaced, len(d.ownDisks()) == 0:
+			return fault.New(fault.Usage, "the XML does not take the disk %s from %s at the socket %s: %s",
+				had.Target, s.dir.name.Join(had.Image), d.label().Gateway, remedy)
 		default:
 			s.warn("the XML leaves out %s, which was the disk %s", s.dir.name.Join(had.Image), had.Target)
 		}
 	}
-	if s.result.Unprotected = next.Unprotected(); len(s.result.Unprotected) > 0 {
+
+	s.result.Unprotected = next.Unprotected()
+	if len(s.result.Unprotected) > 0 {
 		s.warn("these disks of the XML are not protected: %s", strings.Join(s.result.Unprotected, ", "))
 	}
 	return s.dir.checkDisks(next)
@@ -145,7 +161,8 @@ func (s *starter) checkOwnFirmware(ctx context.Context, d domain) error {
 // withOwnDisks returns r with the further disks that the operator's definition has.
 func (s *starter) withOwnDisks(r record.Record) record.Record {
 	if own := s.options.Own; own != nil {
-		r.Disks = slices.Concat(r.Disks, slices.DeleteFunc(own.disks(s.label()), func(k record.Disk) bool { return slices.Contains(r.Disks, k) }))
+		further := slices.DeleteFunc(own.disks(s.label()), func(k record.Disk) bool { return slices.Contains(r.Disks, k) })
+		r.Disks = slices.Concat(r.Disks, further)
 	}
 	return r
 }

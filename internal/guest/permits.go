@@ -41,6 +41,7 @@ type permits struct {
 	watched bool // the host has [watcherFile]
 }
 
+// loadPermits lists what a host has for a domain in [permitFolder]. The result is never nil, even with an error.
 func loadPermits(ctx context.Context, f files, uuid string) (*permits, error) {
 	names, err := f.List(ctx, permitFolder)
 	p := &permits{files: f, uuid: uuid, watched: slices.Contains(names, watcherFile)}
@@ -87,7 +88,8 @@ func (p *permits) used(permit record.Permit) bool {
 
 // anyUsed is [permits.used] for any permit.
 func (p *permits) anyUsed() bool {
-	return slices.ContainsFunc(p.names, func(name string) bool { return strings.Count(name, ".") > 2 })
+	isBase := func(name string) bool { return strings.Count(name, ".") > 2 } // UUID.EPOCH.TOKEN.DIGEST
+	return slices.ContainsFunc(p.names, isBase)
 }
 
 // issue creates a permit that is later than all known ones. It counts once the record names it.
@@ -121,7 +123,7 @@ func (p *permits) dropBases(ctx context.Context, of record.Permit) error {
 	return p.drop(ctx, func(name string) bool { return strings.HasPrefix(name, p.name(of)+".") })
 }
 
-// dropOthers removes all that the record does not name. The caller has just written it.
+// dropOthers removes all permits and bases that the record does not name. The caller has just written the record.
 func (p *permits) dropOthers(ctx context.Context, r record.Record) error {
 	named := []string{p.name(r.Permit), p.baseName(r.Permit, r.Firmware), p.name(r.Incoming), p.baseName(r.Incoming, r.Firmware)}
 	return p.drop(ctx, func(name string) bool { return !slices.Contains(named, name) })
@@ -140,7 +142,8 @@ func (p *permits) drop(ctx context.Context, match func(name string) bool) error 
 	return nil
 }
 
-// store replaces the record old. Until that is certain, the host's firmware files have both states as their base.
+// store writes the record next in place of old. Until that write is certain, the host's firmware files have both states
+// as their base.
 func (p *permits) store(ctx context.Context, to record.Device, old, next record.Record) error {
 	if p.holds(next.Permit) && old.Firmware.Digest() != next.Firmware.Digest() {
 		if err := p.addBase(ctx, next.Permit, next.Firmware); err != nil {
@@ -148,8 +151,11 @@ func (p *permits) store(ctx context.Context, to record.Device, old, next record.
 		}
 	}
 	used := p.used(next.Permit)
-	if err := record.Write(ctx, to, next); err != nil || (used && !p.basedOn(next)) { // the last base must stay
+	if err := record.Write(ctx, to, next); err != nil {
 		return err
+	}
+	if used && !p.basedOn(next) { // the last base must stay
+		return nil
 	}
 	return p.dropOthers(ctx, next)
 }

@@ -40,8 +40,9 @@ func (p *permits) policy(l Label) string {
 func (d domain) ownPolicies() (all []string) {
 	noted := strings.Fields(d.Metadata.Label.Policies)
 	for _, k := range d.Disks {
-		earlier := len(noted) == 0 && k.Driver.ErrorPolicy == policyReport && k.Source.imageIn(d.label()) != ""
-		if earlier || slices.Contains(noted, k.policy()) {
+		// Release 0.4.0 gave its disks this policy, and noted none in the label.
+		ofEarlierRelease := len(noted) == 0 && k.Driver.ErrorPolicy == policyReport && k.Source.imageIn(d.label()) != ""
+		if ofEarlierRelease || slices.Contains(noted, k.policy()) {
 			all = append(all, k.policy())
 		}
 	}
@@ -66,16 +67,21 @@ func withPolicy(text, policy string) string {
 	var noted []string
 	own := d.ownPolicies()
 	for i, k := range d.Disks {
-		if k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy()) {
+		setByUser := k.Driver.ErrorPolicy != "" && !slices.Contains(own, k.policy())
+		if setByUser {
 			continue
 		}
-		if k.Driver.ErrorPolicy = ""; policy != "" && k.Source.imageIn(d.label()) != "" {
+		k.Driver.ErrorPolicy = ""
+		if policy != "" && k.Source.imageIn(d.label()) != "" {
 			k.Driver.ErrorPolicy = policy
 			noted = append(noted, k.policy())
 		}
 		d.Disks[i] = k
 	}
-	text = d.editDisks("driver", func(k domainDisk, tag string) string { return withAttribute(tag, "error_policy", k.Driver.ErrorPolicy) })
+
+	text = d.editDisks("driver", func(k domainDisk, tag string) string {
+		return withAttribute(tag, "error_policy", k.Driver.ErrorPolicy)
+	})
 	return editTags(text, func(path, tag string) string {
 		if path == labelPath {
 			return withAttribute(tag, "policies", cmp.Or(strings.Join(noted, " "), noPolicies))
@@ -106,12 +112,14 @@ func (d domain) editDisks(child string, edit func(k domainDisk, tag string) stri
 	})
 }
 
-// editTags replaces each start tag of a document's root element. path has the names from the root on.
+// editTags passes each start tag of a document through edit. path has the names of the elements from the root on, with
+// spaces between them. A text that cannot be read stays as it is.
 func editTags(text string, edit func(path, tag string) string) string {
 	const depthMax = 4 // bounds the cost of a stored definition
 	var edited strings.Builder
 	var path []string
-	for decoder := xml.NewDecoder(strings.NewReader(text)); ; {
+	decoder := xml.NewDecoder(strings.NewReader(text))
+	for {
 		begin := decoder.InputOffset()
 		token, err := decoder.Token()
 		if err != nil {
@@ -120,11 +128,13 @@ func editTags(text string, edit func(path, tag string) string) string {
 		part := text[begin:decoder.InputOffset()]
 		switch token := token.(type) {
 		case xml.StartElement:
-			if path = append(path, strings.TrimPrefix("{"+token.Name.Space+"}", "{}")+token.Name.Local); len(path) <= depthMax {
+			path = append(path, pathName(token.Name))
+			if len(path) <= depthMax {
 				part = edit(strings.Join(path, " "), part)
 			}
 		case xml.EndElement:
-			if path = path[:len(path)-1]; len(path) == 0 {
+			path = path[:len(path)-1]
+			if len(path) == 0 {
 				return edited.String() + text[begin:]
 			}
 		}
@@ -132,17 +142,26 @@ func editTags(text string, edit func(path, tag string) string) string {
 	}
 }
 
+// pathName returns an element's name as paths have it: NAME, or {NAMESPACE}NAME.
+func pathName(name xml.Name) string {
+	return strings.TrimPrefix("{"+name.Space+"}", "{}") + name.Local
+}
+
 var attributePattern = regexp.MustCompile(`\s+([^\s=]+)\s*=\s*('[^']*'|"[^"]*")`)
 
 // withAttribute sets an attribute in a start tag, or removes it if value is empty.
 func withAttribute(tag, name, value string) string {
+	// tag[begin:end] is replaced: the attribute if the tag has it, and else the empty text before the tag's end.
 	begin := len(strings.TrimRight(tag, "/>"))
 	end := begin
 	for _, at := range attributePattern.FindAllStringSubmatchIndex(tag, -1) {
-		if tag[at[2]:at[3]] != name {
+		foundName := tag[at[2]:at[3]]
+		if foundName != name {
 			continue
 		}
-		if begin, end = at[0], at[1]; tag[at[4]+1:end-1] == value {
+		begin, end = at[0], at[1]
+		foundValue := tag[at[4]+1 : end-1] // without its quotes
+		if foundValue == value {
 			return tag
 		}
 	}

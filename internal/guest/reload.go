@@ -14,6 +14,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/internal/base/fault"
@@ -81,17 +82,19 @@ type reloadState struct {
 	unreadable error // why that memory cannot be restored
 }
 
-// needsReload decides about a guest that no reload has saved. It fails for one that must be left alone.
+// needsReload reports whether a guest that no reload has saved must be reloaded. It fails for one that must be left alone.
 func (s reloadState) needsReload() (bool, error) {
 	switch {
 	case s.state == hypervisor.Paused && s.saved:
-		return false, fault.New(fault.Busy, "%s is paused, perhaps by a restore that has not finished: `%s` lets it run", s.Name, s.virsh("resume"))
+		return false, fault.New(fault.Busy, "%s is paused, perhaps by a restore that has not finished: `%s` lets it run",
+			s.Name, s.virsh("resume"))
 	case !s.exposed(), s.state == hypervisor.Stopped && !s.saved:
 		return false, nil
 	case s.state == hypervisor.Running:
 		return true, nil
 	case s.state == hypervisor.Stopped:
-		return false, fault.New(fault.Busy, "%s was saved by another command, and is left alone: restore it with `%s`, and repeat this one", s.Name, s.virsh("start"))
+		return false, fault.New(fault.Busy, "%s was saved by another command, and is left alone: restore it with `%s`, and repeat this one",
+			s.Name, s.virsh("start"))
 	}
 	return false, fault.New(fault.Busy, "%s is %s, and is left alone: repeat the command when it runs", s.Name, s.state)
 }
@@ -108,8 +111,9 @@ func (s reloadState) checkRestorable() error {
 	return nil
 }
 
+// virsh returns a virsh command for the domain, as a hint for the operator.
 func (d domain) virsh(command ...string) string {
-	return hints.Words(append(append([]string{"virsh"}, command...), d.Name)...)
+	return hints.Words(slices.Concat([]string{"virsh"}, command, []string{d.Name})...)
 }
 
 // reloader is the reload of one guest.
@@ -122,28 +126,31 @@ type reloader struct {
 	result ReloadResult
 }
 
-// run sets the outcome, unless it refuses the guest.
+// run reloads the guest if it needs that, or finishes an earlier reload. It sets the outcome, unless it refuses the guest.
 func (r *reloader) run(ctx context.Context) error {
-	s, err := r.look(ctx, r.noted && !r.options.DryRun)
+	continuing := r.noted && !r.options.DryRun // this call takes over from an interrupted reload
+	s, err := r.look(ctx, continuing)
 	if err != nil {
 		return err
 	}
 	r.before = s.domain
 	r.result.Directory = s.label().Directory
+
 	if r.noted && (s.state == hypervisor.Stopped || s.inTransit) {
 		return r.finishInterrupted(ctx, s)
 	}
-	if r.noted && !r.options.DryRun {
+	if continuing {
 		if err := r.guest.setNote(ctx, false); err != nil {
 			return err
 		}
 	}
+
 	switch needed, err := s.needsReload(); {
 	case err != nil:
 		return err
 	case needed:
 		return r.reload(ctx, s.domain)
-	case r.noted && !r.options.DryRun && s.state == hypervisor.Running: // libvirt has restored it by itself
+	case continuing && s.state == hypervisor.Running: // libvirt has restored it by itself
 		r.result.Outcome = Reloaded
 		r.result.Interrupted = true
 	default:
@@ -152,9 +159,10 @@ func (r *reloader) run(ctx context.Context) error {
 	return nil
 }
 
-// look can wait until libvirt has ended a save or a restore.
+// look returns the guest's state. If settled is set, it first waits until libvirt has ended a save or a restore.
 func (r *reloader) look(ctx context.Context, settled bool) (reloadState, error) {
-	for deadline := time.Now().Add(transitTimeout); ; {
+	deadline := time.Now().Add(transitTimeout)
+	for {
 		s, err := r.guest.look(ctx)
 		switch {
 		case err != nil, !s.inTransit, !settled:
@@ -167,7 +175,7 @@ func (r *reloader) look(ctx context.Context, settled bool) (reloadState, error) 
 	}
 }
 
-// announce reports whether the reload goes on.
+// announce tells the caller what the reload will do, and reports whether it goes on. A dry run ends here.
 func (r *reloader) announce() bool {
 	r.result.NewGeneration = r.before.GenerationID != nil // libvirt renews it at every restore
 	r.options.Announce(r.result)
@@ -190,7 +198,7 @@ func (r *reloader) finishInterrupted(ctx context.Context, s reloadState) error {
 	return r.restore(context.WithoutCancel(ctx), nil)
 }
 
-// giveUp keeps the note for as long as the guest has saved memory.
+// giveUp ends a reload as failed. It keeps the note for as long as the guest has saved memory.
 func (r *reloader) giveUp(ctx context.Context, s reloadState, cause error) error {
 	r.result.Outcome = Failed
 	if s.saved || r.options.DryRun {
@@ -199,18 +207,27 @@ func (r *reloader) giveUp(ctx context.Context, s reloadState, cause error) error
 	return errors.Join(cause, r.guest.setNote(ctx, false))
 }
 
+// reload checks a running guest, leaves the note, and then saves and restores the guest.
 func (r *reloader) reload(ctx context.Context, live domain) (err error) {
-	if r.result.ReloadCost, err = r.guest.check(ctx, live); err != nil || !r.announce() {
+	if r.result.ReloadCost, err = r.guest.check(ctx, live); err != nil {
 		return err
+	}
+	if !r.announce() {
+		return nil
 	}
 	if err := r.guest.setNote(ctx, true); err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx)                                              // Ctrl-C must not leave the guest off
-	if s, err := r.guest.look(ctx); err != nil || s.state != hypervisor.Running { // the checks took time
-		left := fault.New(fault.Busy, "%s no longer runs, and is left alone", live.Name)
-		return errors.Join(cmp.Or[error](err, left), r.guest.setNote(ctx, false))
+	ctx = context.WithoutCancel(ctx) // Ctrl-C must not leave the guest off
+
+	// The checks took time, so the guest may have stopped since.
+	if s, err := r.guest.look(ctx); err != nil || s.state != hypervisor.Running {
+		if err == nil {
+			err = fault.New(fault.Busy, "%s no longer runs, and is left alone", live.Name)
+		}
+		return errors.Join(err, r.guest.setNote(ctx, false))
 	}
+
 	began := time.Now()
 	failure := r.guest.Save(ctx)
 	if failure != nil {
@@ -227,7 +244,8 @@ func (r *reloader) reload(ctx context.Context, live domain) (err error) {
 func (r *reloader) restore(ctx context.Context, failure error) error {
 	r.result.Outcome = Failed
 	var refusal error // of the last start
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		s, err := r.look(ctx, true)
 		if err != nil {
 			return fmt.Errorf("%s may be off, with its memory saved: %w. `%s` finishes the reload", r.result.Domain, err, r.command())
@@ -242,6 +260,7 @@ func (r *reloader) restore(ctx context.Context, failure error) error {
 			return fmt.Errorf("%s is off, and its saved memory is intact, but the restore has failed: %s. Remove the cause and run `%s`, or boot it without that memory with `%s`",
 				s.Name, startFailure(refusal), r.command(), s.virsh("start", "--force-boot"))
 		}
+
 		if s.exposed() {
 			if err := r.guest.SetSavedXML(ctx, reloadedXML(s.text)); err != nil { // it is better exposed than off
 				failure = fmt.Errorf("libvirt refuses the policy for its saved memory (%w): %s", err, shutDownInstead)

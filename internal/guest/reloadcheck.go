@@ -36,6 +36,7 @@ const (
 	shutDownInstead = "shut it down and start it instead"
 )
 
+// check fails unless the running guest can be saved and restored, and returns what that would cost.
 func (g *hostedGuest) check(ctx context.Context, live domain) (cost ReloadCost, err error) {
 	if !g.permits.watched {
 		return cost, fault.New(fault.NotReady, "nothing at this host would resume %s after a pause: start tidemark-guest-watch.service, and repeat the command", live.Name)
@@ -53,10 +54,12 @@ func (g *hostedGuest) check(ctx context.Context, live domain) (cost ReloadCost, 
 	if err := g.checkErrorsNoted(ctx, live); err != nil {
 		return cost, err
 	}
+
 	if cost.MemoryBytes, err = g.MemoryBytes(ctx); err != nil {
 		return cost, err
 	}
-	cost.EstimateSeconds = qemuRestartDelay.Seconds() + float64(2*cost.MemoryBytes/slowDiskBytesPerSecond)
+	diskSeconds := 2 * cost.MemoryBytes / slowDiskBytesPerSecond // the memory is written, and read back
+	cost.EstimateSeconds = qemuRestartDelay.Seconds() + float64(diskSeconds)
 	return cost, g.checkRoom(ctx, dir, cost.MemoryBytes)
 }
 
@@ -68,6 +71,7 @@ func (g *hostedGuest) checkSavable(ctx context.Context, live domain) error {
 	case !persistent:
 		return fault.New(fault.Busy, "%s cannot be saved, because it is transient: define it, or %s", live.Name, shutDownInstead)
 	}
+
 	var parsed libvirtxml.Domain
 	if err := parsed.Unmarshal(live.text); err != nil {
 		return err
@@ -83,12 +87,13 @@ func (g *hostedGuest) checkSavable(ctx context.Context, live domain) error {
 	if part := unsavablePart(parsed); part != "" {
 		return fault.New(fault.Busy, "%s cannot be saved, because it has %s: %s", live.Name, part, shutDownInstead)
 	}
+
 	var n needs
 	if err := xml.Unmarshal([]byte(live.text), &n); err != nil {
 		return err
 	}
-	n.NVRAM.Template = "" // it has its own file by now
-	has, err := g.host.supplies(ctx, n.hasFilters(), func(string, error) {})
+	n.NVRAM.Template = ""                                                    // it has its own file by now
+	has, err := g.host.supplies(ctx, n.hasFilters(), func(string, error) {}) // it warns of no file that it cannot look for
 	if err != nil {
 		return err
 	}
@@ -176,11 +181,13 @@ func (d directory) refuseRestore(live domain, r record.Record, p *permits) error
 func (d directory) refuseLosses(live domain, clients []api.KnownClient) error {
 	for _, k := range live.ownDisks() {
 		image, _ := d.image(k.Source.imageIn(live.label()))
+		isOwnLoss := func(c api.KnownClient, name string) bool {
+			isDisk := name == image.Image || slices.Contains(image.Names, name)
+			return isDisk && !slices.Contains(c.Superseded, name)
+		}
 		for _, c := range clients {
-			lost := slices.ContainsFunc(slices.Concat(c.Losses, c.EvictedFrom), func(name string) bool {
-				isDisk := name == image.Image || slices.Contains(image.Names, name)
-				return isDisk && !slices.Contains(c.Superseded, name)
-			})
+			affected := slices.Concat(c.Losses, c.EvictedFrom)
+			lost := slices.ContainsFunc(affected, func(name string) bool { return isOwnLoss(c, name) })
 			if lost {
 				return live.refuseLoss(fmt.Sprintf("%s has a loss at %s", k.image(), c.Name))
 			}
@@ -193,49 +200,55 @@ func (d domain) refuseLoss(why string) error {
 	return fault.New(fault.Busy, "the memory of %s may not match its disks (%s): %s", d.Name, why, shutDownInstead)
 }
 
-// checkAtGateway asks what only the guest's host and gateway know.
+// checkAtGateway fails if the guest's host or gateway knows of a loss, or of a reason to refuse the restore.
 func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	noted, err := g.readOptional(ctx, tethersFile(live.UUID))
 	if err != nil {
 		return err
 	}
-	var c tethers
-	_ = json.Unmarshal([]byte(noted), &c) // a note that cannot be read proves nothing
-	if c.Never != "" {
-		return live.refuseLoss(c.Never)
+	var tethered tethers
+	_ = json.Unmarshal([]byte(noted), &tethered) // a note that cannot be read proves nothing
+	if tethered.Never != "" {
+		return live.refuseLoss(tethered.Never)
 	}
+
 	settings, _ := g.readOptional(ctx, SettingsFile) // without it, the default wait for peers counts
 	socket := g.host.gateway(live.label())
 	if g.host.Conn.LacksSocket(ctx, socket) {
 		return fault.New(fault.NotReady, "the hook would not restore %s, because no gateway runs at %s", live.Name, socket)
 	}
-	if !g.host.Conn.Local() {
+	if !g.host.Conn.Local() { // the socket is at another machine
 		return nil
 	}
-	return refuseAtGateway(live, c, settings, func(req deviceproto.Request) (deviceproto.Reply, error) {
+	return refuseAtGateway(live, tethered, settings, func(req deviceproto.Request) (deviceproto.Reply, error) {
 		return askGateway(ctx, socket, req)
 	})
 }
 
 // refuseAtGateway fails if the gateway serves no primary, awaits other sites, or has ended a tether of the guest.
-func refuseAtGateway(live domain, c tethers, settings string, ask func(deviceproto.Request) (deviceproto.Reply, error)) error {
+func refuseAtGateway(live domain, tethered tethers, settings string, ask func(deviceproto.Request) (deviceproto.Reply, error)) error {
 	directory := live.label().Directory
 	reply, err := ask(deviceproto.Request{Verb: deviceproto.Peers, Image: directory + "/" + record.ImageName})
 	switch {
-	case cannotTell(err), errors.Is(err, fs.ErrPermission), errors.Is(err, fs.ErrNotExist): // or only libvirt can reach it
+	case cannotTell(err):
+		return nil
+	case errors.Is(err, fs.ErrPermission), errors.Is(err, fs.ErrNotExist): // only libvirt can reach the socket
 		return nil
 	case err != nil:
-		return fault.New(fault.NotReady, "the hook would not restore %s, because its gateway serves no primary of %s (%v)", live.Name, directory, err)
+		return fault.New(fault.NotReady, "the hook would not restore %s, because its gateway serves no primary of %s (%v)",
+			live.Name, directory, err)
 	case reply.Awaited != nil:
 		if why := peerWait(*reply.Awaited, settings, directory); why != "" {
 			return fault.New(fault.NotReady, "the hook would not restore %s yet: %s", live.Name, why)
 		}
 	}
+
 	for _, k := range live.ownDisks() {
-		if k.Source.Dev != "" || c.lacks(k) {
+		if k.Source.Dev != "" || tethered.lacks(k) { // the gateway has no tether to vouch for
 			continue
 		}
-		switch _, err := ask(deviceproto.Request{Verb: deviceproto.Vouch, ID: live.UUID, Image: k.image(), Process: c.Process}); {
+		_, err := ask(deviceproto.Request{Verb: deviceproto.Vouch, ID: live.UUID, Image: k.image(), Process: tethered.Process})
+		switch {
 		case fault.CodeOf(err) == deviceproto.Ended:
 			return live.refuseLoss(k.image() + ": " + err.Error())
 		case err != nil:
@@ -273,6 +286,7 @@ func refuseUnnotedErrors(live domain, failed map[string]uint64, names []string) 
 	return nil
 }
 
+// checkRoom fails if the site's disk is full, or the host lacks the room for so many bytes of saved memory.
 func (g *hostedGuest) checkRoom(ctx context.Context, dir directory, memory uint64) error {
 	folder, err := g.host.Conn.Files().Space(ctx, saveFolder)
 	if err != nil {
@@ -285,9 +299,11 @@ func (g *hostedGuest) checkRoom(ctx context.Context, dir directory, memory uint6
 	if status.FullDisk != "" { // a save flushes the disks, and the hook may have to store the firmware state
 		return fault.New(fault.NoSpace, "%s is left alone, because its site takes no writes: %s", g.Name(), status.FullDisk)
 	}
+
 	limited, cancel := context.WithTimeout(ctx, g.site.Timeout)
 	defer cancel()
-	report, err := api.HostReport.At(status.Node, events.ServiceJournal).Call(limited, g.site.Client, api.ReportRequest{Unusual: true})
+	nodeReport := api.HostReport.At(status.Node, events.ServiceJournal)
+	report, err := nodeReport.Call(limited, g.site.Client, api.ReportRequest{Unusual: true})
 	if fault.Ignore(fault.Denied, err) != nil { // a driver's key may not ask
 		return err
 	}
@@ -299,12 +315,13 @@ func (g *hostedGuest) checkRoom(ctx context.Context, dir directory, memory uint6
 }
 
 // roomToSave returns how much of a file system saved memory may take. A site may share it, so this leaves the site's
-// reserve, and a second one for what guests write meanwhile. node is the site's disk, or nil. If it has the same size, it
-// is taken for the same one, and its figure counts: libvirt's includes the blocks that only root may use.
+// reserve, and a second one for what guests write meanwhile. node is the site's disk, or nil. If both have the same size,
+// they count as one file system, and the node's free space applies: libvirt's includes the blocks that only root may use.
 func roomToSave(folder hypervisor.Space, node *api.Disk) uint64 {
 	free := folder.Free
 	if node != nil && node.TotalBytes == folder.Total {
 		free = min(free, node.FreeBytes)
 	}
-	return free - min(free, 2*diskspace.DiskReserve(folder.Total))
+	reserved := 2 * diskspace.DiskReserve(folder.Total)
+	return free - min(free, reserved)
 }

@@ -44,7 +44,8 @@ func Reload(ctx context.Context, site Site, host Host, name string, o ReloadOpti
 	r := &reloader{options: o, result: ReloadResult{Domain: name, Outcome: Refused}}
 	g, err := host.findReloadable(ctx, site, name)
 	if err == nil {
-		r.guest, r.noted = g, slices.Contains(g.permits.notes, reloadNote)
+		r.guest = g
+		r.noted = slices.Contains(g.permits.notes, reloadNote)
 		err = r.run(ctx)
 	}
 	if err != nil {
@@ -54,6 +55,7 @@ func Reload(ctx context.Context, site Site, host Host, name string, o ReloadOpti
 	if r.result.Outcome != Reloaded {
 		return r.result, nil
 	}
+
 	ctx = context.WithoutCancel(ctx) // the last steps are short
 	if err := g.setClock(ctx, r.before); err != nil {
 		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("the clock of %s cannot be set: %v", name, err))
@@ -72,29 +74,35 @@ type hostedGuest struct {
 	permits *permits
 }
 
+// findReloadable finds a domain by its name or its UUID. It must be protected, or have the note of a reload.
 func (h Host) findReloadable(ctx context.Context, site Site, name string) (*hostedGuest, error) {
 	d, err := h.domain(ctx, name)
 	if errors.Is(err, hypervisor.ErrNotFound) { // status shows the UUID in place of a name that is not safe to paste
-		if handle, missing := h.Conn.DomainByUUID(ctx, name); missing == nil {
+		if handle, uuidErr := h.Conn.DomainByUUID(ctx, name); uuidErr == nil {
 			d, err = inspect(ctx, handle)
 		}
 	}
 	if errors.Is(err, hypervisor.ErrNotFound) {
 		return nil, fault.New(fault.NotFound, "this host has no domain %s", name)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
+
 	live, err := d.running(ctx)
 	if err != nil {
 		return nil, err
 	}
 	p, err := h.permits(ctx, d.UUID)
-	if err == nil && !d.protected() && !live.protected() && !slices.Contains(p.notes, reloadNote) {
+	protected := d.protected() || live.protected()
+	if err == nil && !protected && !slices.Contains(p.notes, reloadNote) {
 		err = fault.New(fault.NotFound, "domain %s is not protected, so it needs no reload", name)
 	}
 	return &hostedGuest{Domain: d.handle, host: h, site: site, permits: p}, err
 }
 
+// look asks libvirt for the guest's state. That takes several calls, so a guest whose state changes meanwhile counts as
+// in transit.
 func (g *hostedGuest) look(ctx context.Context) (s reloadState, err error) {
 	if s.state, err = g.State(ctx); err != nil {
 		return s, err
@@ -107,7 +115,8 @@ func (g *hostedGuest) look(ctx context.Context) (s reloadState, err error) {
 	}
 	if s.saved && s.state == hypervisor.Stopped {
 		var text string
-		if text, s.unreadable = g.SavedXML(ctx); s.unreadable == nil {
+		text, s.unreadable = g.SavedXML(ctx)
+		if s.unreadable == nil {
 			if s.domain, err = parseDomain(text); err != nil {
 				return s, err
 			}

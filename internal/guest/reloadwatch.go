@@ -19,11 +19,15 @@ type reloadWatch struct {
 	since map[string]time.Time // of those that are off, by UUID
 }
 
-// round is a [duty].
+// round is a [duty]. It reports the guests that have been off with the note of a reload for longer than [reloadGapMax].
 func (w *reloadWatch) round(_ context.Context, _ Host, domains []watched) (all []Trouble) {
 	since := map[string]time.Time{}
 	for _, d := range domains {
-		if d.state != hypervisor.Stopped || !w.files.exists((&permits{uuid: d.UUID}).noteFile(reloadNote)) {
+		if d.state != hypervisor.Stopped {
+			continue
+		}
+		note := (&permits{uuid: d.UUID}).noteFile(reloadNote)
+		if !w.files.exists(note) {
 			continue
 		}
 		began, known := w.since[d.UUID]

@@ -47,7 +47,7 @@ func startFile(domain string) string { return path.Join(runFolder, domain+startS
 // commandFile exists while [Start] starts a domain. An operator has then decided, so no peer is awaited.
 func commandFile(uuid string) string { return path.Join(runFolder, uuid+".command") }
 
-// commanded ignores an old file, which a killed command has left.
+// commanded reports whether [Start] is starting the domain. It ignores an old file, which a killed command has left.
 func (h *hook) commanded() bool {
 	info, err := os.Stat(h.files.path(commandFile(h.domain.UUID)))
 	return err == nil && time.Since(info.ModTime()) < 2*launchTimeout
@@ -61,7 +61,8 @@ func (root localFiles) rememberedStarts() (all []rememberedStart) {
 			continue
 		}
 		var s rememberedStart
-		if text, err := os.ReadFile(root.path(path.Join(runFolder, entry.Name()))); err == nil && json.Unmarshal(text, &s) == nil {
+		text, err := os.ReadFile(root.path(path.Join(runFolder, entry.Name())))
+		if err == nil && json.Unmarshal(text, &s) == nil {
 			all = append(all, s)
 		}
 	}
@@ -95,15 +96,24 @@ func passing(err error) bool {
 // and does not tell the hook which file `virsh restore` reads.
 func (h *hook) repeatable() bool {
 	d, stage := h.domain, h.stage()
-	return !d.label().Drill && h.files.exists(path.Join(definitionFolder, d.Name+".xml")) &&
-		(stage == starting || (stage == restoring && h.files.exists(path.Join(saveFolder, d.Name+".save"))))
+	if d.label().Drill {
+		return false
+	}
+	persistent := h.files.exists(path.Join(definitionFolder, d.Name+".xml"))
+	if !persistent {
+		return false
+	}
+	if stage == restoring {
+		return h.files.exists(path.Join(saveFolder, d.Name+".save"))
+	}
+	return stage == starting
 }
 
 // startTimeout returns how long a start waits for the gateway, the site and its peers.
 func (h *hook) startTimeout() time.Duration {
 	last, err := os.Stat(h.files.path(gaveUpFile))
 	switch {
-	case err != nil, time.Since(last.ModTime()).Abs() > gaveUpFor:
+	case err != nil, time.Since(last.ModTime()).Abs() > gaveUpFor: // no start was remembered lately
 		return h.timeout
 	case !h.repeatable(), h.commanded(), h.files.exists(startFile(h.domain.Name)): // it is no autostart
 		return h.timeout
@@ -113,8 +123,8 @@ func (h *hook) startTimeout() time.Duration {
 	return min(h.timeout, hurriedTimeout)
 }
 
-// conclude remembers a start whose step has failed only for now, or at an obstacle. Any other outcome replaces a
-// remembered start.
+// conclude returns the hook's answer for a step that has ended with err. It remembers a start that has failed only for
+// now, or at an obstacle. Any other outcome removes the domain's remembered start.
 func (h *hook) conclude(ctx context.Context, operation string, err error) error {
 	d := h.domain
 	if operation == "restore" {
@@ -123,12 +133,15 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 		}
 		defer func() { _ = h.enter(starting) }() // no "release" follows, and the next start may be a plain one
 	}
+
 	if h.obstacle != "" && h.repeatable() { // no operator sees the refusal of an autostart
-		return errors.Join(err, h.files.remember(rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: h.obstacle, Failed: true}))
+		failed := rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: h.obstacle, Failed: true}
+		return errors.Join(err, h.files.remember(failed))
 	}
 	if !passing(err) {
 		return errors.Join(err, h.files.forgetStart(d.Name))
 	}
+
 	refusal := d.Name + " " + notYet + ": " + err.Error()
 	if h.peerWait != "" {
 		refusal += ". If you know that it runs nowhere else, use `" + hints.Command("guest", "start", d.label().Directory) + "`"
@@ -136,6 +149,7 @@ func (h *hook) conclude(ctx context.Context, operation string, err error) error 
 	if !h.repeatable() {
 		return errors.Join(fault.New(fault.NotReady, "%s. Repeat the command later", refusal), h.files.forgetStart(d.Name))
 	}
+
 	_ = h.files.Touch(ctx, gaveUpFile) // without it the next guest only waits longer
 	start := rememberedStart{Domain: d.Name, UUID: d.UUID, Permits: h.permits.names, Reason: err.Error(), ForPeers: h.peerWait != ""}
 	if err := h.files.remember(start); err != nil {

@@ -38,22 +38,26 @@ func Remove(ctx context.Context, host Host, uuid string) error {
 
 // RemoveTraces removes the files that would outlive a domain's definition.
 func (h Host) RemoveTraces(ctx context.Context, domain, uuid string) (failures error) {
-	for folder, prefix := range map[string]string{
+	prefixes := map[string]string{ // of the domain's files, by folder
 		permitFolder:                  uuid,
 		runFolder:                     uuid,
 		"/var/log/libvirt/qemu":       domain + ".log",
 		"/var/log/swtpm/libvirt/qemu": domain + "-swtpm.log",
-	} {
+	}
+	for folder, prefix := range prefixes {
 		names, err := h.Conn.Files().List(ctx, folder)
 		failures = errors.Join(failures, vfs.IgnoreMissing(err))
 		for _, name := range names {
 			if strings.HasPrefix(name, prefix) {
-				failures = errors.Join(failures, vfs.IgnoreMissing(h.Conn.Files().Remove(ctx, path.Join(folder, name))))
+				err := h.Conn.Files().Remove(ctx, path.Join(folder, name))
+				failures = errors.Join(failures, vfs.IgnoreMissing(err))
 			}
 		}
 	}
+
 	// libvirt keeps a domain's AppArmor profile, and its own profile forbids it to remove one. Only root at the host can.
-	if profile := "/etc/apparmor.d/libvirt/libvirt-" + uuid; h.Conn.Local() && localFiles("").exists(profile) {
+	profile := "/etc/apparmor.d/libvirt/libvirt-" + uuid
+	if h.Conn.Local() && localFiles("").exists(profile) {
 		if err := os.Remove(profile); !errors.Is(err, fs.ErrPermission) {
 			failures = errors.Join(failures, err)
 		}

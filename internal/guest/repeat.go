@@ -37,15 +37,15 @@ type queuedStart struct {
 	ready, begun time.Time          // when that attempt found the guest free to start, and asked libvirt
 }
 
-// holdsUp reports whether a later start, which became ready at some time, still leaves the turn to this one.
-func (s *queuedStart) holdsUp(ready, now time.Time) bool {
+// holdsUp reports whether a later start, which became ready at laterReady, must still leave the turn to this one.
+func (s *queuedStart) holdsUp(laterReady, now time.Time) bool {
 	switch {
 	case s.Failed:
 		return false
 	case !s.begun.IsZero():
 		return now.Sub(s.begun) < slowStart
 	}
-	return !s.ready.IsZero() || now.Sub(ready) < orderGrace
+	return !s.ready.IsZero() || now.Sub(laterReady) < orderGrace
 }
 
 // repeater is the watcher's duty to repeat remembered starts. It waits in place of the hook, and calls libvirt only
@@ -58,6 +58,7 @@ type repeater struct {
 	queue []*queuedStart
 }
 
+// round is a [duty]. It reports each remembered start, and begins an attempt for each that has none and has not failed.
 func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubles []Trouble) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -65,11 +66,13 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 	for _, s := range r.queue {
 		i := slices.IndexFunc(domains, func(d watched) bool { return d.UUID == s.UUID && d.Name == s.Domain && d.protected() })
 		if i < 0 {
-			if !r.hook.files.exists(definitionFolder + "/" + s.Domain + ".xml") { // otherwise it may be newer than the round
+			// A definition that libvirt has stored may be newer than the round's list of domains.
+			if !r.hook.files.exists(definitionFolder + "/" + s.Domain + ".xml") {
 				r.forget(s.Domain, "its domain is gone")
 			}
 			continue
 		}
+
 		d := domains[i]
 		kind := condition.GuestAwaitsSite
 		if s.Failed {
@@ -78,6 +81,7 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 			kind = condition.GuestAwaitsPeers
 		}
 		troubles = append(troubles, d.trouble(kind, s.Reason))
+
 		if s.cancel == nil && !s.Failed {
 			attempt, cancel := context.WithCancel(ctx)
 			s.cancel = cancel
@@ -92,13 +96,14 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 
 // refresh makes the queue agree with the files. The caller holds mu.
 func (r *repeater) refresh() {
+	hostHas := func(permit string) bool { return r.hook.files.exists(permitFolder + "/" + permit) }
 	var next []*queuedStart
 	for _, stored := range r.hook.files.rememberedStarts() {
 		i := slices.IndexFunc(r.queue, func(s *queuedStart) bool {
 			return s.Domain == stored.Domain && s.Failed == stored.Failed && slices.Equal(s.Permits, stored.Permits)
 		})
 		switch {
-		case !slices.ContainsFunc(stored.Permits, func(name string) bool { return r.hook.files.exists(permitFolder + "/" + name) }):
+		case !slices.ContainsFunc(stored.Permits, hostHas):
 			r.forget(stored.Domain, "this host has given up its permit")
 		case i < 0:
 			next = append(next, &queuedStart{rememberedStart: stored})
@@ -106,6 +111,8 @@ func (r *repeater) refresh() {
 			next = append(next, r.queue[i])
 		}
 	}
+
+	// An attempt whose start has left the queue is cancelled, unless it has asked libvirt already.
 	for _, s := range r.queue {
 		switch {
 		case s.cancel == nil || slices.Contains(next, s):
@@ -148,7 +155,7 @@ func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle
 	s.ready = time.Time{}
 	s.begun = time.Time{}
 	switch {
-	case err == nil, ctx.Err() != nil, !slices.Contains(r.queue, s):
+	case err == nil, ctx.Err() != nil, !slices.Contains(r.queue, s): // the guest has started, or the start was cancelled
 	case passing(err):
 		s.Reason = err.Error()
 		s.ForPeers = h.peerWait != ""
@@ -158,7 +165,8 @@ func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle
 		s.Reason = startFailure(err)
 		s.ForPeers = false
 		s.Failed = true
-		r.log.Error("a remembered start has failed", "domain", d.Name, "error", errors.Join(err, h.files.remember(s.rememberedStart)))
+		rememberErr := h.files.remember(s.rememberedStart)
+		r.log.Error("a remembered start has failed", "domain", d.Name, "error", errors.Join(err, rememberErr))
 	}
 	r.refresh()
 }
@@ -170,7 +178,7 @@ func (r *repeater) start(ctx context.Context, s *queuedStart, handle startable) 
 			return ctx.Err()
 		}
 	}
-	if !r.hook.files.exists(startFile(s.Domain)) {
+	if !r.hook.files.exists(startFile(s.Domain)) { // the start was cancelled or made meanwhile
 		return nil
 	}
 	r.log.Info("a remembered start is repeated", "domain", s.Domain)
@@ -186,6 +194,7 @@ func (r *repeater) start(ctx context.Context, s *queuedStart, handle startable) 
 	}
 }
 
+// takeTurn marks a start as ready, and reports whether it may begin now, because no earlier one holds it up.
 func (r *repeater) takeTurn(s *queuedStart, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -193,7 +202,8 @@ func (r *repeater) takeTurn(s *queuedStart, now time.Time) bool {
 		s.ready = now
 	}
 	place := slices.Index(r.queue, s)
-	if place < 0 || slices.ContainsFunc(r.queue[:place], func(earlier *queuedStart) bool { return earlier.holdsUp(s.ready, now) }) {
+	holdsUp := func(earlier *queuedStart) bool { return earlier.holdsUp(s.ready, now) }
+	if place < 0 || slices.ContainsFunc(r.queue[:place], holdsUp) {
 		return false
 	}
 	s.begun = now

@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"encoding/xml"
 	"fmt"
 	"html"
@@ -44,18 +43,21 @@ func (r Replacements) apply(text string) (_ string, changes []string) {
 	if xml.Unmarshal([]byte(text), &had) != nil { // the filter says what is wrong with it
 		return text, nil
 	}
-	if from := had.Type.Machine; cmp.Or(r.Machines[from], from) != from {
-		changes = append(changes, fmt.Sprintf("the machine type %s in place of %s", r.Machines[from], from))
-		text = withAttributes(text, "domain os type", "machine", r.Machines[from])
+	machine := had.Type.Machine
+	if to := r.Machines[machine]; to != "" && to != machine {
+		changes = append(changes, fmt.Sprintf("the machine type %s in place of %s", to, machine))
+		text = withAttributes(text, "domain os type", "machine", to)
 	}
-	if from := had.cpu(); cmp.Or(r.CPUs[from], from) != from {
-		changes = append(changes, fmt.Sprintf("the CPU %s in place of %s and its features", r.CPUs[from], from))
-		text = withCPU(text, from, r.CPUs[from])
+	cpu := had.cpu()
+	if to := r.CPUs[cpu]; to != "" && to != cpu {
+		changes = append(changes, fmt.Sprintf("the CPU %s in place of %s and its features", to, cpu))
+		text = withCPU(text, cpu, to)
 	}
 	return text, changes
 }
 
-// withCPU keeps the topology and the NUMA cells. All else was chosen for the former model, and may not suit this one.
+// withCPU gives a definition another CPU model or mode. It keeps the topology and the NUMA cells. All else was chosen for
+// the former model, and may not suit the new one.
 func withCPU(text, from, to string) string {
 	const cpu = "domain cpu"
 	text = withoutElements(text, cpu+" model", cpu+" vendor", cpu+" feature", cpu+" cache", cpu+" maxphysaddr")
@@ -65,5 +67,6 @@ func withCPU(text, from, to string) string {
 	if isCPUMode(to) {
 		return withAttributes(text, cpu, "mode", to, "match", "")
 	}
-	return withFirstChild(withAttributes(text, cpu, "mode", "custom", "match", "exact"), cpu, "<model fallback='forbid'>"+html.EscapeString(to)+"</model>")
+	text = withAttributes(text, cpu, "mode", "custom", "match", "exact")
+	return withFirstChild(text, cpu, "<model fallback='forbid'>"+html.EscapeString(to)+"</model>")
 }

@@ -19,17 +19,26 @@ func (d domain) replacements(r record.Record, live domain) (targets []string) {
 	if !d.lasting() || r.Phase != record.Protected || d.Metadata.Move.Stage != "" {
 		return nil
 	}
+
+	// lost has the record's images that the definition no longer names.
 	disks := d.disks(d.label())
 	lost := slices.DeleteFunc(slices.Clone(r.Disks), func(was record.Disk) bool {
 		return !hasImage(was) || slices.ContainsFunc(disks, func(k record.Disk) bool { return k.Image == was.Image })
 	})
 	allLost := len(lost) > 0 && !slices.ContainsFunc(disks, hasImage)
+
 	for _, k := range d.Disks {
 		target := k.Target.Dev
-		switch now, found := live.disk(target); {
-		case k.removable(), k.Source.imageIn(d.label()) != "", found && now.Source.imageIn(live.label()) == "":
-		case slices.ContainsFunc(lost, func(was record.Disk) bool { return was.Target == target }), // old XML can also bring back a skip
-			allLost && !d.skips(k) && !slices.Contains(r.Unprotected(), target):
+		isImage := k.Source.imageIn(d.label()) != ""
+		now, attached := live.disk(target)
+		runsOnOtherDisk := attached && now.Source.imageIn(live.label()) == ""
+		if k.removable() || isImage || runsOnOtherDisk {
+			continue
+		}
+		// A skip is no excuse at the target of a lost image, because old XML can also bring back a skip.
+		atLostTarget := slices.ContainsFunc(lost, func(was record.Disk) bool { return was.Target == target })
+		knownOutside := d.skips(k) || slices.Contains(r.Unprotected(), target)
+		if atLostTarget || (allLost && !knownOutside) {
 			targets = append(targets, target)
 		}
 	}
@@ -78,10 +87,12 @@ func (c Choice) CheckReplacements(ctx context.Context, handle *hypervisor.Domain
 		return err
 	}
 	named := slices.Concat(c.Skip, c.Include)
-	return d.refuseReplacements(slices.DeleteFunc(targets, func(target string) bool { return slices.Contains(named, target) }))
+	unnamed := slices.DeleteFunc(targets, func(target string) bool { return slices.Contains(named, target) })
+	return d.refuseReplacements(unnamed)
 }
 
-// findReplacements lets a start put the guest back on its images.
+// findReplacements notes the targets at which the host's earlier definition has other disks in place of images, and warns
+// that the start puts the guest back on its images.
 func (s *starter) findReplacements(ctx context.Context) error {
 	live, err := s.local.running(ctx)
 	d := s.local.domain
@@ -92,9 +103,11 @@ func (s *starter) findReplacements(ctx context.Context) error {
 	switch targets := strings.Join(s.replaced, ","); {
 	case targets == "", s.options.Own != nil:
 	case s.permitted():
-		s.warn("%s was redefined with other disks at %s, and gets its stored definition and the disks of %s again", s.local.Name, targets, s.dir.name)
+		s.warn("%s was redefined with other disks at %s, and gets its stored definition and the disks of %s again",
+			s.local.Name, targets, s.dir.name)
 	default:
-		s.warn("this host's earlier definition of %s has other disks at %s, which the disks of %s replace", s.local.Name, targets, s.dir.name)
+		s.warn("this host's earlier definition of %s has other disks at %s, which the disks of %s replace",
+			s.local.Name, targets, s.dir.name)
 	}
 	return err
 }
@@ -105,8 +118,10 @@ func (s *starter) reportDetached(text string) {
 	for _, k := range s.local.Disks {
 		file := k.Source.location()
 		stays := slices.ContainsFunc(next.Disks, func(n domainDisk) bool { return n.Source.location() == file })
-		if !stays && !k.removable() && k.Source.imageIn(s.local.label()) == "" {
-			s.warn("%s is detached from %s, but not deleted: %s starts without what was written only there", file, k.Target.Dev, s.local.Name)
+		isImage := k.Source.imageIn(s.local.label()) != ""
+		if !stays && !k.removable() && !isImage {
+			s.warn("%s is detached from %s, but not deleted: %s starts without what was written only there",
+				file, k.Target.Dev, s.local.Name)
 		}
 	}
 }
@@ -123,6 +138,7 @@ func withoutFiles(text string, targets []string) (string, error) {
 	if disks.Len() == 0 {
 		return text, nil
 	}
+	// merge removes from text what its base has and its changed side lacks.
 	text, _, err := merge(text, "<domain><devices>"+disks.String()+"</devices></domain>", "<domain><devices></devices></domain>")
 	return text, err
 }

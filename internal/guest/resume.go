@@ -98,10 +98,10 @@ func (t tries) next(disk string, gateway deviceproto.Reply, now time.Time) (_ tr
 	if gateway.Detached {
 		most = detachedTriesMax
 	}
-	if cause != t.cause {
+	if cause != t.cause { // a new cause gets all tries again
 		t.count = 0
 	}
-	return tries{t.count + 1, cause, now}, t.count < most
+	return tries{count: t.count + 1, cause: cause, resumed: now}, t.count < most
 }
 
 func newResumer(log *slog.Logger) *resumer {
@@ -109,7 +109,7 @@ func newResumer(log *slog.Logger) *resumer {
 	return &resumer{log: log, ask: askGateway, dial: dialGateway, devices: devices, clocks: newClockSetter(log, "")}
 }
 
-// round is a [duty].
+// round is a [duty]. It reports what earlier looks have found, and looks at each guest again in the background.
 func (r *resumer) round(ctx context.Context, _ Host, domains []watched) (all []Trouble) {
 	if err := r.announce(ctx); err != nil {
 		r.log.Warn("cannot note that this host resumes its guests", "error", err)
@@ -120,7 +120,7 @@ func (r *resumer) round(ctx context.Context, _ Host, domains []watched) (all []T
 			continue
 		}
 		run := r.runs[d.UUID]
-		if run == nil || run.id != d.handle.Run() {
+		if run == nil || run.id != d.handle.Run() { // the guest has a new qemu process
 			run = &guestRun{id: d.handle.Run()}
 		}
 		runs[d.UUID] = run
@@ -146,6 +146,7 @@ func (r *resumer) announce(ctx context.Context) error {
 	return nil
 }
 
+// maintain takes one look at a guest, and logs a failure that is new. The caller holds run.busy.
 func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {
 	var err error
 	if d.state == hypervisor.Paused {
@@ -167,12 +168,14 @@ func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pau
 	}
 	run.checked = d.text
 	run.nextTether = time.Now().Add(tetherInterval)
-	c, failure := r.files.tethers(d)
-	if failure == nil && c.Never == "" { // a guest that was given up and resumed by hand is still not trusted
-		failure = r.tetherMissing(ctx, handle, d, c)
-		c, _ = r.files.tethers(d) // only what is stored counts, and an error leaves no disk noted
+
+	tethered, failure := r.files.tethers(d)
+	if failure == nil && tethered.Never == "" { // a guest that was given up and resumed by hand is still not trusted
+		failure = r.tetherMissing(ctx, handle, d, tethered)
+		tethered, _ = r.files.tethers(d) // only what is stored counts, and an error leaves no disk noted
 	}
-	switch err := r.checkTethers(ctx, d, c); {
+
+	switch err := r.checkTethers(ctx, d, tethered); {
 	case err == nil:
 		run.untethered.Store(nil)
 	case fault.CodeOf(err) == deviceproto.Ended:
@@ -184,20 +187,23 @@ func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pau
 }
 
 // checkTethers fails with [deviceproto.Ended] if a running guest would never be resumed. Any other error decides nothing.
-func (r *resumer) checkTethers(ctx context.Context, d domain, c tethers) (undecided error) {
+func (r *resumer) checkTethers(ctx context.Context, d domain, tethered tethers) (undecided error) {
 	if !slices.ContainsFunc(d.ownDisks(), domainDisk.mayPause) {
 		return nil
 	}
-	if c.Never != "" {
-		return never("%s", c.Never)
+	if tethered.Never != "" {
+		return never("%s", tethered.Never)
 	}
 	for _, k := range d.ownDisks() {
-		switch found, noted := c.Disks[k.key()]; {
-		case k.Source.Dev != "", found != "":
+		version, noted := tethered.Disks[k.key()]
+		switch {
+		case k.Source.Dev != "": // a device has its mapping in place of a tether
+		case version != "": // a gateway of release 0.4.0 has no tethers, and gave the disk's version
 		case !noted:
 			return never("its gateway has not tethered %s", k.image())
 		default:
-			_, err := r.ask(ctx, d.label().Gateway, deviceproto.Request{Verb: deviceproto.Tethered, ID: d.UUID, Image: k.image(), Process: c.Process})
+			req := deviceproto.Request{Verb: deviceproto.Tethered, ID: d.UUID, Image: k.image(), Process: tethered.Process}
+			_, err := r.ask(ctx, d.label().Gateway, req)
 			if fault.CodeOf(err) == deviceproto.Ended {
 				return never("its tether on %s has ended", k.image())
 			}
@@ -207,29 +213,30 @@ func (r *resumer) checkTethers(ctx context.Context, d domain, c tethers) (undeci
 	return undecided
 }
 
-// mayPause also holds without a policy, because qemu then pauses on a full disk.
+// mayPause reports whether an error of the disk can pause the guest. That also holds without a policy, because qemu then
+// pauses on a full disk.
 func (k domainDisk) mayPause() bool {
 	return k.Driver.ErrorPolicy != policyReport && k.Driver.ErrorPolicy != "ignore"
 }
 
 // tetherMissing tethers the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
-func (r *resumer) tetherMissing(ctx context.Context, handle pausable, d domain, c tethers) error {
-	before := maps.Clone(c.Disks)
-	failure := c.tetherAll(ctx, r.ask, d)
-	if maps.Equal(before, c.Disks) {
+func (r *resumer) tetherMissing(ctx context.Context, handle pausable, d domain, tethered tethers) error {
+	before := maps.Clone(tethered.Disks)
+	failure := tethered.tetherAll(ctx, r.ask, d)
+	if maps.Equal(before, tethered.Disks) {
 		return failure
 	}
 	// A qemu that has paused meanwhile may have reconnected, to other content than its guest knows.
 	if state, err := handle.State(ctx); state != hypervisor.Running {
 		return err
 	}
-	return errors.Join(failure, r.files.storeTethers(d.UUID, c))
+	return errors.Join(failure, r.files.storeTethers(d.UUID, tethered))
 }
 
 // maintainPaused resumes a guest, or notes why it does not.
 func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle pausable) error {
 	target, err := handle.FailedDisk(ctx)
-	if target == "" {
+	if target == "" { // no disk's error has paused it
 		run.settle()
 		return err
 	}
@@ -243,25 +250,27 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 		run.trouble.Store(nil)
 		return err
 	}
-	c, err := r.files.tethers(d)
+
+	tethered, err := r.files.tethers(d)
 	if err != nil {
 		return err
 	}
 	report := func(kind condition.Name, detail string) { run.trouble.Store(&Trouble{Kind: kind, Detail: detail}) }
-	if c.Never != "" {
-		report(condition.GuestNotResumed, c.Never)
+	if tethered.Never != "" {
+		report(condition.GuestNotResumed, tethered.Never)
 		return nil
 	}
-	reply, err := r.checkDisks(ctx, d, c, failed)
+
+	reply, err := r.checkDisks(ctx, d, tethered, failed)
 	next, worthwhile := run.tries.next(target, reply, time.Now())
 	if err == nil && worthwhile {
 		err = r.checkPermit(ctx, d)
 	}
 	switch {
-	case fault.CodeOf(err) == deviceproto.Ended:
-		c.Never = err.Error()
-		report(condition.GuestNotResumed, c.Never)
-		return r.files.storeTethers(d.UUID, c)
+	case fault.CodeOf(err) == deviceproto.Ended: // the guest must stay paused for good
+		tethered.Never = err.Error()
+		report(condition.GuestNotResumed, tethered.Never)
+		return r.files.storeTethers(d.UUID, tethered)
 	case err != nil:
 		report(condition.GuestPaused, err.Error())
 		return nil
@@ -269,6 +278,7 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 		report(condition.GuestPausesAgain, "the requests to "+failed.image()+" fail")
 		return nil
 	}
+
 	if still, err := handle.FailedDisk(ctx); still == "" { // the checks took time
 		return err
 	}
@@ -285,12 +295,12 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 func never(format string, args ...any) error { return fault.New(deviceproto.Ended, format, args...) }
 
 // checkDisks succeeds if all disks are served, and are as the guest has left them. It returns the reply for the failed one.
-func (r *resumer) checkDisks(ctx context.Context, d domain, c tethers, failed domainDisk) (ofFailed deviceproto.Reply, _ error) {
+func (r *resumer) checkDisks(ctx context.Context, d domain, tethered tethers, failed domainDisk) (ofFailed deviceproto.Reply, _ error) {
 	if d.Metadata.Move.Stage == "switching" { // the guest must not write until its definition is durable
 		return ofFailed, errors.New("a move of one of its disks has not finished")
 	}
 	for _, k := range d.ownDisks() {
-		reply, err := r.checkDisk(ctx, d, c, k)
+		reply, err := r.checkDisk(ctx, d, tethered, k)
 		switch {
 		case fault.CodeOf(err) == fault.Usage:
 			return reply, errors.New("its gateway runs an earlier release, and must be restarted")
@@ -305,16 +315,19 @@ func (r *resumer) checkDisks(ctx context.Context, d domain, c tethers, failed do
 	return ofFailed, nil
 }
 
-func (r *resumer) checkDisk(ctx context.Context, d domain, c tethers, k domainDisk) (reply deviceproto.Reply, err error) {
-	req := deviceproto.Request{Verb: deviceproto.Vouch, ID: d.UUID, Image: k.image(), Process: c.Process}
-	switch found, noted := c.Disks[k.key()]; {
-	case k.Source.Dev != "":
-		req.Process, err = 0, r.checkDevice(ctx, d.label().Gateway, k.image())
+// checkDisk asks the gateway to vouch that one disk is as the paused guest has left it.
+func (r *resumer) checkDisk(ctx context.Context, d domain, tethered tethers, k domainDisk) (reply deviceproto.Reply, err error) {
+	req := deviceproto.Request{Verb: deviceproto.Vouch, ID: d.UUID, Image: k.image(), Process: tethered.Process}
+	version, noted := tethered.Disks[k.key()]
+	switch {
+	case k.Source.Dev != "": // a device has its mapping in place of a tether to qemu's process
+		req.Process = 0
+		err = r.checkDevice(ctx, d.label().Gateway, k.image())
 	case !noted:
 		err = never("the gateway was not keeping it for the guest when that paused")
-	case found != "":
-		if err = c.tether(ctx, r.ask, d, k); err == nil {
-			err = r.files.storeTethers(d.UUID, c)
+	case version != "": // a gateway of release 0.4.0 gave that version, with which its successor can tether the disk
+		if err = tethered.tether(ctx, r.ask, d, k); err == nil {
+			err = r.files.storeTethers(d.UUID, tethered)
 		}
 	}
 	if err != nil {
@@ -323,13 +336,15 @@ func (r *resumer) checkDisk(ctx context.Context, d domain, c tethers, k domainDi
 	return r.ask(ctx, d.label().Gateway, req)
 }
 
-// checkDevice relies on the promise of a device: it fails for good rather than continue on other content.
+// checkDevice succeeds if the device of an image is connected. That is enough, because a device fails for good rather
+// than continue on other content.
 func (r *resumer) checkDevice(ctx context.Context, gateway, image string) error {
 	all, err := r.devices(ctx, gateway)
 	if err != nil {
 		return err
 	}
-	switch d, _ := lists.Find(all, func(d device.Device) bool { return d.Image == image && !d.ReadOnly }); d.State {
+	mapped, _ := lists.Find(all, func(d device.Device) bool { return d.Image == image && !d.ReadOnly })
+	switch mapped.State {
 	case device.Connected:
 		return nil
 	case device.Waiting:
@@ -360,8 +375,10 @@ func (r *resumer) checkPermit(ctx context.Context, d domain) error {
 	if err != nil {
 		return fault.New(fault.NotReady, "its record is not served: %v", err)
 	}
-	defer func() { _ = image.Close(ctx) }()              // it has not written
-	if err := r.checkPeers(ctx, d.label()); err != nil { // first, because their answer may turn the gateway to another site
+	defer func() { _ = image.Close(ctx) }() // it has not written
+
+	// The peers come first, because their answer may turn the gateway to another site.
+	if err := r.checkPeers(ctx, d.label()); err != nil {
 		return err
 	}
 	stored, err := record.Read(ctx, image)
@@ -369,6 +386,7 @@ func (r *resumer) checkPermit(ctx context.Context, d domain) error {
 		cancel() // a clean disconnect would end a loss
 		return fault.New(fault.NotReady, "its record cannot be read: %v", err)
 	}
+
 	p, err := loadPermits(ctx, r.files, d.UUID)
 	switch {
 	case err != nil:

@@ -28,14 +28,15 @@ func SeparateGateway(ctx context.Context, socket, domain string) (bool, error) {
 	return separateGateway(ctx, device.Ask, socket, domain)
 }
 
+// separateGateway is [SeparateGateway]. It repeats the request while the gateway answers that it is not ready.
 func separateGateway(ctx context.Context, ask askFunc, socket, domain string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
 	defer cancel()
 	for {
 		_, err := ask(ctx, socket, deviceproto.Request{Verb: deviceproto.Separate, Guest: domain})
 		unreachable := errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
-		if !unreachable && fault.CodeOf(err) != fault.NotReady { // any other server refuses
-			return err == nil, nil
+		if !unreachable && fault.CodeOf(err) != fault.NotReady {
+			return err == nil, nil // a refusal is no failure: any other kind of server refuses
 		}
 		if unreachable || !wait.Sleep(ctx, dialInterval) {
 			return false, fmt.Errorf("keep the gateway in its own process: %w", err)
@@ -59,7 +60,8 @@ type Vulnerable struct {
 
 // VulnerableIn reads some of [StatusFiles], one after the other.
 func VulnerableIn(files io.Reader) (all []Vulnerable, _ error) {
-	for decoder := xml.NewDecoder(files); ; {
+	decoder := xml.NewDecoder(files)
+	for {
 		var status struct {
 			Domain domain `xml:"domain"`
 		}
@@ -75,7 +77,8 @@ func VulnerableIn(files io.Reader) (all []Vulnerable, _ error) {
 	}
 }
 
-// separateNeeds cannot ask libvirt, which at a boot waits for the gateway.
+// separateNeeds returns the vulnerable guests from libvirt's files. It cannot ask libvirt, which at a boot waits for the
+// gateway.
 func (root localFiles) separateNeeds() (all []Vulnerable, _ error) {
 	names, err := vfs.OS().ReadDir(root.path(liveFolder))
 	if err != nil {
@@ -128,7 +131,8 @@ func (root localFiles) notedSeparateNeeds() (all []Vulnerable) {
 	return all
 }
 
-// guestsAt compares files, because /var/run and /run name the same socket.
+// guestsAt names the guests whose gateway is at one of the sockets. It compares files and not paths, because /var/run and
+// /run name the same socket.
 func guestsAt(all []Vulnerable, sockets []string) (names []string) {
 	for _, need := range all {
 		isTheirs := func(socket string) bool {

@@ -21,6 +21,7 @@ func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name
 	if host.Gateway == "" || !host.Conn.Local() {
 		return s.result, fault.New(fault.Usage, "with --backup, run this command at the hypervisor, and give the socket of `backup serve` as --gateway")
 	}
+
 	opening, cancel := context.WithTimeout(ctx, max(timeout, writeTimeoutMin))
 	defer cancel()
 	image, err := s.openServed(opening, record.ImageName)
@@ -28,6 +29,7 @@ func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name
 		return s.result, err
 	}
 	defer func() { _ = image.Close(ctx) }() // each write was durable when it returned
+
 	if image.ReadOnly() != o.DryRun && !o.Draft {
 		return s.result, fault.New(fault.Usage, "a start needs `backup serve` with --scratch, and a dry run needs it without, because a read would pin the backup")
 	}
@@ -37,15 +39,20 @@ func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name
 	if err := s.findServedDisks(opening); err != nil {
 		return s.result, err
 	}
+
 	if s.untouchedBackup(s.stored) {
-		s.warn("a backup cannot tell whether %s still runs, as at the host %s: make sure that it is off there", s.stored.Name, s.stored.Permit.Host)
+		s.warn("a backup cannot tell whether %s still runs, as at the host %s: make sure that it is off there",
+			s.stored.Name, s.stored.Permit.Host)
 	}
 	if o.DryRun {
 		err = s.dryRun(ctx)
-	} else if err = s.run(ctx, image); err == nil {
-		s.warn("%s", onBackup(s.result.Name, s.label()))
+		return s.result, err
 	}
-	return s.result, err
+	if err := s.run(ctx, image); err != nil {
+		return s.result, err
+	}
+	s.warn("%s", onBackup(s.result.Name, s.label()))
+	return s.result, nil
 }
 
 func (s *starter) openServed(ctx context.Context, image string) (*nbdclient.Conn, error) {
@@ -57,7 +64,8 @@ func (s *starter) openServed(ctx context.Context, image string) (*nbdclient.Conn
 	return conn, nil
 }
 
-// findServedDisks opens each disk, because a list of exports would need the repository, which may be away.
+// findServedDisks adds the record's disks to the directory's images. It opens each disk, because a list of exports would
+// need the repository, which may be away.
 func (s *starter) findServedDisks(ctx context.Context) error {
 	for _, disk := range s.stored.Disks {
 		if disk.Image == "" {
@@ -81,7 +89,8 @@ func (s *starter) untouchedBackup(r record.Record) bool {
 	return s.options.Backup != "" && r.DirectoryID != ""
 }
 
-// checkScratch keeps a host without a permit from leaving the writes in a scratch folder, or going back to one.
+// checkScratch decides about a start at a host that lacks the permit. Unless it is forced, the guest may neither return
+// to a scratch folder that it has left, nor abandon the writes that it has in one.
 func (s *starter) checkScratch(r record.Record) error {
 	had := s.local.label()
 	switch {

@@ -13,7 +13,8 @@ import (
 // gateway has just restarted pauses only at its next request, so one look is not enough.
 func (h Host) AwaitResumes(ctx context.Context) error {
 	var last []watched
-	for calm := time.Now(); ; {
+	calmSince := time.Now()
+	for {
 		domains, err := h.survey(ctx, last)
 		if err != nil {
 			return err
@@ -26,10 +27,10 @@ func (h Host) AwaitResumes(ctx context.Context) error {
 			}
 			running = true
 			if d.awaitsResume(ctx) {
-				calm = time.Now()
+				calmSince = time.Now()
 			}
 		}
-		if !running || time.Since(calm) >= steadyAfter {
+		if !running || time.Since(calmSince) >= steadyAfter {
 			return nil
 		}
 		if !wait.Sleep(ctx, dialInterval) {
@@ -38,6 +39,7 @@ func (h Host) AwaitResumes(ctx context.Context) error {
 	}
 }
 
+// awaitsResume reports whether a disk's error may have paused the guest, and the watcher has not given it up.
 func (d watched) awaitsResume(ctx context.Context) bool {
 	if d.state != hypervisor.Paused || localFiles("").lastTethers(d.UUID).Never != "" {
 		return false

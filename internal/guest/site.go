@@ -49,6 +49,7 @@ func (s Site) Read(ctx context.Context, name events.DirectoryName) (record.Recor
 	return dir.read(ctx)
 }
 
+// find resolves a directory at the site, and lists its images.
 func (s Site) find(ctx context.Context, name events.DirectoryName) (dir directory, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
@@ -88,10 +89,13 @@ func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	if err := d.site.Client.GuestImage(d.Directory).ReadAt(limited, p, off); fault.CodeOf(err) != fault.Busy {
 		return err
 	}
-	// A host of release 0.3.0 lacks that request. A drill's key may not send this one.
+
+	// A host of release 0.3.0 lacks the request above. The one below is only the fallback, because a drill's key may not
+	// send it.
 	for piece := range slices.Chunk(p, api.ContentReadMax) {
 		data, err := api.ReadContent(ctx, d, api.ContentRequest{
-			ContentName: api.ContentName{Image: record.ImageName}, ByteRange: api.ByteRange{Offset: off, Length: uint64(len(piece))},
+			ContentName: api.ContentName{Image: record.ImageName},
+			ByteRange:   api.ByteRange{Offset: off, Length: uint64(len(piece))},
 		})
 		if err != nil {
 			return err
@@ -143,15 +147,21 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 		return nil
 	}
 	known, err := api.MetadataList.Call(ctx, d, api.ImageRequest{Image: record.ImageName})
-	set := func(key, value string) {
+	if err != nil {
+		return err
+	}
+	set := func(key, value string) error {
 		if value != "" {
 			value = d.name.String() + ": " + value
 		}
-		if err == nil && known[key] != value {
-			err = api.MetadataSet.Do(ctx, d, api.MetadataRequest{Image: record.ImageName, Key: key, Value: value})
+		if known[key] == value {
+			return nil
 		}
+		return api.MetadataSet.Do(ctx, d, api.MetadataRequest{Image: record.ImageName, Key: key, Value: value})
 	}
-	holder, disks := api.GuestHolder{UUID: r.UUID, Domain: r.Name, Epoch: r.Permit.Epoch, Left: left}, r.Unprotected()
+
+	holder := api.GuestHolder{UUID: r.UUID, Domain: r.Name, Epoch: r.Permit.Epoch, Left: left}
+	disks := r.Unprotected()
 	if r.Phase == record.Released {
 		disks = nil
 	} else if r.Permit.Token != "" {
@@ -159,9 +169,10 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 		holder.Token = r.Permit.Token
 	}
 	text, _ := json.Marshal(holder) // strings and numbers always encode
-	set(api.KeyGuestHolder, string(text))
-	set(api.KeyUnprotectedDisks, strings.Join(disks, ", "))
-	return err
+	if err := set(api.KeyGuestHolder, string(text)); err != nil {
+		return err
+	}
+	return set(api.KeyUnprotectedDisks, strings.Join(disks, ", "))
 }
 
 // locked calls f while this process alone may write the record.
@@ -169,13 +180,16 @@ func (d directory) locked(ctx context.Context, f func(record.Device) error) (err
 	if d.isDrill() { // only its drill uses it, whose key cannot attach
 		return f(d.site.Client.GuestImage(d.Directory))
 	}
+
 	folder, remove, err := imageio.NewClientFolder()
 	if err != nil {
 		return err
 	}
 	defer remove()
 	timeout := max(d.site.Timeout, writeTimeoutMin)
-	client, err := gateway.Open(gateway.Config{Data: folder, Name: record.ClientName, Sites: []gateway.Site{d.site.Client.GatewaySite()}, Timeout: timeout})
+	client, err := gateway.Open(gateway.Config{
+		Data: folder, Name: record.ClientName, Sites: []gateway.Site{d.site.Client.GatewaySite()}, Timeout: timeout,
+	})
 	if err != nil {
 		return err
 	}
@@ -185,14 +199,19 @@ func (d directory) locked(ctx context.Context, f func(record.Device) error) (err
 		return err
 	}
 	defer link.Close()
-	found, _ := d.image(record.ImageName) // it may be newer than the list
+	found, _ := d.image(record.ImageName) // the record's image may be newer than the list
 	image, err := link.Open(ctx, cmp.Or(found.UUID, record.ImageName), "", false)
 	if err != nil {
 		return err
 	}
 	defer d.close(ctx, image.Close)
+
 	deadline := time.Now().Add(timeout)
-	for err = image.Take(ctx); fault.CodeOf(err) == fault.Busy && time.Now().Before(deadline) && wait.Sleep(ctx, admin.RetryDelay); {
+	err = image.Take(ctx)
+	for fault.CodeOf(err) == fault.Busy && time.Now().Before(deadline) { // another client has the right to write
+		if !wait.Sleep(ctx, admin.RetryDelay) {
+			break
+		}
 		err = image.Take(ctx)
 	}
 	if err != nil {
@@ -202,6 +221,7 @@ func (d directory) locked(ctx context.Context, f func(record.Device) error) (err
 	return f(clientImage{image})
 }
 
+// close calls end with the site's timeout, even if ctx has ended.
 func (d directory) close(ctx context.Context, end func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.site.Timeout)
 	defer cancel()

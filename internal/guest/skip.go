@@ -53,6 +53,7 @@ func (c Choice) Skips(ctx context.Context, handle *hypervisor.Domain, l Label) (
 	return c.apply(next, live, l)
 }
 
+// apply is [Choice.Skips] for a domain's definition, next, and for the domain as it runs, live.
 func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 	next.Metadata.Label = next.notedLabel(l)
 	next.Disks = slices.Concat(next.Disks, live.Disks)
@@ -60,7 +61,8 @@ func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 	for _, target := range slices.Concat(c.Skip, c.Include) {
 		k, found := next.disk(target)
 		_, skipped := parseNotes(next.Metadata.Label.Skipped)[target]
-		switch include := slices.Contains(c.Include, target); {
+		include := slices.Contains(c.Include, target)
+		switch {
 		case !found && !skipped:
 			return nil, fault.New(fault.NotFound, "%s has no disk %q: `virsh domblklist` shows the targets", next.Name, target)
 		case include && slices.Contains(c.Skip, target):
@@ -75,11 +77,13 @@ func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 			skips[target] = k.Source.location()
 		}
 	}
+
 	next.Metadata.Label.Skipped = skips.String()
 	all := next.skipped()
 	for _, skip := range all {
 		if k, found := live.disk(skip.Target); found && !next.skips(k) {
-			return nil, fault.New(fault.Busy, "%s is %s now, but %s at the next start: correct the definition, or shut the guest down", skip.Target, k.Source.location(), skip.Source)
+			return nil, fault.New(fault.Busy, "%s is %s now, but %s at the next start: correct the definition, or shut the guest down",
+				skip.Target, k.Source.location(), skip.Source)
 		}
 	}
 	return all, nil
@@ -88,8 +92,11 @@ func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 // SetSkips replaces the skips of a protected domain: first in its label, and then in its record.
 func SetSkips(ctx context.Context, site Site, host Host, handle *hypervisor.Domain, name events.DirectoryName, all []record.Skip) error {
 	d, err := describe(ctx, handle, hypervisor.Inactive)
-	if err != nil || (len(all) == 0 && d.Metadata.Label.Skipped == "") {
+	if err != nil {
 		return err
+	}
+	if len(all) == 0 && d.Metadata.Label.Skipped == "" {
+		return nil
 	}
 	l := d.notedLabel(d.label())
 	l.Skipped = skipNotes(all).String()
@@ -100,8 +107,9 @@ func SetSkips(ctx context.Context, site Site, host Host, handle *hypervisor.Doma
 	if err != nil {
 		return err
 	}
-	return dir.update(ctx, host, handle, func(r *record.Record) { // the record gives up an image that such a disk has replaced
+	return dir.update(ctx, host, handle, func(r *record.Record) {
 		r.Skipped = all
+		// The record gives up an image that a skipped disk has replaced.
 		r.Disks = slices.DeleteFunc(slices.Clone(r.Disks), func(k record.Disk) bool { return r.Skips(k.Target) })
 	})
 }
@@ -141,7 +149,8 @@ func withFreeSlots(text string) string {
 	if err != nil || xml.Unmarshal([]byte(text), &all) != nil {
 		return text
 	}
-	users := map[address]int{}
+
+	users := map[address]int{} // how many devices have each address
 	for _, device := range all.Devices.Each {
 		users[device.Address]++
 	}

@@ -113,12 +113,16 @@ func Start(ctx context.Context, site Site, host Host, name events.DirectoryName,
 	if s.stored, err = dir.read(ctx); err != nil {
 		return s.result, err
 	}
+
 	if o.DryRun {
 		err = s.dryRun(ctx)
-	} else if _, err = dir.checkPrimary(ctx); err == nil {
-		// The lock lasts until qemu has the disks open, which is how the next start learns of this one.
-		err = dir.locked(ctx, func(image record.Device) error { return s.run(ctx, image) })
+		return s.result, err
 	}
+	if _, err := dir.checkPrimary(ctx); err != nil {
+		return s.result, err
+	}
+	// The lock lasts until qemu has the disks open, which is how the next start learns of this one.
+	err = dir.locked(ctx, func(image record.Device) error { return s.run(ctx, image) })
 	return s.result, err
 }
 
@@ -128,6 +132,8 @@ func (s *starter) warn(format string, args ...any) {
 	}
 }
 
+// run defines the guest, gives the host the permit if it lacks it, and boots the guest. image has the record, which no
+// other command may write meanwhile.
 func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	if s.stored, err = record.Read(ctx, image); err != nil {
 		return err
@@ -144,10 +150,11 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 			return err
 		}
 	}
+
 	if err := s.define(ctx); err != nil {
 		return err
 	}
-	if s.renews() { // only now has the definition lost the ID that those notes were about
+	if s.renews() { // only now has the definition lost the generation ID that the notes of timelines were about
 		if err := s.permits.forgetTimelines(ctx); err != nil {
 			return err
 		}
@@ -173,16 +180,19 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if s.local, err = s.redefined(ctx, domains); err == nil && s.local.handle == nil {
-		s.local, err = earlierDefinition(domains, s.dir.name, result.Name, result.UUID)
-	}
-	if err != nil {
+	if s.local, err = s.redefined(ctx, domains); err != nil {
 		return err
+	}
+	if s.local.handle == nil {
+		if s.local, err = earlierDefinition(domains, s.dir.name, result.Name, result.UUID); err != nil {
+			return err
+		}
 	}
 	if s.local.handle != nil && s.local.Name != result.Name {
 		s.warn("this host has the guest under the name %s, which it keeps", s.local.Name)
 		result.Name = s.local.Name
 	}
+
 	if result.Host, err = s.host.Conn.Hostname(ctx); err != nil {
 		return err
 	}
@@ -192,16 +202,24 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	return s.findReplacements(ctx)
 }
 
+// chooseIdentity decides whether the directory is a copy, and chooses the domain's name and UUID. It fails for a directory
+// whose guest must not start.
 func (s *starter) chooseIdentity() error {
 	r := s.stored
 	o := s.options
 	result := &s.result
-	s.isCopy = (r.Directory != s.dir.name.String() && !o.KeepIdentity) || o.Drill
-	result.Name, result.UUID, result.Unprotected = cmp.Or(o.Name, o.Own.name(), r.Name), r.UUID, r.Unprotected()
+	renamed := r.Directory != s.dir.name.String()
+	s.isCopy = (renamed && !o.KeepIdentity) || o.Drill
+	result.Name = cmp.Or(o.Name, o.Own.name(), r.Name)
+	result.UUID = r.UUID
+	result.Unprotected = r.Unprotected()
 	if s.isCopy {
+		seed := Namespace + cmp.Or(string(s.dir.ID), s.dir.Name)
+		derived := uuid.NewSHA1(uuid.NameSpaceURL, []byte(seed))
 		result.Name = cmp.Or(o.Name, o.Own.name(), path.Base(s.dir.Name))
-		result.UUID = cmp.Or(o.UUID, uuid.NewSHA1(uuid.NameSpaceURL, []byte(Namespace+cmp.Or(string(s.dir.ID), s.dir.Name))).String())
+		result.UUID = cmp.Or(o.UUID, derived.String())
 	}
+
 	if err := s.dir.checkLasting(); err != nil && !o.Drill {
 		return err
 	}
@@ -226,7 +244,8 @@ func checkPhase(r record.Record, name events.DirectoryName) error {
 	case record.Released:
 		reason = "it was released"
 	}
-	return fault.New(fault.Busy, "%s may lack writes of the guest %s, because %s at the host %s: --force starts what it has", name, r.Name, reason, r.Permit.Host)
+	return fault.New(fault.Busy, "%s may lack writes of the guest %s, because %s at the host %s: --force starts what it has",
+		name, r.Name, reason, r.Permit.Host)
 }
 
 // earlierDefinition finds the guest among a host's domains. The name and the UUID come from a record, so they must
@@ -265,8 +284,10 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 // hasOwnDisks reports whether the disks are other images than those of the guest's earlier runs.
 func (s *starter) hasOwnDisks() bool { return s.isCopy || s.options.Backup != "" }
 
+// checkUsers fails if a client may still run the guest, unless the start is forced. It warns if the guest was not seen to
+// stop.
 func (s *starter) checkUsers(r record.Record, u users) error {
-	if r.Permit.Token == "" && r.Incoming.Token == "" {
+	if r.Permit.Token == "" && r.Incoming.Token == "" { // no host may run the guest
 		return nil
 	}
 	if len(u.current) > 0 && !s.options.Force {
@@ -280,15 +301,18 @@ func (s *starter) checkUsers(r record.Record, u users) error {
 	return nil
 }
 
-// define precedes the permit, so a permitted host never has an outdated definition or outdated saved memory.
+// define gives libvirt the guest's next definition. It precedes the permit, so a permitted host never has an outdated
+// definition or outdated saved memory.
 func (s *starter) define(ctx context.Context) error {
 	text, err := s.nextDefinition(ctx)
 	if err != nil {
 		return err
 	}
-	if s.result.Domain = s.local.handle; s.atHome() && (s.active() || text == s.kept) {
+	s.result.Domain = s.local.handle
+	if s.atHome() && (s.active() || text == s.kept) { // the host's own definition stays
 		return nil
 	}
+
 	if err := s.checkPortGroups(ctx, text); err != nil {
 		return err
 	}
@@ -296,10 +320,13 @@ func (s *starter) define(ctx context.Context) error {
 	if err != nil {
 		return s.withWayPast(fmt.Errorf("define %s: %w", s.result.Name, err))
 	}
-	if s.result.Domain = d; s.atHome() {
+	s.result.Domain = d
+	if s.atHome() {
 		return nil
 	}
-	if err := d.SetAutostart(ctx, s.stored.Autostart && !s.isCopy && !s.options.StayOff); err != nil {
+
+	autostart := s.stored.Autostart && !s.isCopy && !s.options.StayOff
+	if err := d.SetAutostart(ctx, autostart); err != nil {
 		return err
 	}
 	if saved, err := d.HasManagedSave(ctx); err != nil || !saved {
@@ -322,6 +349,7 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	if err := setMarker(ctx, s.host.Conn.Files(), nil, d); err != nil {
 		return err
 	}
+
 	old, next := s.stored, s.stored
 	next.Phase = record.Protected
 	next.Incoming = record.Permit{}
@@ -334,6 +362,7 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	if err := s.permits.store(ctx, image, old, next); err != nil {
 		return err
 	}
+
 	if err := s.checkUnused(ctx, old); err != nil { // the former host has started it meanwhile
 		return errors.Join(err, record.Write(context.WithoutCancel(ctx), image, old))
 	}
@@ -344,10 +373,12 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	return nil
 }
 
-// boot lets the guest's CPUs run only after the hook has left its trace.
+// boot starts the guest paused, and lets its CPUs run only after it has looked for the base that the hook leaves. Without
+// that base, the host has no hook.
 func (s *starter) boot(ctx context.Context) error {
 	d := s.result.Domain
-	if s.result.AlreadyRunning = s.local.state == hypervisor.Running; s.result.AlreadyRunning {
+	s.result.AlreadyRunning = s.local.state == hypervisor.Running
+	if s.result.AlreadyRunning {
 		return nil
 	}
 	switch failed, err := d.FailedDisk(ctx); {
@@ -357,13 +388,17 @@ func (s *starter) boot(ctx context.Context) error {
 		return fault.New(fault.Busy, "an error of its disk %s has paused %s: see `%s`, or power it off with `%s` and repeat the command",
 			failed, d.Name(), hints.Command("status"), hints.Words("virsh", "destroy", d.Name()))
 	}
+
 	if !s.active() {
-		if err := s.launch(ctx); err != nil && isFromHook(err) { // the hook gives its own advice
-			return fmt.Errorf("start %s: %w", d.Name(), err)
-		} else if err != nil {
-			return s.withWayPast(fmt.Errorf("start %s: %w", d.Name(), err))
+		if err := s.launch(ctx); err != nil {
+			failure := fmt.Errorf("start %s: %w", d.Name(), err)
+			if isFromHook(err) { // the hook gives its own advice
+				return failure
+			}
+			return s.withWayPast(failure)
 		}
 	}
+
 	p, err := s.host.permits(ctx, d.UUID())
 	if err != nil {
 		return err
@@ -376,6 +411,7 @@ func (s *starter) boot(ctx context.Context) error {
 	if err := d.Resume(ctx); err != nil && !runs(ctx, d) {
 		return err
 	}
+
 	if !slices.Contains(p.notes, lossNote) {
 		return nil
 	}
@@ -397,7 +433,9 @@ func (s *starter) launch(ctx context.Context) error {
 		defer cancel()
 		_ = files.Remove(ctx, commandFile(d.UUID())) // or else it expires
 	}()
-	for began := time.Now(); ; {
+
+	began := time.Now()
+	for {
 		err := d.StartPaused(ctx)
 		if err == nil || runs(ctx, d) {
 			return nil

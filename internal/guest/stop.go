@@ -49,6 +49,7 @@ func Stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	return err
 }
 
+// stop is [Stop] for one domain, with the site's help.
 func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, d defined, o StopOptions) error {
 	dir, err := site.find(ctx, name)
 	if err != nil {
@@ -64,28 +65,34 @@ func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	if err := powerOff(ctx, d, o); err != nil {
 		return err
 	}
+
 	if _, err = dir.checkPrimary(ctx); err == nil {
-		err = dir.update(ctx, host, d.handle, func(r *record.Record) {
+		err = dir.update(ctx, host, d.handle, func(r *record.Record) { // a permit without a token lets no host run the guest
 			r.Permit = record.Permit{Epoch: r.Permit.Epoch + 1, Host: r.Permit.Host}
 		})
 	}
-	// The guest may belong elsewhere already, or the domain was transient.
-	if code := fault.CodeOf(err); err != nil && code != fault.NotPrimary && code != fault.Fenced && !errors.Is(err, hypervisor.ErrNotFound) {
+	code := fault.CodeOf(err)
+	belongsElsewhere := code == fault.NotPrimary || code == fault.Fenced
+	wasTransient := errors.Is(err, hypervisor.ErrNotFound)
+	if err != nil && !belongsElsewhere && !wasTransient {
 		return err
 	}
+
 	if err := host.dropPermits(ctx, d.UUID); err != nil {
 		return err
 	}
 	return powerOff(ctx, d, o) // it may have been started while it still had its permit
 }
 
+// powerOff asks a guest to shut down until it is off, or cuts its power if the options say so.
 func powerOff(ctx context.Context, d defined, o StopOptions) error {
 	if o.Destroy {
 		return d.handle.Destroy(ctx)
 	}
 	timeout := cmp.Or(o.Timeout, shutdownTimeoutDefault)
 	var asked time.Time
-	for deadline := time.Now().Add(timeout); ; {
+	deadline := time.Now().Add(timeout)
+	for {
 		switch state, err := d.handle.State(ctx); {
 		case errors.Is(err, hypervisor.ErrNotFound), state == hypervisor.Stopped:
 			return nil
@@ -94,7 +101,8 @@ func powerOff(ctx context.Context, d defined, o StopOptions) error {
 		case state == hypervisor.Crashed:
 			return d.handle.Destroy(ctx)
 		case time.Now().After(deadline):
-			return fault.New(fault.Timeout, "%s %w within %s, and is still %s: stop it, and repeat the command", d.Name, ErrStillRunning, timeout, state)
+			return fault.New(fault.Timeout, "%s %w within %s, and is still %s: stop it, and repeat the command",
+				d.Name, ErrStillRunning, timeout, state)
 		case state == hypervisor.Running && time.Since(asked) >= shutdownInterval:
 			asked = time.Now()
 			_ = d.handle.Shutdown(ctx) // an agent may end before it answers, so only the state counts

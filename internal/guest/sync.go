@@ -47,13 +47,16 @@ func Sync(ctx context.Context, site Site, host Host) (all []Synced, _ error) {
 	}
 	names, _ := host.Conn.Files().List(ctx, permitFolder) // each protected guest reports that failure
 	for _, d := range domains {
-		if d.protected() && !d.label().Drill {
-			result, err := syncDomain(ctx, site, host, d, true)
-			if err = cmp.Or(err, setMarker(ctx, host.Conn.Files(), names, d)); err != nil {
-				result.Outcome, result.Error = Failed, err.Error()
-			}
-			all = append(all, result)
+		if !d.protected() || d.label().Drill {
+			continue
 		}
+		result, syncErr := syncDomain(ctx, site, host, d, true)
+		markerErr := setMarker(ctx, host.Conn.Files(), names, d)
+		if err := cmp.Or(syncErr, markerErr); err != nil {
+			result.Outcome = Failed
+			result.Error = err.Error()
+		}
+		all = append(all, result)
 	}
 	return append(all, syncDeparted(ctx, site, host, names, domains)...), nil
 }
@@ -70,50 +73,60 @@ func SyncDomain(ctx context.Context, site Site, host Host, name string) (Synced,
 	return syncDomain(ctx, site, host, d, false)
 }
 
+// syncDomain gives a domain this host's error policy, and updates its record. A failure of the first step is only noted
+// in the result.
 func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
 	if d.label().Backup != "" {
 		return Synced{Domain: d.Name, Directory: d.label().Directory}, fault.New(fault.Busy, "%s", onBackup(d.Name, d.label()))
 	}
-	failure := host.applyPolicy(ctx, d.handle)
+	policyErr := host.applyPolicy(ctx, d.handle)
 	result, err := syncRecord(ctx, site, host, d, mayDefer)
-	if result.Skipped = d.skipped(); failure != nil {
-		result.Error = "set the error policy of " + d.Name + ": " + failure.Error()
+	result.Skipped = d.skipped()
+	if policyErr != nil {
+		result.Error = "set the error policy of " + d.Name + ": " + policyErr.Error()
 	}
 	return result, err
 }
 
+// syncRecord stores a domain in its record if it has changed: at the site if that has the primary, and else through the
+// guest's gateway. With mayDefer it writes nothing to a primary that may have been replaced.
 func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
 	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Elsewhere}
 	name, err := admin.ParseDirectory(result.Directory)
 	if err != nil {
 		return result, err
 	}
+
 	var replaceable bool
 	dir, err := site.find(ctx, name)
 	if err == nil {
 		replaceable, err = dir.checkPrimary(ctx)
 	}
-	switch code := fault.CodeOf(err); {
+	code := fault.CodeOf(err)
+	siteUnavailable := err != nil && code != fault.NotFound && code != fault.Denied
+	switch {
 	case code == fault.NotPrimary && !hasStayed(ctx, dir, host, d):
 		return result, nil
 	case code == fault.NotPrimary:
 		return syncAtGateway(ctx, dir, host, d, fault.New(code, "this site does not have the primary of %s", name))
-	case err != nil && code != fault.NotFound && code != fault.Denied && d.state.Active():
+	case siteUnavailable && d.state.Active():
 		// No site says whether to defer, but a guest that runs writes to the same primary anyway.
 		return syncAtGateway(ctx, dir, host, d, err)
 	}
+
 	var u update
 	if err == nil {
 		u, err = prepareUpdate(ctx, dir, dir, host, d.handle)
 	}
 	result.Unprotected = u.next.Unprotected()
 	switch {
-	case fault.CodeOf(err) == fault.Fenced && u.permits != nil && !d.state.Active():
+	case fault.CodeOf(err) == fault.Fenced && u.permits != nil && !d.state.Active(): // the guest belongs elsewhere
 		return result, u.permits.dropEarlier(ctx, u.old)
 	case err != nil:
 		return result, err
 	case !u.changes():
-		if result.Outcome = Unchanged; !replaceable {
+		result.Outcome = Unchanged
+		if !replaceable {
 			err = dir.noteGuest(ctx, u.next, u.departure())
 		}
 	case replaceable && mayDefer:
@@ -122,6 +135,7 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		result.Outcome = Stored
 		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
 	}
+
 	if err == nil && d.state.Active() { // a guest that is off may have gone back already
 		err = dir.noteFirstTimelines(ctx, host, d.domain)
 	}
@@ -130,9 +144,13 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 
 // hasStayed reports whether a guest has stayed at its host while the primary has left the site that the host syncs to.
 func hasStayed(ctx context.Context, dir directory, host Host, d defined) bool {
-	if d.state.Active() || dir.Role == events.Master { // the record of a replaced primary is outdated
-		return d.state.Active()
+	if d.state.Active() {
+		return true
 	}
+	if dir.Role == events.Master { // the record of a replaced primary is outdated
+		return false
+	}
+	// The guest is off, so the replica's record decides: the update fails unless this host has the permit.
 	_, err := prepareUpdate(ctx, dir, dir, host, d.handle)
 	return err == nil
 }
@@ -151,13 +169,15 @@ func syncAtGateway(ctx context.Context, dir directory, host Host, d defined, atS
 	return result, cmp.Or(err, d.refuseReplacements(u.replaced))
 }
 
+// updateAtGateway stores a domain's changes through the gateway of this machine, and returns the update.
 func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (u update, _ error) {
 	if !host.Conn.Local() {
 		return u, errors.New("it is at another machine")
 	}
 	dialing, cancel := context.WithTimeout(ctx, briefTimeout)
 	defer cancel()
-	image, _, err := (&hook{dial: dialGateway, domain: d.domain}).open(dialing, record.ImageName)
+	asHook := &hook{dial: dialGateway, domain: d.domain}
+	image, _, err := asHook.open(dialing, record.ImageName)
 	if err != nil {
 		return u, err
 	}
@@ -167,6 +187,7 @@ func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (
 	if image.ReadOnly() {
 		return u, errors.New("it serves no primary")
 	}
+
 	prepare := func() (update, error) {
 		u, err := prepareUpdate(ctx, dir, image, host, d.handle)
 		u.next.DirectoryID = u.old.DirectoryID // a gateway does not tell the primary's
@@ -178,7 +199,7 @@ func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (
 	if err := record.Lock(ctx, image); err != nil {
 		return u, err
 	}
-	if u, err = prepare(); err != nil {
+	if u, err = prepare(); err != nil { // again, because the record may have changed before the lock
 		return u, err
 	}
 	return u, u.permits.store(ctx, image, u.old, u.next)
@@ -209,7 +230,8 @@ func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Dom
 		if err != nil {
 			return err
 		}
-		if change(&u.next); u.changes() {
+		change(&u.next)
+		if u.changes() {
 			if err := u.permits.store(ctx, image, u.old, u.next); err != nil {
 				return err
 			}
@@ -218,7 +240,8 @@ func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Dom
 	})
 }
 
-// prepareUpdate changes nothing. It fails with [fault.Fenced] if the host has no permit.
+// prepareUpdate returns the stored record and the one that the domain should have now, and changes nothing. It fails with
+// [fault.Fenced] if the host has no permit.
 func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host Host, handle *hypervisor.Domain) (u update, err error) {
 	if u.old, err = record.Read(ctx, from); err != nil {
 		return u, err
@@ -233,6 +256,7 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 	if u.permits, err = host.permits(ctx, d.UUID); err != nil {
 		return u, err
 	}
+
 	next := u.old
 	if next.Incoming.Token != "" && d.state == hypervisor.Running {
 		// The hook at the other end has not ended the migration. Without a job, it has ended here.
@@ -240,8 +264,9 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 			next = endMigration(next, u.permits.holds(next.Incoming))
 		}
 	}
+
 	switch {
-	case u.permits.holds(next.Incoming):
+	case u.permits.holds(next.Incoming): // the guest is still migrating here
 		u.next = u.old
 	case u.permits.holds(next.Permit):
 		if u.replaced, err = d.replaced(ctx, next); err != nil {
@@ -259,6 +284,7 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 	return u, err
 }
 
+// endMigration removes the incoming permit from a record. If the guest has arrived, that becomes its permit.
 func endMigration(r record.Record, arrived bool) record.Record {
 	if arrived {
 		r.Permit = r.Incoming
@@ -275,7 +301,10 @@ func capture(ctx context.Context, dir directory, p *permits, d defined, r record
 	}
 	r.Directory = dir.name.String()
 	r.DirectoryID = dir.ID
-	r.Name, r.UUID, r.Definition, r.Disks = d.Name, d.UUID, d.portable(), protectedDisks(d.disks(d.label()), live.disks(d.label()))
+	r.Name = d.Name
+	r.UUID = d.UUID
+	r.Definition = d.portable()
+	r.Disks = protectedDisks(d.disks(d.label()), live.disks(d.label()))
 	r.Skipped = d.skipped()
 	if r.Autostart, err = d.handle.Autostart(ctx); err != nil {
 		return r, err
@@ -298,6 +327,12 @@ func protectedDisks(next, live []record.Disk) []record.Disk {
 	return next
 }
 
+// unprotectedDisks returns the targets of the disks that are not protected, in the definition or in the running domain.
+func (d domain) unprotectedDisks(live domain) []string {
+	disks := protectedDisks(d.disks(d.label()), live.disks(d.label()))
+	return record.Record{Disks: disks}.Unprotected()
+}
+
 func checkIdentity(d domain, r record.Record) error {
 	if r.UUID != d.UUID {
 		return fault.New(fault.Exists, "%s holds the guest %s (%s), and not the domain %s (%s)", d.label().Directory, r.Name, r.UUID, d.Name, d.UUID)
@@ -305,9 +340,12 @@ func checkIdentity(d domain, r record.Record) error {
 	return nil
 }
 
+// notPermitted returns the refusal of a host that lacks the record's permit. r is zero if the record was not read.
 func notPermitted(d domain, r record.Record) error {
 	reason := "its record permits the host " + r.Permit.Host
-	cleanUp := "`" + hints.Words("virsh", "undefine", "--nvram", d.Name) + "` and `" + hints.Command("guest", "retire", d.label().Directory) + "` remove it from this host"
+	undefine := hints.Words("virsh", "undefine", "--nvram", d.Name)
+	retire := hints.Command("guest", "retire", d.label().Directory)
+	cleanUp := "`" + undefine + "` and `" + retire + "` remove it from this host"
 	var otherwise string
 	if r.UUID == "" { // a host without any permit does not wait for the record
 		otherwise = " or `guest list` shows it as released. If it is released, " + cleanUp

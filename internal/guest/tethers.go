@@ -60,15 +60,19 @@ func (d domain) ownDisks() (all []domainDisk) {
 	return all
 }
 
-// lastTethers returns those of a domain's present or last process. A note that cannot be read proves nothing.
+// lastTethers returns the tethers of a domain's present or last process. It returns none if their note cannot be read.
 func (root localFiles) lastTethers(uuid string) (c tethers) {
-	if text, err := os.ReadFile(root.path(tethersFile(uuid))); err != nil || json.Unmarshal(text, &c) != nil || c.Disks == nil {
+	text, err := os.ReadFile(root.path(tethersFile(uuid)))
+	if err != nil {
+		return tethers{}
+	}
+	if json.Unmarshal(text, &c) != nil || c.Disks == nil {
 		return tethers{}
 	}
 	return c
 }
 
-// tethers returns those of a domain's present process.
+// tethers returns the tethers of a domain's present process. A note about an earlier process does not count.
 func (root localFiles) tethers(d domain) (tethers, error) {
 	text, err := os.ReadFile(root.path("/run/libvirt/qemu/" + d.Name + ".pid"))
 	if err != nil {
@@ -88,11 +92,11 @@ func (root localFiles) storeTethers(uuid string, c tethers) error {
 
 // lacks reports whether a disk needs a tether. A device has its mapping instead.
 func (c tethers) lacks(k domainDisk) bool {
-	found, noted := c.Disks[k.key()]
-	return k.Source.Dev == "" && (!noted || found != "")
+	version, noted := c.Disks[k.key()]
+	return k.Source.Dev == "" && (!noted || version != "")
 }
 
-// tether adds a disk to c.
+// tether asks the gateway to tether a disk, and notes the outcome in c.Disks.
 func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk) error {
 	req := deviceproto.Request{Verb: deviceproto.Tether, ID: d.UUID, Image: k.image(), Process: c.Process, Found: c.Disks[k.key()]}
 	_, err := ask(ctx, d.label().Gateway, req)
@@ -102,6 +106,7 @@ func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk
 	case fault.CodeOf(err) == deviceproto.Ended:
 		delete(c.Disks, k.key())
 	case fault.CodeOf(err) == fault.Usage && req.Found == "":
+		// A gateway of release 0.4.0 has no tethers, so the disk's version is noted for its successor.
 		req.Verb = deviceproto.Inspect
 		reply, err := ask(ctx, d.label().Gateway, req)
 		if err == nil {
@@ -134,8 +139,8 @@ func (h *hook) tetherDisks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	if c, err := h.files.tethers(h.domain); err == nil {
-		_ = c.tetherAll(ctx, askGateway, h.domain) // see above
-		_ = h.files.storeTethers(h.domain.UUID, c) // likewise
+		_ = c.tetherAll(ctx, askGateway, h.domain) // the watcher repeats what fails here
+		_ = h.files.storeTethers(h.domain.UUID, c)
 	}
 }
 

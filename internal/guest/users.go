@@ -19,6 +19,7 @@ type users struct {
 	writers []events.ClientID
 }
 
+// users asks the site which clients have the disks of a record open.
 func (d directory) users(ctx context.Context, r record.Record) (users, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.site.Timeout)
 	defer cancel()
@@ -34,29 +35,33 @@ func (d directory) users(ctx context.Context, r record.Record) (users, error) {
 	return d.usersOf(r, site.Number, clients, sessions), err
 }
 
-// usersOf sorts the clients of a directory.
+// usersOf sorts a directory's clients and sessions by how they use the record's disks. site is this site's number.
 func (d directory) usersOf(r record.Record, site uint16, clients []api.KnownClient, sessions []api.Session) (u users) {
 	isDisk := func(name string) bool {
 		image, _ := d.image(name) // the site may show it under another of its names
 		return slices.ContainsFunc(r.Disks, func(k record.Disk) bool { return k.Image == name || slices.Contains(image.Names, k.Image) })
 	}
+	opensDisk := func(o api.OpenImage) bool { return isDisk(o.Image) }
 	mayWrite := func(o api.OpenImage) bool { return isDisk(o.Image) && o.Mode != events.Reading.String() }
+
 	for _, c := range clients {
 		if slices.ContainsFunc(c.Open, mayWrite) {
 			u.writers = append(u.writers, c.ID)
 		}
+		// The client's last commit tells at which site it wrote. If it has none, the record tells where the guest ran.
 		elsewhere := r.DirectoryID != d.ID
 		if c.LastCommitted != 0 {
 			elsewhere = c.LastCommitted.Tag().Site() != site
 		}
 		switch {
-		case !slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return isDisk(o.Image) }):
+		case !slices.ContainsFunc(c.Open, opensDisk):
 		case elsewhere && !isConnected(c):
 			u.former = append(u.former, c.ID)
 		default:
 			u.current = append(u.current, c.Name)
 		}
 	}
+
 	for _, s := range sessions {
 		if !s.Gateway && isDisk(s.Image) && !slices.Contains(u.current, s.Client) {
 			u.current = append(u.current, s.Client)

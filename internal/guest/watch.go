@@ -92,7 +92,9 @@ func Watch(ctx context.Context, o WatchOptions) {
 	w.duties = append(o.duties(), gateways.round, reports.observe)
 	w.troubles = make([][]Trouble, len(w.duties))
 	go reports.run(ctx, o.Sites)
-	for failure := lastFailure(""); ; {
+
+	var failure lastFailure
+	for {
 		err := w.follow(ctx)
 		if !wait.Sleep(ctx, roundInterval) {
 			return
@@ -120,22 +122,26 @@ func (w *watcher) follow(ctx context.Context) error {
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	host := Host{Conn: conn}
 	busy := make([]sync.Mutex, len(w.duties))
-	for last := []watched(nil); ; {
+	var last []watched
+	for {
 		domains, err := host.survey(ctx, last)
 		if err != nil {
 			return err
 		}
 		for i, do := range w.duties {
-			if busy[i].TryLock() {
-				running.Go(func() {
-					defer busy[i].Unlock()
-					if found := do(ctx, host, domains); ctx.Err() == nil {
-						w.note(i, found)
-					}
-				})
+			if !busy[i].TryLock() { // the duty is still in an earlier round
+				continue
 			}
+			running.Go(func() {
+				defer busy[i].Unlock()
+				found := do(ctx, host, domains)
+				if ctx.Err() == nil {
+					w.note(i, found)
+				}
+			})
 		}
 		last = domains
 		if !wait.Sleep(ctx, roundInterval) {
@@ -144,18 +150,21 @@ func (w *watcher) follow(ctx context.Context) error {
 	}
 }
 
+// note replaces the troubles of one duty, and logs those that are new.
 func (w *watcher) note(duty int, found []Trouble) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, t := range found {
-		if !slices.ContainsFunc(w.troubles[duty], func(old Trouble) bool { return old.Domain == t.Domain && old.Kind == t.Kind }) {
+		same := func(old Trouble) bool { return old.Domain == t.Domain && old.Kind == t.Kind }
+		if !slices.ContainsFunc(w.troubles[duty], same) {
 			w.Log.Warn("a guest needs attention", "domain", t.Domain, "condition", t.Kind, "detail", t.Detail)
 		}
 	}
 	w.troubles[duty] = found
 }
 
-// survey returns the host's domains, by name. While nothing changes, it costs two calls.
+// survey returns the host's domains, by name. It takes those that look unchanged from last, the previous result, so
+// while nothing changes it costs two calls of libvirt.
 func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ error) {
 	handles, err := h.Conn.Domains(ctx)
 	if err != nil {
@@ -173,6 +182,7 @@ func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ erro
 				mark.written[i] = file.ModTime().UnixNano()
 			}
 		}
+
 		i := slices.IndexFunc(last, func(d watched) bool { return d.UUID == uuid })
 		if i >= 0 && last[i].mark == mark && time.Since(last[i].read) < rereadInterval {
 			all = append(all, last[i])

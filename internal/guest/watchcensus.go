@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/base/lists"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/guest/hypervisor"
-	"tidemark/internal/guest/record"
 	"tidemark/internal/proto/api"
 )
 
@@ -43,7 +42,8 @@ type census struct {
 	running map[string]time.Time // since when
 }
 
-// take also gives guests their markers and notes. If that fails, as on a full disk, the sightings are still complete.
+// take returns a sighting for each guest that the host should report. It also gives guests their markers and notes. If
+// that fails, as on a full disk, the sightings are still complete.
 func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble, now time.Time) ([]sighting, error) {
 	names, err := c.files.List(ctx, permitFolder)
 	if err = vfs.IgnoreMissing(err); err != nil {
@@ -57,37 +57,48 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 			homes[uuid] = h
 		}
 	}
+
 	for _, d := range domains {
 		switch {
 		case d.lasting():
-			h := home{d.label().Directory, d.Name}
-			if held[d.UUID].Epoch > 0 && (homes[d.UUID] != h || !slices.Contains(names, d.UUID+"-"+homeNote)) {
+			h := home{Directory: d.label().Directory, Domain: d.Name}
+			hasPermit := held[d.UUID].Epoch > 0
+			noted := homes[d.UUID] == h && slices.Contains(names, d.UUID+"-"+homeNote)
+			if hasPermit && !noted {
 				text, _ := json.Marshal(h) // strings always encode
 				err = errors.Join(err, c.files.write(homeFile(d.UUID), text))
 			}
-			homes[d.UUID], err = h, errors.Join(err, setMarker(ctx, c.files, names, d.defined))
-		case d.live.lasting():
-			homes[d.UUID] = home{d.live.label().Directory, d.Name}
-		case d.protected():
+			homes[d.UUID] = h
+			err = errors.Join(err, setMarker(ctx, c.files, names, d.defined))
+		case d.live.lasting(): // only the running domain still has its label
+			homes[d.UUID] = home{Directory: d.live.label().Directory, Domain: d.Name}
+		case d.protected(): // it belongs to a drill, or runs on a backup
 			delete(homes, d.UUID)
 		}
-		if since, known := c.running[d.UUID]; d.state == hypervisor.Running && known {
+
+		if d.state == hypervisor.Running {
+			since, known := c.running[d.UUID]
+			if !known {
+				since = now
+			}
 			running[d.UUID] = since
-		} else if d.state == hypervisor.Running {
-			running[d.UUID] = now
 		}
 	}
 	c.homes = homes
 	c.running = running
-	return lists.Map(slices.Sorted(maps.Keys(homes)), func(uuid string) sighting {
+
+	sightings := lists.Map(slices.Sorted(maps.Keys(homes)), func(uuid string) sighting {
 		d, _ := lists.Find(domains, func(d watched) bool { return d.UUID == uuid })
 		s := sight(d, homes[uuid], troubles)
-		s.UUID, s.Epoch, s.Token = uuid, held[uuid].Epoch, held[uuid].Token
+		s.UUID = uuid
+		s.Epoch = held[uuid].Epoch
+		s.Token = held[uuid].Token
 		if since, runs := running[uuid]; runs {
 			s.RunningSeconds = now.Sub(since).Seconds()
 		}
 		return s
-	}), err
+	})
+	return sightings, err
 }
 
 func homeFile(uuid string) string { return (&permits{uuid: uuid}).noteFile(homeNote) }
@@ -106,8 +117,10 @@ func sight(d watched, h home, troubles []Trouble) sighting {
 	s := sighting{directory: h.Directory, socket: d.live.label().Gateway}
 	s.Stopped = d.state == hypervisor.Stopped
 	s.Exposed = !s.Stopped && d.live.exposed()
-	if s.Domain, s.Left = h.Domain, d.departure(); s.Left == "" {
-		s.Unprotected = strings.Join(record.Record{Disks: protectedDisks(d.disks(d.label()), d.live.disks(d.label()))}.Unprotected(), ", ")
+	s.Domain = h.Domain
+	s.Left = d.departure()
+	if s.Left == "" {
+		s.Unprotected = strings.Join(d.unprotectedDisks(d.live), ", ")
 	}
 	for _, t := range troubles {
 		if t.Domain == h.Domain && t.Directory == h.Directory {

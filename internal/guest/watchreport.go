@@ -53,41 +53,47 @@ type reporter struct {
 // lastFailure keeps a failure that lasts from filling the log.
 type lastFailure string
 
+// isNew notes the outcome of an attempt, and reports whether it is another failure than that of the attempt before.
 func (last *lastFailure) isNew(err error) bool {
 	was := *last
 	*last = lastFailure(fmt.Sprint(err))
 	return err != nil && *last != was
 }
 
-// observe is a [duty].
+// observe is a [duty]. It takes the census, and leaves the result for the goroutines that report to the sites.
 func (r *reporter) observe(ctx context.Context, _ Host, domains []watched) []Trouble {
 	now := time.Now()
 	all, err := r.census.take(ctx, domains, r.troubles(), now)
 	if r.failure.isNew(err) {
 		r.log.Warn("cannot note which guests are protected", "error", err)
 	}
+
 	name, _ := os.Hostname()
 	id, _ := os.ReadFile("/etc/machine-id") // either one tells most hosts apart
 	machine := sha256.Sum256(append(id, name...))
 	for i := range all {
-		all[i].Host, all[i].Machine = name, hex.EncodeToString(machine[:8])
+		all[i].Host = name
+		all[i].Machine = hex.EncodeToString(machine[:8])
 		all[i].Gateway = r.place(all[i].socket)
 	}
-	r.latest.Store(&round{now, all})
+	r.latest.Store(&round{at: now, sightings: all})
 	return nil
 }
 
 // run reports to each site until ctx ends.
 func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error)) {
+	var findFailure lastFailure
 	sites, err := find()
-	for failure := lastFailure(""); err != nil; sites, err = find() {
-		if failure.isNew(err) {
+	for err != nil {
+		if findFailure.isNew(err) {
 			r.log.Warn("cannot report, because the gateway's sites are not known", "error", err)
 		}
 		if !wait.Sleep(ctx, api.GuestReportInterval) {
 			return
 		}
+		sites, err = find()
 	}
+
 	var group sync.WaitGroup
 	for _, site := range sites {
 		group.Go(func() {
@@ -97,8 +103,11 @@ func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error))
 					r.log.Warn("cannot report", "site", redact.URL(site.URL), "error", err)
 				}
 			}
-			for again := true; again; again = wait.Sleep(ctx, redialInterval) {
+			for {
 				r.reportTo(ctx, site, warn)
+				if !wait.Sleep(ctx, redialInterval) {
+					return
+				}
 			}
 		})
 	}
@@ -108,18 +117,22 @@ func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error))
 // reportTo reports until its connection ends.
 func (r *reporter) reportTo(ctx context.Context, site admin.Config, warn func(error)) {
 	var denied atomic.Bool
-	site.Options = append(slices.Clip(site.Options), nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+	noteDenial := func(_ *nats.Conn, _ *nats.Subscription, err error) {
 		denied.Store(errors.Is(err, nats.ErrPermissionViolation))
-	}))
+	}
+	site.Options = append(slices.Clip(site.Options), nats.ErrorHandler(noteDenial))
 	client := admin.New(site)
 	defer client.Close()
 	b, err := client.Connect()
-	if warn(err); err != nil {
+	warn(err) // also after a success, so that the next failure counts as new
+	if err != nil {
 		return
 	}
+
 	nc := b.Conn()
 	var sent map[string]*delivery
-	for refused := (time.Time{}); wait.Sleep(ctx, roundInterval) && nc.IsConnected(); {
+	var refused time.Time // when the site last denied a report
+	for wait.Sleep(ctx, roundInterval) && nc.IsConnected() {
 		if nc.Stats().Reconnects > 0 { // the site may have restarted, and then has no reports
 			return
 		}
@@ -141,6 +154,7 @@ type delivery struct {
 	resolved time.Time
 }
 
+// isDue reports whether a sighting must be sent: its time has come, or it differs in more than how long the guest has run.
 func (d delivery) isDue(s sighting, now time.Time) bool {
 	if s.RunningSeconds > 0 && d.what.RunningSeconds > 0 {
 		s.RunningSeconds = d.what.RunningSeconds
@@ -160,20 +174,22 @@ func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delive
 		if d == nil {
 			d = &delivery{}
 		}
-		if all[s.UUID+s.directory] = d; ctx.Err() == nil && d.isDue(s, r.at) {
-			group.Go(func() error {
-				if time.Since(d.resolved) > rereadInterval { // an ended replica gives its name to a new directory, and still answers
-					d.id = ""
-				}
-				d.what = s
-				d.next = r.at.Add(api.GuestReportInterval)
-				if fault.Ignore(fault.NotFound, d.send(ctx, nc)) != nil {
-					d.id = ""
-					d.next = time.Now().Add(redialInterval)
-				}
-				return nil
-			})
+		all[s.UUID+s.directory] = d
+		if ctx.Err() != nil || !d.isDue(s, r.at) {
+			continue
 		}
+		group.Go(func() error {
+			if time.Since(d.resolved) > rereadInterval { // an ended replica gives its name to a new directory, and still answers
+				d.id = ""
+			}
+			d.what = s
+			d.next = r.at.Add(api.GuestReportInterval)
+			if err := d.send(ctx, nc); fault.Ignore(fault.NotFound, err) != nil {
+				d.id = ""
+				d.next = time.Now().Add(redialInterval)
+			}
+			return nil
+		})
 	}
 	_ = group.Wait() // a site says so itself if it lacks a report
 	return all

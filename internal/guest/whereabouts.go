@@ -22,7 +22,7 @@ func (h Host) Guests(ctx context.Context) (all []Presence, _ error) {
 	domains, err := h.domains(ctx)
 	for _, d := range domains {
 		if d.protected() && !d.label().Drill {
-			all = append(all, Presence{d.label(), d.Name, d.state.Active(), d.state == hypervisor.Paused})
+			all = append(all, Presence{Label: d.label(), Domain: d.Name, Active: d.state.Active(), Paused: d.state == hypervisor.Paused})
 		}
 	}
 	return all, err

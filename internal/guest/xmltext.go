@@ -11,7 +11,8 @@ import (
 func editElements(text string, edit func(element string) string, paths ...string) string {
 	var edited strings.Builder
 	var open []string
-	for decoder := xml.NewDecoder(strings.NewReader(text)); ; {
+	decoder := xml.NewDecoder(strings.NewReader(text))
+	for {
 		begin := decoder.InputOffset()
 		token, err := decoder.Token()
 		if err != nil {
@@ -20,15 +21,17 @@ func editElements(text string, edit func(element string) string, paths ...string
 		path := ""
 		switch token := token.(type) {
 		case xml.StartElement:
-			inner := append(slices.Clone(open), strings.TrimPrefix("{"+token.Name.Space+"}", "{}")+token.Name.Local)
+			inner := append(slices.Clone(open), pathName(token.Name))
 			path = strings.Join(inner, " ")
-			if slices.ContainsFunc(paths, func(p string) bool { return strings.HasPrefix(p, path+" ") }) {
+			leadsToPath := slices.ContainsFunc(paths, func(p string) bool { return strings.HasPrefix(p, path+" ") })
+			if leadsToPath {
 				open = inner
-			} else if decoder.Skip() != nil {
+			} else if decoder.Skip() != nil { // any other element is one part, with all that it contains
 				return text
 			}
 		case xml.EndElement:
-			if open = open[:len(open)-1]; len(open) == 0 {
+			open = open[:len(open)-1]
+			if len(open) == 0 {
 				return edited.String() + text[begin:]
 			}
 		}
@@ -51,7 +54,8 @@ func withFirstChild(text, parent, child string) string {
 			return tag
 		}
 		if open, empty := strings.CutSuffix(tag, "/>"); empty {
-			return open + ">" + child + "</" + path[strings.LastIndex(path, " ")+1:] + ">"
+			name := path[strings.LastIndex(path, " ")+1:]
+			return open + ">" + child + "</" + name + ">"
 		}
 		return tag + child
 	})
@@ -60,7 +64,10 @@ func withFirstChild(text, parent, child string) string {
 // withAttributes is [withAttribute] for the element at a path, with pairs of names and values.
 func withAttributes(text, element string, pairs ...string) string {
 	return editTags(text, func(path, tag string) string {
-		for i := 0; path == element && i < len(pairs); i += 2 {
+		if path != element {
+			return tag
+		}
+		for i := 0; i < len(pairs); i += 2 {
 			tag = withAttribute(tag, pairs[i], pairs[i+1])
 		}
 		return tag

@@ -40,19 +40,20 @@ type rule struct {
 	children []*rule
 }
 
-// allowList returns the rule for <domain>.
+// allowList parses allowed.txt, and returns the rule for <domain>.
 func allowList() *rule {
-	parents := []*rule{{}}
+	parents := []*rule{{}} // the last rule of each depth, below a root without a name
 	for line := range strings.Lines(strings.ReplaceAll(allowedText, "\\\n", "")) {
 		line, _, _ = strings.Cut(line, "#")
 		words := strings.Fields(line)
 		if len(words) == 0 {
 			continue
 		}
-		depth := strings.Index(line, words[0]) / 2
+		depth := strings.Index(line, words[0]) / 2 // two spaces for each level
 		parent := parents[depth]
-		if group, ok := strings.CutPrefix(words[0], "@"); ok {
-			parent.children = append(parent.children, parents[0].find(newElement(group)).children...)
+		if name, isGroup := strings.CutPrefix(words[0], "@"); isGroup {
+			group := parents[0].find(newElement(name))
+			parent.children = append(parent.children, group.children...)
 			continue
 		}
 		r := parseRule(words[0], words[1:])
@@ -85,6 +86,7 @@ func (r *rule) find(child *element) *rule {
 	return nil
 }
 
+// selects reports whether e has allowed values in all fields that the rule requires.
 func (r *rule) selects(e *element) bool {
 	for field, values := range r.fields {
 		name, required := strings.CutSuffix(field, "!")
@@ -99,6 +101,8 @@ func (r *rule) selects(e *element) bool {
 	return true
 }
 
+// accepts reports whether a rule's values allow a value. They are the name of a pattern, or alternatives with "|" between
+// them. If they are empty, they allow one word.
 func accepts(values, value string) bool {
 	switch values {
 	case "":
@@ -124,10 +128,14 @@ func accepts(values, value string) bool {
 // held: libvirt refuses many an empty element.
 func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool) {
 	lost := false
+	// keep returns the value of a field if the rule allows it, and else "".
 	keep := func(field, value string) string {
 		values, listed := r.fields[field]
 		_, required := r.fields[field+"!"]
-		if value == "" || required || (listed && accepts(values, value)) {
+		if value == "" || required { // find has checked the required fields
+			return value
+		}
+		if listed && accepts(values, value) {
 			return value
 		}
 		if _, ignored := r.fields["-"+field]; !ignored {
@@ -141,31 +149,38 @@ func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool
 		e.set(name, keep(name, e.attrs[name]))
 	}
 	e.text = keep(textField, e.text)
+
 	// Build replaces the first of an element, so a second one must not reach libvirt.
 	seen := map[string]bool{}
 	e.children = slices.DeleteFunc(e.children, func(child *element) bool {
-		c := r.find(child)
+		childRule := r.find(child)
 		switch {
-		case c != nil && c.ignored:
+		case childRule != nil && childRule.ignored:
 			return true
-		case c == nil || (seen[child.name] && !c.repeats) || !c.complete(child):
+		case childRule == nil, seen[child.name] && !childRule.repeats, !childRule.complete(child):
 			omitted.add(path + describe(child))
 			lost = true
 			return true
 		}
 		seen[child.name] = true
 		_, name := child.split()
-		emptied := c.filter(child, path+name+"/", omitted)
+		emptied := childRule.filter(child, path+name+"/", omitted)
 		lost = lost || emptied
-		return emptied || c.checked
+		return emptied || childRule.checked
 	})
-	return lost && e.text == "" && len(e.attrs)+len(e.children) == 0
+
+	isEmpty := e.text == "" && len(e.attrs)+len(e.children) == 0
+	return lost && isEmpty
 }
 
 // complete reports whether the children that an element needs are allowed.
 func (r *rule) complete(e *element) bool {
 	for field := range r.fields {
-		if name, needed := strings.CutPrefix(field, "+"); needed && (e.child(name) == nil || r.find(e.child(name)) == nil) {
+		name, needed := strings.CutPrefix(field, "+")
+		if !needed {
+			continue
+		}
+		if child := e.child(name); child == nil || r.find(child) == nil {
 			return false
 		}
 	}
@@ -179,6 +194,7 @@ func attribute(path, name, value string) string {
 	return fmt.Sprintf("%s %s=%.80q", path, name, value)
 }
 
+// describe names an element for the user, with the first attribute that tells what it is.
 func describe(e *element) string {
 	namespace, text := e.split()
 	if strings.HasPrefix(namespace, "http://libvirt.org/schemas/domain/qemu/") {
@@ -214,6 +230,7 @@ func (o *omissions) compare(was, is *element, path string, names ...string) {
 	}
 }
 
+// add names one thing, as short and printable text. From [omissionsMax] things on, it only adds "and more".
 func (o *omissions) add(what string) {
 	what = fmt.Sprintf("%.200s", strings.TrimSpace(what))
 	if strings.ContainsFunc(what, func(r rune) bool { return !unicode.IsPrint(r) }) {

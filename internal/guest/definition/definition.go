@@ -67,6 +67,7 @@ func Parse(stored string) (*Definition, error) {
 	if root.name != "domain" {
 		return nil, invalid("is not that of a libvirt domain")
 	}
+
 	d := &Definition{root: root, firmware: storedFirmware(root), Unstored: unstoredState(root)}
 	if !d.firmware.uefi && d.firmware.loader != "" {
 		d.omitted.add("os/loader")
@@ -74,7 +75,9 @@ func Parse(stored string) (*Definition, error) {
 	devices := root.ensure("devices")
 	d.emulator = devices.child("emulator").content()
 	metadata := root.ensure("metadata") // Tidemark's own comes from the options
-	metadata.children = slices.DeleteFunc(metadata.children, func(e *element) bool { return strings.HasPrefix(e.name, "{urn:tidemark:") })
+	metadata.children = slices.DeleteFunc(metadata.children, func(e *element) bool {
+		return strings.HasPrefix(e.name, "{urn:tidemark:")
+	})
 	for _, device := range devices.children {
 		detach(device, &d.omitted)
 	}
@@ -85,6 +88,7 @@ func Parse(stored string) (*Definition, error) {
 	return d, d.listDevices(root.ensure("devices"))
 }
 
+// summarize fills the exported fields that do not describe devices, from the filtered definition.
 func (d *Definition) summarize() error {
 	// Only these parts go through libvirtxml, which has its own demands on devices.
 	var domain libvirtxml.Domain
@@ -96,16 +100,22 @@ func (d *Definition) summarize() error {
 	if system == nil || domain.Memory == nil {
 		return invalid("lacks <memory>, or <os> with the type hvm")
 	}
-	d.Name, d.UUID = d.root.child("name").content(), d.root.child("uuid").content()
-	d.Type, d.Arch, d.Machine = cmp.Or(d.root.get("type"), "kvm"), system.get("arch"), system.get("machine")
+
+	d.Name = d.root.child("name").content()
+	d.UUID = d.root.child("uuid").content()
+	d.Type = cmp.Or(d.root.get("type"), "kvm")
+	d.Arch = system.get("arch")
+	d.Machine = system.get("machine")
 	d.CPU = domain.CPU
 	d.UEFI = d.firmware.uefi
 	d.VCPUs = 1
 	if domain.VCPU != nil {
 		d.VCPUs = domain.VCPU.Value
 	}
+
 	// libvirt itself always writes KiB.
-	shift, known := map[string]int{"b": 0, "bytes": 0, "": 10, "k": 10, "kib": 10, "m": 20, "mib": 20, "g": 30, "gib": 30}[strings.ToLower(domain.Memory.Unit)]
+	shiftByUnit := map[string]int{"b": 0, "bytes": 0, "": 10, "k": 10, "kib": 10, "m": 20, "mib": 20, "g": 30, "gib": 30}
+	shift, known := shiftByUnit[strings.ToLower(domain.Memory.Unit)]
 	d.Memory = uint64(domain.Memory.Value) << shift
 	if !known || uint64(domain.Memory.Value) > memoryMax>>shift {
 		return invalid("asks for %d %s of memory", domain.Memory.Value, domain.Memory.Unit)
@@ -172,16 +182,19 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	if !uuidPattern.MatchString(built.UUID) {
 		return Domain{}, invalid("has no valid UUID")
 	}
+
 	root := d.root.clone()
 	omitted := append(omissions(nil), d.omitted...)
 	root.set("type", d.Type)
-	root.ensure("name").text, root.ensure("uuid").text = built.Name, built.UUID
+	root.ensure("name").text = built.Name
+	root.ensure("uuid").text = built.UUID
 	root.ensure("metadata").trusted = o.Metadata
 	leaveOutAdditions(root, o, &omitted)
 	d.useEmulator(root, o.Capabilities, &omitted)
 	if err := d.firmware.install(root, o, &omitted); err != nil {
 		return Domain{}, err
 	}
+
 	devices := root.child("devices")
 	if err := attachNetworks(devices, o.Networks, &omitted); err != nil {
 		return Domain{}, err
@@ -195,8 +208,10 @@ func (d *Definition) Build(o Options) (Domain, error) {
 	return built, nil
 }
 
+// useEmulator gives the domain the host's emulator and type of virtualization. host is nil if they are not known.
 func (d *Definition) useEmulator(root *element, host *libvirtxml.DomainCaps, omitted *omissions) {
-	if d.emulator != "" && !emulatorPattern.MatchString(d.emulator) && (host == nil || host.Path != d.emulator) {
+	unusual := d.emulator != "" && !emulatorPattern.MatchString(d.emulator)
+	if unusual && (host == nil || host.Path != d.emulator) {
 		omitted.add(attribute("devices/emulator", textField, d.emulator) + " (the guest gets this host's)")
 	}
 	if host == nil {
@@ -217,7 +232,9 @@ func (d *Definition) useEmulator(root *element, host *libvirtxml.DomainCaps, omi
 // CheckName refuses a domain's name that is not safe in a path, in a command or on a terminal.
 func CheckName(name string) error {
 	unsafe := func(r rune) bool { return r == '/' || !unicode.IsGraphic(r) }
-	if name == "" || len(name) > nameBytesMax || name[0] == '.' || name[0] == '-' || strings.ContainsFunc(name, unsafe) {
+	badLength := name == "" || len(name) > nameBytesMax
+	badStart := strings.HasPrefix(name, ".") || strings.HasPrefix(name, "-")
+	if badLength || badStart || strings.ContainsFunc(name, unsafe) {
 		return fault.New(fault.Usage, "%.60q cannot be a guest's name: use 1 to %d bytes of printable text without '/' that begins with neither '.' nor '-'",
 			name, nameBytesMax)
 	}

@@ -40,17 +40,20 @@ func (s Source) Attach(disk libvirtxml.DomainDisk) (libvirtxml.DomainDisk, error
 	return attached, err
 }
 
+// attach gives a <disk> element s as its source, and the driver's settings that an image needs.
 func (s Source) attach(disk *element) {
 	disk.remove("source", "backingStore", "mirror", "auth", "encryption")
 	driver := disk.ensure("driver")
 	driver.remove("metadata_cache")
 	// Always raw: the header of any other format can name a file of the host.
-	for name, value := range map[string]string{"name": "qemu", "type": "raw", "cache": "none", "io": "", "copy_on_read": "", "discard_no_unref": ""} {
+	settings := map[string]string{"name": "qemu", "type": "raw", "cache": "none", "io": "", "copy_on_read": "", "discard_no_unref": ""}
+	for name, value := range settings { // an empty value removes the attribute
 		driver.set(name, value)
 	}
 	if disk.child("readonly") == nil {
 		driver.set("discard", cmp.Or(driver.get("discard"), "unmap"))
 	}
+
 	if s.Device != "" {
 		disk.set("type", "block")
 		disk.add(newElement("source", "dev", s.Device))
@@ -69,6 +72,7 @@ func (s Source) attach(disk *element) {
 // It runs before the filter, and safety does not depend on it.
 func detach(e *element, omitted *omissions) {
 	source := e.child("source")
+	// replace gives the device the harmless type, unless it has that or another allowed one.
 	replace := func(harmless string, allowed ...string) {
 		if kind := e.get("type"); kind != harmless && !slices.Contains(allowed, kind) {
 			omitted.add("the host's side of devices/" + describe(e))
@@ -78,8 +82,9 @@ func detach(e *element, omitted *omissions) {
 	}
 	switch e.name {
 	case "disk":
-		if cmp.Or(source.get("file"), source.get("dev"), source.get("name"), source.get("volume"), source.get("dir")) != "" {
-			e.ensure("medium")
+		location := cmp.Or(source.get("file"), source.get("dev"), source.get("name"), source.get("volume"), source.get("dir"))
+		if location != "" {
+			e.ensure("medium") // tells attachDisks that the drive was not empty
 		}
 		omitted.drop(source, "devices/disk/source", "the guest gets an image as it is", "encryption", "slices")
 	case "serial", "console", "parallel":
@@ -93,7 +98,9 @@ func detach(e *element, omitted *omissions) {
 		}
 		replace("unix", "pty", "spicevmc", "spiceport", "qemu-vdagent")
 		if kind := e.get("type"); kind == "unix" || kind == "pty" {
-			if path := source.get("path"); kind == "unix" && path != "" && !strings.Contains(path, "/qemu/channel/") {
+			path := source.get("path")
+			chosenByUser := kind == "unix" && path != "" && !strings.Contains(path, "/qemu/channel/")
+			if chosenByUser {
 				omitted.add(fmt.Sprintf("devices/channel/source path=%.80q", path))
 			}
 			e.remove("source") // libvirt chooses one
@@ -106,6 +113,7 @@ func storedDisk(e *element) Disk {
 	return Disk{Target: e.child("target").get("dev"), Removable: kind == "cdrom" || kind == "floppy"}
 }
 
+// attachDisks gives each disk its source. A removable drive without one stays, empty. Any other such disk is removed.
 func attachDisks(devices *element, sources map[string]Source, omitted *omissions) {
 	devices.children = slices.DeleteFunc(devices.children, func(e *element) bool {
 		if e.name != "disk" {
@@ -115,7 +123,8 @@ func attachDisks(devices *element, sources map[string]Source, omitted *omissions
 		loaded := e.child("medium") != nil
 		e.remove("medium")
 		source, found := sources[disk.Target]
-		driver := e.ensure("driver").clone()
+		driver := e.ensure("driver").clone() // as it was stored
+
 		switch {
 		case found:
 			source.attach(e)
@@ -176,6 +185,7 @@ func storedNetwork(e *element) Network {
 	return Network{Kind: kind, Name: source.get(kind.attribute())}
 }
 
+// attachNetworks attaches each interface to the host's network for its stored one, and drops what does not apply there.
 func attachNetworks(devices *element, networks map[string]Network, omitted *omissions) error {
 	const path = "devices/interface"
 	for _, e := range devices.all("interface") {
@@ -185,6 +195,7 @@ func attachNetworks(devices *element, networks map[string]Network, omitted *omis
 		if !found {
 			return fault.New(fault.NotFound, "the guest was attached to %.60q: map that to a network of this host", from.Name)
 		}
+
 		kind := cmp.Or(to.Kind, Virtual)
 		source := newElement("source", kind.attribute(), to.Name)
 		switch {
@@ -202,6 +213,7 @@ func attachNetworks(devices *element, networks map[string]Network, omitted *omis
 		if kind != from.Kind {
 			omitted.drop(e, path, "not on this network", "virtualport")
 		}
+
 		omitted.compare(old, source, path+"/source", "portgroup", "mode")
 		e.set("type", string(kind))
 		e.remove("source")
@@ -210,9 +222,11 @@ func attachNetworks(devices *element, networks map[string]Network, omitted *omis
 	return nil
 }
 
+// listenOnLoopback makes a <graphics> element listen only on 127.0.0.1, at a port that libvirt chooses.
 func listenOnLoopback(screen *element, omitted *omissions) {
 	old := screen.child("listen")
-	if address := cmp.Or(old.get("address"), screen.get("listen"), "localhost"); address != "127.0.0.1" && address != "localhost" {
+	address := cmp.Or(old.get("address"), screen.get("listen"), "localhost")
+	if address != "127.0.0.1" && address != "localhost" {
 		omitted.add(attribute("devices/graphics", "listen", address) + " (it listens on 127.0.0.1)")
 	}
 	for _, name := range []string{"port", "tlsPort"} {
@@ -224,6 +238,7 @@ func listenOnLoopback(screen *element, omitted *omissions) {
 	screen.set("autoport", "")
 	screen.set("listen", "")
 	screen.remove("listen")
+
 	// A screen that had no port gets none: every user of the host could connect to it.
 	if kind := old.get("type"); kind == "none" || kind == "socket" {
 		screen.add(newElement("listen", "type", kind))

@@ -104,7 +104,7 @@ func (e *element) get(attr string) string {
 	return e.attrs[attr]
 }
 
-// set removes the attribute if value is empty.
+// set sets an attribute, or removes it if value is empty.
 func (e *element) set(attr, value string) {
 	e.attrs[attr] = value
 	if value == "" {
@@ -141,7 +141,7 @@ func (e *element) ensure(name string) *element {
 	return e.child(name)
 }
 
-// add skips nil, and returns e.
+// add appends the children that are not nil, and returns e.
 func (e *element) add(children ...*element) *element {
 	for _, c := range children {
 		if c != nil {

@@ -34,28 +34,39 @@ type firmware struct {
 	loader, template string // not trusted: only compared with the host's
 }
 
+// storedFirmware reads what a definition says about its firmware, and infers the rest from the names of its files.
 func storedFirmware(root *element) firmware {
 	system := root.child("os")
 	loader := system.child("loader")
 	nvram := system.child("nvram")
 	f := firmware{
-		uefi:   system.get("firmware") == "efi" || loader.get("type") == "pflash",
-		x86:    slices.Contains([]string{"", "x86_64", "i686"}, system.child("type").get("arch")),
-		format: cmp.Or(nvram.get("format"), loader.get("format"), raw), loader: loader.content(), template: nvram.get("template"),
+		uefi:     system.get("firmware") == "efi" || loader.get("type") == "pflash",
+		x86:      slices.Contains([]string{"", "x86_64", "i686"}, system.child("type").get("arch")),
+		format:   cmp.Or(nvram.get("format"), loader.get("format"), raw),
+		loader:   loader.content(),
+		template: nvram.get("template"),
 	}
+
 	switch {
 	case f.x86:
 		// If libvirt chose and did not record its choice, take the secure build where it can run: it suits all variables.
-		canBeSecure := strings.Contains(system.child("type").get("machine"), "q35") && root.child("features").child("smm").get("state") != "off"
-		f.secure = yesNo(loader.get("secure") == "yes" || (canBeSecure && (isSecure(f.loader) || (f.loader == "" && loader.get("secure") == ""))))
+		isQ35 := strings.Contains(system.child("type").get("machine"), "q35")
+		canBeSecure := isQ35 && root.child("features").child("smm").get("state") != "off"
+		unrecorded := f.loader == "" && loader.get("secure") == ""
+		inferred := canBeSecure && (isSecure(f.loader) || unrecorded)
+		f.secure = yesNo(loader.get("secure") == "yes" || inferred)
 	case isSecure(f.loader):
 		f.secure = "yes"
 	}
 	if f.loader != "" {
-		f.enrolled = yesNo(f.secure == "yes" && (isSecure(f.template) || strings.Contains(f.loader, ".ms.")))
+		namesKeys := isSecure(f.template) || strings.Contains(f.loader, ".ms.")
+		f.enrolled = yesNo(f.secure == "yes" && namesKeys)
 	}
+
+	// A feature that the definition states overrides what was inferred.
 	for _, feature := range system.child("firmware").all("feature") {
-		switch enabled := yesNo(feature.get("enabled") == "yes"); feature.get("name") {
+		enabled := yesNo(feature.get("enabled") == "yes")
+		switch feature.get("name") {
 		case "secure-boot":
 			f.secure = enabled
 		case "enrolled-keys":
@@ -79,12 +90,15 @@ func unstoredState(root *element) string {
 	}
 	loader := root.child("os").child("loader")
 	nvram := root.child("os").child("nvram")
-	if cmp.Or(nvram.get("type"), "file") != "file" || (loader.get("type") == "pflash" && loader.get("readonly") == "no" && nvram == nil) {
+	notInFile := cmp.Or(nvram.get("type"), "file") != "file"
+	insideLoader := loader.get("type") == "pflash" && loader.get("readonly") == "no" && nvram == nil
+	if notInFile || insideLoader {
 		return "its UEFI variables are not in a file of their own: give it an <nvram> of the type file"
 	}
 	return ""
 }
 
+// install gives a UEFI guest a firmware of the host: one that fits its stored variables, or else one that libvirt chooses.
 func (f firmware) install(root *element, o Options, omitted *omissions) error {
 	if !f.uefi {
 		return nil
@@ -100,6 +114,7 @@ func (f firmware) install(root *element, o Options, omitted *omissions) error {
 		f.letLibvirtChoose(system, listedLoaders(o.Capabilities), omitted)
 		return nil
 	}
+
 	size, format, err := inspectVariables(o.Variables)
 	if err != nil {
 		return err
@@ -111,23 +126,30 @@ func (f firmware) install(root *element, o Options, omitted *omissions) error {
 	if f.loader != "" && f.loader != loader.text {
 		omitted.add(attribute("os/loader", textField, f.loader) + " (the guest gets " + loader.text + ")")
 	}
-	if system.add(loader); format == qcow2 || formatOf(loader.text) == qcow2 {
+	system.add(loader)
+
+	if format == qcow2 || formatOf(loader.text) == qcow2 {
 		// Without a path, libvirt would give the variables the format of its template.
 		nvram := newElement("nvram", "format", format)
-		nvram.text = VariablesStem(root.child("name").text) + strings.Replace(format, raw, "fd", 1)
+		ending := strings.Replace(format, raw, "fd", 1)
+		nvram.text = VariablesStem(root.child("name").text) + ending
 		loader.set("format", formatOf(loader.text))
 		system.add(nvram)
 	}
 	return nil
 }
 
+// letLibvirtChoose asks libvirt for any UEFI firmware with the stored features. loaders are those that the host lists.
 func (f firmware) letLibvirtChoose(system *element, loaders []string, omitted *omissions) {
 	system.set("firmware", "efi")
-	for feature := range slices.Chunk([]string{"secure-boot", f.secure, "enrolled-keys", f.enrolled}, 2) {
-		if feature[1] != "" {
-			system.ensure("firmware").add(newElement("feature", "name", feature[0], "enabled", feature[1]))
+	askFor := func(feature, enabled string) {
+		if enabled != "" {
+			system.ensure("firmware").add(newElement("feature", "name", feature, "enabled", enabled))
 		}
 	}
+	askFor("secure-boot", f.secure)
+	askFor("enrolled-keys", f.enrolled)
+
 	if f.loader != "" && !slices.Contains(loaders, f.loader) {
 		omitted.add(attribute("os/loader", textField, f.loader) + " (libvirt chooses one)")
 	}
@@ -144,12 +166,13 @@ func CheckVariables(file []byte) error {
 
 // inspectVariables returns the size that the guest sees, and the file's format.
 func inspectVariables(file []byte) (size uint64, format string, err error) {
-	const headerBytes, externalDataFile = 104, 1 << 2
+	const headerBytes = 104
+	const externalDataFile = 1 << 2 // a bit of the incompatible features
 	if !bytes.HasPrefix(file, []byte("QFI\xfb")) {
 		return uint64(len(file)), raw, nil
 	}
 	field := func(offset int) uint64 { return binary.BigEndian.Uint64(file[offset:]) }
-	const backingFile, virtualSize, incompatibleFeatures = 8, 24, 72
+	const backingFile, virtualSize, incompatibleFeatures = 8, 24, 72 // offsets in the header of a qcow2 file
 	if len(file) < headerBytes || field(backingFile) != 0 || field(incompatibleFeatures)&externalDataFile != 0 {
 		return 0, "", fault.New(fault.Corrupt, "the stored UEFI variables are a qcow2 file that is cut short or refers to another file")
 	}
@@ -185,8 +208,8 @@ func (d *Definition) Fits(o Options) bool {
 	return err == nil && format == d.firmware.format && d.firmware.fits(o.Loaders[loader], size)
 }
 
-// fits tells OVMF's layouts apart: code and variables together fill a flash chip of 2 or 4 MiB. With the variables of
-// the other layout, a guest hangs at a black screen.
+// fits reports whether a loader that exists suits variables of a size. It tells OVMF's layouts apart: code and variables
+// together fill a flash chip of 2 or 4 MiB. With the variables of the other layout, a guest hangs at a black screen.
 func (f firmware) fits(loaderBytes, variablesBytes uint64) bool {
 	return loaderBytes > 0 && (!f.x86 || (loaderBytes+variablesBytes)%(1<<20) == 0)
 }
@@ -195,13 +218,16 @@ func (f firmware) fits(loaderBytes, variablesBytes uint64) bool {
 func (f firmware) choose(o Options, size uint64, format string) (string, error) {
 	inOrder := slices.Concat(Loaders(o.Capabilities), slices.Sorted(maps.Keys(o.Loaders)))
 	fitting := slices.DeleteFunc(inOrder, func(loader string) bool {
-		unsuited := (f.secure != "" && yesNo(isSecure(loader)) != f.secure) || nameHas(loader, "sev", "tdx", ".cc.", "snakeoil")
+		otherSecurity := f.secure != "" && yesNo(isSecure(loader)) != f.secure
+		specialBuild := nameHas(loader, "sev", "tdx", ".cc.", "snakeoil")
+		unsuited := otherSecurity || specialBuild
 		return !f.fits(o.Loaders[loader], size) || (unsuited && loader != f.loader)
 	})
 	if len(fitting) == 0 {
 		return "", fault.New(fault.NotFound, "this host has no UEFI firmware for the guest's %d bytes of variables (secure boot: %s): "+
 			"install the firmware that its old host had, %.200q", size, cmp.Or(f.secure, "any"), cmp.Or(f.loader, "ovmf"))
 	}
+
 	fitting = slices.DeleteFunc(fitting, func(loader string) bool { return formatOf(loader) != format && !o.has(mixedFirmware) })
 	switch {
 	case len(fitting) == 0:

@@ -51,16 +51,20 @@ func leaveOutAdditions(root *element, o Options, omitted *omissions) {
 	}
 }
 
+// leaveOut removes the addition from the elements at a path below parent.
 func (a addition) leaveOut(parent *element, path string, omitted *omissions) {
 	name, rest, _ := strings.Cut(path, "/")
 	why := fmt.Sprintf(" (it needs libvirt %d.%d)", a.since/1_000_000, a.since/1000%1000)
 	parent.children = slices.DeleteFunc(parent.children, func(e *element) bool {
-		switch value := e.get(a.attribute); {
+		value := e.get(a.attribute)
+		isAddedElement := a.attribute == "" && e.get("model") == a.model
+		// Without its clusters, the rest of a topology would not add up to the guest's CPUs.
+		needsAttribute := a.attribute == "clusters" && value != "" && value != "1"
+		switch {
 		case e.name != name:
 		case rest != "":
 			a.leaveOut(e, rest, omitted)
-		case a.attribute == "" && e.get("model") == a.model,
-			a.attribute == "clusters" && value != "" && value != "1": // the rest would not add up to the guest's CPUs
+		case isAddedElement, needsAttribute:
 			omitted.add(strings.TrimSuffix(a.path, name) + describe(e) + why)
 			return true
 		case value != "":
@@ -73,6 +77,7 @@ func (a addition) leaveOut(parent *element, path string, omitted *omissions) {
 
 // Libvirt returns the latest version of libvirt, up to most, that can have written the definition.
 func (d *Definition) Libvirt(most uint64) uint64 {
+	// From version 9.1 on, libvirt gives each q35 domain this watchdog.
 	implicit := func(e *element) bool { return e.get("model") == "itco" }
 	if strings.Contains(d.Machine, "q35") && !slices.ContainsFunc(d.root.child("devices").all("watchdog"), implicit) {
 		return min(most, implicitWatchdog-1)

@@ -85,7 +85,8 @@ func (d *Domain) UsesSource(ctx context.Context, index uint) (bool, error) {
 	if err == nil && !strings.Contains(reply, `"node-name":"libvirt-`) {
 		err = fmt.Errorf("qemu names none of its disks: %.200s", reply)
 	}
-	return strings.Contains(reply, fmt.Sprintf(`"node-name":"libvirt-%d-`, index)), err
+	nodePrefix := fmt.Sprintf(`"node-name":"libvirt-%d-`, index)
+	return strings.Contains(reply, nodePrefix), err
 }
 
 // Snapshots counts libvirt's own snapshots of the domain.

@@ -24,6 +24,8 @@ func (c *Conn) Confinement(ctx context.Context, own []libvirtxml.DomainSecLabel)
 	return confinementOf(xml, own)
 }
 
+// confinementOf reads the host's security models from its capabilities. A user in the domain's own labels overrides the
+// host's.
 func confinementOf(capabilities string, own []libvirtxml.DomainSecLabel) (c Confinement, err error) {
 	var caps libvirtxml.Caps
 	if err := caps.Unmarshal(capabilities); err != nil {

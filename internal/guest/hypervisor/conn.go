@@ -68,6 +68,7 @@ func (t Timeouts) Connect(ctx context.Context, uri string) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	open, hangUp := context.WithCancel(context.WithoutCancel(ctx))
 	c := &Conn{uri: parsed, timeouts: t, hangUp: hangUp}
 	dialed := begin(func() (*libvirt.Libvirt, error) { return dial(open, parsed) })
@@ -84,6 +85,7 @@ func (t Timeouts) Connect(ctx context.Context, uri string) (*Conn, error) {
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+
 	hangUp()
 	go func() {
 		if r := <-dialed; r.err == nil {
@@ -118,7 +120,8 @@ func ParseURI(uri string) (*url.URL, error) {
 	return u, nil
 }
 
-// withSocket names the socket of a local daemon. go-libvirt knows neither the modular daemons nor a user's session.
+// withSocket returns the URI of a local daemon with its socket added. go-libvirt knows neither the modular daemons nor a
+// user's session.
 func withSocket(u url.URL) *url.URL {
 	query := u.Query()
 	if u.Host != "" || query.Has("socket") {
@@ -145,9 +148,10 @@ func (c *Conn) Local() bool { return c.uri.Host == "" }
 
 // Close ends the connection. It does not wait for a dead host.
 func (c *Conn) Close() {
+	disconnect := func() (struct{}, error) { return struct{}{}, c.rpc.Disconnect() }
 	defer c.hangUp()
 	select {
-	case <-begin(func() (struct{}, error) { return struct{}{}, c.rpc.Disconnect() }):
+	case <-begin(disconnect):
 	case <-time.After(closeWait):
 	}
 }
@@ -176,14 +180,14 @@ func call[T any](ctx context.Context, c *Conn, f func() (T, error)) (T, error) {
 	}
 	done := begin(f)
 	limit := time.After(c.timeouts.Call)
-	var ping <-chan result[uint64]
+	var ping <-chan result[uint64] // not nil while a ping is unanswered
 	for {
 		select {
 		case r := <-done:
 			return r.value, c.classify(r.err)
 		case <-ping:
 			ping = nil
-		case <-time.After(c.timeouts.Answer):
+		case <-time.After(c.timeouts.Answer): // f may go on for as long as the host answers pings
 			if ping != nil {
 				return zero, c.silent(c.timeouts.Answer)
 			}
@@ -210,6 +214,7 @@ func (c *Conn) silent(wait time.Duration) error {
 	return c.unreachable(fmt.Errorf("no answer within %v", wait))
 }
 
+// classify turns go-libvirt's errors into [ErrNotFound] and [ErrUnreachable] where they mean that.
 func (c *Conn) classify(err error) error {
 	switch {
 	case hasCode(err, libvirt.ErrNoDomain), hasCode(err, libvirt.ErrNoNetwork):
@@ -220,10 +225,12 @@ func (c *Conn) classify(err error) error {
 	return err
 }
 
+// isLost reports whether err means that the connection has ended.
 func isLost(err error) bool {
 	_, network := errors.AsType[*net.OpError](err)
-	return network || errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || errors.Is(err, libvirt.ErrInterrupted) ||
-		errors.Is(err, syscall.EINVAL) // go-libvirt's error for a closed connection
+	ended := errors.Is(err, io.EOF) || errors.Is(err, io.ErrClosedPipe) || errors.Is(err, libvirt.ErrInterrupted)
+	closed := errors.Is(err, syscall.EINVAL) // go-libvirt's error for a closed connection
+	return network || ended || closed
 }
 
 // notFoundError is an [ErrNotFound] in libvirt's words.

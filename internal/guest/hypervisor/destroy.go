@@ -10,5 +10,6 @@ func (d *Domain) DestroyHung(ctx context.Context) error {
 		return d.Destroy(ctx)
 	}
 	defer own.Close()
-	return (&Domain{own, d.ref}).Destroy(ctx)
+	overOwn := &Domain{conn: own, ref: d.ref}
+	return overOwn.Destroy(ctx)
 }

@@ -173,14 +173,15 @@ func (d *Domain) Destroy(ctx context.Context) error {
 	return d.stop(ctx, d.conn.rpc.DomainDestroy)
 }
 
-// stop ignores the failure of a request if the domain has stopped anyway.
+// stop sends a request that stops the domain. It ignores a failure if the domain has stopped anyway.
 func (d *Domain) stop(ctx context.Context, request func(libvirt.Domain) error) error {
 	return d.conn.do(ctx, func() error {
 		failure := request(d.ref)
 		if failure == nil {
 			return nil
 		}
-		if active, err := d.conn.rpc.DomainIsActive(d.ref); libvirt.IsNotFound(err) || (err == nil && active == 0) {
+		active, err := d.conn.rpc.DomainIsActive(d.ref)
+		if libvirt.IsNotFound(err) || (err == nil && active == 0) {
 			return nil
 		}
 		return failure
@@ -210,6 +211,7 @@ func (d *Domain) Undefine(ctx context.Context) error {
 	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainUndefineFlags(d.ref, flags) })
 }
 
+// is asks libvirt a question about the domain, and reports whether the answer is not zero.
 func (d *Domain) is(ctx context.Context, ask func(libvirt.Domain) (int32, error)) (bool, error) {
 	answer, err := call(ctx, d.conn, func() (int32, error) { return ask(d.ref) })
 	return answer != 0, err
@@ -271,9 +273,10 @@ func (d *Domain) PingAgent(ctx context.Context) error {
 // any: libvirt's DHCP leases, the host's ARP table, the guest's agent. The guest can choose what they say.
 func (d *Domain) Addresses(ctx context.Context) ([]netip.Addr, error) {
 	return call(ctx, d.conn, func() ([]netip.Addr, error) {
-		for _, source := range []libvirt.DomainInterfaceAddressesSource{
+		sources := []libvirt.DomainInterfaceAddressesSource{
 			libvirt.DomainInterfaceAddressesSrcLease, libvirt.DomainInterfaceAddressesSrcArp, libvirt.DomainInterfaceAddressesSrcAgent,
-		} {
+		}
+		for _, source := range sources {
 			interfaces, err := d.conn.rpc.DomainInterfaceAddresses(d.ref, uint32(source), 0)
 			if err != nil && source == libvirt.DomainInterfaceAddressesSrcLease { // a guest need not have the others
 				return nil, err

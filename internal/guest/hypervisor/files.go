@@ -54,16 +54,18 @@ func (f Files) Read(ctx context.Context, file string, most int64) ([]byte, error
 
 // Touch creates an empty file, and its folder, unless it exists.
 func (f Files) Touch(ctx context.Context, file string) error {
-	xml, err := (&libvirtxml.StorageVolume{Name: path.Base(file), Capacity: &libvirtxml.StorageVolumeSize{}}).Marshal()
+	empty := &libvirtxml.StorageVolume{Name: path.Base(file), Capacity: &libvirtxml.StorageVolumeSize{}}
+	xml, err := empty.Marshal()
 	if err != nil {
 		return err
 	}
-	_, err = inPool(ctx, f.conn, path.Dir(file), libvirt.StoragePoolCreateWithBuild, func(pool libvirt.StoragePool) (libvirt.StorageVol, error) {
+	create := func(pool libvirt.StoragePool) (libvirt.StorageVol, error) {
 		if volume, err := f.conn.rpc.StorageVolLookupByName(pool, path.Base(file)); err == nil {
 			return volume, nil
 		}
 		return f.conn.rpc.StorageVolCreateXML(pool, xml, 0)
-	})
+	}
+	_, err = inPool(ctx, f.conn, path.Dir(file), libvirt.StoragePoolCreateWithBuild, create)
 	return err
 }
 
@@ -79,7 +81,11 @@ func (f Files) Remove(ctx context.Context, file string) error {
 	return err
 }
 
-func inPool[T any](ctx context.Context, c *Conn, folder string, flags libvirt.StoragePoolCreateFlags, use func(libvirt.StoragePool) (T, error)) (T, error) {
+// inPool calls use with a storage pool on a folder, and ends the pool if it is one of this package's. It tries again
+// after a failure, because another command may use the same pool. A missing file or folder gives [fs.ErrNotExist].
+func inPool[T any](
+	ctx context.Context, c *Conn, folder string, flags libvirt.StoragePoolCreateFlags, use func(libvirt.StoragePool) (T, error),
+) (T, error) {
 	return call(ctx, c, func() (value T, err error) {
 		c.pools.Lock()
 		defer c.pools.Unlock()
@@ -96,25 +102,36 @@ func inPool[T any](ctx context.Context, c *Conn, folder string, flags libvirt.St
 				return value, nil
 			case hasCode(err, libvirt.ErrNoStorageVol), isMissingFolder(err, folder):
 				return value, fs.ErrNotExist
-			case attempt == poolAttempts || !wait.Sleep(ctx, wait.Jitter(time.Duration(attempt)*poolRetryInterval)):
+			case attempt == poolAttempts || !sleepBeforeRetry(ctx, attempt):
 				return value, fmt.Errorf("use %s through libvirt's storage driver: %w", folder, err)
 			}
 		}
 	})
 }
 
-// isMissingFolder relies on no wording, because libvirt translates its messages. It opens the folder as root, so a
-// system error that names the folder itself has no other likely cause.
-func isMissingFolder(err error, folder string) bool {
-	return hasCode(err, libvirt.ErrSystemError) && strings.Contains(err.Error(), folder) && !strings.Contains(err.Error(), folder+"/")
+// sleepBeforeRetry waits after a failed attempt to use a pool, and returns false if ctx has ended.
+func sleepBeforeRetry(ctx context.Context, attempt int) bool {
+	return wait.Sleep(ctx, wait.Jitter(time.Duration(attempt)*poolRetryInterval))
 }
 
-// openPool prefers a pool that exists: virt-manager, for one, makes a pool of the NVRAM's folder.
+// isMissingFolder reports whether err says that a folder does not exist. It relies on no wording, because libvirt
+// translates its messages. libvirt opens the folder as root, so a system error that names the folder itself, and no file
+// in it, has no other likely cause.
+func isMissingFolder(err error, folder string) bool {
+	if !hasCode(err, libvirt.ErrSystemError) {
+		return false
+	}
+	return strings.Contains(err.Error(), folder) && !strings.Contains(err.Error(), folder+"/")
+}
+
+// openPool creates a transient pool on a folder. If that fails, it takes the pool that the folder has already:
+// virt-manager, for one, makes a pool of the NVRAM's folder.
 func (c *Conn) openPool(folder string, flags libvirt.StoragePoolCreateFlags) (libvirt.StoragePool, error) {
 	digest := sha256.Sum256([]byte(folder))
-	xml, err := (&libvirtxml.StoragePool{
+	description := &libvirtxml.StoragePool{
 		Type: "dir", Name: fmt.Sprintf("%s%x", poolPrefix, digest[:6]), Target: &libvirtxml.StoragePoolTarget{Path: folder},
-	}).Marshal()
+	}
+	xml, err := description.Marshal()
 	if err != nil {
 		return libvirt.StoragePool{}, err
 	}

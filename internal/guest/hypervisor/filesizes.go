@@ -18,7 +18,9 @@ func (f Files) Sizes(ctx context.Context, files []string) (map[string]uint64, er
 		folders[path.Dir(file)] = append(folders[path.Dir(file)], file)
 	}
 	for folder, files := range folders {
-		found, err := inPool(ctx, f.conn, folder, 0, func(pool libvirt.StoragePool) (map[string]uint64, error) { return f.sizesIn(pool, files) })
+		found, err := inPool(ctx, f.conn, folder, 0, func(pool libvirt.StoragePool) (map[string]uint64, error) {
+			return f.sizesIn(pool, files)
+		})
 		if vfs.IgnoreMissing(err) != nil {
 			return nil, err
 		}

@@ -15,7 +15,9 @@ func (d *Domain) FailedDisk(ctx context.Context) (string, error) {
 	return call(ctx, d.conn, func() (string, error) {
 		state, code, err := d.conn.rpc.DomainGetState(d.ref, 0)
 		reason := libvirt.DomainPausedReason(code) // it is unknown if libvirt has seen only that qemu stopped
-		if err != nil || libvirt.DomainState(state) != libvirt.DomainPaused || (reason != libvirt.DomainPausedIoerror && reason != libvirt.DomainPausedUnknown) {
+		paused := libvirt.DomainState(state) == libvirt.DomainPaused
+		mayBeDiskError := reason == libvirt.DomainPausedIoerror || reason == libvirt.DomainPausedUnknown
+		if err != nil || !paused || !mayBeDiskError {
 			return "", err
 		}
 		failed, _, err := d.conn.rpc.DomainGetDiskErrors(d.ref, 1, 0) // go-libvirt cannot decode a longer list
@@ -36,7 +38,8 @@ func (c *Conn) OnReportedError(ctx context.Context, f func(d *Domain, alias stri
 		}
 		go func() {
 			for event := range events {
-				if e, ok := event.(*libvirt.DomainEventCallbackIOErrorMsg); ok && e.Msg.Action != int32(libvirt.DomainEventIoErrorPause) {
+				e, ok := event.(*libvirt.DomainEventCallbackIOErrorMsg)
+				if ok && e.Msg.Action != int32(libvirt.DomainEventIoErrorPause) {
 					f(&Domain{c, e.Msg.Dom}, e.Msg.DevAlias)
 				}
 			}

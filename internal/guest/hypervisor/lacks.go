@@ -7,11 +7,8 @@ import (
 	"path"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/digitalocean/go-libvirt"
-
-	"tidemark/internal/base/wait"
 )
 
 // absentFile exists at no host.
@@ -21,7 +18,7 @@ const absentFile = "/proc/tidemark-absent"
 // whether the file exists.
 func (c *Conn) LacksSocket(ctx context.Context, file string) bool {
 	if !c.Local() || c.uri.Query().Has("socket") {
-		lacks, _ := c.Lacks(ctx, file) // then it is not known
+		lacks, _ := c.Lacks(ctx, file) // after an error, the socket is not known to be missing
 		return lacks
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", file)
@@ -56,7 +53,7 @@ func (c *Conn) whyNoFolder(ctx context.Context, file string) (string, error) {
 				return "", c.rpc.StoragePoolDestroy(pool)
 			case hasCode(err, libvirt.ErrSystemError):
 				return strings.ReplaceAll(err.Error(), file, ""), nil
-			case err == nil, attempt == poolAttempts, !wait.Sleep(ctx, wait.Jitter(time.Duration(attempt)*poolRetryInterval)):
+			case err == nil, attempt == poolAttempts, !sleepBeforeRetry(ctx, attempt):
 				return "", err
 			}
 		}

@@ -53,11 +53,12 @@ func (c *orderedConn) Read(to []byte) (int, error) {
 	return c.ready.Read(to)
 }
 
+// accept passes a packet on to the reader, or holds it back if it belongs to a stream whose reply has not come yet.
 func (c *orderedConn) accept(p packet) {
 	switch {
-	case p.Procedure != procedureDownload && p.Procedure != procedureScreenshot:
+	case p.Procedure != procedureDownload && p.Procedure != procedureScreenshot: // the call has no stream
 		c.ready.Write(p.whole)
-	case p.Type != socket.Stream:
+	case p.Type != socket.Stream: // the reply, which the packets that came early follow
 		c.ready.Write(p.whole)
 		early := c.early[p.Serial]
 		delete(c.early, p.Serial)

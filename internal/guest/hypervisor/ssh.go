@@ -36,22 +36,30 @@ func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 		kill()
 		return nil, err
 	}
+
 	go func() {
 		defer kill()
 		_, _ = io.Copy(input, theirs) // either side has ended the connection
 	}()
 	ended := begin(func() (struct{}, error) { return struct{}{}, errors.Join(cmd.Wait(), theirs.Close()) })
+
 	rpc := newRPC(ours)
 	if err = rpc.ConnectToURI(libvirt.RemoteURI(u)); !isLost(err) {
 		return rpc, err
 	}
+
+	// The connection was lost, and ssh's own messages say why.
 	<-ended
-	return nil, errors.New(cmp.Or(strings.Join(strings.Fields(messages.String()), " "), "ssh has ended"))
+	said := strings.Join(strings.Fields(messages.String()), " ")
+	return nil, errors.New(cmp.Or(said, "ssh has ended"))
 }
 
-// sshArguments never lets ssh ask, because a plan connects to many hosts at once, and also at night.
+// sshArguments returns the arguments with which ssh relays a connection to the host's libvirt. They never let ssh ask a
+// question, because a plan connects to many hosts at once, and also at night.
 func sshArguments(u *url.URL) []string {
-	args := []string{"-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no", "-oClearAllForwardings=yes", "-oServerAliveInterval=30"}
+	args := []string{
+		"-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oControlMaster=no", "-oClearAllForwardings=yes", "-oServerAliveInterval=30",
+	}
 	args = append(args, "-oForwardAgent=no", "-oForwardX11=no") // the other host must not get this one's logins
 	query := u.Query()
 	for _, option := range [][]string{{"-l", u.User.Username()}, {"-p", u.Port()}, {"-i", query.Get("keyfile")}} {

@@ -32,6 +32,7 @@ func (m *mover) explainAccess(ctx context.Context, err error) error {
 	return fault.New(fault.Denied, "%w; %s", err, m.examineDenial(ctx).advice())
 }
 
+// examineDenial finds out what it can about the confinement of the guest's qemu, and about the socket's owner.
 func (m *mover) examineDenial(ctx context.Context) denial {
 	d := denial{socket: m.Host.Gateway, local: m.Host.Conn.Local()}
 	if described, err := m.domain.Describe(ctx, hypervisor.Inactive); err == nil {

@@ -25,18 +25,25 @@ const (
 // moveAll moves the disks with these targets, beginning with the one whose job a killed command has left.
 func (m *mover) moveAll(ctx context.Context, v view, targets []string, to destination) error {
 	i, found, err := v.intent()
+	if err != nil {
+		return err
+	}
 	if found {
 		targets = slices.DeleteFunc(targets, func(t string) bool { return t == i.target() })
-		err = m.finish(ctx, i, m.switchRunning(ctx, i, to))
-	}
-	for _, target := range targets {
-		if err == nil {
-			err = m.move(ctx, target, to)
+		failure := m.switchRunning(ctx, i, to)
+		if err := m.finish(ctx, i, failure); err != nil {
+			return err
 		}
 	}
-	return err
+	for _, target := range targets {
+		if err := m.move(ctx, target, to); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
+// move moves one disk. It saves the intent before the copy exists, and from then on ends in [mover.finish].
 func (m *mover) move(ctx context.Context, target string, to destination) error {
 	v, err := m.look(ctx)
 	if err != nil {
@@ -49,6 +56,7 @@ func (m *mover) move(ctx context.Context, target string, to destination) error {
 	if err := m.checkDomain(ctx); err != nil { // the earlier disks may have taken hours
 		return err
 	}
+
 	i := &intent{Domain: m.domain.UUID(), Stage: copying, From: location(old.Source)}
 	if i.Copy, i.disk, err = to.choose(ctx, old, v.state.Active()); err != nil {
 		return err
@@ -59,8 +67,10 @@ func (m *mover) move(ctx context.Context, target string, to destination) error {
 	if err := m.saveDurably(ctx, i); err != nil {
 		return err
 	}
+
 	if !v.state.Active() {
-		return m.finish(ctx, i, m.copyStopped(ctx, old, i, to))
+		err = m.copyStopped(ctx, old, i, to)
+		return m.finish(ctx, i, err)
 	}
 	if err = m.startCopy(ctx, m.domain, target, i, to); err == nil {
 		err = m.switchRunning(ctx, i, to)
@@ -84,7 +94,8 @@ func (m *mover) finish(ctx context.Context, i *intent, failure error) error {
 }
 
 func (m *mover) jobEnded() error {
-	return fault.New(fault.NotReady, "qemu has ended the copy, because it was stopped or could not read or write: see `%s` and the gateway's log, and run the command again", hints.Command("status"))
+	return fault.New(fault.NotReady, "qemu has ended the copy, because it was stopped or could not read or write: see `%s` and the gateway's log, and run the command again",
+		hints.Command("status"))
 }
 
 // startCopy has a domain, the guest or its helper, copy its disk.
@@ -100,7 +111,8 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 	if err := m.saveDurably(ctx, i); err != nil {
 		return err
 	}
-	if by != m.domain { // the guest must stay off from here on, and the hook heeds only a domain with a label
+	if by != m.domain { // a helper copies
+		// The guest must stay off from here on, and the hook heeds only a domain with a label.
 		if err := to.announce(ctx, copying); err != nil {
 			return err
 		}
@@ -108,12 +120,14 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 			return err
 		}
 	}
-	return m.explainAccess(ctx, by.StartCopy(ctx, target, hypervisor.BlockCopy{To: i.DiskXML, Exists: exists, Bandwidth: m.Bandwidth}))
+	err = by.StartCopy(ctx, target, hypervisor.BlockCopy{To: i.DiskXML, Exists: exists, Bandwidth: m.Bandwidth})
+	return m.explainAccess(ctx, err)
 }
 
 // awaitCopy returns when a job has flushed a whole copy, and has little left of the guest's later writes.
 func (m *mover) awaitCopy(ctx context.Context, by *hypervisor.Domain, target string, to destination) error {
-	for measured := time.Now(); ; {
+	measured := time.Now() // when the destination's room last was
+	for {
 		job, err := by.BlockJob(ctx, target)
 		if err != nil {
 			return err
@@ -131,6 +145,7 @@ func (m *mover) awaitCopy(ctx context.Context, by *hypervisor.Domain, target str
 		case job.Done < job.Total:
 			m.Progress.Update(job.Done, job.Total)
 		}
+
 		if time.Since(measured) > roomInterval {
 			if room, err := to.room(ctx); err == nil && room == 0 { // a site that restarts is no reason to give up
 				return fault.New(fault.NoSpace, "%s has no more room", to)
@@ -149,7 +164,7 @@ func (m *mover) complete(ctx context.Context, by *hypervisor.Domain, target stri
 	if err := m.awaitCopy(ctx, by, target, to); err != nil {
 		return err
 	}
-	if err := by.SetJobBandwidth(ctx, target, 0); err != nil {
+	if err := by.SetJobBandwidth(ctx, target, 0); err != nil { // zero lifts the limit
 		return err
 	}
 	if err := to.announce(ctx, switching); err != nil {
@@ -163,7 +178,8 @@ func (m *mover) switchRunning(ctx context.Context, i *intent, to destination) er
 	if err := to.announce(ctx, copying); err != nil {
 		return err
 	}
-	if err := m.domain.SetJobBandwidth(ctx, i.target(), m.Bandwidth); err != nil { // a killed command may have had another
+	// A killed command may have left the job with another limit.
+	if err := m.domain.SetJobBandwidth(ctx, i.target(), m.Bandwidth); err != nil {
 		return err
 	}
 	if err := m.complete(ctx, m.domain, i.target(), i, to); err != nil {
@@ -173,6 +189,8 @@ func (m *mover) switchRunning(ctx context.Context, i *intent, to destination) er
 	if err != nil {
 		return err
 	}
+
+	// From here on, an interrupt does not end the switch.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), switchTimeout)
 	defer cancel()
 	i.Stage = switching

@@ -16,12 +16,13 @@ const devicesUnit = "tidemark-devices.service"
 
 // mapDevice maps an image for a guest. It first starts devicesUnit, if this host has that and it serves the gateway.
 func mapDevice(ctx context.Context, gateway, image string) error {
-	_, noSystemd := os.Stat("/run/systemd/system")
-	if noSystemd == nil && gateway == device.GatewayDefault && exec.CommandContext(ctx, "systemctl", "cat", devicesUnit).Run() == nil {
+	_, err := os.Stat("/run/systemd/system")
+	mayUseUnit := err == nil && gateway == device.GatewayDefault // systemd runs, and the unit serves only that gateway
+	if mayUseUnit && exec.CommandContext(ctx, "systemctl", "cat", devicesUnit).Run() == nil {
 		if said, err := exec.CommandContext(ctx, "systemctl", "start", devicesUnit).CombinedOutput(); err != nil {
 			return fmt.Errorf("start %s (%w): %s", devicesUnit, err, bytes.TrimSpace(said))
 		}
 	}
-	_, err := guest.Mapper(gateway).Map(ctx, device.Request{Image: image})
+	_, err = guest.Mapper(gateway).Map(ctx, device.Request{Image: image})
 	return err
 }

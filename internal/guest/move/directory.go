@@ -69,11 +69,14 @@ func (d directory) ensure(ctx context.Context) error {
 	return err
 }
 
-// createFirstPool creates no second pool: that name is more likely mistyped, and nothing would mirror it.
+// createFirstPool creates a pool at a site that has none. It creates no second one: that name is more likely mistyped,
+// and nothing would mirror it.
 func createFirstPool(ctx context.Context, site api.Target, pool string) error {
 	pools, err := api.PoolList.Call(ctx, site, api.Nothing{})
-	if names := lists.Map(pools, func(p api.Pool) string { return p.Pool }); len(names) > 0 && !slices.Contains(names, pool) {
-		return fault.New(fault.NotFound, "this site has no pool %s, but %s: correct the name, or run `%s`", pool, strings.Join(names, ", "), hints.Command("pool", "create", pool))
+	names := lists.Map(pools, func(p api.Pool) string { return p.Pool })
+	if len(names) > 0 && !slices.Contains(names, pool) {
+		return fault.New(fault.NotFound, "this site has no pool %s, but %s: correct the name, or run `%s`",
+			pool, strings.Join(names, ", "), hints.Command("pool", "create", pool))
 	}
 	if err == nil {
 		err = fault.Ignore(fault.Exists, api.PoolCreate.Do(ctx, site, api.Pool{Pool: pool}))
@@ -97,10 +100,11 @@ func (d directory) room(ctx context.Context) (uint64, error) {
 		return 0, err
 	}
 	report, err := api.HostReport.At(status.Node, events.ServiceJournal).Call(ctx, d.policy(), api.ReportRequest{Unusual: true})
-	if err != nil || report.Disk == nil {
+	if err != nil || report.Disk == nil { // no limit is known
 		return math.MaxUint64, err
 	}
-	return report.Disk.FreeBytes - min(report.Disk.FreeBytes, 2*report.Disk.ReserveBytes), nil
+	free, reserved := report.Disk.FreeBytes, 2*report.Disk.ReserveBytes
+	return free - min(free, reserved), nil
 }
 
 // keepHistory turns on a history, unless there is one.
@@ -114,15 +118,19 @@ func (d directory) keepHistory(ctx context.Context, keep time.Duration) error {
 
 // awaitFollowers waits a while for the other copies to have all that is written now, and returns how many lack it.
 func (d directory) awaitFollowers(ctx context.Context) (lagging int, _ error) {
-	var end events.Position
-	for deadline := time.Now().Add(d.site.Timeout); ; {
+	var end events.Position // the journal's end at the first look
+	deadline := time.Now().Add(d.site.Timeout)
+	for {
 		status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
 		if end == 0 {
 			end = status.Safe.Position
 		}
 		lagging := slices.DeleteFunc(status.Followers, func(f api.Follower) bool { return f.Role != events.Slave || f.Position >= end })
-		if err != nil || len(lagging) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
+		if err != nil || len(lagging) == 0 {
 			return len(lagging), err
+		}
+		if time.Now().After(deadline) || !wait.Sleep(ctx, admin.RetryDelay) {
+			return len(lagging), nil
 		}
 	}
 }
@@ -133,7 +141,7 @@ func (m *mover) discardImage(ctx context.Context, i *intent) error {
 	if err != nil {
 		return err
 	}
-	dir := directory{m.Site, name.DirectoryName}
+	dir := directory{site: m.Site, name: name.DirectoryName}
 	image, err := api.ImageInfo.Call(ctx, dir.host(), api.ImageRequest{Image: name.Image})
 	if err != nil {
 		return fault.Ignore(fault.NotFound, err)
@@ -145,7 +153,10 @@ func (m *mover) discardImage(ctx context.Context, i *intent) error {
 	if !i.made(image, stored) {
 		return nil
 	}
-	for deadline := time.Now().Add(closeWait); ; {
+
+	// The image is busy until the gateway has closed it.
+	deadline := time.Now().Add(closeWait)
+	for {
 		err := api.ImageRemove.Do(ctx, dir.host(), api.ImageRequest{Image: image.UUID})
 		if fault.CodeOf(err) != fault.Busy {
 			return err
@@ -160,5 +171,7 @@ func (m *mover) discardImage(ctx context.Context, i *intent) error {
 // made reports whether an image is the intent's unused copy. An intent can return with an old dump of the definition.
 func (i *intent) made(image api.Image, stored record.Record) bool {
 	inUse := slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Image == image.Image })
-	return !inUse && (image.UUID == i.UUID || (i.UUID == "" && image.Objects == 0))
+	// A command that was killed before it had saved the image's UUID has not written to that image either.
+	isCopy := image.UUID == i.UUID || (i.UUID == "" && image.Objects == 0)
+	return isCopy && !inUse
 }

@@ -44,7 +44,8 @@ func location(s *libvirtxml.DomainDiskSource) string {
 	case s.Volume != nil:
 		return "volume " + s.Volume.Pool + "/" + s.Volume.Volume
 	case s.Network != nil:
-		hosts := lists.Map(s.Network.Hosts, func(h libvirtxml.DomainDiskSourceHost) string { return cmp.Or(h.Socket, h.Name+":"+h.Port) })
+		address := func(h libvirtxml.DomainDiskSourceHost) string { return cmp.Or(h.Socket, h.Name+":"+h.Port) }
+		hosts := lists.Map(s.Network.Hosts, address)
 		return fmt.Sprintf("%s (%s at %s)", s.Network.Name, s.Network.Protocol, strings.Join(hosts, ","))
 	}
 	return ""
@@ -56,7 +57,10 @@ func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
 	export, mapped := strings.CutPrefix(location(d.Source), device.LinksDefault+"/")
 	attachment := Device
 	if !mapped {
-		if d.Source == nil || d.Source.Network == nil || len(d.Source.Network.Hosts) != 1 || d.Source.Network.Hosts[0].Socket != gateway {
+		if d.Source == nil || d.Source.Network == nil {
+			return events.ImageName{}, ""
+		}
+		if hosts := d.Source.Network.Hosts; len(hosts) != 1 || hosts[0].Socket != gateway {
 			return events.ImageName{}, ""
 		}
 		export = d.Source.Network.Name
@@ -73,7 +77,9 @@ func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
 func (v view) pending(moves func(disk) bool) (targets []string, _ error) {
 	var problems []string
 	for _, live := range v.live.Devices.Disks {
-		if next := diskOf(v.next, live.Target.Dev); moves(live) || (next.Target != nil && moves(next)) {
+		next := diskOf(v.next, live.Target.Dev)
+		inDefinition := next.Target != nil
+		if moves(live) || (inDefinition && moves(next)) {
 			targets = append(targets, live.Target.Dev)
 			if reason := cmp.Or(obstacle(live), mismatch(live, next)); reason != "" {
 				problems = append(problems, live.Target.Dev+" "+reason)
@@ -91,7 +97,7 @@ func (v view) pending(moves func(disk) bool) (targets []string, _ error) {
 	return targets, nil
 }
 
-// obstacle says why a disk cannot move.
+// obstacle says why a disk cannot move, or returns "" if it can.
 func obstacle(d disk) string {
 	switch {
 	case removable(d):
@@ -110,7 +116,7 @@ func obstacle(d disk) string {
 	return ""
 }
 
-// mismatch says how the definition differs from the disk that the guest has now.
+// mismatch says how the definition differs from the disk that the guest has now, or returns "" if it does not.
 func mismatch(live, next disk) string {
 	switch now, then := location(live.Source), location(next.Source); {
 	case next.Target == nil:
@@ -125,7 +131,8 @@ func mismatch(live, next disk) string {
 func leftOut(d *libvirtxml.Domain, inside func(disk) bool) (notes []string) {
 	for _, k := range d.Devices.Disks {
 		if removable(k) && location(k.Source) != "" && !inside(k) {
-			notes = append(notes, fmt.Sprintf("the medium in %s, %s, is not copied: at another host that drive is empty", k.Target.Dev, location(k.Source)))
+			notes = append(notes, fmt.Sprintf("the medium in %s, %s, is not copied: at another host that drive is empty",
+				k.Target.Dev, location(k.Source)))
 		}
 	}
 	if len(d.Devices.Filesystems)+len(d.Devices.Hostdevs) > 0 {
@@ -147,7 +154,8 @@ func withDisk(domain string, replacement disk) (string, error) {
 		begin := decoder.InputOffset()
 		token, err = decoder.Token()
 		switch element, _ := token.(xml.StartElement); element.Name {
-		case xml.Name{}, xml.Name{Local: "domain"}, xml.Name{Local: "devices"}:
+		case xml.Name{}: // the token is no start tag
+		case xml.Name{Local: "domain"}, xml.Name{Local: "devices"}: // the disks are inside
 		case xml.Name{Local: "disk"}:
 			var d disk
 			if err = decoder.DecodeElement(&d, &element); err == nil && d.Target.Dev == replacement.Target.Dev {

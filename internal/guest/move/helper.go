@@ -23,7 +23,8 @@ const (
 
 func barePrefixes() []string { return []string{guest.MoveHelperPrefix, probePrefix} }
 
-// bareUUID is the same in each command, so that one finds the files that another has left.
+// bareUUID returns the UUID of the guest's helper or probe. It is the same in each command, so that one finds the files
+// that another has left.
 func (m *mover) bareUUID(prefix string) string {
 	return uuid.NewSHA1(uuid.NameSpaceURL, []byte(guest.Namespace+prefix+m.domain.UUID())).String()
 }
@@ -69,12 +70,15 @@ func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain,
 	d.BackingStore = of.BackingStore
 	d.Auth = of.Auth
 	d.ReadOnly = of.ReadOnly
-	d.Driver = &libvirtxml.DomainDiskDriver{Name: "qemu", Type: of.Driver.Type, Cache: of.Driver.Cache, Discard: "unmap", DetectZeros: "unmap"}
+	d.Driver = &libvirtxml.DomainDiskDriver{
+		Name: "qemu", Type: of.Driver.Type, Cache: of.Driver.Cache, Discard: "unmap", DetectZeros: "unmap",
+	}
 	if d.Driver.Cache == "unsafe" { // qemu would not flush the copy
 		d.Driver.Cache = ""
 	}
 	if image, attachment := imageOf(of, m.Host.Gateway); attachment == Device { // a stopped guest's devices are not mapped
-		if d, err = (definition.Source{Export: image.String(), Socket: m.Host.Gateway}).Attach(d); err != nil {
+		overNBD := definition.Source{Export: image.String(), Socket: m.Host.Gateway}
+		if d, err = overNBD.Attach(d); err != nil {
 			return nil, err
 		}
 	}
@@ -112,8 +116,9 @@ func (m *mover) checkHook(ctx context.Context) error {
 	probe, err := m.startBare(ctx, probePrefix, label)
 	switch {
 	case err == nil:
-		return errors.Join(fault.New(fault.NotReady, "libvirt does not call Tidemark's hook, which keeps a guest from running at two hosts: "+
-			"install /etc/libvirt/hooks/qemu.d/tidemark if it is missing, and restart libvirtd or virtqemud, which leaves guests running"), probe.Destroy(ctx))
+		refusal := fault.New(fault.NotReady, "libvirt does not call Tidemark's hook, which keeps a guest from running at two hosts: "+
+			"install /etc/libvirt/hooks/qemu.d/tidemark if it is missing, and restart libvirtd or virtqemud, which leaves guests running")
+		return errors.Join(refusal, probe.Destroy(ctx))
 	case !label.RefusedByHook(err):
 		return fmt.Errorf("try Tidemark's hook: %w", err)
 	}

@@ -50,11 +50,17 @@ func (v view) intent() (_ *intent, found bool, _ error) {
 		} `xml:"metadata"`
 	}
 	i := &d.Metadata.Intent
-	if err := xml.Unmarshal([]byte(v.text), &d); err != nil || i.Domain != v.next.UUID {
+	if err := xml.Unmarshal([]byte(v.text), &d); err != nil {
 		return nil, false, err
 	}
-	if err := i.disk.Unmarshal(i.DiskXML); err != nil || i.disk.Target == nil || (i.Stage != copying && i.Stage != switching) {
-		return nil, false, fmt.Errorf("cannot read the element %s in the metadata of %s: finish that move with the release that began it", intentNamespace, v.next.Name)
+	if i.Domain != v.next.UUID { // it has no intent, or one that was copied from another domain
+		return nil, false, nil
+	}
+
+	knownStage := i.Stage == copying || i.Stage == switching
+	if err := i.disk.Unmarshal(i.DiskXML); err != nil || i.disk.Target == nil || !knownStage {
+		return nil, false, fmt.Errorf("cannot read the element %s in the metadata of %s: finish that move with the release that began it",
+			intentNamespace, v.next.Name)
 	}
 	return i, true, nil
 }
@@ -69,7 +75,8 @@ const (
 	unnoticed outcome = "unnoticed"
 )
 
-// outcome decides once the job has ended. qemuHasLeft is set if qemu does not use the source that libvirt names.
+// outcome returns what has become of the intent, once its job has ended. qemuHasLeft is set if qemu does not use the
+// source that libvirt names.
 func (i *intent) outcome(v view, qemuHasLeft bool) outcome {
 	switch live := diskOf(v.live, i.target()); {
 	case i.isCopy(live):
@@ -78,7 +85,7 @@ func (i *intent) outcome(v view, qemuHasLeft bool) outcome {
 		return unnoticed
 	case location(live.Source) != i.From, i.isCopy(diskOf(v.next, i.target())): // the domain was changed by hand
 		return doubtful
-	case i.Stage == switching && v.state != hypervisor.Paused:
+	case i.Stage == switching && v.state != hypervisor.Paused: // the guest may have been resumed on the copy by hand
 		return doubtful
 	}
 	return abandoned

@@ -85,6 +85,7 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 	} else if err != nil {
 		return Result{}, err
 	}
+
 	if runtime.GOOS == "linux" { // an abstract socket is a lock that needs no folder, and ends with its process
 		lock, err := new(net.ListenConfig).Listen(ctx, "unix", "@"+guest.MoveHelperPrefix+domain.UUID())
 		if errors.Is(err, syscall.EADDRINUSE) {
@@ -94,6 +95,7 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 		}
 		defer func() { _ = lock.Close() }() // it has no data
 	}
+
 	m := &mover{Options: o, domain: domain, result: Result{Domain: domain.Name(), Moved: []Moved{}}}
 	text, err := domain.XML(ctx, hypervisor.Inactive)
 	if err != nil {
@@ -103,6 +105,7 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 		m.label = label
 	}
 	m.Host.Gateway = cmp.Or(o.Host.Gateway, m.label.Gateway, device.GatewayDefault)
+
 	switch {
 	case m.label.Drill:
 		err = fault.New(fault.Usage, "%s belongs to a drill", o.Domain)
@@ -111,7 +114,7 @@ func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) 
 	default:
 		err = f(m)
 	}
-	if err == nil { // or else the logs may say why it has failed
+	if err == nil { // after a failure the helper's logs stay, because they may say why
 		m.removeHelperFiles(ctx)
 	}
 	return m.result, err
@@ -172,9 +175,10 @@ func (m *mover) define(ctx context.Context, on disk) error {
 	d.BackingStore = nil
 	d.Auth = nil
 	text, err := withDisk(v.text, d)
-	if err == nil {
-		_, err = m.Host.Conn.Define(ctx, text)
+	if err != nil {
+		return err
 	}
+	_, err = m.Host.Conn.Define(ctx, text)
 	return err
 }
 
@@ -188,8 +192,12 @@ func (m *mover) recoverEarlier(ctx context.Context, to destination) (view, error
 		return v, err
 	}
 	i, found, err := v.intent()
-	if !found || (i.Stage == copying && !i.Resume && i.hasJob(v) && path.Dir(i.Copy) == to.String()) {
+	if !found {
 		return v, err
+	}
+	stillCopying := i.Stage == copying && !i.Resume && i.hasJob(v)
+	if stillCopying && path.Dir(i.Copy) == to.String() {
+		return v, nil
 	}
 	if _, err := m.settle(ctx, i); err != nil {
 		return v, err
@@ -199,22 +207,26 @@ func (m *mover) recoverEarlier(ctx context.Context, to destination) (view, error
 
 // checkDomain refuses a domain with state that would bring back its old disks.
 func (m *mover) checkDomain(ctx context.Context) error {
-	persistent, err1 := m.domain.Persistent(ctx)
-	saved, err2 := m.domain.HasManagedSave(ctx)
-	snapshots, err3 := m.domain.Snapshots(ctx)
-	checkpoints, err4 := m.domain.Checkpoints(ctx)
-	virsh := func(command string) string { return hints.Words("virsh", command, m.Domain) }
-	switch err := cmp.Or(err1, err2, err3, err4); {
-	case err != nil:
+	persistent, persistentErr := m.domain.Persistent(ctx)
+	saved, savedErr := m.domain.HasManagedSave(ctx)
+	snapshots, snapshotsErr := m.domain.Snapshots(ctx)
+	checkpoints, checkpointsErr := m.domain.Checkpoints(ctx)
+	if err := cmp.Or(persistentErr, savedErr, snapshotsErr, checkpointsErr); err != nil {
 		return err
+	}
+
+	virsh := func(command string) string { return hints.Words("virsh", command, m.Domain) }
+	switch {
 	case !persistent:
 		return fault.New(fault.Busy, "%s is transient: first give the output of `%s` to `virsh define`", m.Domain, virsh("dumpxml"))
 	case saved:
 		return fault.New(fault.Busy, "%s has saved memory, which names its present disks: first run `%s`", m.Domain, virsh("start"))
 	case snapshots > 0:
-		return fault.New(fault.Busy, "libvirt has snapshots of %s, and a revert would bring back the old disks: see `%s`, and delete them first", m.Domain, virsh("snapshot-list"))
+		return fault.New(fault.Busy, "libvirt has snapshots of %s, and a revert would bring back the old disks: see `%s`, and delete them first",
+			m.Domain, virsh("snapshot-list"))
 	case checkpoints > 0:
-		return fault.New(fault.Busy, "libvirt has checkpoints of %s, which only its present disks can hold: see `%s`, and delete them first", m.Domain, virsh("checkpoint-list"))
+		return fault.New(fault.Busy, "libvirt has checkpoints of %s, which only its present disks can hold: see `%s`, and delete them first",
+			m.Domain, virsh("checkpoint-list"))
 	}
 	return nil
 }

@@ -56,10 +56,12 @@ func Protect(ctx context.Context, o Options, how Protection) (Result, error) {
 	}
 	return o.run(ctx, func(m *mover) error {
 		m.result.Directory = how.Directory.String()
-		return (&protector{mover: m, Protection: how, dir: directory{o.Site, how.Directory}}).protect(ctx)
+		p := &protector{mover: m, Protection: how, dir: directory{site: o.Site, name: how.Directory}}
+		return p.protect(ctx)
 	})
 }
 
+// protect checks the guest, its host and its directory, moves the disks in, and then marks the guest as protected.
 func (p *protector) protect(ctx context.Context) error {
 	if had := p.label.Directory; had != "" && had != p.String() {
 		return fault.New(fault.Exists, "%s belongs to %s: name that directory, or first run `guest release`", p.Domain, had)
@@ -68,7 +70,9 @@ func (p *protector) protect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if p.result.Skipped, err = p.Disks.Skips(ctx, p.domain, guest.Label{Directory: p.String(), Gateway: p.Host.Gateway}); err != nil {
+
+	label := guest.Label{Directory: p.String(), Gateway: p.Host.Gateway}
+	if p.result.Skipped, err = p.Disks.Skips(ctx, p.domain, label); err != nil {
 		return err
 	}
 	targets, err := v.pending(p.lacks)
@@ -84,10 +88,12 @@ func (p *protector) protect(ctx context.Context) error {
 	if err := p.checkSpace(ctx, v, targets); err != nil {
 		return err
 	}
-	if len(targets) > 0 && v.state.Active() && p.Attach == NBD && !p.version.ReconnectsNBD() {
-		p.separateGateway(ctx)
-	}
+
 	if v.state.Active() {
+		failsAtRestart := p.Attach == NBD && !p.version.ReconnectsNBD() // of the gateway
+		if len(targets) > 0 && failsAtRestart {
+			p.separateGateway(ctx)
+		}
 		p.ignoreEarlierErrors(ctx, v, targets)
 	}
 	if err := p.moveAll(ctx, v, targets, p); err != nil {
@@ -99,7 +105,9 @@ func (p *protector) protect(ctx context.Context) error {
 	if err := guest.SetSkips(ctx, p.Site, p.Host, p.domain, p.Directory, p.result.Skipped); err != nil {
 		return err
 	}
-	// Only now, because the bulk copy would double the space, and has no moment at which the guest could start.
+
+	// The history begins only now, because the bulk copy would double the space, and has no moment at which the guest could
+	// start.
 	if err := p.dir.keepHistory(ctx, p.History); err != nil {
 		return err
 	}
@@ -109,10 +117,13 @@ func (p *protector) protect(ctx context.Context) error {
 	if err := guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protected); err != nil {
 		return err
 	}
-	if v, err = p.look(ctx); err == nil {
-		p.result.Warnings = append(p.result.Warnings, v.unpaused(p.holds, p.Attach == Device || p.version.ReconnectsNBD())...)
+
+	if v, err = p.look(ctx); err != nil {
+		return err
 	}
-	return err
+	requestsWait := p.Attach == Device || p.version.ReconnectsNBD()
+	p.result.Warnings = append(p.result.Warnings, v.unpaused(p.holds, requestsWait)...)
+	return nil
 }
 
 // separateGateway protects a running guest, which keeps its error policy, from restarts of the site.
@@ -130,7 +141,8 @@ func (p *protector) separateGateway(ctx context.Context) {
 	}
 }
 
-// ignoreEarlierErrors covers the disks that are about to move in, and those that a new guest has in the directory already.
+// ignoreEarlierErrors keeps the I/O errors from before the protection from being reported. It covers the disks that are
+// about to move in, and those that a new guest has in the directory already.
 func (p *protector) ignoreEarlierErrors(ctx context.Context, v view, targets []string) {
 	for _, d := range v.live.Devices.Disks {
 		if p.label.Directory == "" && p.holds(d) {
@@ -144,6 +156,7 @@ func (p *protector) ignoreEarlierErrors(ctx context.Context, v view, targets []s
 
 func (p *protector) String() string { return p.Directory.String() }
 
+// holds reports whether a disk is an image of the directory already.
 func (p *protector) holds(d disk) bool {
 	image, _ := imageOf(d, p.Host.Gateway)
 	return image.DirectoryName == p.Directory && image.Snapshot == ""
@@ -151,7 +164,8 @@ func (p *protector) holds(d disk) bool {
 
 // wants reports whether a disk belongs in the directory.
 func (p *protector) wants(d disk) bool {
-	return !removable(d) && !record.Record{Skipped: p.result.Skipped}.Skips(d.Target.Dev)
+	skipped := record.Record{Skipped: p.result.Skipped}.Skips(d.Target.Dev)
+	return !removable(d) && !skipped
 }
 
 func (p *protector) lacks(d disk) bool { return p.wants(d) && !p.holds(d) }
@@ -170,17 +184,24 @@ func (p *protector) checkHost(ctx context.Context, v view) (err error) {
 	if err := p.checkDomain(ctx); err != nil {
 		return err
 	}
+
+	// Unless the operator has chosen an attachment, new disks get that of the disks which are in the directory already.
 	for _, d := range v.next.Devices.Disks {
-		if _, attachment := imageOf(d, p.Host.Gateway); p.holds(d) {
-			p.Attach = cmp.Or(p.Attach, attachment)
-			if d.Driver.Type != "raw" {
-				return fault.New(fault.Usage, "%s has the format %s inside its image, and other hosts attach images as raw: choose a new directory", d.Target.Dev, d.Driver.Type)
-			}
+		if !p.holds(d) {
+			continue
+		}
+		_, attachment := imageOf(d, p.Host.Gateway)
+		p.Attach = cmp.Or(p.Attach, attachment)
+		if d.Driver.Type != "raw" {
+			return fault.New(fault.Usage, "%s has the format %s inside its image, and other hosts attach images as raw: choose a new directory",
+				d.Target.Dev, d.Driver.Type)
 		}
 	}
-	if p.Attach = cmp.Or(p.Attach, NBD); p.Attach == Device && !p.Host.Conn.Local() {
+	p.Attach = cmp.Or(p.Attach, NBD)
+	if p.Attach == Device && !p.Host.Conn.Local() {
 		return fault.New(fault.Usage, "devices are mapped at the hypervisor: run this command there")
 	}
+
 	if p.version, err = p.Host.Conn.Version(ctx); err != nil {
 		return err
 	}
@@ -189,7 +210,8 @@ func (p *protector) checkHost(ctx context.Context, v view) (err error) {
 
 // checkDirectory makes sure that there is a directory for this guest alone.
 func (p *protector) checkDirectory(ctx context.Context, v view) error {
-	if p.label.Directory == "" {
+	unlabelled := p.label.Directory == ""
+	if unlabelled {
 		if err := p.dir.ensure(ctx); err != nil {
 			return err
 		}
@@ -201,10 +223,11 @@ func (p *protector) checkDirectory(ctx context.Context, v view) error {
 	case err != nil:
 		return err
 	case stored.UUID != p.domain.UUID():
-		return fault.New(fault.Exists, "%s holds the guest %s (%s): choose another directory for %s (%s)", p, stored.Name, stored.UUID, p.Domain, p.domain.UUID())
+		return fault.New(fault.Exists, "%s holds the guest %s (%s): choose another directory for %s (%s)",
+			p, stored.Name, stored.UUID, p.Domain, p.domain.UUID())
 	case stored.Phase == record.Released:
 		return nil
-	case p.label.Directory == "" && stored.Phase == record.Protected && !slices.ContainsFunc(v.live.Devices.Disks, p.holds):
+	case unlabelled && stored.Phase == record.Protected && !slices.ContainsFunc(v.live.Devices.Disks, p.holds):
 		return fault.New(fault.Exists, "%s already has the disks of %s, and this definition names others, which may be older: compare `%s` and `%s`, or choose another directory",
 			p, p.Domain, hints.Words("virsh", "domblklist", p.Domain), hints.Command("image", "list", p.String()))
 	}
@@ -224,7 +247,7 @@ func (p *protector) checkImages(ctx context.Context, v view) error {
 	var foreign []string
 	for _, image := range images {
 		uses := func(d disk) bool {
-			if d.Mirror != nil {
+			if d.Mirror != nil { // a killed command has left its copy running
 				d.Source = d.Mirror.Source
 			}
 			name, _ := imageOf(d, p.Host.Gateway)
@@ -236,18 +259,24 @@ func (p *protector) checkImages(ctx context.Context, v view) error {
 	}
 	switch {
 	case len(foreign) > 0:
-		return fault.New(fault.Exists, "%s has images that are no disks of %s (%s): give the guest a directory of its own", p, p.Domain, strings.Join(foreign, ", "))
-	case len(images) > 0:
+		return fault.New(fault.Exists, "%s has images that are no disks of %s (%s): give the guest a directory of its own",
+			p, p.Domain, strings.Join(foreign, ", "))
+	case len(images) > 0: // the gateway must serve this very directory
 		return p.checkExport(ctx, p.Directory.Join(images[0].UUID))
 	}
 	return nil
 }
 
+// checkSpace measures the disks with these targets, and compares them with the room at the site.
 func (p *protector) checkSpace(ctx context.Context, v view, targets []string) error {
 	var need hypervisor.DiskSize
 	for _, target := range targets {
-		if d := diskOf(v.live, target); d.Mirror != nil || (!v.state.Active() && d.Source.File == nil && d.Source.Volume == nil) {
-			continue // it is partly there already, or its data cannot be measured yet
+		d := diskOf(v.live, target)
+		if d.Mirror != nil { // it is partly there already
+			continue
+		}
+		if !v.state.Active() && d.Source.File == nil && d.Source.Volume == nil { // its data cannot be measured yet
+			continue
 		}
 		size, err := p.domain.DiskSize(ctx, target)
 		if err != nil {
@@ -273,14 +302,16 @@ func (p *protector) source(image string, attachment Attachment) definition.Sourc
 	return definition.Source{Export: image, Socket: p.Host.Gateway, Reconnect: p.version.ReconnectsNBD()}
 }
 
+// choose implements [destination]. The image is named after the disk's target.
 func (p *protector) choose(ctx context.Context, d disk, running bool) (string, disk, error) {
 	images, err := p.dir.images(ctx)
 	if err != nil {
 		return "", d, err
 	}
-	image := p.Directory.Join(freeName(d.Target.Dev, "", func(name string) bool {
+	taken := func(name string) bool {
 		return slices.ContainsFunc(images, func(i api.Image) bool { return slices.Contains(i.Names, name) })
-	}))
+	}
+	image := p.Directory.Join(freeName(d.Target.Dev, "", taken))
 	attachment := NBD // a helper needs no device
 	if running {
 		attachment = p.Attach
@@ -289,21 +320,28 @@ func (p *protector) choose(ctx context.Context, d disk, running bool) (string, d
 	return image, d, err
 }
 
+// create implements [destination]. It creates the image, checks that qemu reaches it, and maps it if the disk is a device.
 func (p *protector) create(ctx context.Context, i *intent, size uint64) (bool, error) {
 	image, err := api.ImageCreate.Call(ctx, p.dir.host(), api.ImageCreateRequest{Image: path.Base(i.Copy), Size: size})
 	if err != nil {
 		return false, err
 	}
-	// By its UUID, because a gateway of another site may have an image of this name, which the copy would overwrite.
 	i.UUID = image.UUID
-	if err = p.checkExport(ctx, p.Directory.Join(image.UUID)); err == nil && i.disk.Source.Block != nil {
-		ctx, cancel := context.WithTimeout(ctx, p.Site.Timeout)
-		defer cancel()
-		err = mapDevice(ctx, p.Host.Gateway, i.Copy)
+
+	// The check uses the UUID, because a gateway of another site may have an image of this name, which the copy would
+	// overwrite.
+	if err := p.checkExport(ctx, p.Directory.Join(image.UUID)); err != nil {
+		return true, err
 	}
-	return true, err
+	if i.disk.Source.Block == nil {
+		return true, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.Site.Timeout)
+	defer cancel()
+	return true, mapDevice(ctx, p.Host.Gateway, i.Copy)
 }
 
+// announce implements [destination]. At any stage, it gives a guest that has none its label and its first record.
 func (p *protector) announce(ctx context.Context, _ stage) error {
 	if p.entered {
 		return nil
@@ -324,19 +362,27 @@ func (p *protector) reattach(ctx context.Context) error {
 	if slices.ContainsFunc(slices.Concat(v.live.Devices.Disks, v.next.Devices.Disks), p.lacks) {
 		return fault.New(fault.Busy, "%s has got another disk meanwhile: run the command again", p.Domain)
 	}
+
 	for _, d := range v.next.Devices.Disks {
+		if !p.holds(d) {
+			continue
+		}
 		image, has := imageOf(d, p.Host.Gateway)
 		want := p.source(image.String(), p.Attach)
-		if p.holds(d) && (has != p.Attach || (want.Reconnect && d.Source.Network.Reconnect == nil)) {
-			if d, err = want.Attach(d); err != nil {
-				return err
+		if has == p.Attach {
+			lacksReconnect := want.Reconnect && d.Source.Network.Reconnect == nil
+			if !lacksReconnect {
+				continue
 			}
-			if err := p.define(ctx, d); err != nil {
-				return err
-			}
-			if v.state.Active() {
-				p.warnf("%s gets its new attachment when the guest is next shut down and started", d.Target.Dev)
-			}
+		}
+		if d, err = want.Attach(d); err != nil {
+			return err
+		}
+		if err := p.define(ctx, d); err != nil {
+			return err
+		}
+		if v.state.Active() {
+			p.warnf("%s gets its new attachment when the guest is next shut down and started", d.Target.Dev)
 		}
 	}
 	p.result.Warnings = slices.Concat(p.result.Warnings, leftOut(v.live, p.holds), p.Attach.limits())
@@ -363,8 +409,9 @@ func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
 	}
 	for _, d := range v.next.Devices.Disks {
 		switch target := d.Target.Dev; {
-		case !protected(d), pauses(d) && pauses(diskOf(v.live, target)):
-		case pauses(d):
+		case !protected(d):
+		case pauses(d) && pauses(diskOf(v.live, target)): // it pauses now, and after the next start
+		case pauses(d): // only after the next start
 			notes = append(notes, fmt.Sprintf("libvirt cannot change the error policy of a running guest, so it is exposed: %s until you run `%s`, or shut it down and start it",
 				risk, hints.Reload(v.next.Name)))
 		case d.Driver.ErrorPolicy != "stop" && guest.OwnsPolicy(v.text, target):

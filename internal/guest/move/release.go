@@ -34,10 +34,12 @@ type releaser struct {
 func Release(ctx context.Context, o Options, folder string) (Result, error) {
 	return o.run(ctx, func(m *mover) error {
 		m.result.Directory = m.label.Directory
-		return (&releaser{mover: m, folder: path.Clean(folder), dir: directory{site: o.Site}}).release(ctx)
+		r := &releaser{mover: m, folder: path.Clean(folder), dir: directory{site: o.Site}}
+		return r.release(ctx)
 	})
 }
 
+// release checks the guest and the folder, moves the disks out, and then marks the guest as released.
 func (r *releaser) release(ctx context.Context) error {
 	v, err := r.recoverEarlier(ctx, r)
 	if err != nil {
@@ -49,6 +51,7 @@ func (r *releaser) release(ctx context.Context) error {
 	if r.dir.name, err = events.ParseDirectory(r.label.Directory); err != nil {
 		return err
 	}
+
 	targets, err := v.pending(func(d disk) bool {
 		image, _ := imageOf(d, r.Host.Gateway)
 		return image.DirectoryName == r.dir.name
@@ -71,6 +74,7 @@ func (r *releaser) release(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := r.moveAll(ctx, v, targets, r); err != nil {
 		return err
 	}
@@ -99,6 +103,8 @@ func (r *releaser) checkReleased(v view) error {
 	return nil
 }
 
+// check fails unless the disks with these targets can move out: the domain allows it, this host has the permit, and the
+// folder has the room.
 func (r *releaser) check(ctx context.Context, v view, targets []string, phase record.Phase) error {
 	if err := r.checkDomain(ctx); err != nil {
 		return err
@@ -132,6 +138,7 @@ func (r *releaser) room(ctx context.Context) (uint64, error) {
 	return free - min(free, folderReserve), err
 }
 
+// choose implements [destination]. The file is named after the domain and the disk's target.
 func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, error) {
 	text, err := r.domain.XML(ctx, hypervisor.Inactive)
 	if err != nil {
@@ -144,8 +151,10 @@ func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, er
 	if !known {
 		r.warnf("%s keeps its present settings for cache and discard, because no earlier ones are noted", d.Target.Dev)
 	}
+
 	names, err := r.Host.Conn.Files().List(ctx, r.folder)
-	file := path.Join(r.folder, freeName(r.Domain+"-"+d.Target.Dev, ".qcow2", func(name string) bool { return slices.Contains(names, name) }))
+	taken := func(name string) bool { return slices.Contains(names, name) }
+	file := path.Join(r.folder, freeName(r.Domain+"-"+d.Target.Dev, ".qcow2", taken))
 	d.Driver = &driver
 	d.Source = &libvirtxml.DomainDiskSource{File: &libvirtxml.DomainDiskSourceFile{File: file}}
 	d.BackingStore = nil
@@ -179,8 +188,11 @@ func (m *mover) discardFile(ctx context.Context, i *intent) error {
 		return err
 	}
 	stored, err := m.Site.Read(ctx, name)
-	if err != nil || stored.Phase == record.Released || slices.Contains(stored.Unprotected(), i.target()) {
+	if err != nil {
 		return err
+	}
+	if stored.Phase == record.Released || slices.Contains(stored.Unprotected(), i.target()) {
+		return nil
 	}
 	return vfs.IgnoreMissing(m.Host.Conn.Files().Remove(ctx, i.Copy))
 }

@@ -19,15 +19,15 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 	if err != nil {
 		return result, err
 	}
+
 	switch result {
 	case switched, unnoticed:
-		err = m.define(ctx, i.disk)
+		if err := m.define(ctx, i.disk); err != nil {
+			return result, err
+		}
 	case abandoned:
-		i.Stage = copying
+		i.Stage = copying // the guest has never used the copy
 	case doubtful:
-	}
-	if err != nil {
-		return result, err
 	}
 	if err := m.save(ctx, i); err != nil { // this makes the definition durable, and so commits a switch
 		return result, err
@@ -35,6 +35,7 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 	if err := m.unblock(ctx, i); err != nil {
 		return result, err
 	}
+
 	switch result {
 	case unnoticed:
 		return result, fault.New(fault.Busy, "libvirt was interrupted, and has missed that %s has moved to %s. The guest has all its writes, "+
@@ -56,7 +57,8 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 
 // markOld lets the hook know the disk that a guest has left for an image. qemu has closed it by now.
 func (m *mover) markOld(ctx context.Context, i *intent) {
-	if path.IsAbs(i.Copy) || i.disk.ReadOnly != nil { // a disk that the guest cannot change does not go stale
+	movedOut := path.IsAbs(i.Copy)
+	if movedOut || i.disk.ReadOnly != nil { // a disk that the guest cannot change does not go stale
 		return
 	}
 	if err := m.Host.MarkOldDisk(ctx, m.domain, i.From); err != nil {
@@ -69,19 +71,25 @@ func (m *mover) conclude(ctx context.Context, i *intent) (outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchTimeout)
 	defer cancel()
 	v, err := m.look(ctx)
-	if err == nil && i.hasJob(v) {
-		if err = m.endJob(ctx, i.target()); err == nil {
-			v, err = m.look(ctx)
-		}
-	}
 	if err != nil {
 		return "", err
 	}
-	uses := true
-	if live := diskOf(v.live, i.target()); v.state.Active() && i.Stage == switching && location(live.Source) == i.From {
-		uses, err = m.domain.UsesSource(ctx, live.Source.Index)
+	if i.hasJob(v) {
+		if err := m.endJob(ctx, i.target()); err != nil {
+			return "", err
+		}
+		if v, err = m.look(ctx); err != nil {
+			return "", err
+		}
 	}
-	return i.outcome(v, !uses), err
+
+	// libvirt may have missed the pivot, so qemu is asked if libvirt still names the old disk.
+	usesNamedSource := true
+	live := diskOf(v.live, i.target())
+	if v.state.Active() && i.Stage == switching && location(live.Source) == i.From {
+		usesNamedSource, err = m.domain.UsesSource(ctx, live.Source.Index)
+	}
+	return i.outcome(v, !usesNamedSource), err
 }
 
 // endJob aborts a job, or waits for it if it is already pivoting.

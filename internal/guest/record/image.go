@@ -51,8 +51,10 @@ type header struct {
 	Checksum [sha256.Size]byte
 }
 
-func (h header) slot() uint64 { return slotsOffset + h.Sequence%2*slotBytes }
+// slot returns the offset of the header's record. Successive records take turns in two slots.
+func (h header) slot() uint64 { return slotsOffset + (h.Sequence%2)*slotBytes }
 
+// readHeader returns the image's header, which is zero if no record is stored yet.
 func readHeader(ctx context.Context, from Reader) (h header, err error) {
 	block := make([]byte, binary.Size(h))
 	if err := from.ReadAt(ctx, block, 0); err != nil {
@@ -77,7 +79,10 @@ func damaged(cause error) error {
 // Read returns the record, or [fault.NotFound] if none is stored yet. It never falls back on the one before, which may
 // permit another host.
 func Read(ctx context.Context, from Reader) (Record, error) {
-	for previous := (header{}); ; { // a writer may reuse the slot meanwhile, and has then changed the header
+	// A writer may reuse the slot during the read, and has then changed the header. So a wrong checksum means damage only if
+	// the header has stayed the same.
+	var previous header
+	for {
 		h, err := readHeader(ctx, from)
 		switch {
 		case err != nil:
@@ -126,7 +131,13 @@ func commit(ctx context.Context, d Device, body []byte) error {
 	if err != nil {
 		return err
 	}
-	h := header{[len(magic)]byte([]byte(magic)), version, uint32(len(body)), old.Sequence + 1, sha256.Sum256(body)}
+	h := header{
+		Magic:    [len(magic)]byte([]byte(magic)),
+		Version:  version,
+		Length:   uint32(len(body)),
+		Sequence: old.Sequence + 1,
+		Checksum: sha256.Sum256(body),
+	}
 	block := make([]byte, blockBytes)
 	if _, err := binary.Encode(block, binary.BigEndian, h); err != nil {
 		return err
@@ -137,6 +148,7 @@ func commit(ctx context.Context, d Device, body []byte) error {
 	return d.WriteAt(ctx, block, 0, true)
 }
 
+// encode returns a gzip stream of the record's JSON, NVRAM and TPM state, each after its length.
 func encode(r Record) ([]byte, error) {
 	text, err := json.Marshal(r)
 	if err != nil {
@@ -148,7 +160,8 @@ func encode(r Record) ([]byte, error) {
 	var body bytes.Buffer
 	w := gzip.NewWriter(&body)
 	for _, part := range [][]byte{text, r.Firmware.NVRAM, r.Firmware.TPM} {
-		if _, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(part))), part...)); err != nil {
+		length := binary.BigEndian.AppendUint32(nil, uint32(len(part)))
+		if _, err := w.Write(append(length, part...)); err != nil {
 			return nil, err
 		}
 	}
@@ -156,6 +169,7 @@ func encode(r Record) ([]byte, error) {
 	return body.Bytes(), err
 }
 
+// decode reverses [encode], and validates the record.
 func decode(body []byte) (Record, error) {
 	from, err := gzip.NewReader(bytes.NewReader(body))
 	if err != nil {

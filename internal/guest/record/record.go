@@ -135,6 +135,7 @@ func (r Record) validate() error {
 	case len(r.Disks)+len(r.Skipped) > disksMax:
 		return fmt.Errorf("there are more than %d disks", disksMax)
 	}
+
 	texts := []string{r.Directory, r.Name, r.Permit.Host, r.Incoming.Host}
 	for _, d := range r.Disks {
 		if d.Image == ImageName || (d.Image != "" && events.CheckName(d.Image) != nil) {

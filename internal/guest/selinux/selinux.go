@@ -51,7 +51,8 @@ func modeOf(root fs.FS) mode {
 		return off
 	}
 	// Every process has this context while the kernel has no policy, as after SELINUX=disabled.
-	if own, err := fs.ReadFile(root, contextFile); err == nil && strings.TrimRight(string(own), "\x00\n") == "kernel" {
+	own, err := fs.ReadFile(root, contextFile)
+	if err == nil && strings.TrimRight(string(own), "\x00\n") == "kernel" {
 		return off
 	}
 	if strings.TrimSpace(string(enforce)) == "0" {
