@@ -31,7 +31,8 @@ func (r request) check() error {
 		return errors.New("a request names images, and a data folder by its absolute path")
 	}
 	for _, image := range r.Images {
-		if name, err := events.ParseImage(image); err != nil || name.Snapshot != "" || name.String() != image {
+		name, err := events.ParseImage(image)
+		if err != nil || name.Snapshot != "" || name.String() != image {
 			return fmt.Errorf("%.100q is not the name of an image", image)
 		}
 	}
@@ -64,7 +65,8 @@ func At(socket, data string) Func {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		context.AfterFunc(ctx, func() { _ = conn.Close() }) // the server notices any end
-		if err := json.NewEncoder(conn).Encode(request{images, data}); err != nil {
+
+		if err := json.NewEncoder(conn).Encode(request{Images: images, Data: data}); err != nil {
 			return fmt.Errorf("ask its freezer: %w", err)
 		}
 		go func() {
@@ -76,8 +78,10 @@ func At(socket, data string) Func {
 	}
 }
 
+// readReplies calls frozen when the server reports the freeze, and returns the server's result.
 func readReplies(conn io.Reader, frozen func()) error {
-	for replies := json.NewDecoder(io.LimitReader(conn, messageBytesMax)); ; {
+	replies := json.NewDecoder(io.LimitReader(conn, messageBytesMax))
+	for {
 		var r reply
 		switch err := replies.Decode(&r); {
 		case err != nil:

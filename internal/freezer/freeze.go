@@ -33,6 +33,7 @@ type freeze struct {
 	hooks  []*hook // those that must still be thawed, by name
 }
 
+// createFreeze records a request in a new folder of the state folder.
 func createFreeze(cfg *Config, r request) (f *freeze, err error) {
 	f = &freeze{request: r, cfg: cfg}
 	text, err := json.Marshal(r)
@@ -75,8 +76,11 @@ func (f *freeze) path(names ...string) string {
 func (f *freeze) hook(name string) *hook {
 	spare := slices.Concat([]string{"/", f.cfg.State, f.cfg.Hooks, f.Data}, f.cfg.Spare)
 	return &hook{
-		program: filepath.Join(f.cfg.Hooks, name), folder: f.path(hooksFolder, name), images: f.Images, log: f.cfg.Log,
-		env: append(slices.Clone(f.cfg.Env), "TIDEMARK_FREEZE_SPARE="+strings.Join(spare, "\n")),
+		program: filepath.Join(f.cfg.Hooks, name),
+		folder:  f.path(hooksFolder, name),
+		images:  f.Images,
+		log:     f.cfg.Log,
+		env:     append(slices.Clone(f.cfg.Env), "TIDEMARK_FREEZE_SPARE="+strings.Join(spare, "\n")),
 	}
 }
 
@@ -91,25 +95,32 @@ func (f *freeze) freeze(ctx context.Context) error {
 		return fmt.Errorf("record the freeze: %w", err)
 	}
 	defer func() { _ = freezing.Close() }() // it is empty
-	missing := slices.Clone(f.Images)
+
+	missing := slices.Clone(f.Images) // those that no hook has frozen yet
 	for _, name := range names {
 		h := f.hook(name)
 		if err := os.MkdirAll(h.folder, 0o700); err != nil { // this commits the hook to a thaw
 			return fmt.Errorf("record the freeze: %w", err)
 		}
-		if h.frozen, err = h.run(ctx, "freeze", freezing); errors.Is(err, errNotStarted) {
+		h.frozen, err = h.run(ctx, "freeze", freezing)
+		if errors.Is(err, errNotStarted) {
 			return errors.Join(err, os.Remove(h.folder))
 		}
-		if f.hooks = append(f.hooks, h); err != nil {
+		f.hooks = append(f.hooks, h) // a hook that has failed needs its thaw too
+		if err != nil {
 			return err
 		}
 		missing = without(missing, h.frozen)
 	}
+
 	// What still has the lock now was left running on purpose, to be ended by the thaw.
-	if err := os.Remove(f.path(freezingFile)); err != nil || len(missing) == 0 {
+	if err := os.Remove(f.path(freezingFile)); err != nil {
 		return err
 	}
-	return fmt.Errorf("no hook in %s has frozen the user of %s", f.cfg.Hooks, missing[0])
+	if len(missing) > 0 {
+		return fmt.Errorf("no hook in %s has frozen the user of %s", f.cfg.Hooks, missing[0])
+	}
+	return nil
 }
 
 // without returns the images that are not among others.
@@ -123,15 +134,20 @@ func (f *freeze) stillFreezing() bool {
 		return false
 	}
 	lock, err := vfs.OS().Lock(f.path(freezingFile))
-	return err != nil || lock.Close() != nil
+	if err != nil { // a hook's process may still have the lock
+		return true
+	}
+	return lock.Close() != nil
 }
 
 // thaw runs the thaw of each hook that needs one, in reverse order. done is set if no further one is needed. The error
 // says why the freeze does not count as held.
 func (f *freeze) thaw() (done bool, err error) {
-	late := f.stillFreezing() // before the thaw, which must follow the end of that
+	// Only a thaw that begins after the last freezing process has ended is final, so this is asked first.
+	mayStillFreeze := f.stillFreezing()
+
 	failures := make([]error, len(f.hooks))
-	lost := make([]error, len(f.hooks))
+	lost := make([]error, len(f.hooks)) // for the hooks whose images were no longer frozen
 	var running sync.WaitGroup
 	for i, h := range slices.Backward(f.hooks) {
 		ended := make(chan struct{})
@@ -147,16 +163,18 @@ func (f *freeze) thaw() (done bool, err error) {
 		})
 		select {
 		case <-ended:
-		case <-time.After(f.cfg.Timeouts.Order):
+		case <-time.After(f.cfg.Timeouts.Order): // the other hooks do not wait for a thaw that hangs
 		}
 	}
 	running.Wait()
+
 	var again []*hook
 	for i, h := range f.hooks {
-		if late || failures[i] != nil {
+		if mayStillFreeze || failures[i] != nil {
 			again = append(again, h)
 		}
 	}
 	f.hooks = again
-	return len(again) == 0, cmp.Or(cmp.Or(failures...), cmp.Or(lost...))
+	firstFailure, firstLoss := cmp.Or(failures...), cmp.Or(lost...)
+	return len(again) == 0, cmp.Or(firstFailure, firstLoss)
 }

@@ -33,7 +33,9 @@ func listHooks(folder string) (names []string, err error) {
 	for _, e := range entries {
 		name := e.Name()
 		ending := filepath.Ext(e.Name())
-		if name[0] == '.' || strings.HasSuffix(name, "~") || strings.HasPrefix(ending, ".dpkg-") || strings.HasPrefix(ending, ".rpm") {
+		ofEditor := name[0] == '.' || strings.HasSuffix(name, "~")
+		ofPackageManager := strings.HasPrefix(ending, ".dpkg-") || strings.HasPrefix(ending, ".rpm")
+		if ofEditor || ofPackageManager {
 			continue
 		}
 		info, err := os.Stat(filepath.Join(folder, name))
@@ -53,7 +55,10 @@ func checkOwner(path string) error {
 	if err != nil {
 		return err
 	}
-	if stat, ok := info.Sys().(*syscall.Stat_t); !ok || (stat.Uid != 0 && int(stat.Uid) != os.Geteuid()) || info.Mode()&0o022 != 0 {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	trustedOwner := ok && (stat.Uid == 0 || int(stat.Uid) == os.Geteuid())
+	othersMayWrite := info.Mode()&0o022 != 0
+	if !trustedOwner || othersMayWrite {
 		return fmt.Errorf("other users can change %s: give it to root, and run chmod go-w on it", path)
 	}
 	return nil
@@ -107,14 +112,16 @@ func (h *hook) run(ctx context.Context, verb string, inherited ...*os.File) (pri
 			return nil, fmt.Errorf("hook %s %s: %w: %w", h.name(), verb, errNotStarted, err)
 		}
 	}
+	stdout, stderr := output[0], output[1]
+
 	cmd := exec.Command(h.program, append([]string{verb}, h.images...)...)
 	cmd.Dir = h.folder
 	cmd.Env = h.env
-	cmd.Stdout = output[0]
-	cmd.Stderr = output[1]
+	cmd.Stdout = stdout
+	cmd.Stderr = stderr
 	cmd.ExtraFiles = inherited
 	err = runGroup(ctx, cmd)
-	switch complaint := endOf(output[1]); {
+	switch complaint := endOf(stderr); {
 	case err != nil && complaint != "":
 		return nil, fmt.Errorf("hook %s %s: %w: %s", h.name(), verb, err, complaint)
 	case err != nil:
@@ -122,7 +129,9 @@ func (h *hook) run(ctx context.Context, verb string, inherited ...*os.File) (pri
 	case complaint != "":
 		h.log.Info("a hook has a remark", "hook", h.name(), "verb", verb, "text", complaint)
 	}
-	for lines := bufio.NewScanner(io.NewSectionReader(output[0], 0, messageBytesMax)); lines.Scan(); {
+
+	lines := bufio.NewScanner(io.NewSectionReader(stdout, 0, messageBytesMax))
+	for lines.Scan() {
 		if line := strings.TrimSpace(lines.Text()); slices.Contains(h.images, line) {
 			printed = append(printed, line)
 		}
@@ -160,6 +169,8 @@ func endOf(file *os.File) string {
 	if err != nil {
 		return ""
 	}
-	text, _ := io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-complaintBytesMax), complaintBytesMax)) // any part helps
-	return strings.Join(strings.Fields(strings.ToValidUTF8(string(text), "")), " ")
+	tail := io.NewSectionReader(file, max(0, info.Size()-complaintBytesMax), complaintBytesMax)
+	text, _ := io.ReadAll(tail) // any part helps
+	words := strings.Fields(strings.ToValidUTF8(string(text), ""))
+	return strings.Join(words, " ")
 }

@@ -87,7 +87,7 @@ func (l detachedLog) Handle(ctx context.Context, r slog.Record) error {
 			_ = l.Handler.Handle(ctx, r) // there is no other place to report it
 			<-l.waiting
 		}(r.Clone())
-	default:
+	default: // too many lines wait already, so this one is dropped
 	}
 	return nil
 }
@@ -105,7 +105,8 @@ func Open(cfg Config) (_ *Server, err error) {
 	if err := checkOwner(cfg.State); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
-	cfg.Log = slog.New(detachedLog{cfg.Log.Handler(), make(chan struct{}, linesMax)})
+
+	cfg.Log = slog.New(detachedLog{Handler: cfg.Log.Handler(), waiting: make(chan struct{}, linesMax)})
 	s := &Server{cfg: cfg, taken: map[string]bool{}}
 	if s.lock, err = vfs.OS().Lock(filepath.Join(cfg.State, "lock")); errors.Is(err, vfs.ErrLocked) {
 		return nil, fault.New(fault.Busy, "another freezer runs on %s", cfg.State)
@@ -124,12 +125,17 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) (err error) {
 	if err := s.thawLeft(ctx); err != nil {
 		return err
 	}
-	for slots := make(chan struct{}, connectionsMax); ; {
+
+	slots := make(chan struct{}, connectionsMax)
+	for {
 		slots <- struct{}{}
 		conn, err := l.Accept()
 		switch {
 		case err == nil:
-			s.running.Go(func() { s.serve(ctx, conn); <-slots })
+			s.running.Go(func() {
+				s.serve(ctx, conn)
+				<-slots
+			})
 		case ctx.Err() != nil:
 			return nil
 		default:
@@ -161,10 +167,16 @@ func (s *Server) thawLeft(ctx context.Context) error {
 func (s *Server) serve(ctx context.Context, conn net.Conn) {
 	defer func() { _ = conn.Close() }()                           // the caller notices a lost reply
 	send := func(r reply) { _ = json.NewEncoder(conn).Encode(r) } // a caller that is gone has ended its freeze
+
+	// hold ends when the thaw must begin, and its cause says why.
 	hold, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer end(nil)
-	defer context.AfterFunc(ctx, func() { end(errors.New("the freezer is stopping")) })()
-	defer time.AfterFunc(s.cfg.Timeouts.Hold, func() { end(fmt.Errorf("the freeze has reached its limit of %v", s.cfg.Timeouts.Hold)) }).Stop()
+	stopWatching := context.AfterFunc(ctx, func() { end(errors.New("the freezer is stopping")) })
+	defer stopWatching()
+	limit := time.AfterFunc(s.cfg.Timeouts.Hold, func() {
+		end(fmt.Errorf("the freeze has reached its limit of %v", s.cfg.Timeouts.Hold))
+	})
+	defer limit.Stop()
 	context.AfterFunc(hold, func() { _ = conn.SetReadDeadline(time.Now()) }) // it fails only once conn is closed
 
 	var r request
@@ -176,6 +188,7 @@ func (s *Server) serve(ctx context.Context, conn net.Conn) {
 		_, _ = io.Copy(io.Discard, conn) // any end of the input ends the freeze
 		end(errEnded)
 	}()
+
 	f, err := s.begin(hold, r)
 	if err != nil {
 		send(reply{Error: err.Error()})
@@ -184,7 +197,8 @@ func (s *Server) serve(ctx context.Context, conn net.Conn) {
 	if err = f.freeze(hold); err == nil {
 		s.cfg.Log.Info("frozen", "images", r.Images)
 		send(reply{Frozen: true})
-		if <-hold.Done(); !errors.Is(context.Cause(hold), errEnded) {
+		<-hold.Done()
+		if !errors.Is(context.Cause(hold), errEnded) { // the freeze has ended before its caller asked for that
 			err = context.Cause(hold)
 		}
 	}
@@ -205,7 +219,11 @@ func (s *Server) begin(ctx context.Context, r request) (*freeze, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Turn)
 	defer cancel()
-	for released := s.released.Watch(); !s.tryTake(r.Images); released = s.released.Watch() {
+	for {
+		released := s.released.Watch() // before the attempt, so that no release is missed
+		if s.tryTake(r.Images) {
+			break
+		}
 		if !wait.Receive(ctx, released) {
 			return nil, errors.New("an earlier freeze of the images is not yet thawed: the log of the freezer says why")
 		}
@@ -239,20 +257,24 @@ func (s *Server) release(images []string) {
 	s.released.Notify()
 }
 
-// thaw thaws a freeze, and passes the result to report. If that was not the last thaw, it continues until it was, or
-// until ctx ends.
+// thaw thaws a freeze, and passes the result of the first attempt to report. It repeats the thaw until no further one is
+// needed, or until ctx ends.
 func (s *Server) thaw(ctx context.Context, f *freeze, report func(error)) {
 	done, err := f.thaw()
 	if !done {
 		s.cfg.Log.Error("a thaw has failed, or a freeze still runs; the thaw is repeated", "images", f.Images, "error", err)
-		report(err)
+		report(err) // the caller does not wait for the repetitions
 		report = func(error) {}
 	}
-	for backoff := (wait.Backoff{First: retryDelayMin, Max: retryDelayMax}); !done; done, _ = f.thaw() {
+
+	backoff := wait.Backoff{First: retryDelayMin, Max: retryDelayMax}
+	for !done {
 		if !wait.Sleep(ctx, backoff.Next()) {
 			return
 		}
+		done, _ = f.thaw()
 	}
+
 	if err := os.RemoveAll(f.folder); err != nil {
 		s.cfg.Log.Warn("the folder of a freeze stays, so the next start thaws it again", "error", err)
 	}
