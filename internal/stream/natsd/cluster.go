@@ -82,6 +82,7 @@ func clusterName(site string) string { return events.EmbeddedCluster + url.PathE
 // nodeTag is the tag by which a stream is placed at one server.
 func nodeTag(name string) string { return "node:" + name }
 
+// configure sets a server's options for the cluster: its routes, their encryption and password, and its placement tags.
 func (c *Cluster) configure(opts *server.Options) error {
 	opts.Cluster.Advertise = c.Advertise
 	host, port, err := net.SplitHostPort(c.Listen)
@@ -97,6 +98,7 @@ func (c *Cluster) configure(opts *server.Options) error {
 	opts.Cluster.MaxPingsOut = routePingsLost
 	opts.Cluster.ConnectRetries = routeRetries
 	opts.JetStreamMaxCatchup = catchUpBytes
+
 	var user *url.Userinfo
 	if c.Secret != "" {
 		if opts.Cluster.TLSConfig, err = routeTLS(c.Secret, opts.ServerName); err != nil {
@@ -104,12 +106,14 @@ func (c *Cluster) configure(opts *server.Options) error {
 		}
 		opts.Cluster.TLSTimeout = tlsTimeout.Seconds()
 		opts.Cluster.AuthTimeout = tlsTimeout.Seconds()
-		opts.Cluster.Username, opts.Cluster.Password = routeUser, routePassword(c.Secret)
+		opts.Cluster.Username = routeUser
+		opts.Cluster.Password = routePassword(c.Secret)
 		user = url.UserPassword(opts.Cluster.Username, opts.Cluster.Password)
 	}
 	for _, address := range c.Routes {
 		opts.Routes = append(opts.Routes, &url.URL{Scheme: "nats-route", Host: address, User: user})
 	}
+
 	opts.Tags.Add(nodeTag(opts.ServerName))
 	if c.Zone != "" {
 		opts.Tags.Add(zoneTag(c.Zone))
@@ -141,8 +145,12 @@ var electionsShortened = shortenElections() //nolint:gochecknoglobals // set onc
 // partitioned leader, which serves stale data, steps down after 5 s instead of 20. It changes nothing and returns false
 // if the variables do not hold this server version's known defaults, because they are then not the server's.
 func shortenElections() bool {
-	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second ||
-		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
+	knownDefaults := minElectionTimeout == 4*time.Second &&
+		maxElectionTimeout == 9*time.Second &&
+		leaderHeartbeat == time.Second &&
+		lostQuorumInterval == 10*time.Second &&
+		lostQuorumCheck == 10*time.Second
+	if !knownDefaults {
 		return false
 	}
 	// Heartbeats are most of an idle cluster's work. But a leader skips the one after a write, so two intervals and any
@@ -173,7 +181,8 @@ const routeHost = "node.tidemark.invalid"
 
 // derive derives 32 bytes from a secret, different for each purpose. Servers of all versions must agree on them.
 func derive(secret, purpose string) []byte {
-	key, _ := hkdf.Key(sha256.New, []byte(secret), []byte("tidemark cluster"), purpose, ed25519.SeedSize) // fails only for a longer key
+	// hkdf fails only for a longer key.
+	key, _ := hkdf.Key(sha256.New, []byte(secret), []byte("tidemark cluster"), purpose, ed25519.SeedSize)
 	return key
 }
 
@@ -185,37 +194,50 @@ func routeTLS(secret, node string) (*tls.Config, error) {
 	instant := time.Date(2001, time.January, 1, 0, 0, 0, 0, time.UTC)
 	signer := ed25519.NewKeyFromSeed(derive(secret, "route authority"))
 	sign := func(c, by *x509.Certificate, key any) (*x509.Certificate, error) {
-		c.NotBefore, c.NotAfter = instant.Add(-time.Hour), instant.Add(time.Hour)
+		c.NotBefore = instant.Add(-time.Hour)
+		c.NotAfter = instant.Add(time.Hour)
 		der, err := x509.CreateCertificate(rand.Reader, c, by, key, signer)
 		if err != nil {
 			return nil, fmt.Errorf("make a certificate for the cluster: %w", err)
 		}
 		return x509.ParseCertificate(der)
 	}
+
 	root := &x509.Certificate{
-		Subject: pkix.Name{Organization: []string{"Tidemark cluster"}}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject:               pkix.Name{Organization: []string{"Tidemark cluster"}},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
 	authority, err := sign(root, root, signer.Public())
 	if err != nil {
 		return nil, err
 	}
+
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return nil, err
 	}
 	own, err := sign(&x509.Certificate{
-		Subject: pkix.Name{CommonName: node}, DNSNames: []string{routeHost}, KeyUsage: x509.KeyUsageDigitalSignature,
+		Subject:     pkix.Name{CommonName: node},
+		DNSNames:    []string{routeHost},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}, authority, public)
 	if err != nil {
 		return nil, err
 	}
+
 	trusted := x509.NewCertPool()
 	trusted.AddCert(authority)
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, ServerName: routeHost, Time: func() time.Time { return instant },
+		MinVersion:   tls.VersionTLS13,
+		ServerName:   routeHost,
+		Time:         func() time.Time { return instant },
 		Certificates: []tls.Certificate{{Certificate: [][]byte{own.Raw}, PrivateKey: private, Leaf: own}},
-		RootCAs:      trusted, ClientCAs: trusted, ClientAuth: tls.RequireAndVerifyClientCert,
+		RootCAs:      trusted,
+		ClientCAs:    trusted,
+		ClientAuth:   tls.RequireAndVerifyClientCert,
 	}, nil
 }
 
@@ -271,14 +293,20 @@ func readInfo(ctx context.Context, address string, secure *tls.Config) (info ser
 	if secure != nil {
 		conn = tls.Client(conn, secure)
 	}
+
 	line, err := bufio.NewReader(conn).ReadSlice('\n')
-	if timeout := net.Error(nil); errors.As(err, &timeout) && timeout.Timeout() {
+	var netErr net.Error
+	if errors.As(err, &netErr) && netErr.Timeout() {
 		return info, errSilent
-	} else if err != nil {
+	}
+	if err != nil {
 		return info, err
 	}
-	// Only the client port sends a client id.
-	if text, ok := strings.CutPrefix(string(line), "INFO "); !ok || json.Unmarshal([]byte(text), &info) != nil || info.CID != 0 {
+	text, isInfo := strings.CutPrefix(string(line), "INFO ")
+	if !isInfo || json.Unmarshal([]byte(text), &info) != nil {
+		return server.Info{}, errNoRoute
+	}
+	if info.CID != 0 { // only the client port sends a client id
 		return server.Info{}, errNoRoute
 	}
 	return info, nil
@@ -355,6 +383,8 @@ func (s *Server) Route(ctx context.Context) string {
 	if !bound.IP.IsUnspecified() {
 		return bound.String()
 	}
+
+	// The server listens on all addresses, so look for a route that names an address of this host.
 	own, _ := net.InterfaceAddrs() // without them nothing matches
 	for _, route := range s.cfg.Cluster.Routes {
 		host, _, _ := net.SplitHostPort(route)
@@ -380,7 +410,8 @@ func (s *Server) OthersDown(ctx context.Context, route func(name string) string)
 		return false
 	}
 	names, known := s.otherMembers()
-	return known && !slices.ContainsFunc(names, func(name string) bool { return !refuses(ctx, route(name)) })
+	mayBeUp := func(name string) bool { return !refuses(ctx, route(name)) }
+	return known && !slices.ContainsFunc(names, mayBeUp)
 }
 
 // otherMembers names the other servers that have a vote in the cluster, connected or not. all is false if the list may

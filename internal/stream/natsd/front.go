@@ -46,7 +46,9 @@ func recoverRings(ctx context.Context, cfg Config) error {
 	for _, stream := range streams {
 		cfg.store().DropCached(stream)
 	}
-	cfg.noListener, cfg.Sync = true, SyncFiles // the mode in which the rings were written, whatever is configured now
+
+	cfg.noListener = true
+	cfg.Sync = SyncFiles // the mode in which the rings were written, whatever is configured now
 	// Skip the probe: a disk that fails it must not lead to a mode in which no block is synced or repaired.
 	s, err := run(ctx, cfg)
 	if err == nil {
@@ -65,8 +67,10 @@ func recoverRings(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+
 	for _, stream := range streams {
-		if err := cfg.rings.Recover(ctx, stream, &recoveryJournal{server: s, js: js, name: stream}); err != nil && ctx.Err() == nil {
+		err := cfg.rings.Recover(ctx, stream, &recoveryJournal{server: s, js: js, name: stream})
+		if err != nil && ctx.Err() == nil {
 			cfg.Log.Error("a front log cannot be replayed into its journal; its directory stays down", "stream", stream, "error", err)
 			cfg.rings.Block(stream, err)
 		}
@@ -116,7 +120,8 @@ func (r *recoveryJournal) Append(ctx context.Context, frames []ring.Frame) error
 		}
 	}
 	for _, f := range frames {
-		_, err := r.js.Publish(ctx, f.Subject, f.Message, jetstream.WithExpectStream(r.name), jetstream.WithExpectLastSequence(f.Sequence-1))
+		_, err := r.js.Publish(ctx, f.Subject, f.Message,
+			jetstream.WithExpectStream(r.name), jetstream.WithExpectLastSequence(f.Sequence-1))
 		if err != nil {
 			return fmt.Errorf("append message %d: %w", f.Sequence, err)
 		}

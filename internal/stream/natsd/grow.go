@@ -101,14 +101,15 @@ func Grow(ctx context.Context, cfg Config, deps GrowthDeps) error {
 	cfg.Listen = privateAddress
 	g := &grower{growth: state, cfg: cfg, deps: deps}
 	defer g.stop()
+
 	switch {
-	case g.Stage == stageRaised:
+	case g.Stage == stageRaised: // the growth is complete but for its cleanup
 		return removeSingleStore(cfg.Dir)
-	case cfg.Cluster == nil && g.Stage == stageSingle:
+	case cfg.Cluster == nil && g.Stage == stageSingle: // a single server stays one
 		return nil
 	case cfg.Cluster == nil:
 		return g.abort(ctx)
-	case g.Stage == stageSingle:
+	case g.Stage == stageSingle: // a growth begins only if the folder has a single server's streams
 		if single, err := hasSingleStore(cfg.Dir); err != nil || !single {
 			return err
 		}
@@ -136,7 +137,8 @@ func (g *grower) run(ctx context.Context) error {
 			err = g.recordStage(step.next)
 		}
 		if err != nil {
-			return fmt.Errorf("grow into a cluster: %w; without the --cluster flags and --durability quorum this node runs alone as before", err)
+			return fmt.Errorf("grow into a cluster: %w; "+
+				"without the --cluster flags and --durability quorum this node runs alone as before", err)
 		}
 		g.cfg.Log.Info("growing into a cluster", "stage", g.Stage, "streams", len(g.Streams))
 	}
@@ -148,6 +150,8 @@ func (g *grower) recordStage(s stage) error {
 	return g.write(g.cfg)
 }
 
+// abort gives the growth up, and puts the single server's store back. It stores that decision first, so that the next start
+// completes it after a crash.
 func (g *grower) abort(ctx context.Context) error {
 	if err := g.recordStage(stageReverting); err != nil {
 		return err
@@ -181,7 +185,9 @@ func (g *grower) list(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	g.Node, g.ID = g.cfg.Name, rand.Text()
+
+	g.Node = g.cfg.Name
+	g.ID = rand.Text()
 	return g.cfg.store().SyncTree(jsfile.StoreFolder(g.cfg.Dir))
 }
 
@@ -222,16 +228,20 @@ func (g *grower) raise(ctx context.Context) error {
 	if err := g.eachStream(ctx, "checking the replicated streams", g.cluster.check); err != nil {
 		return err
 	}
-	return retryLogged(ctx, g.cfg, "waiting until three nodes have synced each stream", func() error { return g.cluster.checkSynced(ctx, g.Streams) })
+	return retryLogged(ctx, g.cfg, "waiting until three nodes have synced each stream", func() error {
+		return g.cluster.checkSynced(ctx, g.Streams)
+	})
 }
 
+// replicate asks for [Replicas] replicas of each stream, once its leader reports the expected extent.
 func (g *grower) replicate(ctx context.Context) error {
 	r, err := g.deps.Connect(g.cluster.server)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	return g.eachStream(ctx, "raising the streams to three replicas, which needs three nodes", func(ctx context.Context, a adoptedStream) error {
+	const what = "raising the streams to three replicas, which needs three nodes"
+	return g.eachStream(ctx, what, func(ctx context.Context, a adoptedStream) error {
 		if _, err := g.cluster.fromLeader(ctx, a); err != nil {
 			return err
 		}
@@ -258,7 +268,9 @@ func (g *grower) join(ctx context.Context) error {
 		s.Stop()
 		return err
 	}
-	return retryLogged(ctx, g.cfg, "waiting for the other nodes to elect a leader", func() error { return g.cluster.reserveCluster(ctx, g.ID) })
+	return retryLogged(ctx, g.cfg, "waiting for the other nodes to elect a leader", func() error {
+		return g.cluster.reserveCluster(ctx, g.ID)
+	})
 }
 
 // runRouted runs a clustered server that is not a [Member] yet, and so does not mark the folder as clustered.
@@ -276,8 +288,8 @@ func (g *grower) stop() {
 	}
 }
 
-// retryLogged repeats try while it fails, as it does while nodes are down or electing, and periodically logs what with
-// the error. A [fault.Error] and errDiffers are permanent, and are returned.
+// retryLogged repeats try while it fails, as it does while nodes are down or electing. It periodically logs the message
+// what, with the error. A [fault.Error] and errDiffers are permanent, and are returned.
 func retryLogged(ctx context.Context, cfg Config, what string, try func() error) error {
 	for nextLog := time.Now().Add(growthLogDelay); ; {
 		err := try()
@@ -312,14 +324,18 @@ func checkStartable(cfg Config) error {
 			return err
 		}
 	case g.Stage != stageSingle:
-		return fault.New(fault.NotReady, "%s is growing into a cluster: `tidemark serve` goes on with that, or goes back without the --cluster flags", cfg.Dir)
+		return fault.New(fault.NotReady,
+			"%s is growing into a cluster: `tidemark serve` goes on with that, or goes back without the --cluster flags", cfg.Dir)
 	}
+
 	if cfg.Cluster == nil {
 		return refuseClustered(cfg.Dir)
 	}
 	single, err := hasSingleStore(cfg.Dir)
 	if single {
-		return fault.New(fault.NotReady, "%s holds the streams of a single node, which a clustered server would delete: they have to grow into the cluster first", cfg.Dir)
+		return fault.New(fault.NotReady,
+			"%s holds the streams of a single node, which a clustered server would delete: they have to grow into the cluster first",
+			cfg.Dir)
 	}
 	return err
 }
@@ -351,9 +367,13 @@ func readGrowth(dir string) (growth, error) {
 	if err != nil {
 		return g, fmt.Errorf("read how far the growth into a cluster has come: %w", err)
 	}
+
 	err = json.Unmarshal(text, &g)
-	if _, known := growthSteps()[g.Stage]; err != nil || g.Stage == stageSingle || (!known && g.Stage != stageRaised) {
-		return g, fault.New(fault.Corrupt, "%s does not say how far the growth into a cluster has come: remove it; if there is %s, that is the single node's whole store: move it to the place of %s",
+	_, hasStep := growthSteps()[g.Stage]
+	validStage := g.Stage == stageRaised || (hasStep && g.Stage != stageSingle) // stageSingle is stored by removing the file
+	if err != nil || !validStage {
+		return g, fault.New(fault.Corrupt, "%s does not say how far the growth into a cluster has come: remove it; "+
+			"if there is %s, that is the single node's whole store: move it to the place of %s",
 			name, jsfile.StoreFolder(singleStoreDir(dir)), jsfile.StoreFolder(dir))
 	}
 	return g, nil

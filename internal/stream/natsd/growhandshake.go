@@ -70,7 +70,8 @@ func (r replies) mayCreateSite(nodes int) error {
 		return fmt.Errorf("node %s brings the site", brings[0])
 	}
 	if len(r) < nodes {
-		return fmt.Errorf("%d of %d nodes are there, %v, and none of them has a site: start the others; one that has run alone brings its site", len(r), nodes, r.offering(offersNothing))
+		return fmt.Errorf("%d of %d nodes are there, %v, and none of them has a site: start the others; "+
+			"one that has run alone brings its site", len(r), nodes, r.offering(offersNothing))
 	}
 	return nil
 }
@@ -79,13 +80,16 @@ func (r replies) mayCreateSite(nodes int) error {
 // refusal; any other error is a reason to wait.
 func (r replies) mayGrow(self string, nodes int) error {
 	if sites := slices.Concat(r.offering(offersSite), r.offering(offersFounding)); len(sites) > 0 {
-		return fault.New(fault.Exists, "node %s has a site already, or what is left of a growth that was given up: %s", sites[0], onlyEmptyNodes)
+		return fault.New(fault.Exists,
+			"node %s has a site already, or what is left of a growth that was given up: %s", sites[0], onlyEmptyNodes)
 	}
-	if others := slices.DeleteFunc(r.offering(offersStore), func(node string) bool { return node == self }); len(others) > 0 {
+	others := slices.DeleteFunc(r.offering(offersStore), func(node string) bool { return node == self })
+	if len(others) > 0 {
 		return fault.New(fault.Exists, "node %s brings a site of its own too, and two cannot become one: %s", others[0], onlyEmptyNodes)
 	}
 	if len(r) < nodes {
-		return fmt.Errorf("%d of %d nodes are there: start the others with empty data folders, the same --site and a --node of their own", len(r), nodes)
+		return fmt.Errorf("%d of %d nodes are there: "+
+			"start the others with empty data folders, the same --site and a --node of their own", len(r), nodes)
 	}
 	return nil
 }
@@ -99,7 +103,8 @@ func (l *localClient) serveOffers(offers func() offer) error {
 			r.Streams, err = l.server.syncStreams()
 		}
 		data, encodeErr := json.Marshal(r)
-		if err = errors.Join(err, encodeErr); err == nil {
+		err = errors.Join(err, encodeErr)
+		if err == nil {
 			err = msg.Respond(data)
 		}
 		if err != nil { // the sender retries
@@ -210,12 +215,21 @@ func awaitEmptyNodes(ctx context.Context, cfg Config) error {
 		if err != nil {
 			return err
 		}
-		reason := cmp.Or(cfg.Cluster.refuseLostNames(answers), answers.mayGrow(cfg.Name, max(Replicas, len(cfg.Cluster.Routes))))
+		nodes := max(Replicas, len(cfg.Cluster.Routes))
+		reason := cmp.Or(cfg.Cluster.refuseLostNames(answers), answers.mayGrow(cfg.Name, nodes))
 		if reason == nil || fault.CodeOf(reason) == fault.Exists {
 			return reason
 		}
+
+		// Find out why nodes are missing: a wrong setup ends the wait, and other causes are added to the reason.
 		neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
-		return cmp.Or(err, checkNeighbours(neighbours, cfg.Name, s.srv().ID()), fmt.Errorf("%w %q", reason, unreachable(neighbours)))
+		if err != nil {
+			return err
+		}
+		if err := checkNeighbours(neighbours, cfg.Name, s.srv().ID()); err != nil {
+			return err
+		}
+		return fmt.Errorf("%w %q", reason, unreachable(neighbours))
 	})
 }
 
@@ -252,21 +266,29 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// The node's offer changes while it waits, and the other nodes may ask for it at any time.
 	var mine atomic.Value
-	mine.Store(offersNothing)
-	if len(held) > 0 {
-		mine.Store(offersSite)
+	setOffer := func(o offer) { mine.Store(o) }
+	currentOffer := func() offer {
+		o, _ := mine.Load().(offer)
+		return o
 	}
-	if err := l.serveOffers(func() offer { o, _ := mine.Load().(offer); return o }); err != nil {
+	setOffer(offersNothing)
+	if len(held) > 0 {
+		setOffer(offersSite)
+	}
+	if err := l.serveOffers(currentOffer); err != nil {
 		return err
 	}
+
 	if g.Stage == stageRaised {
 		if err := l.finishGrowth(ctx); err != nil {
 			return err
 		}
 	}
 	nodes := max(Replicas, len(s.cfg.Cluster.Routes))
-	return retryLogged(ctx, s.cfg, "waiting for the site", func() error { return l.siteReady(ctx, nodes, func(o offer) { mine.Store(o) }) })
+	return retryLogged(ctx, s.cfg, "waiting for the site", func() error { return l.siteReady(ctx, nodes, setOffer) })
 }
 
 // finishGrowth deletes growthStream, which lets the other nodes use the site, and then the growth's file.
@@ -300,17 +322,20 @@ func (l *localClient) siteReady(ctx context.Context, nodes int, setOffer func(of
 		return err
 	case growing:
 		setOffer(offersSite)
-		return errors.New("a node that has run alone is bringing its streams: if that was given up, stop this node and empty its data folder")
+		return errors.New("a node that has run alone is bringing its streams: " +
+			"if that was given up, stop this node and empty its data folder")
 	case founded:
 		setOffer(offersSite)
 		return nil
 	}
+
 	answers, err := l.collectOffers(ctx)
-	if err == nil {
-		err = answers.mayCreateSite(nodes)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		setOffer(offersFounding)
+	if err := answers.mayCreateSite(nodes); err != nil {
+		return err
 	}
-	return err
+	setOffer(offersFounding)
+	return nil
 }

@@ -72,12 +72,15 @@ type content struct {
 // extendChain accounts for the next message of a journal in End and Breaks.
 func (c *content) extendChain(data []byte) {
 	m, err := events.DecodeJournal(data)
-	if err != nil || (c.End != (events.Mark{}) && !m.Follows(c.End)) {
+	if err != nil {
+		c.Breaks++
+		return
+	}
+	isFirst := c.End == (events.Mark{})
+	if !isFirst && !m.Follows(c.End) {
 		c.Breaks++
 	}
-	if err == nil {
-		c.End = m.Ends()
-	}
+	c.End = m.Ends()
 }
 
 // localClient is a connection to the process's own server, and ends when that stops.
@@ -88,8 +91,10 @@ type localClient struct {
 }
 
 func connectLocal(s *Server, more ...nats.Option) (*localClient, error) {
-	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // these errors come when the server stops; all others fail a request
-	nc, err := nats.Connect("", append([]nats.Option{s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), nats.Timeout(tlsTimeout), quiet}, more...)...)
+	// Asynchronous errors come when the server stops. All other errors fail a request.
+	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
+	options := []nats.Option{s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), nats.Timeout(tlsTimeout), quiet}
+	nc, err := nats.Connect("", append(options, more...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
@@ -134,6 +139,7 @@ func (l *localClient) inventory(ctx context.Context) ([]adoptedStream, error) {
 	return all, nil
 }
 
+// describe reads a stream's configuration, its durable consumers and the fingerprint of its messages.
 func (l *localClient) describe(ctx context.Context, name string) (adoptedStream, error) {
 	s, err := l.js.Stream(ctx, name)
 	if err != nil {
@@ -160,6 +166,7 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 	if c.Extent.Messages == 0 {
 		return c, nil
 	}
+
 	if info.State.Consumers > 0 {
 		if err := s.DeleteConsumer(ctx, readerName); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return c, err
@@ -176,13 +183,15 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 		return c, err
 	}
 	defer messages.Stop()
+
 	digest := sha256.New()
 	for n := range c.Extent.Messages {
 		msg, at, err := nextMessage(ctx, messages, n+1)
 		if err != nil {
 			return c, err
 		}
-		_, _ = fmt.Fprintln(digest, at.Sequence.Stream, at.Timestamp.UnixNano(), msg.Subject(), msg.Headers(), len(msg.Data())) // writing to a hash cannot fail
+		// Writing to a hash cannot fail.
+		_, _ = fmt.Fprintln(digest, at.Sequence.Stream, at.Timestamp.UnixNano(), msg.Subject(), msg.Headers(), len(msg.Data()))
 		digest.Write(msg.Data())
 		if events.IsJournal(info.Config.Name) {
 			c.extendChain(msg.Data())
@@ -214,7 +223,8 @@ func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint
 
 // onlyHere returns a stream's configuration with one replica, at this server.
 func (l *localClient) onlyHere(cfg jetstream.StreamConfig) jetstream.StreamConfig {
-	cfg.Replicas, cfg.Placement = 1, &jetstream.Placement{Tags: []string{nodeTag(l.server.cfg.Name)}}
+	cfg.Replicas = 1
+	cfg.Placement = &jetstream.Placement{Tags: []string{nodeTag(l.server.cfg.Name)}}
 	return cfg
 }
 
@@ -279,8 +289,8 @@ func (l *localClient) check(ctx context.Context, a adoptedStream) error {
 		if err != nil {
 			return differsIfGone(err)
 		}
-		if is := pendingMessages(c.CachedInfo()); is != kept.Pending {
-			return fmt.Errorf("%w: its consumer %s has %d pending messages, not %d", errDiffers, kept.Config.Durable, is, kept.Pending)
+		if pending := pendingMessages(c.CachedInfo()); pending != kept.Pending {
+			return fmt.Errorf("%w: its consumer %s has %d pending messages, not %d", errDiffers, kept.Config.Durable, pending, kept.Pending)
 		}
 	}
 	return nil
@@ -318,7 +328,8 @@ func (l *localClient) reserveCluster(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	taken := fault.New(fault.Exists, "the cluster has streams already, of another site or of a growth that was given up: %s", onlyEmptyNodes)
+	taken := fault.New(fault.Exists,
+		"the cluster has streams already, of another site or of a growth that was given up: %s", onlyEmptyNodes)
 	if !growing {
 		account, err := l.js.AccountInfo(ctx)
 		if err != nil {
@@ -329,7 +340,8 @@ func (l *localClient) reserveCluster(ctx context.Context, id string) error {
 		}
 	}
 	// Creating a stream again with the same configuration succeeds; with another it fails.
-	_, err = l.js.CreateStream(ctx, l.onlyHere(jetstream.StreamConfig{Name: growthStream, Subjects: []string{growthSubject}, Description: id}))
+	reservation := jetstream.StreamConfig{Name: growthStream, Subjects: []string{growthSubject}, Description: id}
+	_, err = l.js.CreateStream(ctx, l.onlyHere(reservation))
 	if errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 		return taken
 	}

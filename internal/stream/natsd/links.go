@@ -53,7 +53,7 @@ func (m *Member) links() *api.Links {
 	links := &api.Links{Linked: slices.Sorted(maps.Keys(routes))}
 	for name, peer := range m.linkWatch.snapshot() {
 		switch {
-		case routes[name] != nil:
+		case routes[name] != nil: // it is listed as linked
 		case peer.stopped || slices.Contains(m.removed(), name):
 			links.Stopped = append(links.Stopped, name)
 		case peer.silent:
@@ -104,6 +104,7 @@ func (m *Member) learnAddresses(ctx context.Context, routes map[string]*server.R
 		Server struct{ Name, ID string }
 		Data   struct{ Cluster server.ClusterOptsVarz }
 	}
+
 	answers, _, _ := gather[answer](ctx, m, "$SYS.REQ.SERVER.PING.VARZ", struct{}{}) // the next round asks again
 	for _, a := range answers {
 		route := routes[a.Server.Name]
@@ -111,7 +112,7 @@ func (m *Member) learnAddresses(ctx context.Context, routes map[string]*server.R
 			continue
 		}
 		host := a.Data.Cluster.Host
-		if ip := net.ParseIP(host); host == "" || ip.IsUnspecified() {
+		if host == "" || net.ParseIP(host).IsUnspecified() { // it listens on all addresses
 			host = route.IP
 		}
 		peers[a.Server.Name] = linkedPeer{id: a.Server.ID, address: net.JoinHostPort(host, strconv.Itoa(a.Data.Cluster.Port))}

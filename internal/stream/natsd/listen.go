@@ -25,7 +25,7 @@ const (
 	listenTries = 3
 )
 
-// listen starts a server that accepts connections.
+// listen starts a server, and returns when it accepts connections.
 func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator) (*server.Server, error) {
 	for try := 1; ; try++ {
 		opts, err := options(cfg, own)
@@ -38,6 +38,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 		if cfg.Auth {
 			opts.CustomClientAuthentication = auth
 		}
+
 		srv, err := server.NewServer(opts)
 		if err != nil {
 			return nil, fmt.Errorf("set up NATS server: %w", err)
@@ -50,6 +51,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 		if srv.Addr() != nil || (cfg.noListener && srv.ReadyForConnections(addressTimeout)) {
 			return srv, nil
 		}
+
 		shutDown(srv)
 		if try == listenTries {
 			return nil, fmt.Errorf("NATS server on %s with store %s did not start: its log says why", cfg.Listen, cfg.Dir)
@@ -57,7 +59,8 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 	}
 }
 
-// awaitAddress waits until an address is free, for at most addressTimeout. Its error names the callers.
+// awaitAddress waits until an address is free, for at most addressTimeout. callers says in its error what the address is
+// for.
 func awaitAddress(ctx context.Context, address, callers string) error {
 	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()

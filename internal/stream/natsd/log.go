@@ -27,7 +27,8 @@ type serverLog struct {
 }
 
 func newServerLog(cfg Config) serverLog {
-	return serverLog{cfg.Log, &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}, cfg.frozen, cfg.member}
+	limits := &limitLog{log: cfg.Log, connections: cfg.connections(), logged: map[string]time.Time{}}
+	return serverLog{log: cfg.Log, limits: limits, frozen: cfg.frozen, member: cfg.member}
 }
 
 func (l serverLog) Noticef(format string, v ...any) {
@@ -36,7 +37,8 @@ func (l serverLog) Noticef(format string, v ...any) {
 
 func (l serverLog) Warnf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
-	if l.noteCorruption(detail); !l.limits.reportRoute(detail) {
+	l.noteCorruption(detail)
+	if !l.limits.reportRoute(detail) {
 		l.log.Warn("nats server", "detail", detail)
 	}
 }
@@ -50,6 +52,7 @@ func (l serverLog) noteCorruption(detail string) {
 
 func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 
+// Errorf passes on what an error in the log means for the store, and then logs it. Errors that repeat are rate-limited.
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
 	l.noteCorruption(detail)
@@ -116,14 +119,14 @@ const logReasonsMax = 1024
 func (l *limitLog) takeLogSlot(why string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	due := time.Since(l.logged[why]) >= limitLogInterval
-	if due {
-		if len(l.logged) >= logReasonsMax {
-			clear(l.logged)
-		}
-		l.logged[why] = time.Now()
+	if time.Since(l.logged[why]) < limitLogInterval {
+		return false
 	}
-	return due
+	if len(l.logged) >= logReasonsMax {
+		clear(l.logged)
+	}
+	l.logged[why] = time.Now()
+	return true
 }
 
 // startProtected starts a server, and keeps it from deleting a stream that it fails to open. After an error JetStream
@@ -168,13 +171,15 @@ func (w *storeWatch) Warnf(format string, v ...any) {
 	}
 }
 
+// failOpening records a failure to open a stream, and returns true, if it is the first one during the server's start.
 func (w *storeWatch) failOpening(err error) (first bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if first = !w.opened && w.openFailure == nil; first {
-		w.openFailure = err
+	if w.opened || w.openFailure != nil {
+		return false
 	}
-	return first
+	w.openFailure = err
+	return true
 }
 
 // endOpening records that the server has opened its streams, and returns the first failure to open one.

@@ -39,7 +39,8 @@ func readLogEnds(dir string) (ends jsfile.LogEnds) {
 	content, _ := os.ReadFile(filepath.Join(dir, logEndsFile))
 	line, _, _ := bytes.Cut(content, []byte("\n"))
 	_, text, _ := bytes.Cut(line, []byte(" "))
-	if !bytes.HasPrefix(content, logEndsLine(text)) || json.Unmarshal(text, &ends) != nil {
+	intact := bytes.HasPrefix(content, logEndsLine(text)) // the rest of a longer, earlier line may follow
+	if !intact || json.Unmarshal(text, &ends) != nil {
 		return nil
 	}
 	return ends
@@ -64,6 +65,7 @@ func inspectStore(cfg Config, thorough bool) (jsfile.Inspection, error) {
 	return cfg.store().Inspect(readLogEnds(cfg.Dir), thorough)
 }
 
+// decodeStreamState is the [jsfile.StateDecoder] of the server.
 func decodeStreamState(snapshot []byte) (jsfile.StreamState, bool) {
 	decoded, err := server.DecodeStreamState(snapshot)
 	if err != nil {
@@ -91,7 +93,8 @@ func (m *Member) groups() map[string]server.RaftzGroup {
 // watchLogEnds records the ends of the logs until ctx ends, and once more then.
 func (m *Member) watchLogEnds(ctx context.Context) {
 	for running := true; running; {
-		running = wait.Sleep(ctx, logEndsInterval+time.Duration(len(m.voter.logEnds()))*logEndsIntervalPerGroup)
+		groups := time.Duration(len(m.voter.logEnds()))
+		running = wait.Sleep(ctx, logEndsInterval+groups*logEndsIntervalPerGroup)
 		m.recordLogEnds()
 	}
 }
@@ -106,23 +109,30 @@ func (m *Member) recordLogEnds() {
 	if v.currentStatus().Withheld {
 		return
 	}
+
 	ends := jsfile.LogEnds{}
 	was := v.logEnds()
 	for name, g := range m.groups() {
 		ends[name] = jsfile.LogEnd{Term: g.PTerm, Index: g.PIndex}
 	}
-	// A server that is starting or has failed does not run all of its groups. A healthy one does: other logs are leftovers.
-	idle := maps.Clone(was)
-	maps.DeleteFunc(idle, func(name string, _ jsfile.LogEnd) bool {
+
+	// A server that is starting or has failed does not run all of its groups, so the others keep their recorded ends. A
+	// healthy server runs them all, so its other logs are leftovers.
+	notRunning := maps.Clone(was)
+	maps.DeleteFunc(notRunning, func(name string, _ jsfile.LogEnd) bool {
 		_, runs := ends[name]
 		return runs || !hasLog(m.cfg.Dir, name)
 	})
-	if len(idle) > 0 && (!m.srv().JetStreamEnabled() || m.srv().Healthz(&server.HealthzOptions{}).Error != "") {
-		maps.Copy(ends, idle)
+	if len(notRunning) > 0 {
+		healthy := m.srv().JetStreamEnabled() && m.srv().Healthz(&server.HealthzOptions{}).Error == ""
+		if !healthy {
+			maps.Copy(ends, notRunning)
+		}
 	}
 	if maps.Equal(ends, was) {
 		return
 	}
+
 	v.mu.Lock()
 	v.ends = ends
 	v.mu.Unlock()
@@ -137,12 +147,14 @@ func (m *Member) watchFolders(ctx context.Context) {
 	for wait.Sleep(ctx, storeCheckInterval) {
 		deleted := watch.Deleted(m.logLengths())
 		for _, folder := range deleted {
-			if slices.Contains(before, folder) { // a purge or a deletion takes one away for a moment
-				isLog := filepath.Dir(folder) == jsfile.RaftFolder(m.cfg.Dir)
-				m.unsound.Store(&unsoundStore{why: "the files in " + folder + " were deleted while NATS used them", urgent: isLog})
-				if isLog {
-					break
-				}
+			// A folder must be missing twice in a row, because a purge or a deletion takes one away for a moment.
+			if !slices.Contains(before, folder) {
+				continue
+			}
+			isLog := filepath.Dir(folder) == jsfile.RaftFolder(m.cfg.Dir)
+			m.unsound.Store(&unsoundStore{why: "the files in " + folder + " were deleted while NATS used them", urgent: isLog})
+			if isLog { // no other fault may replace an urgent one
+				break
 			}
 		}
 		before = deleted
@@ -158,6 +170,7 @@ func (m *Member) logLengths() map[string]uint64 {
 	return entries
 }
 
+// hasLog reports whether a group has a folder. If that cannot be told, it counts as having one.
 func hasLog(dir, group string) bool {
 	there, err := vfs.OS().Exists(jsfile.GroupFolder(dir, group))
 	return there || err != nil

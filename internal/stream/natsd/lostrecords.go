@@ -20,19 +20,35 @@ func (r report) damageReason() string { return "its NATS store is damaged: " + r
 // holders returns the ends of a group's log at the other members whose stores are not in doubt.
 func (all roll) holders(self report, group string) (ends []jsfile.LogEnd) {
 	for _, r := range all {
-		if end, has := r.Logs[group]; has && r.Node != self.Node && all.trusts(r) && !r.fresh() {
+		end, has := r.Logs[group]
+		if has && all.isOtherVoter(self, r) {
 			ends = append(ends, end)
 		}
 	}
 	return ends
 }
 
-func (all roll) trusts(r report) bool { d, _ := all.doubt(r); return d == noDoubt }
+// trusts reports whether a member's store is not in doubt.
+func (all roll) trusts(r report) bool {
+	d, _ := all.doubt(r)
+	return d == noDoubt
+}
+
+// isOtherVoter reports whether r is another member than self, and one whose vote counts: it is neither in doubt nor fresh.
+func (all roll) isOtherVoter(self, r report) bool {
+	return r.Node != self.Node && all.trusts(r) && !r.fresh()
+}
+
+// anyReaches reports whether one of the logs ends at goal or later.
+func anyReaches(ends []jsfile.LogEnd, goal jsfile.LogEnd) bool {
+	return slices.ContainsFunc(ends, func(end jsfile.LogEnd) bool { return !end.Before(goal) })
+}
 
 // groupQuorum returns the majority of a group that a member is in.
 func groupQuorum(self report, group string) int {
 	if group == jsfile.MetaGroup {
-		return max(Replicas, len(self.Members)+1)/2 + 1
+		members := max(Replicas, len(self.Members)+1) // Members lacks the member itself
+		return members/2 + 1
 	}
 	return Replicas/2 + 1
 }
@@ -52,9 +68,12 @@ func (all roll) goals(self report) jsfile.LogEnds {
 	maps.Copy(goals, self.goals)
 	complete := all.complete(self)
 	for _, group := range self.atRisk() {
+		if _, set := goals[group]; set {
+			continue
+		}
 		ends := all.holders(self, group)
-		if _, set := goals[group]; !set && (complete || len(ends) >= groupQuorum(self, group)) {
-			goals[group] = slices.MaxFunc(append(ends, jsfile.LogEnd{}), jsfile.LogEnd.Compare)
+		if complete || len(ends) >= groupQuorum(self, group) {
+			goals[group] = slices.MaxFunc(append(ends, jsfile.LogEnd{}), jsfile.LogEnd.Compare) // zero without a holder
 		}
 	}
 	return goals
@@ -65,23 +84,36 @@ func (all roll) exposed(self report) []string {
 	census := all.count(self)
 	goals := all.goals(self)
 	complete := all.complete(self)
-	if all.lacksLogs() {
+	if all.lacksLogs() { // no goal can be checked, so the others must lead all groups without this member
 		if census.serves() && census.leaderless == 0 {
 			return nil
 		}
 		return self.atRisk()
 	}
-	return slices.DeleteFunc(slices.Clone(self.atRisk()), func(group string) bool {
+
+	isSafe := func(group string) bool {
 		ends := all.holders(self, group)
-		own, has := self.Logs[group]
-		if len(ends) == 0 && ((census.serves() && complete) || (!has && len(all) > 1)) { // its stream was deleted
-			return true
+		own, hasOwn := self.Logs[group]
+		if len(ends) == 0 {
+			// The group's stream was deleted if the whole cluster runs without it, or if no member that has replied has its log.
+			clusterLacksIt := census.serves() && complete
+			noLogLeft := !hasOwn && len(all) > 1
+			if clusterLacksIt || noLogLeft {
+				return true
+			}
 		}
+
 		goal, set := goals[group]
+		if !set {
+			return false
+		}
 		// An empty log catches up only after an election, in which NATS counts its vote only if all members take part.
 		reached := slices.DeleteFunc(ends, func(end jsfile.LogEnd) bool { return end.Before(goal) && end.Index > 0 })
-		return set && (len(reached) >= groupQuorum(self, group) || (self.Damage == "" && !own.Before(goal)))
-	})
+		majorityReached := len(reached) >= groupQuorum(self, group)
+		ownReached := self.Damage == "" && !own.Before(goal)
+		return majorityReached || ownReached
+	}
+	return slices.DeleteFunc(slices.Clone(self.atRisk()), isSafe)
 }
 
 // lacksLogs reports whether a member runs a release up to 0.3.0, which does not report its logs.
@@ -91,11 +123,22 @@ func (all roll) lacksLogs() bool {
 
 // spares reports whether the others can elect leaders without a member, in each group that is exposed.
 func (all roll) spares(self report) bool {
+	if !all.count(self).enough() {
+		return false
+	}
+	if all.lacksLogs() {
+		return true
+	}
+
 	complete := all.complete(self)
-	return all.count(self).enough() && (all.lacksLogs() || !slices.ContainsFunc(all.exposed(self), func(group string) bool {
+	for _, group := range all.exposed(self) {
 		holders := len(all.holders(self, group))
-		return holders < groupQuorum(self, group) && (holders > 0 || !complete)
-	}))
+		needsNoLeader := holders == 0 && complete // all members have replied, and no other has a log of the group
+		if holders < groupQuorum(self, group) && !needsNoLeader {
+			return false
+		}
+	}
+	return true
 }
 
 // decideTorn decides for a member whose only fault is an incomplete record at the end of some logs. It keeps its store.
@@ -104,7 +147,10 @@ func (all roll) decideTorn(self report) decision {
 	if len(exposed) == 0 || (all.complete(self) && all.waitsInstead(self)) {
 		return decision{step: vote}
 	}
-	result := decision{doubt: torn, reason: fmt.Sprintf("the end of its Raft log %s is missing, as after a power cut, and may have held an acknowledged write", slices.Min(exposed))}
+
+	reason := fmt.Sprintf("the end of its Raft log %s is missing, as after a power cut, and may have held an acknowledged write",
+		slices.Min(exposed))
+	result := decision{doubt: torn, reason: reason}
 	if all.spares(self) {
 		result.reason += "; it votes again when the other nodes have caught up with each other"
 	} else {
@@ -114,45 +160,60 @@ func (all roll) decideTorn(self report) decision {
 	return result
 }
 
-// waitsInstead reports whether another member stays out of the elections that a torn one waits for. They then need its
-// vote, and its vote is harmless: of three members, the two that vote include the one with the latest log.
+// waitsInstead reports whether another member stays out of the elections that the torn member self waits for. Those
+// elections then need the vote of self, which is harmless: of three members, the two that vote include the one with the
+// latest log.
 func (all roll) waitsInstead(self report) bool {
-	if !all.spares(self) && slices.ContainsFunc(all, func(r report) bool { return !all.trusts(r) || r.fresh() }) {
+	cannotVote := func(r report) bool { return !all.trusts(r) || r.fresh() }
+	if !all.spares(self) && slices.ContainsFunc(all, cannotVote) {
 		return true
 	}
+
 	var waiting roll
 	for _, r := range all {
 		if r.Withheld && all.trusts(r) && len(all.exposed(r)) > 0 {
 			waiting = append(waiting, r)
 		}
 	}
-	// After a power cut several are torn. One waits: if possible one that does not alone have the latest of another's logs.
+
+	// After a power cut several members are torn, and only one of them waits. If possible that is one which the others do
+	// not need, because it does not alone have the latest log of a group in which they are exposed.
+	isDispensable := func(candidate report) bool {
+		leadsGroup := func(group string) bool { return all.leads(candidate, group) }
+		for _, r := range waiting {
+			if r.Node != candidate.Node && slices.ContainsFunc(all.exposed(r), leadsGroup) {
+				return false
+			}
+		}
+		return true
+	}
 	slices.SortFunc(waiting, func(a, b report) int { return strings.Compare(a.Node, b.Node) })
-	dispensable := slices.IndexFunc(waiting, func(candidate report) bool {
-		return !slices.ContainsFunc(waiting, func(r report) bool {
-			return r.Node != candidate.Node && slices.ContainsFunc(all.exposed(r), func(group string) bool { return all.leads(candidate, group) })
-		})
-	})
-	return waiting[max(dispensable, 0)].Node != self.Node
+	chosen := max(slices.IndexFunc(waiting, isDispensable), 0)
+	return waiting[chosen].Node != self.Node
 }
 
 // leads reports whether a member's log of a group ends later than those of all others.
 func (all roll) leads(r report, group string) bool {
-	return !slices.ContainsFunc(all.holders(r, group), func(end jsfile.LogEnd) bool { return !end.Before(r.Logs[group]) })
+	return !anyReaches(all.holders(r, group), r.Logs[group])
 }
 
 // decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
 func (all roll) decideDamaged(self report) decision {
 	result := decision{doubt: damaged, reason: self.damageReason(), doubted: map[string]stamp{}}
 	census := all.count(self)
-	replaceable, inDoubt := true, 0
+	replaceable := true // trusted members have all that each damaged member had
+	inDoubt := 0
 	for _, r := range all {
 		d, _ := all.doubt(r)
-		if inDoubt += oneIf(d != noDoubt); d == damaged {
+		if d != noDoubt {
+			inDoubt++
+		}
+		if d == damaged {
 			result.doubted[r.Node] = r.Stamp
 			replaceable = replaceable && all.covers(r)
 		}
 	}
+
 	complete := all.complete(self)
 	switch {
 	case census.serves() && len(all.exposed(self)) == 0:
@@ -176,13 +237,13 @@ func (all roll) decideDamaged(self report) decision {
 	return result
 }
 
-// adviseEmptyFolder is continued by what that costs.
+// adviseEmptyFolder begins an advice, which the caller continues with the writes that are then lost.
 const adviseEmptyFolder = "start the nodes that are away. If one is lost for good, start it with an empty --data under its old name; "
 
 // covers reports whether trusted members have logs that reach as far as those of a damaged one are known to have.
 func (all roll) covers(r report) bool {
 	for group, had := range r.Logs {
-		if had.Index > 0 && !slices.ContainsFunc(all.holders(r, group), func(end jsfile.LogEnd) bool { return !end.Before(had) }) {
+		if had.Index > 0 && !anyReaches(all.holders(r, group), had) {
 			return false
 		}
 	}
@@ -192,13 +253,20 @@ func (all roll) covers(r report) bool {
 // replaces reports whether a member may give up one damaged group, because whole logs at other members have each
 // committed entry. Those members may be damaged in other groups.
 func (all roll) replaces(self report, group string) bool {
-	whole, covered := 0, false
+	whole := 0       // logs that are neither suspect nor torn
+	covered := false // a log that is not suspect reaches as far as the damaged one did
 	for _, r := range all {
 		d, _ := all.doubt(r)
-		suspect := d == older || d == diverged || slices.Contains(r.DamagedGroups, group) || slices.ContainsFunc(r.Quarantined, isUnrepaired)
-		if end := r.Logs[group]; end.Index > 0 && !suspect {
-			whole += oneIf(!slices.Contains(r.Torn, group))
-			covered = covered || !end.Before(self.Logs[group])
+		suspectStore := d == older || d == diverged || slices.ContainsFunc(r.Quarantined, isUnrepaired)
+		end := r.Logs[group]
+		if end.Index == 0 || suspectStore || slices.Contains(r.DamagedGroups, group) {
+			continue
+		}
+		if !slices.Contains(r.Torn, group) {
+			whole++
+		}
+		if !end.Before(self.Logs[group]) {
+			covered = true
 		}
 	}
 	return covered || whole >= groupQuorum(self, group)

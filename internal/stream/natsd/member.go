@@ -75,12 +75,14 @@ func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
 // newMember checks, before a server runs, that its folder and its neighbours allow it to join.
 func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	if cfg.Sync != SyncAlways {
-		return nil, fmt.Errorf("a server of a cluster cannot sync by %q: what a replicated stream has acknowledged may be in no block file", cfg.Sync)
+		return nil, fmt.Errorf(
+			"a server of a cluster cannot sync by %q: what a replicated stream has acknowledged may be in no block file", cfg.Sync)
 	}
 	recorded, err := readMembership(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := awaitAddress(ctx, cfg.Cluster.Listen, otherNodes); err != nil {
 		return nil, err
 	}
@@ -91,6 +93,7 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	if err := cmp.Or(followEra(cfg, neighbours), checkNeighbours(neighbours, cfg.Name, "")); err != nil {
 		return nil, err
 	}
+
 	key, err := keys.New()
 	if err != nil {
 		return nil, err
@@ -108,10 +111,12 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	if err := m.awaitRouteListener(); err != nil {
 		return err
 	}
-	options := append(m.key.Options(), nats.InProcessServer(inProcessProvider{s}), nats.Name("tidemark member"), reconnecting, nats.Timeout(tlsTimeout))
+	options := append(m.key.Options(),
+		nats.InProcessServer(inProcessProvider{s}), nats.Name("tidemark member"), reconnecting, nats.Timeout(tlsTimeout))
 	if m.system, err = nats.Connect("", options...); err != nil {
 		return fmt.Errorf("enter the system account: %w", err)
 	}
+
 	background, end := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
 	m.stop = func() {
@@ -155,7 +160,7 @@ func answer[Question, Answer any](m *Member, subject string, f func(Question) An
 			return
 		}
 		if data, err := json.Marshal(f(question)); err == nil {
-			_ = msg.Respond(data) // the sender then counts this server as absent
+			_ = msg.Respond(data) // after an error the sender counts this server as absent
 		}
 	})
 	return err
@@ -175,6 +180,7 @@ func gather[Answer any](ctx context.Context, m *Member, subject string, question
 	if err := m.system.PublishRequest(subject, sub.Subject, data); err != nil {
 		return nil, false, err
 	}
+
 	waiting, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	for len(answers) <= m.srv().NumRemotes() {
@@ -205,8 +211,11 @@ func (m *Member) Removed() <-chan struct{} { return m.gone }
 
 // Majority returns an error while this server reaches too few of the others for anything to be written.
 func (m *Member) Majority() error {
-	if meta, reached := m.meta(), m.srv().NumRemotes()+1; reached < meta.QuorumNeeded {
-		return fault.New(fault.NoQuorum, "this node reaches %d of the site's %d nodes, itself included, and needs %d", reached, meta.Size, meta.QuorumNeeded)
+	meta := m.meta()
+	reached := m.srv().NumRemotes() + 1
+	if reached < meta.QuorumNeeded {
+		return fault.New(fault.NoQuorum, "this node reaches %d of the site's %d nodes, itself included, and needs %d",
+			reached, meta.Size, meta.QuorumNeeded)
 	}
 	return nil
 }
@@ -214,13 +223,16 @@ func (m *Member) Majority() error {
 // Awaited lists what this server waits for before it can use the site's streams; nothing if it can. An error means that
 // waiting will not help.
 func (m *Member) Awaited(ctx context.Context) ([]string, error) {
-	// A removed server also follows the leader and reports itself healthy, so a majority must have answered the roll call.
-	admitted := false
 	withheld, stamped, err := m.voter.waiting()
 	if err != nil {
 		return nil, fault.New(fault.CodeOf(err), "%w", err) // a process takes any other cause of its end for a signal
 	}
-	if meta := m.meta(); stamped && meta.Leader != "" && m.srv().Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == "" {
+
+	// A removed server also follows the leader and reports itself healthy, so a majority must have answered the roll call.
+	admitted := false
+	meta := m.meta()
+	followsLeader := stamped && meta.Leader != "" && m.srv().Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == ""
+	if followsLeader {
 		reports, err := m.callRoll(ctx, rollCall{})
 		if err != nil {
 			return nil, err
@@ -233,6 +245,8 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	if admitted {
 		return nil, nil
 	}
+
+	// The server cannot use the streams yet, so find out why.
 	srv := m.srv()
 	neighbours, err := m.cfg.Cluster.neighbours(ctx, m.cfg.Name)
 	if err != nil {
@@ -290,20 +304,25 @@ func readMembership(cfg Config) (*membership, error) {
 	case slices.Contains(m.record.Removed, m.record.Node):
 		return nil, removedError(m.record.Node)
 	case m.record.Node != cfg.Name:
-		return nil, fault.New(fault.Usage, "--node %s: %s is the store of node %q, and a node of a cluster keeps its name: give that name, or an empty --data", cfg.Name, cfg.Dir, m.record.Node)
+		return nil, fault.New(fault.Usage,
+			"--node %s: %s is the store of node %q, and a node of a cluster keeps its name: give that name, or an empty --data",
+			cfg.Name, cfg.Dir, m.record.Node)
 	}
 	return m, nil
 }
 
 func removedError(node string) error {
-	return fault.New(fault.Fenced, "node %q was removed from its site for good: to have this machine join again, give it another --node and an empty --data", node)
+	return fault.New(fault.Fenced,
+		"node %q was removed from its site for good: to have this machine join again, give it another --node and an empty --data", node)
 }
 
 // begin records, before the server first runs, that the folder is a member's.
 func (m *membership) begin() error {
-	if recorded, err := vfs.OS().Exists(filepath.Join(m.cfg.Dir, membershipFile)); err != nil {
+	recorded, err := vfs.OS().Exists(filepath.Join(m.cfg.Dir, membershipFile))
+	if err != nil {
 		return err
-	} else if !recorded {
+	}
+	if !recorded {
 		if err := m.write(); err != nil {
 			return err
 		}
@@ -407,7 +426,8 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	if err != nil {
 		return Keyring{}, err
 	}
-	chosen, ok := chooseKeyring(offers, all && len(offers) >= m.meta().Size)
+	complete := all && len(offers) >= m.meta().Size
+	chosen, ok := chooseKeyring(offers, complete)
 	if own := m.offered.Load(); ok && own != nil {
 		chosen, ok = completeKeyring(chosen, *own, offers, all)
 	}
@@ -418,7 +438,8 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 }
 
 // chooseKeyring prefers keys that are in use. Otherwise, if the offers are complete, it takes those of the first node
-// by name that was given a key, or else of the first node. A nil offer comes from a node that has made none yet.
+// by name that was given a key, or else of the first node. It returns false if it cannot choose yet. A nil offer comes
+// from a node that has made none yet.
 func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	complete = complete && !slices.Contains(offers, nil)
 	offers = byNode(offers)
@@ -428,7 +449,10 @@ func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	if !complete || len(offers) == 0 {
 		return Keyring{}, false
 	}
-	return *offers[max(slices.IndexFunc(offers, func(k *Keyring) bool { return k.Given }), 0)], true
+	if i := slices.IndexFunc(offers, func(k *Keyring) bool { return k.Given }); i >= 0 {
+		return *offers[i], true
+	}
+	return *offers[0], true
 }
 
 // byNode returns the offers that have been made, in the order of the nodes' names.
@@ -439,9 +463,10 @@ func byNode(offers []*Keyring) []*Keyring {
 
 // completeKeyring adds what the chosen keyring lacks because its node requires no keys yet, as when a cluster begins to
 // require them node by node. It prefers keys that are in use. Otherwise all connected nodes must have made their offers,
-// so that those that start together choose the same.
+// so that those that start together choose the same. Until then it returns false.
 func completeKeyring(chosen, own Keyring, offers []*Keyring, answered bool) (Keyring, bool) {
 	seeds := map[string]string{}
+	// The first seed that is added under a name stays.
 	add := func(more map[string]string) {
 		for name, seed := range more {
 			seeds[name] = cmp.Or(seeds[name], seed)
@@ -454,12 +479,19 @@ func completeKeyring(chosen, own Keyring, offers []*Keyring, answered bool) (Key
 			chosen.Authority = cmp.Or(chosen.Authority, k.Authority)
 		}
 	}
+
 	inUse := len(seeds)
 	for _, k := range append(byNode(offers), &own) {
 		add(k.Seeds)
 		add(k.Proposed)
 	}
 	chosen.Seeds = seeds
-	undecided := len(seeds) > inUse && (!own.InUse || len(own.Proposed) > 0)
-	return chosen, !undecided || (answered && !slices.Contains(offers, nil))
+
+	addedUnused := len(seeds) > inUse
+	ownMayChange := !own.InUse || len(own.Proposed) > 0
+	if addedUnused && ownMayChange {
+		allOffered := answered && !slices.Contains(offers, nil)
+		return chosen, allOffered
+	}
+	return chosen, true
 }

@@ -210,6 +210,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Cluster != nil {
 		return startMember(ctx, cfg)
 	}
+
 	cfg = cfg.withRings()
 	if err := recoverRings(ctx, cfg); err != nil {
 		return nil, err
@@ -232,6 +233,7 @@ func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server,
 	if err != nil {
 		return nil, err
 	}
+
 	prepare(s)
 	if err := s.probe(ctx); err != nil {
 		if ctx.Err() != nil {
@@ -243,6 +245,7 @@ func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server,
 		cfg.Sync = SyncAlways
 		return runWithoutMarkers(ctx, cfg)
 	}
+
 	repaired, err := repairTorn(ctx, s, cfg)
 	if err != nil {
 		s.Stop()
@@ -259,6 +262,7 @@ func runWithoutMarkers(ctx context.Context, cfg Config) (*Server, error) {
 	return run(ctx, cfg)
 }
 
+// run starts a server with a new key for this process. It neither checks nor repairs the store.
 func run(ctx context.Context, cfg Config) (*Server, error) {
 	own, err := keys.New()
 	if err != nil {
@@ -274,7 +278,14 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 
 // newServer wraps a NATS server that has just started.
 func newServer(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator) *Server {
-	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: jsfile.NewSyncer(cfg.store()), limit: cfg.connections()}
+	s := &Server{
+		cfg:   cfg.withRings(),
+		own:   own,
+		auth:  auth,
+		sync:  cfg.Sync,
+		files: jsfile.NewSyncer(cfg.store()),
+		limit: cfg.connections(),
+	}
 	s.server.Store(srv)
 	if bound, ok := srv.Addr().(*net.TCPAddr); ok {
 		host, _, _ := net.SplitHostPort(cfg.Listen) // the server listens there
@@ -299,6 +310,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if err != nil {
 		return nil, fmt.Errorf("NATS address %q: %w", cfg.Listen, err)
 	}
+
 	opts := &server.Options{}
 	if err := opts.ProcessConfigString(accounts(cfg, own)); err != nil {
 		return nil, fmt.Errorf("configure NATS server: %w", err)
@@ -310,17 +322,21 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	if number == 0 {
 		opts.Port = server.RANDOM_PORT
 	}
+
 	opts.JetStream = !cfg.noJetStream
 	opts.StoreDir = cfg.Dir
 	opts.JetStreamMaxStore = storeUnlimited
 	opts.JetStreamMaxMemory = memoryMax
-	opts.MaxPayload, opts.MaxPending, opts.MaxConn = maxPayload, int64(memory.Cap(maxPending, cfg.Outbound)), cfg.connections()
+	opts.MaxPayload = maxPayload
+	opts.MaxPending = int64(memory.Cap(maxPending, cfg.Outbound))
+	opts.MaxConn = cfg.connections()
 	opts.MaxClosedClients = closedClientsMax
 	opts.SyncInterval = lazySyncInterval
 	opts.SyncAlways = cfg.Sync == SyncAlways
 	if cfg.Sync == SyncNever {
 		opts.SyncInterval = relaxedSyncInterval
 	}
+
 	opts.TLSConfig = cfg.TLS.Clone()
 	opts.TLS = cfg.TLS != nil
 	opts.TLSTimeout = tlsTimeout.Seconds()
@@ -328,6 +344,7 @@ func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	opts.NoSigs = true
 	opts.DontListen = cfg.noListener
 	opts.NoLog = false
+
 	if cfg.Cluster == nil {
 		return opts, nil
 	}
@@ -439,7 +456,12 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 			return api.Nothing{}, s.Sync(ctx, r.Stream)
 		}),
 		api.LogDamaged.Handle(func(context.Context, api.Nothing) (api.DamagedBlocks, error) {
-			return api.DamagedBlocks{Node: s.cfg.Name, Folders: jsfile.DamagedCopies(s.cfg.Dir), Log: new(s.info("")), Links: s.Member().links()}, nil
+			return api.DamagedBlocks{
+				Node:    s.cfg.Name,
+				Folders: jsfile.DamagedCopies(s.cfg.Dir),
+				Log:     new(s.info("")),
+				Links:   s.Member().links(),
+			}, nil
 		}),
 		api.LogInfo.Handle(func(context.Context, api.Nothing) (api.LogInfoReply, error) {
 			return s.info(siteKey), nil
@@ -457,8 +479,16 @@ func (s *Server) info(siteKey string) api.LogInfoReply {
 	free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown
 	notListening, _ := s.notListening.Load().(string)
 	return api.LogInfoReply{
-		Sync: string(s.sync), Connections: open, ConnectionsMax: limit, SiteKey: siteKey, DiskBytes: total, DiskFree: free,
-		Limits: diskspace.Limits(s.cfg.Dir), Endpoint: s.endpoint, NotListening: notListening,
-		FullDisk: diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)), RefusedFrontLogs: s.cfg.rings.Refused(),
+		Sync:             string(s.sync),
+		Connections:      open,
+		ConnectionsMax:   limit,
+		SiteKey:          siteKey,
+		DiskBytes:        total,
+		DiskFree:         free,
+		Limits:           diskspace.Limits(s.cfg.Dir),
+		Endpoint:         s.endpoint,
+		NotListening:     notListening,
+		FullDisk:         diskspace.FullDisk(diskspace.Watch(s.cfg.Dir).CheckLog(diskspace.Recovery)),
+		RefusedFrontLogs: s.cfg.rings.Refused(),
 	}
 }

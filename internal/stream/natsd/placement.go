@@ -30,16 +30,16 @@ const (
 // nextRemovalStep returns the next step in removing node, and the work that remains. It refuses an unknown node, and a
 // removal without a leader or that would leave too few servers.
 func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, error) {
-	var leaving *api.Server
-	others := 0
-	current := true
+	var leaving *api.Server // nil if node is no member, or not any more
+	others := 0             // the other servers that run
+	othersCurrent := true
 	moving := 0
 	for _, s := range all.Servers {
 		if s.ID == jsfile.PeerID(node) {
 			leaving = &s
 		} else if s.Online {
 			others++
-			current = current && s.Current
+			othersCurrent = othersCurrent && s.Current
 			moving = max(moving, s.Moving)
 		}
 	}
@@ -48,20 +48,25 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 	if leaving != nil {
 		left.Streams = leaving.Streams
 	}
+
 	switch {
 	case !slices.ContainsFunc(all.Servers, func(s api.Server) bool { return s.Leader }):
-		return awaitRemoval, left, fault.New(fault.NoQuorum, "the site's nodes have no leader: a majority of them must run for one to be removed")
+		return awaitRemoval, left, fault.New(fault.NoQuorum,
+			"the site's nodes have no leader: a majority of them must run for one to be removed")
 	case leaving == nil && !dismissed:
 		return awaitRemoval, left, fault.New(fault.NotFound, "the site has no NATS server called %q: see `tidemark cluster nodes`", node)
-	case leaving == nil && left.Short == 0 && current:
+	case leaving == nil && left.Short == 0 && othersCurrent:
 		left.Done = true
 		return removalDone, left, nil
 	case dismissed:
 		return awaitRemoval, left, nil
 	case others < Replicas:
 		return awaitRemoval, left, fault.New(fault.Busy,
-			"without %s the site has %d nodes that run, and needs %d: first start another with a new --node, an empty --data and the --cluster-join of the others", node, others, Replicas)
-	case !leaving.Online, leaving.Streams == 0 && all.Leaderless == 0 && current:
+			"without %s the site has %d nodes that run, and needs %d: first start another with a new --node, an empty --data and the --cluster-join of the others",
+			node, others, Replicas)
+	case !leaving.Online: // it cannot be evacuated
+		return dismiss, left, nil
+	case leaving.Streams == 0 && all.Leaderless == 0 && othersCurrent: // its evacuation is complete
 		return dismiss, left, nil
 	case leaving.Moving < leaving.Streams:
 		return evacuate, left, nil
@@ -77,7 +82,7 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 	}
 	step, left, err := nextRemovalStep(all, r.Node)
 	switch {
-	case err != nil || r.Check:
+	case err != nil || r.Check: // take no step
 	case step == evacuate:
 		err = m.requestRemoval(ctx, server.JSApiEvacuateServer, r.Node)
 	case step == dismiss:
@@ -91,7 +96,8 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 // [Member.Removed]), and its successor expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
-		if _, member := m.meta().Peers[jsfile.PeerID(node)]; !member || !m.srv().JetStreamIsLeader() {
+		_, isMember := m.meta().Peers[jsfile.PeerID(node)]
+		if !isMember || !m.srv().JetStreamIsLeader() {
 			continue
 		}
 		if err := m.requestRemoval(ctx, server.JSApiRemoveServer, node); err != nil {
@@ -153,9 +159,14 @@ func findZoneMove(replicas []string, zones map[string]string) (node, free string
 		}
 		held[zone]++
 	}
-	i := slices.IndexFunc(replicas, func(name string) bool { return zones[name] != "" && held[zones[name]] > 1 })
+
+	sharesZone := func(name string) bool { return zones[name] != "" && held[zones[name]] > 1 }
+	i := slices.IndexFunc(replicas, sharesZone)
+	if i < 0 {
+		return "", "", false
+	}
 	for zone := range maps.Values(zones) { // in random order, to spread the streams over all free zones
-		if i >= 0 && zone != "" && held[zone] == 0 {
+		if zone != "" && held[zone] == 0 {
 			return replicas[i], zone, true
 		}
 	}
@@ -168,20 +179,27 @@ func (m *Member) spread(ctx context.Context) {
 		return
 	}
 	reports, err := m.callRoll(ctx, rollCall{})
-	if lastStep := m.lastRemovalStep.Load(); err != nil || (lastStep != nil && time.Since(*lastStep) < removalGrace) {
+	if err != nil {
 		return
 	}
+	if lastStep := m.lastRemovalStep.Load(); lastStep != nil && time.Since(*lastStep) < removalGrace {
+		return
+	}
+
 	zones := map[string]string{}
 	for _, r := range reports {
 		if !slices.Contains(r.Removed, r.Node) {
 			zones[r.Node] = r.Zone
 		}
 	}
-	led := slices.DeleteFunc(m.streams(), func(s server.StreamDetail) bool { return s.Cluster == nil || s.Cluster.Leader != m.cfg.Name })
-	moves := 0
+
+	notLedHere := func(s server.StreamDetail) bool { return s.Cluster == nil || s.Cluster.Leader != m.cfg.Name }
+	led := slices.DeleteFunc(m.streams(), notLedHere)
+	moves := 0 // in progress
 	for _, s := range led {
 		moves += oneIf(s.Cluster.Desired != nil)
 	}
+
 	for _, s := range led {
 		replicas := lists.Map(s.Cluster.Replicas, func(p *server.PeerInfo) string { return p.Name })
 		node, zone, found := findZoneMove(append(replicas, m.cfg.Name), zones) // prefer to move a follower: that needs no election

@@ -35,10 +35,12 @@ func (m *Member) quarantineStore(decision decision) error {
 	if err := makeQuarantine(m.cfg, kept); err != nil {
 		return err
 	}
-	if err := move(m.cfg, jsfile.StoreFolder(m.cfg.Dir), jsfile.StoreFolder(kept)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := move(m.cfg, jsfile.StoreFolder(m.cfg.Dir), jsfile.StoreFolder(kept))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others", "reason", decision.reason, "kept", kept)
+	m.cfg.Log.Warn("this node has quarantined its NATS store, and copies the streams from the others",
+		"reason", decision.reason, "kept", kept)
 	return nil
 }
 
@@ -59,22 +61,27 @@ func isUnrepaired(path string) bool { return filepath.Base(path) == unrepairedFi
 // quarantineGroups prepares a damaged store that has to vote, because too few others are whole. It quarantines each
 // damaged stream that the others can replace, and leaves unrepairedFile if any damage stays.
 func (v *voter) quarantineGroups(all roll) error {
-	cfg, self, kept := v.cfg, v.report(), quarantinePath(v.cfg.Dir, damaged)
+	cfg := v.cfg
+	self := v.report()
+	kept := quarantinePath(cfg.Dir, damaged)
 	for _, group := range self.DamagedGroups {
 		log := jsfile.GroupFolder(cfg.Dir, group)
 		stream, _, err := jsfile.StreamOfLog(log)
-		switch {
-		case err != nil:
-		case stream != "" && all.replaces(self, group):
+		if err != nil {
+			return err
+		}
+		if stream != "" && all.replaces(self, group) {
 			err = v.quarantineGroup(group, stream, kept)
-		default:
+		} else {
 			folder := filepath.Dir(kept)
-			err = errors.Join(makeQuarantine(cfg, folder), vfs.WriteWhole(vfs.OS(), filepath.Join(folder, unrepairedFile), []byte(self.Damage+"\n")))
+			note := filepath.Join(folder, unrepairedFile)
+			err = errors.Join(makeQuarantine(cfg, folder), vfs.WriteWhole(vfs.OS(), note, []byte(self.Damage+"\n")))
 		}
 		if err != nil {
 			return err
 		}
 	}
+
 	quarantined := quarantinedStores(cfg.Dir) // the others must see unrepairedFile before the member stops reporting its damage
 	v.change(func(s *storeStatus) { s.Quarantined = quarantined })
 	return nil
@@ -93,7 +100,8 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 		}
 	}
 	cfg.Log.Warn("this node has quarantined a damaged stream, and copies it from the others", "stream", stream, "kept", kept)
-	term := max(ends[group].Term, 1)
+
+	term := max(ends[group].Term, 1) // never zero: see seedTerms
 	delete(ends, group)
 	v.change(func(s *storeStatus) {
 		s.DamagedGroups = slices.DeleteFunc(slices.Clone(s.DamagedGroups), func(g string) bool { return g == group })
@@ -113,7 +121,8 @@ func seedTerms(dir string, all roll) error {
 		}
 	}
 	for group, term := range terms {
-		if group == jsfile.MetaGroup || term == 0 || filepath.Base(group) != group {
+		isPlainName := filepath.Base(group) == group // the name comes from another node, and becomes part of a path
+		if group == jsfile.MetaGroup || term == 0 || !isPlainName {
 			continue
 		}
 		if err := jsfile.SeedTerm(dir, group, term); err != nil {
@@ -149,14 +158,21 @@ func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint6
 			return err
 		}
 		logs, err := jsfile.RaftLogs(store)
-		if err == nil && logs[stream] != "" { // after a kill the newest messages are only there
-			err = jsfile.ReadRaftLog(logs[stream], func(p jsfile.Proposal) error {
-				if p.After+1 < from {
-					return nil
-				}
-				return f(p.After+1, p.Data)
-			})
+		if err != nil {
+			return err
 		}
+		if logs[stream] == "" {
+			continue
+		}
+
+		// After a kill the newest messages are only in the Raft log.
+		err = jsfile.ReadRaftLog(logs[stream], func(p jsfile.Proposal) error {
+			sequence := p.After + 1
+			if sequence < from {
+				return nil
+			}
+			return f(sequence, p.Data)
+		})
 		if err != nil {
 			return err
 		}

@@ -21,7 +21,10 @@ func (s *Server) Relay(l net.Listener) (stop func()) {
 		acceptAll(l, func(client net.Conn) {
 			select {
 			case slots <- struct{}{}:
-				running.Go(func() { s.relay(client, stopped); <-slots })
+				running.Go(func() {
+					s.relay(client, stopped)
+					<-slots
+				})
 			default:
 				_ = client.Close() // as the server does at its limit
 			}
@@ -51,7 +54,8 @@ func splice(client, server net.Conn, stopped <-chan struct{}) {
 	copying.Go(func() {
 		_, _ = io.Copy(server, client) // both ends see the connection close
 		// The other direction may still hold the server's reason for closing, such as a refused key.
-		_, _ = server.Close(), client.SetWriteDeadline(time.Now().Add(lastWriteTimeout))
+		_ = server.Close()
+		_ = client.SetWriteDeadline(time.Now().Add(lastWriteTimeout))
 	})
 	copying.Go(func() {
 		_, _ = io.Copy(client, server)
@@ -61,6 +65,7 @@ func splice(client, server net.Conn, stopped <-chan struct{}) {
 	case <-delivered:
 	case <-stopped:
 	}
-	_, _ = client.Close(), server.Close()
+	_ = client.Close()
+	_ = server.Close()
 	copying.Wait()
 }

@@ -74,6 +74,7 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	if err != nil {
 		return err
 	}
+
 	if err := jsfile.KeepConsumers(jsfile.StreamsFolder(cfg.Dir), jsfile.StreamsFolder(draft.Dir)); err != nil {
 		return err
 	}
@@ -96,6 +97,7 @@ func Settle(cfg Config) error {
 	if err := cfg.store().RestoreDeleted(); err != nil {
 		return err
 	}
+
 	committed := filepath.Join(cfg.Dir, committedFolder)
 	from := jsfile.StreamsFolder(committed)
 	to := jsfile.StreamsFolder(cfg.Dir)
@@ -110,6 +112,7 @@ func Settle(cfg Config) error {
 	if err := errors.Join(os.MkdirAll(moved, 0o700), os.MkdirAll(to, 0o700)); err != nil {
 		return err
 	}
+
 	for _, s := range streams {
 		old := filepath.Join(to, s.Name())
 		kept := filepath.Join(moved, s.Name()+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
@@ -121,6 +124,7 @@ func Settle(cfg Config) error {
 		}
 		cfg.Log.Warn("a damaged stream was replaced by what could be read of it; the old one is kept", "stream", s.Name(), "kept", kept)
 	}
+
 	if err := cfg.store().Sync(moved, to, cfg.Dir); err != nil {
 		return err
 	}

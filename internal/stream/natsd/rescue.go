@@ -68,10 +68,14 @@ func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 	}
 	r := &Rescue{Node: member.Node, Draft: cfg, cfg: cfg}
 	r.record = rescueRecord{
-		Era: era{before.Era.Number + 1, rand.Text()[:eraIDBytes]}, Node: member.Node, Removed: slices.Concat(before.Removed, member.Removed),
+		Era:     era{Number: before.Era.Number + 1, ID: rand.Text()[:eraIDBytes]},
+		Node:    member.Node,
+		Removed: slices.Concat(before.Removed, member.Removed),
 		Pending: "cluster-" + time.Now().UTC().Format("20060102T150405Z"),
 	}
-	r.Draft.Dir, r.OldStore = filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, r.record.Pending)
+	r.Draft.Dir = filepath.Join(cfg.Dir, draftFolder)
+	r.OldStore = filepath.Join(cfg.Dir, quarantineFolder, r.record.Pending)
+
 	if err := r.Discard(); err != nil { // the draft of an interrupted run
 		return nil, err
 	}
@@ -83,25 +87,32 @@ func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 
 // rescuable returns which member a folder belongs to, or why it cannot be rescued.
 func rescuable(cfg Config) (member membershipRecord, err error) {
-	if clustered, err := Clustered(cfg.Dir); err != nil {
+	clustered, err := Clustered(cfg.Dir)
+	if err != nil {
 		return member, err
-	} else if !clustered {
-		return member, fault.New(fault.Usage, "%s is not the store of a node of a cluster: only a node that ran with --cluster-listen can be rescued", cfg.Dir)
+	}
+	if !clustered {
+		return member, fault.New(fault.Usage,
+			"%s is not the store of a node of a cluster: only a node that ran with --cluster-listen can be rescued", cfg.Dir)
 	}
 	var stat unix.Stat_t
 	if err := unix.Stat(cfg.Dir, &stat); err == nil && int(stat.Uid) != os.Geteuid() {
-		return member, fault.New(fault.Denied, "%s belongs to user %d, and files that another user creates would be unusable: run the rescue as that user", cfg.Dir, stat.Uid)
+		return member, fault.New(fault.Denied,
+			"%s belongs to user %d, and files that another user creates would be unusable: run the rescue as that user", cfg.Dir, stat.Uid)
 	}
+
 	file := filepath.Join(cfg.Dir, membershipFile)
 	text, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return member, err
 	}
 	if json.Unmarshal(text, &member) != nil || member.Node == "" {
-		return member, fault.New(fault.Corrupt, "%s does not say which node this is: remove it, then start and stop the node once with its usual flags", file)
+		return member, fault.New(fault.Corrupt,
+			"%s does not say which node this is: remove it, then start and stop the node once with its usual flags", file)
 	}
 	if slices.Contains(member.Removed, member.Node) {
-		return member, fault.New(fault.Fenced, "node %q was removed from its site, and its streams were moved to the others: rescue one of those", member.Node)
+		return member, fault.New(fault.Fenced,
+			"node %q was removed from its site, and its streams were moved to the others: rescue one of those", member.Node)
 	}
 	return member, cfg.store().Check()
 }
@@ -123,10 +134,16 @@ func (r *Rescue) fill(ctx context.Context) error {
 		if err := jsfile.LinkStream(jsfile.StreamFolder(r.cfg.Dir, name), to); err != nil {
 			return err
 		}
-		if err := errors.Join(jsfile.CutAtHole(to, logs[name], decodeStreamState), jsfile.UnshareInvalid(to), jsfile.EditConfig(to, makeSingle)); err != nil {
+		err := errors.Join(
+			jsfile.CutAtHole(to, logs[name], decodeStreamState),
+			jsfile.UnshareInvalid(to),
+			jsfile.EditConfig(to, makeSingle),
+		)
+		if err != nil {
 			return err
 		}
 	}
+
 	s, err := Alone(r.Draft)
 	if err != nil {
 		return err
@@ -163,27 +180,35 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 	if err != nil {
 		return err
 	}
-	cfg, last, held := s.CachedInfo().Config, s.CachedInfo().State.LastSeq, int64(s.CachedInfo().State.Bytes) //nolint:gosec // far below 2^63
+	info := s.CachedInfo()
+	cfg := info.Config
+	last := info.State.LastSeq
+	held := int64(info.State.Bytes) //nolint:gosec // far below 2^63
 	return jsfile.ReadRaftLog(log, func(p jsfile.Proposal) (err error) {
 		switch {
-		case p.After < last:
+		case p.After < last: // the stream has the message
 			return nil
 		case p.After > last || p.Subject == "":
 			return jsfile.ErrRaftLog
 		}
-		// The purges that made space for this message may be missing too.
-		if held += int64(p.StoredBytes()); cfg.MaxBytes > 0 && held >= cfg.MaxBytes && events.TakesWrites(name) {
+
+		// The purges that made space for this message may be missing too, so a journal's limit is raised as needed.
+		held += int64(p.StoredBytes())
+		atLimit := cfg.MaxBytes > 0 && held >= cfg.MaxBytes
+		if atLimit && events.TakesWrites(name) {
 			cfg.MaxBytes = held + maxPayload
 			if _, err := l.js.UpdateStream(ctx, cfg); err != nil {
 				return err
 			}
 		}
+
 		msg := &nats.Msg{Subject: p.Subject, Data: p.Data}
 		if len(p.Header) > 0 {
 			if msg.Header, err = nats.DecodeHeadersMsg(p.Header); err != nil {
 				return jsfile.ErrRaftLog
 			}
-			maps.DeleteFunc(msg.Header, func(key string, _ []string) bool { return strings.HasPrefix(key, "Nats-") }) // the leader has checked them
+			// The leader has checked the conditions in the server's own headers.
+			maps.DeleteFunc(msg.Header, func(key string, _ []string) bool { return strings.HasPrefix(key, "Nats-") })
 		}
 		last++
 		_, err = l.js.PublishMsg(ctx, msg)
@@ -200,7 +225,9 @@ func (r *Rescue) Commit(lost []string) error {
 	if err := r.cfg.store().SyncTree(r.Draft.Dir); err != nil {
 		return err
 	}
-	r.record.Removed = slices.Compact(slices.Sorted(slices.Values(append(r.record.Removed, lost...))))
+	removed := slices.Concat(r.record.Removed, lost)
+	slices.Sort(removed)
+	r.record.Removed = slices.Compact(removed)
 	if err := r.record.write(r.cfg); err != nil { // the commit point
 		return err
 	}
@@ -222,9 +249,13 @@ func finishRescue(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if drafted {
-		for _, name := range []string{jsfile.StoreFolder(""), membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile} {
-			if err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(moved, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if drafted { // otherwise an earlier attempt has moved the draft into place
+		memberFiles := []string{
+			jsfile.StoreFolder(""), membershipFile, growthFile, singleFolder, supersededFile, logEndsFile, clusteredFile,
+		}
+		for _, name := range memberFiles {
+			err := move(cfg, filepath.Join(cfg.Dir, name), filepath.Join(moved, name))
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
 		}
@@ -232,6 +263,7 @@ func finishRescue(cfg Config) error {
 			return err
 		}
 	}
+
 	if err := os.RemoveAll(draft); err != nil {
 		return err
 	}
@@ -286,16 +318,20 @@ type rescueRecord struct {
 	Pending string `json:"pending,omitempty"`
 }
 
+// readRescue returns the record of a folder's last rescue; zero if there was none.
 func readRescue(dir string) (record rescueRecord, err error) {
 	file := filepath.Join(dir, rescueFile)
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return record, nil
 	}
-	if err == nil && (json.Unmarshal(text, &record) != nil || record.Era.Number < 1) {
+	if err != nil {
+		return record, err
+	}
+	if json.Unmarshal(text, &record) != nil || record.Era.Number < 1 {
 		return record, fault.New(fault.Corrupt, "%s is damaged: restore it from a backup, or copy it from another node of the site", file)
 	}
-	return record, err
+	return record, nil
 }
 
 func (rec rescueRecord) write(cfg Config) error { return writeRecord(cfg, rescueFile, rec) }
@@ -306,13 +342,17 @@ func (cfg Config) withEra() (Config, error) {
 	if err != nil {
 		return cfg, err
 	}
-	if superseded, err := vfs.OS().Exists(filepath.Join(cfg.Dir, supersededFile)); err != nil {
+	superseded, err := vfs.OS().Exists(filepath.Join(cfg.Dir, supersededFile))
+	if err != nil {
 		return cfg, err
-	} else if superseded {
+	}
+	if superseded {
 		return cfg, supersededError(cfg)
 	}
 	if slices.Contains(record.Removed, cfg.Name) {
-		return cfg, fault.New(fault.Usage, "--node %s: that node was lost when the site was rescued, and its name cannot be used again: this is node %s", cfg.Name, record.Node)
+		return cfg, fault.New(fault.Usage,
+			"--node %s: that node was lost when the site was rescued, and its name cannot be used again: this is node %s",
+			cfg.Name, record.Node)
 	}
 	if cfg.Cluster != nil {
 		cluster := *cfg.Cluster
@@ -356,7 +396,8 @@ func followEra(cfg Config, neighbours []neighbour) error {
 func (c *Cluster) refuseLostNames(answers replies) error {
 	for _, node := range c.lost {
 		if _, there := answers[node]; there {
-			return fault.New(fault.Exists, "node %s has the name of a node that was lost before the rescue: give it another --node and an empty --data", node)
+			return fault.New(fault.Exists,
+				"node %s has the name of a node that was lost before the rescue: give it another --node and an empty --data", node)
 		}
 	}
 	return nil
@@ -379,8 +420,10 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	if grownSince(cfg, record.Era) {
 		return nil, fault.New(fault.Fenced, "%s is an older copy, from before node %s grew into a cluster again, and would run as a second site: "+
-			"to join the other nodes, start with an empty --data; if they are lost for good, remove %s", filepath.Dir(cfg.Dir), cfg.Name, cfg.Cluster.ExternalStamp)
+			"to join the other nodes, start with an empty --data; if they are lost for good, remove %s",
+			filepath.Dir(cfg.Dir), cfg.Name, cfg.Cluster.ExternalStamp)
 	}
+
 	cluster := *cfg.Cluster
 	cluster.era = record.Era
 	cfg.Cluster = &cluster
@@ -391,14 +434,8 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := connectLocal(s)
-	if err == nil {
-		err = l.serveOffers(func() offer { return offersStore }) // so that the empty nodes create no site of their own
-	}
-	grows := false
-	if err == nil {
-		grows, err = othersArrive(ctx, cfg)
-	}
+
+	grows, err := s.offerStoreAndWait(ctx, cfg)
 	if err != nil || grows {
 		s.Stop()
 		return nil, err
@@ -406,10 +443,27 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
+// offerStoreAndWait tells the other nodes that this one brings a store, so that empty ones create no site of their own. It
+// then reports whether they all arrive, so that the node can grow.
+func (s *Server) offerStoreAndWait(ctx context.Context, cfg Config) (grows bool, _ error) {
+	l, err := connectLocal(s)
+	if err != nil {
+		return false, err
+	}
+	if err := l.serveOffers(func() offer { return offersStore }); err != nil {
+		return false, err
+	}
+	return othersArrive(ctx, cfg)
+}
+
 // rescuedAlone reports whether a store was rescued, and has not begun to grow since.
 func rescuedAlone(dir string) (bool, error) {
-	if record, err := readRescue(dir); err != nil || record.Pending != "" {
-		return err == nil, err
+	record, err := readRescue(dir)
+	if err != nil {
+		return false, err
+	}
+	if record.Pending != "" { // the rescue is committed, and Settle will complete it
+		return true, nil
 	}
 	if node, err := Rescued(dir); err != nil || node == "" {
 		return false, err

@@ -64,6 +64,7 @@ func (s *Server) restartWhenSpaceFree(ctx context.Context) {
 	}
 }
 
+// restart replaces a single server by a new one, which reads its streams back from the disk.
 func (s *Server) restart(ctx context.Context) error {
 	shutDown(s.srv())
 	if err := s.cfg.store().Check(); err != nil {
@@ -174,13 +175,17 @@ func (m *Member) revive(ctx context.Context) error {
 	if err := m.stopJetStream(ctx); err != nil {
 		return err
 	}
+
 	unsound := m.unsound.Load() != nil
 	found, err := inspectStore(m.cfg, unsound)
 	if err != nil {
 		return err
 	}
 	m.unsound.Store(nil)
-	if (!unsound && found.Damage == "") || !found.Any() { // after a failed write, a torn record is that write, and was not acknowledged
+
+	// After a failed write, a torn record is that write, and was not acknowledged.
+	onlyFailedWrite := !unsound && found.Damage == ""
+	if onlyFailedWrite || !found.Any() {
 		return m.reopen(ctx)
 	}
 	m.voter.withhold(found)
@@ -188,6 +193,7 @@ func (m *Member) revive(ctx context.Context) error {
 	return errors.New(cmp.Or(found.Damage, "a Raft log is missing or incomplete"))
 }
 
+// stopJetStream shuts JetStream down, and waits until its Raft groups have stopped. The server keeps running.
 func (m *Member) stopJetStream(ctx context.Context) error {
 	if err := m.srv().ShutdownJetStream(); err != nil {
 		return err
@@ -210,18 +216,24 @@ func (m *Member) startJetStream(ctx context.Context) error {
 	return m.reopen(ctx)
 }
 
-// reopen replaces the server, whose JetStream is off, by one that runs it. After an error it runs without.
+// reopen replaces the server, whose JetStream is off, by one that runs JetStream. After an error it runs one without.
 func (m *Member) reopen(ctx context.Context) error {
 	cfg := m.server.cfg
 	cfg.withheld = false
 	err := m.replaceServer(ctx, cfg)
+	if err == nil {
+		return nil
+	}
+
 	// The roll calls need a server, and so do the node's services. Before admission the error ends the process.
 	cfg.withheld = true
-	for failure := err; failure != nil && m.voter.wasAdmitted() && ctx.Err() == nil; {
-		if failure = m.replaceServer(ctx, cfg); failure != nil {
-			m.cfg.Log.Error("the NATS server cannot be restarted yet", "error", failure)
-			wait.Sleep(ctx, restartDelay)
+	for m.voter.wasAdmitted() && ctx.Err() == nil {
+		failure := m.replaceServer(ctx, cfg)
+		if failure == nil {
+			break
 		}
+		m.cfg.Log.Error("the NATS server cannot be restarted yet", "error", failure)
+		wait.Sleep(ctx, restartDelay)
 	}
 	return err
 }

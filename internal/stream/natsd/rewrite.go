@@ -14,12 +14,16 @@ type rewriter struct {
 	settled bool
 }
 
+// write replaces the file's content by text.
 func (r *rewriter) write(fsys vfs.FS, name string, text []byte) error {
 	draft := name + ".new"
 	old := name + ".tmp"
 	reuse := r.settled && overwrite(fsys, draft, text)
+
+	// A second name keeps the present file, which then becomes the next draft.
 	_ = fsys.Remove(old) // a crash may have left it
 	kept := fsys.Link(name, old) == nil
+
 	var err error
 	if reuse {
 		err = fsys.Rename(draft, name)

@@ -97,9 +97,11 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 func (m *Member) answerRoll(request rollCall) report {
 	m.addRemoved(request.Removed)
 	m.voter.hear(request.Seen)
-	if now := time.Now(); request.Removing {
+	if request.Removing {
+		now := time.Now()
 		m.lastRemovalStep.Store(&now)
 	}
+
 	r := report{Node: m.cfg.Name, Zone: m.cfg.Cluster.Zone, Removed: m.removed(), storeStatus: m.voter.currentStatus()}
 	if stuck := m.stuck.Load(); stuck != nil {
 		r.Stuck = *stuck
@@ -116,6 +118,7 @@ func (m *Member) answerRoll(request rollCall) report {
 	if !request.Streams {
 		return r
 	}
+
 	r.Leader = m.srv().JetStreamIsLeader()
 	r.Peers = map[string]string{}
 	r.Led = map[string]tally{}
@@ -149,11 +152,13 @@ func (r *report) addStream(group *server.ClusterInfo) {
 	if group.Leader != r.Node {
 		return
 	}
+
 	replicas := []string{jsfile.PeerID(r.Node)}
 	current := 1
 	for _, p := range group.Replicas {
 		replicas = append(replicas, p.Peer)
-		if !p.Offline && !p.Pending && p.Active > 0 && p.Active < contactTimeout && p.Lag <= lagMax {
+		inContact := p.Active > 0 && p.Active < contactTimeout // zero: never
+		if !p.Offline && !p.Pending && inContact && p.Lag <= lagMax {
 			current++
 		}
 	}
@@ -161,7 +166,10 @@ func (r *report) addStream(group *server.ClusterInfo) {
 	r.Short += short
 	for _, id := range replicas {
 		t := r.Led[id]
-		r.Led[id] = tally{Streams: t.Streams + 1, Short: t.Short + short, Moving: t.Moving + oneIf(group.Desired != nil)}
+		t.Streams++
+		t.Short += short
+		t.Moving += oneIf(group.Desired != nil)
+		r.Led[id] = t
 	}
 }
 
@@ -219,16 +227,16 @@ func (m *Member) retryIfStopping(err error) error {
 // counts as a member.
 func serversOf(reports []report) api.Servers {
 	all := api.Servers{Servers: []api.Server{}}
-	names := map[string]string{}
-	known := map[string]string{}
-	led := slices.ContainsFunc(reports, func(r report) bool { return r.Leader })
+	members := map[string]string{} // only the keys count: the ids of the members
+	names := map[string]string{}   // by id
+	hasLeader := slices.ContainsFunc(reports, func(r report) bool { return r.Leader })
 	for _, r := range reports {
-		for _, node := range append(slices.Collect(maps.Values(r.Peers)), append(r.Removed, r.Node)...) {
-			known[jsfile.PeerID(node)] = node
+		for _, node := range slices.Concat(slices.Collect(maps.Values(r.Peers)), r.Removed, []string{r.Node}) {
+			names[jsfile.PeerID(node)] = node
 		}
-		if r.Leader || !led {
-			maps.Copy(names, r.Peers)
-			names[jsfile.PeerID(r.Node)] = r.Node
+		if r.Leader || !hasLeader {
+			maps.Copy(members, r.Peers)
+			members[jsfile.PeerID(r.Node)] = r.Node
 		}
 		all.Removed = append(all.Removed, r.Removed...)
 		all.Short += r.Short
@@ -236,8 +244,9 @@ func serversOf(reports []report) api.Servers {
 	}
 	slices.Sort(all.Removed)
 	all.Removed = slices.Compact(all.Removed)
-	for id := range names {
-		s := api.Server{ID: id, Node: known[id]}
+
+	for id := range members {
+		s := api.Server{ID: id, Node: names[id]}
 		for _, r := range reports {
 			t := r.Led[id]
 			s.Streams += t.Streams
@@ -284,7 +293,7 @@ func (before stalls) next(groups map[string]server.RaftzGroup, now time.Time) st
 			if s, ok := before[f]; ok && s.index == peer.LastReplicatedIndex {
 				after[f] = s
 			} else {
-				after[f] = stall{peer.LastReplicatedIndex, now}
+				after[f] = stall{index: peer.LastReplicatedIndex, since: now}
 			}
 		}
 	}
@@ -312,7 +321,8 @@ func (m *Member) watchFollowers(ctx context.Context) {
 	}
 }
 
-// Troubles returns the problems of the running servers, as of the last roll call. It makes no request.
+// Troubles returns the problems of the running servers: those of the others as of the last roll call, and this server's as
+// of now. It makes no request.
 func (m *Member) Troubles() []api.ServerTrouble {
 	m.voter.mu.Lock()
 	all := slices.Clone(m.voter.roll)
@@ -350,7 +360,8 @@ func (all roll) troubles() (found []api.ServerTrouble) {
 				t.Older = append(t.Older, folder)
 			}
 		}
-		if t.Withheld+t.Unsound != "" || t.Stuck+len(r.Quarantined) > 0 {
+		storeInTrouble := t.Withheld != "" || t.Unsound != ""
+		if storeInTrouble || t.Stuck > 0 || len(r.Quarantined) > 0 {
 			found = append(found, t)
 		}
 	}

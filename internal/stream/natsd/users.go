@@ -92,12 +92,14 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
 		return false
 	}
+
 	if srv := a.undecided(opts.Nkey); srv != nil {
 		// A client takes a refusal as final, and a gateway then fails its guests. After a closed connection it tries again,
 		// or tries another node. The server cannot send its refusal over a connection that is closed.
 		_ = srv.DisconnectClientByID(c.GetID()) // fails only if it is closed already
 		return false
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.server != nil && opts.Nkey == a.member {
@@ -105,7 +107,8 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 		return true
 	}
 	u, known := a.users[opts.Nkey]
-	if a.server == nil || (!known && opts.Nkey != a.own) {
+	admitted := known || opts.Nkey == a.own
+	if a.server == nil || !admitted {
 		return false
 	}
 	acc, err := a.server.LookupAccount(jsfile.Account)
@@ -127,7 +130,9 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 func (a *authenticator) undecided(key string) *server.Server {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if _, known := a.users[key]; known || a.complete || key == a.own || key == a.member {
+	_, isUser := a.users[key]
+	known := isUser || key == a.own || key == a.member
+	if known || a.complete {
 		return nil
 	}
 	return a.server
@@ -197,11 +202,13 @@ func (a *authenticator) set(users map[string]grants.User, complete bool) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
 	a.mu.Lock()
-	before, conns := a.users, maps.Clone(a.conns) // later connections are checked against users
+	before := a.users
+	conns := maps.Clone(a.conns) // later connections are checked against users
 	a.users = users
 	a.complete = complete
 	a.mu.Unlock()
-	actions := map[connection]action{}
+
+	actions := map[connection]action{} // cached, because many connections may have the same key and name
 	var failed error
 	for id, c := range conns {
 		conn := connection{c.GetOpts().Nkey, c.GetOpts().Name}
@@ -218,6 +225,7 @@ func (a *authenticator) set(users map[string]grants.User, complete bool) error {
 		case updateGrant:
 			c.RegisterUser(&server.User{Permissions: permissions(users[conn.key].Of(conn.name))}) // it stays in its account
 		default:
+			// A connection that has closed by itself meanwhile is no failure.
 			if err := a.server.DisconnectClientByID(id); err != nil && a.server.GetClient(id) != nil {
 				failed = errors.Join(failed, fmt.Errorf("close a connection of %s: %w", conn.key, err))
 			}
@@ -277,6 +285,7 @@ func covers(granted, subject string) bool {
 	return granted == subject || (wild && strings.HasPrefix(subject, below))
 }
 
+// includes reports whether every element of some is in all.
 func includes(all, some []string) bool {
 	has := make(map[string]bool, len(all))
 	for _, s := range all {

@@ -65,10 +65,13 @@ func readStamp(cfg Config) (record stampRecord, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return record, nil
 	}
-	if err == nil && json.Unmarshal(text, &record) != nil {
+	if err != nil {
+		return record, err
+	}
+	if json.Unmarshal(text, &record) != nil {
 		return record, fault.New(fault.Corrupt, "%s is damaged: remove it, and this node copies the streams from the others", file)
 	}
-	return record, err
+	return record, nil
 }
 
 // externalStamp is the content of [Cluster].ExternalStamp.
@@ -83,7 +86,10 @@ type externalStamp struct {
 func readExternalStamp(cfg Config) externalStamp {
 	var record externalStamp
 	text, err := os.ReadFile(cfg.Cluster.ExternalStamp)
-	if err != nil || json.Unmarshal(text, &record) != nil || record.Site != cfg.Cluster.Name || record.Node != cfg.Name {
+	if err != nil || json.Unmarshal(text, &record) != nil {
+		return externalStamp{}
+	}
+	if record.Site != cfg.Cluster.Name || record.Node != cfg.Name {
 		return externalStamp{}
 	}
 	return record
@@ -159,12 +165,15 @@ func (all roll) doubt(r report) (doubt, string) {
 	if r.Empty || all.restores(r) {
 		return noDoubt, ""
 	}
-	if later := max(r.External, all.seen(r.Node), all.heard(r.Node)); later > r.Stamp && r.Unproven {
-		return older, fmt.Sprintf("its data folder is an older copy: the node has run until %v", later)
+	newestKnown := max(r.External, all.seen(r.Node), all.heard(r.Node)) // outside its data folder
+	if r.Unproven && newestKnown > r.Stamp {
+		return older, fmt.Sprintf("its data folder is an older copy: the node has run until %v", newestKnown)
 	}
 	for _, o := range all {
+		// r remembers a stamp of o that o's present store has never had.
 		if o.skips(r.Seen[o.Node]) {
-			return diverged, fmt.Sprintf("node %s came back with an older data folder while it was away, so its streams may have diverged", o.Node)
+			return diverged, fmt.Sprintf(
+				"node %s came back with an older data folder while it was away, so its streams may have diverged", o.Node)
 		}
 	}
 	if r.Damage != "" {
@@ -175,7 +184,10 @@ func (all roll) doubt(r report) (doubt, string) {
 
 // restores reports whether a member has decided that r's store votes although it is in doubt.
 func (all roll) restores(r report) bool {
-	return slices.ContainsFunc(all, func(o report) bool { s, ok := o.Restored[r.Node]; return ok && s == r.Stamp })
+	return slices.ContainsFunc(all, func(o report) bool {
+		restoredAt, ok := o.Restored[r.Node]
+		return ok && restoredAt == r.Stamp
+	})
 }
 
 // seen returns the newest stamp of a node that another one remembers.
@@ -222,38 +234,53 @@ type census struct {
 	led              bool
 }
 
+// count returns the census of the members other than self. The leader's report, if there is one, determines the quorum.
 func (all roll) count(self report) census {
 	c := census{quorum: groupQuorum(self, jsfile.MetaGroup)}
 	for _, r := range all {
-		if r.Node == self.Node || !all.trusts(r) || r.fresh() {
+		if !all.isOtherVoter(self, r) {
 			continue
 		}
-		c.healthy, c.storing, c.leaderless = c.healthy+1, c.storing+oneIf(!r.Withheld), c.leaderless+r.Leaderless
+		c.healthy++
+		if !r.Withheld {
+			c.storing++
+		}
+		c.leaderless += r.Leaderless
 		if r.Leader {
 			c.led = true
-			c.quorum = (len(r.Peers)+1)/2 + 1
+			members := len(r.Peers) + 1
+			c.quorum = members/2 + 1
 		}
 	}
 	return c
 }
 
-// enough reports whether they can elect a leader, and serves whether they have.
+// enough reports whether the counted members can elect a leader.
 func (c census) enough() bool { return c.healthy >= c.quorum }
+
+// serves reports whether the counted members have a leader, and a quorum of them votes.
 func (c census) serves() bool { return c.led && c.storing >= c.quorum }
 
 // decide returns what the member self does with its store. A store without doubt votes.
 func (all roll) decide(self report) decision {
-	switch d, reason := all.doubt(self); {
-	case d == damaged, d == noDoubt && self.Damage != "" && !all.complete(self): // to be restored, it must know what all others have
+	d, reason := all.doubt(self)
+	alone := len(all) < 2 // no other member has replied
+	switch {
+	case d == damaged:
 		return all.decideDamaged(self)
 	case d != noDoubt:
 		return all.decideOlder(self, d, reason)
-	case all.restores(self) && (!self.Withheld || len(all) > 1): // it must remember that: its next roll calls may reach no other member
+	case self.Damage != "" && !all.complete(self):
+		// To be restored, a damaged member must know what all others have.
+		return all.decideDamaged(self)
+	case all.restores(self) && (!self.Withheld || !alone):
+		// The member must remember that it was restored, because its next roll calls may reach no other member.
 		return decision{step: vote, doubted: map[string]stamp{self.Node: self.Stamp}}
 	case len(self.Torn) > 0:
 		return all.decideTorn(self)
-	case self.Withheld && !self.Empty && len(all) < 2: // no other member has replied that could reveal an older copy
-		return decision{}
+	case self.Withheld && !self.Empty && alone:
+		// Only another member could reveal that the folder is an older copy.
+		return decision{step: withhold}
 	}
 	return decision{step: vote}
 }
@@ -268,7 +295,10 @@ func (all roll) decideOlder(self report, why doubt, reason string) decision {
 			result.doubted[r.Node] = r.Stamp
 		}
 	}
-	switch census, outdated := all.count(self), all.outdated(); {
+
+	census := all.count(self)
+	outdated := all.outdated()
+	switch {
 	case census.serves():
 		result.step = renew
 	case census.enough():
@@ -301,14 +331,19 @@ func (all roll) outdated() (nodes []string) {
 
 // complete reports whether all members of a store's cluster have answered.
 func (all roll) complete(self report) bool {
-	var accounted []string
+	accounted := map[string]bool{} // the ids of the members that have answered, or were removed
 	for _, r := range all {
-		accounted = append(append(accounted, r.Node), r.Removed...)
+		accounted[jsfile.PeerID(r.Node)] = true
+		for _, node := range r.Removed {
+			accounted[jsfile.PeerID(node)] = true
+		}
 	}
-	missing := slices.ContainsFunc(self.Members, func(id string) bool {
-		return !slices.ContainsFunc(accounted, func(node string) bool { return jsfile.PeerID(node) == id })
-	})
-	return !missing && len(all) >= Replicas
+	for _, id := range self.Members {
+		if !accounted[id] {
+			return false
+		}
+	}
+	return len(all) >= Replicas
 }
 
 const (
@@ -339,8 +374,8 @@ type voter struct {
 	failure     error // why JetStream could not be started
 }
 
-// newVoter inspects the store, reads the stamps, and withholds the vote until a roll call. A store without Raft logs, or one that has just
-// grown, has no Raft history to lose: it gets a first stamp, and votes at once.
+// newVoter inspects the store, reads the stamps, and withholds the vote until a roll call. A store without Raft logs, or
+// one that has just grown, has no Raft history to lose: it gets a first stamp, and votes at once.
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
 	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
@@ -401,6 +436,7 @@ func (v *voter) currentStatus() storeStatus {
 	return v.status
 }
 
+// change calls f with the status, under the lock.
 func (v *voter) change(f func(*storeStatus)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -426,7 +462,7 @@ func (v *voter) beginEmpty() {
 	if !v.write(record) {
 		record.Stamp = 0
 	}
-	_ = os.Remove(filepath.Join(v.cfg.Dir, logEndsFile)) // otherwise the next sample overwrites it
+	_ = os.Remove(filepath.Join(v.cfg.Dir, logEndsFile)) // if this fails, the next sample overwrites the file
 	v.change(func(s *storeStatus) {
 		s.stampRecord = record
 		s.Empty = true
@@ -441,15 +477,19 @@ func (v *voter) beginEmpty() {
 // only logged.
 func (v *voter) write(record stampRecord) (durable bool) {
 	text, err := json.Marshal(record)
-	if err = errors.Join(err, os.MkdirAll(v.cfg.Dir, 0o700)); err == nil {
+	err = errors.Join(err, os.MkdirAll(v.cfg.Dir, 0o700))
+	if err == nil {
 		err = v.stamps.write(v.cfg.fs(), filepath.Join(v.cfg.Dir, stampFile), append(text, '\n'))
 	}
-	if durable = err == nil; durable {
+	durable = err == nil
+	if durable { // the external stamp must never be ahead of the store's
 		err = writeExternalStamp(v.cfg, record.Stamp)
 	}
+
 	if err != nil && !v.warned {
 		v.warned = true
-		v.cfg.Log.Info("the age of this node's store is not recorded everywhere: an older copy of its data folder may go unnoticed", "error", err)
+		v.cfg.Log.Info("the age of this node's store is not recorded everywhere: an older copy of its data folder may go unnoticed",
+			"error", err)
 	}
 	return durable
 }
@@ -458,10 +498,14 @@ func (v *voter) write(record stampRecord) (durable bool) {
 func (v *voter) advance(all roll, members []string) {
 	was := v.currentStatus()
 	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
-	record.Stamp = max(stamp(time.Now().UnixMilli()), was.Stamp+1, was.External+1, all.seen(v.cfg.Name)+1, all.heard(v.cfg.Name)+1)
-	if was.Unproven && !was.Empty {
-		record.Restarts = append(slices.Clone(was.Restarts[max(0, len(was.Restarts)+1-restartsMax):]), restart{was.Stamp, record.Stamp})
+	// The new stamp is later than every one that is known of this node, even if its clock has gone back.
+	newestKnown := max(was.Stamp, was.External, all.seen(v.cfg.Name), all.heard(v.cfg.Name))
+	record.Stamp = max(stamp(time.Now().UnixMilli()), newestKnown+1)
+	if was.Unproven && !was.Empty { // this is the first stamp after a restart
+		dropped := max(0, len(was.Restarts)+1-restartsMax)
+		record.Restarts = append(slices.Clone(was.Restarts[dropped:]), restart{From: was.Stamp, To: record.Stamp})
 	}
+
 	maps.Copy(record.Seen, was.Seen)
 	restored := maps.Clone(was.Restored)
 	for _, r := range all {
@@ -472,8 +516,14 @@ func (v *voter) advance(all roll, members []string) {
 			delete(restored, r.Node)
 		}
 	}
+
 	if v.write(record) {
-		v.change(func(s *storeStatus) { s.stampRecord, s.Unproven, s.Empty, s.Restored = record, false, false, restored })
+		v.change(func(s *storeStatus) {
+			s.stampRecord = record
+			s.Unproven = false
+			s.Empty = false
+			s.Restored = restored
+		})
 	}
 }
 
@@ -523,9 +573,9 @@ func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
 // partitioned.
 func (m *Member) keepVoting(ctx context.Context) {
 	for ctx.Err() == nil {
-		wait := m.reviewVote(ctx)
+		delay := m.reviewVote(ctx)
 		select {
-		case <-time.After(wait):
+		case <-time.After(delay):
 		case <-m.voter.wake:
 		case <-ctx.Done():
 		}
@@ -538,35 +588,41 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v := m.voter
 	reason, admitted, _ := v.waiting()
 	meta := m.meta()
-	limit := replyTimeout
-	if meta.Leader == "" && !admitted && reason == "" {
-		limit = startRollTimeout
+	inDoubt := reason != ""
+	timeout := replyTimeout
+	if meta.Leader == "" && !admitted && !inDoubt {
+		timeout = startRollTimeout
 	}
-	rollCtx, cancel := context.WithTimeout(ctx, limit)
+	rollCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lost := v.currentStatus().Any()
-	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != "", Logs: lost || reason != ""}) // the replies that did arrive count
+	lostRecords := v.currentStatus().Any()
+	reports, _ := m.callRoll(rollCtx, rollCall{Streams: inDoubt, Logs: lostRecords || inDoubt}) // the replies that did arrive count
+
+	// The member's own report replaces its reply, which lacks what only the member itself has.
 	self := v.report()
-	all := append(slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node }), self)
+	others := slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node })
+	all := slices.Concat(others, roll{self})
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
 		return rollInterval
 	}
-	if self.Any() && !lost { // found during the call, which did not ask for the logs
+	if self.Any() && !lostRecords { // the loss was found during the call, which did not ask for the logs
 		return 0
 	}
+
 	decision := all.decide(self)
 	goals := all.goals(self)
 	var err error
 	if decision.step != vote || self.Withheld {
 		err = m.carryOut(ctx, decision, all)
 	}
+
 	quarantined := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
 	v.roll = all
 	v.decision = decision
 	v.goals = nil
 	v.failure = err
-	if decision.step == withhold { // otherwise they are done with, and would be too low for a later loss
+	if decision.step == withhold { // after any other step the goals are obsolete, and would be too low for a later loss
 		v.goals = goals
 	}
 	v.status.Quarantined = quarantined
@@ -574,6 +630,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v.status.Advice = decision.advice
 	started := v.admitted
 	v.mu.Unlock()
+
 	switch {
 	case err != nil:
 		if started && ctx.Err() == nil { // before admission, Awaited returns the error
@@ -590,7 +647,7 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 			v.admitted = true
 			v.mu.Unlock()
 		}
-		if len(all) <= len(meta.Peers) {
+		if len(all) <= len(meta.Peers) { // a member has not replied
 			return degradedRollInterval
 		}
 	case !admitted:
@@ -611,6 +668,7 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 			return err
 		}
 	}
+
 	switch decision.step {
 	case withhold:
 		return nil
@@ -623,7 +681,8 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 			return fmt.Errorf("prepare the new NATS store: %w", err)
 		}
 	case restore:
-		m.cfg.Log.Warn("all nodes run, and no majority of them has a current store: they go on from what they have", "reason", decision.reason)
+		m.cfg.Log.Warn("all nodes run, and no majority of them has a current store: they go on from what they have",
+			"reason", decision.reason)
 		v.change(func(s *storeStatus) { s.Restored = decision.doubted })
 	case vote:
 		restored := map[string]stamp{}
@@ -631,6 +690,7 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 		maps.Copy(restored, decision.doubted)
 		v.change(func(s *storeStatus) { s.Restored = restored })
 	}
+
 	if v.currentStatus().Withheld {
 		if err := v.quarantineGroups(all); err != nil {
 			return fmt.Errorf("quarantine the damaged streams: %w", err)
@@ -639,7 +699,10 @@ func (m *Member) carryOut(ctx context.Context, decision decision, all roll) erro
 			return explainDamage(err, v.currentStatus().Damage, m.cfg.Dir)
 		}
 	}
-	v.change(func(s *storeStatus) { s.Withheld, s.LostRecords = false, jsfile.LostRecords{} })
+	v.change(func(s *storeStatus) {
+		s.Withheld = false
+		s.LostRecords = jsfile.LostRecords{}
+	})
 	return nil
 }
 
@@ -648,5 +711,6 @@ func explainDamage(err error, damage, dir string) error {
 	if damage == "" {
 		return err
 	}
-	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others", err, damage, jsfile.StoreFolder(dir))
+	return fmt.Errorf("%w; %s: move %s out of its folder, and this node copies the streams from the others",
+		err, damage, jsfile.StoreFolder(dir))
 }

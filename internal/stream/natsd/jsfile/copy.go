@@ -25,16 +25,19 @@ func LinkStream(from, to string) error {
 	if err != nil {
 		return err
 	}
-	closed := map[string]bool{}
-	for _, n := range blocks[:max(len(blocks)-1, 0)] {
-		closed[source.path(n)] = events.TakesWrites(filepath.Base(from))
+	immutable := map[string]bool{} // the blocks of a journal, except the newest
+	if events.TakesWrites(filepath.Base(from)) && len(blocks) > 0 {
+		for _, n := range blocks[:len(blocks)-1] {
+			immutable[source.path(n)] = true
+		}
 	}
+
 	return filepath.WalkDir(from, withoutPurged(func(name string, e fs.DirEntry) error {
 		target := to + strings.TrimPrefix(name, from)
 		if e.IsDir() {
 			return os.MkdirAll(target, 0o700)
 		}
-		if closed[name] && os.Link(name, target) == nil { // not every file system has links
+		if immutable[name] && os.Link(name, target) == nil { // not every file system has links
 			return nil
 		}
 		return copyFile(name, target)
@@ -66,6 +69,7 @@ func UnshareInvalid(folder string) error {
 	})
 }
 
+// unshare replaces a file, which may be a hard link, by a new one with the given content.
 func unshare(file string, content []byte) error {
 	if err := os.Remove(file); err != nil {
 		return err
@@ -93,11 +97,13 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	if err != nil || stream == nil {
 		return err
 	}
+
 	if log.first == 0 || log.shifted || log.last < stream.last { // the log could not replace the later blocks
 		return nil
 	}
 	for _, g := range stream.gaps {
-		if g.from > log.snapshotted && g.to >= log.first {
+		logFillsGap := g.from > log.snapshotted && g.to >= log.first
+		if logFillsGap {
 			return cutAfter(folder, g.from-1)
 		}
 	}
@@ -111,7 +117,8 @@ func cutAfter(folder string, last uint64) error {
 		if reached {
 			return os.Remove(file)
 		}
-		if reached = lastSequence(block[:valid]) >= last; reached {
+		reached = lastSequence(block[:valid]) >= last
+		if reached {
 			return unshare(file, block[:valid]) // the server will append to it
 		}
 		return nil
@@ -128,7 +135,8 @@ func EditConfig[C any](folder string, edit func(*C)) error {
 	}
 	var info C
 	if err := json.Unmarshal(text, &info); err != nil {
-		return fault.New(fault.Corrupt, "the configuration of stream %s is damaged; to go on without it, move its folder out of the store", filepath.Base(folder))
+		return fault.New(fault.Corrupt,
+			"the configuration of stream %s is damaged; to go on without it, move its folder out of the store", filepath.Base(folder))
 	}
 	edit(&info)
 	if text, err = json.Marshal(info); err != nil {
@@ -150,7 +158,8 @@ func KeepConsumers(from, to string) error {
 			continue
 		}
 		fresh := filepath.Join(to, s.Name(), consumersFolder)
-		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil { // fresh belongs to the draft, and is empty
+		// fresh belongs to the draft, and is empty.
+		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil {
 			return err
 		}
 	}

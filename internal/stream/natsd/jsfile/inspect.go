@@ -50,13 +50,15 @@ type StateDecoder func([]byte) (StreamState, bool)
 // to have reached. With thorough, every block is read.
 func (s Store) Inspect(recorded LogEnds, thorough bool) (Inspection, error) {
 	streams := streamSpans{}
-	if err := (&storeCheck{Store: s, thorough: thorough, onBlock: streams.add}).run(); err != nil {
+	check := &storeCheck{Store: s, thorough: thorough, onBlock: streams.add}
+	if err := check.run(); err != nil {
 		return Inspection{}, err
 	}
 	found, err := inspectLogs(s.Dir, streams, recorded, s.Decode)
 	return found, refuseStore(err)
 }
 
+// inspectLogs compares each Raft log with the end that was recorded for it, and with the blocks of its stream.
 func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode StateDecoder) (Inspection, error) {
 	found := Inspection{Ends: LogEnds{}}
 	owners, err := RaftLogs(dir)
@@ -67,6 +69,7 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 	if vfs.IgnoreMissing(err) != nil {
 		return found, err
 	}
+
 	for _, group := range groups {
 		name := group.Name()
 		folder := GroupFolder(dir, group.Name())
@@ -78,12 +81,15 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 			return found, err
 		}
 		stream, _, _ := StreamOfLog(folder) // RaftLogs has read it
-		if _, was := recorded[name]; stream != "" && !was && (owners[stream] != folder || streams[stream] == nil) {
+		_, wasRecorded := recorded[name]
+		isCurrentLog := owners[stream] == folder && streams[stream] != nil
+		if stream != "" && !wasRecorded && !isCurrentLog {
 			continue // a leftover of a deleted stream
 		}
+
 		found.Ends[name] = log.end
 		switch {
-		case !log.end.Before(recorded[name]):
+		case !log.end.Before(recorded[name]): // the log has not shrunk
 		case stream == "" && name != MetaGroup: // the server was removing the folder
 			log.torn = true
 		default:
@@ -101,12 +107,17 @@ func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode State
 			found.Torn = append(found.Torn, name)
 		}
 	}
+
+	// Some logs may be gone altogether.
 	for name, end := range recorded {
-		if _, there := found.Ends[name]; !there && name == MetaGroup {
+		if _, there := found.Ends[name]; there {
+			continue
+		}
+		if name == MetaGroup {
 			found.Damage = GroupFolder(dir, name) + " is missing"
 			found.Ends[name] = end
 			found.DamagedGroups = append(found.DamagedGroups, name)
-		} else if !there { // its stream may have been deleted since the last sample
+		} else { // its stream may have been deleted since the last sample
 			found.Torn = append(found.Torn, name)
 		}
 	}
@@ -135,6 +146,8 @@ func (l *raftLog) damaged(format string, args ...any) {
 	}
 }
 
+// scanRaftLog reads a group's snapshot and the entries after it, up to the first that is missing or invalid. Damage is
+// part of the result, and not an error.
 func scanRaftLog(folder string, decode StateDecoder) (*raftLog, error) {
 	l := &raftLog{folder: folder}
 	if err := l.readSnapshot(decode); err != nil {
@@ -145,6 +158,7 @@ func scanRaftLog(folder string, decode StateDecoder) (*raftLog, error) {
 	if vfs.IgnoreMissing(err) != nil {
 		return nil, err
 	}
+
 	reader := &raftReader{deliver: l.propose, purged: l.purge}
 	for i, n := range numbers {
 		block, err := os.ReadFile(files.path(n))
@@ -158,17 +172,21 @@ func scanRaftLog(folder string, decode StateDecoder) (*raftLog, error) {
 				continue
 			}
 			entry := &fields{rest: record[recordHeader:]}
-			if entry.take(peerIDBytes); index != l.end.Index+1 {
+			entry.take(peerIDBytes) // the leader; the term follows
+			if index != l.end.Index+1 {
 				l.damaged("%s lacks the entries from %d to %d", folder, l.end.Index+1, index-1)
 				return l, nil
 			}
-			l.end = LogEnd{entry.number(8), index}
-			if reader.records(record) != nil { // its checksum is right, so the server reads it
+			l.end = LogEnd{Term: entry.number(8), Index: index}
+			// The record's checksum is right, so the server reads it. If it cannot be decoded here, it is no damage, but it is
+			// unknown which messages the stream must have.
+			if reader.records(record) != nil {
 				l.first = 0
 			}
 		}
 		if valid < len(block) {
-			if l.torn = i == len(numbers)-1 && looksTorn(block, valid); !l.torn {
+			l.torn = i == len(numbers)-1 && looksTorn(block, valid) // a crash can tear only the last block
+			if !l.torn {
 				l.damaged("%s is invalid from byte %d on", files.path(n), valid)
 			}
 			break
@@ -197,6 +215,7 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	if err != nil || l.end == (LogEnd{}) {
 		return vfs.IgnoreMissing(err)
 	}
+
 	file := filepath.Join(l.folder, snapshotsFolder, fmt.Sprintf(snapshotName, l.end.Term, l.end.Index))
 	content, err := os.ReadFile(file)
 	if err != nil {
@@ -207,11 +226,13 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 		l.damaged("%s fails its checksum", file)
 		return nil
 	}
+
 	in := &fields{rest: content[:end]}
-	if held := (LogEnd{in.number(8), in.number(8)}); held != l.end {
+	held := LogEnd{Term: in.number(8), Index: in.number(8)}
+	if held != l.end {
 		l.damaged("%s holds another snapshot", file)
 	}
-	in.sized(4)
+	in.sized(4) // the peers
 	if state, ok := decode(in.rest); ok {
 		l.first = max(state.First, 1)
 		l.last = state.Last
@@ -221,8 +242,9 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	return nil
 }
 
+// propose accounts for a message that the log proposes to its stream.
 func (l *raftLog) propose(p Proposal) error {
-	if p.After == 0 {
+	if p.After == 0 { // the log begins with the stream, so the first message is known without a snapshot
 		l.first = max(l.first, 1)
 	}
 	l.shifted = l.shifted || p.After != l.last
@@ -230,6 +252,7 @@ func (l *raftLog) propose(p Proposal) error {
 	return nil
 }
 
+// purge accounts for a purge in the log, after which the stream need not have the earlier messages.
 func (l *raftLog) purge(operation []byte) {
 	var purge struct {
 		Last    uint64               `json:"last_seq"`
@@ -238,10 +261,10 @@ func (l *raftLog) purge(operation []byte) {
 	switch {
 	case json.Unmarshal(operation, &purge) != nil:
 		l.first = 0
-	case l.first == 0:
+	case l.first == 0: // it stays unknown
 	case purge.Request.Seq > 0:
 		l.first = max(l.first, purge.Request.Seq)
-	default:
+	default: // the whole stream was purged
 		l.first = max(l.first, purge.Last+1)
 	}
 }
@@ -263,7 +286,13 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 	// A journal is only trimmed at its start. If a snapshot lists later messages as deleted, the server has dropped them.
 	journal := events.TakesWrites(filepath.Base(folder))
 	for _, g := range gaps {
-		if from, to := max(g.from, l.first), min(g.to, l.snapshotted); from <= to && (journal || l.deletedIn(from, to) <= to-from) {
+		// Only the part of a gap that was not purged, and that the log cannot replay, may be lost.
+		from := max(g.from, l.first)
+		to := min(g.to, l.snapshotted)
+		if from > to {
+			continue
+		}
+		if journal || l.deletedIn(from, to) < to-from+1 {
 			l.damaged("%s lacks the messages from %d to %d", folder, from, to)
 		}
 	}
@@ -280,7 +309,8 @@ func (s Store) replaysAfter(stream string, sequence uint64) (bool, error) {
 	if err != nil || log.damage != "" || log.first == 0 {
 		return false, err
 	}
-	return max(sequence+1, log.first) > log.snapshotted, nil
+	firstNeeded := max(sequence+1, log.first)
+	return firstNeeded > log.snapshotted, nil
 }
 
 // deletedIn counts the messages of a range that the snapshot lists as deleted.
@@ -325,16 +355,19 @@ func (all streamSpans) add(b checkedBlock) {
 		s = &streamSpan{}
 		all[b.stream] = s
 	}
-	dense := (events.TakesWrites(b.stream) || slices.Contains(events.CompactedStreams(), b.stream)) && !b.indexed
-	held := s.last
+	onlyPurged := events.TakesWrites(b.stream) || slices.Contains(events.CompactedStreams(), b.stream)
+	dense := onlyPurged && !b.indexed // every missing sequence is a gap
+
+	held := s.last // the last message so far; a tombstone in this block does not advance it
 	for record := range records(b.content[:b.valid]) {
 		sequence := recordSequence(record)
 		if sequence&recordTombstone != 0 {
 			s.last = max(s.last, sequence&^recordUnused) // a purged stream keeps its end in one
 			continue
 		}
-		if sequence &^= recordUnused; sequence > held+1 && (dense || s.cut) {
-			s.gaps = append(s.gaps, gap{held + 1, sequence - 1})
+		sequence &^= recordUnused
+		if sequence > held+1 && (dense || s.cut) {
+			s.gaps = append(s.gaps, gap{from: held + 1, to: sequence - 1})
 		}
 		held = max(held, sequence)
 		s.last = max(s.last, sequence)
@@ -385,7 +418,7 @@ func (w *FolderWatch) Deleted(entries map[string]uint64) (deleted []string) {
 	return deleted
 }
 
-// lostLog reports whether a log of so many entries has lost its blocks. It lists them only if g.block is gone.
+// lostLog reports whether a log with the given number of entries has lost its blocks. It lists them only if g.block is gone.
 func (g *watchedGroup) lostLog(entries uint64) bool {
 	if g.block != "" && !isMissing(g.block) {
 		return false

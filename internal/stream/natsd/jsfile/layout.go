@@ -33,7 +33,7 @@ const (
 	indexFile       = "index.db"
 )
 
-// Store is the files of one server. Its methods, but for those that sync, require that JetStream does not run.
+// Store is the files of one server. Its methods, except those that sync, require that JetStream does not run.
 type Store struct {
 	Dir    string // the folder that the server is given
 	Log    *slog.Logger
@@ -126,10 +126,12 @@ func (b blockFolder) list() ([]uint64, error) {
 	}
 	var blocks []uint64
 	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), blockSuffix); ok {
-			if n, err := strconv.ParseUint(name, 10, 64); err == nil {
-				blocks = append(blocks, n)
-			}
+		name, isBlock := strings.CutSuffix(e.Name(), blockSuffix)
+		if !isBlock {
+			continue
+		}
+		if n, err := strconv.ParseUint(name, 10, 64); err == nil {
+			blocks = append(blocks, n)
 		}
 	}
 	slices.Sort(blocks)

@@ -54,6 +54,7 @@ func (m syncMarker) read() (uint64, error) {
 func (m syncMarker) write(block uint64) error {
 	b := binary.BigEndian.AppendUint64(nil, block)
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+
 	_, err := os.Stat(m.file)
 	isNew := errors.Is(err, fs.ErrNotExist)
 	if isNew {
@@ -61,6 +62,7 @@ func (m syncMarker) write(block uint64) error {
 			return err
 		}
 	}
+
 	f, err := os.OpenFile(m.file, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
@@ -72,6 +74,8 @@ func (m syncMarker) write(block uint64) error {
 	if !isNew {
 		return err
 	}
+
+	// The name of a new marker must be durable too, as must that of its folder.
 	dir := filepath.Dir(m.file)
 	if err == nil {
 		err = syncNames(m.fsync, dir, filepath.Dir(dir))
@@ -101,7 +105,8 @@ func (s *Syncer) DropOrphans() error {
 		return nil
 	}
 	for _, marker := range markers {
-		if _, gone := os.Stat(StreamFolder(s.store.Dir, marker.Name())); errors.Is(gone, fs.ErrNotExist) {
+		_, statErr := os.Stat(StreamFolder(s.store.Dir, marker.Name()))
+		if errors.Is(statErr, fs.ErrNotExist) {
 			err = errors.Join(err, os.Remove(filepath.Join(s.store.Dir, markerFolder, marker.Name())))
 		}
 	}
@@ -126,7 +131,8 @@ func (s *Syncer) Unsynced(stream string) ([]uint64, error) {
 func (s *Syncer) MoveUnsynced(stream string) error {
 	b := s.stream(stream)
 	folder := filepath.Join(s.store.Dir, tornFolder, stream+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))
-	s.store.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away", "stream", stream, "folder", folder)
+	s.store.Log.Warn("the end of a journal that was not synced has a hole; the blocks after it are moved away",
+		"stream", stream, "folder", folder)
 	blocks, err := s.Unsynced(stream)
 	if err != nil {
 		return err

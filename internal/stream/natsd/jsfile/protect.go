@@ -45,26 +45,32 @@ func (s Store) Protect(open func() (running bool, failure error)) error {
 	if err := s.restorePins(); err != nil {
 		return refuseStore(err)
 	}
-	unprotected := pin(s.Dir)
-	if unprotected != nil {
-		if err := mayOpenUnpinned(s.Dir, unprotected); err != nil {
+	pinErr := pin(s.Dir)
+	if pinErr != nil {
+		if err := mayOpenUnpinned(s.Dir, pinErr); err != nil {
 			return errors.Join(refuseStore(err), unpin(s.Dir))
 		}
-		s.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", unprotected)
+		s.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", pinErr)
 	}
+
 	running, failure := open()
 	if failure == nil {
-		err := unpin(s.Dir)
-		if _, unpinned := pinFolders(s.Dir); err == nil && running {
+		if err := unpin(s.Dir); err != nil {
+			return err
+		}
+		if running {
+			_, unpinned := pinFolders(s.Dir)
 			_ = os.MkdirAll(unpinned, 0o700) // for a new store: at its next start the disk may be full
 		}
-		return err
+		return nil
 	}
+
 	if err := s.restorePins(); err != nil {
-		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w", failure, vfs.ExplainFileLimit(err))
+		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w",
+			failure, vfs.ExplainFileLimit(err))
 	}
-	if unprotected != nil {
-		return fault.New(fault.NotReady, "%w; NATS may have deleted it, because it could not be protected: %w", failure, unprotected)
+	if pinErr != nil {
+		return fault.New(fault.NotReady, "%w; NATS may have deleted it, because it could not be protected: %w", failure, pinErr)
 	}
 	return refuseStore(failure)
 }
@@ -96,12 +102,15 @@ func pin(dir string) error {
 	if err := removePins(unpinned); err != nil {
 		return err
 	}
-	var failure error
+
+	var failure error // the first; the other streams are still pinned
 	for _, stream := range streams {
-		if err := pinStream(StreamFolder(dir, stream), filepath.Join(unpinned, pinPrefix(stream))); failure == nil {
+		err := pinStream(StreamFolder(dir, stream), filepath.Join(unpinned, pinPrefix(stream)))
+		if failure == nil {
 			failure = err
 		}
 	}
+	// The rename makes the pins valid.
 	return errors.Join(failure, vfs.OS().SyncDir(unpinned), os.Rename(unpinned, pinned), vfs.OS().SyncDir(filepath.Dir(pinned)))
 }
 
@@ -143,6 +152,7 @@ func removePins(folder string) error {
 // RestoreDeleted puts back the files that the server deleted during a start that did not succeed.
 func (s Store) RestoreDeleted() error { return refuseStore(s.restorePins()) }
 
+// restorePins links each pinned file that is missing back into its stream, and then removes the pins.
 func (s Store) restorePins() error {
 	pinned, _ := pinFolders(s.Dir)
 	pins, err := os.ReadDir(pinned)
@@ -155,6 +165,7 @@ func (s Store) restorePins() error {
 	if err != nil {
 		return err
 	}
+
 	restored := 0
 	for _, p := range pins {
 		prefix, escaped, _ := strings.Cut(p.Name(), "-")
@@ -172,6 +183,7 @@ func (s Store) restorePins() error {
 			return fmt.Errorf("put back a file that NATS deleted: %w", err)
 		}
 	}
+
 	if restored > 0 {
 		s.Log.Warn("files that NATS deleted during a failed start were put back", "files", restored)
 		if err := s.SyncTree(filepath.Dir(pinned)); err != nil {

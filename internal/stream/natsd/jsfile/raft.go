@@ -186,13 +186,15 @@ func (r *raftReader) operation(op byte, b []byte) error {
 	in := &fields{rest: b}
 	complete := op != opBatchMessage
 	if op == opBatchMessage || op == opBatchCommit {
+		// A part of a batch wraps another operation.
 		in.sized(2) // the batch's id
 		batchSeq, n := binary.Uvarint(in.rest)
 		if n <= 0 {
 			return ErrRaftLog
 		}
 		in.take(uint64(n))
-		if op = byte(in.number(1)); batchSeq == 1 {
+		op = byte(in.number(1))
+		if batchSeq == 1 { // an earlier batch that was not committed is dropped
 			r.batch = nil
 		}
 	} else {
@@ -204,8 +206,10 @@ func (r *raftReader) operation(op byte, b []byte) error {
 	if op != opMessage && op != opCompressedMessage {
 		return in.err
 	}
+
 	p, err := decodeProposal(in.rest, op == opCompressedMessage)
-	if r.batch = append(r.batch, p); err != nil || !complete {
+	r.batch = append(r.batch, p)
+	if err != nil || !complete {
 		return err
 	}
 	for _, p := range r.batch {
@@ -217,6 +221,7 @@ func (r *raftReader) operation(op byte, b []byte) error {
 	return nil
 }
 
+// decodeProposal decodes the operation that stores a message in a stream.
 func decodeProposal(b []byte, compressed bool) (p Proposal, err error) {
 	if compressed {
 		if n, err := s2.DecodedLen(b); err != nil || n > proposalMax {

@@ -31,7 +31,7 @@ func (r *Reader) Close() {
 
 // SeekBlock moves to the start of the newest block that begins at or before a sequence, and returns its first sequence.
 func (r *Reader) SeekBlock(sequence uint64) (first uint64, ok bool) {
-	numbers, _ := r.blocks.list() // then there is no such block
+	numbers, _ := r.blocks.list() // after an error there are no blocks to search
 	later := sort.Search(len(numbers), func(i int) bool {
 		first, ok := r.open(numbers[i])
 		return !ok || first > sequence
@@ -55,7 +55,7 @@ func (r *Reader) Read(sequence uint64) (data []byte, ok bool) {
 	for {
 		found, length, ok := r.peek()
 		switch {
-		case !ok:
+		case !ok: // the end of the block
 			if _, ok := r.open(r.number + 1); !ok {
 				return nil, false
 			}
@@ -91,7 +91,8 @@ func (r *Reader) open(number uint64) (first uint64, ok bool) {
 
 // peek moves past the records that hold no message, and describes the next one of the open block.
 func (r *Reader) peek() (sequence uint64, length int, ok bool) {
-	for header := make([]byte, recordHeader); ; r.offset += int64(length) {
+	header := make([]byte, recordHeader)
+	for {
 		if _, err := r.file.ReadAt(header, r.offset); err != nil {
 			return 0, 0, false
 		}
@@ -103,15 +104,18 @@ func (r *Reader) peek() (sequence uint64, length int, ok bool) {
 		if sequence&recordUnused == 0 {
 			return sequence, length, true
 		}
+		r.offset += int64(length)
 	}
 }
 
 // recordData returns the message in a record, without its headers. That is empty if the lengths in the record are wrong.
 func recordData(record []byte) []byte {
 	end := len(record) - checksumBytes
-	start := uint64(recordHeader) + uint64(binary.LittleEndian.Uint16(record[20:]))
-	if binary.LittleEndian.Uint32(record)&headersFlag != 0 && start < uint64(end) {
-		start += 4 + uint64(binary.LittleEndian.Uint32(record[start:]))
+	subjectBytes := uint64(binary.LittleEndian.Uint16(record[20:]))
+	start := recordHeader + subjectBytes
+	hasHeaders := binary.LittleEndian.Uint32(record)&headersFlag != 0
+	if hasHeaders && start < uint64(end) {
+		start += 4 + uint64(binary.LittleEndian.Uint32(record[start:])) // the length of the headers, and the headers
 	}
 	return record[min(start, uint64(end)):end]
 }
@@ -126,13 +130,23 @@ func ReadTail(folder string, known func(data []byte) bool, f func(data []byte) e
 	if len(numbers) == 0 {
 		return false, cmp.Or(err, os.ErrNotExist)
 	}
-	start := len(numbers) - 1
-	for ; start > 0; start-- {
-		if first, ok := r.open(numbers[start]); ok {
-			if data, ok := r.Read(first); ok && known(data) {
-				break
-			}
+
+	startsKnown := func(block uint64) bool {
+		first, ok := r.open(block)
+		if !ok {
+			return false
 		}
+		data, ok := r.Read(first)
+		return ok && known(data)
+	}
+	start := len(numbers) - 1
+	for start > 0 && !startsKnown(numbers[start]) {
+		start--
+	}
+
+	take := func(_ uint64, data []byte) error {
+		damaged = false // a message comes after any damage so far
+		return f(data)
 	}
 	for _, n := range numbers[start:] {
 		block, err := os.ReadFile(r.blocks.path(n))
@@ -140,10 +154,12 @@ func ReadTail(folder string, known func(data []byte) bool, f func(data []byte) e
 			return false, err
 		}
 		valid := validBytes(filepath.Base(folder), n, block)
-		if err := readRecords(block[:valid], 0, func(_ uint64, data []byte) error { damaged = false; return f(data) }); err != nil {
+		if err := readRecords(block[:valid], 0, take); err != nil {
 			return false, err
 		}
-		damaged = damaged || (valid < len(block) && !looksTorn(block, valid))
+		if valid < len(block) && !looksTorn(block, valid) {
+			damaged = true
+		}
 	}
 	return damaged, nil
 }

@@ -83,6 +83,7 @@ type storeCheck struct {
 func (c *storeCheck) checkPath(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
+		// A missing file is no error, but a symbolic link without a target is.
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
@@ -90,7 +91,7 @@ func (c *storeCheck) checkPath(path string) error {
 	}
 	if info.Mode().IsRegular() {
 		if filepath.Ext(path) == blockSuffix {
-			_, err = fileEnd(path)
+			_, err = fileEnd(path) // checkBlocks reads the rest, if the server would
 		} else {
 			_, err = c.read(path)
 		}
@@ -99,6 +100,7 @@ func (c *storeCheck) checkPath(path string) error {
 	if !info.IsDir() || info.Name() == "lost+found" {
 		return nil
 	}
+
 	if err := unix.Faccessat(unix.AT_FDCWD, path, unix.R_OK|unix.W_OK|unix.X_OK, unix.AT_EACCESS); err != nil {
 		return &fs.PathError{Op: "access", Path: path, Err: err}
 	}
@@ -153,18 +155,22 @@ func (c *storeCheck) checkBlocks(dir string) error {
 	if err != nil || len(numbers) == 0 {
 		return err
 	}
+
 	indexed := false
 	if (events.TakesWrites(name) || events.IsKept(name)) && !c.thorough {
-		if indexed, err = c.indexTrusted(name, files, numbers); err != nil {
+		indexed, err = c.indexTrusted(name, files, numbers)
+		if err != nil {
 			return err
-		} else if indexed {
+		}
+		if indexed {
 			numbers = numbers[len(numbers)-1:] // only the last block is read, when the journal is opened
 		}
 	}
-	unsynced := numbers[len(numbers)-1]
+	firstUnsynced := numbers[len(numbers)-1] // a crash can tear this block and the later ones
 	if synced, err := marker.read(); err == nil {
-		unsynced = min(unsynced, synced)
+		firstUnsynced = min(firstUnsynced, synced)
 	}
+
 	isRaftLog := filepath.Dir(filepath.Dir(dir)) != StreamsFolder(c.Dir)
 	var cut *badBlock // a Raft log's first bad block: the server drops all later ones too
 	var held uint64   // the last valid message so far
@@ -183,14 +189,14 @@ func (c *storeCheck) checkBlocks(dir string) error {
 		if cut == nil && bad.valid < len(content) && looksTorn(content, bad.valid) {
 			// A purge rewrites the first block of a control stream without a sync. No reader needs that block.
 			purged := n == numbers[0] && slices.Contains(events.CompactedStreams(), name)
-			if n >= unsynced || purged {
+			if n >= firstUnsynced || purged {
 				bad.torn = true
 			} else if bad.torn, err = c.replaysAfter(name, held); err != nil {
 				return err
 			}
 		}
 		if c.onBlock != nil && !isRaftLog {
-			c.onBlock(checkedBlock{bad, content, indexed})
+			c.onBlock(checkedBlock{badBlock: bad, content: content, indexed: indexed})
 		}
 		if cut == nil && bad.valid == len(content) {
 			continue
@@ -226,8 +232,12 @@ func (c *storeCheck) indexTrusted(stream string, files blockFolder, numbers []ui
 		return false, nil
 	}
 	for i, n := range numbers {
-		if info, err := os.Stat(files.path(n)); err != nil || uint64(info.Size()) < index.bytes[i] { //nolint:gosec // a size is not negative
+		info, err := os.Stat(files.path(n))
+		if err != nil {
 			return false, err
+		}
+		if uint64(info.Size()) < index.bytes[i] { //nolint:gosec // a size is not negative
+			return false, nil
 		}
 	}
 	end, err := fileEnd(files.path(numbers[len(numbers)-1]))
@@ -256,6 +266,7 @@ func (b badBlock) save(s Store, content []byte) error {
 	if kept, err := vfs.OS().Exists(file); kept || err != nil {
 		return err
 	}
+
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
 	if err == nil {
 		err = vfs.WriteWhole(vfs.OS(), file, content)
@@ -263,11 +274,15 @@ func (b badBlock) save(s Store, content []byte) error {
 	if err == nil {
 		err = errors.Join(vfs.OS().SyncDir(folder), vfs.OS().SyncDir(s.Dir))
 	} else {
-		_, _ = os.Remove(file+".new"), os.Remove(filepath.Dir(file)) // gives the space back; a folder with other copies stays
+		// Give the space back. A folder with other copies stays.
+		_ = os.Remove(file + ".new")
+		_ = os.Remove(filepath.Dir(file))
 	}
+
 	switch {
 	case b.torn && noSpace(err): // a full disk tears writes, and must not keep the site down
-		s.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy", "stream", b.stream, "block", b.number, "offset", b.valid)
+		s.Log.Warn("a NATS block ends in an incomplete write, and there is no room for a copy",
+			"stream", b.stream, "block", b.number, "offset", b.valid)
 	case err != nil:
 		return fmt.Errorf("block %d of %s is invalid from byte %d on, and no copy can be saved: %w", b.number, b.stream, b.valid, err)
 	case b.torn:

@@ -61,6 +61,8 @@ func validBytes(stream string, number uint64, block []byte) int {
 		if content > end || length > min(len(rest), recordMax) {
 			break
 		}
+
+		// The checksum covers the sequence, the time, the subject and the content, but no length.
 		h.Reset()
 		for _, part := range [][]byte{rest[4:20], rest[recordHeader:subjectEnd], rest[content:end]} {
 			_, _ = h.Write(part) // writing to a hash cannot fail
@@ -78,10 +80,15 @@ func recordLength(record []byte) int { return int(binary.LittleEndian.Uint32(rec
 // records yields each of a series of valid records.
 func records(valid []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		for rest := valid; len(rest) >= recordHeader && !bytes.HasPrefix(valid, []byte(compressedMagic)); rest = rest[recordLength(rest):] {
-			if !yield(rest[:recordLength(rest)]) {
+		if bytes.HasPrefix(valid, []byte(compressedMagic)) {
+			return
+		}
+		for rest := valid; len(rest) >= recordHeader; {
+			length := recordLength(rest)
+			if !yield(rest[:length]) {
 				return
 			}
+			rest = rest[length:]
 		}
 	}
 }
@@ -110,8 +117,11 @@ func looksTorn(block []byte, offset int) bool {
 	if end > len(block) {
 		return true
 	}
+
+	// A sector that was never written reads as zeroes.
 	for from := offset; from < end; {
-		to := min(from-from%sectorBytes+sectorBytes, len(block))
+		sectorEnd := from - from%sectorBytes + sectorBytes
+		to := min(sectorEnd, len(block))
 		if !slices.ContainsFunc(block[from:to], func(b byte) bool { return b != 0 }) {
 			return true
 		}
@@ -137,17 +147,21 @@ func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
 	if !bytes.Equal(checksum(stream, file[:end]), file[end:]) {
 		return index, false
 	}
+
+	// The index has the stream's totals, a list of subjects and a list of blocks. Fields that are not needed are skipped.
 	r := &varints{rest: file[2:end]}
-	index.last = r.nth(5) // among the stream's totals
-	r.nth(1)
+	index.last = r.nth(5) // after the number of messages, their bytes, and the first sequence and time
+	r.nth(1)              // the last time
 	for subjects := r.nth(1); subjects > 0 && !r.failed; subjects-- {
-		r.skip(r.nth(1))
-		r.nth(3)
+		r.skip(r.nth(1)) // the subject, after its length
+		r.nth(3)         // its number of messages, and its first and last block
 	}
 	for blocks := r.nth(1); blocks > 0 && !r.failed; blocks-- {
-		index.blocks, index.bytes = append(index.blocks, r.nth(1)), append(index.bytes, r.nth(1))
-		deleted := r.nth(5)
-		if r.nth(2); deleted > 0 {
+		index.blocks = append(index.blocks, r.nth(1))
+		index.bytes = append(index.bytes, r.nth(1))
+		deleted := r.nth(5) // after the block's first and last sequence and time
+		r.nth(2)
+		if deleted > 0 { // the set of the deleted sequences follows
 			_, n, err := avl.Decode(r.rest)
 			if err != nil {
 				return index, false

@@ -85,6 +85,7 @@ func (s *Syncer) closeIdle(now time.Time) {
 	}
 }
 
+// stream returns the block files of a stream, which need not exist.
 func (s *Syncer) stream(name string) *blockFiles {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +107,7 @@ func (s *Syncer) stream(name string) *blockFiles {
 	return b
 }
 
-// dropDeletedMin is how many streams are known before any is looked for.
+// dropDeletedMin is how many streams must be known before dropDeleted looks for deleted ones.
 const dropDeletedMin = 64
 
 // dropDeleted forgets the streams that were deleted, and removes their markers. It looks only when the number of known
@@ -165,6 +166,7 @@ func (b *blockFiles) syncAfter(begun uint64) error {
 	if b.succeeded > begun {
 		return nil
 	}
+
 	number := b.begun.Add(1)
 	b.synced = time.Time{}
 	if err := b.syncNew(); err != nil {
@@ -183,11 +185,12 @@ func (b *blockFiles) syncNew() error {
 	}
 	// If the configuration has changed but the newest block is still open, the stream probably only got another limit. Its
 	// older blocks, thousands with a history, are then not synced again while flushes wait.
-	_, held := b.handles.files[b.path(b.newest)]
-	updated := !sameContent(b.meta, meta)
-	if b.newest == 0 || b.rewritten || (updated && !held) {
+	_, newestOpen := b.handles.files[b.path(b.newest)]
+	configChanged := !sameContent(b.meta, meta)
+	if b.newest == 0 || b.rewritten || (configChanged && !newestOpen) {
 		return b.syncAll(meta)
 	}
+
 	// The newest block is found before anything is synced: a block changes until the next
 	// one exists, so one that was synced while it was the newest must be synced again.
 	newest := b.newest
@@ -201,6 +204,7 @@ func (b *blockFiles) syncNew() error {
 		}
 		newest++
 	}
+
 	b.allocateAhead(newest)
 	for n := b.newest; n <= newest; n++ {
 		replaced, err := b.syncBlock(n)
@@ -211,10 +215,11 @@ func (b *blockFiles) syncNew() error {
 			return err
 		}
 	}
-	if updated {
+
+	if configChanged {
 		return b.syncStream(meta, newest)
 	}
-	if newest == b.newest {
+	if newest == b.newest { // there is no new block whose name needs a sync
 		return nil
 	}
 	if err := b.handles.syncName(b.dir); err != nil {
@@ -229,7 +234,9 @@ const allocationStep = 64 << 10
 // spaceAhead returns how many bytes to allocate after a block that has grown to size since its last sync: the rest of a
 // step that it has just entered, if that is likely to last for several syncs.
 func spaceAhead(before, size int64) int64 {
-	if size/allocationStep <= before/allocationStep || size-before > allocationStep/2 {
+	enteredStep := size/allocationStep > before/allocationStep
+	growsSlowly := size-before <= allocationStep/2
+	if !enteredStep || !growsSlowly {
 		return 0
 	}
 	return allocationStep - size%allocationStep
@@ -268,7 +275,10 @@ func (b *blockFiles) recordNewest(newest uint64) error {
 	}
 	b.newest = newest
 	for name := range b.handles.files {
-		if there, err := vfs.OS().Exists(name); (err == nil && !there) || (!b.rewritten && name != b.path(newest)) {
+		there, err := vfs.OS().Exists(name)
+		deleted := err == nil && !there
+		final := !b.rewritten && name != b.path(newest) // it is synced, and does not grow any more
+		if deleted || final {
 			b.handles.close(name)
 		}
 	}
@@ -294,8 +304,9 @@ func (b *blockFiles) closeIfDeleted() bool {
 	for name := range b.handles.files {
 		b.handles.close(name)
 	}
-	if b.newest = 0; b.marker.file != "" { // a caller that still has b syncs all of a new stream of that name
-		_ = os.Remove(b.marker.file) // otherwise the next start does
+	b.newest = 0 // a caller that still has b then syncs all of a new stream of that name
+	if b.marker.file != "" {
+		_ = os.Remove(b.marker.file) // if this fails, the next start removes the marker
 	}
 	return true
 }
@@ -320,7 +331,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 		if _, err := b.syncBlock(n); vfs.IgnoreMissing(err) != nil {
 			return err
 		}
-		if !b.rewritten { // a history has more blocks than a process may open
+		if !b.rewritten { // close the previous block, because a history has more blocks than a process may open
 			b.handles.close(b.path(newest))
 		}
 		newest = n
@@ -328,7 +339,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 	return b.syncStream(meta, newest)
 }
 
-// syncStream syncs all of a stream but its blocks, which are synced up to newest.
+// syncStream syncs a stream's configuration and folders, and records newest, the block up to which the caller has synced.
 func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	stream := filepath.Dir(b.dir)
 	for _, file := range []string{b.metaFile(), filepath.Join(stream, configSumFile)} {

@@ -11,7 +11,8 @@ import (
 // cache, and need the checks of a new start.
 func FrozenByShortage(line string) bool {
 	has := func(errno syscall.Errno) bool { return strings.Contains(line, errno.Error()) }
-	return strings.Contains(strings.ToLower(line), "critical write error") && (has(syscall.ENOSPC) || has(syscall.EDQUOT) || has(syscall.EFBIG))
+	shortage := has(syscall.ENOSPC) || has(syscall.EDQUOT) || has(syscall.EFBIG)
+	return shortage && strings.Contains(strings.ToLower(line), "critical write error")
 }
 
 // MetInvalidRecord reports whether a line of the log means that the server has read an invalid record.
@@ -39,7 +40,8 @@ func WithoutConnection(line string) string { return portOrID.ReplaceAllString(li
 
 // RouteProblem explains a line of the log about a failed route; "" for any other line.
 func RouteProblem(line string) string {
-	switch has := func(s string) bool { return strings.Contains(line, s) }; {
+	has := func(s string) bool { return strings.Contains(line, s) }
+	switch {
 	case has("trying to connect to route"):
 		return "a node does not answer"
 	case has("TLS route handshake error") && (has("certificate") || has("does not look like")):
