@@ -238,7 +238,7 @@ func (v *Vault) Advance(t Tick) (expired bool, err error) {
 
 		due := v.Since+t.Elapsed > t.Interval // the next tick would be late
 		wantsPoint := (due || !t.Current) && v.Changed != 0
-		if wantsPoint && !st.Recovering() { // replay would not repeat the point
+		if wantsPoint && !st.Recovering() { // during a recovery the files may hold parts of later entries
 			if set := v.setPointAtEnd(); set && due {
 				v.Since = 0
 				v.Credits = min(v.Credits+creditsPerInterval, creditsMax)
