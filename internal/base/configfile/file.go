@@ -53,15 +53,23 @@ func Read(name string) (File, error) {
 func ParseSecrets(name, text string) (File, error) {
 	extension := strings.ToLower(filepath.Ext(name))
 	if !slices.Contains([]string{".yaml", ".yml", ".toml"}, extension) {
-		if extension = ".yaml"; regexp.MustCompile(`\A(\s|#.*\n)*[\w"-]+[ \t]*=`).MatchString(text) {
+		// The file is TOML if an equals sign follows the first word after any comments.
+		extension = ".yaml"
+		if regexp.MustCompile(`\A(\s|#.*\n)*[\w"-]+[ \t]*=`).MatchString(text) {
 			extension = ".toml"
 		}
 	}
+
 	f, err := parse(name, extension, text)
 	if err != nil {
+		// Take only the line's number from the error, as ":N".
 		line := regexp.MustCompile(`^:\d+|line \d+`).FindString(strings.TrimPrefix(err.Error(), name))
-		like := map[bool]string{true: `key = "value"`, false: `key: "value"`}[extension == ".toml"]
-		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes, plain spaces and no sections", name, strings.Replace(line, "line ", ":", 1), like)
+		line = strings.Replace(line, "line ", ":", 1)
+		example := `key: "value"`
+		if extension == ".toml" {
+			example = `key = "value"`
+		}
+		return f, fmt.Errorf("%s%s: write each key once, like %s, with the quotes, plain spaces and no sections", name, line, example)
 	}
 	for _, e := range f.entries {
 		if e.Tag != "" { // YAML would drop the first word of the secret
@@ -89,11 +97,15 @@ func parse(name, extension, text string) (f File, err error) {
 
 // checkSpaces finds no-break spaces. Text copied from a web page often has them, and the parsers' errors do not mention them.
 func checkSpaces(name, text string) error {
-	if at := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0").FindStringIndex(text); at != nil {
-		return fmt.Errorf("%s:%d: replace the no-break space (U+00A0) with a plain space", name, 1+strings.Count(text[:at[0]], "\n"))
+	beforeQuoteOrComment := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0")
+	if at := beforeQuoteOrComment.FindStringIndex(text); at != nil {
+		return fmt.Errorf("%s:%d: replace the no-break space (U+00A0) with a plain space", name, lineAt(text, at[0]))
 	}
 	return nil
 }
+
+// lineAt returns the number of the line in which an offset of a text lies.
+func lineAt(text string, offset int) int { return 1 + strings.Count(text[:offset], "\n") }
 
 // Has reports whether the file sets a key.
 func (f *File) Has(key string) bool {
@@ -136,8 +148,10 @@ func (f *File) add(e Entry) error {
 	return nil
 }
 
+// parseYAML adds the keys of all documents in a text.
 func (f *File) parseYAML(text string) error {
-	for decoder := yaml.NewDecoder(strings.NewReader(text)); ; {
+	decoder := yaml.NewDecoder(strings.NewReader(text))
+	for {
 		var document yaml.Node
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 			return nil
@@ -160,11 +174,12 @@ func (f *File) parseYAML(text string) error {
 // @FILE do.
 func (f *File) yamlError(text string, err error) error {
 	if at := regexp.MustCompile(`(?m)^[ \t]*([\w-]+:|-)[ \t]+\[?(\[[0-9a-fA-F:.]+\]:|[@%])`).FindStringIndex(text); at != nil {
-		return fmt.Errorf("%s:%d: put the value in quotes, because YAML reserves its first character", f.name, 1+strings.Count(text[:at[0]], "\n"))
+		return fmt.Errorf("%s:%d: put the value in quotes, because YAML reserves its first character", f.name, lineAt(text, at[0]))
 	}
 	return fmt.Errorf("%s: %w", f.name, err)
 }
 
+// addYAML adds a key whose value is a scalar, or a list of scalars.
 func (f *File) addYAML(key, value *yaml.Node) error {
 	e := Entry{Key: key.Value, Line: key.Line}
 	items := []*yaml.Node{value}
@@ -181,7 +196,7 @@ func (f *File) addYAML(key, value *yaml.Node) error {
 		case item.Tag == "!!null":
 			return f.errorAt(e, `the value is missing: write "" for an empty one, or remove the line`)
 		}
-		if !strings.HasPrefix(item.Tag, "!!") {
+		if !strings.HasPrefix(item.Tag, "!!") { // YAML's own tags begin so
 			e.Tag = item.Tag
 		}
 		e.Values = append(e.Values, item.Value)
@@ -218,6 +233,7 @@ func (f *File) decodeTOML(text []byte, into *any) error {
 	return nil
 }
 
+// addTOML adds a key whose value is a scalar, or an array of scalars.
 func (f *File) addTOML(e Entry, value *unstable.Node) error {
 	items := []*unstable.Node{value}
 	if value.Kind == unstable.Array {

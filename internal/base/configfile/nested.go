@@ -48,14 +48,17 @@ func ReadNested(name string, top Fields) error {
 	default:
 		return fmt.Errorf("%s: %s", name, knownExtensions)
 	}
-	if v.Section(top); len(*v.mistakes) > 0 {
+	v.Section(top)
+	if len(*v.mistakes) > 0 {
 		return fmt.Errorf("%s: %s", name, strings.Join(*v.mistakes, "; "))
 	}
 	return nil
 }
 
+// decodeYAML decodes the one document of a text that is not empty. All its values stay text.
 func decodeYAML(text string) (content any, err error) {
-	for decoder := yaml.NewDecoder(strings.NewReader(text)); ; {
+	decoder := yaml.NewDecoder(strings.NewReader(text))
+	for {
 		var document yaml.Node
 		switch err := decoder.Decode(&document); {
 		case errors.Is(err, io.EOF):
@@ -86,7 +89,8 @@ func keepText(n *yaml.Node) {
 
 // Refuse notes a mistake in the value.
 func (v Value) Refuse(format string, args ...any) {
-	*v.mistakes = append(*v.mistakes, strings.TrimPrefix(v.path+": ", ": ")+fmt.Sprintf(format, args...))
+	where := strings.TrimPrefix(v.path+": ", ": ") // empty at the top of the file
+	*v.mistakes = append(*v.mistakes, where+fmt.Sprintf(format, args...))
 }
 
 // Section gives each key to its reader.
@@ -116,7 +120,8 @@ func (v Value) Each(read func(name string, value Value)) {
 		v.Refuse("expected keys with values")
 	}
 	for _, key := range slices.Sorted(maps.Keys(section)) {
-		read(key, Value{strings.TrimPrefix(fmt.Sprintf("%s.%.80s", v.path, key), "."), section[key], v.mistakes})
+		path := strings.TrimPrefix(fmt.Sprintf("%s.%.80s", v.path, key), ".")
+		read(key, Value{path: path, content: section[key], mistakes: v.mistakes})
 	}
 }
 
@@ -127,7 +132,7 @@ func (v Value) List() (items []Value) {
 		return []Value{v}
 	}
 	for i, item := range list {
-		items = append(items, Value{fmt.Sprintf("%s[%d]", v.path, i+1), item, v.mistakes})
+		items = append(items, Value{path: fmt.Sprintf("%s[%d]", v.path, i+1), content: item, mistakes: v.mistakes})
 	}
 	return items
 }

@@ -9,6 +9,7 @@ package confusable
 
 import (
 	"iter"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -23,7 +24,9 @@ func Check(name string, existing iter.Seq[string]) error {
 	composed := norm.NFC.String(name)
 	for other := range existing {
 		if other != name && norm.NFC.String(other) == composed {
-			return fault.New(fault.Exists, "%q looks like a name that exists but has other code points (%+q, not %+[1]q): use that spelling, or choose another name", name, other)
+			return fault.New(fault.Exists,
+				"%q looks like a name that exists but has other code points (%+q, not %+[1]q): use that spelling, or choose another name",
+				name, other)
 		}
 	}
 	return nil
@@ -32,7 +35,8 @@ func Check(name string, existing iter.Seq[string]) error {
 // CheckPath is [Check] for a directory's path. Each element must either equal an existing one or look different from
 // all its siblings.
 func CheckPath(path string, existing iter.Seq[string]) error {
-	elements, ascii := strings.Split(path, "/"), isASCII(path)
+	elements := strings.Split(path, "/")
+	ascii := isASCII(path)
 	for other := range existing {
 		if ascii && isASCII(other) {
 			continue // a shortcut, because a site may have thousands of paths
@@ -41,10 +45,10 @@ func CheckPath(path string, existing iter.Seq[string]) error {
 			if i >= len(elements) {
 				break
 			}
-			if err := Check(elements[i], func(yield func(string) bool) { yield(element) }); err != nil {
+			if err := Check(elements[i], slices.Values([]string{element})); err != nil {
 				return err
 			}
-			if element != elements[i] {
+			if element != elements[i] { // the later elements are no siblings
 				break
 			}
 		}

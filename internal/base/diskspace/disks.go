@@ -44,7 +44,8 @@ func (e *FullError) Is(target error) bool { return target == ErrFull }
 
 // FullDisk returns the message of the [*FullError] in err's chain, or "" if there is none.
 func FullDisk(err error) string {
-	if full := (*FullError)(nil); errors.As(err, &full) {
+	var full *FullError
+	if errors.As(err, &full) {
 		return full.Error()
 	}
 	return ""
@@ -102,7 +103,13 @@ type location struct {
 func Watch(folders ...string) *Disks {
 	d := &Disks{now: time.Now}
 	for _, folder := range folders {
-		d.locations = append(d.locations, location{"the disk of " + folder, folder, true, true, newFolderLimits(folder, false).measure})
+		d.locations = append(d.locations, location{
+			where:   "the disk of " + folder,
+			folder:  folder,
+			log:     true,
+			images:  true,
+			measure: newFolderLimits(folder, false).measure,
+		})
 	}
 	return d
 }
@@ -125,13 +132,18 @@ func (d *Disks) AddImages(folder string) {
 	for i := range d.locations {
 		d.locations[i].images = false
 	}
-	d.locations = append(d.locations, location{"the disk of " + folder, folder, false, true, newFolderLimits(folder, true).measure})
+	d.locations = append(d.locations, location{
+		where:   "the disk of " + folder,
+		folder:  folder,
+		images:  true,
+		measure: newFolderLimits(folder, true).measure,
+	})
 }
 
 // AddLog adds storage that holds only logs, with its name for users and a function that returns its limits quickly. It
 // must be called before d is used.
 func (d *Disks) AddLog(where string, measure func() ([]Limit, error)) {
-	d.locations = append(d.locations, location{where, "", true, false, measure})
+	d.locations = append(d.locations, location{where: where, log: true, measure: measure})
 }
 
 // Limits returns the limits of the disk of a folder with logs, or nil if they are unknown.
@@ -187,6 +199,7 @@ func (d *Disks) Spare() uint64 { return d.spare(History, anywhere) }
 // SpareBackground is Spare for the bytes that [Background] work adds to images.
 func (d *Disks) SpareBackground() uint64 { return d.spare(Background, withImages) }
 
+// spare returns the fewest bytes that a use may still take at any of the locations that at selects.
 func (d *Disks) spare(u Use, at func(location) bool) uint64 {
 	spare := uint64(math.MaxUint64)
 	if d == nil {

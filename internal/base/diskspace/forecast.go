@@ -41,7 +41,12 @@ func record(samples []Sample, now Sample) []Sample {
 	kept := samples[:0]
 	for i, s := range samples {
 		age := now.At.Sub(s.At)
-		if age <= longWindow && (len(kept) == 0 || i == len(samples)-1 || samples[i+1].At.Sub(kept[len(kept)-1].At) > age/thinning) {
+		if age > longWindow {
+			continue
+		}
+		isEnd := len(kept) == 0 || i == len(samples)-1
+		// Keep the sample if the gap between its neighbours would be too long without it.
+		if isEnd || samples[i+1].At.Sub(kept[len(kept)-1].At) > age/thinning {
 			kept = append(kept, s)
 		}
 	}
@@ -52,27 +57,35 @@ func record(samples []Sample, now Sample) []Sample {
 // at most journalRoom more bytes. Of the forecasts from the last minutes and from the last day it returns the earlier.
 func Predict(samples []Sample, room, journalRoom uint64) (earliest Forecast) {
 	for _, window := range []time.Duration{longWindow, shortWindow} {
-		first := slices.IndexFunc(samples, func(s Sample) bool { return samples[len(samples)-1].At.Sub(s.At) <= window })
+		inWindow := func(s Sample) bool { return samples[len(samples)-1].At.Sub(s.At) <= window }
+		first := slices.IndexFunc(samples, inWindow)
 		if first < 0 || room == 0 {
 			break
 		}
-		if f := predictFrom(samples[first:], float64(room), float64(journalRoom)); f.FullIn > 0 && (earliest.FullIn == 0 || f.FullIn < earliest.FullIn) {
+		f := predictFrom(samples[first:], float64(room), float64(journalRoom))
+		if f.FullIn > 0 && (earliest.FullIn == 0 || f.FullIn < earliest.FullIn) {
 			earliest = f
 		}
 	}
 	return earliest
 }
 
+// predictFrom is [Predict] for the samples of one window.
 func predictFrom(samples []Sample, room, journalRoom float64) Forecast {
 	observed := samples[len(samples)-1].At.Sub(samples[0].At)
 	if observed < windowMin || len(samples) <= rateParts {
 		return Forecast{}
 	}
-	rate := steadyRate(samples, func(s Sample) float64 { return -float64(s.Free) })
-	withoutJournals := min(rate, steadyRate(samples, func(s Sample) float64 { return -float64(s.Free) - float64(s.Journals) }))
+
+	// The used space is known only up to a constant, which does not matter for a rate.
+	used := func(s Sample) float64 { return -float64(s.Free) }
+	usedWithoutJournals := func(s Sample) float64 { return used(s) - float64(s.Journals) }
+	rate := steadyRate(samples, used)
+	withoutJournals := min(rate, steadyRate(samples, usedWithoutJournals))
 	if rate*observed.Seconds() < growthMin {
 		return Forecast{}
 	}
+
 	seconds := room / rate
 	if (rate-withoutJournals)*seconds > journalRoom { // the journals reach their limits first
 		if withoutJournals*observed.Seconds() < growthMin {
@@ -96,19 +109,23 @@ func steadyRate(samples []Sample, value func(Sample) float64) float64 {
 	first := samples[0]
 	last := samples[len(samples)-1]
 	part := last.At.Sub(first.At) / rateParts
+	// at interpolates the value between the two samples around a time.
 	at := func(t time.Time) float64 {
 		i := max(1, slices.IndexFunc(samples, func(s Sample) bool { return !s.At.Before(t) }))
 		a := samples[i-1]
 		b := samples[i]
 		return value(a) + (value(b)-value(a))*t.Sub(a.At).Seconds()/b.At.Sub(a.At).Seconds()
 	}
+
 	var rates [rateParts]float64
 	for i := range rates {
 		from := first.At.Add(time.Duration(i) * part)
 		rates[i] = (at(from.Add(part)) - at(from)) / part.Seconds()
 	}
-	if slices.Sort(rates[:]); rates[1] <= 0 || value(last) <= value(first) {
+	slices.Sort(rates[:])
+	secondLowest := rates[1]
+	if secondLowest <= 0 || value(last) <= value(first) {
 		return 0
 	}
-	return rates[1]
+	return secondLowest
 }

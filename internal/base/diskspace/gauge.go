@@ -28,7 +28,7 @@ func (l Level) worseThan(other Level) bool {
 	switch {
 	case NearlyFull(l.Free, l.Reserve) != NearlyFull(other.Free, other.Reserve):
 		return NearlyFull(l.Free, l.Reserve)
-	case l.FullIn != other.FullIn:
+	case l.FullIn != other.FullIn: // zero means never
 		return other.FullIn == 0 || (l.FullIn != 0 && l.FullIn < other.FullIn)
 	}
 	return l.room() < other.room()
@@ -64,17 +64,21 @@ func (d *Disks) Gauge() *Gauge {
 			if l.folder == "" { // another process's
 				continue
 			}
-			journals := slices.ContainsFunc(d.locations, func(log location) bool { return log.log && log.folder != "" && sameDisk(l.folder, log.folder) })
-			d.gauge.disks = append(d.gauge.disks, gaugedDisk{func() []Limit { return Limits(l.folder) }, journals})
+			logOnSameDisk := func(other location) bool { return other.log && other.folder != "" && sameDisk(l.folder, other.folder) }
+			d.gauge.disks = append(d.gauge.disks, gaugedDisk{
+				measure:  func() []Limit { return Limits(l.folder) },
+				journals: slices.ContainsFunc(d.locations, logOnSameDisk),
+			})
 		}
 		d.gauge.samples = make([][]Sample, len(d.gauge.disks))
 	})
 	return d.gauge
 }
 
+// sameDisk reports whether two folders are on one device. A folder whose device is unknown matches only itself.
 func sameDisk(a, b string) bool {
 	device := func(folder string) any {
-		nearest, _, _ := statNearest(folder) // Stat fails too
+		nearest, _, _ := statNearest(folder) // after an error Stat fails too
 		if info, err := os.Stat(nearest); err == nil {
 			if s, ok := info.Sys().(*syscall.Stat_t); ok {
 				return s.Dev
@@ -85,10 +89,14 @@ func sameDisk(a, b string) bool {
 	return device(a) == device(b)
 }
 
+// level returns the disk's level by the limit of bytes that leaves the least room. known is false if it has none.
 func (d gaugedDisk) level() (least Level, known bool) {
 	for _, limit := range d.measure() {
+		if limit.Unit != Bytes || limit.Total == 0 {
+			continue
+		}
 		l := Level{Total: limit.Total, Free: limit.Free, Reserve: DiskReserve(limit.Total)}
-		if limit.Unit == Bytes && limit.Total > 0 && (!known || l.room() < least.room()) {
+		if !known || l.room() < least.room() {
 			least = l
 			known = true
 		}
@@ -107,19 +115,23 @@ func (g *Gauge) Sample(service string, journals Journals) {
 		g.mu.Lock()
 		g.journals[service] = journals
 		now := Sample{At: g.now(), Free: l.Free, Journals: g.journalsOn(disk).Bytes}
-		if before := g.samples[i]; known && (len(before) == 0 || now.At.Sub(before[len(before)-1].At) > SampleInterval/2) {
+		before := g.samples[i]
+		due := len(before) == 0 || now.At.Sub(before[len(before)-1].At) > SampleInterval/2
+		if known && due {
 			g.samples[i] = record(before, now)
 		}
 		g.mu.Unlock()
 	}
 }
 
-// journalsOn sums the journals of all services. The caller holds mu.
+// journalsOn sums the journals of all services, if the disk holds them. The caller holds mu.
 func (g *Gauge) journalsOn(disk gaugedDisk) (sum Journals) {
+	if !disk.journals {
+		return sum
+	}
 	for _, j := range g.journals {
-		if disk.journals {
-			sum = Journals{sum.Bytes + j.Bytes, sum.Room + j.Room}
-		}
+		sum.Bytes += j.Bytes
+		sum.Room += j.Room
 	}
 	return sum
 }

@@ -113,6 +113,7 @@ func InodeReserve(total uint64) uint64 {
 // load is the bytes that a process has written since the last measurement, and those that it has in flight.
 type load struct{ written, inFlight uint64 }
 
+// store returns the space under the limit, less the bytes that were written since it was measured.
 func (l Limit) store(since load) Store {
 	if l.Unit == Inodes {
 		return Store{Free: l.Free, Reserve: InodeReserve(l.Total)}
@@ -142,7 +143,8 @@ func (l Limit) spare(u Use, since load) (bytes uint64, ok bool) {
 	case l.Unit == Bytes:
 		return s.available(u) - u.freeMin(s.Reserve), true
 	case l.Unit == Inodes && u == History:
-		return min(s.Free-u.freeMin(s.Reserve), 1<<38) * inodeBytes, true
+		inodes := min(s.Free-u.freeMin(s.Reserve), 1<<38) // bounded, so that the product cannot overflow
+		return inodes * inodeBytes, true
 	}
 	return 0, false
 }
@@ -157,12 +159,14 @@ func (l Limit) refusal(where string, u Use, since load) *FullError {
 	switch l.Unit {
 	case Inodes:
 		return &FullError{
-			Where: where, Problem: fmt.Sprintf("is full: %d inodes are free, and %d are kept free", s.Free, kept),
+			Where:    where,
+			Problem:  fmt.Sprintf("is full: %d inodes are free, and %d are kept free", s.Free, kept),
 			Reserved: (kept - s.Free) * inodeBytes,
 		}
 	case FileSize:
 		return &FullError{Where: where, Problem: fmt.Sprintf(
-			"cannot be written: the file size limit of the process is %d bytes, and files there need %d; raise it with prlimit --fsize", l.Free, l.Total)}
+			"cannot be written: the file size limit of the process is %d bytes, and files there need %d; raise it with prlimit --fsize",
+			l.Free, l.Total)}
 	case Bytes:
 	}
 	return &FullError{Where: where, Free: s.Free, InFlight: s.Free - s.available(u), Reserved: kept}

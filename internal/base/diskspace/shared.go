@@ -34,7 +34,8 @@ func FilesystemOf(folder string) (Filesystem, error) {
 // device number of its own, so only their free space shows that two are in one pool.
 func (f Filesystem) shares(other Filesystem) bool {
 	pooled := f.kind == other.kind && (f.kind == unix.BTRFS_SUPER_MAGIC || f.kind == zfsMagic)
-	return f.device == other.device || (pooled && max(f.free, other.free)-min(f.free, other.free) <= poolDriftBytes)
+	drift := max(f.free, other.free) - min(f.free, other.free)
+	return f.device == other.device || (pooled && drift <= poolDriftBytes)
 }
 
 // SharedWith returns [Disks.Check] for only those disks from which a file system takes its space, or nil if there is none.

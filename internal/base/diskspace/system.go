@@ -56,6 +56,7 @@ func newFolderLimits(folder string, images bool) *folderLimits {
 	return &folderLimits{folder: folder, quotas: canQueryQuotas(), images: images}
 }
 
+// measure returns the limits that apply at present: bytes, inodes, quotas and the size of a file.
 func (f *folderLimits) measure() ([]Limit, error) {
 	folder, stat, err := statNearest(f.folder)
 	if err != nil {
@@ -63,7 +64,8 @@ func (f *folderLimits) measure() ([]Limit, error) {
 	}
 	limits := []Limit{{Unit: Bytes, Free: stat.Bavail * uint64(stat.Bsize), Total: stat.Blocks * uint64(stat.Bsize)}}
 	// btrfs counts no inodes, and some network file systems always report that none is free.
-	if stat.Files > 0 && stat.Ffree <= stat.Files && (stat.Ffree > 0 || !canCreateFile(folder)) {
+	countsInodes := stat.Files > 0 && stat.Ffree <= stat.Files
+	if countsInodes && (stat.Ffree > 0 || !canCreateFile(folder)) {
 		limits = append(limits, Limit{Unit: Inodes, Free: stat.Ffree, Total: stat.Files})
 	}
 	if f.quotas {
@@ -97,7 +99,8 @@ func canCreateFile(folder string) bool {
 	if err != nil {
 		return false
 	}
-	_, _ = file.Close(), os.Remove(file.Name()) // it is empty
+	_ = file.Close() // it is empty
+	_ = os.Remove(file.Name())
 	return true
 }
 
@@ -105,9 +108,14 @@ func canCreateFile(folder string) bool {
 // over files that fit under the limit, but nothing can be written to the far end of a file that grew under a higher
 // limit.
 func (f *folderLimits) largestFile(limit uint64) uint64 {
-	if !f.images || (limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval)) {
+	if !f.images {
 		return f.largest
 	}
+	// Under an unchanged limit only a file that exceeds it is looked for again, because it may have been deleted.
+	if limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval) {
+		return f.largest
+	}
+
 	f.largest = 0
 	f.limitAtScan = limit
 	f.scannedAt = time.Now()
@@ -130,6 +138,7 @@ func canQueryQuotas() bool {
 	}
 	mounts, _ := mountinfo.GetMounts(nil) // unknown counts as none
 	return slices.ContainsFunc(mounts, func(m *mountinfo.Info) bool {
+		// The option "noquota" contains "quota" too.
 		return strings.Count(m.VFSOptions, "quota") > strings.Count(m.VFSOptions, "noquota")
 	})
 }
@@ -158,15 +167,19 @@ func quotasOf(folder string) (limits []Limit) {
 		return nil
 	}
 	defer func() { _ = unix.Close(fd) }() // nothing was written
+
 	user := os.Geteuid()
 	group := os.Getegid()
-	if stat := (unix.Stat_t{}); unix.Fstat(fd, &stat) == nil && stat.Mode&unix.S_ISGID != 0 {
+	var stat unix.Stat_t
+	if unix.Fstat(fd, &stat) == nil && stat.Mode&unix.S_ISGID != 0 { // new files then get the folder's group
 		group = int(stat.Gid)
 	}
+
 	query := func(kind uintptr, id int, owner string) {
 		var q quota
 		//nolint:gosec // the kernel fills q, which has the layout of its struct
-		if _, _, errno := unix.Syscall6(unix.SYS_QUOTACTL_FD, uintptr(fd), getQuota<<8|kind, uintptr(id), uintptr(unsafe.Pointer(&q)), 0, 0); errno == 0 {
+		_, _, errno := unix.Syscall6(unix.SYS_QUOTACTL_FD, uintptr(fd), getQuota<<8|kind, uintptr(id), uintptr(unsafe.Pointer(&q)), 0, 0)
+		if errno == 0 {
 			limits = append(limits, q.limits(owner, id)...)
 		}
 	}
@@ -183,7 +196,7 @@ func (q quota) limits(owner string, id int) (limits []Limit) {
 	}
 	owner += " " + strconv.Itoa(id)
 	add := func(unit Unit, soft, hard, used uint64) {
-		most := hard
+		most := hard // zero is no limit
 		if soft != 0 && (hard == 0 || soft < hard) {
 			most = soft
 		}

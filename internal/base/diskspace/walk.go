@@ -32,19 +32,24 @@ func walk(ctx context.Context, path string, stat func(string) (fs.FileInfo, erro
 	if err != nil {
 		return unlessSkipped(err)
 	}
-	if each(file); !isFolder {
+	each(file)
+	if !isFolder {
 		return nil
 	}
+
 	entries, err := list(path)
+	if err != nil {
+		return err
+	}
 	for _, entry := range entries {
-		if err == nil {
-			err = ctx.Err()
+		if err := ctx.Err(); err != nil {
+			return err
 		}
-		if err == nil {
-			err = walk(ctx, entry, os.Lstat, each)
+		if err := walk(ctx, entry, os.Lstat, each); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 func describe(path string, stat func(string) (fs.FileInfo, error)) (_ File, isFolder bool, _ error) {
@@ -54,13 +59,15 @@ func describe(path string, stat func(string) (fs.FileInfo, error)) (_ File, isFo
 	}
 	file := File{Path: path}
 	if s, ok := info.Sys().(*syscall.Stat_t); ok {
-		if file.Bytes = uint64(s.Blocks) * statBlockBytes; s.Nlink > 1 && !info.IsDir() {
+		file.Bytes = uint64(s.Blocks) * statBlockBytes
+		if s.Nlink > 1 && !info.IsDir() {
 			file.Inode = s.Ino
 		}
 	}
 	return file, info.IsDir(), nil
 }
 
+// unlessSkipped returns nil for the errors of a file that is gone or may not be read, and wraps any other.
 func unlessSkipped(err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		return nil

@@ -47,8 +47,9 @@ func ReadSecret(name string) (string, error) {
 
 // WithoutPath returns the cause of an [fs.PathError], for a message that names the file itself.
 func WithoutPath(err error) error {
-	if at := (*fs.PathError)(nil); errors.As(err, &at) {
-		return at.Err
+	var pathErr *fs.PathError
+	if errors.As(err, &pathErr) {
+		return pathErr.Err
 	}
 	return err
 }

@@ -78,10 +78,14 @@ func signalAllThreads() error {
 		before := len(done)
 		for _, thread := range threads {
 			id, err := strconv.Atoi(thread.Name())
-			if err == nil && !done[id] {
-				done[id], err = true, signalThread(id)
-			}
 			if err != nil {
+				return err
+			}
+			if done[id] {
+				continue
+			}
+			done[id] = true
+			if err := signalThread(id); err != nil {
 				return err
 			}
 		}
@@ -97,11 +101,13 @@ func signalAllThreads() error {
 // signalThread returns when a thread has made the call, or has ended.
 func signalThread(id int) error {
 	err := syscall.Tgkill(os.Getpid(), id, enableSignal)
-	for start := time.Now(); err == nil && int(C.last_enabled()) != id; err = syscall.Tgkill(os.Getpid(), id, 0) {
+	start := time.Now()
+	for err == nil && int(C.last_enabled()) != id {
 		if time.Since(start) > answerTimeout {
 			return fmt.Errorf("thread %d does not answer signal %d", id, enableSignal)
 		}
 		time.Sleep(answerPoll)
+		err = syscall.Tgkill(os.Getpid(), id, 0) // signal 0 only checks that the thread still exists
 	}
 	if errors.Is(err, syscall.ESRCH) {
 		return nil

@@ -29,6 +29,8 @@ func (r *Recent[K, V]) Get(key K, find func() (V, error)) (_ V, err error) {
 			return it.value, err
 		}
 	}
+
+	// The key becomes the newest item, and the oldest ones make room.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.items = append(slices.DeleteFunc(r.items, hasKey), item[K, V]{key, it.value})

@@ -44,7 +44,10 @@ const (
 // NewGuard returns a guard for a budget.
 func NewGuard(b Budget) *Guard {
 	return &Guard{
-		budget: b, inUse: InUse, collect: debug.FreeOSMemory, gate: make(chan struct{}, 1),
+		budget:    b,
+		inUse:     InUse,
+		collect:   debug.FreeOSMemory,
+		gate:      make(chan struct{}, 1),
 		unapplied: Pool{limit: int64(b.Unapplied), overdraft: NewTurns(1, overdraftTimeout)},
 		appends:   NewTurns(b.Appends, appendTimeout),
 		turns:     [works]*Turns{Replay: NewTurns(b.Readers, replayTimeout), SendObject: NewTurns(b.Objects, objectTimeout)},
@@ -105,9 +108,11 @@ func (g *Guard) makeRoom(n int) {
 	case needed <= g.budget.Ceiling+g.excess:
 		return
 	}
+
 	for began := time.Now(); ; time.Sleep(roomInterval) {
 		for range 2 { // a sync.Pool keeps its content for one collection
-			if g.collect(); g.inUse()+n+blockBytes <= g.budget.Ceiling+g.excess {
+			g.collect()
+			if g.inUse()+n+blockBytes <= g.budget.Ceiling+g.excess {
 				return
 			}
 		}

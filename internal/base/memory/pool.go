@@ -53,9 +53,9 @@ func (s *Share) Set(used int) {
 	all := s.pool.used.Add(int64(used - s.used))
 	switch {
 	case used <= shareMin || all <= s.pool.limit:
-		s.Overdraw(nil)
+		s.Overdraw(nil) // the share needs no overdraft any more
 	case used != s.used:
-		s.overdraft.renew()
+		s.overdraft.renew() // the holder makes progress
 	}
 	s.used = used
 }

@@ -29,17 +29,18 @@ func NewDraft(path string) (*Draft, error) {
 // Commit writes the content and replaces the file.
 func (d *Draft) Commit(text string) error { return d.commit(text, os.Rename) }
 
+// commit writes and syncs the content, and then gives the file its name with a link or a rename.
 func (d *Draft) commit(text string, name func(temp, path string) error) error {
 	_, err := d.temp.WriteString(text)
 	if err := errors.Join(err, d.fsync(d.temp), d.temp.Close()); err != nil {
 		return err
 	}
-	named := name(d.temp.Name(), d.path)
-	// Also if another process has just created the file, because the caller goes on with that one.
+	nameErr := name(d.temp.Name(), d.path)
+	// Sync the name even if another process has just created the file, because the caller goes on with that file.
 	if err := syncName(d.path, d.fsync); err != nil {
 		return err
 	}
-	return named
+	return nameErr
 }
 
 // SyncName makes the name of a file or folder durable, where that is possible.

@@ -47,10 +47,12 @@ type calls struct {
 	expiry  *time.Timer // nil: there are no spare processors
 }
 
+// count changes the number of blocked calls. While they outnumber the CPUs, it adds the spare processors or keeps them.
 func (c *calls) count(change int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch c.blocked += change; {
+	c.blocked += change
+	switch {
 	case c.blocked <= c.cpus:
 	case c.expiry == nil:
 		c.add()

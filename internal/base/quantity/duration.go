@@ -33,7 +33,9 @@ func ParseDuration(text string) (time.Duration, error) {
 			return syntaxError()
 		}
 		n, _ := number.Float64()
-		if sum += time.Duration(n * float64(unit)); n*float64(unit) >= math.MaxInt64 || sum < 0 {
+		nanoseconds := n * float64(unit)
+		sum += time.Duration(nanoseconds)
+		if nanoseconds >= math.MaxInt64 || sum < 0 { // an overflow
 			return 0, fmt.Errorf("duration %q: it is too long", text)
 		}
 		rest = rest[len(m[0]):]

@@ -65,11 +65,14 @@ var errSizeForm = errors.New("write it like 512, 64KiB, 1.5GiB or 10G")
 func parseDecimal(number string) (*big.Rat, error) {
 	const digitsMax = 20
 	whole, fraction, hasFraction := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
-	if whole == "" || (hasFraction && fraction == "") || len(number) > digitsMax || strings.Trim(whole+fraction, "0123456789") != "" {
+	hasAllParts := whole != "" && (!hasFraction || fraction != "")
+	onlyDigits := strings.Trim(whole+fraction, "0123456789") == ""
+	if !hasAllParts || !onlyDigits || len(number) > digitsMax {
 		return nil, errSizeForm
 	}
 	if len(fraction) == 3 && strings.Trim(whole, "0") != "" {
-		return nil, fmt.Errorf("it may mean %s%s or %s.%s: write it without a point or comma", whole, fraction, whole, strings.TrimRight(fraction, "0"))
+		return nil, fmt.Errorf("it may mean %s%s or %s.%s: write it without a point or comma",
+			whole, fraction, whole, strings.TrimRight(fraction, "0"))
 	}
 	n, ok := new(big.Rat).SetString(whole + "." + fraction + "0")
 	if !ok {
@@ -84,16 +87,21 @@ func unitShift(unit string) (int, bool) {
 		return 0, true
 	}
 	i := strings.IndexByte(SizeUnits, unit[0])
-	return 10 * (i + 1), i >= 0 && strings.HasPrefix("IB", unit[1:])
+	knownSuffix := strings.HasPrefix("IB", unit[1:]) // as in G, GI and GIB
+	return 10 * (i + 1), i >= 0 && knownSuffix
 }
 
 // ParseRate parses bytes or bits per second: 10MiB/s, 10MB/s, 100 Mbit/s, 100Mbps.
 func ParseRate(text string) (uint64, error) {
 	size := strings.TrimSuffix(strings.TrimSpace(text), "/s")
 	number, unit := splitQuantity(size)
-	perUnit, decimal := map[string]int64{"bit": 1, "kbit": 1e3, "mbit": 1e6, "gbit": 1e9}[strings.ToLower(strings.Replace(unit, "bps", "bit", 1))]
-	if !decimal { // only a capital B certainly means bytes
-		perUnit, decimal = map[string]int64{"kB": 8e3, "KB": 8e3, "MB": 8e6, "GB": 8e9}[unit]
+
+	// Units of bits, and units like MB, are powers of 1000. All others are those of a size.
+	bitUnits := map[string]int64{"bit": 1, "kbit": 1e3, "mbit": 1e6, "gbit": 1e9}
+	byteUnits := map[string]int64{"kB": 8e3, "KB": 8e3, "MB": 8e6, "GB": 8e9} // only a capital B certainly means bytes
+	bitsPerUnit, decimal := bitUnits[strings.ToLower(strings.Replace(unit, "bps", "bit", 1))]
+	if !decimal {
+		bitsPerUnit, decimal = byteUnits[unit]
 	}
 	if !decimal {
 		if _, binary := unitShift(strings.ToUpper(unit)); !binary {
@@ -101,11 +109,12 @@ func ParseRate(text string) (uint64, error) {
 		}
 		return ParseSize(size)
 	}
+
 	n, err := parseDecimal(number)
 	if err != nil {
 		return 0, fmt.Errorf("rate %q: %w", text, err)
 	}
-	bytes, _ := n.Mul(n, big.NewRat(perUnit, 8)).Float64()
+	bytes, _ := n.Mul(n, big.NewRat(bitsPerUnit, 8)).Float64()
 	if bytes < 1 || bytes >= math.MaxInt64 {
 		return 0, fmt.Errorf("rate %q: it is out of range", text)
 	}

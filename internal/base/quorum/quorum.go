@@ -97,15 +97,16 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 
 	votes := slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return !n.Votes() })
 	if len(votes) < r.Quorum {
-		pending := indexes(nodes, func(n Node) bool { return n.Role == events.Master && n.Pending && !n.Faulty && !n.Invalid })
-		if len(votes)+len(pending) >= r.Quorum {
+		mayStillVote := func(n Node) bool { return n.Role == events.Master && n.Pending && !n.Faulty && !n.Invalid }
+		if len(votes)+len(indexes(nodes, mayStillVote)) >= r.Quorum {
 			r.Outcome = events.OutcomeWait
 		}
 		r.Flags = soft
 		return r, nil
 	}
+
 	slices.SortFunc(votes, compare)
-	agreed := votes[len(votes)-r.Quorum]
+	agreed := votes[len(votes)-r.Quorum] // the lowest of the quorum that is furthest ahead
 	caughtUp := func(n Node) bool { return n.healthy() && compare(n, agreed) >= 0 }
 	r.Outcome = events.OutcomeAbsent
 	if !agreed.Absent {
@@ -115,8 +116,9 @@ func Resolve(masters int, nodes []Node) (Resolution, error) {
 		r.Focus = slices.IndexFunc(nodes, func(n Node) bool { return n.Votes() && compare(n, agreed) == 0 })
 		r.Readers = indexes(nodes, func(n Node) bool { return caughtUp(n) && (n.Role == events.Master || n.Role == events.Slave) })
 	}
+
 	r.Flags = append(r.Flags, soft...)
-	if len(votes) == masters && compare(votes[0], votes[masters-1]) == 0 {
+	if len(votes) == masters && compare(votes[0], votes[masters-1]) == 0 { // all masters vote, at one position
 		r.Flags = append(r.Flags, MastersSynced)
 	}
 	if !slices.ContainsFunc(nodes, func(n Node) bool { return n.Role == events.Slave && !caughtUp(n) }) {
@@ -186,14 +188,18 @@ func Parse(text string) ([]Node, error) {
 	return nodes, nil
 }
 
+// parseNode parses one node of [Parse], in lower case.
 func parseNode(word string) (n Node, err error) {
 	role, position, _ := strings.Cut(word, ":")
 	n.Role = map[string]events.Role{
-		"m": events.Master, "s": events.Slave, "sm": events.SoftMaster, "ss": events.SoftSlave, "sup": SuperRoot, "ca": Cache, "du": Dummy, "none": None,
+		"m": events.Master, "s": events.Slave, "sm": events.SoftMaster, "ss": events.SoftSlave,
+		"sup": SuperRoot, "ca": Cache, "du": Dummy, "none": None,
 	}[role]
 	if n.Role == "" {
 		return n, fault.New(fault.Usage, "write it like M:5, with one of the roles M, S, SM, SS, SUP, CA, DU and NONE")
 	}
+
+	// The suffixes may come in any order, so cut them off until none is left.
 	for before := ""; before != position; {
 		before = position
 		for suffix, flag := range map[string]*bool{"!": &n.Faulty, "(inv)": &n.Invalid, "(wait)": &n.Pending} {
@@ -203,7 +209,9 @@ func parseNode(word string) (n Node, err error) {
 			}
 		}
 	}
-	if n.Absent = position == "-"; n.Absent {
+
+	n.Absent = position == "-"
+	if n.Absent {
 		return n, nil
 	}
 	if number, err := strconv.ParseUint(position, 10, 64); err == nil {

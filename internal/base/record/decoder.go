@@ -13,7 +13,10 @@ type Decoder struct {
 func NewDecoder(b []byte) Decoder { return Decoder{rest: b} }
 
 // Fail marks the input as malformed.
-func (d *Decoder) Fail() { d.rest, d.failed = nil, true }
+func (d *Decoder) Fail() {
+	d.rest = nil
+	d.failed = true
+}
 
 // Failed reports whether the input was malformed.
 func (d *Decoder) Failed() bool { return d.failed }

@@ -48,7 +48,10 @@ func (f Framing) Cut(b []byte, seed uint32) (body, rest []byte) {
 		return nil, b
 	}
 	end := HeaderBytes + uint64(f.Order.Uint32(b)) + uint64(f.Uncounted)
-	if end == HeaderBytes || end > uint64(len(b)) || Checksum(seed, b[HeaderBytes:end]) != f.Order.Uint32(b[4:]) {
+	if end == HeaderBytes || end > uint64(len(b)) {
+		return nil, b
+	}
+	if Checksum(seed, b[HeaderBytes:end]) != f.Order.Uint32(b[4:]) {
 		return nil, b
 	}
 	return b[HeaderBytes:end], b[end:]

@@ -15,18 +15,21 @@ const hidden = "xxxxx"
 // URL returns a URL, or a list of them, with user names but without passwords. A user without a password is a token,
 // and is hidden too. Text that is not a URL may still contain a password, and is treated the same way.
 func URL(list string) string {
-	starts := regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://`).FindAllStringIndex(list, -1)
-	if len(starts) == 0 {
+	schemes := regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://`).FindAllStringIndex(list, -1)
+	if len(schemes) == 0 {
 		return withoutPassword(list)
 	}
+
+	// Each address reaches from its scheme to the next one.
 	var shown strings.Builder
-	shown.WriteString(withoutPassword(list[:starts[0][0]]))
-	for i, at := range starts {
+	shown.WriteString(withoutPassword(list[:schemes[0][0]]))
+	for i, scheme := range schemes {
 		end := len(list)
-		if i+1 < len(starts) {
-			end = starts[i+1][0]
+		if i+1 < len(schemes) {
+			end = schemes[i+1][0]
 		}
-		shown.WriteString(list[at[0]:at[1]] + withoutPassword(list[at[1]:end]))
+		shown.WriteString(list[scheme[0]:scheme[1]])
+		shown.WriteString(withoutPassword(list[scheme[1]:end]))
 	}
 	return shown.String()
 }
@@ -46,8 +49,9 @@ func withoutPassword(address string) string {
 
 // Error strips the URL from an error of package net/url or net/http.
 func Error(err error) error {
-	if u := (*url.Error)(nil); errors.As(err, &u) {
-		return u.Err
+	var urlErr *url.Error
+	if errors.As(err, &urlErr) {
+		return urlErr.Err
 	}
 	return err
 }

@@ -39,9 +39,10 @@ type Calendar struct {
 func NewCalendar(s events.ScheduleSettings) (Calendar, error) {
 	zone, err := loadZone(s.TimeZone)
 	c := Calendar{zone: zone, every: int64(s.EverySeconds)}
-	switch every := time.Duration(s.EverySeconds) * time.Second; {
-	case err != nil:
-	case (every == 0) == (s.Cron == ""):
+	every := time.Duration(s.EverySeconds) * time.Second
+	switch {
+	case err != nil: // the zone is wrong
+	case (every == 0) == (s.Cron == ""): // neither is set, or both are
 		err = errors.New("a schedule has either an interval or a cron line")
 	case every != 0:
 		err = CheckInterval(every)
@@ -73,16 +74,19 @@ func loadZone(name string) (*time.Location, error) {
 	return nil, fmt.Errorf("time zone %.60q is not known: write it like Europe/Berlin or UTC, with its capitals", name)
 }
 
+// parse sets the calendar's cron line, or returns what is wrong with it.
 func (c *Calendar) parse(line string) error {
 	fields := strings.Fields(line)
+	isWord := len(fields) == 1 && line[0] == '@'
 	switch {
 	case len(line) > textMax:
 		return fmt.Errorf("it is longer than %d bytes", textMax)
 	case strings.Contains(strings.ToUpper(line), "TZ="):
 		return errors.New("give the time zone as a setting of its own")
-	case len(fields) != 5 && (len(fields) != 1 || line[0] != '@'):
+	case len(fields) != 5 && !isWord:
 		return errors.New("it needs five fields (minute, hour, day, month, weekday), like '30 2 * * *', or a word like @daily")
 	}
+
 	// As in crontab(5), a line that restricts both the day and the weekday matches either.
 	parser := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom)
 	parsed, err := parser.WithMaxSearchYears(gapYearsMax).Parse(strings.ToLower(line))
@@ -93,11 +97,14 @@ func (c *Calendar) parse(line string) error {
 	if !ok || spec.Minute == 0 || spec.Hour == 0 {
 		return errors.New("it matches no time")
 	}
+
+	// For cron, unlike the library, a day or weekday like */2 is no restriction. The library marks that with its star bit.
 	const everyHour, star = 1<<24 - 1, 1 << 63
-	if len(fields) > 1 && (fields[2][0] == '*' || fields[4][0] == '*') { // for cron, unlike the library, */2 is no restriction
+	if !isWord && (fields[2][0] == '*' || fields[4][0] == '*') {
 		spec.Dom |= star
 	}
-	if spec.Location = time.UTC; spec.Next(time.Unix(0, 0)).IsZero() {
+	spec.Location = time.UTC
+	if spec.Next(time.Unix(0, 0)).IsZero() {
 		return errors.New("it matches no date")
 	}
 	c.line = spec
@@ -116,22 +123,29 @@ func (c Calendar) Next(t time.Time) time.Time {
 		sinceLast := (t.Unix()%c.every + c.every) % c.every
 		return time.Unix(t.Unix()-sinceLast+c.every, 0).UTC()
 	}
+
+	// The cron line knows only the readings of a wall clock, so search one period of the zone after the other.
 	t = t.UTC()
-	for p := c.periodAt(t); ; {
+	p := c.periodAt(t)
+	for {
 		reading := c.line.Next(t.Add(p.offset))
 		next := reading.Add(-p.offset)
 		if p.end.IsZero() || next.Before(p.end) {
-			if c.hourly || !next.Before(p.repeatsUntil) {
+			repeated := next.Before(p.repeatsUntil)
+			if c.hourly || !repeated {
 				return next
 			}
 			t = next
 			continue
 		}
+
 		following := c.periodAt(p.end)
-		if !c.hourly && reading.Before(p.end.Add(following.offset)) {
+		skipped := reading.Before(p.end.Add(following.offset))
+		if !c.hourly && skipped {
 			return p.end
 		}
-		t, p = p.end.Add(-time.Second), following
+		t = p.end.Add(-time.Second)
+		p = following
 	}
 }
 
@@ -143,6 +157,7 @@ type period struct {
 	end          time.Time // zero: never
 }
 
+// periodAt returns the period of the calendar's zone in which a time lies.
 func (c Calendar) periodAt(t time.Time) period {
 	offsetAt := func(t time.Time) time.Duration {
 		_, seconds := t.In(c.zone).Zone()
@@ -153,13 +168,16 @@ func (c Calendar) periodAt(t time.Time) period {
 		end = end.Add(24 * time.Hour)
 	}
 	offset := offsetAt(t)
-	return period{offset, start.Add(offsetAt(start.Add(-time.Second)) - offset), end.UTC()}
+	setBack := offsetAt(start.Add(-time.Second)) - offset // by how much the clocks went back at the start
+	return period{offset: offset, repeatsUntil: start.Add(setBack), end: end.UTC()}
 }
 
-// latest returns the last time that is not after now.
+// latest returns the last time that is not after now. That is the first second whose next time is after now, which a
+// binary search finds.
 func (c Calendar) latest(now time.Time) time.Time {
 	from := now.AddDate(-gapYearsMax, 0, 0).Unix()
-	n := sort.Search(int(now.Unix()-from), func(i int) bool { return c.Next(time.Unix(from+int64(i), 0)).After(now) })
+	nextIsAfterNow := func(second int) bool { return c.Next(time.Unix(from+int64(second), 0)).After(now) }
+	n := sort.Search(int(now.Unix()-from), nextIsAfterNow)
 	return time.Unix(from+int64(n), 0).UTC()
 }
 
@@ -170,7 +188,13 @@ func (c Calendar) latest(now time.Time) time.Time {
 // no time runs twice. Otherwise a clock is or was wrong, and waiting could take years: the schedule starts again from now.
 func (c Calendar) Upcoming(done, now time.Time) time.Time {
 	next := c.Next(done)
-	if !next.After(now) || (done.Sub(now) > skewMax && c.Next(now).Before(done)) || c.Next(c.Next(now)).Before(done) {
+	if !next.After(now) {
+		return c.latest(now)
+	}
+
+	first := c.Next(now)
+	farAhead := done.Sub(now) > skewMax && first.Before(done)
+	if farAhead || c.Next(first).Before(done) { // a clock is or was wrong
 		return c.latest(now)
 	}
 	return next

@@ -25,10 +25,18 @@ func Expired[T any](series []T, timeOf func(T) time.Time, keep events.KeepCounts
 		year, month, day := t.Date()
 		weekYear, week := t.ISOWeek()
 		hour := t.Unix() - int64(t.Minute()*60+t.Second())
-		periods := [len(left)]int64{int64(i), hour, int64(year*1e4 + int(month)*100 + day), int64(weekYear*100 + week), int64(year*100 + int(month))}
+		// The item's period for each count, in the order of left. For the count "last", each item is a period of its own.
+		periods := [len(left)]int64{
+			int64(i),
+			hour,
+			int64(year*1e4 + int(month)*100 + day),
+			int64(weekYear*100 + week),
+			int64(year*100 + int(month)),
+		}
 		kept := false
 		for n := range left {
-			if key := [2]int64{int64(n), periods[n]}; left[n] > 0 && !counted[key] {
+			key := [2]int64{int64(n), periods[n]}
+			if left[n] > 0 && !counted[key] {
 				left[n]--
 				counted[key] = true
 				kept = true

@@ -23,28 +23,36 @@ func Check(name string, s events.ScheduleSettings) error {
 			return fault.New(fault.Usage, "the backups need the name of a repository, as --backup REPO: %w", err)
 		}
 	}
-	if err := CheckInterval(time.Duration(s.Backup.VerifySeconds) * time.Second); err != nil && s.Backup.VerifySeconds != 0 {
-		return fault.New(fault.Usage, "--verify-every: %w", err)
+	if s.Backup.VerifySeconds != 0 {
+		if err := CheckInterval(time.Duration(s.Backup.VerifySeconds) * time.Second); err != nil {
+			return fault.New(fault.Usage, "--verify-every: %w", err)
+		}
 	}
 	if err := checkContinuous(s.Backup); err != nil {
 		return err
 	}
 	// An image needs a place for the next snapshot before the oldest goes.
-	if sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly); sum >= events.SnapshotsMax {
+	sum := uint64(s.Last) + uint64(s.Hourly) + uint64(s.Daily) + uint64(s.Weekly) + uint64(s.Monthly)
+	if sum >= events.SnapshotsMax {
 		return fault.New(fault.Usage, "the counts to keep add up to %d: the most is %d", sum, events.SnapshotsMax-1)
 	}
 	return nil
 }
 
+// checkContinuous validates the settings of continuous backups, which are optional.
 func checkContinuous(b events.BackupSettings) error {
-	switch err := CheckInterval(time.Duration(b.ContinuousSeconds) * time.Second); {
-	case b.ContinuousSeconds == 0 && b.ContinuousKeepSeconds == 0:
-	case b.ContinuousSeconds == 0:
-		return fault.New(fault.Usage, "--continuous-keep needs --continuous")
-	case err != nil:
+	if b.ContinuousSeconds == 0 {
+		if b.ContinuousKeepSeconds != 0 {
+			return fault.New(fault.Usage, "--continuous-keep needs --continuous")
+		}
+		return nil
+	}
+	if err := CheckInterval(time.Duration(b.ContinuousSeconds) * time.Second); err != nil {
 		return fault.New(fault.Usage, "--continuous: %w", err)
-	case b.ContinuousKeepSeconds < b.ContinuousSeconds:
-		return fault.New(fault.Usage, "--continuous-keep must be at least the interval of --continuous, %s", intervalText(b.ContinuousSeconds))
+	}
+	if b.ContinuousKeepSeconds < b.ContinuousSeconds {
+		return fault.New(fault.Usage,
+			"--continuous-keep must be at least the interval of --continuous, %s", intervalText(b.ContinuousSeconds))
 	}
 	return nil
 }
@@ -83,7 +91,8 @@ func timesText(s events.ScheduleSettings) string {
 func intervalText(left uint32) (text string) {
 	for i, seconds := range []uint32{24 * 60 * 60, 60 * 60, 60, 1} {
 		if left >= seconds {
-			text, left = fmt.Sprintf("%s%d%c", text, left/seconds, "dhms"[i]), left%seconds
+			text += fmt.Sprintf("%d%c", left/seconds, "dhms"[i])
+			left %= seconds
 		}
 	}
 	return text

@@ -35,7 +35,8 @@ func (t *Trees) Evolve(fact events.Fact) {
 		t.ByRoot[root][f.Name] = *f
 	case *events.TreeScheduleRemoved:
 		root := Root{events.DirectoryName{Pool: f.Pool, Path: f.Path}, f.OfDirectory}
-		if delete(t.ByRoot[root], f.Name); len(t.ByRoot[root]) == 0 {
+		delete(t.ByRoot[root], f.Name)
+		if len(t.ByRoot[root]) == 0 {
 			delete(t.ByRoot, root)
 		}
 		if len(t.ByRoot) == 0 {
@@ -49,7 +50,7 @@ func (t *Trees) At(root Root) map[string]events.TreeScheduleSet {
 	return t.ByRoot[root]
 }
 
-// All returns the schedules of all trees, sorted by tree and name.
+// All returns the schedules of all trees, sorted by tree and name. At one path, those of the directory alone come last.
 func (t *Trees) All() (all []events.TreeScheduleSet) {
 	for _, ofRoot := range t.ByRoot {
 		all = slices.AppendSeq(all, maps.Values(ofRoot))
@@ -69,9 +70,10 @@ func (t *Trees) All() (all []events.TreeScheduleSet) {
 // For returns the schedules that apply to a directory, by name, or nil if there is none. Of several with one name, that
 // of the nearest tree applies.
 func (t *Trees) For(directory events.DirectoryName) (found map[string]events.TreeScheduleSet) {
+	// Go up from the directory to the pool's root.
 	for root := (Root{DirectoryName: directory}); ; root.Path = path.Dir(root.Path) {
 		if outer := maps.Clone(t.ByRoot[root]); outer != nil {
-			maps.Copy(outer, found)
+			maps.Copy(outer, found) // the nearer ones win
 			found = outer
 		}
 		if len(root.Path) <= 1 {
@@ -88,6 +90,6 @@ func (t *Trees) BackupOnly(directory events.DirectoryName, role events.Role) map
 		maps.Copy(found, t.For(directory))
 		maps.DeleteFunc(found, func(_ string, s events.TreeScheduleSet) bool { return s.Settings.Backup.Repo == "" })
 	}
-	maps.Copy(found, t.ByRoot[Root{directory, true}])
+	maps.Copy(found, t.ByRoot[Root{DirectoryName: directory, OfDirectory: true}])
 	return found
 }

@@ -23,20 +23,27 @@ func Widen(s, other events.ScheduleSettings) events.ScheduleSettings {
 	return s
 }
 
-func widenCounts(a, b events.KeepCounts) (all events.KeepCounts) {
-	if a == all || b == all {
-		return all
+// widenCounts returns the higher of each count. Counts that are all zero keep everything, and so are the widest.
+func widenCounts(a, b events.KeepCounts) events.KeepCounts {
+	var keepAll events.KeepCounts
+	if a == keepAll || b == keepAll {
+		return keepAll
 	}
 	return events.KeepCounts{
-		Last: max(a.Last, b.Last), Hourly: max(a.Hourly, b.Hourly), Daily: max(a.Daily, b.Daily),
-		Weekly: max(a.Weekly, b.Weekly), Monthly: max(a.Monthly, b.Monthly),
+		Last:    max(a.Last, b.Last),
+		Hourly:  max(a.Hourly, b.Hourly),
+		Daily:   max(a.Daily, b.Daily),
+		Weekly:  max(a.Weekly, b.Weekly),
+		Monthly: max(a.Monthly, b.Monthly),
 	}
 }
 
 // Flags returns the words with which `schedule create` gives these settings.
 func Flags(s events.ScheduleSettings) (words []string) {
 	add := func(flag string, value any) {
-		if text := fmt.Sprint(value); text != "" && value != uint32(0) && value != uint64(0) {
+		text := fmt.Sprint(value)
+		isZero := value == uint32(0) || value == uint64(0)
+		if text != "" && !isZero {
 			words = append(words, flag, text)
 		}
 	}

@@ -60,20 +60,25 @@ type reader struct {
 // From returns a reader of any connection. One goroutine at a time may use it.
 func From(conn io.Reader) io.Reader {
 	r := &reader{conn: conn, raw: plain(conn)}
-	if r.call = r.try; r.raw == nil || !bypass.Load() {
+	if r.raw == nil || !bypass.Load() {
 		return conn
 	}
+	r.call = r.try
 	return r
 }
 
+// Read reads without announcing the call, except once after every streakMax reads that found data.
 func (r *reader) Read(p []byte) (int, error) {
-	if r.streak++; r.streak > streakMax || len(p) == 0 {
+	r.streak++
+	if r.streak > streakMax || len(p) == 0 {
 		r.streak = 0
 		return r.conn.Read(p)
 	}
+
 	r.into = p
 	err := r.raw.Read(r.call)
-	switch r.into = nil; {
+	r.into = nil
+	switch {
 	case err != nil:
 		return 0, err
 	case errors.Is(r.err, syscall.EINTR):
@@ -88,7 +93,8 @@ func (r *reader) Read(p []byte) (int, error) {
 
 // try reads once, and reports false if the socket is empty.
 func (r *reader) try(fd uintptr) bool {
-	if r.n, r.err = read(fd, r.into); errors.Is(r.err, syscall.EAGAIN) {
+	r.n, r.err = read(fd, r.into)
+	if errors.Is(r.err, syscall.EAGAIN) {
 		r.streak = 0
 		return false
 	}
@@ -119,14 +125,16 @@ func (w *Writer) Send(message []byte) (rest []byte) {
 	}
 	w.left = append(w.one[:0], message)
 	_ = w.raw.Control(w.call)
-	rest, w.one[0] = w.one[0], nil
+	rest = w.one[0] // try has shortened it through w.left
+	w.one[0] = nil
 	return rest
 }
 
 // WriteAll writes all pieces, and blocks if it must. If it need not, it may ignore the connection's deadline. It
 // modifies the list, but not the data.
 func (w *Writer) WriteAll(pieces ...[]byte) (err error) {
-	if w.left = pieces; w.raw != nil && bypass.Load() {
+	w.left = pieces
+	if w.raw != nil && bypass.Load() {
 		_ = w.raw.Control(w.call) // as in Send
 	}
 	if len(w.left) > 0 {
@@ -146,7 +154,8 @@ func (w *Writer) try(fd uintptr) {
 	}
 	for len(w.left) > 0 && n >= len(w.left[0]) {
 		n -= len(w.left[0])
-		w.left[0], w.left = nil, w.left[1:]
+		w.left[0] = nil
+		w.left = w.left[1:]
 	}
 	if n > 0 {
 		w.left[0] = w.left[0][n:]

@@ -18,6 +18,7 @@ func Snapshot(snapshot, position uint64, created int64) string {
 // derive hashes a text into a UUID of version 8 (RFC 9562).
 func derive(format string, parts ...any) string {
 	b := sha256.Sum256(fmt.Appendf(nil, format, parts...))
-	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
+	b[6] = b[6]&0x0f | 0x80 // the version
+	b[8] = b[8]&0x3f | 0x80 // the variant
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
 }

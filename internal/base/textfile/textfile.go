@@ -33,6 +33,7 @@ type lineEnds struct{ transform.NopResetter }
 // Transform implements [transform.Transformer].
 func (lineEnds) Transform(dst, src []byte, atEOF bool) (written, read int, err error) {
 	for read < len(src) {
+		// Copy the text up to the next "\r".
 		plain := bytes.IndexByte(src[read:], '\r')
 		if plain < 0 {
 			plain = len(src) - read
@@ -48,6 +49,8 @@ func (lineEnds) Transform(dst, src []byte, atEOF bool) (written, read int, err e
 		case read+1 == len(src) && !atEOF:
 			return written, read, transform.ErrShortSrc // a "\n" may follow
 		}
+
+		// Replace the "\r", together with a "\n" after it.
 		dst[written] = '\n'
 		written++
 		read++

@@ -48,6 +48,7 @@ func (b *Bounded) Open(name string) (File, error) { return b.add(name, b.FS.Open
 // Create implements [FS]. A new file counts as unsynced, although it is empty.
 func (b *Bounded) Create(name string) (File, error) { return b.add(name, b.FS.Create, 1) }
 
+// add opens a new boundedFile. written is its first count of changes.
 func (b *Bounded) add(name string, open func(string) (File, error), written uint64) (File, error) {
 	f := &boundedFile{fs: b, name: name}
 	f.written.Store(written)
@@ -89,6 +90,7 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 	case f.handle != nil:
 		return nil
 	}
+
 	handle, err := open(f.name)
 	for isTooManyFiles(err) && f.fs.closeOne() {
 		handle, err = open(f.name)
@@ -101,6 +103,7 @@ func (f *boundedFile) open(open func(string) (File, error)) error {
 		_ = handle.Close() // it was not used
 		return fmt.Errorf("%s: %w", f.name, ErrGone)
 	}
+
 	f.handle = handle
 	f.id = id
 	f.fs.countHolder(f.id, 1)
@@ -148,7 +151,13 @@ func (b *Bounded) nextVictim() *boundedFile {
 	for step := range 3 * len(b.open) {
 		b.hand = (b.hand + 1) % len(b.open)
 		f := b.open[b.hand]
-		if f.failed.Load() != nil || f.used.Swap(false) || (f.unsynced() && step < 2*len(b.open)) {
+		if f.failed.Load() != nil {
+			continue
+		}
+		if recentlyUsed := f.used.Swap(false); recentlyUsed {
+			continue
+		}
+		if lastLap := step >= 2*len(b.open); f.unsynced() && !lastLap {
 			continue
 		}
 		if f.mu.TryLock() { // skip files in use: otherwise one slow reader would make the same file come up each time
@@ -183,6 +192,8 @@ func (f *boundedFile) drop() error {
 	if f.handle == nil {
 		return nil
 	}
+
+	// The last of the open files takes this one's place in the list.
 	b := f.fs
 	b.countHolder(f.id, -1)
 	b.mu.Lock()
@@ -192,6 +203,7 @@ func (f *boundedFile) drop() error {
 	b.open[len(b.open)-1] = nil
 	b.open = b.open[:len(b.open)-1]
 	b.mu.Unlock()
+
 	handle := f.handle
 	f.handle = nil
 	return handle.Close()

@@ -30,7 +30,7 @@ func (f *Large) ReadDirect(p []byte, off int64) (int, error) { return f.read(p, 
 // DirectBuffer returns a buffer that begins at a page boundary.
 func DirectBuffer(size int) []byte {
 	b := make([]byte, size+pageSize)
-	skip := int(-uintptr(unsafe.Pointer(unsafe.SliceData(b))) % pageSize)
+	skip := int(-uintptr(unsafe.Pointer(unsafe.SliceData(b))) % pageSize) // the bytes up to the next boundary
 	return b[skip : skip+size : skip+size]
 }
 
@@ -54,8 +54,8 @@ func (f osFile) readDirect(p []byte, off int64) (int, error) {
 		return f.ReadAt(p, off)
 	}
 	n, err := direct.ReadAt(p, off)
-	_ = direct.Close() // it was only read
-	if errors.Is(err, unix.EINVAL) {
+	_ = direct.Close()               // it was only read
+	if errors.Is(err, unix.EINVAL) { // the range or the buffer is not aligned
 		return f.ReadAt(p, off)
 	}
 	return n, err

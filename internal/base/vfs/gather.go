@@ -19,9 +19,9 @@ const commandPread = 0 // IOCB_CMD_PREAD
 // readQueues are apart from those for writes, so that many readers never leave a writer without one.
 var readQueues = queuePool{left: queuesMax} //nolint:gochecknoglobals // they are the process's, like its descriptors
 
-// ReadCached makes, with two system calls, those of several reads that the page cache can serve, and sets their Done.
-// It never waits for the disk: it has the system fetch the other ranges all at once, and leaves them to the caller, whose
-// own read also reports any error. Their buffers may have changed.
+// ReadCached makes those of several reads that the page cache can serve, with two system calls, and sets their Done.
+// It never waits for the disk: it has the system fetch the other ranges all at once, and leaves those reads to the caller,
+// whose own read also reports any error. The buffers of the reads that are not done may have changed.
 //
 // It skips files that are not of [Bounded] over [OS], or that have no descriptor at the moment.
 func ReadCached(reads []Read) { readQueued(&readQueues, reads) }
@@ -35,6 +35,7 @@ func readQueued(pool *queuePool, reads []Read) {
 	if q == nil {
 		return
 	}
+
 	var pinned [queueWrites]*boundedFile
 	count := 0
 	for i, r := range reads[:min(len(reads), queueWrites)] {
@@ -43,32 +44,42 @@ func readQueued(pool *queuePool, reads []Read) {
 		if !ok {
 			continue
 		}
-		if fd, ok := f.pin(); ok {
-			q.pieces = append(q.pieces, r.Data) // the kernel needs memory that is not on a stack, which may move
-			q.requests[count] = iocb{
-				data: uint64(i), flags: unix.RWF_NOWAIT, command: commandPread, fd: uint32(fd), off: part.off,
-				address: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(r.Data)))), length: uint64(part.length),
-			}
-			pinned[count] = f
-			count++
+		fd, ok := f.pin()
+		if !ok {
+			continue
 		}
+		q.pieces = append(q.pieces, r.Data) // the kernel needs memory that is not on a stack, which may move
+		q.requests[count] = iocb{
+			data:    uint64(i),
+			flags:   unix.RWF_NOWAIT,
+			command: commandPread,
+			fd:      uint32(fd),
+			off:     part.off,
+			address: uint64(uintptr(unsafe.Pointer(unsafe.SliceData(r.Data)))),
+			length:  uint64(part.length),
+		}
+		pinned[count] = f
+		count++
 	}
+
 	err := q.read(reads, count)
 	for _, f := range pinned[:count] {
 		f.mu.RUnlock()
 	}
 	q.reset()
-	_ = q.release(pool, err) // no read is done then
+	_ = q.release(pool, err) // after an error no read is marked as done
 }
 
-// read submits the first count requests, which belong to reads.
+// read submits the first count requests, which belong to reads. It marks the complete reads as done, and has the system
+// fetch the ranges of the others.
 func (q *aioQueue) read(reads []Read, count int) error {
 	taken := q.submitRequests(count)
 	if err := q.await(taken); err != nil {
 		return err
 	}
-	for _, o := range q.results[:taken] {
-		reads[o.data].Done = o.result == int64(len(reads[o.data].Data))
+	for _, event := range q.results[:taken] {
+		r := &reads[event.data]
+		r.Done = event.result == int64(len(r.Data))
 	}
 	for _, r := range q.requests[:taken] {
 		if !reads[r.data].Done {

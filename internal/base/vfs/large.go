@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -90,7 +89,7 @@ func (f *Large) Layout() Layout {
 	if p.span == 0 {
 		return Layout{}
 	}
-	return Layout{uint64(p.span), uint32(len(p.files))}
+	return Layout{Span: uint64(p.span), Files: uint32(len(p.files))}
 }
 
 // Names returns the names of the underlying files.
@@ -162,10 +161,11 @@ type piece struct {
 // first returns the first piece of a range.
 func (p *parts) first(off, length int64) piece {
 	i := int64(0)
-	out := piece{nil, off, length}
+	out := piece{off: off, length: length}
 	if p.span != 0 {
 		i = off / p.span
-		out = piece{nil, off % p.span, min(length, p.span-off%p.span)}
+		out.off = off % p.span
+		out.length = min(length, p.span-out.off)
 	}
 	if i < int64(len(p.files)) {
 		out.file = p.files[i]
@@ -183,7 +183,8 @@ func (f *Large) each(off, length int64, do func(piece) error) error {
 				return err
 			}
 		}
-		off, length = off+part.length, length-part.length
+		off += part.length
+		length -= part.length
 	}
 	return nil
 }
@@ -213,9 +214,11 @@ func (f *Large) WriteAt(p []byte, off int64) (n int, err error) {
 			return n, err
 		}
 		some, err := part.file.WriteAt(p[n:n+int(part.length)], part.off)
-		if again, err := f.splitIfTooLarge(err); again {
+		again, err := f.splitIfTooLarge(err)
+		if again {
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return n + some, err
 		}
 		n += some
@@ -229,7 +232,8 @@ func (f *Large) WriteVector(pieces [][]byte, off int64) error {
 	for _, p := range pieces {
 		length += int64(len(p))
 	}
-	if part := f.parts.Load().first(off, length); part.file != nil && part.length == length {
+	part := f.parts.Load().first(off, length)
+	if inOneFile := part.file != nil && part.length == length; inOneFile {
 		err := part.file.WriteVector(pieces, part.off)
 		if again, err := f.splitIfTooLarge(err); !again {
 			return err
@@ -252,12 +256,15 @@ func (f *Large) ZeroRange(off, length int64) error {
 			return err
 		}
 		err = part.file.ZeroRange(part.off, part.length)
-		if again, err := f.splitIfTooLarge(err); again {
+		again, err := f.splitIfTooLarge(err)
+		if again {
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		off, length = off+part.length, length-part.length
+		off += part.length
+		length -= part.length
 	}
 	return nil
 }
@@ -269,7 +276,10 @@ func (f *Large) PunchHole(off, length int64) error {
 
 // StartWriteback begins to write a range to the disk as [File] does.
 func (f *Large) StartWriteback(off, length int64) {
-	_ = f.each(off, length, func(p piece) error { p.file.StartWriteback(p.off, p.length); return nil }) // the callback never fails
+	_ = f.each(off, length, func(p piece) error { // the callback never fails
+		p.file.StartWriteback(p.off, p.length)
+		return nil
+	})
 }
 
 // AwaitWriteback waits for the writeback of a range as [File] does.
@@ -325,7 +335,7 @@ func (f *Large) extend(count int) error {
 	if count > largeFilesMax {
 		return fmt.Errorf("%w: %s would need more than %d files of %d bytes", ErrTooLarge, f.name, largeFilesMax, p.span)
 	}
-	p.files = p.files[:len(p.files):len(p.files)]
+	p.files = p.files[:len(p.files):len(p.files)] // so that append copies: readers may still use the old parts
 	for len(p.files) < count {
 		file, err := f.fs.Create(partName(f.name, len(p.files)))
 		if err != nil {
@@ -344,9 +354,13 @@ func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 	if !errors.Is(err, ErrTooLarge) {
 		return false, err
 	}
-	if limited := f.checkSizeLimit(); limited != nil || f.parts.Load().span != 0 {
-		return false, cmp.Or(limited, err)
+	if limitErr := f.checkSizeLimit(); limitErr != nil {
+		return false, limitErr
 	}
+	if f.parts.Load().span != 0 { // it is split already
+		return false, err
+	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	first := f.parts.Load().files[0]
@@ -362,7 +376,9 @@ func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 	if err != nil {
 		return false, errors.Join(fmt.Errorf("find the largest file size for %s: %w", f.name, err), second.Close())
 	}
+
 	span = max(span, size/pageSize*pageSize) // a limit may have been lowered
+	// What the first file has beyond the span, less than a page, is copied to the second.
 	if rest := make([]byte, max(0, size-span)); len(rest) > 0 {
 		if _, err = first.ReadAt(rest, span); err == nil {
 			_, err = second.WriteAt(rest, 0)
@@ -371,13 +387,15 @@ func (f *Large) splitIfTooLarge(err error) (again bool, _ error) {
 			return false, fmt.Errorf("divide %s: %w", f.name, err)
 		}
 	}
-	f.parts.Store(&parts{span, []File{first, second}})
+	f.parts.Store(&parts{span: span, files: []File{first, second}})
 	return true, nil
 }
 
 // probeSizeMax returns how large a file can become, rounded down to whole pages. f must be empty, and is left empty.
 func probeSizeMax(f File) (int64, error) {
-	can, cannot := int64(0), int64(1<<62/pageSize) // pages
+	// A binary search between a number of pages that the file can have, and one that it cannot.
+	can := int64(0)
+	cannot := int64(1 << 62 / pageSize)
 	for cannot-can > 1 {
 		pages := can + (cannot-can)/2
 		switch err := f.Truncate(pages * pageSize); {
@@ -406,10 +424,15 @@ func CheckLarge(fsys FS, dir string, size uint64) error {
 	if err != nil {
 		return nil
 	}
-	defer func() { _, _ = f.Close(), fsys.Remove(name) }() // the probe file is empty and unused
+	defer func() { // the probe file is empty and unused
+		_ = f.Close()
+		_ = fsys.Remove(name)
+	}()
 	if err := f.Truncate(int64(size)); !errors.Is(err, ErrTooLarge) {
 		return nil
 	}
+
+	// One file cannot have the size, so check whether largeFilesMax files can.
 	span, err := probeSizeMax(f)
 	if errors.Is(err, ErrTooLarge) || (err == nil && size > uint64(span)*largeFilesMax) {
 		return fmt.Errorf("%w: %d bytes in %s, and %d such files hold less than %d bytes", ErrTooLarge, span, dir, largeFilesMax, size)
@@ -439,7 +462,8 @@ type sizeLimitError struct {
 
 // Error implements error.
 func (e *sizeLimitError) Error() string {
-	return fmt.Sprintf("%s cannot be written beyond the file size limit of the process, %d bytes: raise it with prlimit --fsize", e.name, e.limit)
+	return fmt.Sprintf("%s cannot be written beyond the file size limit of the process, %d bytes: raise it with prlimit --fsize",
+		e.name, e.limit)
 }
 
 // Is matches [syscall.ENOSPC].

@@ -128,6 +128,7 @@ func tooLarge(err error) error {
 
 func (f osFile) Truncate(size int64) error { return tooLarge(f.File.Truncate(size)) }
 
+// PunchHole implements [File]. On a file system that cannot punch holes, it overwrites the data with zeroes.
 func (f osFile) PunchHole(off, length int64) error {
 	err := f.punch(off, length)
 	if !errors.Is(err, ErrTooLarge) && !errors.Is(err, unix.EOPNOTSUPP) {
@@ -135,8 +136,12 @@ func (f osFile) PunchHole(off, length int64) error {
 	}
 	// The system rejects a range beyond the largest possible file, although there is nothing to punch.
 	size, sizeErr := f.Size()
-	if length = min(length, size-off); sizeErr != nil || length <= 0 {
+	if sizeErr != nil {
 		return sizeErr
+	}
+	length = min(length, size-off)
+	if length <= 0 {
+		return nil
 	}
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return f.erase(off, off+length)
@@ -150,11 +155,14 @@ func (f osFile) erase(off, end int64) error {
 	buffer := make([]byte, min(end-off, zeroChunk))
 	for off < end {
 		// A file system that does not track holes reports everything as data, or fails.
-		if data, err := f.Seek(off, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || data >= end {
+		data, err := f.Seek(off, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) || data >= end { // the rest is a hole
 			return nil
-		} else if err == nil {
+		}
+		if err == nil {
 			off = data
 		}
+
 		chunk := buffer[:min(end-off, zeroChunk)]
 		if _, err := f.ReadAt(chunk, off); err != nil {
 			return err
@@ -171,10 +179,10 @@ func (f osFile) erase(off, end int64) error {
 func eraseSectors(f io.WriterAt, content []byte, off int64) error {
 	const sector = 512
 	var zeroes [sector]byte
-	run := off
+	run := off // where the current run of sectors with data begins
 	for len(content) > 0 {
 		n := min(sector-off%sector, int64(len(content)))
-		if bytes.Equal(content[:n], zeroes[:n]) {
+		if bytes.Equal(content[:n], zeroes[:n]) { // this sector ends the run
 			if err := writeZeroes(f, run, off-run); err != nil {
 				return err
 			}
@@ -190,6 +198,7 @@ func (f osFile) punch(off, length int64) error {
 	return f.fallocate(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, length)
 }
 
+// ZeroRange implements [File]. It falls back on slower ways where the file system lacks the faster ones.
 func (f osFile) ZeroRange(off, length int64) error {
 	err := f.fallocate(unix.FALLOC_FL_ZERO_RANGE, off, length)
 	if !errors.Is(err, unix.EOPNOTSUPP) {

@@ -38,19 +38,26 @@ func eachCall(pieces [][]byte, off int64, write func(call [][]byte, off int64) e
 	if len(pieces) == 1 && len(pieces[0]) > 0 && len(pieces[0]) <= callBytes(off) {
 		return write(pieces, off)
 	}
-	var call [][]byte
-	var length int
+
+	var call [][]byte // collected so far, to be written at off
+	var length int    // of call, in bytes
 	for _, p := range pieces {
 		for len(p) > 0 {
 			n := min(len(p), callBytes(off+int64(length)))
-			call, length, p = append(call, p[:n]), length+n, p[n:]
-			if len(call) < vectorMax && callBytes(off+int64(length)) < writeBytes {
+			call = append(call, p[:n])
+			length += n
+			p = p[n:]
+			atBoundary := callBytes(off+int64(length)) >= writeBytes
+			if len(call) < vectorMax && !atBoundary {
 				continue
 			}
+
 			if err := write(call, off); err != nil {
 				return err
 			}
-			call, length, off = call[:0], 0, off+int64(length)
+			off += int64(length)
+			call = call[:0]
+			length = 0
 		}
 	}
 	if len(call) == 0 {

@@ -87,7 +87,8 @@ func Probe(name string) (t Traits, err error) {
 	}
 	f := osFile{plain}
 	defer func() { err = errors.Join(err, f.Close(), remove()) }()
-	for _, test := range []struct {
+
+	tests := []struct {
 		feature Feature
 		try     func() error
 	}{
@@ -99,7 +100,8 @@ func Probe(name string) (t Traits, err error) {
 		}},
 		{HardLinks, func() error { return os.Link(name, link) }},
 		{FolderSync, func() error { return OS().SyncDir(dir) }},
-	} {
+	}
+	for _, test := range tests {
 		if err := test.try(); unsupported(err) {
 			t.Lacks = append(t.Lacks, test.feature)
 		} else if err != nil {
@@ -115,6 +117,7 @@ func unsupported(err error) bool {
 		errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK)
 }
 
+// trySparse returns [errors.ErrUnsupported] if a file takes space for a size that was never written.
 func (f osFile) trySparse() error {
 	if err := f.Truncate(probeBytes); err != nil {
 		return err

@@ -27,7 +27,9 @@ var ErrGone = errors.New("it was deleted or replaced while it had no open descri
 // error the file is as it was. A file that is closed meanwhile is no error. Calls must not be concurrent.
 // wrote is called with the size of each piece that was copied, and its error ends the copying.
 func (t Tracked) Rewrite(wrote func(bytes int) error, vacate func() error) (err error) {
-	f, fsys, temporary := t.f, t.f.fs.FS, t.f.name+rewriteSuffix
+	f := t.f
+	fsys := f.fs.FS
+	temporary := f.name + rewriteSuffix
 	if err := fsys.RemoveAll(temporary); err != nil {
 		return err
 	}
@@ -35,15 +37,19 @@ func (t Tracked) Rewrite(wrote func(bytes int) error, vacate func() error) (err 
 	if m.to, err = fsys.Create(temporary); err != nil {
 		return err
 	}
-	if err = f.beginMirror(m); err == nil {
-		err = f.fill(m, wrote)
-		err = f.endMirror(m, err, func() error { return install(fsys, temporary, f.name, vacate) })
+
+	err = f.beginMirror(m)
+	if err == nil {
+		fillErr := f.fill(m, wrote)
+		err = f.endMirror(m, fillErr, func() error { return install(fsys, temporary, f.name, vacate) })
 	}
 	if err == nil {
 		_ = m.File.Close() // nothing depends on it any more
 		return fsys.SyncDir(filepath.Dir(f.name))
 	}
-	_, _ = m.to.Close(), fsys.Remove(temporary) // the next call removes it too
+
+	_ = m.to.Close()
+	_ = fsys.Remove(temporary) // the next call removes it too
 	if errors.Is(err, fs.ErrClosed) {
 		return nil
 	}
@@ -57,20 +63,24 @@ func install(fsys FS, temporary, name string, vacate func() error) error {
 	return fsys.Rename(temporary, name)
 }
 
-// beginMirror makes m the file's handle.
+// beginMirror makes m the file's handle, around the present one. It reopens the file if that has no handle.
 func (f *boundedFile) beginMirror(m *mirror) error {
 	for {
 		f.mu.Lock()
-		if m.File = f.handle; m.File != nil {
+		m.File = f.handle
+		if m.File != nil {
 			f.handle = m
 		}
 		f.mu.Unlock()
 		if m.File != nil {
 			return nil
 		}
-		if err := f.open(f.fs.FS.Open); isAbsent(err) || errors.Is(err, ErrGone) {
+
+		err := f.open(f.fs.FS.Open)
+		if isAbsent(err) || errors.Is(err, ErrGone) {
 			return ErrGone
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -79,21 +89,27 @@ func (f *boundedFile) beginMirror(m *mirror) error {
 // fill copies the content to the mirror's new file.
 func (f *boundedFile) fill(m *mirror, wrote func(bytes int) error) error {
 	buffer := make([]byte, rewriteChunk)
-	for off, n := int64(0), 1; n > 0; {
-		err := fs.ErrClosed
+	var off int64
+	for {
+		// The lock keeps the file's users from changing a chunk between its read and its write.
 		f.mu.Lock()
-		if !f.closed {
-			off, n, err = copyChunk(m.to, m.File, off, buffer)
+		if f.closed {
+			f.mu.Unlock()
+			return fs.ErrClosed
 		}
+		next, copied, err := copyChunk(m.to, m.File, off, buffer)
 		f.mu.Unlock()
-		if err == nil && n > 0 {
-			err = wrote(n)
-		}
 		if err != nil {
 			return err
 		}
+		if copied == 0 {
+			return m.to.Sync() // while the users go on, so that endMirror has little left to sync under the lock
+		}
+		if err := wrote(copied); err != nil {
+			return err
+		}
+		off = next
 	}
-	return m.to.Sync() // most of it, while the users go on
 }
 
 // endMirror makes the new file the handle if it is whole, and commit succeeds. Otherwise the old one stays. err is the
@@ -118,7 +134,8 @@ func (f *boundedFile) endMirror(m *mirror, err error, commit func() error) error
 		return err
 	}
 	f.fs.countHolder(f.id, -1)
-	f.handle, f.id = m.to, idOf(m.to)
+	f.handle = m.to
+	f.id = idOf(m.to)
 	f.fs.countHolder(f.id, 1)
 	return nil
 }
@@ -169,6 +186,8 @@ type mirror struct {
 	failed atomic.Pointer[error]
 }
 
+// both makes a change in the old and in the new file. It returns only the old file's error, and records either one as a
+// failure of the rewriting.
 func (m *mirror) both(change func(File) error) error {
 	err := change(m.File)
 	if failed := errors.Join(err, change(m.to)); failed != nil {
@@ -216,10 +235,17 @@ func RewriteIdle(fsys FS, name string, from *os.File, vacate func() error) error
 	if err != nil {
 		return err
 	}
-	for off, n := int64(0), 1; n > 0 && err == nil; {
-		off, n, err = copyChunk(to, osFile{from}, off, buffer)
+
+	var off int64
+	for {
+		var copied int
+		off, copied, err = copyChunk(to, osFile{from}, off, buffer)
+		if err != nil || copied == 0 {
+			break
+		}
 	}
-	if err = errors.Join(err, to.Sync(), to.Close()); err == nil {
+	err = errors.Join(err, to.Sync(), to.Close())
+	if err == nil {
 		err = install(fsys, temporary, name, vacate)
 	}
 	if err != nil {

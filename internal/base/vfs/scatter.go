@@ -158,7 +158,9 @@ func (f osFile) writeQueued(pool *queuePool, writes []Write) error {
 	for _, w := range writes {
 		err := eachCall(w.Pieces, w.Off, func(call [][]byte, off int64) error {
 			q.pieces = append(q.pieces, call...)
-			if q.calls = append(q.calls, Write{off, q.pieces[len(q.pieces)-len(call):]}); len(q.calls) < queueWrites {
+			pieces := q.pieces[len(q.pieces)-len(call):] // eachCall reuses call, so refer to the queue's copy
+			q.calls = append(q.calls, Write{Off: off, Pieces: pieces})
+			if len(q.calls) < queueWrites {
 				return nil
 			}
 			return q.flush(f)
@@ -187,16 +189,22 @@ func (q *aioQueue) flush(f osFile) error {
 	defer q.reset()
 	taken := 0
 	if len(q.calls) >= submitMin {
-		if err := control(f.File, func(fd int) error { taken = q.submit(fd); return q.await(taken) }); err != nil {
+		err := control(f.File, func(fd int) error {
+			taken = q.submit(fd)
+			return q.await(taken)
+		})
+		if err != nil {
 			return fmt.Errorf("write to %s: %w", f.Name(), err)
 		}
 	}
-	for _, o := range q.results[:taken] {
-		call := q.calls[o.data]
-		if errno := unix.Errno(-o.result); o.result < 0 && errno != unix.EINTR {
+
+	for _, event := range q.results[:taken] {
+		call := q.calls[event.data]
+		if errno := unix.Errno(-event.result); event.result < 0 && errno != unix.EINTR {
 			return fmt.Errorf("write at %d of %s: %w", call.Off, f.Name(), tooLarge(errno))
 		}
-		if err := f.writeRest(call.Pieces, call.Off, int(max(0, o.result))); err != nil {
+		written := int(max(0, event.result))
+		if err := f.writeRest(call.Pieces, call.Off, written); err != nil {
 			return err
 		}
 	}
@@ -210,11 +218,15 @@ func (q *aioQueue) submit(fd int) int {
 		vector.SetLen(len(p))
 		q.vectors = append(q.vectors, vector)
 	}
-	first := 0
+	first := 0 // the call's first vector
 	for i, call := range q.calls {
 		q.requests[i] = iocb{
-			data: uint64(i), command: commandPwritev, fd: uint32(fd), off: call.Off,
-			address: uint64(uintptr(unsafe.Pointer(&q.vectors[first]))), length: uint64(len(call.Pieces)),
+			data:    uint64(i),
+			command: commandPwritev,
+			fd:      uint32(fd),
+			off:     call.Off,
+			address: uint64(uintptr(unsafe.Pointer(&q.vectors[first]))),
+			length:  uint64(len(call.Pieces)),
 		}
 		first += len(call.Pieces)
 	}

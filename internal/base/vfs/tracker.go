@@ -56,6 +56,7 @@ func (t *Tracker) Open(name string) (File, error) { return t.add(t.FS.Open(name)
 // Create implements [FS].
 func (t *Tracker) Create(name string) (File, error) { return t.add(t.FS.Create(name)) }
 
+// add tracks the file that Open or Create has returned, and passes their results on.
 func (t *Tracker) add(file File, err error) (File, error) {
 	if f, ok := file.(*boundedFile); ok {
 		t.mu.Lock()
@@ -75,7 +76,7 @@ func (t *Tracker) forget(f *boundedFile) {
 	}
 }
 
-// Files returns the open files, by name. It calls no system.
+// Files returns the open files, sorted by name. It makes no system call.
 func (t *Tracker) Files() []Tracked {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -96,6 +97,7 @@ func (t Tracked) Name() string { return t.f.name }
 // Detached is [Detached] for the file, also if it has no descriptor at present.
 func (t Tracked) Detached() bool { return t.f.detachedFrom(t.f.name) }
 
+// detachedFrom reports whether a name no longer leads to this file. Without a handle it compares the id of the last one.
 func (f *boundedFile) detachedFrom(name string) bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -103,7 +105,11 @@ func (f *boundedFile) detachedFrom(name string) bool {
 		return Detached(name, f.descriptor())
 	}
 	named, err := os.Stat(name)
-	return isAbsent(err) || (err == nil && f.id.differs(fileID{statOf(named).Dev, statOf(named).Ino}))
+	if err != nil {
+		return isAbsent(err)
+	}
+	stat := statOf(named)
+	return f.id.differs(fileID{device: stat.Dev, inode: stat.Ino})
 }
 
 // fileID identifies a file of the operating system, whatever its names. It is zero for any other.
@@ -114,6 +120,7 @@ func (id fileID) differs(other fileID) bool {
 	return id != other && id != fileID{} && other != fileID{}
 }
 
+// idOf returns the id of an open file; zero if it is not known.
 func idOf(handle File) fileID {
 	if file, ok := handle.(statter); ok {
 		if info, err := file.Stat(); err == nil {
@@ -127,7 +134,8 @@ func idOf(handle File) fileID {
 func (b *Bounded) countHolder(id fileID, change int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.holders[id] += change; b.holders[id] == 0 {
+	b.holders[id] += change
+	if b.holders[id] == 0 {
 		delete(b.holders, id)
 	}
 }

@@ -22,7 +22,8 @@ func (b *Backoff) Reset() { b.doublings = 0 }
 
 // Delay returns first doubled n times, but at most limit. It is for callers that count their attempts themselves.
 func Delay(first, limit time.Duration, n int) time.Duration {
-	if n = max(n, 0); first > limit>>n {
+	n = max(n, 0)
+	if first > limit>>n { // compared this way round, the shift cannot overflow
 		return limit
 	}
 	return first << n

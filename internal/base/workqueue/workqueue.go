@@ -78,13 +78,15 @@ func (q *Queue[R]) loop() {
 			q.waking = false
 		}
 		r := q.queue[q.next]
-		clear(q.queue[q.next:][:1])
-		if q.next++; q.next == len(q.queue) {
+		clear(q.queue[q.next:][:1]) // so that the queue does not keep the request alive
+		q.next++
+		if q.next == len(q.queue) {
 			q.queue = q.queue[:0]
 			q.next = 0
 		} else {
 			q.wake()
 		}
+
 		q.mu.Unlock()
 		q.serve(r)
 		q.mu.Lock()
