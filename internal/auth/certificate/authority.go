@@ -59,18 +59,25 @@ func NewAuthority(secret []byte, now time.Time, known ...string) (*Authority, er
 	}
 	key := ed25519.NewKeyFromSeed(seed)
 	public := ed25519.PublicKey(key[ed25519.SeedSize:])
+
 	for _, text := range known {
 		if c, err := parseAuthority(text); err == nil && public.Equal(c.PublicKey) && now.Before(c.NotAfter) {
 			return &Authority{key, c}, nil
 		}
 	}
+
 	id := sha256.Sum256(public)
 	today := now.UTC().Truncate(oneDay)
 	template := &x509.Certificate{
-		Subject:      pkix.Name{Organization: []string{organization}, CommonName: "site " + hex.EncodeToString(id[:8])},
-		SubjectKeyId: id[:20], SerialNumber: big.NewInt(today.Unix()/int64(oneDay/time.Second) + 1),
-		NotBefore: today.Add(-clockSlack), NotAfter: today.AddDate(authorityYears, 0, 1),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject:               pkix.Name{Organization: []string{organization}, CommonName: "site " + hex.EncodeToString(id[:8])},
+		SubjectKeyId:          id[:20],
+		SerialNumber:          big.NewInt(today.Unix()/int64(oneDay/time.Second) + 1),
+		NotBefore:             today.Add(-clockSlack),
+		NotAfter:              today.AddDate(authorityYears, 0, 1),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
 	c, err := sign(template, template, public, key)
 	if err != nil {
@@ -126,11 +133,16 @@ func IsForeign(text string) bool {
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
 		return false
-	} else if block.Type != "CERTIFICATE" {
+	}
+	if block.Type != "CERTIFICATE" {
 		return true
 	}
 	c, err := x509.ParseCertificate(block.Bytes)
-	return err == nil && (c.PublicKeyAlgorithm != x509.Ed25519 || !slices.Contains(c.Subject.Organization, organization))
+	if err != nil {
+		return false
+	}
+	madeBySite := c.PublicKeyAlgorithm == x509.Ed25519 && slices.Contains(c.Subject.Organization, organization)
+	return !madeBySite
 }
 
 // Only returns a client's TLS configuration that trusts one site's authority, given in PEM, and no other.
@@ -174,15 +186,18 @@ func (c *Certificate) Reissue(a *Authority, now time.Time) error {
 	return c.issue(&issuer{a, c.current.Load().issuer.hosts}, now)
 }
 
+// issue makes a new key and a leaf for it, and uses them from now on.
 func (c *Certificate) issue(by *issuer, now time.Time) error {
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return fmt.Errorf("generate the key of a certificate: %w", err)
 	}
 	template := &x509.Certificate{
-		Subject:   pkix.Name{Organization: []string{organization}, CommonName: c.Listener},
-		NotBefore: now.Add(-clockSlack), NotAfter: now.Add(leafValidity),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		Subject:     pkix.Name{Organization: []string{organization}, CommonName: c.Listener},
+		NotBefore:   now.Add(-clockSlack),
+		NotAfter:    now.Add(leafValidity),
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	if end := by.authority.certificate.NotAfter; end.Before(template.NotAfter) {
 		template.NotAfter = end // so that the authority's expiry is announced like any other
@@ -194,6 +209,7 @@ func (c *Certificate) issue(by *issuer, now time.Time) error {
 			template.DNSNames = append(template.DNSNames, strings.TrimSuffix(host, "."))
 		}
 	}
+
 	leaf, err := sign(template, by.authority.certificate, public, by.authority.key)
 	if err != nil {
 		return err
@@ -201,7 +217,8 @@ func (c *Certificate) issue(by *issuer, now time.Time) error {
 	pair := tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: private, Leaf: leaf}
 	c.current.Store(&content{
 		config:   &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12},
-		validity: Validity{leaf.NotBefore, leaf.NotAfter}, issuer: by,
+		validity: Validity{From: leaf.NotBefore, Until: leaf.NotAfter},
+		issuer:   by,
 	})
 	return nil
 }
@@ -213,8 +230,10 @@ func (c *Certificate) refresh(now time.Time) (changed bool, err error) {
 		return c.Reload()
 	}
 	age := now.Sub(current.validity.From)
-	extendable := current.validity.Until.Before(current.issuer.authority.certificate.NotAfter)
-	if age >= 0 && (age < leafInterval || !extendable) {
+	extendable := current.validity.Until.Before(current.issuer.authority.certificate.NotAfter) // no leaf outlasts its authority
+	due := age >= leafInterval && extendable
+	clockSetBack := age < 0
+	if !due && !clockSetBack {
 		return false, nil
 	}
 	err = c.issue(current.issuer, now)
@@ -227,7 +246,7 @@ func (c *Certificate) Anchor() (trusted, serverName string) {
 	current := c.current.Load()
 	leaf := current.config.Certificates[0].Leaf
 	if len(leaf.DNSNames) > 0 {
-		serverName = strings.Replace(leaf.DNSNames[0], "*", "any", 1)
+		serverName = strings.Replace(leaf.DNSNames[0], "*", "any", 1) // a name that a wildcard matches
 	} else if len(leaf.IPAddresses) > 0 {
 		serverName = leaf.IPAddresses[0].String()
 	}

@@ -72,7 +72,7 @@ func (c *Certificate) Validity() Validity { return c.current.Load().validity }
 
 // Reload reads the files again, and reports whether they had changed. After an error the previous content stays in use.
 func (c *Certificate) Reload() (changed bool, err error) {
-	var texts [3][]byte
+	var texts [3][]byte // the certificate, the key and the clients' authorities
 	digest := sha256.New()
 	for i, file := range []string{c.files.Certificate, c.files.Key, c.files.ClientAuthorities} {
 		if file == "" {
@@ -87,6 +87,7 @@ func (c *Certificate) Reload() (changed bool, err error) {
 	if before := c.current.Load(); before != nil && before.digest == next.digest {
 		return false, nil
 	}
+
 	pair, err := tls.X509KeyPair(texts[0], texts[1])
 	if err != nil {
 		return false, fmt.Errorf("%s and %s: %w", c.files.Certificate, c.files.Key, err)
@@ -202,7 +203,8 @@ func (r *reloader) check(now time.Time) {
 	case err == nil:
 		r.failures = 0
 	case r.failures < 2:
-		if r.failures++; r.failures == 2 {
+		r.failures++
+		if r.failures == 2 {
 			r.log.Error("the certificate's files changed and cannot be used: the previous one stays in use", "error", err)
 		}
 	}
@@ -210,8 +212,10 @@ func (r *reloader) check(now time.Time) {
 		r.logged = ""
 		r.log.Info("the certificate was renewed", "expires", r.Validity().Until)
 	}
+
 	problem, refused := r.Validity().Problem(now)
-	if problem == "" || (problem == r.logged && now.Sub(r.loggedAt) < warnInterval) {
+	loggedRecently := problem == r.logged && now.Sub(r.loggedAt) < warnInterval
+	if problem == "" || loggedRecently {
 		return
 	}
 	r.logged = problem

@@ -75,7 +75,9 @@ func Join(name string, grants ...Grant) Grant {
 			}
 		}
 	}
-	all.Publish, all.DenyPublish, all.Subscribe = sortedSet(all.Publish), sortedSet(all.DenyPublish), sortedSet(all.Subscribe)
+	all.Publish = sortedSet(all.Publish)
+	all.DenyPublish = sortedSet(all.DenyPublish)
+	all.Subscribe = sortedSet(all.Subscribe)
 	return all
 }
 

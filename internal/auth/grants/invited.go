@@ -75,6 +75,7 @@ func (v *Invited) Evolve(fact events.Fact) {
 	}
 }
 
+// use records that a name and a key have been used.
 func (v *Invited) use(name, key string) {
 	if v.admitted == nil {
 		v.admitted = map[string]events.KeyInvited{}
@@ -142,11 +143,13 @@ func (v *Invited) Invite(r api.InviteRequest, at events.Instant) (*events.KeyInv
 	case isBuiltIn(r.Name):
 		return nil, fault.New(fault.Exists, "%s is the name of a built-in key: choose another --name", r.Name)
 	case taken:
-		return nil, fault.New(fault.Exists, "a key named %s exists already: choose another --name, or run `tidemark access revoke %[1]s` first", r.Name)
+		return nil, fault.New(fault.Exists,
+			"a key named %s exists already: choose another --name, or run `tidemark access revoke %[1]s` first", r.Name)
 	case v.keys[r.Key]:
 		return nil, fault.New(fault.Exists, "this key was invited before: each invitation needs a new one")
 	case len(v.admitted) >= InvitedKeysMax:
-		return nil, fault.New(fault.Busy, "the site has %d invited keys, which is the limit: revoke unused ones, see `tidemark access list`", InvitedKeysMax)
+		return nil, fault.New(fault.Busy,
+			"the site has %d invited keys, which is the limit: revoke unused ones, see `tidemark access list`", InvitedKeysMax)
 	}
 	return &events.KeyInvited{Name: cmp.Or(r.Name, v.nextName(r.Role)), Role: r.Role, Key: r.Key, At: at}, nil
 }

@@ -94,7 +94,8 @@ func NewPeerUsers(site string) *PeerUsers {
 func (u *PeerUsers) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolCreated:
-		if was := u.pools[f.Pool]; events.CheckName(f.Pool) == nil && (was == nil || was.removed) {
+		was := u.pools[f.Pool]
+		if events.CheckName(f.Pool) == nil && (was == nil || was.removed) {
 			u.pools[f.Pool] = newPoolUsers(was)
 		}
 	case *events.PoolRemoved:
@@ -125,8 +126,10 @@ func (u *PeerUsers) Evolve(fact events.Fact) {
 	}
 }
 
+// restore replaces the part of the fold that comes from a snapshot's stream by the snapshot's facts.
 func (u *PeerUsers) restore(snapshot *events.StreamSnapshot) {
-	if empty := NewPeerUsers(u.site); snapshot.Stream == events.StreamPools {
+	empty := NewPeerUsers(u.site)
+	if snapshot.Stream == events.StreamPools {
 		u.pools = empty.pools
 		u.invited = empty.invited
 	} else {
@@ -137,6 +140,7 @@ func (u *PeerUsers) restore(snapshot *events.StreamSnapshot) {
 	}
 }
 
+// evolvePeers applies a fact about a pool's mirroring, tokens or peers. In a removed pool only former peers still change.
 func (u *PeerUsers) evolvePeers(fact events.Fact) {
 	change := func(pool string, f func(*poolUsers)) {
 		if p := u.pools[pool]; p != nil && !p.removed {
@@ -161,6 +165,7 @@ func (u *PeerUsers) evolvePeers(fact events.Fact) {
 	}
 }
 
+// addPeer adds a peer, and makes it the bearer of its token unless that has one.
 func (p *poolUsers) addPeer(f *events.PeerAdded) {
 	p.peers[f.Peer] = *f
 	delete(p.former, f.Peer)
@@ -175,11 +180,11 @@ func (p *poolUsers) addPeer(f *events.PeerAdded) {
 // it becomes a former peer.
 func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	switch was := p.peers[f.Peer]; {
-	case !nkeys.IsValidPublicUserKey(was.Key):
+	case !nkeys.IsValidPublicUserKey(was.Key): // it could not log in
 	case f.ByPeer:
-		p.former[f.Peer] = formerPeer{was, f.At + events.Instant(joinGrace)}
+		p.former[f.Peer] = formerPeer{was: was, until: f.At + events.Instant(joinGrace)}
 	case was.Direction == events.SendOnly:
-		p.former[f.Peer] = formerPeer{was, f.At + events.Instant(formerPeerRetention)}
+		p.former[f.Peer] = formerPeer{was: was, until: f.At + events.Instant(formerPeerRetention)}
 	}
 	delete(p.peers, f.Peer)
 	for id, t := range p.tokens {
@@ -193,7 +198,8 @@ func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 // removalReported shortens a former peer's access to the time needed to deliver the reply that reports its removal.
 func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
 	if former, ok := p.former[f.Peer]; ok {
-		p.former[f.Peer] = formerPeer{former.was, min(former.until, f.At+events.Instant(joinGrace))}
+		former.until = min(former.until, f.At+events.Instant(joinGrace))
+		p.former[f.Peer] = former
 	}
 }
 
@@ -221,31 +227,41 @@ func (g *keyGrants) user(key string) User {
 	slices.SortFunc(all, func(a, b Grant) int { return cmp.Compare(a.Name, b.Name) })
 	joined := Join(all[0].Name, all...)
 	if len(g.grants) == 0 {
-		joined.Name, joined.Subscribe = "former "+joined.Name, []string{HelloInbox(key) + ".>"}
+		joined.Name = "former " + joined.Name
+		joined.Subscribe = []string{HelloInbox(key) + ".>"}
 		return User{Grant: joined, Key: key}
 	}
+
 	u := joined.User(key)
-	if u.Parts = g.parts; u.Parts != nil {
-		u.Parts[anyPart] = Join(u.Parts[anyPart].Name, append(slices.Clone(g.hellos), u.Parts[anyPart])...)
+	u.Parts = g.parts
+	if u.Parts != nil {
+		// A connection for a directory without a part of its own may also send the hellos.
+		other := u.Parts[anyPart]
+		u.Parts[anyPart] = Join(other.Name, append(slices.Clone(g.hellos), other)...)
 	}
 	return u
 }
 
 // Users returns the users admitted at a time, sorted by key. next is when that set changes by expiry, or zero.
 func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant) {
-	in := map[string]*keyGrants{}
+	byKey := map[string]*keyGrants{}
 	of := func(key string) *keyGrants {
-		if in[key] == nil {
-			in[key] = &keyGrants{}
+		if byKey[key] == nil {
+			byKey[key] = &keyGrants{}
 		}
-		return in[key]
+		return byKey[key]
 	}
+	// admits reports whether an access has not expired yet, and keeps the earliest such expiry in next.
 	admits := func(until events.Instant) bool {
-		if until > now && (next == 0 || until < next) {
+		if until <= now {
+			return false
+		}
+		if next == 0 || until < next {
 			next = until
 		}
-		return until > now
+		return true
 	}
+
 	for name, p := range u.pools {
 		for _, peer := range p.peers {
 			if peer.Direction == events.ReceiveOnly {
@@ -253,7 +269,8 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 			}
 			for _, key := range loginKeys(peer) {
 				user := of(key)
-				user.grants, user.hellos = append(user.grants, u.poolGrant(name, p)), append(user.hellos, hello(name))
+				user.grants = append(user.grants, u.poolGrant(name, p))
+				user.hellos = append(user.hellos, hello(name))
 				user.parts = u.addParts(user.parts, key, name, p)
 			}
 		}
@@ -273,8 +290,9 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 			}
 		}
 	}
+
 	all := u.invited.users(u.site)
-	for key, g := range in {
+	for key, g := range byKey {
 		if _, invited := all[key]; !invited { // a peer that names an invited key must not change that key's grant
 			all[key] = g.user(key)
 		}
@@ -294,7 +312,8 @@ func (u *PeerUsers) List(now events.Instant) []api.Principal {
 			all = append(all, api.Principal{Kind: api.KindPeer, Pool: name, Name: p.peers[id].Site, ID: id, Key: p.peers[id].Key})
 		}
 		for _, id := range slices.Sorted(maps.Keys(p.tokens)) {
-			if t := p.tokens[id]; t.bearer == "" && !t.void && t.expires > now {
+			t := p.tokens[id]
+			if unused := t.bearer == "" && !t.void; unused && t.expires > now {
 				all = append(all, api.Principal{Kind: api.KindToken, Pool: name, Name: id, Key: t.key})
 			}
 		}

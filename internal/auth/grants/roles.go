@@ -60,7 +60,7 @@ func process() Grant {
 
 // hosting returns the grant of a service that hosts directories.
 func hosting(site, service string) Grant {
-	closed := []string{events.StreamNotifications, events.StreamDeliveries}
+	closed := []string{events.StreamNotifications, events.StreamDeliveries} // a host may not read these
 	return Grant{
 		Publish: slices.Concat(
 			readSubjects(anyStream), changeSubjects(anyStream),
@@ -77,11 +77,14 @@ func hosting(site, service string) Grant {
 				api.HostSubject("*", api.VerifyRequests), api.SharedResolve.Subject(), // to repair a copy from the site's others
 			},
 		),
-		// A host never publishes a fence.
-		DenyPublish: slices.Concat(each(alterSubjects, siteStreams()...), each(readBeyondInfo, closed...),
+		DenyPublish: slices.Concat(
+			each(alterSubjects, siteStreams()...),
+			each(readBeyondInfo, closed...),
 			// A host reads only the newest message of an event, to check whether it was emitted.
 			followSubjects(events.StreamLifecycle),
-			[]string{events.FenceSubject("*")}),
+			// A host never publishes a fence.
+			[]string{events.FenceSubject("*")},
+		),
 		Subscribe: []string{
 			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
 			events.RollCallSubject,
@@ -95,7 +98,9 @@ func hosting(site, service string) Grant {
 // cloning returns the grant that the journal service needs to open a clone for the first time, to copy a snapshot of
 // another directory, and to send parcels.
 func cloning() Grant {
-	return Grant{Publish: []string{api.PastClone.Subject(), api.ContentMap.Subject(), api.ContentRead.Subject(), api.HostSubject("*", api.ParcelRequests)}}
+	return Grant{Publish: []string{
+		api.PastClone.Subject(), api.ContentMap.Subject(), api.ContentRead.Subject(), api.HostSubject("*", api.ParcelRequests),
+	}}
 }
 
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
@@ -119,10 +124,12 @@ func readBeyondInfo(stream string) []string {
 	return slices.DeleteFunc(readSubjects(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
 }
 
+// policy returns what the policy service needs besides the grant of every process.
 func policy() Grant {
 	return Grant{
 		Publish: slices.Concat(
-			each(readSubjects, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
+			each(readSubjects,
+				events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
 			inspectSubjects(events.StreamLifecycle), each(compactSubjects, events.CompactedStreams()...),
 			[]string{
 				events.SnapshotSubject(events.StreamInstances, "*"), events.GapSubject(events.StreamInstances),
@@ -142,11 +149,13 @@ func policy() Grant {
 	}
 }
 
+// notifier returns what the notifier needs besides the grant of every process.
 func notifier() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(readSubjects, siteStreams()...),
-			slices.DeleteFunc(requestsOf(api.Monitor), func(s string) bool { return s == api.RepoList.Subject() }), // it opens no repository
+			// It sends the requests of a monitor, but opens no repository.
+			slices.DeleteFunc(requestsOf(api.Monitor), func(s string) bool { return s == api.RepoList.Subject() }),
 			[]string{
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
 				events.ControlSubjects("*"), events.LeasesSubject,
@@ -197,7 +206,8 @@ func Monitor(string) Grant {
 // usersync). It reads the peers of each pool and the invited keys, and publishes no fact.
 func UserSync(string) Grant {
 	return Grant{
-		Name: "gate", Publish: each(restrictedRead, events.StreamPools, events.StreamDirectories),
+		Name:      "gate",
+		Publish:   each(restrictedRead, events.StreamPools, events.StreamDirectories),
 		Subscribe: []string{events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories)},
 	}
 }
@@ -244,7 +254,8 @@ func Peer(_, pool string, directories ...Directory) Grant {
 		}
 		g.Subscribe = append(g.Subscribe, events.HeadSubject(d.ID), events.ElectedSubject(events.JournalStream(d.Name, d.ID)))
 	}
-	g.Publish, g.Subscribe = sortedSet(append(g.Publish, rpc.PaceSubjects)), sortedSet(g.Subscribe)
+	g.Publish = sortedSet(append(g.Publish, rpc.PaceSubjects))
+	g.Subscribe = sortedSet(g.Subscribe)
 	return g
 }
 

@@ -88,7 +88,8 @@ func (t Token) Encode() (string, error) {
 	}
 	text := seal(content)
 	if len(text) > tokenBytesMax {
-		return "", fault.New(fault.Usage, "the access token would be longer than %d bytes: name a file with only the site's authority", tokenBytesMax)
+		return "", fault.New(fault.Usage,
+			"the access token would be longer than %d bytes: name a file with only the site's authority", tokenBytesMax)
 	}
 	return text, nil
 }
@@ -139,7 +140,8 @@ func parse(text string) (Token, error) {
 // unwrap removes what terminals, mail and shells put inside a long line.
 func unwrap(text string) string {
 	return strings.Map(func(r rune) rune {
-		if unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) || r == '\\' || r == '>' || r == 0 {
+		invisible := unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) || r == 0
+		if invisible || r == '\\' || r == '>' { // a shell continues a line with \, and mail quotes it with >
 			return -1
 		}
 		return r
@@ -160,6 +162,7 @@ func open(text string) ([]byte, error) {
 	case found[0] != prefix:
 		return nil, errors.New("the access token has a later format than this program reads: upgrade tidemark on this host")
 	}
+
 	_, rest, _ := strings.Cut(text, prefix)
 	body, rest, _ := strings.Cut(rest, ".")
 	if len(rest) < crcDigits {
@@ -172,11 +175,13 @@ func open(text string) ([]byte, error) {
 	return content, nil
 }
 
-// check accepts any role that has the form of a name, because the site decides what a key may do.
+// check returns what is wrong with a token's content. It accepts any role that has the form of a name, because the site
+// decides what a key may do.
 func (t Token) check() error {
-	for _, field := range [][2]string{{"site", t.Site}, {"site's UUID", t.UUID}, {"role", t.Role}, {"name", t.Name}} {
-		if events.CheckName(field[1]) != nil {
-			return fmt.Errorf("its %s is missing or wrong", field[0])
+	names := []struct{ what, value string }{{"site", t.Site}, {"site's UUID", t.UUID}, {"role", t.Role}, {"name", t.Name}}
+	for _, name := range names {
+		if events.CheckName(name.value) != nil {
+			return fmt.Errorf("its %s is missing or wrong", name.what)
 		}
 	}
 	if len(t.URLs) == 0 || len(t.URLs) > urlsMax {
@@ -200,6 +205,10 @@ func (t Token) check() error {
 // IsURL reports whether s is one address that a token can carry. That excludes a password, which is not the bearer's.
 func IsURL(s string) bool {
 	u, err := url.Parse(s)
-	return err == nil && slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) && u.Hostname() != "" && u.User == nil &&
-		!strings.ContainsFunc(s, func(r rune) bool { return r == ',' || r == ' ' || !unicode.IsPrint(r) })
+	if err != nil || u.Hostname() == "" || u.User != nil {
+		return false
+	}
+	knownScheme := slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme)
+	forbidden := func(r rune) bool { return r == ',' || r == ' ' || !unicode.IsPrint(r) }
+	return knownScheme && !strings.ContainsFunc(s, forbidden)
 }

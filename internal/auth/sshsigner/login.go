@@ -19,13 +19,16 @@ type Login struct {
 
 // ParseLogin reads [ssh://][USER@]HOST[:PORT]. An IPv6 address needs brackets only before a port.
 func ParseLogin(text string) (Login, error) {
-	malformed := fault.New(fault.Usage, "write the ssh login as USER@HOST or USER@HOST:PORT, without a password, and an IPv6 address as in root@[2001:db8::1]:22")
+	malformed := fault.New(fault.Usage,
+		"write the ssh login as USER@HOST or USER@HOST:PORT, without a password, and an IPv6 address as in root@[2001:db8::1]:22")
 	if rest, isURL := strings.CutPrefix(text, "ssh://"); isURL {
 		text = strings.TrimSuffix(rest, "/")
 	}
 	if strings.ContainsAny(text, "/?#") {
 		return Login{}, malformed
 	}
+
+	// Bring the text into the form of a URL, whose parser does the rest.
 	hostStart := strings.LastIndex(text, "@") + 1
 	user := text[:hostStart]
 	host := text[hostStart:]
@@ -46,9 +49,13 @@ func ParseLogin(text string) (Login, error) {
 	return login, nil
 }
 
+// isValid reports whether ssh can take the login: the port is a number, a host with a colon is an IPv6 address, and the
+// host does not look like an option.
 func (l Login) isValid() bool {
-	if port, err := strconv.ParseUint(l.Port, 10, 16); l.Port != "" && (err != nil || port == 0) {
-		return false
+	if l.Port != "" {
+		if port, err := strconv.ParseUint(l.Port, 10, 16); err != nil || port == 0 {
+			return false
+		}
 	}
 	if _, err := netip.ParseAddr(l.Host); err != nil && strings.Contains(l.Host, ":") {
 		return false

@@ -91,11 +91,14 @@ func (s *Signer) Option(o *nats.Options) error {
 	if err != nil {
 		return err
 	}
-	o.Secure, o.Nkey, o.SignatureCB, o.InboxPrefix = true, h.Key, s.sign, grants.Inbox(h.Key)
+	o.Secure = true
+	o.Nkey = h.Key
+	o.SignatureCB = s.sign
+	o.InboxPrefix = grants.Inbox(h.Key)
 	return nil
 }
 
-// sign logs in again if necessary, because a resync can outlast a session.
+// sign returns the host's signature of a challenge. It logs in again if necessary, because a resync can outlast a session.
 func (s *Signer) sign(challenge []byte) (signature []byte, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +106,7 @@ func (s *Signer) sign(challenge []byte) (signature []byte, err error) {
 		if err := s.open(); err != nil {
 			return nil, err
 		}
-		_ = json.NewEncoder(s.session.in).Encode(challenge) // then no answer comes, and ssh says why
+		_ = json.NewEncoder(s.session.in).Encode(challenge) // after an error no answer comes, and ssh says why
 		if err = s.session.receive(&signature); err == nil {
 			break
 		}
@@ -112,12 +115,14 @@ func (s *Signer) sign(challenge []byte) (signature []byte, err error) {
 	return signature, err
 }
 
+// open logs in, unless there is a session. The caller holds s.mu.
 func (s *Signer) open() (err error) {
 	if s.session != nil {
 		return nil
 	}
 	if s.session, err = logIn(s.Login); err != nil {
-		return fault.New(fault.Timeout, "ssh %s: %w (it must log in without a question, at a host with a running site and a Tidemark later than 0.4.0)", s.Login, err)
+		return fault.New(fault.Timeout,
+			"ssh %s: %w (it must log in without a question, at a host with a running site and a Tidemark later than 0.4.0)", s.Login, err)
 	}
 	return nil
 }
@@ -142,6 +147,7 @@ type session struct {
 	hello    Hello
 }
 
+// logIn starts the signer through ssh, and waits for its hello.
 func logIn(text string) (*session, error) {
 	login, err := ParseLogin(text)
 	if err != nil {
@@ -152,7 +158,8 @@ func logIn(text string) (*session, error) {
 		"-oForwardAgent=no", "-oForwardX11=no", // the host must get no power over this one, whatever the user's configuration says
 		"-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=30",
 	}
-	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", slices.Concat(options, login.Arguments(), []string{"tidemark access sign"})...)}
+	args := slices.Concat(options, login.Arguments(), []string{"tidemark access sign"})
+	s := &session{cmd: exec.CommandContext(context.Background(), "ssh", args...)}
 	s.cmd.Stderr = &s.messages
 	s.cmd.WaitDelay = exitTimeout
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a move goes on after its terminal has closed
@@ -181,13 +188,16 @@ func (s *session) receive(into any) error {
 			return nil
 		}
 	}
+
 	s.end()
-	return errors.New(cmp.Or(strings.Join(strings.Fields(s.messages.String()), " "), "no answer"))
+	messages := strings.Join(strings.Fields(s.messages.String()), " ") // on one line
+	return errors.New(cmp.Or(messages, "no answer"))
 }
 
-// end gives ssh a moment to pass on the host's last message.
+// end ends the session. Before it kills ssh, it gives it a moment to pass on the host's last message.
 func (s *session) end() {
 	limit := time.AfterFunc(exitTimeout, func() { _ = s.cmd.Process.Kill() }) // it may just have ended
 	defer limit.Stop()
-	_, _ = s.in.Close(), s.cmd.Wait() // the messages say more
+	_ = s.in.Close()
+	_ = s.cmd.Wait() // the messages say more than its error
 }
