@@ -265,7 +265,8 @@ func (s *Scrubber) Describe(status *api.Status) {
 	if !s.loaded {
 		return
 	}
-	h, at := s.record.History, now()
+	h := s.record.History
+	at := now()
 	status.Scrub.Last = h.Last
 	status.Scrub.Overdue = h.overdue(every, at)
 	if every > 0 {

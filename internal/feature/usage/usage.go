@@ -256,7 +256,8 @@ func (m *measurement) addCopy(ctx context.Context, folder string) error {
 		m.noteLeftover(out.Folder, f.Bytes)
 		space := takeUses(f.Bytes, layers[f.Path], out.Kind == api.CopyKept)
 		if out.Kind == api.CopyVault { // all of a vault is history
-			space.HistoryBytes, space.OtherBytes = space.OtherBytes, 0
+			space.HistoryBytes = space.OtherBytes
+			space.OtherBytes = 0
 		}
 		if f.Inode != 0 {
 			out.Linked[f.Inode] = space

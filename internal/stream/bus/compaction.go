@@ -134,7 +134,8 @@ func (b *Bus) MakeRoom(ctx context.Context, stream string, more uint64) (State, 
 	if err != nil {
 		return State{}, fmt.Errorf("look at stream %s: %w", stream, streamError(err))
 	}
-	cfg, state := s.CachedInfo().Config, stateOf(s.CachedInfo())
+	cfg := s.CachedInfo().Config
+	state := stateOf(s.CachedInfo())
 	own := ownLimit(cfg)
 	state.MaxBytes = uint64(max(own, 0))
 	limit := limitFor(own, cfg.MaxBytes, int64(state.Bytes+more))

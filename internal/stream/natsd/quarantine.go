@@ -90,7 +90,8 @@ func (v *voter) quarantineGroups(all roll) error {
 // quarantineGroup moves a stream and its log into a folder. The stream goes first: after a crash in between, the log
 // still shows what the stream lacks.
 func (v *voter) quarantineGroup(group, stream, kept string) error {
-	cfg, ends := v.cfg, maps.Clone(v.logEnds())
+	cfg := v.cfg
+	ends := maps.Clone(v.logEnds())
 	if err := makeQuarantine(cfg, kept); err != nil {
 		return err
 	}

@@ -49,7 +49,8 @@ func (s *Server) startRestarter(ctx context.Context) {
 
 // restartWhenSpaceFree replaces the server by a new one once its disk has space.
 func (s *Server) restartWhenSpaceFree(ctx context.Context) {
-	cfg, disks := s.cfg, diskspace.Watch(s.cfg.Dir)
+	cfg := s.cfg
+	disks := diskspace.Watch(cfg.Dir)
 	for wait.Sleep(ctx, spaceCheckInterval) {
 		if disks.CheckLog(diskspace.Release) != nil || probeSpace(cfg.Dir) != nil {
 			continue
