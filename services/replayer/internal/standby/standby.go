@@ -249,6 +249,7 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 		return nil
 	})
 	if err != nil {
+		return err
 	}
 	return ended
 }
