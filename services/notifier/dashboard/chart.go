@@ -32,11 +32,12 @@ func (s *series) add(v float64) {
 // repeating that sample. Within the same interval it adds nothing.
 func (s *series) advance(intervals int, v float64) {
 	s.latest = float32(v)
-	if intervals >= samplesMax {
+	if intervals >= samplesMax { // all samples are too old
 		s.n = 0
 	}
 	for ; intervals > 1 && s.n > 0; intervals-- {
-		s.add(float64(s.samples[(s.next+samplesMax-1)%samplesMax]))
+		last := s.samples[(s.next+samplesMax-1)%samplesMax]
+		s.add(float64(last))
 	}
 	if intervals > 0 {
 		s.add(v)
@@ -78,6 +79,7 @@ func (s *series) chart(floor float64) *Chart {
 		highest = max(highest, v)
 	}
 	scale := max(float64(highest), floor)
+
 	var points strings.Builder
 	for i, v := range values {
 		x := float64(i) * chartWidth / float64(len(values)-1)
@@ -87,11 +89,15 @@ func (s *series) chart(floor float64) *Chart {
 		}
 		points.WriteString(strconv.FormatFloat(x, 'f', 1, 64) + "," + strconv.FormatFloat(y, 'f', 1, 64))
 	}
-	span := time.Duration(len(values)-1) * sampleInterval
+
+	span := age(time.Duration(len(values)-1) * sampleInterval)
+	last := values[len(values)-1]
+	bottomLeft := "0," + strconv.Itoa(chartHeight)
+	bottomRight := strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight)
 	return &Chart{
 		Points:  points.String(),
-		Area:    "0," + strconv.Itoa(chartHeight) + " " + points.String() + " " + strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight),
-		Caption: "Lag in the last " + age(span) + ", peak " + shortSeconds(float64(max(highest, s.latest))),
-		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", age(span), shortSeconds(float64(highest)), shortSeconds(float64(values[len(values)-1]))),
+		Area:    bottomLeft + " " + points.String() + " " + bottomRight,
+		Caption: "Lag in the last " + span + ", peak " + shortSeconds(float64(max(highest, s.latest))),
+		Label:   fmt.Sprintf("lag over the last %s: at most %s, now %s", span, shortSeconds(float64(highest)), shortSeconds(float64(last))),
 	}
 }

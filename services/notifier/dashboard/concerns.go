@@ -39,9 +39,9 @@ func (s *State) showRemedy(r hints.Remedy) Remedy {
 	case r.Host() != "":
 		return Remedy{Text: r.String()}
 	case r.Purpose == "":
-		return Remedy{r.Outcome("; "), s.withSite(r.Steps.String())}
+		return Remedy{Text: r.Outcome("; "), Command: s.withSite(r.Steps.String())}
 	}
-	return Remedy{s.withSite(r.Lead()), s.withSite(r.Command())}
+	return Remedy{Text: s.withSite(r.Lead()), Command: s.withSite(r.Command())}
 }
 
 // concern is a cause or a single warning, and when a poll first found it.
@@ -75,10 +75,11 @@ func (o onsets) next(warnings []overview.Warning, at time.Time) onsets {
 
 // of returns the onset of a warning or, if the site does not have it, the earliest about its subject.
 func (o onsets) of(w overview.Warning) time.Time {
-	if since, known := o[w.What][w.Condition]; known || len(o[w.What]) == 0 {
+	ofSubject := o[w.What]
+	if since, known := ofSubject[w.Condition]; known || len(ofSubject) == 0 {
 		return since
 	}
-	return slices.MinFunc(slices.Collect(maps.Values(o[w.What])), time.Time.Compare)
+	return slices.MinFunc(slices.Collect(maps.Values(ofSubject)), time.Time.Compare)
 }
 
 // concernOf returns a cause, with the time of its earliest warning.
@@ -95,7 +96,8 @@ func (o onsets) concernOf(cause overview.Cause) concern {
 			c.since = since
 		}
 	}
-	c.parts, c.partCount = someOfEach(parts, partsMax), len(parts)
+	c.parts = someOfEach(parts, partsMax)
+	c.partCount = len(parts)
 	return c
 }
 
@@ -106,7 +108,8 @@ func someOfEach(all []concern, limit int) (some []concern) {
 		unlisted[all[i].Condition] = true
 	}
 	for _, c := range all {
-		if unlisted[c.Condition] || len(some)+len(unlisted) < limit {
+		hasRoom := len(some)+len(unlisted) < limit // each unlisted condition still needs a place
+		if unlisted[c.Condition] || hasRoom {
 			delete(unlisted, c.Condition)
 			some = append(some, c)
 		}
@@ -114,23 +117,28 @@ func someOfEach(all []concern, limit int) (some []concern) {
 	return some
 }
 
-// concernsAbout assesses the site as if it had only one directory, so that a warning that several directories share
-// names this one, and its commands affect no other. Of the rest it keeps what endangers the directory.
+// concernsAbout returns the concerns on a directory's page. It assesses the site as if it had only that directory, so that
+// a warning that several directories share names this one, and its commands affect no other. Of the site's general
+// warnings it keeps those that endanger the directory.
 func (s *State) concernsAbout(r *row) []concern {
+	// The general warnings are those that the site has without any directory.
 	survey := s.last.Survey
-	survey.Rows, survey.Details.Contacts = nil, survey.Details.Contacts.Of(r.Pool())
+	survey.Rows = nil
+	survey.Details.Contacts = survey.Details.Contacts.Of(r.Pool())
 	general := map[overview.Attention]bool{}
 	for _, w := range survey.Warnings() {
 		general[w.Attention] = true
 	}
+
 	survey.Rows = []overview.Row{r.Row}
 	warnings := slices.DeleteFunc(survey.Warnings(), func(w overview.Warning) bool {
 		if w.Directory != "" {
 			return w.Directory != r.Directory
 		}
-		shared := w.Subject == overview.Named(r.Node) ||
-			slices.Contains([]overview.SubjectKind{overview.OfNATS, overview.OfThisSite, overview.OfSite}, w.Subject.Kind)
-		return general[w.Attention] && (!shared || !w.Rank.Critical())
+		aboutItsNode := w.Subject == overview.Named(r.Node)
+		aboutASite := slices.Contains([]overview.SubjectKind{overview.OfNATS, overview.OfThisSite, overview.OfSite}, w.Subject.Kind)
+		endangers := (aboutItsNode || aboutASite) && w.Rank.Critical()
+		return general[w.Attention] && !endangers
 	})
 	return lists.Map(warnings, func(w overview.Warning) concern { return concern{Warning: w, since: s.onsets.of(w)} })
 }
@@ -146,13 +154,17 @@ func (s *State) fillConcerns(f *Frame, all []concern, now time.Time) {
 	f.MoreConcerns = len(all) - len(f.Concerns)
 }
 
+// showConcern prepares a concern for a page. With linked, it links to the page of the concern's directory.
 func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
-	shown := Concern{Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: s.withSite(c.Message), Since: timestamp(c.since, now)}
+	shown := Concern{
+		Level: levelOf(c.Rank), Condition: c.Condition, What: c.What, Message: s.withSite(c.Message), Since: timestamp(c.since, now),
+	}
 	shown.Do = lists.Map(c.Remedies, s.showRemedy)
 	if linked && s.row(c.Directory) != nil {
 		shown.Link = directoryURL(c.Directory)
 	}
-	if c.partCount > 1 || (c.partCount == 1 && len(c.parts[0].Remedies) > 1) { // else they would say nothing new
+	partsSayMore := c.partCount > 1 || (c.partCount == 1 && len(c.parts[0].Remedies) > 1)
+	if partsSayMore {
 		shown.Parts = lists.Map(c.parts, func(p concern) Concern { return s.showConcern(p, linked, now) })
 		shown.PartCount = c.partCount
 	}
@@ -161,7 +173,7 @@ func (s *State) showConcern(c concern, linked bool, now time.Time) Concern {
 
 // attentionHeadline sums up concerns, of which the first is the worst.
 func attentionHeadline(all []concern, more string) Headline {
-	return Headline{levelOf(all[0].Rank), plural(len(all), "thing needs", "things need") + " attention", more}
+	return Headline{Level: levelOf(all[0].Rank), Title: plural(len(all), "thing needs", "things need") + " attention", More: more}
 }
 
 func levelOf(r condition.Rank) Level {
@@ -177,8 +189,9 @@ func levelOf(r condition.Rank) Level {
 	}
 }
 
-// withSite makes the commands in a text address their sites. Where keys are required an address is not enough, and the
-// page does not know its reader's. There a command uses the reader's own context, and every other site refuses it.
+// withSite makes the commands in a text address their sites. If the site requires keys, an address is not enough, and the
+// page does not know its reader's key. Such a command then gets --only-at: it uses the reader's own context, and every
+// other site refuses it.
 func (s *State) withSite(text string) string {
 	switch {
 	case s.last == nil:

@@ -88,8 +88,14 @@ func New(d Deps) (*Service, error) {
 		return nil, err
 	}
 	s := &Service{
-		deps: d, renderer: r, streams: make(chan struct{}, streamsMax), ended: make(chan struct{}), eventSeen: make(chan struct{}, 1), visited: make(chan struct{}, 1),
-		wanted: make(chan detailsRequest, detailsMax), state: NewState(time.Now()),
+		deps:      d,
+		renderer:  r,
+		streams:   make(chan struct{}, streamsMax),
+		ended:     make(chan struct{}),
+		eventSeen: make(chan struct{}, 1),
+		visited:   make(chan struct{}, 1),
+		wanted:    make(chan detailsRequest, detailsMax),
+		state:     NewState(time.Now()),
 	}
 	if s.state.day, err = loadDay(d.Node.Data); err != nil {
 		d.Log.Warn("the graphs start empty, because their file cannot be read", "file", trendsFile, "error", err)
@@ -151,14 +157,16 @@ func pollDelay(took time.Duration, watched bool) time.Duration {
 	if watched {
 		factor = watchedFactor
 	}
-	return min(max(pollInterval, factor*min(took, pollTimeout)), pollIntervalMax)
+	delay := factor * min(took, pollTimeout)
+	return min(max(pollInterval, delay), pollIntervalMax)
 }
 
 // awaitNextPoll waits until the next poll is due. A page load shortens the wait, and so does a lifecycle event at a
 // small site.
 func (s *Service) awaitNextPoll(ctx context.Context, took time.Duration) {
 	ended := time.Now()
-	due := ended.Add(pollDelay(took, len(s.streams) > 0))
+	watched := len(s.streams) > 0
+	due := ended.Add(pollDelay(took, watched))
 	t := time.NewTimer(time.Until(due))
 	defer t.Stop()
 	sooner := func(at time.Time) {
@@ -195,11 +203,12 @@ func (s *Service) poll(ctx context.Context) (directories int) {
 	if ctx.Err() != nil {
 		return 0
 	}
+
 	s.change(func(state *State) {
 		if err != nil {
 			state.ApplyFailure(time.Now(), failureText(err))
 		} else {
-			state.ApplySnapshot(Snapshot{survey, s.deps.Node.URL})
+			state.ApplySnapshot(Snapshot{Survey: survey, URL: s.deps.Node.URL})
 		}
 		directories = len(state.rows)
 	})
@@ -211,20 +220,22 @@ func (s *Service) usageLoop(ctx context.Context) {
 	var ended time.Time
 	var took time.Duration
 	for {
-		var m overview.Map
+		var siteMap overview.Map
 		due := func() bool {
 			if !s.state.failed.IsZero() {
 				return false
 			}
-			m = s.state.last.Map
-			return len(m.Site.Instances) > 0 && time.Since(ended) >= usageDelay(took, s.shown.After(ended))
+			siteMap = s.state.last.Map
+			watched := s.shown.After(ended)
+			return len(siteMap.Site.Instances) > 0 && time.Since(ended) >= usageDelay(took, watched)
 		}
 		if s.fold.Await(ctx, bus.AnyStream, due) != nil {
 			return
 		}
+
 		start := time.Now()
 		within, cancel := context.WithTimeout(ctx, usageTimeout)
-		measured := overview.FetchUsage(within, s.deps.Bus.Conn(), m, "")
+		measured := overview.FetchUsage(within, s.deps.Bus.Conn(), siteMap, "")
 		cancel()
 		ended = time.Now()
 		took = time.Since(start)
@@ -247,7 +258,8 @@ func (s *Service) detailsLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case request := <-s.wanted:
-			wait.Sleep(ctx, max(detailsPause, s.fetch(ctx, request)))
+			took := s.fetch(ctx, request)
+			wait.Sleep(ctx, max(detailsPause, took))
 		}
 	}
 }

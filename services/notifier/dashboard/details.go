@@ -31,7 +31,9 @@ type part[T any] struct {
 }
 
 // partOf copies the first n elements, so that the rest can be freed.
-func partOf[T any](all []T, n int) part[T] { return part[T]{slices.Clone(first(all, n)), len(all)} }
+func partOf[T any](all []T, n int) part[T] {
+	return part[T]{items: slices.Clone(first(all, n)), total: len(all)}
+}
 
 // snapshotGroup is a snapshot of one image, or of several at one position. UsedBytes is their sum.
 type snapshotGroup struct {
@@ -53,40 +55,50 @@ type details struct {
 // fetchDetails queries a directory's host, and stops at the first failure. What it has not fetched stays as in known.
 func fetchDetails(ctx context.Context, nc *nats.Conn, d detailsRequest) (details, error) {
 	out := d.known
-	if !d.primary { // it may have been one
+	if !d.primary { // known may be from a time when the directory was primary
 		out.gateways = part[api.KnownClient]{}
 		out.openAt = nil
 	}
+
 	images, err := api.ImageList.Call(ctx, api.ToHost(nc, d.id).Taking(), api.Nothing{})
 	if err != nil {
 		return out, err
 	}
 	slices.SortStableFunc(images, func(a, b api.Image) int { return imageLevel(b).severity() - imageLevel(a).severity() })
 	out.images = partOf(images, imagesShown)
+
 	err = fetchOptional(ctx, nc, d.id, api.SnapList, api.ImageRequest{}, func(all []api.Snapshot) {
 		out.snapshots = partOf(groupSnapshots(all), snapshotsShown)
 	})
-	if err == nil && d.primary {
-		err = fetchOptional(ctx, nc, d.id, api.ClientList, api.Nothing{}, out.setGateways)
+	if err != nil {
+		return out, err
 	}
-	if err == nil {
-		err = fetchOptional(ctx, nc, d.id, api.JobList, api.ImageRequest{}, func(all []api.Job) {
-			all = slices.DeleteFunc(all, func(j api.Job) bool { return j.Ending == "" })
-			slices.SortFunc(all, func(a, b api.Job) int { return cmp.Compare(b.Ended, a.Ended) })
-			out.ended = partOf(all, jobsShown/2)
-		})
+
+	if d.primary {
+		if err := fetchOptional(ctx, nc, d.id, api.ClientList, api.Nothing{}, out.setGateways); err != nil {
+			return out, err
+		}
 	}
-	if err == nil {
-		err = fetchOptional(ctx, nc, d.id, api.PastInfo, api.Nothing{}, func(h api.RetainedHistory) {
-			slices.SortFunc(h.Marks, func(a, b api.NamedPoint) int { return cmp.Compare(b.Position, a.Position) })
-			out.marks, h.Marks = partOf(h.Marks, marksShown), nil
-			out.history = h
-		})
+
+	err = fetchOptional(ctx, nc, d.id, api.JobList, api.ImageRequest{}, func(all []api.Job) {
+		all = slices.DeleteFunc(all, func(j api.Job) bool { return j.Ending == "" })
+		slices.SortFunc(all, func(a, b api.Job) int { return cmp.Compare(b.Ended, a.Ended) })
+		out.ended = partOf(all, jobsShown/2)
+	})
+	if err != nil {
+		return out, err
 	}
+
+	err = fetchOptional(ctx, nc, d.id, api.PastInfo, api.Nothing{}, func(h api.RetainedHistory) {
+		slices.SortFunc(h.Marks, func(a, b api.NamedPoint) int { return cmp.Compare(b.Position, a.Position) })
+		out.marks = partOf(h.Marks, marksShown)
+		h.Marks = nil
+		out.history = h
+	})
 	return out, err
 }
 
-// setGateways keeps the worst gateways, and which of all have the shown images open.
+// setGateways stores the gateways in the worst states. It also records, for each shown image, all gateways that have it open.
 func (d *details) setGateways(all []api.KnownClient) {
 	slices.SortStableFunc(all, func(a, b api.KnownClient) int {
 		return clientLevel(b.State).severity() - clientLevel(a.State).severity()
@@ -107,7 +119,9 @@ func (d *details) setGateways(all []api.KnownClient) {
 }
 
 // fetchOptional sends a request that a host of an earlier release may not serve, and passes a reply to take.
-func fetchOptional[Body, Reply any](ctx context.Context, nc *nats.Conn, id events.DirectoryID, verb api.HostRequest[Body, Reply], request Body, take func(Reply)) error {
+func fetchOptional[Body, Reply any](
+	ctx context.Context, nc *nats.Conn, id events.DirectoryID, verb api.HostRequest[Body, Reply], request Body, take func(Reply),
+) error {
 	reply, err := verb.Call(ctx, api.ToHost(nc, id).Taking(), request)
 	if err == nil {
 		take(reply)
@@ -123,15 +137,17 @@ func groupSnapshots(all []api.Snapshot) (groups []snapshotGroup) {
 		return cmp.Or(cmp.Compare(b.Position, a.Position), cmp.Compare(a.Snapshot, b.Snapshot))
 	})
 	for _, s := range all {
-		if n := len(groups) - 1; n >= 0 && groups[n].Position == s.Position && groups[n].Snapshot.Snapshot == s.Snapshot {
-			g := &groups[n]
+		last := len(groups) - 1
+		joinsLast := last >= 0 && groups[last].Position == s.Position && groups[last].Snapshot.Snapshot == s.Snapshot
+		if joinsLast {
+			g := &groups[last]
 			g.images++
 			g.UsedBytes += s.UsedBytes
 			g.Children += s.Children
 			g.Protected = g.Protected || s.Protected
 			continue
 		}
-		groups = append(groups, snapshotGroup{s, 1})
+		groups = append(groups, snapshotGroup{Snapshot: s, images: 1})
 	}
 	return groups
 }
@@ -165,7 +181,8 @@ func (c detailsCache) use(id events.DirectoryID, now time.Time) bool {
 		c[id] = &cachedDetails{}
 	}
 	e := c[id]
-	if e.used = now; e.pending || now.Before(e.due) {
+	e.used = now
+	if e.pending || now.Before(e.due) {
 		return false
 	}
 	e.pending = true
@@ -187,9 +204,12 @@ func (c detailsCache) evict() bool {
 // store ends a pending fetch. failure is empty if it was complete.
 func (c detailsCache) store(id events.DirectoryID, d details, failure string, now time.Time, took time.Duration) {
 	e := c[id]
-	e.details, e.failure, e.pending, e.due = d, failure, false, now.Add(pollDelay(took, true))
+	e.details = d
+	e.failure = failure
+	e.pending = false
 	if failure == "" {
 		e.at = now
+		e.due = now.Add(pollDelay(took, true))
 	} else {
 		e.due = now.Add(max(pollInterval, took))
 	}

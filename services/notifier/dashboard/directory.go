@@ -41,21 +41,26 @@ func (s *State) DirectoryPage(name string, now time.Time) DirectoryPage {
 	p.Gateways = newTable("gateways", "Gateways", "No gateway uses this directory.", "Gateway", "State", "#Last write")
 	r := s.row(name)
 	if r == nil {
-		if p.Headline.Title == "" {
+		if p.Headline.Title == "" { // the site answers
 			p.Headline = Headline{Unknown, notFound, "Site " + p.Site + " has no directory of this name. It may have been removed."}
 		}
 		s.fillConcerns(&p.Frame, nil, now)
 		return p
 	}
+
+	p.Found = true
 	concerns := s.concernsAbout(r)
 	sum := summarize([]row{*r})
-	if p.Found = true; s.failed.IsZero() {
+	if s.failed.IsZero() {
 		p.Headline = directoryHeadline(r, sum.unmirrored, concerns)
 	}
 	s.fillConcerns(&p.Frame, concerns, now)
 	p.Risks = s.risks(r.protection, sum.histories, concerns)
+
 	shown := s.directoryRow(r)
-	p.Figures, p.Lag, p.Space = directoryFigures(r, shown, s.last.At), shown.Chart, s.usage.panel(s.usage.directories[name], now)
+	p.Figures = directoryFigures(r, shown, s.last.At)
+	p.Lag = shown.Chart
+	p.Space = s.usage.panel(s.usage.directories[name], now)
 	s.fillCopies(&p.Copies, r, shown)
 	for _, j := range first(r.Jobs, jobsShown) {
 		p.Jobs.add(s.jobCells(j, text(cmp.Or(j.Image, name)), now)...)
@@ -87,17 +92,20 @@ func directoryHeadline(r *row, unmirrored int, concerns []concern) Headline {
 	return h
 }
 
+// directoryFigures returns the key numbers on a directory's page. shown is the directory's row in the overview.
 func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	images := Figure{Name: "Images", Value: shown.Images}
 	if r.contents != nil {
 		images.More = size(r.contents.Size) + " provisioned"
 	}
+
 	journal := Figure{Name: "Journal", Value: shown.Journal, More: "on disk"}
 	if r.BytesLimit > 0 {
 		fill := fillMeter(r.Bytes, r.BytesLimit)
 		journal.More = "on disk; " + count(fill.Percent) + "% full"
 		journal.Level = fill.Level
 	}
+
 	lag := Figure{Name: "Lag", Value: shown.Lag, More: "at most " + shortSeconds(r.LagAllowed()) + " expected"}
 	if r.unheard() {
 		lag.More = "out of contact"
@@ -105,6 +113,7 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	} else if shown.Lag == none {
 		lag.More = shown.Backlog
 	}
+
 	role := Figure{Name: "Role", Value: overview.RoleName(r.Role), More: "at no node"}
 	if r.Node != "" {
 		role.More = "at node " + r.Node
@@ -113,7 +122,9 @@ func directoryFigures(r *row, shown DirectoryRow, now time.Time) []Figure {
 	if r.Durability != "" {
 		position.More = "durability " + r.Durability
 	}
-	return slices.Concat([]Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}, scheduleFigures(r.Schedules, now), backupFigures(r.Backups))
+
+	figures := []Figure{role, images, position, journal, proofFigure(r.Scrub, now), lag}
+	return slices.Concat(figures, scheduleFigures(r.Schedules, now), backupFigures(r.Backups))
 }
 
 // scheduleFigures give the age of each schedule's last snapshot.
@@ -153,7 +164,8 @@ func backupFigures(all []api.LastBackup) (figures []Figure) {
 			f.More = "overdue; " + f.More
 			f.Level = Warning
 		}
-		if figures = append(figures, f); b.Continuous != nil {
+		figures = append(figures, f)
+		if b.Continuous != nil {
 			figures = append(figures, momentFigure(b))
 		}
 	}
@@ -193,44 +205,51 @@ func positionText(p events.Position) string {
 
 // fillCopies lists the host's own copy, its primary or its replicas at other sites, and the site's standbys.
 func (s *State) fillCopies(t *Table, r *row, shown DirectoryRow) {
-	site := s.last.Map.Site.Name
-	own := []Cell{
-		{Text: "node " + cmp.Or(r.Node, none), More: overview.RoleName(r.Role) + ", this site"},
-		{Mark: s.current(ownLevel(r)), Text: shown.State},
-		text(positionText(r.Position)), text(none),
-	}
+	ownName := Cell{Text: "node " + cmp.Or(r.Node, none), More: overview.RoleName(r.Role) + ", this site"}
+	ownState := Cell{Mark: s.current(ownLevel(r)), Text: shown.State}
+	ownLag := text(none)
 	if r.Progress != nil {
-		own[1].More = overview.ProgressText(r.Progress)
+		ownState.More = overview.ProgressText(r.Progress)
 	}
+
+	// At a replica, the primary comes first.
 	if r.Role != events.Master && r.reported {
-		own[3] = lagCell(r.Lag)
+		ownLag = lagCell(r.Lag)
 		primary := Cell{Mark: s.current(Good), Text: "in contact"}
-		if r.Outage != nil {
+		switch {
+		case r.Outage != nil:
 			primary = Cell{Mark: Alarm, Text: "unheard", More: "for " + age(s.last.At.Sub(r.Outage.Since.Time()))}
-		} else if r.Demoted {
+		case r.Demoted:
 			primary = Cell{Mark: Warning, Text: "demoted"}
-		} else if r.State != overview.Replaying {
+		case r.State != overview.Replaying:
 			primary = Cell{Mark: Unknown, Text: "not followed"}
 		}
 		t.add(Cell{Text: "site " + cmp.Or(r.Primary, none), More: "primary"}, primary, text(none), text(none))
 	}
-	t.add(own...)
+	t.add(ownName, ownState, text(positionText(r.Position)), ownLag)
+
 	if r.Cluster != nil {
 		t.Note = "quorum: " + words(r.ShownQuorum())
 		for _, m := range r.Cluster.Nodes {
-			if m.Node != r.Node {
-				t.add(Cell{Text: "node " + m.Node, More: "standby, " + words(string(m.Role))},
-					Cell{Mark: s.current(memberLevel(m.State)), Text: memberState(m.State), More: cut(m.Error, detailMax)}, text(positionText(m.Position)), text(none))
+			if m.Node == r.Node {
+				continue
 			}
+			name := Cell{Text: "node " + m.Node, More: "standby, " + words(string(m.Role))}
+			state := Cell{Mark: s.current(memberLevel(m.State)), Text: memberState(m.State), More: cut(m.Error, detailMax)}
+			t.add(name, state, text(positionText(m.Position)), text(none))
 		}
 	}
+
 	for _, replica := range r.Replicas {
-		cells := s.replicaCells(replica, r.Nodes, site)
+		cells := s.replicaCells(replica, r.Nodes, s.last.Map.Site.Name)
 		if why := r.HindranceRemark(replica); why != "" {
-			cells[1].Text, cells[1].More = strings.TrimPrefix(why, "is "), ""
+			state := &cells[1]
+			state.Text = strings.TrimPrefix(why, "is ")
+			state.More = ""
 		}
 		t.add(cells...)
 	}
+
 	total := len(t.Rows)
 	t.Rows = first(t.Rows, copiesShown)
 	t.limit(total, s.command("mirror", "status", r.Directory))
@@ -252,11 +271,13 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 	name := Cell{Text: "site " + replica.Site, More: "replica"}
 	var position events.Position
 	for _, c := range copies {
-		if node, ok := strings.CutPrefix(c.Node, replica.Site+"."); ok && replica.Site != here && c.Position >= position {
+		node, atThatSite := strings.CutPrefix(c.Node, replica.Site+".")
+		if atThatSite && replica.Site != here && c.Position >= position {
 			position = c.Position
 			name.More = "replica, node " + node
 		}
 	}
+
 	state := Cell{Mark: Notice, Text: string(replica.State)}
 	switch replica.State {
 	case api.ReplicaFollowing:
@@ -265,7 +286,8 @@ func (s *State) replicaCells(replica api.Replica, copies []overview.Copy, here s
 		state.Mark = Warning
 		state.Text = "lagging"
 	case api.ReplicaSilent:
-		state.Mark, state.More = Alarm, "for "+age(duration(replica.SilentFor))
+		state.Mark = Alarm
+		state.More = "for " + age(duration(replica.SilentFor))
 	case api.ReplicaDisconnected:
 		state.Mark = Alarm
 	case api.ReplicaSyncing, api.ReplicaAwaited:
@@ -322,6 +344,7 @@ func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
 	case why != "" || now.Sub(d.at) > time.Minute:
 		p.Outdated = what + "are those of " + at.Clock() + " UTC, " + at.Age + " ago: " + cmp.Or(why, "the node is being asked") + "."
 	}
+
 	if r.Role == events.Master {
 		s.fillClients(&p.Gateways, d.gateways, r)
 	} else {
@@ -329,11 +352,14 @@ func (s *State) fillDetails(p *DirectoryPage, r *row, now time.Time) {
 	}
 	s.fillImages(&p.Images, d.details, r.Directory)
 	s.fillSnapshots(&p.Snapshots, d.snapshots, r.Directory, now)
+
+	// A job that has ended may still be in the last poll, and so in the table already.
 	for _, j := range d.ended.items {
 		if !slices.ContainsFunc(r.Jobs, func(open api.Job) bool { return open.ID == j.ID }) {
 			p.Jobs.add(s.jobCells(j, text(cmp.Or(j.Image, r.Directory)), now)...)
 		}
 	}
+
 	for _, m := range d.marks.items {
 		p.History.add(text(m.Name), text(clock(m.Time, now)), text(positionText(m.Position)))
 	}
@@ -366,15 +392,16 @@ func (s *State) fillImages(t *Table, d details, directory string) {
 		}
 		switch {
 		case i.Quarantine != nil:
-			state.Text, state.More = "quarantined", cut(i.Quarantine.Cause, detailMax)
+			state.Text = "quarantined"
+			state.More = cut(i.Quarantine.Cause, detailMax)
 		case i.ConflictOf != "":
 			state.Text = "conflict image"
 			state.More = "of " + i.ConflictOf
 		case i.ReadOnly:
 			state.Text = "read-only"
 		}
-		t.add(name, state, text(size(i.Size)), text(size(i.UsedBytes)),
-			text(count(i.Snapshots)), text(cmp.Or(overview.Some(d.openAt[i.Image], namesShown), none)))
+		openAt := cmp.Or(overview.Some(d.openAt[i.Image], namesShown), none)
+		t.add(name, state, text(size(i.Size)), text(size(i.UsedBytes)), text(count(i.Snapshots)), text(openAt))
 	}
 	if d.snapshots.total > 0 {
 		t.Note = "written: since the last snapshot"
@@ -404,7 +431,8 @@ func (s *State) fillSnapshots(t *Table, groups part[snapshotGroup], directory st
 		if g.Children > 0 {
 			about = append(about, plural(g.Children, "clone", "clones"))
 		}
-		t.add(Cell{Text: g.Snapshot.Snapshot, More: strings.Join(about, ", ")}, text(clock(g.Created, now)), text(positionText(g.Position)), text(size(g.UsedBytes)))
+		name := Cell{Text: g.Snapshot.Snapshot, More: strings.Join(about, ", ")}
+		t.add(name, text(clock(g.Created, now)), text(positionText(g.Position)), text(size(g.UsedBytes)))
 	}
 	if groups.total > 0 {
 		t.Note = "written: since the snapshot before"

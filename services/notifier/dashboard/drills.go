@@ -13,7 +13,8 @@ func (s *State) drillTable() Table {
 		took := none
 		dataAge := none
 		if r := p.Last; r != nil {
-			result.Mark, result.More = Good, overview.DrillOutcome(*r)
+			result.Mark = Good
+			result.More = overview.DrillOutcome(*r)
 			if r.Guests > 0 {
 				took = shortSeconds(r.Seconds)
 				dataAge = shortSeconds(r.DataAgeSeconds)

@@ -31,12 +31,13 @@ type EventRow struct {
 
 // ApplyEvent records a lifecycle event.
 func (s *State) ApplyEvent(f events.LifecycleNoted) {
-	if c := f.Condition; c != nil { // its remedy is shown only while it holds
+	if c := f.Condition; c != nil { // drop the remedy, which is shown only while the condition holds
 		f.Detail = c.Message
 		f.Condition = &events.ConditionNote{Name: c.Name, Subject: c.Subject, Severity: c.Severity}
 	}
 	f.Detail = strings.Clone(cut(f.Detail, detailMax))
-	s.recent = append(s.recent[max(0, len(s.recent)-eventsMax+1):], f)
+	dropped := max(0, len(s.recent)-eventsMax+1)
+	s.recent = append(s.recent[dropped:], f)
 }
 
 // burst is the same event in several directories of a pool.
@@ -47,8 +48,9 @@ type burst struct {
 
 // takes reports whether an earlier event belongs to the burst.
 func (b *burst) takes(f *events.LifecycleNoted) bool {
-	return f.What == b.last.What && f.Pool == b.last.Pool && (f.Condition == nil || f.With == b.last.With) &&
-		b.last.At.Sub(f.At) <= burstSpan && !b.paths[f.Path]
+	sameKind := f.What == b.last.What && (f.Condition == nil || f.With == b.last.With)
+	closeInTime := b.last.At.Sub(f.At) <= burstSpan
+	return sameKind && f.Pool == b.last.Pool && closeInTime && !b.paths[f.Path]
 }
 
 // eventRows returns the newest events of a directory, or of the whole site if the name is empty.
@@ -57,12 +59,15 @@ func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
 	path = "/" + path
 	var bursts []burst // one for each row
 	for _, f := range slices.Backward(s.recent) {
-		if len(rows) == eventsShown && bursts[eventsShown-1].last.At.Sub(f.At) > burstSpan {
-			break
+		full := len(rows) == eventsShown
+		if full && bursts[eventsShown-1].last.At.Sub(f.At) > burstSpan {
+			break // no earlier event can join a row
 		}
 		if directory != "" && (f.Pool != pool || f.Path != path) {
 			continue
 		}
+
+		// An event that joins a burst leaves in its row only what all its events have in common.
 		if i := slices.IndexFunc(bursts, func(b burst) bool { return b.takes(&f) }); i >= 0 {
 			bursts[i].paths[f.Path] = true
 			rows[i].Others++
@@ -74,10 +79,11 @@ func (s *State) eventRows(directory string, now time.Time) (rows []EventRow) {
 			}
 			continue
 		}
-		if len(rows) == eventsShown {
+		if full {
 			continue
 		}
-		bursts = append(bursts, burst{f, map[string]bool{f.Path: true}})
+
+		bursts = append(bursts, burst{last: f, paths: map[string]bool{f.Path: true}})
 		r := eventRow(f, now)
 		if f.Pool != "" && directory == "" {
 			r.Of = events.DirectoryName{Pool: f.Pool, Path: f.Path}.String()
@@ -106,7 +112,11 @@ func eventRow(f events.LifecycleNoted, now time.Time) EventRow {
 	if c == nil {
 		return r
 	}
-	r.Level, r.What, r.Detail, r.AtNode = levelOf(condition.Name(c.Name).Row().Rank), words(c.Name), f.Detail, "" // the node has only observed it
+
+	r.Level = levelOf(condition.Name(c.Name).Row().Rank)
+	r.What = words(c.Name)
+	r.Detail = f.Detail
+	r.AtNode = "" // the node has only observed the condition
 	if f.Pool == "" {
 		r.Of = c.Subject
 	}
@@ -130,10 +140,12 @@ func detailOf(f events.LifecycleNoted) string {
 	if detail == string(f.What) {
 		detail = ""
 	}
+
+	isID := len(f.With) == 16 && strings.Trim(f.With, "0123456789abcdef") == "" // of a site or a client
 	switch {
 	case f.With == "", slices.Contains(strings.Fields(detail), f.With):
 		return detail
-	case len(f.With) == 16 && strings.Trim(f.With, "0123456789abcdef") == "" && detail != "": // the id of a site or a client
+	case isID && detail != "":
 		return detail
 	case detail == "":
 		return f.With
@@ -188,14 +200,14 @@ func eventText(what events.Lifecycle) string {
 // eventLevel returns the severity of a lifecycle event.
 func eventLevel(what events.Lifecycle) Level {
 	switch what {
-	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed,
-		events.SynchronousWaiting, events.SynchronousDegraded, events.QuorumLost, events.BackupDamaged:
+	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside,
+		events.ReadFailed, events.SynchronousWaiting, events.SynchronousDegraded, events.QuorumLost, events.BackupDamaged:
 		return Alarm
-	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept, events.BlocksRepaired,
-		events.FilesRestored, events.ScheduleFailed, events.FreezeFailed, events.BackupFailed, events.DrillFailed:
+	case events.Fenced, events.InstanceLost, events.InstanceDuplicated, events.JobHitError, events.Evicted, events.WritesKept,
+		events.BlocksRepaired, events.FilesRestored, events.ScheduleFailed, events.FreezeFailed, events.BackupFailed, events.DrillFailed:
 		return Warning
-	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked, events.JobReady,
-		events.Recovering, events.TakenOver, events.ImageWasRemoved, events.ImageWasRestored, events.SnapshotWasRolledBack:
+	case events.Promoted, events.Demoted, events.JournalReset, events.LocalDropped, events.ResyncStarted, events.ResyncAsked,
+		events.JobReady, events.Recovering, events.TakenOver, events.ImageWasRemoved, events.ImageWasRestored, events.SnapshotWasRolledBack:
 		return Notice
 	case events.Assigned: // it ends a condition only rarely
 		return Plain

@@ -38,14 +38,17 @@ func periods() []period {
 	}
 }
 
-// choosePeriod returns the named period or, without a name, the shortest that shows all samples.
-func choosePeriod(name string, day trend.Day, now time.Time) (p period) {
-	for _, p = range periods() {
-		if p.name == name || (name == "" && (len(day) == 0 || now.Sub(time.UnixMilli(day[0].From)) <= p.length)) {
-			break
+// choosePeriod returns the named period or, without a name, the shortest that shows all samples. If none fits, it returns
+// the longest.
+func choosePeriod(name string, day trend.Day, now time.Time) period {
+	all := periods()
+	for _, p := range all {
+		showsAll := len(day) == 0 || now.Sub(time.UnixMilli(day[0].From)) <= p.length
+		if p.name == name || (name == "" && showsAll) {
+			return p
 		}
 	}
-	return p
+	return all[len(all)-1]
 }
 
 // Trends is the panel of graphs. Coordinates are percentages of a plot, from its top left.
@@ -97,12 +100,13 @@ func (s *State) trends(q Query, now time.Time) (t Trends) {
 	if len(s.day) > 0 {
 		p.began = max(s.day[0].From, p.from.UnixMilli())
 	}
+
 	for _, other := range periods() {
 		q.Period = other.name
-		t.Periods = append(t.Periods, PeriodLink{age(other.length), q.URL(q.Page) + "#trends", other == p.period})
+		t.Periods = append(t.Periods, PeriodLink{Text: age(other.length), Link: q.URL(q.Page) + "#trends", Current: other == p.period})
 	}
 	for at := p.from.Truncate(p.tick).Add(p.tick); !at.After(now); at = at.Add(p.tick) {
-		t.Times = append(t.Times, Tick{coordinate(p.x(at.UnixMilli())), at.UTC().Format("15:04")})
+		t.Times = append(t.Times, Tick{At: coordinate(p.x(at.UnixMilli())), Text: at.UTC().Format("15:04")})
 	}
 	t.Graphs = []Graph{s.lagGraph(p), s.writesGraph(p), s.spaceGraph(p)}
 	t.RoleChanges = p.roleChanges(s.recent)
@@ -120,16 +124,20 @@ func (s *State) lagGraph(p plot) Graph {
 	return g
 }
 
+// writesGraph draws the rate of writes, and of what peers send if they send anything. Its heading has the rates of the
+// last sample, if that is recent.
 func (s *State) writesGraph(p plot) Graph {
 	f := Figure{Name: "Writes", Value: none}
 	if n := len(s.day); n > 0 && p.now.Sub(time.UnixMilli(s.day[n-1].To)) <= trend.PauseMax {
-		if rate, known := s.day[n-1].Value(trend.Written); known {
+		last := s.day[n-1]
+		if rate, known := last.Value(trend.Written); known {
 			f.Value = size(uint64(rate)) + "/s"
 		}
-		if rate, known := s.day[n-1].Value(trend.Received); known && len(s.last.Map.Peers) > 0 {
+		if rate, known := last.Value(trend.Received); known && len(s.last.Map.Peers) > 0 {
 			f.More = size(uint64(rate)) + "/s from peers"
 		}
 	}
+
 	series := []trend.Series{trend.Written}
 	if _, peak := p.extremes(trend.Received); peak > 0 {
 		series = append(series, trend.Received)
@@ -141,7 +149,8 @@ func (s *State) writesGraph(p plot) Graph {
 func (s *State) spaceGraph(p plot) Graph {
 	low, high := p.extremes(trend.Free)
 	high = max(high, 1<<20)
-	return p.draw(freeSpace(s.last.Reports.Disks), bytesAxis(min(low, high*(1-spaceFullScale)), high, ""), trend.Free)
+	low = min(low, high*(1-spaceFullScale))
+	return p.draw(freeSpace(s.last.Reports.Disks), bytesAxis(low, high, ""), trend.Free)
 }
 
 // extremes returns the least and the greatest known value, or zeroes.
@@ -158,6 +167,7 @@ func (p plot) extremes(series ...trend.Series) (low, high float64) {
 	return min(low, high), high
 }
 
+// x returns the place of a time, given in Unix milliseconds, in percent of the plot's width.
 func (p plot) x(at int64) float64 {
 	return 100 * float64(at-p.from.UnixMilli()) / float64(p.length.Milliseconds())
 }
@@ -169,7 +179,8 @@ func (p plot) draw(f Figure, a axis, series ...trend.Series) Graph {
 	g := Graph{Figure: f, Gaps: p.gaps(series[0]), Empty: "Nothing is recorded yet"}
 	for _, of := range series {
 		if l := p.line(of, a); l.Path != "" {
-			g.Lines, g.Ticks = append(g.Lines, l), a.ticks()
+			g.Lines = append(g.Lines, l)
+			g.Ticks = a.ticks()
 		}
 	}
 	return g
@@ -191,6 +202,7 @@ func (p plot) runs(of trend.Series) (all []trend.Day) {
 	return all
 }
 
+// line draws a series as SVG paths, with one piece for each run of samples.
 func (p plot) line(of trend.Series, a axis) Line {
 	var path, area strings.Builder
 	for _, run := range p.runs(of) {
@@ -199,21 +211,26 @@ func (p plot) line(of trend.Series, a axis) Line {
 		for _, s := range run {
 			fmt.Fprintf(&path, " %.1f,%.1f", p.x(s.To), a.y(s.Values[of]))
 		}
-		if a.first == 0 {
-			fmt.Fprintf(&area, "%sV100H%.1fZ", path.String()[start:], p.x(run[0].From))
+		if a.first == 0 { // the area is the same piece, closed along the bottom of the plot
+			piece := path.String()[start:]
+			fmt.Fprintf(&area, "%sV100H%.1fZ", piece, p.x(run[0].From))
 		}
 	}
+
+	class := "own"
 	if of == trend.Received {
-		return Line{"received", path.String(), area.String()}
+		class = "received"
 	}
-	return Line{"own", path.String(), area.String()}
+	return Line{Class: class, Path: path.String(), Area: area.String()}
 }
 
+// gaps returns the times in which a series has no values.
 func (p plot) gaps(of trend.Series) (all []Gap) {
-	const widthMin = 0.4 // a restart is visible in a whole day
+	const widthMin = 0.4 // so that a restart is visible in a whole day
 	end := p.began
 	add := func(to int64) {
-		all = append(all, Gap{coordinate(p.x(end)), coordinate(max(widthMin, p.x(to)-p.x(end)))})
+		width := max(widthMin, p.x(to)-p.x(end))
+		all = append(all, Gap{X: coordinate(p.x(end)), Width: coordinate(width)})
 	}
 	for _, run := range p.runs(of) {
 		if run[0].From > end {
@@ -221,8 +238,11 @@ func (p plot) gaps(of trend.Series) (all []Gap) {
 		}
 		end = run[len(run)-1].To
 	}
-	// The time since the last sample is no gap while the next can still cover it.
-	if n := len(p.samples); p.now.Sub(time.UnixMilli(end)) > trend.PauseMax || (n > 0 && p.samples[n-1].To > end) {
+
+	// The time since the last value is no gap while the next sample can still cover it.
+	nextIsOverdue := p.now.Sub(time.UnixMilli(end)) > trend.PauseMax
+	laterSampleLacksValue := len(p.samples) > 0 && p.samples[len(p.samples)-1].To > end
+	if nextIsOverdue || laterSampleLacksValue {
 		add(p.now.UnixMilli())
 	}
 	return all
@@ -234,8 +254,12 @@ func (p plot) roleChanges(recent []events.LifecycleNoted) (all []Tick) {
 	last := -distanceMin
 	for i := range recent {
 		f := &recent[i]
-		if x := p.x(f.At.Time().UnixMilli()); (f.What == events.Promoted || f.What == events.Demoted) && x >= last+distanceMin && x <= 100 {
-			all = append(all, Tick{coordinate(x), string(f.What) + " at " + clock(f.At, p.now)})
+		if f.What != events.Promoted && f.What != events.Demoted {
+			continue
+		}
+		x := p.x(f.At.Time().UnixMilli())
+		if x >= last+distanceMin && x <= 100 {
+			all = append(all, Tick{At: coordinate(x), Text: string(f.What) + " at " + clock(f.At, p.now)})
 			last = x
 		}
 	}
@@ -251,10 +275,13 @@ type axis struct {
 
 // newAxis returns an axis from at most low to at least high, which must be greater, with labels that are round in a unit.
 func newAxis(low, high, unit float64, suffix string) axis {
-	for power := math.Pow(10, math.Floor(math.Log10((high-low)/unit/axisSteps))); ; power *= 10 {
+	// Try steps of 1, 2 and 5 times a power of ten, from small to large, until few enough of them span the range.
+	smallestStep := (high - low) / unit / axisSteps
+	for power := math.Pow(10, math.Floor(math.Log10(smallestStep))); ; power *= 10 {
 		for _, factor := range []float64{1, 2, 5} {
 			step := factor * power * unit
-			if a := (axis{int(low / step), int(math.Ceil(high / step)), step, unit, suffix}); a.last-a.first <= axisSteps {
+			a := axis{first: int(low / step), last: int(math.Ceil(high / step)), step: step, unit: unit, suffix: suffix}
+			if a.last-a.first <= axisSteps {
 				return a
 			}
 		}
@@ -271,13 +298,16 @@ func secondsAxis(high float64) axis {
 	return newAxis(0, high, 1, " s")
 }
 
-// bytesAxis needs a high of at least 1 KiB.
+// bytesAxis returns an axis in the largest binary unit that high reaches, which must be at least 1 KiB. per follows the
+// unit in the labels.
 func bytesAxis(low, high float64, per string) axis {
 	const prefixes = "KMGTPE"
-	n := min(int(math.Log2(high))/10, len(prefixes))
-	return newAxis(low, high, math.Exp2(float64(10*n)), " "+prefixes[n-1:n]+"iB"+per)
+	n := min(int(math.Log2(high))/10, len(prefixes)) // the unit is 1024 to the power of n
+	unit := math.Exp2(float64(10 * n))
+	return newAxis(low, high, unit, " "+prefixes[n-1:n]+"iB"+per)
 }
 
+// y returns the place of a value, in percent of the plot's height from its top.
 func (a axis) y(v float64) float64 {
 	return 100 * max(0, float64(a.last)-v/a.step) / float64(a.last-a.first)
 }

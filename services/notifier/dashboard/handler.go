@@ -144,6 +144,7 @@ func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *h
 		}
 		return out.Flush()
 	}
+
 	alive := time.NewTicker(keepAliveInterval)
 	defer alive.Stop()
 	var sent string
@@ -153,6 +154,7 @@ func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *h
 		if err != nil {
 			return err
 		}
+
 		if string(html) == sent {
 			err = write("alive", []byte("{}"))
 		} else {
@@ -165,6 +167,7 @@ func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *h
 		if err != nil {
 			return err
 		}
+
 		select {
 		case <-changed:
 		case <-alive.C:
@@ -201,7 +204,8 @@ type renderer struct {
 }
 
 func newRenderer() (*renderer, error) {
-	pages, err := template.New("").Funcs(template.FuncMap{"count": count, "spans": spans}).ParseFS(assets, "assets/*.html")
+	functions := template.FuncMap{"count": count, "spans": spans}
+	pages, err := template.New("").Funcs(functions).ParseFS(assets, "assets/*.html")
 	if err != nil {
 		return nil, fmt.Errorf("dashboard: %w", err)
 	}

@@ -101,7 +101,11 @@ func (s *State) Page(q Query, now time.Time) Page {
 	if s.failed.IsZero() {
 		p.Headline = s.headline()
 	}
-	p.Risks, p.Trends, p.Figures, p.Space = s.risks(s.total, s.summary.histories, s.concerns), s.trends(q, now), s.figures(), s.usage.sitePanel(now)
+
+	p.Risks = s.risks(s.total, s.summary.histories, s.concerns)
+	p.Trends = s.trends(q, now)
+	p.Figures = s.figures()
+	p.Space = s.usage.sitePanel(now)
 	for _, pool := range s.last.Map.Pools {
 		p.Pools = append(p.Pools, pool.Pool)
 	}
@@ -126,11 +130,13 @@ func (s *State) frame(directory string, now time.Time) Frame {
 		f.Headline = Headline{Unknown, "Not known yet", "The site has not answered: " + s.failure}
 		return f
 	}
-	f.Site, f.Updated = s.last.Map.Site.Name, timestamp(s.last.At, now)
+	f.Site = s.last.Map.Site.Name
+	f.Updated = timestamp(s.last.At, now)
 	if since := timestamp(s.failed, now); since.Known() {
 		f.Headline = Headline{
-			Unknown, "The site does not answer",
-			"Since " + since.Clock() + " UTC, " + since.Age + " ago: " + s.failure + ". Showing data from " + f.Updated.Clock() + " UTC.",
+			Level: Unknown,
+			Title: "The site does not answer",
+			More:  "Since " + since.Clock() + " UTC, " + since.Age + " ago: " + s.failure + ". Showing data from " + f.Updated.Clock() + " UTC.",
 		}
 	}
 	return f
@@ -141,7 +147,8 @@ func (s *State) headline() Headline {
 	n := len(s.rows)
 	switch {
 	case len(s.concerns) > 0:
-		return attentionHeadline(s.concerns, s.servingText()+"Of "+plural(n, "directory", "directories")+", "+plural(s.summary.unhealthy, "is", "are")+" affected.")
+		affected := "Of " + plural(n, "directory", "directories") + ", " + plural(s.summary.unhealthy, "is", "are") + " affected."
+		return attentionHeadline(s.concerns, s.servingText()+affected)
 	case n == 0:
 		return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
 	case s.summary.unprotected > 0:
@@ -201,10 +208,12 @@ func (s *State) fillRows(p *Page) {
 	var found []*row
 	for i := range s.rows {
 		r := &s.rows[i]
-		if (q.Pool == "" || r.Pool() == q.Pool) && (part == "" || strings.Contains(strings.ToLower(r.Directory), part)) {
+		inPool := q.Pool == "" || r.Pool() == q.Pool
+		if inPool && (part == "" || strings.Contains(strings.ToLower(r.Directory), part)) {
 			found = append(found, r)
 		}
 	}
+
 	pages := max(1, (len(found)+rowsMax-1)/rowsMax)
 	page := max(1, min(q.Page, pages))
 	from := (page - 1) * rowsMax
@@ -214,7 +223,8 @@ func (s *State) fillRows(p *Page) {
 	p.Query.Page = page
 	p.Directories = count(len(s.rows))
 	if len(p.Rows) < len(s.rows) {
-		p.Directories = count(from+min(1, len(p.Rows))) + "–" + count(from+len(p.Rows)) + " of " + count(len(found))
+		firstShown := from + min(1, len(p.Rows)) // 0 if nothing matches
+		p.Directories = count(firstShown) + "–" + count(from+len(p.Rows)) + " of " + count(len(found))
 	}
 	if page > 1 {
 		p.Newer = q.URL(page - 1)
@@ -224,16 +234,28 @@ func (s *State) fillRows(p *Page) {
 	}
 }
 
+// directoryRow returns a directory's row in the overview.
 func (s *State) directoryRow(r *row) DirectoryRow {
 	used := s.usage.directories[r.Directory]
 	d := DirectoryRow{
-		Name: r.Directory, Link: directoryURL(r.Directory), Role: overview.RoleName(r.Role), State: words(r.ShownState()), Node: r.Node,
-		Level: s.current(levelOf(r.rank)), Images: none, Space: measured(used.UsedBytes), Journal: measured(used.JournalBytes),
-		Lag: shortSeconds(r.lag().Seconds), Backlog: size(r.lag().Bytes), Snapshot: coverageText(r.protection.Snapshot), Backup: coverageText(r.protection.Backup),
+		Name:     r.Directory,
+		Link:     directoryURL(r.Directory),
+		Role:     overview.RoleName(r.Role),
+		State:    words(r.ShownState()),
+		Node:     r.Node,
+		Level:    s.current(levelOf(r.rank)),
+		Images:   none,
+		Space:    measured(used.UsedBytes),
+		Journal:  measured(used.JournalBytes),
+		Lag:      shortSeconds(r.lag().Seconds),
+		Backlog:  size(r.lag().Bytes),
+		Snapshot: coverageText(r.protection.Snapshot),
+		Backup:   coverageText(r.protection.Backup),
 	}
 	if m := fillMeter(r.Bytes, r.BytesLimit); m.Percent >= meterShownPercent {
 		d.JournalMeter = m
 	}
+
 	if r.Role != events.Master && r.Primary != "" {
 		d.Role += " of " + r.Primary
 	}
@@ -259,11 +281,14 @@ func (s *State) directoryRow(r *row) DirectoryRow {
 		d.State = string(r.Transition)
 		d.Remark = ""
 	}
+
+	// A replaced primary at another site does not count as a replica.
+	isReplica := func(p api.Replica) bool { return p.Site != r.ReplacedSite() }
 	switch {
 	case !r.reported && r.Error != "", r.diverged():
 		d.Lag = none
 		d.Backlog = none
-	case r.Role == events.Master && !slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.Site != r.ReplacedSite() }):
+	case r.Role == events.Master && !slices.ContainsFunc(r.Replicas, isReplica):
 		d.Lag = none
 		d.Backlog = "no replica"
 	default:
@@ -282,19 +307,31 @@ func (s *State) fillNodes(t *Table, now time.Time) {
 		nodes := map[string]services{}
 		for _, i := range instances {
 			n := nodes[i.Node]
-			nodes[i.Node] = services{append(n.names, i.Service), min(cmp.Or(n.since, i.Since), i.Since)}
+			n.names = append(n.names, i.Service)
+			if n.since == 0 || i.Since < n.since {
+				n.since = i.Since
+			}
+			nodes[i.Node] = n
 		}
 		return nodes
 	}
+
 	site := s.last.Map.Site
 	alive := group(site.Instances)
-	silent := group(slices.DeleteFunc(slices.Clone(site.Silent), func(i api.Instance) bool { return now.Sub(i.Since.Time()) >= overview.SilenceRetention }))
+	longSilent := func(i api.Instance) bool { return now.Sub(i.Since.Time()) >= overview.SilenceRetention }
+	silent := group(slices.DeleteFunc(slices.Clone(site.Silent), longSilent))
+
 	add := func(nodes map[string]services, level Level, state string) {
-		for _, name := range first(slices.Sorted(maps.Keys(nodes)), nodesShown-len(t.Rows)) {
+		room := nodesShown - len(t.Rows)
+		for _, name := range first(slices.Sorted(maps.Keys(nodes)), room) {
 			n := nodes[name]
 			slices.Sort(n.names)
-			t.add(Cell{Text: name, More: strings.Join(n.names, ", ")}, Cell{Mark: s.current(level), Text: state, More: "since " + clock(n.since, now)},
-				text(count(s.summary.held[name])), diskCell(s.last.Reports.Disks[name]))
+			t.add(
+				Cell{Text: name, More: strings.Join(n.names, ", ")},
+				Cell{Mark: s.current(level), Text: state, More: "since " + clock(n.since, now)},
+				text(count(s.summary.held[name])),
+				diskCell(s.last.Reports.Disks[name]),
+			)
 		}
 	}
 	add(silent, Alarm, "silent")
@@ -308,7 +345,8 @@ func (s *State) fillGateways(t *Table) {
 		if g.directories > 1 {
 			where.More = "and " + count(g.directories-1) + " more"
 		}
-		t.add(text(cmp.Or(g.Name, g.ID.String())), Cell{Mark: s.current(clientLevel(g.State)), Text: g.State}, where, text(count(g.Images)))
+		state := Cell{Mark: s.current(clientLevel(g.State)), Text: g.State}
+		t.add(text(cmp.Or(g.Name, g.ID.String())), state, where, text(count(g.Images)))
 	}
 	t.limit(s.summary.gateways.total, "")
 	if s.summary.uncounted > 0 && len(t.Rows) == 0 {

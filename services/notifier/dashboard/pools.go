@@ -57,18 +57,21 @@ type listing struct {
 
 // listingLoop asks the peers for their directories when that is due.
 func (s *Service) listingLoop(ctx context.Context) {
-	for ended := (time.Time{}); ; ended = time.Now() {
+	var ended time.Time
+	for {
 		var pools []api.Pool
 		due := func() bool {
 			if !s.state.failed.IsZero() || len(s.state.last.Map.Peers) == 0 {
 				return false
 			}
 			pools = s.state.last.Map.Pools
-			return time.Since(ended) >= pollIntervalMax || (s.shown.After(ended) && time.Since(ended) >= s.state.listingDelay())
+			watched := s.shown.After(ended)
+			return time.Since(ended) >= pollIntervalMax || (watched && time.Since(ended) >= s.state.listingDelay())
 		}
 		if s.fold.Await(ctx, bus.AnyStream, due) != nil {
 			return
 		}
+
 		var g errgroup.Group
 		g.SetLimit(listingWorkers)
 		for _, p := range pools {
@@ -77,6 +80,7 @@ func (s *Service) listingLoop(ctx context.Context) {
 			}
 		}
 		_ = g.Wait() // each pool records its own error
+		ended = time.Now()
 	}
 }
 
@@ -140,7 +144,8 @@ func (s *State) compare(pool string, l *listing) {
 		switch r := s.row(d.Name); {
 		case r == nil:
 			onlyThere = append(onlyThere, d.Name)
-		case d.Role == events.Master && r.Role == events.Master && r.State == overview.SplitBrain: // else the list may predate a fail-over
+		// Two primaries count only if this site sees the split brain too, because the list may predate a fail-over.
+		case d.Role == events.Master && r.Role == events.Master && r.State == overview.SplitBrain:
 			both = append(both, d.Name)
 		case d.Role == events.Master && r.Replaces != nil:
 			replaced++
@@ -155,11 +160,13 @@ func (s *State) compare(pool string, l *listing) {
 			onlyHere = append(onlyHere, d.Name)
 		}
 	}
+
 	l.holds = holdings(primaries, replaced, len(l.directories))
 	l.differences = nil
 	add := func(level Level, names []string, what string) {
 		if len(names) > 0 {
-			l.differences = append(l.differences, Cell{Mark: level, Text: count(len(names)) + " " + what, More: cut(overview.Some(names, 2), detailMax)})
+			some := cut(overview.Some(names, 2), detailMax)
+			l.differences = append(l.differences, Cell{Mark: level, Text: count(len(names)) + " " + what, More: some})
 		}
 	}
 	add(Alarm, both, "primary at both sites")
@@ -190,7 +197,8 @@ func (s *State) fillPools(p *Page, now time.Time) {
 		if p.Query.Pool != "" && pool.Pool != p.Query.Pool {
 			continue
 		}
-		r := PoolRow{Name: pool.Pool, Link: Query{Pool: pool.Pool, Period: p.Query.Period}.URL(1) + "#directories", Sides: []Side{s.ownSide(pool)}}
+		onlyThisPool := Query{Pool: pool.Pool, Period: p.Query.Period}
+		r := PoolRow{Name: pool.Pool, Link: onlyThisPool.URL(1) + "#directories", Sides: []Side{s.ownSide(pool)}}
 		for _, peer := range s.last.Map.Peers {
 			if peer.Pool == pool.Pool {
 				r.Sides = append(r.Sides, s.peerSide(peer, now))
@@ -210,6 +218,7 @@ func (r PoolRow) severity() (worst int) {
 	return worst
 }
 
+// ownSide describes what this site has of a pool.
 func (s *State) ownSide(pool overview.PoolProtection) Side {
 	sum := s.summary.pools[pool.Pool]
 	side := Side{Site: s.last.Map.Site.Name, Remark: "this site", Holds: holdings(pool.Primaries, sum.replaced, pool.Directories)}
@@ -222,11 +231,15 @@ func (s *State) ownSide(pool overview.PoolProtection) Side {
 		side.State = Cell{Mark: Unknown, Text: "not known"}
 	}
 	if len(s.pools) > 1 && pool.Directories > 0 {
-		side.Note = "replica " + coverageText(pool.Replica) + " · snapshot " + coverageText(pool.Snapshot) + " · backup " + coverageText(pool.Backup)
+		side.Note = "replica " + coverageText(pool.Replica) +
+			" · snapshot " + coverageText(pool.Snapshot) +
+			" · backup " + coverageText(pool.Backup)
 	}
 	return side
 }
 
+// peerSide describes a peer's state, and what it has of a pool: from its last list or, if that is outdated, from what the
+// directories here know of it.
 func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	var contact api.Contact
 	if i := slices.IndexFunc(s.last.Details.Contacts.Peers, func(c api.Contact) bool { return c.Peer == peer.Peer.Peer }); i >= 0 {
@@ -241,11 +254,15 @@ func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 	if peer.RemotePool != "" {
 		side.Remark += ", as pool " + peer.RemotePool
 	}
+
 	l := s.listings[poolAt{peer.Pool, peer.Peer.Peer}]
 	why := cmp.Or(l.failure, s.failure, "it is being asked")
-	outdated := l.failure != "" || contact.State == api.Unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout
+	unreachable := contact.State == api.Unreachable
+	outdated := l.failure != "" || unreachable || now.Sub(l.at) > s.listingDelay()+listingTimeout
+	// The last list may be as old as the last visit of the page, so what the directories here know goes first.
+	listIsStale := unreachable || (outdated && !l.at.IsZero())
 	switch {
-	case seen.directories > 0 && outdated && (!l.at.IsZero() || contact.State == api.Unreachable): // its last list is as old as the last visit of the page
+	case seen.directories > 0 && listIsStale:
 		side.Holds = "had " + holdings(seen.primaries, seen.replaced, seen.directories)
 		side.Outdated = true
 		side.Note = "of the directories here; " + why
@@ -254,7 +271,9 @@ func (s *State) peerSide(peer overview.PoolPeer, now time.Time) Side {
 		side.Outdated = true
 		side.Note = why
 	case outdated:
-		side.Holds, side.Outdated, side.Note = "had "+l.holds, true, "at "+timestamp(l.at, now).Clock()+"; "+why
+		side.Holds = "had " + l.holds
+		side.Outdated = true
+		side.Note = "at " + timestamp(l.at, now).Clock() + "; " + why
 	default:
 		side.Holds = l.holds
 		side.Differences = l.differences
@@ -268,7 +287,8 @@ func peerState(c api.Contact, seen *peerSummary, now time.Time) Cell {
 	replicas := func(state api.ReplicaState) string { return plural(seen.replicas[state], "replica", "replicas") }
 	switch silent := seen.outages + seen.replicas[api.ReplicaSilent]; {
 	case c.State == api.Unreachable && seen.silentFor > 0: // policy notices it later than the directories do
-		return Cell{Mark: Alarm, Text: "unreachable", More: "for " + age(duration(max(seen.silentFor, now.Sub(c.StateSince.Time()).Seconds())))}
+		seconds := max(seen.silentFor, now.Sub(c.StateSince.Time()).Seconds())
+		return Cell{Mark: Alarm, Text: "unreachable", More: "for " + age(duration(seconds))}
 	case c.State == api.Unreachable:
 		return Cell{Mark: Alarm, Text: "unreachable", More: "since " + clock(c.StateSince, now)}
 	case silent > 0:

@@ -27,11 +27,13 @@ func (s *State) risks(p overview.PoolProtection, histories int, concerns []conce
 	replica := coverageRisk("Replica", "if the primary site is lost", "no replica that could take over", p.Replica)
 	replica.raise(concerns, condition.ReplicaLagging, condition.ReplicaUnheard, condition.PrimaryReplaced, condition.ReplicaStalled,
 		condition.ReplicaDisconnected, condition.ReplicaMissing, condition.SplitBrain)
+
 	snapshot := coverageRisk("Snapshots", "if a guest ruins its data", "no snapshot", p.Snapshot)
 	if histories > 0 {
 		snapshot.Also = forSome(histories, p.Directories, "a history can restore other times")
 	}
 	snapshot.raise(concerns, condition.SnapshotOverdue)
+
 	backup := coverageRisk("Backups", "if every site is lost", "no backup by this site", p.Backup)
 	if p.Primaries == 0 && p.Backup.Have == 0 {
 		backup.Level = Unknown
@@ -39,6 +41,7 @@ func (s *State) risks(p overview.PoolProtection, histories int, concerns []conce
 		backup.More = "none by this site; see the primary"
 	}
 	backup.raise(concerns, condition.BackupOverdue, condition.BackupLagging, condition.BackupDamaged)
+
 	all := []Risk{copiesRisk(p), replica, snapshot, backup}
 	for i := range all {
 		all[i].Level = s.current(all[i].Level)
@@ -46,6 +49,7 @@ func (s *State) risks(p overview.PoolProtection, histories int, concerns []conce
 	return all
 }
 
+// copiesRisk says what the loss of one node would cost some directories.
 func copiesRisk(p overview.PoolProtection) Risk {
 	r := Risk{Kind: "Copies", Mishap: "if a node is lost", Level: Notice}
 	switch c := p.Copies; {
@@ -57,17 +61,22 @@ func copiesRisk(p overview.PoolProtection) Risk {
 		r.Loss = "No healthy copy"
 		r.More = "of at least one directory"
 	case c.Single > 0:
-		r.Loss, r.More = "The only copy here", forSome(c.Single, c.Directories, "no second copy at this site")
+		r.Loss = "The only copy here"
+		r.More = forSome(c.Single, c.Directories, "no second copy at this site")
 		if p.Replica.Have == p.Directories {
 			r.More = "the next one is at another site"
 		}
 	default:
-		r.Level, r.Loss, r.More = Good, "Nothing", p.CopiesText()+" copies at this site"
+		r.Level = Good
+		r.Loss = "Nothing"
+		r.More = p.CopiesText() + " copies at this site"
 	}
 	return r
 }
 
-// coverageRisk shows the worst case first: a directory without the protection loses more than the oldest with it.
+// coverageRisk says what a mishap would cost directories that have the coverage c by one kind of protection. lack describes
+// a directory without it. The risk shows the worst case first: a directory without the protection loses more than the
+// oldest with it.
 func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 	r := Risk{Kind: kind, Mishap: mishap, Level: Notice}
 	total := c.Have + c.None + c.Unknown
@@ -88,14 +97,19 @@ func coverageRisk(kind, mishap, lack string, c api.Coverage) Risk {
 		r.Unit = "not covered"
 		r.More = lack
 	case c.Unknown > 0:
-		r.Level, r.Loss, r.More = Unknown, "Not known", forSome(c.Unknown, total, "no report")
+		r.Level = Unknown
+		r.Loss = "Not known"
+		r.More = forSome(c.Unknown, total, "no report")
 	default:
-		r.Level, r.Loss, r.Unit = Good, shortSeconds(c.OldestSeconds), "of writes at most"
+		r.Level = Good
+		r.Loss = shortSeconds(c.OldestSeconds)
+		r.Unit = "of writes at most"
 		if total > 1 {
 			r.More = "all " + count(total) + " covered"
 		}
 		if total > 1 && r.Loss != shortSeconds(0) {
-			r.Oldest, r.Link = c.Oldest, directoryURL(c.Oldest)
+			r.Oldest = c.Oldest
+			r.Link = directoryURL(c.Oldest)
 		}
 		return r
 	}
@@ -137,13 +151,13 @@ func shortfall(p api.Protection, unmirrored int) string {
 	add(p.Snapshot.None, "no snapshot")
 	add(p.Backup.None, "no backup by this site")
 	add(max(p.Snapshot.Unknown, p.Backup.Unknown), "no report on snapshots or backups")
-	if n := len(lacks) - 1; n > 0 {
-		return strings.Join(lacks[:n], ", ") + ", and " + lacks[n]
+	if last := len(lacks) - 1; last > 0 {
+		return strings.Join(lacks[:last], ", ") + ", and " + lacks[last]
 	}
 	return strings.Join(lacks, "")
 }
 
-// calmHeadline sums up directories that need no attention. It says safe only of those that lack no protection.
+// calmHeadline sums up directories that need no attention. It uses the title safe only if they lack no kind of protection.
 func calmHeadline(p api.Protection, unmirrored int, safe string) Headline {
 	switch lacks := shortfall(p, unmirrored); {
 	case lacks == "":
@@ -157,7 +171,7 @@ func calmHeadline(p api.Protection, unmirrored int, safe string) Headline {
 
 const calm = "Nothing needs attention"
 
-// coverageText is [overview.CoverageText] with the page's form of an age.
+// coverageText is [overview.CoverageText], but formats the age at its start as the page does.
 func coverageText(c api.Coverage) string {
 	text := overview.CoverageText(c)
 	if c.Have > 0 {

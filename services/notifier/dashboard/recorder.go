@@ -54,7 +54,11 @@ func loadDay(folder string) (trend.Day, error) {
 
 // saveLoop stores the samples periodically, and when ctx ends. On a full disk they stay in memory.
 func (s *Service) saveLoop(ctx context.Context) {
-	for running, failing := s.deps.Node.Data != "", false; running; {
+	if s.deps.Node.Data == "" {
+		return
+	}
+	failing := false // only the first of a series of failures is logged
+	for running := true; running; {
 		running = wait.Sleep(ctx, saveInterval)
 		s.mu.Lock()
 		day := s.state.day

@@ -64,7 +64,8 @@ func freeSpace(disks map[string]api.Disk) Figure {
 	if len(disks) == 0 {
 		return Figure{Name: "Free space", Value: none, More: "not reported"}
 	}
-	node := slices.MinFunc(slices.Sorted(maps.Keys(disks)), func(a, b string) int { return cmp.Compare(disks[a].FreeBytes, disks[b].FreeBytes) })
+	byFreeBytes := func(a, b string) int { return cmp.Compare(disks[a].FreeBytes, disks[b].FreeBytes) }
+	node := slices.MinFunc(slices.Sorted(maps.Keys(disks)), byFreeBytes)
 	c := diskCell(disks[node])
 	if len(disks) > 1 {
 		c.More += " at " + node
@@ -85,6 +86,7 @@ func diskCell(d api.Disk) Cell {
 	return Cell{Text: size(d.FreeBytes), More: cmp.Or(fullIn(d), "of "+size(d.TotalBytes)), Meter: fillMeter(used, d.TotalBytes)}
 }
 
+// fullIn says when a disk will be full, or returns "" if that is not within a year.
 func fullIn(d api.Disk) string {
 	const horizon = 365 * 24 * time.Hour
 	if d.FullIn <= 0 || d.FullIn > horizon.Seconds() {
@@ -136,7 +138,12 @@ func (u usage) panel(of api.Space, now time.Time) SpacePanel {
 	x := 0.0
 	for i, name := range []string{"images", "snapshots", "history", "journals", "trash", "other"} {
 		width := 100 * float64(bytes[i]) / float64(of.UsedBytes)
-		p.Shares = append(p.Shares, Share{name, size(bytes[i]), strconv.FormatFloat(x, 'f', 2, 64), strconv.FormatFloat(width, 'f', 2, 64)})
+		p.Shares = append(p.Shares, Share{
+			Name:  name,
+			Size:  size(bytes[i]),
+			X:     strconv.FormatFloat(x, 'f', 2, 64),
+			Width: strconv.FormatFloat(width, 'f', 2, 64),
+		})
 		x += width
 	}
 	return p

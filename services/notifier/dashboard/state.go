@@ -51,23 +51,32 @@ func (r *row) mirrored() bool {
 // unprotected reports whether a primary is known to have no protection of any kind.
 func (r *row) unprotected() bool {
 	p := r.protection
-	return r.Role == events.Master && p.Copies.Most < 2 && p.Replica.None > 0 && p.Snapshot.Have+p.Snapshot.Unknown+p.Backup.Have == 0
+	noSecondCopy := p.Copies.Most < 2
+	noSnapshot := p.Snapshot.Have == 0 && p.Snapshot.Unknown == 0
+	noBackup := p.Backup.Have == 0
+	return r.Role == events.Master && noSecondCopy && p.Replica.None > 0 && noSnapshot && noBackup
 }
 
 // diverged reports whether another site has gone on with a history of its own, so that neither lags the other.
 func (r *row) diverged() bool {
-	return r.State == overview.SplitBrain || r.State == api.StateReplaced || (r.Replaces != nil && len(r.Replicas) < 2)
+	onlyReplicaIsReplaced := r.Replaces != nil && len(r.Replicas) < 2
+	return r.State == overview.SplitBrain || r.State == api.StateReplaced || onlyReplicaIsReplaced
 }
 
 // knowsBacklog reports whether the bytes of the lag are current. A replica cannot count what a silent primary writes.
 func (r *row) knowsBacklog() bool {
-	return r.reported && !r.diverged() && r.Outage == nil && (r.Role != events.Master || len(r.Replicas) > 0)
+	hasOtherSide := r.Role != events.Master || len(r.Replicas) > 0
+	return r.reported && hasOtherSide && !r.diverged() && r.Outage == nil
 }
 
 // unheard reports whether the directory's primary or one of its replicas is silent, so that its lag may be greater than
 // is known.
 func (r *row) unheard() bool {
-	return r.Outage != nil || (!r.diverged() && slices.ContainsFunc(r.Replicas, func(p api.Replica) bool { return p.State == api.ReplicaSilent }))
+	if r.Outage != nil {
+		return true
+	}
+	isSilent := func(p api.Replica) bool { return p.State == api.ReplicaSilent }
+	return !r.diverged() && slices.ContainsFunc(r.Replicas, isSilent)
 }
 
 // clients returns the directory's gateways and programs. A host of release 0.2.0 reports only the absent ones.
@@ -149,6 +158,7 @@ func (s *State) ApplySnapshot(snapshot Snapshot) {
 	s.summary = summarize(s.rows)
 	s.pools = snapshot.Protection()
 	s.total = overview.TotalProtection(s.pools)
+
 	s.compareListings()
 	warnings := snapshot.Warnings()
 	s.onsets = s.onsets.next(warnings, snapshot.At)
@@ -162,19 +172,30 @@ func rowsOf(snapshot Snapshot) []row {
 	for _, d := range snapshot.Map.Directories {
 		copies[d.ID] = d.CopyCount()
 	}
+
 	rows := make([]row, len(snapshot.Rows))
-	for i, l := range snapshot.Rows {
-		status, reported := snapshot.Reports.Statuses[l.ID]
-		rows[i] = row{Row: l, rank: healthy, reported: reported, contents: status.Contents, restorable: status.Retained != nil && status.Retained.Reaches != nil}
-		rows[i].protection = overview.PoolProtection{Protection: l.Protection(snapshot.At), Copies: copies[l.ID]}
-		if rank, wrong := l.Worst(); wrong {
-			rows[i].rank = rank
+	for i, surveyed := range snapshot.Rows {
+		status, reported := snapshot.Reports.Statuses[surveyed.ID]
+		r := row{
+			Row:        surveyed,
+			rank:       healthy,
+			reported:   reported,
+			contents:   status.Contents,
+			restorable: status.Retained != nil && status.Retained.Reaches != nil,
+			protection: overview.PoolProtection{Protection: surveyed.Protection(snapshot.At), Copies: copies[surveyed.ID]},
 		}
-		// The alarm is about the other site. Repeated in every row, it would hide the directories whose guests suffer.
-		if rows[i].serves = l.ServesGuests() && !snapshot.Map.Site.NoQuorum; rows[i].serves && rows[i].rank.Critical() {
-			rows[i].rank = condition.Lagging
+		if rank, wrong := surveyed.Worst(); wrong {
+			r.rank = rank
 		}
+		r.serves = surveyed.ServesGuests() && !snapshot.Map.Site.NoQuorum
+		// An alarm of a directory that serves its guests is about the other site. Repeated in every row, it would hide the
+		// directories whose guests suffer.
+		if r.serves && r.rank.Critical() {
+			r.rank = condition.Lagging
+		}
+		rows[i] = r
 	}
+
 	slices.SortFunc(rows, func(a, b row) int {
 		return cmp.Or(cmp.Compare(a.rank, b.rank), strings.Compare(a.Directory, b.Directory))
 	})
@@ -230,8 +251,11 @@ func (s *State) current(l Level) Level {
 // not answered the last poll is not asked.
 func (s *State) useDetails(name string, now time.Time) (detailsRequest, bool) {
 	r := s.row(name)
-	if r == nil || !r.reported || !s.failed.IsZero() || !s.details.use(r.ID, now) {
+	if r == nil || !r.reported || !s.failed.IsZero() {
 		return detailsRequest{}, false
 	}
-	return detailsRequest{r.ID, r.Role == events.Master, s.details[r.ID].details}, true
+	if due := s.details.use(r.ID, now); !due {
+		return detailsRequest{}, false
+	}
+	return detailsRequest{id: r.ID, primary: r.Role == events.Master, known: s.details[r.ID].details}, true
 }

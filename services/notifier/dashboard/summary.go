@@ -57,6 +57,7 @@ type directoryJob struct {
 	directory string
 }
 
+// summarize sums up directories, which must be sorted with the worst first.
 func summarize(rows []row) summary {
 	sum := summary{held: map[string]int{}, peers: map[poolAt]*peerSummary{}, pools: map[string]poolSummary{}}
 	gateways := map[events.ClientID]gatewaySummary{}
@@ -70,29 +71,35 @@ func summarize(rows []row) summary {
 		}
 		for _, c := range r.clients() {
 			g, known := gateways[c.ID]
-			c.Images += g.Images
+			images := g.Images + c.Images
 			if !known || clientLevel(c.State).severity() > clientLevel(g.State).severity() {
-				g.ClientSummary, g.directory = c, r.Directory
+				g.ClientSummary = c
+				g.directory = r.Directory
 			}
-			g.Images = c.Images
+			g.Images = images
 			g.directories++
 			gateways[c.ID] = g
 		}
 	}
+
 	slices.SortStableFunc(jobs, func(a, b directoryJob) int { return jobLevel(b.Job).severity() - jobLevel(a.Job).severity() })
 	sum.jobs = partOf(jobs, jobsShown)
-	sum.gateways = partOf(slices.SortedFunc(maps.Values(gateways), func(a, b gatewaySummary) int {
-		return cmp.Or(clientLevel(b.State).severity()-clientLevel(a.State).severity(), strings.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
-	}), gatewaysShown)
+	worstFirst := func(a, b gatewaySummary) int {
+		bySeverity := clientLevel(b.State).severity() - clientLevel(a.State).severity()
+		return cmp.Or(bySeverity, strings.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	}
+	sum.gateways = partOf(slices.SortedFunc(maps.Values(gateways), worstFirst), gatewaysShown)
 	return sum
 }
 
+// count adds one directory to the totals.
 func (sum *summary) count(r *row) {
 	sum.held[r.Node]++
 	if r.rank != healthy {
 		sum.unhealthy++
 		pool := sum.pools[r.Pool()]
-		pool.unhealthy, pool.level = pool.unhealthy+1, cmp.Or(pool.level, levelOf(r.rank)) // the worst row is the first
+		pool.unhealthy++
+		pool.level = cmp.Or(pool.level, levelOf(r.rank)) // the worst row is the first
 		if r.State == api.StateReplaced {
 			pool.replaced++
 		}
@@ -125,22 +132,22 @@ func (sum *summary) count(r *row) {
 	}
 }
 
+// countPeers adds what one directory knows about other sites: which of them have a copy and in which role, and which are
+// silent.
 func (sum *summary) countPeers(r *row) {
-	of := func(site string, silentFor float64) *peerSummary {
+	peer := func(site string) *peerSummary {
 		key := poolAt{r.Pool(), site}
 		if sum.peers[key] == nil {
 			sum.peers[key] = &peerSummary{replicas: map[api.ReplicaState]int{}}
 		}
-		p := sum.peers[key]
-		if silentFor > 0 && (p.silentFor == 0 || silentFor < p.silentFor) {
-			p.silentFor = silentFor
-		}
-		return p
+		return sum.peers[key]
 	}
+
+	// Find the other site that has a primary, if there is one.
 	primary := r.ReplacedSite()
 	switch {
 	case primary != "":
-		of(primary, 0).replaced++
+		peer(primary).replaced++
 	case r.Replaced != nil:
 		primary = r.Replaced.By
 	case r.Split != nil && r.Split.Theirs.Primary:
@@ -149,26 +156,38 @@ func (sum *summary) countPeers(r *row) {
 		primary = r.Primary
 	}
 	if primary != "" {
-		p := of(primary, 0)
+		p := peer(primary)
 		p.directories++
 		p.primaries++
 	}
 	for _, replica := range r.Replicas {
 		if replica.Site != primary {
-			of(replica.Site, 0).directories++
+			peer(replica.Site).directories++
 		}
 	}
+
 	if r.diverged() { // its replicas are silent for that reason, and not because their site is
 		return
 	}
 	for _, replica := range r.Replicas {
+		p := peer(replica.Site)
 		if replica.State == api.ReplicaSilent && r.HindranceRemark(replica) != "" {
-			of(replica.Site, 0).hindered++
+			p.hindered++
 			continue
 		}
-		of(replica.Site, replica.SilentFor).replicas[replica.State]++
+		p.noteSilence(replica.SilentFor)
+		p.replicas[replica.State]++
 	}
 	if r.Outage != nil {
-		of(r.Outage.Site, r.Lag.SilentFor).outages++
+		p := peer(r.Outage.Site)
+		p.noteSilence(r.Lag.SilentFor)
+		p.outages++
+	}
+}
+
+// noteSilence keeps the shortest silence that a directory has reported. Zero seconds are no silence.
+func (p *peerSummary) noteSilence(seconds float64) {
+	if seconds > 0 && (p.silentFor == 0 || seconds < p.silentFor) {
+		p.silentFor = seconds
 	}
 }

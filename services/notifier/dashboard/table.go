@@ -93,6 +93,9 @@ func (t *Table) add(cells ...Cell) {
 }
 
 // limit notes that the rows are the first of total, and which command lists all.
-func (t *Table) limit(total int, command string) { t.More, t.Command = total-len(t.Rows), command }
+func (t *Table) limit(total int, command string) {
+	t.More = total - len(t.Rows)
+	t.Command = command
+}
 
 func text(s string) Cell { return Cell{Text: s} }

@@ -20,7 +20,8 @@ type Timestamp struct {
 
 func timestamp(at, now time.Time) Timestamp {
 	const day = 24 * time.Hour
-	return Timestamp{at, age(now.Sub(at)), !at.Truncate(day).Equal(now.Truncate(day))}
+	today := at.Truncate(day).Equal(now.Truncate(day))
+	return Timestamp{At: at, Age: age(now.Sub(at)), earlier: !today}
 }
 
 // Known reports whether the time is set.

@@ -47,9 +47,13 @@ func (r Reading) Since(earlier Reading) (Sample, bool) {
 	if r.at <= earlier.at || r.at-earlier.at > PauseMax.Milliseconds() {
 		return Sample{}, false
 	}
-	return Sample{earlier.at, r.at, [seriesCount]float64{
-		Lag: r.lag, Written: r.rate(earlier, events.ServiceJournal), Received: r.rate(earlier, events.ServiceReplayer), Free: r.free,
-	}}, true
+	values := [seriesCount]float64{
+		Lag:      r.lag,
+		Written:  r.rate(earlier, events.ServiceJournal),
+		Received: r.rate(earlier, events.ServiceReplayer),
+		Free:     r.free,
+	}
+	return Sample{From: earlier.at, To: r.at, Values: values}, true
 }
 
 // rate returns the bytes per second of all hosts of a service. It is NaN unless each has given its count both times,

@@ -44,14 +44,16 @@ func (s Sample) Value(of Series) (float64, bool) { return s.Values[of], !math.Is
 
 // continues reports whether s follows earlier without a gap, and knows the same values.
 func (s Sample) continues(earlier Sample) bool {
-	return s.From == earlier.To && slices.EqualFunc(s.Values[:], earlier.Values[:], func(a, b float64) bool { return math.IsNaN(a) == math.IsNaN(b) })
+	bothOrNeitherKnown := func(a, b float64) bool { return math.IsNaN(a) == math.IsNaN(b) }
+	return s.From == earlier.To && slices.EqualFunc(s.Values[:], earlier.Values[:], bothOrNeitherKnown)
 }
 
-// extend merges the next sample into s.
+// extend merges the next sample into s: it keeps the greatest lag, the least free space, and the mean of each rate.
 func (s *Sample) extend(next Sample) {
 	v := &s.Values
 	weight := float64(next.To-next.From) / float64(next.To-s.From)
-	v[Lag], v[Free] = max(v[Lag], next.Values[Lag]), min(v[Free], next.Values[Free])
+	v[Lag] = max(v[Lag], next.Values[Lag])
+	v[Free] = min(v[Free], next.Values[Free])
 	for _, rate := range []Series{Written, Received} {
 		v[rate] += (next.Values[rate] - v[rate]) * weight
 	}
@@ -63,8 +65,15 @@ type Day []Sample
 
 // With returns the day with a new last sample. After the clock was set back, that replaces the samples of the future.
 func (d Day) With(s Sample) Day {
-	d = slices.DeleteFunc(slices.Clone(d), func(old Sample) bool { return old.To > s.From || old.To <= s.To-Retention.Milliseconds() })
-	d = append(d, s).merge(func(old Sample) time.Duration { return resolution(time.Duration(s.To-old.To) * time.Millisecond) })
+	d = slices.DeleteFunc(slices.Clone(d), func(old Sample) bool {
+		inFuture := old.To > s.From
+		expired := old.To <= s.To-Retention.Milliseconds()
+		return inFuture || expired
+	})
+	d = append(d, s).merge(func(old Sample) time.Duration {
+		age := time.Duration(s.To-old.To) * time.Millisecond
+		return resolution(age)
+	})
 	return d[max(0, len(d)-samplesMax):]
 }
 
@@ -95,7 +104,10 @@ func (d Day) Between(from, to time.Time, step time.Duration) (within Day) {
 func (d Day) merge(stepOf func(Sample) time.Duration) Day {
 	merged := make(Day, 0, len(d))
 	for _, s := range d {
-		if last, step := len(merged)-1, stepOf(s).Milliseconds(); last >= 0 && s.continues(merged[last]) && s.From/step == merged[last].From/step {
+		last := len(merged) - 1
+		step := stepOf(s).Milliseconds()
+		adjacent := last >= 0 && s.continues(merged[last])
+		if adjacent && s.From/step == merged[last].From/step {
 			merged[last].extend(s)
 		} else {
 			merged = append(merged, s)
@@ -122,7 +134,8 @@ func (d Day) Encode() []byte {
 // Decode reads the stored form.
 func Decode(b []byte) (Day, error) {
 	end := len(b) - trailerBytes
-	if end < len(magic) || len(b) > BytesMax || string(b[:len(magic)]) != magic || !record.HasTrailer(b, uint64(end), 0) {
+	sizeFits := end >= len(magic) && len(b) <= BytesMax
+	if !sizeFits || string(b[:len(magic)]) != magic || !record.HasTrailer(b, uint64(end), 0) {
 		return nil, errors.New("it is damaged, or of another release")
 	}
 	d := make(Day, (end-len(magic))/sampleBytes)
