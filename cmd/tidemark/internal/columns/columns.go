@@ -70,17 +70,22 @@ func layout(rows [][]string, width int) string {
 	if len(rows) == 0 {
 		return ""
 	}
-	if first := rows[0][0]; first == strings.ToUpper(first) && first != strings.ToLower(first) && rows[0][1] != "VALUE" {
+	first := rows[0][0]
+	upperCase := first == strings.ToUpper(first) && first != strings.ToLower(first)
+	if upperCase && rows[0][1] != "VALUE" {
 		return layoutTable(rows, width)
 	}
+
 	widths := columnWidths(rows)
 	if totalWidth(widths) > width {
 		for i := 1; i < len(widths); i++ {
 			widths[i] = min(widths[i], width/5) // one long value must not push all rows over the edge
 		}
 	}
+
 	var out strings.Builder
 	for _, row := range rows {
+		// The first n cells fit on the line, and the others go below it.
 		n := len(row)
 		for n > 1 && runewidth.StringWidth(join(row[:n], widths)) > width {
 			n--
@@ -120,8 +125,12 @@ func takeNotes(rows [][]string, width int) []string {
 	onlyNotes := slices.Contains([]string{"ERROR", "REASON", "DETAIL"}, rows[0][last])
 	for i, row := range rows {
 		for j, cell := range row {
-			isNote := hasCommand(cell) || (j == last && (onlyNotes || len(strings.Fields(cell)) >= sentenceWords))
-			if isNote && i > 0 && j > 0 && cell != "-" && cell != "" {
+			isBody := i > 0 && j > 0 // neither the header nor the row's name
+			if !isBody || cell == "-" || cell == "" {
+				continue
+			}
+			isRemark := j == last && (onlyNotes || len(strings.Fields(cell)) >= sentenceWords)
+			if isRemark || hasCommand(cell) {
 				notes[i] += wrap(cell, width)
 				row[j] = ""
 			}
@@ -137,8 +146,8 @@ func takeNotes(rows [][]string, width int) []string {
 // ones.
 func dropColumns(rows [][]string, width int) []int {
 	widths := columnWidths(rows)
-	name := widths[0]
-	widths[0] = min(name, nameMax)
+	nameWidth := widths[0]
+	widths[0] = min(nameWidth, nameMax)
 	for j := len(widths) - 1; j > 0 && totalWidth(widths) > width; j-- {
 		if rows[0][j] == "STATE" {
 			continue
@@ -148,10 +157,14 @@ func dropColumns(rows [][]string, width int) []int {
 		}
 		widths = slices.Delete(widths, j, j+1)
 		if !slices.Contains(rows[0], ellipsis) {
-			rows[0], widths = append(rows[0], ellipsis), append(widths, runewidth.StringWidth(ellipsis))
+			rows[0] = append(rows[0], ellipsis)
+			widths = append(widths, runewidth.StringWidth(ellipsis))
 		}
 	}
-	widths[0] = min(name, max(widths[0]+width-totalWidth(widths), width/3))
+
+	// The first column takes what the others leave, but at least a third of the width, and no more than it needs.
+	spare := width - totalWidth(widths)
+	widths[0] = min(nameWidth, max(widths[0]+spare, width/3))
 	return widths
 }
 

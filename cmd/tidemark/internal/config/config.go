@@ -63,6 +63,7 @@ func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file
 		}
 		return nil, fmt.Errorf("%s: unknown key %.80q: `tidemark config show` lists the keys", file.Location(e), e.Key)
 	}
+
 	origins := Origins{}
 	for _, key := range keys {
 		var name, value string
@@ -78,18 +79,19 @@ func Apply(flags *pflag.FlagSet, env func(key string) (name, value string), file
 	return origins, nil
 }
 
-// applyOne sets one flag from the source with the highest precedence, and returns that source.
-func applyOne(f *pflag.Flag, name, variable string, file configfile.File) (Origin, error) {
+// applyOne sets one flag from the source with the highest precedence, and returns that source. variable is the name of the
+// flag's environment variable, and fromEnv its value or "".
+func applyOne(f *pflag.Flag, variable, fromEnv string, file configfile.File) (Origin, error) {
 	e, inFile := file.Find(f.Name)
 	switch {
 	case f.Changed:
 		return Origin{Source: FromFlag}, nil
-	case variable != "":
-		values := []string{variable}
+	case fromEnv != "":
+		values := []string{fromEnv}
 		if _, repeated := f.Value.(pflag.SliceValue); repeated {
-			values = splitList(f, variable)
+			values = splitList(f, fromEnv)
 		}
-		origin := Origin{Source: FromEnvironment, Where: name, written: values}
+		origin := Origin{Source: FromEnvironment, Where: variable, written: values}
 		if inFile && !slices.Equal(values, e.Values) {
 			origin.Overrides = file.Location(e)
 		}
@@ -111,7 +113,9 @@ func applyOne(f *pflag.Flag, name, variable string, file configfile.File) (Origi
 // splitList splits a variable at its commas, apart from those between the recipients of a mail URL.
 func splitList(f *pflag.Flag, variable string) (values []string) {
 	for _, value := range regexp.MustCompile(`\s*,\s*`).Split(variable, -1) {
-		if last := len(values) - 1; f.Name == "notify" && last >= 0 && receiver.Continues(values[last], value) {
+		last := len(values) - 1
+		isRecipient := f.Name == "notify" && last >= 0 && receiver.Continues(values[last], value)
+		if isRecipient {
 			values[last] += "," + value
 		} else {
 			values = append(values, value)
@@ -120,6 +124,7 @@ func splitList(f *pflag.Flag, variable string) (values []string) {
 	return values
 }
 
+// set gives a flag the values of a variable or a file. A switch also takes yes, no, on and off.
 func set(f *pflag.Flag, values []string) error {
 	list, repeated := f.Value.(pflag.SliceValue)
 	switch {
@@ -128,11 +133,15 @@ func set(f *pflag.Flag, values []string) error {
 	case !repeated && len(values) != 1:
 		return errors.New("give one value, not a list")
 	}
+
 	f.Changed = true
 	for _, value := range values {
 		if f.Value.Type() == "bool" {
-			if word, ok := map[string]string{"yes": "true", "on": "true", "no": "false", "off": "false"}[strings.ToLower(value)]; ok {
-				value = word
+			switch strings.ToLower(value) {
+			case "yes", "on":
+				value = "true"
+			case "no", "off":
+				value = "false"
 			}
 		}
 		switch err := f.Value.Set(value); {
@@ -193,10 +202,11 @@ func (o Origins) Overrides() []string {
 // command line, and file otherwise.
 func (o Origins) Locate(message, file string) string {
 	for _, m := range regexp.MustCompile(`--([a-z-]+)`).FindAllStringSubmatch(message, -1) {
-		if where := o[m[1]].Where; where != "" {
-			return where
+		origin := o[m[1]]
+		if origin.Where != "" {
+			return origin.Where
 		}
-		if o[m[1]].Source == FromFlag {
+		if origin.Source == FromFlag {
 			file = ""
 		}
 	}

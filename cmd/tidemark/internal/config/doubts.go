@@ -39,14 +39,17 @@ func (o Origins) Doubts(flags *pflag.FlagSet) (all []error) {
 
 // unexpanded describes a placeholder that a shell, a template or systemd was meant to replace, or returns "".
 func unexpanded(f *pflag.Flag, value string) string {
+	// The pattern matches ${NAME}, $(COMMAND), {{TEMPLATE}}, $NAME and %NAME%.
 	pattern := `\$\{\w+[^}]{0,40}\}|\$\(\w[^)]{0,40}\)|\{\{[^}]{0,40}\}\}|\$[A-Za-z_]\w{0,40}|%[A-Z_]{4,40}%`
-	switch isURL := strings.Contains(value, "://"); {
-	case isURL && (f.Name == "webhook" || f.Name == "notify" || f.Name == "heartbeat"): // its path and query may have any character
+	isURL := strings.Contains(value, "://")
+	namesReceiver := f.Name == "webhook" || f.Name == "notify" || f.Name == "heartbeat"
+	switch {
+	case isURL && namesReceiver: // its path and query may have any character
 		pattern = `\$\{[A-Z_]{1,40}\}`
 	case isURL:
 		value = redact.URL(value)
 	default:
-		pattern += `|%[Hhi]\b`
+		pattern += `|%[Hhi]\b` // specifiers of systemd
 	}
 	if found := regexp.MustCompile(pattern).FindString(value); found != "" {
 		return found + " is not expanded: write the value itself"
@@ -68,7 +71,7 @@ func misread(f *pflag.Flag, value string) string {
 		}
 	case strings.ContainsFunc(value, unicode.IsControl):
 		return "the value has a line break or another control character: write it on one line"
-	case (f.Name == "notify" || f.Name == "heartbeat") && strings.Contains(value, "://"): // they take quotes around a URL
+	case (f.Name == "notify" || f.Name == "heartbeat") && strings.Contains(value, "://"): // these flags accept quotes around a URL
 	case regexp.MustCompile(`^(["'].*["']|[“”„‘’].*)$`).MatchString(value):
 		return "the quotes are part of the value: write one pair of plain quotes, or none"
 	case isPath && strings.TrimSpace(path) != path:

@@ -179,6 +179,7 @@ func (s Store) Add(d Draft, replace bool) error {
 		return fmt.Errorf("store context %s: %w", d.Name, err)
 	}
 	defer func() { _ = os.RemoveAll(work) }() // a folder that is left is never read
+
 	next := filepath.Join(work, "next")
 	previous := filepath.Join(work, "previous")
 	if err := d.write(next); err != nil {
@@ -189,17 +190,24 @@ func (s Store) Add(d Draft, replace bool) error {
 		if !replace {
 			return fault.New(fault.Exists, "context %s exists: choose another name, or replace it with --force", d.Name)
 		}
-		if err = os.Rename(folder, previous); err == nil {
-			if err = os.Rename(next, folder); err != nil {
-				err = errors.Join(err, os.Rename(previous, folder))
-			}
-		}
+		err = replaceFolder(folder, next, previous)
 	}
 	if err == nil {
 		err = privatefile.SyncName(folder)
 	}
 	if err != nil {
 		return fmt.Errorf("store context %s: %w", d.Name, err)
+	}
+	return nil
+}
+
+// replaceFolder moves folder to previous, and next into its place. If the second step fails, it moves the old folder back.
+func replaceFolder(folder, next, previous string) error {
+	if err := os.Rename(folder, previous); err != nil {
+		return err
+	}
+	if err := os.Rename(next, folder); err != nil {
+		return errors.Join(err, os.Rename(previous, folder))
 	}
 	return nil
 }

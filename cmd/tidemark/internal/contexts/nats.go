@@ -42,9 +42,9 @@ func (s Store) IsExported(name string) bool {
 	return err == nil && json.Unmarshal([]byte(text), &n) == nil && n.Description == exportMark
 }
 
-// Export writes a context for the nats command, and returns its file. That refers to the files of key and authority, and
-// is not selected. An authority without a file is stored next to it. A context of the user's own is replaced only if
-// replace is set.
+// Export writes a context for the nats command, without selecting it, and returns its file. The context refers to the files
+// of the key and the authority. An authority that has no file yet is stored next to the context. A context that the user
+// has made is replaced only if replace is set.
 func (s Store) Export(c Draft, replace bool) (string, error) {
 	if _, err := s.folderOf(c.Name); err != nil {
 		return "", err
@@ -56,13 +56,15 @@ func (s Store) Export(c Draft, replace bool) (string, error) {
 	if _, err := os.Lstat(file); err == nil && !replace && !s.IsExported(c.Name) {
 		return "", fault.New(fault.Exists, "the nats command has a context %s of its own, in %s: replace it with --force", c.Name, file)
 	}
+
 	n := natsContext{Description: exportMark, URL: c.URL(), CA: c.CA}
 	if c.Creds != "" {
 		key, err := keys.Load(c.Creds)
 		if err != nil {
 			return "", fault.New(fault.Usage, "%w", err)
 		}
-		n.NKey, n.InboxPrefix = c.Creds, grants.Inbox(key.Public())
+		n.NKey = c.Creds
+		n.InboxPrefix = grants.Inbox(key.Public())
 		if text, _ := textfile.File(c.Creds, fileBytesMax); strings.Contains(text, "USER JWT") { // it has just been read
 			n.Creds = c.Creds
 			n.NKey = ""
@@ -72,6 +74,7 @@ func (s Store) Export(c Draft, replace bool) (string, error) {
 			n.CA = beside
 		}
 	}
+
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
 	if err == nil && c.Authority != "" {
 		n.CA = strings.TrimSuffix(file, "json") + caFile

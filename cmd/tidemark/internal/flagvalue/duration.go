@@ -49,7 +49,8 @@ func (e *Expiry) Set(text string) error {
 		if err := checkLocalZone(); err != nil && !namesZone(text) {
 			return err
 		}
-		if *e = Expiry(time.Until(at)); *e <= 0 {
+		*e = Expiry(time.Until(at))
+		if *e <= 0 {
 			return fmt.Errorf("%s is over", text)
 		}
 		return nil

@@ -76,33 +76,46 @@ func parsePosition(text string) (events.Position, error) {
 
 // looksLikeTime reports whether a text is a time, possibly mistyped. Such a text must not be taken for a mark.
 func looksLikeTime(text string) bool {
-	return regexp.MustCompile(`(?i)^(-.*|.*\sago|((today|yesterday)\s+)?\d+:\d.*|\d{4}-\d\d?-\d\d?([T\s]+\d+:.*)?|\d+/\d+/\d.*)$`).MatchString(text)
+	const (
+		relative        = `-.*|.*\sago`
+		clock           = `((today|yesterday)\s+)?\d+:\d.*`
+		date            = `\d{4}-\d\d?-\d\d?([T\s]+\d+:.*)?`
+		dateWithSlashes = `\d+/\d+/\d.*`
+	)
+	return regexp.MustCompile(`(?i)^(` + relative + `|` + clock + `|` + date + `|` + dateWithSlashes + `)$`).MatchString(text)
 }
 
 // parsePastTime parses an absolute or relative time in the past.
 func parsePastTime(text string, now time.Time) (time.Time, error) {
 	text = strings.ToLower(strings.Join(strings.Fields(text), " "))
-	if span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago"); span != text {
+	span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago")
+	if span != text { // "-10m" or "10m ago"
 		back, err := quantity.ParseDuration(span)
 		if err == nil && back < 0 {
 			err = errors.New("that is in the future")
 		}
 		return now.Add(-back), err
 	}
+
 	onDay := func(days int, clock string) (time.Time, error) {
 		if err := checkLocalZone(); err != nil { // the date is local, even if the clock names a zone
 			return time.Time{}, err
 		}
 		return parseLocal(now.AddDate(0, 0, days).Format(time.DateOnly)+" "+clock, now.Location())
 	}
-	switch day, clock, _ := strings.Cut(text, " "); {
+	day, clock, _ := strings.Cut(text, " ")
+	colon := strings.Index(text, ":")
+	onlyClock := colon >= 0 && colon <= len("14")
+	switch {
 	case day == "today":
 		return onDay(0, clock)
 	case day == "yesterday":
 		return onDay(-1, clock)
-	case strings.Index(text, ":") > len("14"), !strings.Contains(text, ":"):
+	case !onlyClock:
 		return parseLocal(text, now.Location())
 	}
+
+	// A time of day alone means its most recent occurrence.
 	at, err := onDay(0, text)
 	if at.After(now) {
 		return onDay(-1, text)
@@ -113,6 +126,7 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 // parseLocal is parseTimestamp with more spellings of the zone. It rejects a time that is ambiguous because the clocks
 // were put back.
 func parseLocal(text string, local *time.Location) (time.Time, error) {
+	// Rewrite the zones " UTC" and " +0100" as RFC 3339 has them: "Z" and "+01:00".
 	text = regexp.MustCompile(` ?(UTC|Z)$`).ReplaceAllString(strings.ToUpper(text), "Z")
 	text = regexp.MustCompile(`(:[\d.,]+) ?([+-]\d\d):?(\d\d)$`).ReplaceAllString(text, "$1$2:$3")
 	at, ok := parseTimestamp(text, local)
@@ -155,7 +169,8 @@ func checkLocalZone() error {
 
 // checkZone compares the value of TZ with the zone that Go has loaded.
 func checkZone(tz string, loaded *time.Location) error {
-	if loaded.String() != "UTC" || regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz) {
+	meansUTC := regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz)
+	if loaded.String() != "UTC" || meansUTC {
 		return nil
 	}
 	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write date, time and offset", tz)

@@ -35,6 +35,7 @@ func (c *Console) Ask(ctx context.Context, question string, reasons ...string) b
 		_, _ = fmt.Fprintln(screen, wrapMessage(reason, terminalWidth(screen))) // messages are best effort
 	}
 	_, _ = fmt.Fprintf(screen, "%s ", wrapMessage(question+" [y/N]", terminalWidth(screen)))
+
 	typed := make(chan string, 1)
 	go func() { // a read of a terminal cannot be interrupted; it ends with the process
 		line := make([]byte, answerMax)
@@ -46,7 +47,7 @@ func (c *Console) Ask(ctx context.Context, question string, reasons ...string) b
 	case answer = <-typed:
 	case <-ctx.Done():
 	}
-	if !strings.HasSuffix(answer, "\n") {
+	if !strings.HasSuffix(answer, "\n") { // the input or ctx has ended
 		_, _ = fmt.Fprintln(screen)
 		return false
 	}

@@ -55,9 +55,11 @@ func (c *Console) ShowVerbatim(result any, fill func(t *Table)) error {
 
 func (c *Console) show(result any, fill func(t *Table), redirect func(string) string) error {
 	if c.Record != nil {
-		c.Record.Result, c.Record.Rows = result, Cells(fill)
+		c.Record.Result = result
+		c.Record.Rows = Cells(fill)
 		return nil
 	}
+
 	var text bytes.Buffer
 	if c.JSON() {
 		enc := json.NewEncoder(&text)

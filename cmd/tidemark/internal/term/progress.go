@@ -94,7 +94,8 @@ func barLine(stage string, percent int, total string, width int) string {
 	cells := barWidth
 	if width > 0 {
 		available := width - 1 - len(amount)
-		if cells = min(cells, available-runewidth.StringWidth(stage+" []")); cells < 1 {
+		cells = min(cells, available-runewidth.StringWidth(stage+" []"))
+		if cells < 1 {
 			return runewidth.Truncate(stage, available, "…") + amount
 		}
 	}

@@ -39,7 +39,7 @@ func (m *Merged) Add(table [][]string, lead ...string) {
 	for _, cells := range rows {
 		row := map[string]string{}
 		for i, column := range header[:min(len(header), len(cells))] {
-			if slices.Contains(m.Lead, column) || cells[i] == lead[0] {
+			if slices.Contains(m.Lead, column) || cells[i] == lead[0] { // the leading cells say that already
 				continue
 			}
 			if !slices.Contains(m.columns, column) {
@@ -70,18 +70,20 @@ func (m *Merged) Fill(t *Table) {
 	}
 }
 
-// asList gives a header to each shape of table that commands print: sentences, keys with their values, or a list.
+// asList gives a header to each shape of table that commands print: sentences, keys with their values, or a list. Keys
+// become columns, with their values as the only row.
 func asList(table [][]string) (header []string, rows [][]string) {
 	switch {
 	case len(table) == 0:
 		return nil, nil
-	case len(table[0]) == 1:
+	case len(table[0]) == 1: // sentences
 		return []string{"DETAIL"}, table
-	case slices.Equal(table[0], []string{"SETTING", "VALUE"}):
+	case slices.Equal(table[0], []string{"SETTING", "VALUE"}): // keys and values, below a header
 		table = table[1:]
-	case !strings.HasSuffix(table[0][0], ":"):
+	case !strings.HasSuffix(table[0][0], ":"): // a list, with its header
 		return table[0], table[1:]
 	}
+
 	var values []string
 	for _, row := range table {
 		header = append(header, strings.ToUpper(strings.TrimSuffix(row[0], ":")))

@@ -22,16 +22,19 @@ func redirectJSON(text string, redirect func(string) string) string {
 	key := ""
 	for line := range strings.Lines(text) {
 		m := jsonLine.FindStringSubmatch(line)
-		if m[2] != "" { // an element of a list keeps the list's key
-			key = m[2]
+		start, lineKey, literal, end := m[1], m[2], m[3], m[4]
+		if lineKey != "" { // an element of a list keeps the list's key
+			key = lineKey
 		}
+
 		var value string
-		if strings.Contains(m[3], "tidemark ") && adviceKey.MatchString(key) && json.Unmarshal([]byte(m[3]), &value) == nil {
+		isAdvice := strings.Contains(literal, "tidemark ") && adviceKey.MatchString(key)
+		if isAdvice && json.Unmarshal([]byte(literal), &value) == nil {
 			var quoted strings.Builder
 			enc := json.NewEncoder(&quoted)
 			enc.SetEscapeHTML(false)
 			_ = enc.Encode(redirect(value)) // strings always encode
-			line = m[1] + strings.TrimSpace(quoted.String()) + m[4]
+			line = start + strings.TrimSpace(quoted.String()) + end
 		}
 		out.WriteString(line)
 	}

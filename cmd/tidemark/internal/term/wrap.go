@@ -29,13 +29,15 @@ func wrap(text, first, indent string, width int) string {
 	var out strings.Builder
 	line, empty := first, true
 	for m := unbroken.FindStringSubmatch(text); m != nil; m = unbroken.FindStringSubmatch(text) {
+		spaces := m[1]
+		// The match of a command includes the " or " or the blank that ends it, which belongs to the following text.
 		word := strings.TrimSuffix(strings.TrimSuffix(m[2], " "), " or")
-		text = text[len(m[1])+len(word):]
-		if !empty && runewidth.StringWidth(line+m[1]+word) > width {
+		text = text[len(spaces)+len(word):]
+		if !empty && runewidth.StringWidth(line+spaces+word) > width {
 			out.WriteString(line + "\n")
 			line = indent + word
 		} else {
-			line = line + m[1] + word
+			line += spaces + word
 			empty = false
 		}
 	}
@@ -61,15 +63,25 @@ func wrapHelp(text string, width int) string {
 		return text
 	}
 	indented := func(line string) bool { return strings.HasPrefix(line, " ") || strings.HasPrefix(line, "\t") }
+	// A block is a paragraph, a list item, or a run of indented lines.
+	continues := func(first, line string) bool {
+		if first == "" || line == "" {
+			return false
+		}
+		return indented(line) == indented(first) && !listItem.MatchString(line)
+	}
+	tooWide := func(line string) bool { return runewidth.StringWidth(line) > width }
+
 	var out []string
 	for lines := strings.Split(text, "\n"); len(lines) > 0; {
 		n := 1
-		for n < len(lines) && lines[0] != "" && lines[n] != "" && indented(lines[n]) == indented(lines[0]) && !listItem.MatchString(lines[n]) {
+		for n < len(lines) && continues(lines[0], lines[n]) {
 			n++
 		}
 		block := lines[:n]
-		switch lines = lines[n:]; {
-		case !slices.ContainsFunc(block, func(line string) bool { return runewidth.StringWidth(line) > width }):
+		lines = lines[n:]
+		switch {
+		case !slices.ContainsFunc(block, tooWide):
 			out = append(out, block...)
 		case indented(block[0]):
 			out = append(out, wrapList(block, width)...)
@@ -86,18 +98,22 @@ func wrapList(lines []string, width int) (out []string) {
 	for _, line := range lines {
 		column = max(column, len(nameColumn.FindString(line)))
 	}
+
 	for _, line := range lines {
 		text := strings.TrimLeft(line, " \t")
-		switch comment, isComment := strings.CutPrefix(text, "# "); {
+		comment, isComment := strings.CutPrefix(text, "# ")
+		hasDescription := column > 0 && len(line) > column && line[column-1] == ' '
+		switch {
 		case isComment:
 			start := strings.TrimSuffix(line, comment)
 			line = wrap(comment, start, start, width)
-		case strings.HasPrefix(text, "tidemark "), column == 0, len(line) <= column, line[column-1] != ' ':
+		case strings.HasPrefix(text, "tidemark ") || !hasDescription: // the line stays whole
 		case width-column >= descriptionWidthMin:
 			line = wrap(line[column:], line[:column], strings.Repeat(" ", column), width)
-		default:
+		default: // the description goes below its name
 			name := strings.TrimSpace(line[:column])
-			if line = wrap(line[column:], stackedIndent, stackedIndent, width); name != "" {
+			line = wrap(line[column:], stackedIndent, stackedIndent, width)
+			if name != "" {
 				line = "  " + name + "\n" + line
 			}
 		}
