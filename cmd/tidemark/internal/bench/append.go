@@ -50,9 +50,8 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 			name = "append, safe"
 			what = "raw publish of 32 blocks a message, synced by the server (sync_always)"
 		}
-		r, err := runPaired(ctx, o, Result{Name: name, Unit: "writes/s", What: what},
-			func(ctx context.Context) (float64, error) { return submit(ctx, o, dev, safe) },
-			raw)
+		product := func(ctx context.Context) (float64, error) { return submit(ctx, o, dev, safe) }
+		r, err := runPaired(ctx, o, Result{Name: name, Unit: "writes/s", What: what}, product, raw)
 		stop()
 		if err != nil {
 			return nil, err
@@ -82,15 +81,17 @@ func startBaseline(ctx context.Context, o Options, safe bool) (func(context.Cont
 		stop()
 		return nil, nil, err
 	}
+
 	var last uint64
-	return func(ctx context.Context) (float64, error) {
+	round := func(ctx context.Context) (float64, error) {
 		ctx, cancel := context.WithCancel(ctx)
 		syncing := make(chan error, 1)
 		go func() { syncing <- syncOften(ctx, log) }()
 		n, err := publish(ctx, o, log, &last)
 		cancel()
 		return float64(n*rawEntries) / o.Duration.Seconds(), errors.Join(err, <-syncing)
-	}, stop, nil
+	}
+	return round, stop, nil
 }
 
 // syncOften syncs a log as often as the applier does when clients never flush, until ctx ends.
@@ -122,7 +123,7 @@ func publish(ctx context.Context, o Options, log *bus.Log, last *uint64) (int, e
 func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64, error) {
 	block := make([]byte, o.Block)
 	blocks := o.Size / uint64(o.Block)
-	slots := make(chan error, o.Depth)
+	slots := make(chan error, o.Depth) // a write takes a slot, and returns it with its result
 	for range o.Depth {
 		slots <- nil
 	}
@@ -143,7 +144,5 @@ func submit(ctx context.Context, o Options, dev nbd.Device, safe bool) (float64,
 }
 
 func createImage(ctx context.Context, b *bus.Bus, size uint64) error {
-	err := api.ImageCreate.Do(ctx, api.ToHost(b.Conn(), benchDirectory),
-		api.ImageCreateRequest{Image: "disk0", Size: size})
-	return err
+	return api.ImageCreate.Do(ctx, api.ToHost(b.Conn(), benchDirectory), api.ImageCreateRequest{Image: "disk0", Size: size})
 }

@@ -85,7 +85,9 @@ func (c *comparison) add(product, baseline float64) {
 
 // result takes the medians.
 func (c *comparison) result() Result {
-	c.Product, c.Baseline, c.Ratio = median(c.products), median(c.baselines), median(c.ratios)
+	c.Product = median(c.products)
+	c.Baseline = median(c.baselines)
+	c.Ratio = median(c.ratios)
 	return c.Result
 }
 
@@ -136,6 +138,7 @@ func newLocalSite(ctx context.Context, o Options, name string) (*localSite, erro
 		b.Close()
 		server.Stop()
 	}
+
 	if err := b.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		p.stop()
 		return nil, err
@@ -145,6 +148,7 @@ func newLocalSite(ctx context.Context, o Options, name string) (*localSite, erro
 		p.stop()
 		return nil, err
 	}
+
 	p.node = site.Node{Site: self, Name: "bench", Incarnation: "1", Data: filepath.Join(o.Dir, name), URL: server.URL()}
 	p.journal = journal.New(journal.Deps{Bus: b, Node: p.node, Log: o.Log, JournalBytesMax: benchJournal})
 	go func() { ended <- p.journal.Run(inner) }()

@@ -35,14 +35,17 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 		return nil, err
 	}
 	defer east.stop()
-	stop, err := rpc.Serve(ctx, east.bus.Conn(), o.Log,
-		api.SharedResolve.At("bench").Handle(func(context.Context, events.DirectoryName) (api.Directory, error) {
-			return api.Directory{ID: benchDirectory, Pool: "bench", Path: "/", Role: events.Master}, nil
-		}))
+
+	// No policy service runs, so this handler tells the replica which directory to follow.
+	resolve := func(context.Context, events.DirectoryName) (api.Directory, error) {
+		return api.Directory{ID: benchDirectory, Pool: "bench", Path: "/", Role: events.Master}, nil
+	}
+	stop, err := rpc.Serve(ctx, east.bus.Conn(), o.Log, api.SharedResolve.At("bench").Handle(resolve))
 	if err != nil {
 		return nil, err
 	}
 	defer stop()
+
 	west, err := newFollower(ctx, o, east)
 	if err != nil {
 		return nil, err
@@ -90,17 +93,19 @@ func (f *follower) fioRound(ctx context.Context) (float64, error) {
 		"--name=raw", "--filename=" + file, "--ioengine=libaio", "--direct=1", "--iodepth=32", "--norandommap", "--randrepeat=0",
 		"--rw=randwrite", fmt.Sprintf("--bs=%d", f.o.Block), fmt.Sprintf("--size=%d", f.o.Size),
 	}
-	if _, err := os.Stat(file); err != nil {
+	if _, err := os.Stat(file); err != nil { // the first round creates and fills the file
 		fill := append(slices.Clone(args), "--rw=write", "--bs=1M", "--end_fsync=1")
 		if out, err := exec.CommandContext(ctx, "fio", fill...).CombinedOutput(); err != nil {
 			return 0, fmt.Errorf("fio: %w: %s", err, out)
 		}
 	}
+
 	args = append(args, fmt.Sprintf("--io_size=%d", f.o.Size/2), "--output-format=json")
 	out, err := exec.CommandContext(ctx, "fio", args...).Output()
 	if err != nil {
 		return 0, fmt.Errorf("fio: %w: %s", err, out)
 	}
+
 	var report struct {
 		Jobs []struct {
 			Write struct {
@@ -131,6 +136,7 @@ type follower struct {
 	stop func()
 }
 
+// newFollower starts the replica site, and makes its first copy of east's directory.
 func newFollower(ctx context.Context, o Options, east *localSite) (*follower, error) {
 	server, b, err := newServer(ctx, o, "west", "files")
 	if err != nil {
@@ -253,7 +259,8 @@ func (f *follower) fill(ctx context.Context) error {
 	// Like fio's, the data must not compress, or the link would carry almost nothing.
 	noise := make([]byte, noiseBytes+f.o.Block)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it cannot fail
-	slots := make(chan error, f.o.Depth)
+
+	slots := make(chan error, f.o.Depth) // a write takes a slot, and returns it with its result
 	for range f.o.Depth {
 		slots <- nil
 	}
@@ -261,14 +268,15 @@ func (f *follower) fill(ctx context.Context) error {
 		if err := <-slots; err != nil {
 			return err
 		}
-		block := noise[i*f.o.Block%noiseBytes:][:f.o.Block]
-		dev.Write(ctx, block, rand.Uint64N(f.o.Size/uint64(f.o.Block))*uint64(f.o.Block), false, func(err error) { slots <- err })
+		start := i * f.o.Block % noiseBytes
+		dev.Write(ctx, noise[start:start+f.o.Block], f.o.randomOffset(), false, func(err error) { slots <- err })
 	}
 	for range f.o.Depth {
 		if err := <-slots; err != nil {
 			return err
 		}
 	}
+
 	if err := dev.Close(ctx); err != nil {
 		return err
 	}

@@ -30,14 +30,17 @@ type Ceph struct {
 // FindCeph returns Ceph if it is installed and fio can drive it, and otherwise what is missing.
 func FindCeph(ctx context.Context) (*Ceph, []Missing) {
 	var c Ceph
-	for _, tool := range []struct {
+	tools := []struct {
 		name string
 		path *string
-	}{{"ceph-mon", &c.Monitor}, {"ceph", &c.Admin}, {"rbd", &c.RBD}, {"ceph-osd", &c.OSD}} { // the last gives the version
-		var err error
-		if *tool.path, c.Version, err = findTool(ctx, tool.name, "--version"); err != nil {
+	}{{"ceph-mon", &c.Monitor}, {"ceph", &c.Admin}, {"rbd", &c.RBD}, {"ceph-osd", &c.OSD}}
+	for _, tool := range tools {
+		path, version, err := findTool(ctx, tool.name, "--version")
+		if err != nil {
 			return nil, []Missing{{CephName, tool.name + " " + err.Error(), "the packages ceph-mon, ceph-osd and ceph-common"}}
 		}
+		*tool.path = path
+		c.Version = version // that of the last tool stays
 	}
 	if _, _, err := findTool(ctx, "fio", "--enghelp=rbd"); err != nil {
 		return nil, []Missing{{CephName, "fio has no rbd engine", "the package fio-engine-rbd, or a fio that was built with librbd"}}

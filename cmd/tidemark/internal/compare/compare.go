@@ -147,7 +147,7 @@ func (p Plan) fill(ctx context.Context, servers []Server, load Load) error {
 
 // measureRounds measures loads on every server.
 func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server, loads []Load) ([]Row, error) {
-	samples := make([]map[string][]sample, len(loads))
+	samples := make([]map[string][]sample, len(loads)) // by load, server and round
 	for i := range samples {
 		samples[i] = map[string][]sample{}
 	}
@@ -166,13 +166,18 @@ func (p Plan) measureRounds(ctx context.Context, stage string, servers []Server,
 					return nil, fmt.Errorf("%s on %s: %w", load.Name, s.Name, err)
 				}
 				samples[i][s.Name] = append(samples[i][s.Name], got)
-				p.Progress.At(uint64(i*len(servers)+place+1), uint64(len(loads)*len(servers)))
+				runsDone := i*len(servers) + place + 1
+				p.Progress.At(uint64(runsDone), uint64(len(loads)*len(servers)))
 			}
 		}
 	}
+
 	rows := make([]Row, len(loads))
 	for i, load := range loads {
-		rows[i] = Row{Name: load.Name, What: load.What, Unit: load.unit(), Fio: load.switches(p.Size, p.Duration), Images: load.State.Images()}
+		rows[i] = Row{
+			Name: load.Name, What: load.What, Unit: load.unit(),
+			Fio: load.switches(p.Size, p.Duration), Images: load.State.Images(),
+		}
 		rows[i].QemuImg = load.qemuSwitches()
 		rows[i].Servers, rows[i].Baselines = summarize(load, servers, samples[i])
 	}
@@ -187,21 +192,24 @@ func rotated(servers []Server, round int) []Server {
 
 // measure runs a load on a server, and then lets the server settle.
 func (p Plan) measure(ctx context.Context, s Server, load Load) (got sample, err error) {
-	processor := processorTime(s.PIDs)
-	gateway := processorTime(s.GatewayPIDs)
-	written := bytesWritten(p.Folder)
-	replica := processorTime(s.ReplicaPIDs)
+	cpuBefore := processorTime(s.PIDs)
+	gatewayBefore := processorTime(s.GatewayPIDs)
+	writtenBefore := bytesWritten(p.Folder)
+	replicaBefore := processorTime(s.ReplicaPIDs)
 	began := time.Now()
+
 	err = p.step(ctx, s, func(ctx context.Context) (err error) {
 		got, err = p.drive(ctx, s, load)
-		got.replicaShare = shareOfCPUs(processorTime(s.ReplicaPIDs)-replica, time.Since(began), runtime.NumCPU())
-		got.processor += processorTime(s.PIDs) - processor
-		got.gatewayProcessor = processorTime(s.GatewayPIDs) - gateway
+		got.replicaShare = shareOfCPUs(processorTime(s.ReplicaPIDs)-replicaBefore, time.Since(began), runtime.NumCPU())
+		got.processor += processorTime(s.PIDs) - cpuBefore // an import has already counted its command
+		got.gatewayProcessor = processorTime(s.GatewayPIDs) - gatewayBefore
 		return err
 	})
-	got.settledProcessor += processorTime(s.PIDs) - processor
-	got.replicaProcessor = processorTime(s.ReplicaPIDs) - replica
-	got.written = bytesWritten(p.Folder) - written
+
+	// These figures include the settling.
+	got.settledProcessor += processorTime(s.PIDs) - cpuBefore
+	got.replicaProcessor = processorTime(s.ReplicaPIDs) - replicaBefore
+	got.written = bytesWritten(p.Folder) - writtenBefore
 	return got, err
 }
 
@@ -213,6 +221,7 @@ func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err e
 	if load.State.Guest {
 		return p.QemuImg.run(ctx, s, load, p.Duration)
 	}
+
 	group, ctx := errgroup.WithContext(ctx)
 	ended := make(chan struct{})
 	group.Go(func() (err error) {
@@ -234,7 +243,8 @@ func (p Plan) drive(ctx context.Context, s Server, load Load) (got sample, err e
 
 // step does some work with a server within the time allowed for a run, and then lets the server settle.
 func (p Plan) step(parent context.Context, s Server, work func(context.Context) error) error {
-	limit := p.Timeout + runtimeOf(p.Duration, s.Probe != nil) + time.Duration(p.Size/slowestRate)*time.Second
+	wholeImage := time.Duration(p.Size/slowestRate) * time.Second
+	limit := p.Timeout + runtimeOf(p.Duration, s.Probe != nil) + wholeImage
 	ctx, cancel := context.WithTimeout(parent, limit)
 	defer cancel()
 	err := work(ctx)

@@ -17,14 +17,14 @@ import (
 // importFile returns the path of the raw file that the servers import.
 func (p Plan) importFile() string { return filepath.Join(p.Folder, "import.raw") }
 
-// writeRandomFile writes a file of which nothing can be compressed or skipped. It syncs it, or the first import's disk
-// bytes would include it.
+// writeRandomFile writes a file of which nothing can be compressed or skipped. It syncs the file, because its writeback
+// would otherwise count towards the disk bytes of the first import.
 func writeRandomFile(ctx context.Context, path string, size uint64) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { _ = f.Close() })() // which ends the copying
+	defer context.AfterFunc(ctx, func() { _ = f.Close() })() // closing the file ends the copying
 	_, err = io.CopyN(f, rand.NewChaCha8([32]byte{}), int64(size))
 	return cmp.Or(ctx.Err(), err, f.Sync(), f.Close())
 }
@@ -43,13 +43,13 @@ func (p Plan) timeImport(ctx context.Context, s Server, load Load) (sample, erro
 
 // Output runs a command and returns its output. An error has the end of the command's messages.
 func Output(cmd *exec.Cmd) ([]byte, error) {
-	const enough = 600
+	const tailBytes = 600
 	var messages bytes.Buffer
 	cmd.Stderr = &messages
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
-		end := strings.Fields(messages.String()[max(0, messages.Len()-enough):])
+		end := strings.Fields(messages.String()[max(0, messages.Len()-tailBytes):])
 		return nil, fmt.Errorf("%s ended with %w: %s", cmd, err, strings.Join(end, " "))
 	}
 	return out, nil

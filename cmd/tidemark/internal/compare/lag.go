@@ -47,13 +47,16 @@ func (p Probe) measure(ctx context.Context, ended <-chan struct{}) ([]time.Durat
 	return lags, nil
 }
 
+// measureLags counts up at the primary until ended is closed, and polls the replica until it has shown the last count. It
+// returns the time from each write's acknowledgement to its appearance there, in ascending order.
 func measureLags(ctx context.Context, primary, replica *nbdclient.Conn, ended <-chan struct{}) ([]time.Duration, error) {
 	start, err := readCounter(ctx, primary)
 	if err != nil {
 		return nil, err
 	}
-	var acknowledged, seen []time.Time
-	var writes atomic.Int64 // set after the last one
+
+	var acknowledged, seen []time.Time // for each write
+	var writes atomic.Int64            // their number, set after the last one
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		block := make([]byte, ProbeBytes)
@@ -70,11 +73,15 @@ func measureLags(ctx context.Context, primary, replica *nbdclient.Conn, ended <-
 	group.Go(func() error {
 		for wait.Sleep(ctx, probeReadInterval) {
 			counter, err := readCounter(ctx, replica)
-			for now := time.Now(); err == nil && start+uint64(len(seen)) < counter; {
+			if err != nil {
+				return err
+			}
+			now := time.Now()
+			for start+uint64(len(seen)) < counter {
 				seen = append(seen, now)
 			}
-			if n := writes.Load(); err != nil || (n > 0 && int64(len(seen)) >= n) {
-				return err
+			if total := writes.Load(); total > 0 && int64(len(seen)) >= total {
+				return nil
 			}
 		}
 		return ctx.Err()
@@ -82,6 +89,7 @@ func measureLags(ctx context.Context, primary, replica *nbdclient.Conn, ended <-
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
+
 	lags := make([]time.Duration, len(acknowledged))
 	for i := range lags {
 		lags[i] = max(0, seen[i].Sub(acknowledged[i]))

@@ -70,32 +70,56 @@ func Loads() []Load {
 	guest := State{Guest: true, BothPaths: true}
 	return []Load{
 		small("randwrite-1", "4 KiB random write, depth 1", State{}, 1),
-		{Name: "randwrite-1-flush", What: "4 KiB random write, depth 1, a flush after each", pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
+		{
+			Name: "randwrite-1-flush", What: "4 KiB random write, depth 1, a flush after each",
+			pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1,
+		},
 		small("randwrite-32", "4 KiB random write, depth 32", State{}, 32),
-		{Name: "randwrite-32-flush", What: "4 KiB random write, depth 32, many flushes", pattern: "randwrite", block: smallBlock, depth: 32, flushEvery: 32},
+		{
+			Name: "randwrite-32-flush", What: "4 KiB random write, depth 32, many flushes",
+			pattern: "randwrite", block: smallBlock, depth: 32, flushEvery: 32,
+		},
 		{Name: "randread-32", What: "4 KiB random read, depth 32", pattern: "randread", block: smallBlock, depth: 32},
 		{Name: "seqwrite-32", What: "128 KiB sequential write, depth 32", pattern: "write", block: LargeBlock, depth: 32},
 		{Name: "seqread-32", What: "128 KiB sequential read, depth 32", pattern: "read", block: LargeBlock, depth: 32},
 		small("directories", "4 KiB random write in 16 directories, depth 4 in each", State{Directories: 16}, 4),
 		small("journal-limit", "randwrite-32 with a journal of at most 128 MiB", State{JournalBytes: 128 << 20}, 32),
 		small("snapshots-write", "randwrite-32 above 100 snapshots", State{Snapshots: 100}, 32),
-		{Name: "snapshots-read", What: "seqread-32 above 100 snapshots", State: State{Snapshots: 100}, pattern: "read", block: LargeBlock, depth: 32},
-		{Name: "replica", What: "randwrite-32 at 9,000 a second, which a replica follows", State: State{Replica: true}, pattern: "randwrite", block: smallBlock, depth: 32, perSecond: 9000},
+		{
+			Name: "snapshots-read", What: "seqread-32 above 100 snapshots",
+			State: State{Snapshots: 100}, pattern: "read", block: LargeBlock, depth: 32,
+		},
+		{
+			Name: "replica", What: "randwrite-32 at 9,000 a second, which a replica follows",
+			State: State{Replica: true}, pattern: "randwrite", block: smallBlock, depth: 32, perSecond: 9000,
+		},
 		small("masters-direct", "randwrite-32 with three masters", State{Masters: 3}, 32),
 		small("masters-gateway", "the same through a gateway with --cache writeback", State{Masters: 3, Gateway: true}, 32),
 		small("gateway-write-1", "randwrite-1 at one node, directly and through a gateway", gateway, 1),
 		small("gateway-write-32", "randwrite-32 at one node, directly and through a gateway", gateway, 32),
-		{Name: "gateway-read-32", What: "randread-32 at one node, directly and through a gateway", State: gateway, pattern: "randread", block: smallBlock, depth: 32},
+		{
+			Name: "gateway-read-32", What: "randread-32 at one node, directly and through a gateway",
+			State: gateway, pattern: "randread", block: smallBlock, depth: 32,
+		},
 		small("guest-write-1", "a guest's 4 KiB write, depth 1", guest, 1),
-		{Name: "guest-flushed-1", What: "the same, a flush after each", State: guest, pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1},
+		{
+			Name: "guest-flushed-1", What: "the same, a flush after each",
+			State: guest, pattern: "randwrite", block: smallBlock, depth: 1, flushEvery: 1,
+		},
 		small("guest-write-32", "a guest's 4 KiB write, depth 32", guest, 32),
 		{Name: "guest-read-1", What: "a guest's 4 KiB read, depth 1", State: guest, pattern: "randread", block: smallBlock, depth: 1},
 		{Name: "guest-seqwrite-4", What: "a guest's 1 MiB sequential write, depth 4", State: guest, pattern: "write", block: hugeBlock, depth: 4},
 		small("ceph-write-1", "randwrite-1 with three copies", ceph, 1),
 		small("ceph-write-32", "randwrite-32 with three copies", ceph, 32),
 		{Name: "ceph-read-32", What: "randread-32 with three copies", State: ceph, pattern: "randread", block: smallBlock, depth: 32},
-		{Name: "ceph-seqwrite-4", What: "1 MiB sequential write, depth 4, with three copies", State: ceph, pattern: "write", block: hugeBlock, depth: 4},
-		{Name: "ceph-import", What: "import of a raw file with three copies; 1 MiB is a request", State: State{Masters: CephOSDs, Ceph: true, Import: true}, pattern: "write", block: hugeBlock},
+		{
+			Name: "ceph-seqwrite-4", What: "1 MiB sequential write, depth 4, with three copies",
+			State: ceph, pattern: "write", block: hugeBlock, depth: 4,
+		},
+		{
+			Name: "ceph-import", What: "import of a raw file with three copies; 1 MiB is a request",
+			State: State{Masters: CephOSDs, Ceph: true, Import: true}, pattern: "write", block: hugeBlock,
+		},
 	}
 }
 
@@ -163,6 +187,7 @@ func (l Load) fillSwitches(size uint64) []string {
 	return fill.job(size)
 }
 
+// job returns the switches of fio that the load shares with the job that fills its images.
 func (l Load) job(size uint64) []string {
 	job := []string{"--name=" + l.Name}
 	if l.State.Images() > 1 { // the switches apply to the jobs that follow, one for each image

@@ -38,7 +38,7 @@ func (l Load) qemuSwitches() []string {
 		return nil
 	}
 	all := []string{"-t", "none", "-s", strconv.Itoa(l.block), "-d", strconv.Itoa(l.depth)}
-	if l.pattern != "write" { // it has no random offsets, so it skips blocks
+	if l.pattern != "write" { // qemu-img has no random offsets, so it skips blocks instead
 		all = append(all, "-S", strconv.Itoa(15*l.block))
 	}
 	if l.writes() {
@@ -52,7 +52,8 @@ func (l Load) qemuSwitches() []string {
 
 // fill writes a server's image once.
 func (q QemuImg) fill(ctx context.Context, s Server, l Load, size uint64) error {
-	_, err := q.bench(ctx, s, Load{State: l.State, pattern: "write", block: l.block, depth: 32}, int(size)/l.block)
+	sequential := Load{State: l.State, pattern: "write", block: l.block, depth: 32}
+	_, err := q.bench(ctx, s, sequential, int(size)/l.block)
 	return err
 }
 
@@ -78,23 +79,27 @@ var completed = regexp.MustCompile(`Run completed in ([0-9.]+) seconds`)
 
 // bench returns how long count requests take. Like fio, it works in the folder of its target.
 func (q QemuImg) bench(ctx context.Context, s Server, l Load, count int) (time.Duration, error) {
-	path, target := s.File, []string{"-f", "qcow2", "-i", "native", filepath.Base(s.File)}
-	if path == "" {
-		path, target = s.Images[0].Socket, []string{"-f", "raw", s.Images[0].uri()}
+	path := s.File
+	target := []string{"-f", "qcow2", "-i", "native", filepath.Base(s.File)}
+	if s.File == "" { // an NBD server
+		path = s.Images[0].Socket
+		target = []string{"-f", "raw", s.Images[0].uri()}
 	}
-	cmd := exec.CommandContext(ctx, q.Path, slices.Concat([]string{"bench", "-c", strconv.Itoa(count)}, l.qemuSwitches(), target)...)
+	args := slices.Concat([]string{"bench", "-c", strconv.Itoa(count)}, l.qemuSwitches(), target)
+	cmd := exec.CommandContext(ctx, q.Path, args...)
 	cmd.Dir = filepath.Dir(path)
 	cmd.SysProcAttr = q.Attributes
 	out, err := Output(cmd)
 	if err != nil {
 		return 0, err
 	}
+
 	found := completed.FindSubmatch(out)
 	if found == nil {
 		return 0, fmt.Errorf("qemu-img printed no time, but %q", firstLine(string(out)))
 	}
 	took, err := time.ParseDuration(string(found[1]) + "s")
-	return max(took, time.Millisecond), err // it prints no less
+	return max(took, time.Millisecond), err // qemu-img prints whole milliseconds
 }
 
 // CreateFile returns the server [FileName], with an empty image in a folder.

@@ -27,6 +27,7 @@ func shareOfCPUs(used, elapsed time.Duration, cpus int) float64 {
 	return used.Seconds() / elapsed.Seconds() / float64(cpus)
 }
 
+// parseStat returns the user and kernel time in the text of /proc/PID/stat.
 func parseStat(stat string) time.Duration {
 	const user, system = 11, 12 // counted from the field after the name, which may contain anything
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
@@ -45,6 +46,7 @@ func bytesWritten(folder string) uint64 {
 	return parseDiskStat(string(stat))
 }
 
+// parseDiskStat returns the bytes written in the text of a block device's stat file.
 func parseDiskStat(stat string) uint64 {
 	const sectorsWritten, sectorBytes = 6, 512
 	return numberAt(strings.Fields(stat), sectorsWritten) * sectorBytes

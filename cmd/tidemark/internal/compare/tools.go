@@ -64,7 +64,8 @@ func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, erro
 	args, folder := aim(s, switches)
 	cmd := exec.CommandContext(ctx, f.Path, append(args, "--output-format=json")...)
 	var messages bytes.Buffer
-	cmd.Dir, cmd.Env = folder, IsolateCeph(os.Environ())
+	cmd.Dir = folder
+	cmd.Env = IsolateCeph(os.Environ())
 	cmd.SysProcAttr = f.Attributes
 	cmd.Stderr = &messages
 	cmd.WaitDelay = time.Second
@@ -93,16 +94,23 @@ func parseReport(out []byte) (sample, error) {
 			Sync  direction `json:"sync"`
 		} `json:"jobs"`
 	}
+
 	text := out[max(0, bytes.IndexByte(out, '{')):]
 	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&report); err != nil || len(report.Jobs) != 1 {
 		return sample{}, fmt.Errorf("fio printed no report of one job, but %q", firstLine(string(out)))
 	}
+
 	job := report.Jobs[0]
-	s := sample{requests: job.Read.Requests + job.Write.Requests, flushes: job.Sync.Requests, perSecond: job.Read.PerSecond + job.Write.PerSecond}
+	s := sample{
+		requests:  job.Read.Requests + job.Write.Requests,
+		flushes:   job.Sync.Requests,
+		perSecond: job.Read.PerSecond + job.Write.PerSecond,
+	}
 	percentile := func(p string) time.Duration {
 		return max(job.Read.Latency.Percentile[p], job.Write.Latency.Percentile[p])
 	}
-	s.p99, s.p999 = percentile("99.000000"), percentile("99.900000")
+	s.p99 = percentile("99.000000")
+	s.p999 = percentile("99.900000")
 	s.longest = max(job.Read.Latency.Max, job.Write.Latency.Max)
 	switch {
 	case job.Error != 0:
@@ -129,28 +137,26 @@ type Missing struct {
 
 // FindPeers returns the peers that are installed, and those that are not.
 func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
-	for _, p := range []struct {
+	known := []struct {
 		name, probe, install string
 		args                 func(socket, file string) []string
-	}{
-		{
-			"qemu-nbd", "--version", "the package qemu-utils (Debian, Ubuntu) or qemu-img (Fedora)",
-			// The next client may connect before the server has seen the last one go.
-			func(socket, file string) []string {
-				return []string{"--persistent", "--shared=32", "--format=raw", "--socket=" + socket, file}
-			},
+	}{{
+		name: "qemu-nbd", probe: "--version", install: "the package qemu-utils (Debian, Ubuntu) or qemu-img (Fedora)",
+		// The next client may connect before the server has seen the last one go.
+		args: func(socket, file string) []string {
+			return []string{"--persistent", "--shared=32", "--format=raw", "--socket=" + socket, file}
 		},
-		{
-			"nbdkit", "file --version", "the package nbdkit, with its file plugin",
-			func(socket, file string) []string {
-				return []string{"--foreground", "--unix", socket, "file", "file=" + file}
-			},
+	}, {
+		name: "nbdkit", probe: "file --version", install: "the package nbdkit, with its file plugin",
+		args: func(socket, file string) []string {
+			return []string{"--foreground", "--unix", socket, "file", "file=" + file}
 		},
-	} {
+	}}
+	for _, p := range known {
 		if path, version, err := findTool(ctx, p.name, strings.Fields(p.probe)...); err != nil {
-			missing = append(missing, Missing{p.name, "it " + err.Error(), p.install})
+			missing = append(missing, Missing{Name: p.name, Reason: "it " + err.Error(), Install: p.install})
 		} else {
-			found = append(found, Peer{p.name, path, version, p.args})
+			found = append(found, Peer{Name: p.name, Path: path, Version: version, Args: p.args})
 		}
 	}
 	return found, missing
@@ -158,10 +164,10 @@ func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
 
 // FindBuild returns the path and the version of another build of Tidemark.
 func FindBuild(ctx context.Context, file string) (path, version string, err error) {
-	if path, err = filepath.Abs(file); err == nil {
-		_, err = exec.LookPath(path)
+	if path, err = filepath.Abs(file); err != nil {
+		return "", "", err
 	}
-	if err != nil {
+	if _, err := exec.LookPath(path); err != nil {
 		return "", "", err
 	}
 	if _, version, err = findTool(ctx, path, "version"); err != nil {
@@ -188,7 +194,8 @@ func findTool(ctx context.Context, name string, args ...string) (path, output st
 	if err != nil {
 		return "", "", fmt.Errorf("does not run (%w: %s)", err, firstLine(string(out)))
 	}
-	return path, strings.TrimPrefix(firstLine(string(out)), filepath.Dir(path)+"/"), nil // qemu-nbd names itself as it was called
+	output = strings.TrimPrefix(firstLine(string(out)), filepath.Dir(path)+"/") // qemu-nbd names itself as it was called
+	return path, output, nil
 }
 
 func firstLine(text string) string {

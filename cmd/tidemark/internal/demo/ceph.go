@@ -92,10 +92,15 @@ func (c *cephCluster) startOSDs(ctx context.Context) error {
 		}
 		return c.run(ctx, c.OSD, "--id", id, "--mkfs", "--osd-uuid", identity)
 	})
-	for id := 0; id < compare.CephOSDs && err == nil; id++ {
-		err = c.startDaemon(ctx, c.OSD, strconv.Itoa(id))
+	if err != nil {
+		return err
 	}
-	return err
+	for id := range compare.CephOSDs {
+		if err := c.startDaemon(ctx, c.OSD, strconv.Itoa(id)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // eachOSD does some work for all OSDs at once.
@@ -107,7 +112,8 @@ func eachOSD(ctx context.Context, work func(ctx context.Context, id string) erro
 	return group.Wait()
 }
 
-// awaitOSDs waits until all OSDs are up. The groups of an earlier pool would begin with too few copies.
+// awaitOSDs waits until all OSDs are up. If the pool were created earlier, its placement groups would begin with too few
+// copies.
 func (c *cephCluster) awaitOSDs(ctx context.Context) error {
 	return awaitCount(ctx, compare.CephOSDs, "OSDs are up", func() (int, error) {
 		answer, err := compare.Output(c.command(ctx, c.Admin, "osd", "stat", "--format", "json"))
@@ -159,7 +165,8 @@ func awaitCount(ctx context.Context, want int, what string, count func() (int, e
 // startDaemon starts a process that runs until the testbed kills it.
 func (c *cephCluster) startDaemon(ctx context.Context, program, id string) error {
 	name := filepath.Base(program) + "." + id
-	daemon, err := startCommand(c.command(context.WithoutCancel(ctx), program, "--id", id, "--foreground"), filepath.Join(c.folder, name+".log"))
+	cmd := c.command(context.WithoutCancel(ctx), program, "--id", id, "--foreground")
+	daemon, err := startCommand(cmd, filepath.Join(c.folder, name+".log"))
 	if err != nil {
 		return err
 	}
@@ -180,6 +187,7 @@ func (c *cephCluster) run(ctx context.Context, program string, args ...string) e
 // command returns a command that knows only this cluster.
 func (c *cephCluster) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := childCommand(ctx, program, args...)
-	cmd.Dir, cmd.Env = c.folder, compare.IsolateCeph(cmd.Env)
+	cmd.Dir = c.folder
+	cmd.Env = compare.IsolateCeph(cmd.Env)
 	return cmd
 }

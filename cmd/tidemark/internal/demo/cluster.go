@@ -1,7 +1,6 @@
 package demo
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,6 +68,7 @@ func runCluster(ctx context.Context, r *runner) (outcome, error) {
 	if err := d.setUp(ctx, size); err != nil {
 		return nil, err
 	}
+
 	var result clusterResult
 	killed := make(chan struct{})
 	group, inner := errgroup.WithContext(ctx)
@@ -81,6 +81,7 @@ func runCluster(ctx context.Context, r *runner) (outcome, error) {
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
+
 	for _, node := range result.Nodes {
 		found, err := d.verify(ctx, node.site)
 		if err != nil {
@@ -114,6 +115,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 			return err
 		}
 	}
+
 	d.progress.Begin("creating an image with three masters")
 	site := d.sites[0].client
 	if err := api.PoolCreate.Do(ctx, site, api.Pool{Pool: demoPool}); err != nil {
@@ -162,9 +164,10 @@ func (d *clusterDemo) killEach(ctx context.Context) (kills []*nodeKill, err erro
 		if err != nil {
 			return nil, err
 		}
-		at := max(slices.Index(left, owner), 0)
+		at := max(slices.Index(left, owner), 0) // the owner, or else the first that is left
 		victim := left[at]
 		left = slices.Delete(left, at, at+1)
+
 		d.progress.Begin(fmt.Sprintf("killing %s while a client writes at %s", victim.name, owner.name))
 		victim.kill()
 		successor, pause, err := d.awaitWrites(ctx)
@@ -176,6 +179,7 @@ func (d *clusterDemo) killEach(ctx context.Context) (kills []*nodeKill, err erro
 			kill.Owner = successor.name
 		}
 		kills = append(kills, kill)
+
 		if err := d.restart(ctx, victim); err != nil {
 			return nil, err
 		}
@@ -210,7 +214,8 @@ func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *site, pause time.
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	pause, d.pause = d.pause, 0
+	pause = d.pause
+	d.pause = 0
 	return d.owner, pause, nil
 }
 
@@ -218,7 +223,8 @@ func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *site, pause time.
 // writes.
 func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	began := time.Now()
-	last, at := began, 0
+	lastAck := began
+	node := 0 // the index of the node that conn leads to
 	var conn *nbdclient.Conn
 	buffer := make([]byte, writeBlocksMax*workload.BlockSize)
 	for wait.Sleep(ctx, clusterWriteInterval) {
@@ -228,19 +234,27 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 		next, _ := d.load.Begin(0) // always succeeds when no write is in flight
 		data := buffer[:next.Bytes()]
 		d.load.Data(next, data)
+
+		// Try the nodes in turn until one takes the write.
 		for conn == nil || conn.WriteAt(ctx, data, next.Offset(), false) != nil {
 			if conn != nil {
 				_ = conn.Close(ctx) // it has failed
 			}
-			if time.Since(last) > d.timeout || !wait.Sleep(ctx, clusterWriteInterval) {
-				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.timeout)))
+			if time.Since(lastAck) > d.timeout || !wait.Sleep(ctx, clusterWriteInterval) {
+				if err := ctx.Err(); err != nil {
+					return err
+				}
+				return fault.New(fault.Timeout, "no node has taken a write for %s", d.timeout)
 			}
-			at = (at + 1) % len(d.sites)
-			conn = d.openWritable(ctx, d.sites[at])
+			node = (node + 1) % len(d.sites)
+			conn = d.openWritable(ctx, d.sites[node])
 		}
+
 		d.load.Acknowledge(next, time.Since(began))
 		d.mu.Lock()
-		d.owner, d.pause, last = d.sites[at], max(d.pause, time.Since(last)), time.Now()
+		d.owner = d.sites[node]
+		d.pause = max(d.pause, time.Since(lastAck))
+		lastAck = time.Now()
 		d.mu.Unlock()
 	}
 	return ctx.Err()

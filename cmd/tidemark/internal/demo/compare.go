@@ -58,6 +58,7 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 		}
 		plan.QemuImg.Attributes = childAttributes()
 	}
+
 	bed, err := newTestbed(dir, plan, products, peers, ceph)
 	if err != nil {
 		return result, err
@@ -76,6 +77,7 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 		}
 		return fmt.Sprintf("%d runs", runs)
 	})
+
 	result = Comparison{
 		Platform: server.Version().Platform, CPUs: runtime.NumCPU(), Dir: dir, Size: plan.Size, Rounds: plan.Rounds,
 		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: bed.columns(plan.Loads), Missing: term.List(missing),
@@ -167,11 +169,13 @@ func (r Comparison) describe(t *term.Table) {
 		t.Line("-mirrored is like -in-site, and a replica follows at a second site, on the same CPUs and disk.")
 	}
 	driver := r.Fio
-	if !slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) == 0 }) {
+	onlyQemuImg := !slices.ContainsFunc(r.Rows, func(row compare.Row) bool { return len(row.QemuImg) == 0 })
+	if onlyQemuImg {
 		driver = "qemu-img"
 	}
 	t.Line(fmt.Sprintf("Rounds: %d, each run %gs. Images: %s, in %s. Machine: %s, %d CPUs. Driven by %s.",
 		r.Rounds, r.Seconds, quantity.Size(r.Size), r.Dir, r.Platform, r.CPUs, driver))
+
 	for _, s := range r.Servers {
 		if s.Build != "" {
 			s.Version += ", from " + s.Build
@@ -187,6 +191,7 @@ func (r Comparison) describe(t *term.Table) {
 	for _, m := range r.Missing {
 		t.Line(leftOutText(m))
 	}
+
 	t.Gap()
 	for _, row := range r.Rows {
 		images := " --uri=URI"
@@ -227,18 +232,25 @@ func (r Comparison) byServer(t *term.Table, title string, cell func(compare.Row,
 		own := line{row.Name, map[string]string{}}
 		baseline := line{"(baseline)", map[string]string{}}
 		for i, f := range row.Servers {
-			if text := cell(row, f); text != "" {
-				own.cells[f.Server] = text
-				if i < len(row.Baselines) && cell(row, row.Baselines[i]) != "" {
-					baseline.cells[f.Server] = cell(row, row.Baselines[i])
+			text := cell(row, f)
+			if text == "" {
+				continue
+			}
+			own.cells[f.Server] = text
+			if i < len(row.Baselines) {
+				if text := cell(row, row.Baselines[i]); text != "" {
+					baseline.cells[f.Server] = text
 				}
 			}
 		}
 		lines = append(lines, own, baseline)
 	}
-	if lines = slices.DeleteFunc(lines, func(l line) bool { return len(l.cells) == 0 }); len(lines) == 0 {
+	lines = slices.DeleteFunc(lines, func(l line) bool { return len(l.cells) == 0 })
+	if len(lines) == 0 {
 		return
 	}
+
+	// The header has only the servers that have a value in some line.
 	header := line{title, map[string]string{}}
 	for _, l := range lines {
 		for name := range l.cells {
@@ -265,10 +277,14 @@ func unlessZero(figure float64, format string, args ...any) string {
 	return fmt.Sprintf(format, args...)
 }
 
+// formatMilliseconds uses more decimals for smaller times.
 func formatMilliseconds(ms float64) string {
 	decimals := 0
-	for limit := 10.0; ms < limit && decimals < 2; limit /= 10 {
-		decimals++
+	switch {
+	case ms < 1:
+		decimals = 2
+	case ms < 10:
+		decimals = 1
 	}
 	return strconv.FormatFloat(ms, 'f', decimals, 64)
 }

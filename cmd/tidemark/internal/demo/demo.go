@@ -71,7 +71,9 @@ type outcome interface {
 
 // runScenario creates a site with its own folder for each name, runs the scenario, stops the processes and prints the
 // result.
-func runScenario(ctx context.Context, c *term.Console, o Options, names []string, scenario func(context.Context, *runner) (outcome, error)) error {
+func runScenario(
+	ctx context.Context, c *term.Console, o Options, names []string, scenario func(context.Context, *runner) (outcome, error),
+) error {
 	folder, cleanUp, err := demoFolder(o.Data, names)
 	if err != nil {
 		return err
@@ -86,6 +88,7 @@ func runScenario(ctx context.Context, c *term.Console, o Options, names []string
 		cleanUp()
 		r.progress.End()
 	}()
+
 	if r.executable, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
@@ -97,6 +100,7 @@ func runScenario(ctx context.Context, c *term.Console, o Options, names []string
 	if err := cmp.Or(ctx.Err(), err, stopErr); err != nil {
 		return err
 	}
+
 	if err := c.Show(outcome, outcome.table); err != nil {
 		return err
 	}

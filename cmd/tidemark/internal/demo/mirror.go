@@ -68,9 +68,10 @@ func (d *mirrorDemo) run(ctx context.Context, perImage uint64) error {
 		return err
 	}
 	defer w.close()
-	first := d.size - d.size/4
+
+	beforeCatchUp := d.size - d.size/4
 	d.progress.Begin("writing to east")
-	if err := w.writeTo(ctx, first); err != nil {
+	if err := w.writeTo(ctx, beforeCatchUp); err != nil {
 		return err
 	}
 	d.progress.Begin("waiting for west to catch up")
@@ -83,6 +84,7 @@ func (d *mirrorDemo) run(ctx context.Context, perImage uint64) error {
 	}
 	d.result.Seconds = w.writing.Seconds()
 	d.result.Writes, d.result.Bytes = d.load.Written()
+
 	if err := d.failOver(ctx); err != nil {
 		return err
 	}
@@ -140,7 +142,7 @@ func follow(ctx context.Context, primary, replica *admin.Client, directory event
 // catchUp waits until west has reached east's position. It fails if west makes no progress.
 func (d *mirrorDemo) catchUp(ctx context.Context) error {
 	began := time.Now()
-	moved := time.Now()
+	lastProgress := time.Now()
 	var last overview.Mirror
 	for {
 		states, err := d.west.client.MirrorStates(ctx, []string{d.directory.String()})
@@ -161,12 +163,15 @@ func (d *mirrorDemo) catchUp(ctx context.Context) error {
 				return nil
 			}
 		}
-		if west.Position != last.Position || west.State != last.State || west.Progress != nil {
-			moved = time.Now()
+
+		progressed := west.Position != last.Position || west.State != last.State || west.Progress != nil
+		if progressed {
+			lastProgress = time.Now()
 			last = west
 		}
-		if time.Since(moved) > d.timeout {
-			return fault.New(fault.Timeout, "west does not catch up: %s at %s, lagging by %d entries (%s)", west.State, west.Position, west.Entries, west.Error)
+		if time.Since(lastProgress) > d.timeout {
+			return fault.New(fault.Timeout, "west does not catch up: %s at %s, lagging by %d entries (%s)",
+				west.State, west.Position, west.Entries, west.Error)
 		}
 		if !wait.Sleep(ctx, pollInterval) {
 			return ctx.Err()
@@ -229,11 +234,14 @@ func (r mirrorResult) failure() error {
 }
 
 func (r mirrorResult) table(t *term.Table) {
-	t.Row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, quantity.Size(uint64(r.Bytes)), r.Seconds, quantity.Size(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
+	perSecond := uint64(float64(r.Bytes) / max(r.Seconds, 1e-3))
+	t.Row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)",
+		r.Writes, quantity.Size(uint64(r.Bytes)), r.Seconds, quantity.Size(perSecond)))
 	t.Row("west caught up:", fmt.Sprintf("%.2fs after the first writes", r.CatchUp))
 	t.Row("east killed, west promoted:", fmt.Sprintf("%.2fs until its images could be read, at position %s", r.Promoted, r.Position))
 	t.Row("west holds:", checkText(r.West, "a prefix of what was written, both images at one position"))
-	t.Row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, quantity.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
+	t.Row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes",
+		r.West.MissingEntries, quantity.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
 	t.Row("east started again:", fmt.Sprintf("%.2fs until its images could be read", r.Restart))
 	t.Row("east holds:", checkText(r.East, "everything that it had acknowledged"))
 }
@@ -384,11 +392,13 @@ func (w *writers) flush(ctx context.Context, conn *nbdclient.Conn) error {
 // awaitBytes waits until the given total of bytes is acknowledged. It returns early if a writer fails or progress stops.
 func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan error) error {
 	began := time.Now()
-	moved := time.Now()
+	lastProgress := time.Now()
 	defer func() { w.writing += time.Since(began) }()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	for last := int64(-1); ; {
+
+	last := int64(-1)
+	for {
 		_, written := w.demo.load.Written()
 		w.demo.progress.Update(uint64(written), w.demo.size)
 		if uint64(written) >= bytes {
@@ -396,9 +406,9 @@ func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan er
 		}
 		if written != last {
 			last = written
-			moved = time.Now()
+			lastProgress = time.Now()
 		}
-		if time.Since(moved) > w.demo.timeout {
+		if time.Since(lastProgress) > w.demo.timeout {
 			return fault.New(fault.Timeout, "east does not acknowledge writes any more, after %s", quantity.Size(uint64(written)))
 		}
 		select {
@@ -414,8 +424,8 @@ func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan er
 	}
 }
 
-// verify reads both images of a site and checks them against the workload. opened is when the first image became
-// readable.
+// verify reads both images of a site and checks them against the workload. With writable, they must also accept writes.
+// opened is when the first image became readable.
 func (d *mirrorDemo) verify(ctx context.Context, s *site, writable bool) (found workload.Result, opened time.Time, err error) {
 	verifier := d.load.Verify()
 	for i := range demoImages {

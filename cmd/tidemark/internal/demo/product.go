@@ -82,6 +82,7 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 			return nil, fmt.Errorf("find this program: %w", err)
 		}
 	}
+
 	p := &product{bed: b, column: column, state: state, inSite: inSite, server: compare.Server{Name: column.Name}}
 	first := len(b.children)
 	ctx, cancel := context.WithTimeout(ctx, 2*b.timeout)
@@ -89,7 +90,8 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 	if err := p.start(ctx); err != nil {
 		return nil, err
 	}
-	p.server.Settle, p.server.Explain = p.settle, b.explainSince(first)
+	p.server.Settle = p.settle
+	p.server.Explain = b.explainSince(first)
 	p.server.Import = p.importCommand
 	p.server.RemoveImport = p.removeImport
 	if state.Snapshots > 0 {
@@ -99,8 +101,10 @@ func (b *testbed) startProduct(ctx context.Context, column Column, state compare
 	if !state.BothPaths {
 		return []compare.Server{p.server}, nil
 	}
+
 	second, err := p.startPath(ctx, gatewayName(column.Name), demoImage(1))
-	if second.Explain = b.explainSince(first); err != nil || inSite == "" {
+	second.Explain = b.explainSince(first)
+	if err != nil || inSite == "" {
 		return []compare.Server{p.server, second}, err
 	}
 	third, err := p.startPath(ctx, inSiteName(column.Name), demoImage(2), "--in-site", "--data", inSite)
@@ -138,6 +142,7 @@ func (p *product) startPath(ctx context.Context, name, image string, flags ...st
 	return second.server, err
 }
 
+// start starts the site, creates its images, and adds what the state needs: masters, a gateway, a history or a replica.
 func (p *product) start(ctx context.Context) (err error) {
 	if p.nodes, p.site, err = p.startSite(ctx, "bench", max(p.state.Masters, 1), p.hostGatewayFlags()...); err != nil {
 		return err
@@ -145,24 +150,37 @@ func (p *product) start(ctx context.Context) (err error) {
 	if err := p.createImages(ctx, demoImage(0)); err != nil {
 		return err
 	}
+
 	socket := p.nodes[0].socket
 	if p.state.Masters > 0 {
-		socket, err = p.addMasters(ctx)
+		if socket, err = p.addMasters(ctx); err != nil {
+			return err
+		}
 	}
-	if err == nil && p.state.Gateway {
-		socket, err = p.startGateway(ctx, "--cache", "writeback")
+	if p.state.Gateway {
+		if socket, err = p.startGateway(ctx, "--cache", "writeback"); err != nil {
+			return err
+		}
 	}
-	if err == nil && p.mirrorsGuest() {
-		socket, err = p.startGateway(ctx, "--in-site", "--data", p.inSite, "--creds", p.nodes[0].key("gateway"), "--nats-ca", p.nodes[0].authority())
+	if p.mirrorsGuest() {
+		n := &p.nodes[0]
+		socket, err = p.startGateway(ctx, "--in-site", "--data", p.inSite, "--creds", n.key("gateway"), "--nats-ca", n.authority())
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil && p.state.Guest {
-		err = api.PastSet.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), api.PastSetRequest{Keep: new(time.Hour)})
+	if p.state.Guest {
+		if err := api.PastSet.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), api.PastSetRequest{Keep: new(time.Hour)}); err != nil {
+			return err
+		}
 	}
-	if err == nil && p.state.Replica {
-		err = p.startReplica(ctx)
+	if p.state.Replica {
+		if err := p.startReplica(ctx); err != nil {
+			return err
+		}
 	}
 	p.export(socket)
-	return err
+	return nil
 }
 
 // createImages creates an image in each directory of the state.
@@ -194,20 +212,22 @@ func (p *product) startSite(ctx context.Context, name string, size int, more ...
 			return nil, nil, err
 		}
 	}
-	if p.mirrorsGuest() { // it brings keys and TLS
+	if p.mirrorsGuest() { // --listen brings keys and TLS
 		address, err := freeport.Reserve(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
 		more = append(more, "--listen", address)
 	}
+
 	for i := range nodes {
 		n := &nodes[i]
 		n.name = fmt.Sprintf("%s-%d", name, i+1)
 		n.process, n.socket, err = p.bed.launch(&p.server, p.column.Build, func(socket, data string) []string {
 			n.data = data
-			return slices.Concat([]string{"serve", "--nats-listen", "127.0.0.1:0", "--http", "", "--log-level", "warn"}, p.serveFlags(), flags[i], more,
-				[]string{"--data", data, "--site", name, "--node", n.name, "--nbd", server.UnixPrefix + socket})
+			defaults := []string{"serve", "--nats-listen", "127.0.0.1:0", "--http", "", "--log-level", "warn"}
+			own := []string{"--data", data, "--site", name, "--node", n.name, "--nbd", server.UnixPrefix + socket}
+			return slices.Concat(defaults, p.serveFlags(), flags[i], more, own)
 		})
 		if err != nil {
 			return nil, nil, err
@@ -218,6 +238,7 @@ func (p *product) startSite(ctx context.Context, name string, size int, more ...
 			return nil, nil, err
 		}
 	}
+
 	config := clientConfig(nodes[0].nats)
 	if p.mirrorsGuest() {
 		config.Creds = nodes[0].key("operator")
@@ -252,10 +273,16 @@ func (p *product) hostGatewayFlags() []string {
 	return []string{"--host-gateway", p.inSite}
 }
 
+// awaitReady waits for the node's ready line, and records its NATS address. It returns errFlagsRefused if serve has ended
+// with a usage error.
 func (n *node) awaitReady(ctx context.Context) error {
+	const usageExitCode = 2
 	values, err := n.process.awaitReady(ctx)
-	if exit := (*exec.ExitError)(nil); err != nil && wait.Fired(n.process.ended) && errors.As(n.process.err, &exit) && exit.ExitCode() == 2 {
-		return fault.New(fault.Usage, "%w: %s", errFlagsRefused, n.process.logTail())
+	if err != nil && wait.Fired(n.process.ended) {
+		var exit *exec.ExitError
+		if errors.As(n.process.err, &exit) && exit.ExitCode() == usageExitCode {
+			return fault.New(fault.Usage, "%w: %s", errFlagsRefused, n.process.logTail())
+		}
 	}
 	n.nats = values["nats"]
 	return err
@@ -274,6 +301,7 @@ func (p *product) addMasters(ctx context.Context) (string, error) {
 			return "", fmt.Errorf("add masters: %w", err)
 		}
 	}
+
 	status, err := awaitMasters(ctx, p.site, directory, p.state.Masters)
 	for _, n := range p.nodes {
 		if n.name == status.Owner {
@@ -324,6 +352,7 @@ func (p *product) startReplica(ctx context.Context) error {
 			Replica: compare.Export{Socket: nodes[0].socket, Name: image.String()},
 		}
 	}
+
 	for {
 		states, err := replica.MirrorStates(ctx, []string{image.DirectoryName.String()})
 		if err == nil && states[0].State == "replaying" {
@@ -346,6 +375,7 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 	data := make([]byte, workload.BlockSize)
 	random := rand.New(source)
 	blocks := conn.Size() / workload.BlockSize
+
 	for n := range p.state.Snapshots {
 		_, _ = source.Read(data) // never fails
 		var writes errgroup.Group
@@ -357,7 +387,8 @@ func (p *product) takeSnapshots(ctx context.Context) error {
 		if err := writes.Wait(); err != nil {
 			return err
 		}
-		if err := api.SnapCreate.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), api.SnapCreateRequest{SnapRequest: p.snapshot(n + 1)}); err != nil {
+		request := api.SnapCreateRequest{SnapRequest: p.snapshot(n + 1)}
+		if err := api.SnapCreate.Do(ctx, p.site.HostOf(p.images[0].DirectoryName), request); err != nil {
 			return fmt.Errorf("take a snapshot: %w", err)
 		}
 	}
@@ -379,7 +410,8 @@ func (p *product) snapshot(n int) api.SnapRequest {
 // importCommand returns the command that imports a file into a new directory, which gets its masters from the pool.
 func (p *product) importCommand(ctx context.Context, file string) *exec.Cmd {
 	p.imports++
-	p.imported = &events.ImageName{DirectoryName: events.DirectoryName{Pool: comparePool, Path: "/import" + strconv.Itoa(p.imports)}, Image: demoImage(0)}
+	directory := events.DirectoryName{Pool: comparePool, Path: "/import" + strconv.Itoa(p.imports)}
+	p.imported = &events.ImageName{DirectoryName: directory, Image: demoImage(0)}
 	return childCommand(ctx, p.column.Build, "image", "import", "--nats-url", p.nodes[0].nats, file, p.imported.String())
 }
 
@@ -417,9 +449,10 @@ func (p *product) settle(ctx context.Context) error {
 // awaitCheckpoint waits until every copy has a checkpoint of everything that the image's directory has logged. It sets
 // a metadata key, because every operation triggers a checkpoint at the owner, regardless of the site's limits.
 func awaitCheckpoint(ctx context.Context, s *admin.Client, image events.ImageName) error {
+	lags := func(c api.JournalFollower) bool { return c.Entries > 0 }
 	for asked := false; ; asked = true {
 		journal, err := api.JournalStatus.Call(ctx, s.HostOf(image.DirectoryName), api.Nothing{})
-		if err == nil && !slices.ContainsFunc(journal.Followers, func(c api.JournalFollower) bool { return c.Entries > 0 }) {
+		if err == nil && !slices.ContainsFunc(journal.Followers, lags) {
 			return nil
 		}
 		if err == nil && !asked {

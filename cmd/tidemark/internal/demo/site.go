@@ -51,10 +51,11 @@ func (s *site) launch(ctx context.Context) (err error) {
 			return fmt.Errorf("site %s: %w", s.name, err)
 		}
 	}
-	child, err := startChild(s.executable, append([]string{
+	args := []string{
 		"serve", "--data", s.dir, "--site", s.name, "--node", s.name + "-1",
 		"--nats-listen", s.nats, "--nbd", server.UnixPrefix + s.socket(), "--http", "127.0.0.1:0",
-	}, s.flags...), filepath.Join(s.dir, "serve.log"))
+	}
+	child, err := startChild(s.executable, append(args, s.flags...), filepath.Join(s.dir, "serve.log"))
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
@@ -200,12 +201,13 @@ func (c *child) awaitReady(ctx context.Context) (map[string]string, error) {
 
 // logTail returns the end of the child's log.
 func (c *child) logTail() string {
-	const enough = 600
+	const tailBytes = 600
 	text, err := os.ReadFile(c.log)
 	if err != nil {
 		return err.Error()
 	}
-	return filepath.Base(c.log) + " ends with: " + term.OneLine(string(text[max(0, len(text)-enough):]))
+	tail := text[max(0, len(text)-tailBytes):]
+	return filepath.Base(c.log) + " ends with: " + term.OneLine(string(tail))
 }
 
 // kill sends SIGKILL and waits until the child has been reaped.

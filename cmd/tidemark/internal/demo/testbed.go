@@ -59,10 +59,12 @@ func newTestbed(dir string, plan compare.Plan, products []Column, peers []compar
 		return nil, fmt.Errorf("make a folder to measure in: %w", err)
 	}
 	b.sockets = b.folder
+
 	free, total, err := diskspace.Free(dir)
+	usable := free - min(free, diskspace.DiskReserve(total))
 	for _, load := range plan.Loads {
 		images, journals := b.filesOf(load.State)
-		err = cmp.Or(err, checkSpace(dir, free-min(free, diskspace.DiskReserve(total)), plan.Size, images, journals))
+		err = cmp.Or(err, checkSpace(dir, usable, plan.Size, images, journals))
 	}
 	if err == nil {
 		err = b.placeSockets()
@@ -85,8 +87,11 @@ func (b *testbed) filesOf(state compare.State) (images, journals int) {
 	if state.BothPaths {
 		images *= 2
 	}
-	if state.Guest { // a third path, two mirrored sites, the layers of restore points, and two files; a history lets a journal fill
+	if state.Guest {
+		// Each product adds a third path and two mirrored sites. The layers of restore points double that, and the two
+		// further files are the local one and that of qemu-nbd.
 		images = 2*(images+3*products) + 2
+		// A history lets a journal fill up to its limit.
 		journals = (journals + 2*products) * guestJournalBytes / compareJournalBytes
 	}
 	if state.Snapshots > 0 { // their layers, and the one above them
@@ -107,7 +112,9 @@ func (b *testbed) filesOf(state compare.State) (images, journals int) {
 
 // checkSpace fails if the images and journals need more than the usable bytes.
 func checkSpace(dir string, usable, size uint64, images, journals int) error {
-	if journalBytes := uint64(journals) * compareJournalBytes; usable < journalBytes || size > (usable-journalBytes)/uint64(images) {
+	journalBytes := uint64(journals) * compareJournalBytes
+	fits := usable >= journalBytes && size <= (usable-journalBytes)/uint64(images)
+	if !fits {
 		return fault.New(fault.NoSpace, "the disk of %s has %s to spare, too little for %d × %s of images and %s of journals: choose a smaller --size, fewer --rows or another --dir",
 			dir, quantity.Size(usable), images, quantity.Size(size), quantity.Size(journalBytes))
 	}
@@ -126,7 +133,8 @@ func (b *testbed) placeSockets() error {
 	if err != nil {
 		return fmt.Errorf("the path of --dir is too long for a unix socket, and TMPDIR takes none: %w", err)
 	}
-	if b.sockets = temporary; len(b.socket(longestSocket)) > server.UnixPathMax {
+	b.sockets = temporary
+	if len(b.socket(longestSocket)) > server.UnixPathMax {
 		return fault.New(fault.Usage, "the path of a unix socket has at most %d bytes, and both --dir and TMPDIR are too long for that: set TMPDIR to a shorter one", server.UnixPathMax)
 	}
 	return nil
@@ -149,6 +157,8 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 	if err := os.Mkdir(b.data(), 0o700); err != nil {
 		return nil, err
 	}
+
+	// First start the servers that the products are compared with.
 	var peers []compare.Server
 	var against []string
 	if state.Guest {
@@ -177,6 +187,7 @@ func (b *testbed) start(ctx context.Context, state compare.State) (servers []com
 		peers = append(peers, s)
 		against = append(against, s.Name)
 	}
+
 	for i, p := range b.products {
 		if i == 1 {
 			against = append(against, b.products[0].Name)
@@ -218,11 +229,13 @@ func (b *testbed) startColumn(ctx context.Context, p Column, state compare.State
 	if err != nil { // not wrapped: the column runs already, so it cannot be left out
 		return nil, fault.New(fault.CodeOf(err), "its baseline, a single node: %s", err.Error())
 	}
-	servers[0].Against, baseline[0].Baseline = append(against, p.Name), true
+	servers[0].Against = append(against, p.Name)
+	baseline[0].Baseline = true
 	return append(servers, baseline...), nil
 }
 
-// sameColumn returns against for the server s of the product p: the first product's like server replaces that product.
+// sameColumn returns the servers with which s, a further server of the product p, is compared. That is against, with the
+// first product replaced by its server of the same kind as s: its gateway for a gateway, and so on.
 func (b *testbed) sameColumn(against []string, p Column, s compare.Server) []string {
 	against = slices.Clone(against)
 	if i := slices.Index(against, b.products[0].Name); i >= 0 {
@@ -277,9 +290,12 @@ func (b *testbed) startPeer(ctx context.Context, p compare.Peer, state compare.S
 		}
 		s.Images = append(s.Images, compare.Export{Socket: socket})
 	}
+
 	processes := b.children[first:]
 	s.Settle = func(ctx context.Context) error { return flushExports(ctx, s.Images...) }
 	s.Explain = b.explainSince(first)
+
+	// A process is ready when it answers a flush.
 	ctx, cancel := context.WithTimeout(ctx, b.timeout)
 	defer cancel()
 	for i, process := range processes {
