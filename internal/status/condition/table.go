@@ -119,7 +119,10 @@ const (
 
 // All returns the list.
 func All() []Condition {
-	return slices.Concat(siteRows(), receiverRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(), hypervisorRows(), processRows())
+	return slices.Concat(
+		siteRows(), receiverRows(), natsRows(), directoryRows(), scrubRows(), scheduleRows(), mirrorRows(), clientRows(), guestRows(),
+		hypervisorRows(), processRows(),
+	)
 }
 
 func siteRows() []Condition {

@@ -35,6 +35,7 @@ func (row Row) RepairedInAll() uint64 {
 
 // blockWarnings reports the damaged images of the copy at a node, its lost files, and its failing disk.
 func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
+	// One warning covers all ranges of an image, which are adjacent.
 	for ranges := b.Unreadable; len(ranges) > 0; {
 		first := ranges[0]
 		n := slices.IndexFunc(ranges, func(u api.Unreadable) bool { return u.Image != first.Image })
@@ -51,9 +52,12 @@ func (row Row) blockWarnings(node string, b api.BadBlocks) (found []Warning) {
 		found = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(node, first), "%s", message))
 		ranges = ranges[n:]
 	}
-	faulty := row.Cluster != nil && slices.ContainsFunc(row.Cluster.Nodes, func(m api.Member) bool { return m.Node == node && m.State == api.MemberFaulty })
-	if b.DiskFailing != "" && !faulty { // clusterWarnings reports a faulty one
-		found = append(found, row.warning(condition.CopyFaulty, hints.Do("replace the disk of node "+node), "its copy at node %s stays in use, but %s", node, b.DiskFailing))
+
+	isFaulty := func(m api.Member) bool { return m.Node == node && m.State == api.MemberFaulty }
+	faulty := row.Cluster != nil && slices.ContainsFunc(row.Cluster.Nodes, isFaulty)
+	if b.DiskFailing != "" && !faulty { // clusterWarnings reports a faulty copy
+		hint := hints.Do("replace the disk of node " + node)
+		found = append(found, row.warning(condition.CopyFaulty, hint, "its copy at node %s stays in use, but %s", node, b.DiskFailing))
 	}
 	return append(found, row.fileWarnings(node, b)...)
 }
@@ -63,12 +67,15 @@ func (row Row) fileWarnings(node string, b api.BadBlocks) (found []Warning) {
 	for _, lost := range b.LostFiles {
 		hint := hints.Do("do not stop node " + node + " before it has written them again")
 		if lost.Unrestored != "" {
-			hint = hints.Do("remove that obstacle, and do not stop node "+node+" before it has written them again; if that is impossible, first save each image with `image export`", hints.Here("image", "list", row.Directory))
+			purpose := "remove that obstacle, and do not stop node " + node + " before it has written them again; " +
+				"if that is impossible, first save each image with `image export`"
+			hint = hints.Do(purpose, hints.Here("image", "list", row.Directory))
 		}
 		found = append(found, row.warning(condition.FilesLost, hint, "at node %s, %s", node, LostFilesText(lost)))
 	}
 	if len(b.LostChecksums) > 0 {
-		found = append(found, row.warning(condition.ChecksumsLost, hints.Do("find out what has deleted them, then make new ones", hints.Here("scrub", row.Directory)),
+		hint := hints.Do("find out what has deleted them, then make new ones", hints.Here("scrub", row.Directory))
+		found = append(found, row.warning(condition.ChecksumsLost, hint,
 			"its copy at node %s has lost the checksums in %s, so those blocks are unproven", node, Some(b.LostChecksums, 1)))
 	}
 	return found
@@ -76,7 +83,8 @@ func (row Row) fileWarnings(node string, b api.BadBlocks) (found []Warning) {
 
 // LostFilesText describes lost files, and why they are not restored.
 func LostFilesText(lost api.LostFiles) string {
-	text := fmt.Sprintf("in %s, %s deleted or replaced while in use: %s", lost.Folder, quantity.Count(lost.Count, "file was", "files were"), Some(lost.Files, 3))
+	text := fmt.Sprintf("in %s, %s deleted or replaced while in use: %s",
+		lost.Folder, quantity.Count(lost.Count, "file was", "files were"), Some(lost.Files, 3))
 	if lost.Unrestored != "" {
 		text += "; not written again: " + lost.Unrestored
 	}
@@ -101,6 +109,7 @@ func UnreadableText(u api.Unreadable, places int) string {
 	if u.Trash {
 		others = append(others, "the trash")
 	}
+
 	text := fmt.Sprintf("image %s cannot be read at %d (%s)", cmp.Or(u.Image, "(removed)"), u.Offset, quantity.Size(u.Length))
 	switch shown := strings.Join(others, " and "); {
 	case shown != "" && u.NotInImage:
@@ -116,17 +125,19 @@ func UnreadableText(u api.Unreadable, places int) string {
 
 // unreadableHint returns the ways to end the damage of a range in the copy at a node.
 func (row Row) unreadableHint(node string, u api.Unreadable) hints.Advice {
-	back, where := "bring back a copy that has them: they are then repaired automatically", ""
-	if row.Role == events.Slave {
-		where = " at the primary"
-	}
+	back := "bring back a copy that has them: they are then repaired automatically"
 	do := hints.Do(back)
 	switch {
-	case node != row.Node:
+	case node != row.Node: // the copy is a standby
 	case row.Role == events.Slave:
 		do = row.verifyHint(back + ", and at once by")
 	case u.Image != "":
 		do = hints.Do(back+", and at once by", hints.Here("image", "repair", row.Directory+"/"+u.Image))
+	}
+
+	where := ""
+	if row.Role == events.Slave {
+		where = " at the primary"
 	}
 	var steps []string
 	if !u.NotInImage || len(u.Clones) > 0 {

@@ -37,7 +37,8 @@ type Cause struct {
 // With returns the cause with its remedy.
 func (c Cause) With(r hints.Remedy) Cause {
 	c.Remedy = r
-	c.Advice, c.Command = r.Lead(), r.Command()
+	c.Advice = r.Lead()
+	c.Command = r.Command()
 	return c
 }
 
@@ -65,7 +66,8 @@ func effects() []effect {
 	and := func(list []condition.Name, more ...condition.Name) []condition.Name { return slices.Concat(list, more) }
 	unhosted := and(overdue, condition.DirectoryStalled, condition.DirectoryMoving, condition.CopyFaulty)
 	unfollowed := and(nil, condition.ReplicaMissing, condition.SynchronousDegraded, condition.CopySyncing)
-	twoPrimaries := and(and(overdue, unfollowed...), condition.ReplicaUnheard, condition.ReplicaLagging, condition.ClientAway, condition.ClientAwaited)
+	twoPrimaries := and(slices.Concat(overdue, unfollowed),
+		condition.ReplicaUnheard, condition.ReplicaLagging, condition.ClientAway, condition.ClientAwaited)
 	return []effect{
 		{condition.QuorumLost, and(unhosted, condition.QuorumLost, condition.DirectoryNotServed)},
 		{condition.NodeSilent, unhosted},
@@ -121,6 +123,7 @@ func (s Survey) Causes(warnings []Warning) (all []Cause) {
 	return all
 }
 
+// newGrouping indexes the rows of a survey by name, and by the problems that they share with other directories.
 func newGrouping(s Survey) *grouping {
 	g := &grouping{Survey: s, rows: map[string]*Row{}, shared: map[problem][]string{}}
 	for i := range s.Rows {
@@ -128,7 +131,7 @@ func newGrouping(s Survey) *grouping {
 		g.rows[row.Directory] = row
 		add := func(to problem) { g.shared[to] = append(g.shared[to], row.Directory) }
 		for _, c := range row.sharedProblems() {
-			if _, is := c.hindrance(); is { // its warning names them
+			if _, isHindrance := c.hindrance(); isHindrance { // the warning of a hindrance names its directories itself
 				continue
 			}
 			switch c.state {
@@ -171,6 +174,8 @@ func variant(w Warning) string {
 	case len(steps) == 0:
 		return w.Reason
 	}
+
+	// Only the words of the first step count, up to the first name of a directory or an image.
 	words := steps[0].Words
 	if steps[0].Host != "" { // its arguments name a guest
 		words = nil
@@ -188,19 +193,23 @@ func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 		problem
 		variant string
 	}
+
+	// Give each warning its key, and count the variants of each problem.
 	keys := make([]key, len(warnings))
 	seen := map[key]bool{}
 	variants := map[problem]int{}
 	for i, w := range warnings {
-		k := key{problem{w.Condition, w.Subject}, variant(w)}
-		if w.Directory != "" {
+		k := key{problem: problem{condition: w.Condition, about: w.Subject}, variant: variant(w)}
+		if w.Directory != "" { // warnings about different directories may be alike
 			k.about = Subject{}
 		}
-		if keys[i] = k; !seen[k] {
+		keys[i] = k
+		if !seen[k] {
 			seen[k] = true
 			variants[k.problem]++
 		}
 	}
+
 	byKey := map[key]*Cause{}
 	for i, k := range keys {
 		if variants[k.problem] > variantsMax {
@@ -215,37 +224,55 @@ func (g *grouping) alike(warnings []Warning) (groups []*Cause) {
 	return groups
 }
 
-// absorb moves to a cause the warnings that it explains in every directory that they concern.
+// absorb moves from the other groups to a cause the warnings that it explains. follows are the conditions that it can
+// bring about.
 func (g *grouping) absorb(root *Cause, follows []condition.Name, groups []*Cause) {
-	first, reach := root.Warnings[0], g.reach(root)
+	first := root.Warnings[0]
+	reach := g.reach(root)
+	outOfReach := func(name string) bool { return !reach[name] }
 	// The sync of one directory does not explain another's lag. The silence of a site explains all that concerns the site.
-	wholeSite := isSite(first) && !first.IsAtPeer() && root.Condition != condition.CopySyncing && root.Condition != condition.ReplicaDisconnected
+	onlyOwnDirectories := root.Condition == condition.CopySyncing || root.Condition == condition.ReplicaDisconnected
+	wholeSite := isSite(first) && !first.IsAtPeer() && !onlyOwnDirectories
+
+	explains := func(w Warning) bool {
+		names := g.directoriesOf(w)
+		sameSubject := w.Subject == first.Subject
+		if len(names) == 0 {
+			return sameSubject
+		}
+		reachesAll := !slices.ContainsFunc(names, outOfReach)
+		if isSite(w) && isSite(first) {
+			return sameSubject && (reachesAll || wholeSite)
+		}
+		return reachesAll
+	}
+
 	for _, c := range groups {
 		if c == root || !slices.Contains(follows, c.Condition) {
 			continue
 		}
 		c.Warnings = slices.DeleteFunc(c.Warnings, func(w Warning) bool {
-			names := g.directoriesOf(w)
-			explained := len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return !reach[name] })
-			if len(names) == 0 || (isSite(w) && isSite(first)) {
-				explained = w.Subject == first.Subject && (explained || wholeSite || len(names) == 0)
-			}
+			explained := explains(w)
 			if explained {
 				root.Consequences = append(root.Consequences, w)
 			}
 			return explained
 		})
-		if len(c.Warnings) == 0 {
-			root.Consequences, c.Consequences = append(root.Consequences, c.Consequences...), nil
+		if len(c.Warnings) == 0 { // the group is absorbed whole, so its own consequences go with it
+			root.Consequences = append(root.Consequences, c.Consequences...)
+			c.Consequences = nil
 		}
 	}
 }
 
+// isSite reports whether a warning is about another site that it names.
 func isSite(w Warning) bool { return w.Subject.Kind == OfSite && w.Subject.Name != "" }
 
 // reach returns the directories in which a cause has consequences.
 func (g *grouping) reach(c *Cause) map[string]bool {
-	first, reach := c.Warnings[0], setOf(g.directoriesOf(c.Warnings...))
+	first := c.Warnings[0]
+	reach := setOf(g.directoriesOf(c.Warnings...))
+
 	// The pools whose directories cannot get a replica, because their peer is away.
 	cutOff := map[string]bool{}
 	for _, p := range g.Map.Peers {
@@ -254,10 +281,17 @@ func (g *grouping) reach(c *Cause) map[string]bool {
 		}
 	}
 	for name := range reach {
-		if row := g.rows[name]; row != nil && ((c.Condition == condition.PrimaryReplaced && row.Replaces != nil) || (c.Condition == condition.ReplicaUnheard && row.lostSite != "")) {
+		row := g.rows[name]
+		if row == nil {
+			continue
+		}
+		replacedSite := c.Condition == condition.PrimaryReplaced && row.Replaces != nil
+		lostSite := c.Condition == condition.ReplicaUnheard && row.lostSite != ""
+		if replacedSite || lostSite {
 			cutOff[row.Pool()] = true // they can get replicas once that site follows again
 		}
 	}
+
 	for name, row := range g.rows {
 		needsChoice := c.Condition == condition.PrimaryReplaced && len(row.Namesakes) > 0 // no fail-back ends a namesake
 		awaitsPeer := cutOff[row.Pool()] && row.Missing() && !needsChoice
@@ -276,9 +310,15 @@ func (g *grouping) isUnreachable(site string) bool {
 
 // describe fills in a cause from its warnings.
 func (g *grouping) describe(c Cause) Cause {
-	first, all := c.Warnings[0], slices.Concat(c.Warnings, c.Consequences)
+	first := c.Warnings[0]
+	all := slices.Concat(c.Warnings, c.Consequences)
 	c.Rank = slices.Min(lists.Map(all, func(w Warning) condition.Rank { return w.Rank }))
-	c.Severity, c.What, c.Message, c.Directories = c.Rank.Severity(), first.What, first.Message, g.directoriesOf(all...)
+	c.Severity = c.Rank.Severity()
+	c.What = first.What
+	c.Message = first.Message
+	c.Directories = g.directoriesOf(all...)
+
+	// With several warnings, the subject and the message must stand for them all.
 	own := g.directoriesOf(c.Warnings...)
 	messages := slices.Compact(lists.Map(c.Warnings, func(w Warning) string { return w.Message }))
 	switch {

@@ -36,18 +36,20 @@ func (g *grouping) remedy(c Cause, directories []string) hints.Remedy {
 	if c.Condition == condition.ReplicaUnheard && g.isUnreachable(first.Subject.Name) { // it would not answer a command
 		return inTurn("start that site, or repair the link; see why it is not reached", g.showPeer(first.Subject.Name))
 	}
+
 	byHand, offer := firstOffer(first)
 	lead := leadOf(first)
 	var steps hints.Line
 	switch {
 	case len(offer.Steps) > 0 && hidesCause(c.Condition, offer.Steps[0]):
 		return inTurn(lead+"; that is your decision, so see the choices", showAll())
-	case len(offer.Steps) == 0, slices.ContainsFunc(offer.Steps, needsThought):
+	case len(offer.Steps) == 0, slices.ContainsFunc(offer.Steps, needsThought): // there is nothing to paste
 	case len(c.Warnings) == 1 && (len(directories) <= 1 || first.IsAtPeer()):
 		steps = offer.Steps
 	default:
 		steps = g.widened(c.Warnings, directories)
 	}
+
 	switch {
 	case len(steps) == 0:
 		return g.lookAfter(byHand, c)
@@ -76,7 +78,8 @@ func (g *grouping) obstacleTo(steps hints.Line) string {
 	return ""
 }
 
-// firstOffer returns a warning's first remedy that can be pasted on any machine, or zero, and those before it.
+// firstOffer returns as offer a warning's first remedy that can be pasted on any machine, or zero. byHand are the remedies
+// before that one.
 func firstOffer(w Warning) (byHand hints.Advice, offer hints.Remedy) {
 	for i, r := range w.Remedies {
 		if len(r.Steps) > 0 && r.Host() == "" {
@@ -95,10 +98,14 @@ func leadOf(w Warning) string {
 // purpose says what the command of a cause does, if its warnings have that in a comment after it.
 func (g *grouping) purpose(c Cause, offer hints.Remedy) string {
 	first := c.Warnings[0]
-	if row := g.rows[first.Directory]; len(c.Warnings) > 1 && c.Condition == condition.SplitBrain && row != nil && row.Split != nil && row.Split.Keep != "" {
+	row := g.rows[first.Directory]
+	severalSplits := len(c.Warnings) > 1 && c.Condition == condition.SplitBrain
+	hasSideToKeep := row != nil && row.Split != nil && row.Split.Keep != ""
+	if severalSplits && hasSideToKeep {
 		splits := Splits(lists.Map(c.Warnings, func(w Warning) Mirror { return g.rows[w.Directory].Mirror }))
 		splits = slices.DeleteFunc(splits, func(m Mirror) bool { return m.Split == nil })
-		return "keep the history of " + row.Split.Keep + "; this gives up " + splits.givenUpFor(row.Split.Keep) + ", and saves that in conflict images"
+		keep := row.Split.Keep
+		return "keep the history of " + keep + "; this gives up " + splits.givenUpFor(keep) + ", and saves that in conflict images"
 	}
 	if outcome := offer.Outcome(", and "); outcome != "" && first.Directory != "" {
 		return "this " + outcome
@@ -117,28 +124,35 @@ func hidesCause(c condition.Name, s hints.Step) bool {
 	return s.Is("image rename", "cluster set") || (s.Is("client clear") && c != condition.ClientAway)
 }
 
-// moveRemedy returns the remedy for a primary site that is silent, or for this site after another has replaced it.
+// moveRemedy returns the remedy for a primary site that is silent, or for this site after another has replaced it. For any
+// other cause, the remedy has no steps.
 func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
+	// only returns those of the directories whose rows match.
 	only := func(keep func(*Row) bool) []string {
 		return slices.DeleteFunc(slices.Clone(directories), func(name string) bool { return g.rows[name] == nil || !keep(g.rows[name]) })
 	}
+	first := g.rows[c.Warnings[0].Directory] // nil if the warning is not about one directory
+	replaced := c.Condition == condition.PrimaryReplaced && first != nil
+
+	// A case either returns a remedy, or says which directories to move to which site.
 	var moved, flags []string
 	var advice, site string
 	verb := "failback"
-	switch first := g.rows[c.Warnings[0].Directory]; {
-	case c.Warnings[0].IsAtPeer():
-	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaces != nil:
-		site, moved = first.Replaces.Site, only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == first.Replaces.Site })
+	switch {
+	case c.Warnings[0].IsAtPeer(): // nothing is moved
+	case replaced && first.Replaces != nil:
+		site = first.Replaces.Site
+		moved = only(func(r *Row) bool { return r.Replaces != nil && r.Replaces.Site == site })
 		advice = "give it what was written here, and move the work back there"
 		if g.isUnreachable(site) {
 			advice = whenBack
 		}
-	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaced != nil && first.Replaced.Silent:
+	case replaced && first.Replaced != nil && first.Replaced.Silent:
 		return g.silentSuccessorRemedy(first.Replaced, only(func(r *Row) bool { return r.Replaced != nil }))
-	case c.Condition == condition.PrimaryReplaced && first != nil && first.wasRemoved():
+	case replaced && first.wasRemoved():
 		followed := first.Replaced.Followed
 		return g.removedRemedy(followed, only(func(r *Row) bool { return r.wasRemoved() && r.Replaced.Followed == followed }))
-	case c.Condition == condition.PrimaryReplaced && first != nil && first.Replaced != nil && first.Replaced.Followed:
+	case replaced && first.Replaced != nil && first.Replaced.Followed:
 		followed := only(func(r *Row) bool { return r.Replaced != nil && r.Replaced.Followed })
 		return inTurn(takeWritesAgain, lists.Map(g.Map.exactly(followed, sparesNone), overrule))
 	case c.Condition == condition.ReplicaUnheard:
@@ -159,6 +173,7 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 			advice = "site " + first.Split.Peer + " is not reached; when it is back, " + advice
 		}
 	}
+
 	command, exact := g.moveCommand(site, verb, moved, flags)
 	if !exact {
 		advice += "; see the plan first, and narrow its scope if it moves directories that are to stay"
@@ -169,23 +184,27 @@ func (g *grouping) moveRemedy(c Cause, directories []string) hints.Remedy {
 // moveCommand returns a line that moves some directories to a site, and no others. An empty site is this one. If they
 // are too many to name, it returns the dry run of a wider scope, and exact is false.
 func (g *grouping) moveCommand(site, verb string, moved, flags []string) (command hints.Line, exact bool) {
-	scopes := g.Map.exactly(moved, func(d api.Directory) bool {
+	// A scope may contain a directory that the command would not move anyway.
+	spared := func(d api.Directory) bool {
 		if d.Ended != nil { // every move skips it
 			return true
 		}
 		row := g.rows[d.Name]
 		stays := row == nil || row.wasRemoved() || (row.Split == nil && row.Replaced == nil)
 		return site == "" && d.Role == events.Master && stays
-	})
-	list := len(scopes) > namesShown
+	}
+	scopes := g.Map.exactly(moved, spared)
+
+	listByName := len(scopes) > namesShown
 	if verb == "failback" {
 		// A tree would also fetch the other site's own guests, of which this one may have no replica and know nothing.
 		fetchesGuests := site == "" && slices.ContainsFunc(moved, func(name string) bool { return g.rows[name].HasGuest() })
-		list = fetchesGuests || len(scopes) > len(enclosing(moved))
+		listByName = fetchesGuests || len(scopes) > len(enclosing(moved))
 	}
-	if list && len(moved) <= listedMax {
+	if listByName && len(moved) <= listedMax {
 		return g.Map.listedMoves(site, verb, moved, flags...), true
 	}
+
 	exact = len(scopes) <= namesShown
 	if !exact {
 		scopes = enclosing(moved)
@@ -197,7 +216,10 @@ func (g *grouping) moveCommand(site, verb string, moved, flags []string) (comman
 // canTakeOver reports whether a replica is whole, and the silent site is its primary and not one on the way there.
 func (row Row) canTakeOver() bool {
 	o := row.Outage
-	return o != nil && o.Site != "" && o.Relay == "" && (row.Primary == o.Site || row.Demoted) && !row.Unpromotable
+	if o == nil || o.Site == "" || o.Relay != "" {
+		return false
+	}
+	return (row.Primary == o.Site || row.Demoted) && !row.Unpromotable
 }
 
 // promotedOver reports whether another site was promoted over this one, and has the history to keep.
@@ -213,12 +235,13 @@ func (g *grouping) widened(warnings []Warning, directories []string) hints.Line 
 		return nil
 	case !step.Has(anyDirectory):
 		return hints.Line{step}
-	case step.Is("mirror status", "mirror retained", "mirror dirmap", "journal status", "cluster status", "schedule list", "client list", "image list",
-		"history "+anyDirectory):
+	case step.Is("mirror status", "mirror retained", "mirror dirmap", "journal status", "cluster status", "schedule list", "client list",
+		"image list", "history "+anyDirectory): // these only show something, so a wider scope does no harm
 		return forScopes(step, enclosing(directories))
 	case step.Is("mirror resync") && !step.Has("--from") && !slices.ContainsFunc(directories, g.treeResyncOmits):
 		// Of a tree, it takes only the directories that need it.
-		return forScopes(step, g.Map.exactly(directories, func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }))
+		spared := func(d api.Directory) bool { return g.rows[d.Name] == nil || g.rows[d.Name].needsNoResync() }
+		return forScopes(step, g.Map.exactly(directories, spared))
 	case step.Is("mirror resume"): // it changes nothing that is not paused, and the next status has the rest
 		scopes := g.Map.exactly(directories, func(d api.Directory) bool { return !d.Paused })
 		return forScopes(step, scopes[:min(len(scopes), namesShown)])
@@ -240,7 +263,8 @@ func (row Row) needsNoResync() bool {
 	return !unhealthy || !rank.Critical()
 }
 
-// commonStep returns the one step that warnings offer first, apart from the directory in it, or zero.
+// commonStep returns the step that all warnings offer first, with [anyDirectory] in place of its directory. It returns zero
+// if their steps differ in more than that.
 func commonStep(warnings []Warning, directories []string) (common hints.Step) {
 	names := setOf(slices.Concat(directories, lists.Map(directories, hints.Directory)))
 	for _, w := range warnings {
@@ -249,7 +273,8 @@ func commonStep(warnings []Warning, directories []string) (common hints.Step) {
 			return hints.Step{}
 		}
 		for _, step := range offer.Steps {
-			if i := slices.IndexFunc(step.Words, func(word string) bool { return names[word] }); i > 0 && !step.Is("mirror peer") {
+			i := slices.IndexFunc(step.Words, func(word string) bool { return names[word] })
+			if i > 0 && !step.Is("mirror peer") {
 				step = step.With(i, anyDirectory)
 			}
 			if common.Words != nil && common.String() != step.String() {

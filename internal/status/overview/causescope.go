@@ -40,10 +40,11 @@ func scopesBy(directories []string, key func(string) string) (scopes []string) {
 			scopes = append(scopes, hints.Directory(names[0]))
 			continue
 		}
-		roots := slices.DeleteFunc(ancestors(names[0]), func(root string) bool {
+		missesOne := func(root string) bool {
 			return slices.ContainsFunc(names, func(name string) bool { return !strings.HasPrefix(name+"/", root+"/") })
-		})
-		scopes = append(scopes, roots[len(roots)-1]+treeSuffix)
+		}
+		common := slices.DeleteFunc(ancestors(names[0]), missesOne)
+		scopes = append(scopes, common[len(common)-1]+treeSuffix)
 	}
 	return scopes
 }
@@ -53,13 +54,17 @@ func Scopes(directories, others []string) []string { return scopesWithout(direct
 
 // scopesWithout is [Scopes], but names no tree in the pools that may have further directories.
 func scopesWithout(directories, others []string, incomplete map[string]bool) []string {
-	mixed := map[string]bool{}
+	mixed := map[string]bool{} // the roots of the trees that contain one of the others
 	for _, name := range others {
 		maps.Copy(mixed, setOf(ancestors(name)))
 	}
+
+	// Directories share a scope if they are in the same largest tree that is not mixed.
 	return scopesBy(directories, func(name string) string {
 		roots := ancestors(name)
-		if i := slices.IndexFunc(roots, func(root string) bool { return !mixed[root] }); i >= 0 && !incomplete[roots[0]] {
+		pool := roots[0]
+		i := slices.IndexFunc(roots, func(root string) bool { return !mixed[root] })
+		if i >= 0 && !incomplete[pool] {
 			return roots[i]
 		}
 		return name
@@ -69,8 +74,8 @@ func scopesWithout(directories, others []string, incomplete map[string]bool) []s
 // exactly returns the fewest scopes that contain some directories, and no others except those that a command spares.
 func (m Map) exactly(directories []string, spares func(api.Directory) bool) []string {
 	wanted := setOf(directories)
-	known := map[string]int{}
-	incomplete := map[string]bool{}
+	known := map[string]int{}       // by pool: how many of its directories are known by name
+	incomplete := map[string]bool{} // the pools that may have further ones
 	for _, name := range directories {
 		pool := ancestors(name)[0]
 		known[pool]++
@@ -81,7 +86,8 @@ func (m Map) exactly(directories []string, spares func(api.Directory) bool) []st
 		if wanted[d.Name] {
 			continue
 		}
-		if known[d.Pool]++; !spares(d) {
+		known[d.Pool]++
+		if !spares(d) {
 			others = append(others, d.Name)
 		}
 	}

@@ -23,7 +23,8 @@ func withMembers(known []Copy, c *api.Cluster) []Copy {
 		return known
 	}
 	for _, m := range c.Nodes {
-		if i := slices.IndexFunc(known, func(k Copy) bool { return k.Node == m.Follower || k.Node == m.Node }); i >= 0 {
+		i := slices.IndexFunc(known, func(k Copy) bool { return k.Node == m.Follower || k.Node == m.Node })
+		if i >= 0 {
 			if m.Node != c.Owner { // the journal lists a copy as a follower, or with its former role as the owner
 				known[i].Role = m.Role
 			}
@@ -48,7 +49,8 @@ func (m Mirror) ShownQuorum() string {
 	if m.Cluster == nil {
 		return "-"
 	}
-	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // the NATS cluster has no quorum, so the voters are unknown
+	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" {
+		// The NATS cluster has no quorum, so the voters are unknown.
 		return string(m.Cluster.Outcome)
 	}
 	voters := lists.Count(m.Cluster.Nodes, func(n api.Member) bool { return n.Role == events.Master && n.State == api.MemberHealthy })
@@ -69,24 +71,32 @@ func (row Row) clusterWarnings() (found []Warning) {
 	}
 	show := hints.Here("cluster", "status", row.Directory)
 	if row.lacksMasters() {
-		do := hints.Do("bring the masters back; see which", show).Or("ask for fewer", hints.Here("cluster", "set", row.Directory, "--masters", "1"))
+		do := hints.Do("bring the masters back; see which", show).
+			Or("ask for fewer", hints.Here("cluster", "set", row.Directory, "--masters", "1"))
 		switch {
 		case slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.Role == events.Master && m.Removed }):
 			do = row.fewerCopiesHint()
 		case c.Masters == 1:
-			do = hints.Do("bring node "+c.Owner+" back; see what the other copies have", show).Or("if it is lost for good, have a slave take its place", hints.Here("cluster", "remove", c.Owner))
+			do = hints.Do("bring node "+c.Owner+" back; see what the other copies have", show).
+				Or("if it is lost for good, have a slave take its place", hints.Here("cluster", "remove", c.Owner))
 		}
 		found = append(found, row.warning(condition.QuorumLost, row.ifChangeable(do), "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
+
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone && m.Removed:
-			found = append(found, row.warning(condition.CopyFaulty, row.ifChangeable(row.fewerCopiesHint()), "node %s was removed from the site, and its copy is not replaced yet", m.Node))
+			do := row.ifChangeable(row.fewerCopiesHint())
+			found = append(found, row.warning(condition.CopyFaulty, do,
+				"node %s was removed from the site, and its copy is not replaced yet", m.Node))
 		case m.State == api.MemberGone:
-			found = append(found, Warn(condition.CopyFaulty,
-				Named(m.Node), "it is gone, and its copies are not updated", row.ifChangeable(hints.Do("start it; see the nodes", hints.Here("mirror", "daemons")).Or("if it is lost for good", hints.Here("cluster", "remove", m.Node)))))
+			do := hints.Do("start it; see the nodes", hints.Here("mirror", "daemons")).
+				Or("if it is lost for good", hints.Here("cluster", "remove", m.Node))
+			found = append(found, Warn(condition.CopyFaulty, Named(m.Node), "it is gone, and its copies are not updated", row.ifChangeable(do)))
 		case m.State == api.MemberFaulty:
-			found = append(found, row.warning(condition.CopyFaulty, hints.Do("look at node "+m.Node+": the copy is repaired automatically once that is possible"), "its copy at node %s is faulty: %s", m.Node, m.Error).because(m.Node))
+			do := hints.Do("look at node " + m.Node + ": the copy is repaired automatically once that is possible")
+			w := row.warning(condition.CopyFaulty, do, "its copy at node %s is faulty: %s", m.Node, m.Error)
+			found = append(found, w.because(m.Node))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
 			found = append(found, row.warning(condition.CopySyncing, hints.Do("", show), "its copy at node %s is being made", m.Node))
 		}
@@ -120,7 +130,8 @@ func (row Row) fewerCopiesHint() hints.Advice {
 	}
 	masters := min(max(left[events.Master], 1), row.Cluster.Masters)
 	slaves := min(left[events.Slave], row.Cluster.Slaves)
-	return hints.Do("add a node to the site").Or("ask for fewer copies", hints.Here("cluster", "set", row.Directory, "--masters", strconv.Itoa(masters), "--slaves", strconv.Itoa(slaves)))
+	fewer := hints.Here("cluster", "set", row.Directory, "--masters", strconv.Itoa(masters), "--slaves", strconv.Itoa(slaves))
+	return hints.Do("add a node to the site").Or("ask for fewer copies", fewer)
 }
 
 // ClientName formats a client's id and name.
@@ -147,10 +158,13 @@ const clientsNamed = 5
 // clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
 func (row Row) clientWarnings() (found []Warning) {
 	if r := row.Recovery; r != nil {
-		found = append(found, row.warning(condition.ClientAwaited, hints.Do("wait").Or("go on without those that are away", hints.Here("client", "evict", row.Directory)),
+		do := hints.Do("wait").Or("go on without those that are away", hints.Here("client", "evict", row.Directory))
+		awaited := cmp.Or(describeClients(r.WaitingFor), "all have replayed")
+		found = append(found, row.warning(condition.ClientAwaited, do,
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
-			quantity.Seconds(r.SecondsLeft), quantity.Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
+			quantity.Seconds(r.SecondsLeft), quantity.Seconds(r.SecondsAtMost), awaited))
 	}
+
 	var order []absence
 	alike := map[absence][]api.KnownClient{}
 	for _, c := range row.AbsentClients {
@@ -166,7 +180,8 @@ func (row Row) clientWarnings() (found []Warning) {
 		if len(clients) > 1 {
 			subject = fmt.Sprint(len(clients), " clients")
 		}
-		found = append(found, row.warning(a.condition, a.hint(row.Directory, clients), "%s %s: %s", subject, a.what, describeClients(clients)).because(a.what))
+		w := row.warning(a.condition, a.hint(row.Directory, clients), "%s %s: %s", subject, a.what, describeClients(clients))
+		found = append(found, w.because(a.what))
 	}
 	return found
 }
@@ -186,7 +201,9 @@ func (a absence) hint(directory string, clients []api.KnownClient) (do hints.Adv
 			commands = append(commands, hints.Here("client", a.verb, directory, c.ID.String()))
 			continue
 		}
-		for _, image := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(c.EvictedFrom, c.Superseded)))) {
+		images := slices.Concat(c.EvictedFrom, c.Superseded)
+		slices.Sort(images)
+		for _, image := range slices.Compact(images) {
 			commands = append(commands, hints.Here("client", "clear", imagePath(directory, image)))
 		}
 	}
@@ -199,32 +216,49 @@ func (a absence) hint(directory string, clients []api.KnownClient) (do hints.Adv
 	return do
 }
 
+// absenceOf classifies a client that is not served.
 func absenceOf(c api.KnownClient) absence {
 	// A forced fail-over may have lost the record that the client has left.
 	const ifGone = "if it runs without these guests or is gone for good"
 	const acceptLoss = "stop them, and accept the loss before they start again"
 	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
-	superseded := c.State == api.ClientEvicted && c.SecondsAway == 0 && isSuperseded(c)
+	evicted := c.State == api.ClientEvicted
+	running := c.SecondsAway == 0
+	superseded := evicted && running && isSuperseded(c)
+
 	switch {
 	case superseded && c.Refused > 0:
-		return absence{condition.WritesRefused, "evicted by another writer, with refused writes", "", supersededHint, ""}
+		return absence{condition: condition.WritesRefused, what: "evicted by another writer, with refused writes", purpose: supersededHint}
 	case superseded:
-		return absence{condition.ClientEvicted, "evicted by another writer", "", supersededHint, ""}
-	case c.State == api.ClientEvicted && c.Refused > 0 && c.SecondsAway == 0:
-		return absence{condition.WritesRefused, "evicted, with refused writes", "look at the conflict image, then restart its guests", acceptLoss, ""}
-	case c.State == api.ClientEvicted && c.Refused > 0:
-		return absence{condition.WritesRefused, "evicted, with refused writes", "", "look at the conflict image, then", "clear"}
-	case c.State == api.ClientEvicted && c.SecondsAway == 0:
-		return absence{condition.ClientEvicted, "evicted, and still running", "restart its guests", acceptLoss, ""}
-	case c.State == api.ClientEvicted:
-		return absence{condition.ClientAway, "evicted", "", "if it is gone for good", "clear"}
+		return absence{condition: condition.ClientEvicted, what: "evicted by another writer", purpose: supersededHint}
+	case evicted && c.Refused > 0 && running:
+		return absence{
+			condition: condition.WritesRefused, what: "evicted, with refused writes",
+			repair: "look at the conflict image, then restart its guests", purpose: acceptLoss,
+		}
+	case evicted && c.Refused > 0:
+		return absence{
+			condition: condition.WritesRefused, what: "evicted, with refused writes",
+			purpose: "look at the conflict image, then", verb: "clear",
+		}
+	case evicted && running:
+		return absence{condition: condition.ClientEvicted, what: "evicted, and still running", repair: "restart its guests", purpose: acceptLoss}
+	case evicted:
+		return absence{condition: condition.ClientAway, what: "evicted", purpose: "if it is gone for good", verb: "clear"}
 	case hasWrites:
-		return absence{condition.ClientAwaited, c.State + ", and may hold answered writes", "start it", ifGone, "evict"}
+		return absence{
+			condition: condition.ClientAwaited, what: c.State + ", and may hold answered writes",
+			repair: "start it", purpose: ifGone, verb: "evict",
+		}
 	case c.State == api.ClientDelayed && len(c.Open)+len(c.EvictedFrom) == 0:
 		// A client asks only once to leave. If that is lost, it stays away although it runs.
-		return absence{condition.ClientAway, c.State + ", with nothing open", "", "it may be running, and only its departure was not recorded", "clear"}
+		return absence{
+			condition: condition.ClientAway, what: c.State + ", with nothing open",
+			purpose: "it may be running, and only its departure was not recorded", verb: "clear",
+		}
 	}
-	return absence{condition.ClientAway, c.State, "start it", ifGone, "clear"} // an evicted client would still be away
+	// The verb is not evict, because an evicted client would still be away.
+	return absence{condition: condition.ClientAway, what: c.State, repair: "start it", purpose: ifGone, verb: "clear"}
 }
 
 func describeClients(clients []api.KnownClient) string {
@@ -240,7 +274,8 @@ func describeClients(clients []api.KnownClient) string {
 		if c.State == api.ClientEvicted && c.Reason != "" {
 			facts = append(facts, c.Reason)
 		}
-		if texts[i] = ClientName(c); facts != nil {
+		texts[i] = ClientName(c)
+		if facts != nil {
 			texts[i] += " [" + strings.Join(facts, "; ") + "]"
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 // Recorded returns the warning that an event or the record of sent messages stores. Those formats have only texts.
 func Recorded(c condition.Name, what, message, do string) Warning {
+	// The subject is the one whose text equals what, or else just that name.
 	about := Named(what)
 	_, name, _ := strings.Cut(what, " ")
 	for _, s := range []Subject{{Kind: OfThisSite}, {Kind: OfNATS}, {Kind: OfSite}, {OfSite, name}, {OfPool, name}} {
@@ -21,7 +22,8 @@ func Recorded(c condition.Name, what, message, do string) Warning {
 		}
 	}
 	w := Warn(c, about, message, nil)
-	if w.Do = do; do != "" {
+	w.Do = do
+	if do != "" {
 		w.Remedies = hints.Advice{hints.ReadRemedy(do)}
 	}
 	return w

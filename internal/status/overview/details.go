@@ -44,13 +44,15 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 	var mu sync.Mutex
 	ask := func(source condition.Source, request func() error) {
 		running.Go(func() {
-			if err := request(); err != nil && !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.Denied {
+			err := request()
+			if err != nil && !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.Denied {
 				mu.Lock()
 				defer mu.Unlock()
 				d.Failed = append(d.Failed, source)
 			}
 		})
 	}
+
 	ask(condition.Peers, func() (err error) {
 		d.Contacts, err = api.PeerContacts.Call(ctx, api.ToSite(nc), api.Nothing{})
 		return err
@@ -69,7 +71,8 @@ func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d 
 		return err
 	})
 	ask(condition.Nodes, func() (err error) {
-		if d.Log, err = api.LogInfo.Call(ctx, api.ToSite(nc), api.Nothing{}); rpc.IsNoResponder(err) {
+		d.Log, err = api.LogInfo.Call(ctx, api.ToSite(nc), api.Nothing{})
+		if rpc.IsNoResponder(err) {
 			return nil // the server is external, and its users may lack the permission for the rest
 		}
 		ask(condition.Nodes, func() (err error) {
@@ -123,8 +126,9 @@ func certificateWarnings(all []api.Certificate) (found []Warning) {
 		if c.Refused {
 			name = condition.CertificateRefused
 		}
-		found = append(found, Warn(name, Named(c.Node), fmt.Sprintf("the certificate of its %s listener: %s", strings.ToUpper(c.Listener), c.Reason),
-			hints.Do("replace its files, which the flags of serve name: they are read again at once")))
+		message := fmt.Sprintf("the certificate of its %s listener: %s", strings.ToUpper(c.Listener), c.Reason)
+		do := hints.Do("replace its files, which the flags of serve name: they are read again at once")
+		found = append(found, Warn(name, Named(c.Node), message, do))
 	}
 	return found
 }
@@ -133,9 +137,10 @@ func certificateWarnings(all []api.Certificate) (found []Warning) {
 func restoreWarnings(all []api.AccessReport) (found []Warning) {
 	for _, g := range all {
 		if g.Restored {
-			found = append(found, Warn(condition.SiteRestored, Named(g.Node),
-				fmt.Sprintf("the site is older than it was, as after a backup was restored: %s", quantity.Count(len(g.Changes), "peer, token or key differs", "peers, tokens or keys differ")),
-				hints.Do("see what differs, and how to undo or accept it", hints.Here("access", "compare"))))
+			differences := quantity.Count(len(g.Changes), "peer, token or key differs", "peers, tokens or keys differ")
+			message := fmt.Sprintf("the site is older than it was, as after a backup was restored: %s", differences)
+			do := hints.Do("see what differs, and how to undo or accept it", hints.Here("access", "compare"))
+			found = append(found, Warn(condition.SiteRestored, Named(g.Node), message, do))
 		}
 	}
 	return found
@@ -144,8 +149,9 @@ func restoreWarnings(all []api.AccessReport) (found []Warning) {
 func damagedBlockWarnings(all []api.DamagedBlocks) (found []Warning) {
 	for _, node := range all {
 		for _, folder := range node.Folders {
-			found = append(found, Warn(condition.StoreDamaged, Named(node.Node), "blocks of the NATS store were damaged, and were copied to "+folder,
-				hints.Do("check that node's disk, then remove the folder")))
+			message := "blocks of the NATS store were damaged, and were copied to " + folder
+			do := hints.Do("check that node's disk, then remove the folder")
+			found = append(found, Warn(condition.StoreDamaged, Named(node.Node), message, do))
 		}
 	}
 	return found
@@ -159,17 +165,23 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 			found = append(found, Warn(c, Named(t.Node), message, hints.Do(do, steps...)))
 		}
 		if t.Withheld != "" {
-			warn(condition.ServerNotVoting, "its NATS server does not vote: "+t.Withheld, cmp.Or(t.Advice, "start the other nodes: it then copies their streams"))
+			warn(condition.ServerNotVoting, "its NATS server does not vote: "+t.Withheld,
+				cmp.Or(t.Advice, "start the other nodes: it then copies their streams"))
 		}
 		if t.Unsound != "" {
-			warn(condition.StoreDamaged, "its NATS store is not sound: "+t.Unsound, "stop no node, and start those that are away: it then copies the streams from the others")
+			warn(condition.StoreDamaged, "its NATS store is not sound: "+t.Unsound,
+				"stop no node, and start those that are away: it then copies the streams from the others")
 		}
 		if t.Stuck > 0 {
-			warn(condition.ServerNotVoting, fmt.Sprintf("its NATS server is lagging and does not catch up (Raft groups: %d), so the loss of another node can stop the site", t.Stuck),
+			message := fmt.Sprintf(
+				"its NATS server is lagging and does not catch up (Raft groups: %d), so the loss of another node can stop the site", t.Stuck)
+			warn(condition.ServerNotVoting, message,
 				"check its disk and its log; if the disk works and all other nodes run, stop it, move nats/jetstream out of its data folder, and start it")
 		}
 		for _, folder := range t.Diverged {
-			warn(condition.WritesStranded, "the site went on from a node with an older data folder, and may have lost what was acknowledged after that was copied; this node's NATS store of that time is in "+folder,
+			message := "the site went on from a node with an older data folder, and may have lost what was acknowledged after that was copied; " +
+				"this node's NATS store of that time is in " + folder
+			warn(condition.WritesStranded, message,
 				"check the images and settings that changed then, and the conflict images that status lists; then delete that folder")
 		}
 		for _, folder := range t.Damaged {
@@ -181,7 +193,8 @@ func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
 				"check that node's disk, and the newest writes and settings; then delete that file")
 		}
 		for _, folder := range t.Older {
-			warn(condition.OldStore, "it started from an older data folder, and has moved that NATS store to "+folder, "delete that folder when this shows the node current", hints.Here("cluster", "nodes"))
+			warn(condition.OldStore, "it started from an older data folder, and has moved that NATS store to "+folder,
+				"delete that folder when this shows the node current", hints.Here("cluster", "nodes"))
 		}
 	}
 	return found
@@ -196,14 +209,17 @@ func logWarnings(info api.LogInfoReply) (found []Warning) {
 		warn(condition.DiskFull, info.FullDisk+"; nothing starts, and nothing changes", "free space on that disk, or enlarge it")
 	}
 	if info.NotListening != "" {
-		warn(condition.NotListening, "only this host reaches the site: "+info.NotListening, "repair this host's network or name server; the site keeps trying")
+		warn(condition.NotListening, "only this host reaches the site: "+info.NotListening,
+			"repair this host's network or name server; the site keeps trying")
 	}
 	for _, file := range info.RefusedFrontLogs {
 		warn(condition.WritesStranded, "a front log was refused, and its last writes are in no image: "+file,
 			"look at them with `tidemark decode < FILE` on the host of NATS, then remove the file")
 	}
 	if info.ConnectionsMax > 0 && 100*info.Connections >= connectionsWarnPercent*info.ConnectionsMax {
-		warn(condition.LimitReached, fmt.Sprintf("%d of the %d connections that NATS may have are in use; further connections are refused", info.Connections, info.ConnectionsMax),
+		message := fmt.Sprintf("%d of the %d connections that NATS may have are in use; further connections are refused",
+			info.Connections, info.ConnectionsMax)
+		warn(condition.LimitReached, message,
 			"close connections that are not needed, or raise LimitNOFILE of the site's unit and restart it")
 	}
 	return found

@@ -27,7 +27,9 @@ const (
 
 // DiskFilling reports whether a disk needs attention: it is nearly full, or has little left and will be full soon.
 func DiskFilling(d api.Disk) bool {
-	soon := d.FullIn > 0 && d.Observed >= fillingWindow.Seconds() && d.FullIn <= min(fillingHorizon.Seconds(), fillingReach*d.Observed)
+	hasForecast := d.FullIn > 0 && d.Observed >= fillingWindow.Seconds()
+	horizon := min(fillingHorizon.Seconds(), fillingReach*d.Observed)
+	soon := hasForecast && d.FullIn <= horizon
 	return diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) || (soon && hasLittleLeft(d))
 }
 
@@ -40,13 +42,15 @@ func mayStillFill(d api.Disk) bool {
 	return hasLittleLeft(d) && (justStarted || grows)
 }
 
-// fullerDisk chooses between the disks that two services of a node report. a may be the zero value.
+// fullerDisk chooses between the disks that two services of a node report: the only one that is filling, or else the one
+// with less free space. a may be the zero value.
 func fullerDisk(a, b api.Disk) api.Disk {
+	aFills, bFills := DiskFilling(a), DiskFilling(b)
 	switch {
-	case DiskFilling(a) != DiskFilling(b):
-		if DiskFilling(a) {
-			return a
-		}
+	case aFills && !bFills:
+		return a
+	case bFills && !aFills:
+		return b
 	case a.TotalBytes > 0 && a.FreeBytes <= b.FreeBytes:
 		return a
 	}
@@ -75,13 +79,15 @@ func (r Reports) diskWarnings() (found []Warning) {
 		if full[node] || !DiskFilling(d) {
 			continue
 		}
+		nearlyFull := diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes)
 		state := "is nearly full"
-		if !diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes) {
+		if !nearlyFull {
 			state = "will be full in " + FullInText(d)
 		}
-		found = append(found, Warn(condition.DiskFilling, Named(node),
-			fmt.Sprintf("its disk %s: %s of %s are free, and writes stop at %s", state, quantity.Size(d.FreeBytes), quantity.Size(d.TotalBytes), quantity.Size(d.ReserveBytes)),
-			hints.Do("enlarge it, or see what can be removed", hints.Here("df"))).because(diskspace.NearlyFull(d.FreeBytes, d.ReserveBytes)))
+		message := fmt.Sprintf("its disk %s: %s of %s are free, and writes stop at %s",
+			state, quantity.Size(d.FreeBytes), quantity.Size(d.TotalBytes), quantity.Size(d.ReserveBytes))
+		do := hints.Do("enlarge it, or see what can be removed", hints.Here("df"))
+		found = append(found, Warn(condition.DiskFilling, Named(node), message, do).because(nearlyFull))
 	}
 	return found
 }

@@ -13,19 +13,22 @@ import (
 
 // DrillWarnings reports a plan whose last drill has failed or is too old, and clones that no running drill explains.
 func DrillWarnings(p api.PlanDrills) (found []Warning) {
-	what, show := "plan "+p.Plan, hints.Here("drill", "list")
+	plan := Named("plan " + p.Plan)
+	show := hints.Here("drill", "list")
 	forget := hints.Here("drill", "forget", p.Plan)
 	if p.Last != nil && !p.Last.Passed {
-		found = append(found, Warn(condition.DrillFailed, Named(what), "its last drill failed: "+DrillOutcome(*p.Last),
-			hints.Do("read the drill's report, remove the cause, and run the drill again; see its last result", show)))
+		do := hints.Do("read the drill's report, remove the cause, and run the drill again; see its last result", show)
+		found = append(found, Warn(condition.DrillFailed, plan, "its last drill failed: "+DrillOutcome(*p.Last), do))
 	}
 	if p.OverdueAfterSeconds > 0 && p.AgeSeconds > p.OverdueAfterSeconds {
-		found = append(found, Warn(condition.DrillOverdue, Named(what), "its last drill ended more than "+AgeText(p.OverdueAfterSeconds)+" ago",
-			hints.Do("run the drill here, and check tidemark-drill@"+p.Plan+".timer; see when it last ran", show).Or("if the plan is retired", forget)))
+		do := hints.Do("run the drill here, and check tidemark-drill@"+p.Plan+".timer; see when it last ran", show).
+			Or("if the plan is retired", forget)
+		found = append(found, Warn(condition.DrillOverdue, plan, "its last drill ended more than "+AgeText(p.OverdueAfterSeconds)+" ago", do))
 	}
 	if len(p.Clones) > 0 && p.RunningSince == 0 {
-		found = append(found, Warn(condition.DrillLeftovers, Named(what), "a drill has left "+quantity.Count(len(p.Clones), "clone", "clones")+" on the disk",
-			hints.Do("the next drill of the plan removes them, as does `drill --clean`; see", show).Or("if the plan is retired", forget)))
+		message := "a drill has left " + quantity.Count(len(p.Clones), "clone", "clones") + " on the disk"
+		do := hints.Do("the next drill of the plan removes them, as does `drill --clean`; see", show).Or("if the plan is retired", forget)
+		found = append(found, Warn(condition.DrillLeftovers, plan, message, do))
 	}
 	return found
 }

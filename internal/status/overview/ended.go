@@ -50,14 +50,19 @@ func (row Row) endWarnings() []Warning {
 	if row.Ended.Kept {
 		return found
 	}
-	do := hints.Do("decide whether to keep, delete or revive it; see the commands", hints.Here("mirror", "status", hints.Directory(row.Directory)))
-	return append(found, row.warning(condition.ReplicaEnded, append(do, row.endChoices()...), "site %s removed the directory, and this copy may hold the last of its data", row.Ended.Site))
+
+	show := hints.Here("mirror", "status", hints.Directory(row.Directory))
+	do := hints.Do("decide whether to keep, delete or revive it; see the commands", show)
+	do = append(do, row.endChoices()...)
+	return append(found, row.warning(condition.ReplicaEnded, do,
+		"site %s removed the directory, and this copy may hold the last of its data", row.Ended.Site))
 }
 
 // absenceHint is the advice for a replica whose directory no peer has, although none has recorded its removal.
 func (row Row) absenceHint() hints.Advice {
 	name := hints.Directory(row.Directory)
-	do := hints.Do("no peer has it or has recorded its removal, so decide whether it is lost or unwanted; see what they have", hints.Here("mirror", "available", row.Pool()))
+	do := hints.Do("no peer has it or has recorded its removal, so decide whether it is lost or unwanted; see what they have",
+		hints.Here("mirror", "available", row.Pool()))
 	if !row.Unpromotable {
 		do = do.Or("make this copy the primary", hints.Here("mirror", "promote", "--force", name))
 	}

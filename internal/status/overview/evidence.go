@@ -15,6 +15,7 @@ func (s Survey) Covers(w Warning) bool {
 	if s.Map.Site.NoQuorum { // the map is stale
 		return w.Condition == condition.MonitoringBlind
 	}
+
 	from := w.Condition.Row().From
 	switch {
 	case from == condition.Map:
@@ -33,10 +34,12 @@ func (s Survey) Covers(w Warning) bool {
 		return true
 	case w.Subject.Kind == OfNATS:
 		return !slices.Contains(s.Details.Failed, condition.Nodes)
+	case len(s.Reports.Silent) > 0: // what is left comes from the hosts of directories
+		return false
 	case strings.HasPrefix(string(w.Condition), "guest_"): // any open copy knows, also a replaced primary or one without replicas
-		return len(s.Reports.Silent) == 0 && !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.contents == nil && s.dependsOn(w, row) })
+		return !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.contents == nil && s.dependsOn(w, row) })
 	}
-	return len(s.Reports.Silent) == 0 && !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.isUnsettled() && s.dependsOn(w, row) })
+	return !slices.ContainsFunc(s.Rows, func(row Row) bool { return row.isUnsettled() && s.dependsOn(w, row) })
 }
 
 // UncheckedOf names those of a host's directories whose status does not show every problem.
@@ -101,7 +104,8 @@ func (s Survey) sharesPool(site string, row Row) bool {
 func (s Survey) lacksNode(w Warning) bool {
 	atAnyNode := w.Subject.Kind == OfNATS || w.Condition == condition.WritesStranded || w.Condition == condition.BackupDamaged
 	return slices.ContainsFunc(s.Map.Site.Silent, func(i api.Instance) bool {
-		return (atAnyNode || w.Subject == Named(i.Node)) && events.InstantOf(s.At).Sub(i.Since) < SilenceRetention
+		mayKnow := atAnyNode || w.Subject == Named(i.Node)
+		return mayKnow && events.InstantOf(s.At).Sub(i.Since) < SilenceRetention
 	})
 }
 
@@ -119,8 +123,10 @@ func (s Survey) dependsOn(w Warning, row Row) bool {
 // isUnsettled reports whether a directory's report is missing or incomplete: it is being moved or opened, or its
 // replicas have not had the time to connect.
 func (row Row) isUnsettled() bool {
-	return row.Mapping != Mapped || (row.Role == events.Master && !row.isOpen()) ||
-		slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaAwaited })
+	if row.Mapping != Mapped || (row.Role == events.Master && !row.isOpen()) {
+		return true
+	}
+	return slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaAwaited })
 }
 
 // isOpen reports whether a primary's host has it open, and so describes its replicas, clients and jobs.

@@ -59,6 +59,8 @@ func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Pools, err = api.PoolList.Call(ctx, api.ToSite(nc), api.Nothing{}); err != nil {
 		return m, err
 	}
+
+	// The webhooks are fetched beside the peers, and added to the result when the function returns.
 	var hooks []api.Webhook
 	failure := make(chan error, 1)
 	go func() {
@@ -68,8 +70,10 @@ func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	}()
 	defer func() {
 		why := <-failure
-		m.Webhooks, m.NoNotifier = hooks, fault.CodeOf(why) == fault.Timeout && !errors.Is(why, rpc.ErrTaken)
+		m.Webhooks = hooks
+		m.NoNotifier = fault.CodeOf(why) == fault.Timeout && !errors.Is(why, rpc.ErrTaken)
 	}()
+
 	lists := make([][]api.Peer, len(m.Pools))
 	failures := make([]error, len(m.Pools))
 	inParallel(len(m.Pools), func(i int) {
@@ -150,8 +154,10 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 	inParallel(len(hosts), func(i int) {
 		within, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
-		reports[i], failures[i] = api.HostReport.At(hosts[i].Node, hosts[i].Service).Call(within, api.ToSite(nc), api.ReportRequest{Unusual: unusual})
+		request := api.HostReport.At(hosts[i].Node, hosts[i].Service)
+		reports[i], failures[i] = request.Call(within, api.ToSite(nc), api.ReportRequest{Unusual: unusual})
 	})
+
 	all := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}, Held: map[[2]string]int{}, Logged: map[[2]string]uint64{}}
 	for i, r := range reports {
 		if failures[i] != nil {
@@ -168,9 +174,10 @@ func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, 
 		all.addProtection(r)
 		all.addStandbys(r)
 		all.addNATSFaults(r)
-		all.Held[[2]string{hosts[i].Node, hosts[i].Service}] = r.Held
+		host := [2]string{hosts[i].Node, hosts[i].Service}
+		all.Held[host] = r.Held
 		if r.Logged != nil {
-			all.Logged[[2]string{hosts[i].Node, hosts[i].Service}] = *r.Logged
+			all.Logged[host] = *r.Logged
 		}
 		for _, d := range r.Directories {
 			all.add(d)
@@ -206,8 +213,9 @@ func (r Reports) Warnings() []Warning {
 	found := slices.Concat(r.divergedWarnings(), r.softWarnings(), r.diskWarnings(), r.natsWarnings(), r.repositoryWarnings())
 	for _, s := range r.Silent {
 		if !rpc.IsNoResponder(s.Err) {
-			found = append(found, Warn(condition.NodeSilent,
-				Named(s.Node), "its "+s.Service+" service does not report on its directories", hints.Do("look at node "+s.Node+" and its log")))
+			message := "its " + s.Service + " service does not report on its directories"
+			do := hints.Do("look at node " + s.Node + " and its log")
+			found = append(found, Warn(condition.NodeSilent, Named(s.Node), message, do))
 		}
 	}
 	return found
@@ -241,6 +249,8 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 	b.Rows = b.Reports.Rows(summary.Unusual)
 	b.SingleMasters = summary.SingleMasters
 	b.Copies = summary.Copies
+
+	// Add the directories that only their hosts find unusual.
 	named := map[events.DirectoryID]bool{}
 	for _, d := range summary.Unusual {
 		named[d.ID] = true
@@ -260,17 +270,25 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 // map assigns to it, or hangs, which is reported separately. It also returns false if a directory is unusual only
 // because of a standby, since its healthy owner omits it.
 func (r Reports) covers(s api.Summary) bool {
-	leftOut := slices.ContainsFunc(s.Unusual, func(d api.Directory) bool {
-		_, named := r.Statuses[d.ID]
-		return !named && d.Cluster != nil && d.State == Mapped
-	})
-	for id, standbys := range r.Standbys {
-		_, named := r.Statuses[id]
-		leftOut = leftOut || (!named && slices.ContainsFunc(standbys, api.StandbyBlocks.NeedAttention))
+	for _, d := range s.Unusual {
+		_, reported := r.Statuses[d.ID]
+		if !reported && d.Cluster != nil && d.State == Mapped {
+			return false
+		}
 	}
-	return !leftOut && !slices.ContainsFunc(s.Held, func(h api.Held) bool {
-		return r.Held[[2]string{h.Node, h.Service}] < h.Directories && !r.Hangs(h.Node, h.Service)
-	})
+	for id, standbys := range r.Standbys {
+		_, reported := r.Statuses[id]
+		if !reported && slices.ContainsFunc(standbys, api.StandbyBlocks.NeedAttention) {
+			return false
+		}
+	}
+	for _, h := range s.Held {
+		hasFewer := r.Held[[2]string{h.Node, h.Service}] < h.Directories
+		if hasFewer && !r.Hangs(h.Node, h.Service) {
+			return false
+		}
+	}
+	return true
 }
 
 // Hangs reports whether a host received the request and did not reply in time.

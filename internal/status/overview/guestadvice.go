@@ -37,10 +37,12 @@ func (g guestAt) advice(kind condition.Name) (message string, do hints.Advice) {
 				g.virsh("destroy"), g.virsh("start"))
 	case condition.GuestPausesAgain:
 		return "pauses again as soon as it is resumed",
-			hints.Do("to boot it with errors reported, set error_policy='report' in that disk's <driver>", g.virsh("edit"), g.virsh("destroy"), g.virsh("start"))
+			hints.Do("to boot it with errors reported, set error_policy='report' in that disk's <driver>",
+				g.virsh("edit"), g.virsh("destroy"), g.virsh("start"))
 	case condition.GuestUnclaimed:
 		return "would not be resumed after a pause",
-			hints.Do("if its qemu or gateway runs in a container, give both one PID namespace; at a quiet moment, shut it down, and then start it again", g.virsh("shutdown"))
+			hints.Do("if its qemu or gateway runs in a container, give both one PID namespace; "+
+				"at a quiet moment, shut it down, and then start it again", g.virsh("shutdown"))
 	case condition.GuestIOErrors:
 		return "has got I/O errors", g.errorsAdvice()
 	case condition.GuestAwaitsSite:

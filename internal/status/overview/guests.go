@@ -51,7 +51,9 @@ func (row Row) hypervisorWarnings() (found []Warning) {
 		for _, t := range r.Troubles {
 			kind := condition.Name(t.Condition)
 			if message, do := guest.advice(kind); message != "" {
-				found = append(found, row.warning(kind, do, "its guest %s at host %s %s", r.Domain, r.Host, strings.TrimSuffix(message+": "+t.Detail, ": ")).because(r.Host))
+				trouble := strings.TrimSuffix(message+": "+t.Detail, ": ") // the detail may be empty
+				w := row.warning(kind, do, "its guest %s at host %s %s", r.Domain, r.Host, trouble)
+				found = append(found, w.because(r.Host))
 			}
 		}
 	}
@@ -66,21 +68,24 @@ func (row Row) guestWarnings() (found []Warning) {
 		start.Host = g.Host
 	}
 	if g.Left != "" {
-		return []Warning{row.warning(condition.GuestUnprotected,
-			hints.Do("at host "+g.Host+", retire it with `guest retire` if that was meant; otherwise put it back on these disks", start), "%s", LeftProtection(g.GuestHolder)).because(g.Host)}
+		do := hints.Do("at host "+g.Host+", retire it with `guest retire` if that was meant; otherwise put it back on these disks", start)
+		w := row.warning(condition.GuestUnprotected, do, "%s", LeftProtection(g.GuestHolder))
+		return []Warning{w.because(g.Host)}
 	}
+
 	if g.Unwatched {
-		found = append(found, row.warning(condition.GuestUnwatched,
-			hints.Do("check that host and its libvirt, and there run `systemctl enable --now tidemark-guest-watch` and read that unit's log").
-				Or("if the guest is off or the host is gone, run `guest start` at a hypervisor, or `guest retire --force`"),
-			"host %s does not report on its guest, which may be off, paused or unprotected", g.Host).because(g.Host))
+		do := hints.Do("check that host and its libvirt, and there run `systemctl enable --now tidemark-guest-watch` and read that unit's log").
+			Or("if the guest is off or the host is gone, run `guest start` at a hypervisor, or `guest retire --force`")
+		w := row.warning(condition.GuestUnwatched, do, "host %s does not report on its guest, which may be off, paused or unprotected", g.Host)
+		found = append(found, w.because(g.Host))
 	}
 	if row.contents != nil { // a node of release 0.4.0 sends only this
 		g.Unprotected = cmp.Or(g.Unprotected, strings.ReplaceAll(row.contents.UnprotectedDisks, "`", "'"))
 	}
 	if g.Unprotected != "" {
-		found = append(found, row.warning(condition.GuestDiskUnprotected, hints.Do("run `guest protect` for the guest again at its hypervisor, with --skip for a disk that needs no protection").
-			Or("detach the disks"),
+		do := hints.Do("run `guest protect` for the guest again at its hypervisor, with --skip for a disk that needs no protection").
+			Or("detach the disks")
+		found = append(found, row.warning(condition.GuestDiskUnprotected, do,
 			"a fail-over would lack these disks of its guest: %q", g.Unprotected))
 	}
 	return found

@@ -38,15 +38,30 @@ func hindranceRowOf(kind api.HindranceKind) (hindranceRow, bool) {
 	case api.HindrancePaused:
 		return hindranceRow{condition.ReplicaLagging, anyState, "is paused", "has paused its replica of %[1]s"}, true
 	case api.HindranceMirroringOff:
-		return hindranceRow{condition.ReplicaStalled, anyState, "has mirroring off", "has turned mirroring off, so it does not follow %[1]s"}, true
+		return hindranceRow{
+			condition.ReplicaStalled, anyState, "has mirroring off",
+			"has turned mirroring off, so it does not follow %[1]s",
+		}, true
 	case api.HindranceDiskFull:
-		return hindranceRow{condition.ReplicaLagging, anyState, "has a full disk", "has no room for its replica of %[1]s: its disk is full"}, true
+		return hindranceRow{
+			condition.ReplicaLagging, anyState, "has a full disk",
+			"has no room for its replica of %[1]s: its disk is full",
+		}, true
 	case api.HindranceRetentionFull:
-		return hindranceRow{condition.RetentionStalled, anyState, "has no room for its past", "has stopped its replica of %[1]s, so that it drops nothing of the past that it retains"}, true
+		return hindranceRow{
+			condition.RetentionStalled, anyState, "has no room for its past",
+			"has stopped its replica of %[1]s, so that it drops nothing of the past that it retains",
+		}, true
 	case api.HindranceNoQuorum:
-		return hindranceRow{condition.ReplicaStalled, anyState, "has no quorum", "answers, but has no quorum, so it does not follow %[1]s"}, true
+		return hindranceRow{
+			condition.ReplicaStalled, anyState, "has no quorum",
+			"answers, but has no quorum, so it does not follow %[1]s",
+		}, true
 	case api.HindranceDiverged:
-		return hindranceRow{condition.ReplicaStalled, anyState, "has diverged", "has writes to %[1]s that this site lacks, so it does not follow"}, true
+		return hindranceRow{
+			condition.ReplicaStalled, anyState, "has diverged",
+			"has writes to %[1]s that this site lacks, so it does not follow",
+		}, true
 	case api.HindranceError:
 		return hindranceRow{condition.ReplicaStalled, failing, "has an error", "answers, but an error stops its replica of %[1]s"}, true
 	case api.HindranceQueued:
@@ -54,13 +69,25 @@ func hindranceRowOf(kind api.HindranceKind) (hindranceRow, bool) {
 	case api.HindranceResync:
 		return hindranceRow{condition.CopySyncing, anyState, "is resyncing", "is making a new copy of %[1]s"}, true
 	case api.HindranceCapped:
-		return hindranceRow{condition.ReplicaLagging, lagging, "lags under a cap", "lags on %[1]s, because it caps what it receives from this site at %[2]s/s"}, true
+		return hindranceRow{
+			condition.ReplicaLagging, lagging, "lags under a cap",
+			"lags on %[1]s, because it caps what it receives from this site at %[2]s/s",
+		}, true
 	case api.HindranceLimited:
-		return hindranceRow{condition.ReplicaLagging, lagging, "lags under a limit", "lags, because it limits its replica of %[1]s to %[2]s/s"}, true
+		return hindranceRow{
+			condition.ReplicaLagging, lagging, "lags under a limit",
+			"lags, because it limits its replica of %[1]s to %[2]s/s",
+		}, true
 	case api.HindranceDelayed:
-		return hindranceRow{condition.ReplicaLagging, lagging, "lags by its delay", "delays its replica of %[1]s for so long that the journal here may stop waiting for it"}, true
+		return hindranceRow{
+			condition.ReplicaLagging, lagging, "lags by its delay",
+			"delays its replica of %[1]s for so long that the journal here may stop waiting for it",
+		}, true
 	case api.HindranceUnhosted:
-		return hindranceRow{condition.ReplicaStalled, silent, "does not run", "answers, but runs no replica of %[1]s: it lacks a quorum, or one of its services"}, true
+		return hindranceRow{
+			condition.ReplicaStalled, silent, "does not run",
+			"answers, but runs no replica of %[1]s: it lacks a quorum, or one of its services",
+		}, true
 	case api.HindranceUnexplained:
 		return hindranceRow{condition.ReplicaUnheard, silent, "does not follow", "answers, but its replica does not follow %[1]s"}, true
 	case api.HindranceDisconnected: // that is also the state of a replica, which has its own warning
@@ -89,7 +116,7 @@ func (m Mirror) causeAt(site string, state api.ReplicaState) sharedCause {
 		return sharedCause{api.ReplicaDisconnected, site}
 	}
 	row, known := hindranceRowOf(kind)
-	if !known {
+	if !known { // a kind that this release does not know counts as an error
 		kind = api.HindranceError
 		row, _ = hindranceRowOf(kind)
 	}
@@ -108,7 +135,8 @@ func (m Mirror) HindranceRemark(r api.Replica) string {
 // missingCauses returns why a primary has no replica: the hindrances of those that could not register yet, if it knows any.
 func (m Mirror) missingCauses() (all []sharedCause) {
 	for _, h := range m.Hindrances {
-		if c := m.causeAt(h.Site, missing); c.state != missing && !slices.Contains(m.Namesakes, h.Site) {
+		c := m.causeAt(h.Site, missing)
+		if c.state != missing && !slices.Contains(m.Namesakes, h.Site) {
 			all = append(all, c)
 		}
 	}
@@ -135,8 +163,9 @@ func (m Map) hindranceWarning(c sharedCause, rows []Row) Warning {
 			oldest = max(oldest, r.Seconds, r.SilentFor)
 		}
 	}
+
 	message := fmt.Sprintf(shown.message, directoryNames(rows), quantity.Size(h.Bandwidth))
-	if disconnected && shown.condition != condition.CopySyncing { // that is worse, but no resync runs until the hindrance ends
+	if disconnected && shown.condition != condition.CopySyncing { // a disconnection is worse, but no resync runs until the hindrance ends
 		shown.condition = condition.ReplicaDisconnected
 		message += ", and it will need a resync"
 	}
@@ -171,12 +200,14 @@ func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Adv
 	case api.HindranceQueued, api.HindranceResync:
 		return each("nothing: it goes on by itself; see how far it has come", func(api.Directory) bool { return true }, "mirror", "status")
 	case api.HindranceCapped:
-		return hints.Do("raise the cap, if the link has room", at.Step("mirror", "peer", "set", cmp.Or(at.Pool, pool), h.Source, "--bandwidth", doubled))
+		raise := at.Step("mirror", "peer", "set", cmp.Or(at.Pool, pool), h.Source, "--bandwidth", doubled)
+		return hints.Do("raise the cap, if the link has room", raise)
 	case api.HindranceLimited:
 		return each("raise the limit, if the link has room", sparesNone, "mirror", "set", "--bandwidth", doubled)
 	case api.HindranceDelayed:
-		return slices.Concat(each("raise --journal-lag-bytes at the primary, or shorten the delay; see how much it holds back", sparesNone, "mirror", "status"),
-			each("shorten it", sparesNone, "mirror", "set", "--delay", "AGE"))
+		look := each("raise --journal-lag-bytes at the primary, or shorten the delay; see how much it holds back", sparesNone, "mirror", "status")
+		shorten := each("shorten it", sparesNone, "mirror", "set", "--delay", "AGE")
+		return slices.Concat(look, shorten)
 	case api.HindranceUnexplained: // the status of a release up to 0.5.0 says OK for a paused replica
 		return hints.Do("see the state of its replicas at that site", at.Step("mirror", "status", cmp.Or(at.Pool, pool)))
 	default:
@@ -186,15 +217,22 @@ func (m Map) hindranceAdvice(h api.Hindrance, site string, rows []Row) hints.Adv
 
 // lagWarnings reports a replica here that lags by more than is allowed, unless another warning has the cause.
 func (row Row) lagWarnings() []Warning {
-	explained := row.Lag.SilentFor > 0 || row.Outage != nil || row.Place > 0 || (row.FullDisk != "" && !row.isPaused())
+	noContact := row.Lag.SilentFor > 0 || row.Outage != nil
+	queued := row.Place > 0
+	diskFull := row.FullDisk != "" && !row.isPaused()
+	explained := noContact || queued || diskFull
 	if row.Lag.Seconds <= row.LagAllowed() || explained {
 		return nil
 	}
-	h := *cmp.Or(row.Hindrance, &api.Hindrance{})
-	why := ""
+
+	var h api.Hindrance
+	if row.Hindrance != nil {
+		h = *row.Hindrance
+	}
 	if row.isPaused() { // a host of a release up to 0.5.0 names no hindrance
 		h.Kind = api.HindrancePaused
 	}
+	var why string
 	switch h.Kind {
 	case api.HindrancePaused:
 		why = "it is paused"
@@ -203,11 +241,13 @@ func (row Row) lagWarnings() []Warning {
 	case api.HindranceLimited:
 		why = "it is limited to " + quantity.Size(h.Bandwidth) + "/s"
 	default:
-		return []Warning{row.warning(condition.ReplicaLagging, hints.Do("check the link, and the disk here; see whether it catches up", hints.Here("mirror", "status", row.Directory)),
+		do := hints.Do("check the link, and the disk here; see whether it catches up", hints.Here("mirror", "status", row.Directory))
+		return []Warning{row.warning(condition.ReplicaLagging, do,
 			"lagging: %s behind its primary (%s)", quantity.Seconds(row.Lag.Seconds), LagText(row.Lag))}
 	}
-	return []Warning{row.warning(condition.ReplicaLagging, Map{}.hindranceAdvice(h, "", []Row{row}),
-		"lagging: %s behind its primary, because %s", wholeSeconds(row.Lag.Seconds), why).because(h.Kind)}
+	do := Map{}.hindranceAdvice(h, "", []Row{row})
+	w := row.warning(condition.ReplicaLagging, do, "lagging: %s behind its primary, because %s", wholeSeconds(row.Lag.Seconds), why)
+	return []Warning{w.because(h.Kind)}
 }
 
 func wholeSeconds(seconds float64) string {

@@ -56,10 +56,14 @@ func ExposureNotes(all []api.Hypervisor) (notes []Cause) {
 		if h.Gateway.InSite {
 			risk = "a restart of its gateway or its site"
 		}
-		notes = append(notes, Cause{
+		note := Cause{
 			Condition: "exposed guests", Rank: condition.Noted, What: "host " + h.Host,
 			Message: risk + " would give I/O errors to these exposed guests: " + strings.Join(h.Exposed, ", "),
-		}.With(hints.Remedy{Purpose: "at host " + h.Host + ", save and restore them, which pauses each", Steps: hints.Line{hints.Reload(h.Exposed...)}}))
+		}
+		reload := hints.Remedy{
+			Purpose: "at host " + h.Host + ", save and restore them, which pauses each", Steps: hints.Line{hints.Reload(h.Exposed...)},
+		}
+		notes = append(notes, note.With(reload))
 	}
 	return notes
 }

@@ -56,7 +56,7 @@ func (s Survey) Impact(directories []string) Impact {
 	if len(directories) == 0 {
 		return s.siteImpact()
 	}
-	omitted := setOf(directories)
+	omitted := setOf(directories) // in the end, those that have no row
 	var rows []Row
 	for _, row := range s.Rows {
 		if omitted[row.Directory] {
@@ -64,6 +64,7 @@ func (s Survey) Impact(directories []string) Impact {
 			delete(omitted, row.Directory)
 		}
 	}
+
 	out := Impact{Names: lists.Map(rows, Row.guestName), Groups: s.guestGroups(rows)}
 	out.OnlyGuests = lists.Count(rows, Row.HasGuest) == len(directories)
 	for _, row := range rows {
@@ -71,7 +72,7 @@ func (s Survey) Impact(directories []string) Impact {
 	}
 	if names := slices.Sorted(maps.Keys(omitted)); len(names) > 0 {
 		out.Names = append(out.Names, names...)
-		out.Groups = append(out.Groups, GuestGroup{s.omittedState(), names})
+		out.Groups = append(out.Groups, GuestGroup{GuestState: s.omittedState(), Names: names})
 		out.Replicas.Unknown += len(names)
 	}
 	return out
@@ -99,6 +100,7 @@ func (s Survey) omittedState() GuestState {
 	return GuestState{Activity: Uninterrupted}
 }
 
+// guestGroups groups the guests of some rows by their state, the worst first.
 func (s Survey) guestGroups(rows []Row) (groups []GuestGroup) {
 	outages := s.outages()
 	for _, row := range rows {
@@ -119,7 +121,8 @@ func (s Survey) guestGroups(rows []Row) (groups []GuestGroup) {
 
 func (row Row) guestName() string { return cmp.Or(row.guest.Domain, row.Directory) }
 
-// guestState believes the hypervisors, and goes by the disks where they are silent.
+// guestState returns how a directory's guests are doing. It believes the hypervisors, and goes by the state of the disks if
+// those tell nothing.
 func (row Row) guestState(noQuorum bool) GuestState {
 	if len(row.guest.Twice) > 0 {
 		return GuestState{Activity: RunningTwice}
@@ -130,8 +133,8 @@ func (row Row) guestState(noQuorum bool) GuestState {
 		formerHost := state.Activity == Off && r.Host != row.guest.Host
 		notServed := byDisks.Activity <= Waiting || (byDisks.Activity == Unserved && !row.hasEnded())
 		switch {
-		case formerHost, state.Activity == Unreachable:
-		case state.Activity == Running && notServed: // it has not touched its disks since
+		case formerHost, state.Activity == Unreachable: // this report tells nothing
+		case state.Activity == Running && notServed: // the guest has not touched its disks since they stopped answering
 			return byDisks
 		default:
 			return state
@@ -144,6 +147,7 @@ func (row Row) guestState(noQuorum bool) GuestState {
 	return byDisks
 }
 
+// reportedState returns the state of a guest according to one hypervisor's report.
 func reportedState(r api.GuestReport) GuestState {
 	has := func(names ...condition.Name) bool {
 		return slices.ContainsFunc(r.Troubles, func(t api.GuestTrouble) bool { return slices.Contains(names, condition.Name(t.Condition)) })
@@ -163,6 +167,7 @@ func reportedState(r api.GuestReport) GuestState {
 
 // diskState returns what the state of a directory means for its guests.
 func (row Row) diskState(noQuorum bool) GuestState {
+	awayWithImages := func(c api.KnownClient) bool { return c.State != api.ClientEvicted && len(c.Open) > 0 }
 	switch {
 	case row.Replaced != nil && row.Replaced.Followed, row.Demoted, row.hasEnded():
 		return GuestState{Activity: Unserved}
@@ -176,7 +181,7 @@ func (row Row) diskState(noQuorum bool) GuestState {
 		return GuestState{Activity: Failing}
 	case noQuorum, !row.takesWrites():
 		return GuestState{Activity: Waiting}
-	case slices.ContainsFunc(row.AbsentClients, func(c api.KnownClient) bool { return c.State != api.ClientEvicted && len(c.Open) > 0 }):
+	case slices.ContainsFunc(row.AbsentClients, awayWithImages):
 		return GuestState{Activity: Unreachable}
 	}
 	return GuestState{Activity: Uninterrupted}
@@ -209,18 +214,20 @@ type PoolSide struct {
 	Primary bool
 }
 
-// WholeSides returns the sides of which all directories are among some. It ignores those that have only one.
+// WholeSides returns the sides whose directories are all among the given ones. It ignores a side with only one directory.
 func (s Survey) WholeSides(directories []string) (whole []PoolSide) {
 	concerned := setOf(directories)
 	counts := map[PoolSide]int{}
 	for _, row := range s.Rows {
 		if concerned[row.Directory] {
-			counts[PoolSide{row.Pool(), row.Role == events.Master}]++
+			counts[PoolSide{Pool: row.Pool(), Primary: row.Role == events.Master}]++
 		}
 	}
 	for _, p := range s.Protection() {
-		for primary, all := range map[bool]int{true: p.Primaries, false: p.Directories - p.Primaries} {
-			if side := (PoolSide{p.Pool, primary}); all > 1 && counts[side] >= all {
+		sizes := map[bool]int{true: p.Primaries, false: p.Directories - p.Primaries} // by PoolSide.Primary
+		for primary, size := range sizes {
+			side := PoolSide{Pool: p.Pool, Primary: primary}
+			if size > 1 && counts[side] >= size {
 				whole = append(whole, side)
 			}
 		}

@@ -19,9 +19,13 @@ import (
 // connection knows, unless the reports show a whole cluster: a server that is cut off is heard only directly.
 func fetchServerReports(ctx context.Context, nc *nats.Conn) ([]api.DamagedBlocks, error) {
 	all, err := api.LogDamaged.Call(ctx, nc, api.Nothing{})
-	if links := linksOf(all); err != nil || len(links) == 0 || isWhole(links) {
+	if err != nil {
 		return all, err
 	}
+	if links := linksOf(all); len(links) == 0 || isWhole(links) {
+		return all, nil
+	}
+
 	var asking sync.WaitGroup
 	var mu sync.Mutex
 	for other := range detour.Others(ctx, nc) {
@@ -79,6 +83,7 @@ func linkWarnings(links map[string]api.Links) (found []Warning) {
 			}
 		}
 	}
+
 	lacks := func(node, other string) bool {
 		l, reported := links[node]
 		return reported && !slices.Contains(l.Linked, other)

@@ -187,8 +187,9 @@ func (m Mirror) ShownState() string {
 // MirrorOf combines a directory's entry in the map with its host's status.
 func MirrorOf(d api.Directory, s api.Status) Mirror {
 	m := Mirror{
-		Directory: d.Name, Role: s.Role, Primary: cmp.Or(s.Primary, s.LastPrimary), State: s.State, Error: s.Error, FullDisk: s.FullDisk,
-		Tag: s.Tag, Owner: cmp.Or(s.Owner, s.LastPrimary), Position: s.Applied.Position, Received: s.Position.Position,
+		Directory: d.Name, Role: s.Role, State: s.State, Error: s.Error, FullDisk: s.FullDisk,
+		Primary: cmp.Or(s.Primary, s.LastPrimary), Owner: cmp.Or(s.Owner, s.LastPrimary),
+		Tag: s.Tag, Position: s.Applied.Position, Received: s.Position.Position,
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Followers)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
 		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
@@ -198,10 +199,12 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	if s.Split != nil { // a host up to release 0.5.0 advises without knowing the users
 		m.Split = SparingUse(*s.Split)
 	}
-	if r := s.Replaces; r != nil && r.Sides == nil {
+	if r := s.Replaces; r != nil && r.Sides == nil { // the replaced site is still away
 		m.Replaces = nil
 		m.lostSite = r.Site
 	}
+
+	// The primary's own copy follows no source, so its state in a mirror is stopped unless something is wrong.
 	if s.Role == events.Master {
 		m.primaryState = s.State
 		m.Description = "local copy is primary: " + s.State
@@ -211,16 +214,20 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 			m.State = s.State
 		}
 		if s.Split != nil {
-			m.State, m.Error = SplitBrain, splitError(s.Split)
+			m.State = SplitBrain
+			m.Error = splitError(s.Split)
 		}
 	}
+
 	m.diagnosis = s.Diagnosis
 	if m.Error == "" {
 		m.Error = d.Error
 		m.diagnosis = d.Diagnosis
 	}
-	if m.Place = s.Place; m.Place > 0 {
-		m.Description, m.Error = m.Error, ""
+	m.Place = s.Place
+	if m.Place > 0 { // waiting in the queue is no error
+		m.Description = m.Error
+		m.Error = ""
 	} else if m.isPaused() {
 		m.Description = untilResumed(m.Directory)
 	}
@@ -232,8 +239,12 @@ func MirrorOf(d api.Directory, s api.Status) Mirror {
 	if m.hasEnded() {
 		m.Description = m.endDescription()
 	}
+
 	for _, c := range s.Followers {
-		m.Nodes = append(m.Nodes, Copy{c.ID, c.Role, api.ShownState(c.State, c.SilentFor), c.Position, c.Entries, c.Bytes, c.Seen, c.FullDisk, c.SilentFor})
+		m.Nodes = append(m.Nodes, Copy{
+			Node: c.ID, Role: c.Role, State: api.ShownState(c.State, c.SilentFor), Position: c.Position,
+			Entries: c.Entries, Bytes: c.Bytes, Seen: c.Seen, FullDisk: c.FullDisk, SilentFor: c.SilentFor,
+		})
 	}
 	if s.Role == events.Slave && len(m.Nodes) == 0 { // a follower lists only its own copy
 		m.Nodes = append(m.Nodes, Copy{
@@ -270,8 +281,8 @@ func (row Row) synchronyWarnings() []Warning {
 	do := hints.Do("bring a replica back: it is synchronous again by itself")
 	if row.Synchronous.State == api.Waiting {
 		c = condition.SynchronousWaiting
-		do = hints.Do("bring a replica back").
-			Or("answer flushes that only this site has, which are lost if it is", hints.Here("mirror", "set", row.Directory, "--when-away", string(events.AwayDegrade)))
+		degrade := hints.Here("mirror", "set", row.Directory, "--when-away", string(events.AwayDegrade))
+		do = hints.Do("bring a replica back").Or("answer flushes that only this site has, which are lost if it is", degrade)
 	}
 	return []Warning{row.warning(c, do, "%s: %s", row.Synchronous.State, remark)}
 }

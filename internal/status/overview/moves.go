@@ -16,6 +16,7 @@ const listedMax = 50
 func (m Map) moveOf(site, verb, scope string, only []string, flags ...string) hints.Step {
 	pool := ancestors(scope)[0]
 	at := m.placeOf(site, pool)
+	// there returns a name as that site calls it, because its pool may have another name.
 	there := func(name string) string { return cmp.Or(at.Pool, pool) + strings.TrimPrefix(name, pool) }
 	if scope == pool+treeSuffix {
 		scope = pool
@@ -31,7 +32,8 @@ func (m Map) moveOf(site, verb, scope string, only []string, flags ...string) hi
 // its guests' order only within a command.
 func (m Map) listedMoves(site, verb string, directories []string, flags ...string) hints.Line {
 	return lists.Map(enclosing(directories), func(scope string) hints.Step {
-		only := slices.DeleteFunc(slices.Clone(directories), func(name string) bool { return ancestors(name)[0] != ancestors(scope)[0] })
+		pool := ancestors(scope)[0]
+		only := slices.DeleteFunc(slices.Clone(directories), func(name string) bool { return ancestors(name)[0] != pool })
 		if len(only) == 1 {
 			only = nil // the scope is that directory
 		}

@@ -30,6 +30,8 @@ func NamesakeSplit(name events.DirectoryName, n api.Namesake, order api.Order, f
 	if !followsPrimary {
 		offer(s.Ours, s.Theirs, hints.Place{}, hints.ReplaceNamesake(name, there, s.Ours.Site))
 	}
+
+	// The choice to prefer comes first.
 	switch {
 	case len(choices) == 0:
 	case len(choices) == 1:
@@ -88,6 +90,7 @@ func (g Splits) NamesakeChoices(scopes func(directories []string) []string) (all
 	for _, o := range g.Options() {
 		var steps hints.Line
 		var resync hints.Step
+		// Each directory's choice ends with a resync. The steps before that stay, and one resync serves all.
 		for _, m := range o.Splits {
 			own := m.choice(o.Keep).Steps
 			resync = own[len(own)-1]
@@ -118,10 +121,11 @@ func (m Mirror) keepsNewer(site string) bool {
 	return m.NamesakeOrder[m.Split.Peer] == api.Older
 }
 
-// widened returns the resync of one of the option's directories for them all. A tree gives up the newer of two namesakes
-// only if the command names it.
+// widened turns the resync of one of the option's directories into one for them all. The resync of a tree gives up the newer
+// of two namesakes only if the command names that directory, so the command then lists the directories.
 func (o Option) widened(resync hints.Step, scopes func([]string) []string) hints.Step {
-	last, names := len(resync.Words)-1, o.Splits.Directories()
+	last := len(resync.Words) - 1 // the index of the directory
+	names := o.Splits.Directories()
 	pool := ancestors(resync.Words[last])[0] // as the command's site calls it
 	there := func(name string) string { return pool + name[len(o.Splits[0].Pool()):] }
 	givesUpNewer := slices.ContainsFunc(o.Splits, func(m Mirror) bool {
@@ -133,6 +137,7 @@ func (o Option) widened(resync hints.Step, scopes func([]string) []string) hints
 			return resync.With(last, there(trees[0]))
 		}
 	}
+
 	resync = resync.With(last, there(enclosing(names)[0]))
 	resync.Words = append(resync.Words, hints.Only(lists.Map(names, there))...)
 	return resync
@@ -148,10 +153,12 @@ func (m Map) namesakeHint(site string, rows, all []Row) hints.Advice {
 		return do
 	}
 	namesakes := Splits(lists.Map(rows, func(row Row) Mirror { return row.namesakeAt(m.Site.Name, m.placeOf(site, pool)) }))
-	return append(do, namesakes.NamesakeChoices(func(names []string) []string { return m.exactly(names, sharedWith(site, all)) })...)
+	scopes := func(names []string) []string { return m.exactly(names, sharedWith(site, all)) }
+	return append(do, namesakes.NamesakeChoices(scopes)...)
 }
 
-// someNamesakes names those of some rows that have a namesake, unless all have. The advice is then for the others.
+// someNamesakes returns a remark that names those of some rows that have a namesake. It returns "" if none or all have one.
+// With a remark, the warning's advice is for the other rows.
 func someNamesakes(rows []Row) string {
 	taken := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return len(r.Namesakes) == 0 })
 	if len(taken) == 0 || len(taken) == len(rows) {

@@ -45,7 +45,8 @@ func (f NodeFault) warning() Warning {
 		return Warn(condition.ServerNotSyncing, Named(f.subject()), "it does not sync, so a power cut can lose flushed writes: "+f.Cause,
 			hints.Do("correct that setting to sync_interval: always, and restart it; in a cluster, one server at a time"))
 	case api.LinkBroken:
-		return Warn(condition.LinkBroken, Named(f.subject()), f.Cause, hints.Do("check the network and the firewalls between their cluster ports; they reconnect by themselves"))
+		return Warn(condition.LinkBroken, Named(f.subject()), f.Cause,
+			hints.Do("check the network and the firewalls between their cluster ports; they reconnect by themselves"))
 	case api.StreamUnsafe:
 		return Warn(condition.StreamUnsafe, Named(f.subject()), "it can lose what it has acknowledged: "+f.Cause,
 			hints.Do("see its settings with `nats stream info "+f.Of+"`, and change them back"))

@@ -12,7 +12,8 @@ import (
 func (m Map) peersAt(at hints.Place) (found []PoolPeer) {
 	for _, p := range m.Peers {
 		known := slices.ContainsFunc(found, func(other PoolPeer) bool { return other.Peer.Peer == p.Peer.Peer })
-		if !known && !p.SameSite && (at.Site == p.Site || ShareAddress(at.URL, p.URL)) {
+		named := at.Site == p.Site || ShareAddress(at.URL, p.URL)
+		if named && !known && !p.SameSite {
 			found = append(found, p)
 		}
 	}
@@ -53,6 +54,10 @@ func (m Map) NameOf(name, uuid string) string {
 
 // ShareAddress reports whether two lists of URLs have one in common, whatever their passwords.
 func ShareAddress(a, b string) bool {
+	if a == "" {
+		return false
+	}
 	others := strings.Split(redact.URL(b), ",")
-	return a != "" && slices.ContainsFunc(strings.Split(redact.URL(a), ","), func(url string) bool { return slices.Contains(others, url) })
+	urls := strings.Split(redact.URL(a), ",")
+	return slices.ContainsFunc(urls, func(url string) bool { return slices.Contains(others, url) })
 }

@@ -20,6 +20,7 @@ type PoolProtection struct {
 
 // Protection sums up each pool, in the order of the map. A directory that no host accounts for counts as unknown.
 func (s Survey) Protection() []PoolProtection {
+	// A brief survey has only the sums that the hosts and policy have reported. A full one adds up its own rows.
 	sums, copies := s.Reports.Protection, s.Copies
 	if len(s.Rows) >= s.Map.DirectoryCount() {
 		sums = map[string]api.Protection{}
@@ -33,10 +34,12 @@ func (s Survey) Protection() []PoolProtection {
 			copies[d.Pool] = copies[d.Pool].Plus(d.CopyCount())
 		}
 	}
+
 	all := make([]PoolProtection, len(s.Map.Pools))
 	for i, p := range s.Map.Pools {
-		sum := sums[p.Pool].Plus(unknownProtection(max(0, p.Directories-sums[p.Pool].Directories)))
-		all[i] = PoolProtection{p.Pool, sum, copies[p.Pool]}
+		known := sums[p.Pool]
+		unaccounted := max(0, p.Directories-known.Directories)
+		all[i] = PoolProtection{Pool: p.Pool, Protection: known.Plus(unknownProtection(unaccounted)), Copies: copies[p.Pool]}
 	}
 	return all
 }
@@ -44,7 +47,8 @@ func (s Survey) Protection() []PoolProtection {
 // TotalProtection sums up several pools. The result has no name.
 func TotalProtection(pools []PoolProtection) (total PoolProtection) {
 	for _, p := range pools {
-		total.Protection, total.Copies = total.Plus(p.Protection), total.Copies.Plus(p.Copies)
+		total.Protection = total.Plus(p.Protection)
+		total.Copies = total.Copies.Plus(p.Copies)
 	}
 	return total
 }
@@ -77,26 +81,30 @@ func unknownProtection(directories int) api.Protection {
 // Protection describes one directory. It goes by what exists, and not by what is configured or due.
 func (row Row) Protection(now time.Time) api.Protection {
 	p := unknownProtection(1)
-	c := row.contents
+	contents := row.contents
 	if row.Role == events.Master {
 		p.Primaries = 1
 	}
-	if c != nil || row.Unpromotable || row.State == SplitBrain || len(row.Replicas) > 0 {
+	cannotTakeOver := row.Unpromotable || row.State == SplitBrain
+	replicasKnown := contents != nil || cannotTakeOver || len(row.Replicas) > 0
+	if replicasKnown {
 		p.Replica = row.coverage(row.replicaAges()...)
 	}
+
 	switch {
-	case c == nil:
+	case contents == nil:
 		return p
-	case c.Images == 0, row.hasEnded(): // nothing changes that could need a newer snapshot or backup
+	case contents.Images == 0, row.hasEnded(): // nothing changes that could need a newer snapshot or backup
 		p.Snapshot = api.Coverage{}
 		p.Backup = api.Coverage{}
 		return p
-	case c.Snapshots == 0 || c.WithoutSnapshot > 0:
+	case contents.Snapshots == 0 || contents.WithoutSnapshot > 0:
 		p.Snapshot = row.coverage()
-	case c.LastSnapshot != 0:
-		p.Snapshot = row.coverage(now.Sub(c.LastSnapshot.Time()).Seconds())
+	case contents.LastSnapshot != 0:
+		p.Snapshot = row.coverage(now.Sub(contents.LastSnapshot.Time()).Seconds())
 	}
-	var ages []float64
+
+	var ages []float64             // of the backups
 	unknown := row.Replaced != nil // a replaced primary does not report its backups
 	for _, b := range row.Backups {
 		if c := b.Continuous; c != nil && c.ID != "" {

@@ -50,7 +50,8 @@ func unusableWarning(node string, r api.Receiver) Warning {
 // LacksReceivers reports whether a site has peers, and is known to have no receiver, heartbeat or webhook.
 func (s Survey) LacksReceivers() bool {
 	nodes := s.Details.Receivers
-	return len(s.Map.Peers) > 0 && len(nodes) > 0 && s.Map.Webhooks != nil &&
-		!slices.ContainsFunc(nodes, func(n api.NodeReceivers) bool { return len(n.Receivers) > 0 }) &&
-		!slices.ContainsFunc(s.Map.Webhooks, func(h api.Webhook) bool { return h.Configured })
+	allAnswered := len(nodes) > 0 && s.Map.Webhooks != nil
+	hasReceiver := slices.ContainsFunc(nodes, func(n api.NodeReceivers) bool { return len(n.Receivers) > 0 })
+	hasWebhook := slices.ContainsFunc(s.Map.Webhooks, func(h api.Webhook) bool { return h.Configured })
+	return len(s.Map.Peers) > 0 && allAnswered && !hasReceiver && !hasWebhook
 }

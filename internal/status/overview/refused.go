@@ -27,10 +27,12 @@ func (row Row) refusalWarnings() (found []Warning) {
 		found = append(found, Warn(c, Named(image), what+effect+why, do).because(superseded).In(row.Directory, row.ID))
 	}
 	for _, e := range row.Evictions {
-		warn(condition.ClientEvicted, e.Image, e.Superseded, fmt.Sprintf("client %v (%s) was evicted from it", e.Client, e.Name), ": "+e.Reason)
+		what := fmt.Sprintf("client %v (%s) was evicted from it", e.Client, e.Name)
+		warn(condition.ClientEvicted, e.Image, e.Superseded, what, ": "+e.Reason)
 	}
 	for _, l := range row.Losses {
-		warn(condition.WritesLost, l.Image, l.Superseded, fmt.Sprintf("it lacks writes that client %v (%s) has answered", l.Client, l.Name), "")
+		what := fmt.Sprintf("it lacks writes that client %v (%s) has answered", l.Client, l.Name)
+		warn(condition.WritesLost, l.Image, l.Superseded, what, "")
 	}
 	for _, c := range row.Conflicts {
 		found = append(found, row.conflictWarning(c).In(row.Directory, row.ID))
@@ -43,14 +45,17 @@ func (row Row) conflictWarning(c api.ConflictImage) Warning {
 	if c.Resync {
 		return resyncWarning(image, row.Node)
 	}
-	do := hints.Do("copy what you need from it").Or("keep it under another name", hints.Here("image", "rename", image, strings.ReplaceAll(c.Image, ".conflict-", ".kept-")))
-	if !c.HasSnapshots { // as after a snapshot of its directory, which prevents its removal
+	keptName := strings.ReplaceAll(c.Image, ".conflict-", ".kept-")
+	do := hints.Do("copy what you need from it").Or("keep it under another name", hints.Here("image", "rename", image, keptName))
+	if !c.HasSnapshots { // a snapshot, such as one of its directory, would prevent its removal
 		do = append(do, removeHint(image)...)
 	}
 	if strings.HasPrefix(c.Client, api.SoftMasterPrefix) {
-		return Warn(condition.WritesRefused, Named(image), fmt.Sprintf("a conflict image: it has the refused writes of the %s to %s", c.Client, c.Of), do)
+		message := fmt.Sprintf("a conflict image: it has the refused writes of the %s to %s", c.Client, c.Of)
+		return Warn(condition.WritesRefused, Named(image), message, do)
 	}
-	return Warn(condition.ConflictImage, Named(image), fmt.Sprintf("a conflict image: it has the refused writes of client %s to %s", c.Client, c.Of), do)
+	message := fmt.Sprintf("a conflict image: it has the refused writes of client %s to %s", c.Client, c.Of)
+	return Warn(condition.ConflictImage, Named(image), message, do)
 }
 
 // resyncWarnings reports the conflict images that a resync has left at a standby's node.
@@ -108,6 +113,9 @@ func FailingClients(s api.ClientsStatus) map[events.ClientID]bool {
 
 // isSuperseded reports whether other writers have all the images that a client has lost.
 func isSuperseded(c api.KnownClient) bool {
-	return len(c.Superseded) > 0 &&
-		!slices.ContainsFunc(slices.Concat(c.EvictedFrom, c.Losses), func(image string) bool { return !slices.Contains(c.Superseded, image) })
+	if len(c.Superseded) == 0 {
+		return false
+	}
+	lost := slices.Concat(c.EvictedFrom, c.Losses)
+	return !slices.ContainsFunc(lost, func(image string) bool { return !slices.Contains(c.Superseded, image) })
 }

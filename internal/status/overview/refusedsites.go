@@ -15,7 +15,8 @@ import (
 // and cause. A site that they cannot reach is left out while a replica is silent or missing: that is most likely the
 // same cause, and is reported once for all directories.
 func (row Row) refusedSiteWarnings() (found []Warning) {
-	unfollowed := row.Missing() || row.lostSite != "" || slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaSilent })
+	hasSilentReplica := slices.ContainsFunc(row.Replicas, func(r api.Replica) bool { return r.State == api.ReplicaSilent })
+	unfollowed := row.Missing() || row.lostSite != "" || hasSilentReplica
 	alike := map[api.RefusedSite][]api.KnownClient{}
 	for _, c := range row.RefusedClients {
 		for _, site := range c.RefusedSites {
@@ -24,12 +25,15 @@ func (row Row) refusedSiteWarnings() (found []Warning) {
 			}
 		}
 	}
+
 	byText := func(a, b api.RefusedSite) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) }
 	for _, site := range slices.SortedFunc(maps.Keys(alike), byText) {
-		cause, do := "it refuses their key", "give them a gateway's key of that site: their logs say how"
+		cause := "it refuses their key"
+		do := "give them a gateway's key of that site: their logs say how"
 		if site.Certificate {
 			cause = "they refuse its certificate"
-			do = "if that site was rebuilt, give them a new token from `access invite gateway` there; otherwise give them its authority, or renew its certificate: their logs have the cause"
+			do = "if that site was rebuilt, give them a new token from `access invite gateway` there; " +
+				"otherwise give them its authority, or renew its certificate: their logs have the cause"
 		} else if site.Unreachable {
 			cause = "they cannot reach it"
 			do = "check that site, and the network between them: their logs have the cause"

@@ -21,33 +21,40 @@ func (row Row) replacementWarnings() []Warning {
 	if r == nil {
 		return nil
 	}
-	var at hints.Place
+	var at hints.Place // the replaced site, which is zero if it is this one
 	if row.Replaced == nil {
 		at = hints.Place{Site: r.Site, URL: r.URL}
 	}
 	pool, path, _ := strings.Cut(row.Directory, "/")
+	scope := pool + "/" + path
+
+	// The remedy is a fail-back, unless something has happened since that is in its way.
 	do := hints.Do("", at.Step("failback", cmp.Or(r.Pool, pool)+"/"+path))
 	more := ""
-	if r.MoreAt != nil {
+	switch {
+	case r.MoreAt != nil:
 		more = "; site " + r.MoreAt.Site + " has changes that it lacks"
-		do = hints.Do(failOverElsewhere(r), previewAt(hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}, pool+"/"+path))
-	} else if r.Silent {
-		do = hints.Do(awaitSuccessor(r), hints.Here("mirror", "peer", "list", pool)).Or(ifSuccessorLost(r), overrule(pool+"/"+path))
-	} else if r.Removed != nil {
+		elsewhere := hints.Place{Site: r.MoreAt.Site, URL: r.MoreAt.URL, Pool: r.MoreAt.Pool}
+		do = hints.Do(failOverElsewhere(r), previewAt(elsewhere, scope))
+	case r.Silent:
+		do = hints.Do(awaitSuccessor(r), hints.Here("mirror", "peer", "list", pool)).Or(ifSuccessorLost(r), overrule(scope))
+	case r.Removed != nil:
 		more = "; site " + r.Removed.Site + " has since removed the directory"
-		do = hints.Do(reviveRemoved, overrule(pool+"/"+path))
+		do = hints.Do(reviveRemoved, overrule(scope))
 		if !r.Followed {
-			do = append(hints.Do(endRemoved, demote(pool+"/"+path)), do...)
+			do = append(hints.Do(endRemoved, demote(scope)), do...)
 		}
-	} else if r.Followed {
+	case r.Followed:
 		more = "; site " + r.By + " has since given up its promotion"
-		do = hints.Do(takeWritesAgain, overrule(pool+"/"+path))
+		do = hints.Do(takeWritesAgain, overrule(scope))
 	}
-	return []Warning{row.warning(condition.PrimaryReplaced, do,
-		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site%s", r.By, r.Site, more).because(r.By, r.Site)}
+	w := row.warning(condition.PrimaryReplaced, do,
+		"site %s has replaced site %s as the primary; %[2]s takes no writes and follows no site%s", r.By, r.Site, more)
+	return []Warning{w.because(r.By, r.Site)}
 }
 
-// The ways on for a replaced primary whose directory was removed. One that the other site mirrors again would not end.
+// The ways on for a replaced primary whose directory was removed. A copy that the other site mirrors again would not end
+// by a demotion, so it can only be revived.
 const (
 	endRemoved    = "make the copy here an ended replica, which you can then keep, delete or revive"
 	reviveRemoved = "revive it here, to use it or to remove it at every site"

@@ -15,7 +15,8 @@ func (m Mirror) ShownLag() api.Lag {
 	worst := m.Lag
 	for _, r := range m.Replicas {
 		r.Seconds = max(r.Seconds, r.SilentFor)
-		if r.Seconds > worst.Seconds && (r.State != api.ReplicaFollowing || r.Seconds > DefaultRPO.Seconds()) {
+		counts := r.State != api.ReplicaFollowing || r.Seconds > DefaultRPO.Seconds()
+		if counts && r.Seconds > worst.Seconds {
 			worst = r.Lag
 		}
 	}
@@ -70,5 +71,6 @@ func (row Row) successorWarning() Warning {
 		do = hints.Do("fail back at "+former+", as the status there offers", status...).
 			Or("let this site reach " + successor + " as a peer, and it turns there by itself")
 	}
-	return row.warning(condition.ReplicaStalled, do, "it follows %s, and lacks the writes at %s, which was promoted over that site", former, successor)
+	return row.warning(condition.ReplicaStalled, do,
+		"it follows %s, and lacks the writes at %s, which was promoted over that site", former, successor)
 }

@@ -15,9 +15,10 @@ func (r Reports) repositoryWarnings() (found []Warning) {
 		if slices.ContainsFunc(found, func(w Warning) bool { return w.What == subject }) {
 			continue
 		}
-		found = append(found, Warn(condition.BackupDamaged, Named(subject),
-			fmt.Sprintf("%d of its backups cannot be restored whole; the newest is %s", h.Damaged, h.Newest),
-			hints.Do("see whether to make a new backup, or to salvage and remove those that none can repair", hints.Here("backup", "verify", "--repo", h.Repo))))
+		message := fmt.Sprintf("%d of its backups cannot be restored whole; the newest is %s", h.Damaged, h.Newest)
+		do := hints.Do("see whether to make a new backup, or to salvage and remove those that none can repair",
+			hints.Here("backup", "verify", "--repo", h.Repo))
+		found = append(found, Warn(condition.BackupDamaged, Named(subject), message, do))
 	}
 	return found
 }

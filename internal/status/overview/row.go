@@ -108,7 +108,7 @@ func (row Row) Healthy() bool {
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (row Row) Warnings() []Warning { return slices.DeleteFunc(row.allWarnings(), row.expects) }
 
-// allWarnings includes the steps of a transition.
+// allWarnings is [Row.Warnings] including those that a transition expects.
 func (row Row) allWarnings() []Warning {
 	if row.hasEnded() {
 		return row.endWarnings()
@@ -120,12 +120,15 @@ func (row Row) allWarnings() []Warning {
 		}
 		return slices.Concat(found, row.damageWarnings(), row.clusterWarnings())
 	}
+
 	if w, unhealthy := row.stateWarning(); unhealthy {
 		found = append(found, w.because(row.stateReason()))
 	}
-	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings(), row.refusalWarnings())
-	found = slices.Concat(found, row.refusedSiteWarnings(), row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings(), row.backupWarnings(), row.retentionWarnings())
-	found = append(found, row.guestWarnings()...)
+	found = slices.Concat(found,
+		row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(),
+		row.clientWarnings(), row.refusalWarnings(), row.refusedSiteWarnings(),
+		row.scrubWarnings(), row.scheduleWarnings(), row.freezeWarnings(), row.backupWarnings(), row.retentionWarnings(),
+		row.guestWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
 			found = append(found, row.warning(condition.DiskFull, row.spaceHintFor(c), "at %s %s", c.Node, c.FullDisk).because(c.Node))
@@ -133,13 +136,15 @@ func (row Row) allWarnings() []Warning {
 	}
 	found = append(found, row.lagWarnings()...)
 	if row.BytesLimit > 0 && row.Bytes > row.BytesLimit/10*9 {
-		found = append(found, row.warning(condition.JournalNearlyFull, hints.Do("see which copy it waits for", hints.Here("journal", "status", row.Directory)),
+		do := hints.Do("see which copy it waits for", hints.Here("journal", "status", row.Directory))
+		found = append(found, row.warning(condition.JournalNearlyFull, do,
 			"its journal is almost full: %s of %s", quantity.Size(row.Bytes), quantity.Size(row.BytesLimit)))
 	}
 	if row.HistoryNearlyFull {
-		found = append(found, row.warning(condition.HistoryNearlyFull, hints.Do("give it more space, or keep less; see what it takes", hints.Here("history", row.Directory)),
-			"its history is short of space, so the oldest part is dropped early"))
+		do := hints.Do("give it more space, or keep less; see what it takes", hints.Here("history", row.Directory))
+		found = append(found, row.warning(condition.HistoryNearlyFull, do, "its history is short of space, so the oldest part is dropped early"))
 	}
+
 	for i, w := range found {
 		found[i] = mergeFileLimit(w)
 	}
@@ -148,13 +153,18 @@ func (row Row) allWarnings() []Warning {
 
 // retentionWarnings reports a replica that is to keep its own past, and gets no new points.
 func (row Row) retentionWarnings() []Warning {
-	do := hints.Do("add space; see what takes it", hints.Here("mirror", "retained", row.Directory)).
-		Or("give up older points, unless the primary is under attack", hints.Here("mirror", "set", row.Directory, "--retain", "AGE"))
-	switch r := row.Retention; {
-	case r != nil && r.Full != "":
+	r := row.Retention
+	if r == nil {
+		return nil
+	}
+	show := hints.Here("mirror", "retained", row.Directory)
+	switch {
+	case r.Full != "":
+		do := hints.Do("add space; see what takes it", show).
+			Or("give up older points, unless the primary is under attack", hints.Here("mirror", "set", row.Directory, "--retain", "AGE"))
 		return []Warning{row.warning(condition.RetentionStalled, do, "replication has stopped, so that nothing retained is dropped: %s", r.Full)}
-	case r != nil && r.Error != "":
-		do = hints.Do("remove the cause; it is tried again by itself", hints.Here("mirror", "retained", row.Directory))
+	case r.Error != "":
+		do := hints.Do("remove the cause; it is tried again by itself", show)
 		if r.Active {
 			return []Warning{row.warning(condition.RetentionStalled, do, "its retained points need attention: %s", r.Error)}
 		}
@@ -174,8 +184,10 @@ func (row Row) jobWarnings() []Warning {
 		if j.Type == events.JobRestore { // the directory takes no writes meanwhile
 			c = condition.DirectoryNotServed
 		}
-		found = append(found, Warn(c, Named(j.Name), fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error),
-			hints.Do("remove the cause, then resume it", hints.Here("job", "resume", j.Name)).Or("give it up", hints.Here("job", "cancel", j.Name))).In(row.Directory, row.ID))
+		message := fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error)
+		do := hints.Do("remove the cause, then resume it", hints.Here("job", "resume", j.Name)).
+			Or("give it up", hints.Here("job", "cancel", j.Name))
+		found = append(found, Warn(c, Named(j.Name), message, do).In(row.Directory, row.ID))
 	}
 	return found
 }
@@ -190,7 +202,8 @@ const (
 func (row Row) spaceHintFor(c Copy) hints.Advice {
 	for _, r := range row.Replicas {
 		if !r.SameSite && strings.HasPrefix(c.Node, r.Site+".") {
-			return hints.Do(freeSpaceReplicaHint+"; see what takes the space", Map{Peers: row.peers}.placeOf(r.Site, row.Pool()).Step("df"))
+			site := Map{Peers: row.peers}.placeOf(r.Site, row.Pool())
+			return hints.Do(freeSpaceReplicaHint+"; see what takes the space", site.Step("df"))
 		}
 	}
 	return hints.Do(freeSpaceReplicaHint)
@@ -198,6 +211,7 @@ func (row Row) spaceHintFor(c Copy) hints.Advice {
 
 // stateWarning returns the warning for a directory's state, if there is one.
 func (row Row) stateWarning() (Warning, bool) {
+	const goesOn = "nothing: it goes on by itself"
 	switch {
 	case row.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
@@ -212,31 +226,39 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.State == Errored:
 		return row.warning(row.errorCondition(), row.errorHintOr(hints.Do(row.retryHint())), "error: %s", row.Error), true
 	case row.State == Disconnected:
-		return row.warning(condition.ReplicaDisconnected, row.errorHintOr(hints.Do("", hints.Here("mirror", "resync", "--keep-refused", row.Directory))), "disconnected: %s", row.Error), true
+		do := row.errorHintOr(hints.Do("", hints.Here("mirror", "resync", "--keep-refused", row.Directory)))
+		return row.warning(condition.ReplicaDisconnected, do, "disconnected: %s", row.Error), true
 	case row.State == Stalled && row.Primary != "":
-		return row.warning(condition.ReplicaStalled, hints.Do("look at site "+row.Primary+" and the link to it"), "stalled: %s", row.Error), true
+		do := hints.Do("look at site " + row.Primary + " and the link to it")
+		return row.warning(condition.ReplicaStalled, do, "stalled: %s", row.Error), true
 	case row.State == Stalled && row.Ahead != nil: // reported by a follower, which sees only its neighbors
-		return row.warning(condition.ReplicaStalled, hints.Do("look at each site up to the primary, and the links between them"), "stalled: %s", row.Error), true
+		do := hints.Do("look at each site up to the primary, and the links between them")
+		return row.warning(condition.ReplicaStalled, do, "stalled: %s", row.Error), true
 	case row.State == Stalled && row.failedAtItsNode():
-		return row.warning(condition.DirectoryStalled, row.errorHintOr(hints.Do("it is tried again by itself; if it stays, look at what it names and the log of its node")), "stalled: %s", row.Error), true
+		do := row.errorHintOr(hints.Do("it is tried again by itself; if it stays, look at what it names and the log of its node"))
+		return row.warning(condition.DirectoryStalled, do, "stalled: %s", row.Error), true
 	case row.State == Stalled:
-		return row.warning(condition.DirectoryStalled, row.errorHintOr(hints.Do("start a node with its copy")), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
+		do := row.errorHintOr(hints.Do("start a node with its copy"))
+		return row.warning(condition.DirectoryStalled, do, "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
 	case row.State == Resync && row.Place > 0:
-		return row.warning(condition.CopySyncing, hints.Do("nothing: it goes on by itself"), "resync: %s", row.Description), true
+		return row.warning(condition.CopySyncing, hints.Do(goesOn), "resync: %s", row.Description), true
 	case row.State == Resync && row.Error != "":
-		return row.warning(condition.ReplicaStalled, hints.Do("look at the link to its primary").Or("promote it at the site that has what is wanted"), "resync: %s", row.Error), true
+		do := hints.Do("look at the link to its primary").Or("promote it at the site that has what is wanted")
+		return row.warning(condition.ReplicaStalled, do, "resync: %s", row.Error), true
 	case row.State == Resync:
-		return row.warning(condition.CopySyncing, hints.Do("nothing: it goes on by itself"), "resync: %s", ProgressText(row.Progress)), true
+		return row.warning(condition.CopySyncing, hints.Do(goesOn), "resync: %s", ProgressText(row.Progress)), true
 	case row.Successor != nil:
 		return row.successorWarning(), true
 	case row.Error != "":
-		return row.warning(row.errorCondition(), row.errorHintOr(hints.Do("remove the cause that it names")), "%s: %s", row.ShownState(), row.Error), true
+		do := row.errorHintOr(hints.Do("remove the cause that it names"))
+		return row.warning(row.errorCondition(), do, "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it is not where it should be yet: %s", MappingName(row.Mapping)), true
 	case row.primaryState != "" && !row.isOpen():
 		return row.warning(condition.DirectoryMoving, row.movingHint(), "it takes no requests yet: %s", row.primaryState), true
 	case row.State == syncing || row.Place > 0:
-		return row.warning(condition.CopySyncing, hints.Do("nothing: it goes on by itself"), "its first sync has not ended: %s", cmp.Or(row.Description, ProgressText(row.Progress))), true
+		progress := cmp.Or(row.Description, ProgressText(row.Progress))
+		return row.warning(condition.CopySyncing, hints.Do(goesOn), "its first sync has not ended: %s", progress), true
 	}
 	return Warning{}, false
 }
@@ -258,8 +280,9 @@ func (row Row) movingHint() hints.Advice {
 	return hints.Do("wait; if it lasts, see what it waits for", hints.Here("mirror", "dirmap", row.Directory))
 }
 
-// errorHintOr returns the remedies of the directory's error, if it has any. Those that reset or replace a primary give up
-// writes that no other copy may have, and only the error says when that is right, so the first command then shows it.
+// errorHintOr returns the remedies of the directory's error, or otherwise if it has none. Remedies that reset or replace a
+// primary give up writes that no other copy may have. Only the error says when that is right, so a command that shows the
+// error then comes first.
 func (row Row) errorHintOr(otherwise hints.Advice) hints.Advice {
 	do := row.diagnosis.OrRead(row.Error).Remedies
 	switch {
@@ -318,7 +341,8 @@ func (row Row) damageWarnings() []Warning {
 		if a.Absent {
 			shows = "nothing of it is here"
 		}
-		found = append(found, row.warning(condition.ImageQuarantined, row.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
+		found = append(found, row.warning(condition.ImageQuarantined, row.quarantineHint(),
+			"image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
 	}
 	found = append(found, row.blockWarnings(row.Node, row.BadBlocks)...)
 	for _, s := range row.Standbys {
@@ -329,7 +353,8 @@ func (row Row) damageWarnings() []Warning {
 			"its copy here differs from its source (differences: %d)", row.Mismatches))
 	}
 	if n := len(row.StrayFiles); n > 0 {
-		found = append(found, row.warning(condition.StrayFiles, hints.Do("put the newer meta.db back if there is one; delete them if all images are as they should be"),
+		do := hints.Do("put the newer meta.db back if there is one; delete them if all images are as they should be")
+		found = append(found, row.warning(condition.StrayFiles, do,
 			"its copy at node %s has %s that its metadata do not know: %s", row.Node, quantity.Count(n, "file", "files"), row.StrayFiles[0]))
 	}
 	return found
@@ -339,7 +364,8 @@ func (row Row) damageWarnings() []Warning {
 func (row Row) verifyHint(purpose string) hints.Advice {
 	switch {
 	case row.hasEnded():
-		return hints.Do("its source is gone, so export what you need, and then delete or revive it; see the commands", hints.Here("mirror", "status", row.Directory))
+		return hints.Do("its source is gone, so export what you need, and then delete or revive it; see the commands",
+			hints.Here("mirror", "status", row.Directory))
 	case row.isPaused():
 		return hints.Do("it cannot be repaired while it is paused, so resume it", hints.Here("mirror", "resume", row.Directory))
 	}
@@ -353,7 +379,8 @@ func (row Row) quarantineHint() hints.Advice {
 	}
 	replica, found := lists.Find(row.Replicas, func(r api.Replica) bool { return !r.SameSite && !r.Copying && !r.Quarantined })
 	if !found {
-		return hints.Do("fix the cause; no replica has the image, so export what it shows, remove it, and import that or restore a backup", hints.Here("image", "list", row.Directory))
+		return hints.Do("fix the cause; no replica has the image, so export what it shows, remove it, and import that or restore a backup",
+			hints.Here("image", "list", row.Directory))
 	}
 	// A primary refuses the resync. It is offered once this copy is a replica.
 	return hints.Do("fix the cause; this copy can be rebuilt after a fail-over, so see its plan, then omit --dry-run",

@@ -35,7 +35,8 @@ func (row Row) scheduleWarnings() []Warning {
 	var first *hints.Diagnosis
 	for _, s := range row.Schedules {
 		if s.Overdue {
-			overdue = append(overdue, fmt.Sprintf("the snapshot of schedule %s is overdue (last good one: %s): %s", s.Name, SnapshotAgeText(s), s.Error))
+			overdue = append(overdue, fmt.Sprintf("the snapshot of schedule %s is overdue (last good one: %s): %s",
+				s.Name, SnapshotAgeText(s), s.Error))
 			first = cmp.Or(first, s.Diagnosis)
 		}
 	}
@@ -60,7 +61,8 @@ func (row Row) backupWarnings() []Warning {
 		case b.Overdue && b.ID == "": // a repository that cannot be read may have some
 			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (no good one is known): %s", b.Schedule, b.Error))
 		case b.Overdue:
-			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s", b.Schedule, BackupAgeText(b), b.Error))
+			failing = append(failing, fmt.Sprintf("the backup of schedule %s is overdue (last good one: %s): %s",
+				b.Schedule, BackupAgeText(b), b.Error))
 		case b.Error != "":
 			failing = append(failing, fmt.Sprintf("schedule %s cannot %s", b.Schedule, b.Error))
 		}
@@ -83,7 +85,8 @@ func (row Row) continuousWarnings() []Warning {
 		switch c := b.Continuous; {
 		case c == nil:
 		case c.Late:
-			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s lags (newest known moment: %s): %s", b.Schedule, MomentAgeText(*c), c.Error))
+			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s lags (newest known moment: %s): %s",
+				b.Schedule, MomentAgeText(*c), c.Error))
 		case c.Error != "":
 			failing = append(failing, fmt.Sprintf("the continuous backup of schedule %s cannot %s", b.Schedule, c.Error))
 		}
@@ -91,7 +94,8 @@ func (row Row) continuousWarnings() []Warning {
 	if len(failing) == 0 {
 		return nil
 	}
-	// Not a command of the cause: `backup init` on a volume that is only unmounted would hide the real repository.
+	// The advice does not repeat a command of the error: `backup init` on a volume that is only unmounted would hide the real
+	// repository.
 	do := hints.Do("remove the cause; it catches up by itself; see the schedules", hints.Here("schedule", "list", row.Directory))
 	return []Warning{row.warning(condition.BackupLagging, do, "%s", strings.Join(failing, "; "))}
 }
@@ -109,7 +113,8 @@ func (row Row) omissionWarnings() (found []Warning) {
 	warn := func(c condition.Name, kind string, images []string, do string) {
 		if len(images) > 0 {
 			slices.Sort(images)
-			found = append(found, row.warning(c, hints.Do(do), "its scheduled backups omit %s: %s", kind, Some(slices.Compact(images), omittedNamed)))
+			named := Some(slices.Compact(images), omittedNamed)
+			found = append(found, row.warning(c, hints.Do(do), "its scheduled backups omit %s: %s", kind, named))
 		}
 	}
 	warn(condition.BackupIncomplete, "images that are quarantined or not in their snapshot", lacking,
@@ -118,6 +123,8 @@ func (row Row) omissionWarnings() (found []Warning) {
 	return found
 }
 
+// warnOfSchedules joins the messages about some schedules into one warning, if there are any. Its remedies are those of
+// first, which is the first diagnosis among them, or nil.
 func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints.Diagnosis) []Warning {
 	if len(messages) == 0 {
 		return nil
@@ -129,7 +136,8 @@ func (row Row) warnOfSchedules(c condition.Name, messages []string, first *hints
 	case len(do) == 0:
 		do = hints.Do("remove the cause; it is tried again by itself; see the schedules", show)
 	case do[0].Steps.Runs("backup init"): // on a volume that is only unmounted, it would hide the real repository
-		do = hints.Do("mount the repository or correct its url; it is tried again by itself", show).Or("if it never existed or is gone for good", do[0].Steps...)
+		do = hints.Do("mount the repository or correct its url; it is tried again by itself", show).
+			Or("if it never existed or is gone for good", do[0].Steps...)
 	}
 	return []Warning{row.warning(c, do, "%s", strings.Join(messages, "; ")).because(diagnosis.Kind)}
 }

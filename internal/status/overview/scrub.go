@@ -16,7 +16,8 @@ import (
 
 // ScrubText sums up the result of a scrub.
 func ScrubText(r *api.ScrubResult) string {
-	text := fmt.Sprintf("%s checked, %s repaired, %d damaged", quantity.Size(r.CheckedBytes), quantity.Count(r.RepairedBlocks, "block", "blocks"), r.DamagedBlocks)
+	text := fmt.Sprintf("%s checked, %s repaired, %d damaged",
+		quantity.Size(r.CheckedBytes), quantity.Count(r.RepairedBlocks, "block", "blocks"), r.DamagedBlocks)
 	if r.DifferingBlocks > 0 {
 		text += fmt.Sprintf(", %d differing", r.DifferingBlocks)
 	}
@@ -40,7 +41,8 @@ func shareText(s *api.ScrubStatus, except uint64) string {
 		return "100%"
 	}
 	all := s.ProvenBytes + s.UnprovenBytes
-	return strconv.Itoa(min(int(100*float64(all-except)/float64(all)), 99)) + "%"
+	percent := int(100 * float64(all-except) / float64(all))
+	return strconv.Itoa(min(percent, 99)) + "%"
 }
 
 // scrubWarnings reports an overdue scrub, and copies that the last one has found to differ.
@@ -48,7 +50,8 @@ func (row Row) scrubWarnings() (found []Warning) {
 	if row.Scrub == nil {
 		return nil
 	}
-	last, scrub := row.Scrub.Last, hints.Here("scrub", row.Directory)
+	last := row.Scrub.Last
+	scrub := hints.Here("scrub", row.Directory)
 	if last != nil && last.DifferingBlocks > 0 {
 		var where []string
 		for _, c := range last.Copies {
@@ -58,7 +61,8 @@ func (row Row) scrubWarnings() (found []Warning) {
 		advice := hints.Do("check disks and memory; write those ranges again or remove what shows them; then", scrub).
 			Or("read them over NBD at each copy's node, and add --trust NODE for the one that is right")
 		found = append(found, row.warning(condition.CopiesDiffer, advice,
-			"its copies differ in %s, and no majority tells which is right: %s", quantity.Count(last.DifferingBlocks, "block", "blocks"), Some(slices.Compact(where), 1)))
+			"its copies differ in %s, and no majority tells which is right: %s",
+			quantity.Count(last.DifferingBlocks, "block", "blocks"), Some(slices.Compact(where), 1)))
 	}
 	if row.Scrub.Overdue {
 		since := "it has never been scrubbed"

@@ -12,11 +12,17 @@ import (
 // nothing about protection.
 func (row Row) ServesGuests() bool {
 	restoring := slices.ContainsFunc(row.Jobs, func(j api.Job) bool { return j.Type == events.JobRestore })
-	return row.primaryState == primaryReady && row.Replaced == nil && !restoring && len(FailingClients(row.ClientsStatus)) == 0 &&
-		!slices.ContainsFunc(row.Warnings(), func(w Warning) bool {
-			ofProtection := w.Condition == condition.PrimaryReplaced || w.Condition == condition.SynchronousDegraded
-			return (w.Rank.Critical() && !ofProtection) || w.Condition == condition.ClientAwaited
-		})
+	if row.primaryState != primaryReady || row.Replaced != nil || restoring {
+		return false
+	}
+	if len(FailingClients(row.ClientsStatus)) > 0 {
+		return false
+	}
+	affectsGuests := func(w Warning) bool {
+		ofProtection := w.Condition == condition.PrimaryReplaced || w.Condition == condition.SynchronousDegraded
+		return (w.Rank.Critical() && !ofProtection) || w.Condition == condition.ClientAwaited
+	}
+	return !slices.ContainsFunc(row.Warnings(), affectsGuests)
 }
 
 // ReplacedSite returns the site that this primary has replaced in a forced fail-over, or "".

@@ -33,7 +33,7 @@ type sharedCause struct {
 }
 
 func (c sharedCause) condition() condition.Name {
-	if row, is := c.hindrance(); is {
+	if row, isHindrance := c.hindrance(); isHindrance {
 		return row.condition
 	}
 	switch c.state {
@@ -52,6 +52,7 @@ func (c sharedCause) condition() condition.Name {
 	}
 }
 
+// sharedCauses returns the problems of a directory that lie with another site or with its pool.
 func (m Mirror) sharedCauses() (all []sharedCause) {
 	if m.State == SplitBrain || m.Replaced != nil { // that explains why the other site does not follow
 		return nil
@@ -62,11 +63,12 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 	if m.Demoted && m.State == Replaying {
 		all = append(all, sharedCause{orphaned, m.Pool()})
 	}
-	if m.lostSite != "" {
+	switch {
+	case m.lostSite != "":
 		all = append(all, sharedCause{api.ReplicaSilent, m.lostSite})
-	} else if m.RecreatedAt() != "" { // a replica at a third site does not help
+	case m.RecreatedAt() != "": // a replica at a third site does not help
 		all = append(all, sharedCause{outdated, m.Pool()})
-	} else if m.Missing() && m.Replaces == nil {
+	case m.Missing() && m.Replaces == nil:
 		all = append(all, m.missingCauses()...)
 	}
 	for _, r := range m.Replicas {
@@ -81,22 +83,26 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 // the healthy directories.
 func SharedWarnings(rows []Row, m Map, contacts api.Contacts, now time.Time) []Warning {
 	affected := map[sharedCause][]Row{}
-	var causes []sharedCause
-	for _, d := range rows {
-		for _, t := range d.sharedProblems() {
-			if affected[t] = append(affected[t], d); len(affected[t]) == 1 {
-				causes = append(causes, t)
+	var causes []sharedCause // in the order of their first rows
+	for _, row := range rows {
+		for _, cause := range row.sharedProblems() {
+			if affected[cause] == nil {
+				causes = append(causes, cause)
 			}
+			affected[cause] = append(affected[cause], row)
 		}
 	}
+
 	var found []Warning
-	for _, t := range causes {
-		w := t.warning(affected[t], rows, m, contacts, now)
-		if t.state == api.ReplicaSilent && needsItsPairingKey(contacts, t.of) {
+	for _, cause := range causes {
+		w := cause.warning(affected[cause], rows, m, contacts, now)
+		if cause.state == api.ReplicaSilent && needsItsPairingKey(contacts, cause.of) {
 			w = w.advising(w.Remedies.Or("if it has gone back to release 0.3.0 or earlier, remove the peer there, and import a new token"))
 		}
 		found = append(found, w)
 	}
+
+	// A site that is reported as silent gets no second warning, unless it has an error in reaching this one.
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
 		return affected[sharedCause{api.ReplicaSilent, p.Site}] != nil && p.BackError == ""
 	})
@@ -111,86 +117,96 @@ func needsItsPairingKey(contacts api.Contacts, site string) bool {
 	})
 }
 
-// warning describes the cause of some rows. all has the others too, as far as they are known.
+// warning returns the warning for a cause that affects some rows. all also has the site's other rows, as far as they are known.
 func (c sharedCause) warning(rows, all []Row, m Map, contacts api.Contacts, now time.Time) Warning {
-	if _, is := c.hindrance(); is {
+	if _, isHindrance := c.hindrance(); isHindrance {
 		return m.hindranceWarning(c, rows)
 	}
+
+	// Which of the two is the subject depends on the state.
 	site := Subject{OfSite, c.of}
+	pool := Subject{OfPool, c.of}
 	first := rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
 		return silenceWarning(c.of, rows, m, contacts, now)
 	case api.ReplicaDisconnected:
-		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs",
-			hints.Advice{inTurn("resync it", m.commandsAt(c.of, rows, "mirror", "resync", "--keep-refused"))}.
-				Or("give the site up", hints.Here("mirror", "peer", "remove", first.Pool(), c.of)))
+		resync := inTurn("resync it", m.commandsAt(c.of, rows, "mirror", "resync", "--keep-refused"))
+		do := hints.Advice{resync}.Or("give the site up", hints.Here("mirror", "peer", "remove", first.Pool(), c.of))
+		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs", do)
 	case api.ReplicaSyncing:
-		return Warn(c.condition(), site, "still copying "+directoryNames(rows)+": it cannot be promoted yet", hints.Do("nothing: it goes on by itself"))
+		message := "still copying " + directoryNames(rows) + ": it cannot be promoted yet"
+		return Warn(c.condition(), site, message, hints.Do("nothing: it goes on by itself"))
 	case api.ReplicaAwaited:
 		return Warn(c.condition(), site, "has not connected yet for "+directoryNames(rows), hints.Do("wait a few seconds"))
 	case orphaned:
-		return Warn(c.condition(), Subject{OfPool, c.of}, "no site is primary of "+directoryNames(rows),
-			append(hints.Do("promote it at the site that is to take writes"), inTurn("take them here", m.commandsAt("", rows, "mirror", "promote"))))
+		promoteHere := inTurn("take them here", m.commandsAt("", rows, "mirror", "promote"))
+		do := append(hints.Do("promote it at the site that is to take writes"), promoteHere)
+		return Warn(c.condition(), pool, "no site is primary of "+directoryNames(rows), do)
 	case outdated:
 		at := first.RecreatedAt()
 		there := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return r.RecreatedAt() != at })
-		return Warn(c.condition(), Subject{OfPool, c.of}, "another site has a newer directory in place of "+directoryNames(rows), m.namesakeHint(at, there, all))
+		return Warn(c.condition(), pool, "another site has a newer directory in place of "+directoryNames(rows), m.namesakeHint(at, there, all))
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
-		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), quantity.Seconds(worst.Seconds), LagText(worst)),
-			hints.Do("check the link to "+site.String()+", and its disk"))
+		message := fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), quantity.Seconds(worst.Seconds), LagText(worst))
+		return Warn(c.condition(), site, message, hints.Do("check the link to "+site.String()+", and its disk"))
 	default:
-		return Warn(c.condition(), Subject{OfPool, c.of}, "mirrored, but no replica follows "+directoryNames(rows)+someNamesakes(rows), m.replicaHint(c.of, rows, all))
+		message := "mirrored, but no replica follows " + directoryNames(rows) + someNamesakes(rows)
+		return Warn(c.condition(), pool, message, m.replicaHint(c.of, rows, all))
 	}
 }
 
 // silenceWarning describes a silent site: since when, which directories depend on it, and how to take them over.
 func silenceWarning(site string, rows []Row, m Map, contacts api.Contacts, now time.Time) Warning {
+	// The stalled directories are replicas here of that site. The unreplicated ones are primaries here that it does not follow.
 	var stalled, unreplicated []Row
 	var outage api.Outage
-	for _, d := range rows {
-		if d.Outage == nil {
-			unreplicated = append(unreplicated, d)
+	for _, row := range rows {
+		if row.Outage == nil {
+			unreplicated = append(unreplicated, row)
 			continue
 		}
-		stalled = append(stalled, d)
-		outage.Since = max(outage.Since, d.Outage.Since)
-		outage.Cause = cmp.Or(outage.Cause, d.Outage.Cause)
-		outage.Relay = cmp.Or(outage.Relay, d.Outage.Relay)
+		stalled = append(stalled, row)
+		outage.Since = max(outage.Since, row.Outage.Since)
+		outage.Cause = cmp.Or(outage.Cause, row.Outage.Cause)
+		outage.Relay = cmp.Or(outage.Relay, row.Outage.Relay)
 	}
 	if len(stalled) == 0 && slices.ContainsFunc(rows, func(r Row) bool { return r.lostSite != "" && r.lostSite == site }) {
 		return lostSiteWarning(site, rows, m)
 	}
+
 	since, exact := lastContact(outage.Since, replicasAt(site, rows), now)
 	outage.Since = since
 	c := condition.ReplicaUnheard
 	if len(stalled) > 0 {
 		c = condition.ReplicaStalled
 	}
-	a := Warn(c, Subject{OfSite, site}, silenceText(outage, now), hints.Do("check the site and the link to it"))
+	w := Warn(c, Subject{OfSite, site}, silenceText(outage, now), hints.Do("check the site and the link to it"))
 	seeWhy := hints.Do("see why at that site", m.placeOf(site, rows[0].Pool()).Step("status"))
 	if len(stalled) == 0 && hasAnswered(contacts, site, since, now) {
-		a.Message = "answers, but its replica does not follow " + directoryNames(unreplicated)
-		return a.advising(seeWhy).because(api.HindranceUnexplained)
+		w.Message = "answers, but its replica does not follow " + directoryNames(unreplicated)
+		return w.advising(seeWhy).because(api.HindranceUnexplained)
 	}
+
 	if !exact {
-		a.Message += " or longer"
+		w.Message += " or longer"
 	}
 	if outage.Relay != "" {
-		a = a.advising(hints.Do("look at site "+outage.Relay, m.placeOf(outage.Relay, stalled[0].Pool()).Step("status")))
+		w = w.advising(hints.Do("look at site "+outage.Relay, m.placeOf(outage.Relay, stalled[0].Pool()).Step("status")))
 	}
 	if len(unreplicated) > 0 {
-		a.Message += "; its replica does not follow " + directoryNames(unreplicated)
+		w.Message += "; its replica does not follow " + directoryNames(unreplicated)
 	}
 	if len(stalled) == 0 { // up to release 0.5.0, a replica that is paused or needs a resync is silent too
-		return a.advising(append(seeWhy, a.Remedies...))
+		return w.advising(append(seeWhy, w.Remedies...))
 	}
-	a.Message += "; stalled here: " + directoryNames(stalled)
+
+	w.Message += "; stalled here: " + directoryNames(stalled)
 	if commands := takeOverCommands(site, rows, m.Pools); len(commands) > 0 {
-		a = a.advising(append(a.Remedies, inTurn("fail over if it is gone for good", commands)))
+		w = w.advising(append(w.Remedies, inTurn("fail over if it is gone for good", commands)))
 	}
-	return a
+	return w
 }
 
 const (
@@ -203,7 +219,10 @@ const (
 // hasAnswered reports whether a site has answered its last hello, and that hello was later than since. A site that only
 // receives gets none, so its own hellos count.
 func hasAnswered(contacts api.Contacts, site string, since events.Instant, now time.Time) bool {
-	return now.Sub(since.Time()) > reachAgeMax && slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
+	if now.Sub(since.Time()) <= reachAgeMax { // the last hello may be from before the silence
+		return false
+	}
+	return slices.ContainsFunc(contacts.Peers, func(p api.Contact) bool {
 		answers := p.State == api.Reachable && p.Error == ""
 		sendsHellos := p.LastHello != 0 && now.Sub(p.LastHello.Time()) < helloIntervalMax
 		return p.Site == site && (answers || sendsHellos)
@@ -215,8 +234,9 @@ func hasAnswered(contacts api.Contacts, site string, since events.Instant, now t
 func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
-		silence := cmp.Or(r.ToldAgo, r.SilentFor)
-		if at := events.InstantOf(now.Add(-time.Duration(silence * float64(time.Second)))); r.NeverSeen && r.ToldAgo == 0 {
+		silence := time.Duration(cmp.Or(r.ToldAgo, r.SilentFor) * float64(time.Second))
+		at := events.InstantOf(now.Add(-silence))
+		if r.NeverSeen && r.ToldAgo == 0 {
 			awaited = min(awaited, at)
 		} else {
 			seen = max(seen, at)
@@ -228,25 +248,33 @@ func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ 
 // takeOverCommands returns the commands that promote the replicas of a silent primary. It names a whole pool only if
 // all its directories depend on that site, because the command would also promote the replicas of a live site.
 func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints.Line) {
-	replicas := map[string][]string{}
-	covered := map[string]int{}
-	for _, d := range rows {
-		if d.Outage != nil && (site == "" || (d.Primary != site && !d.Demoted) || d.Outage.Relay != "" || d.Unpromotable) {
+	replicas := map[string][]string{} // by pool: the directories to promote
+	covered := map[string]int{}       // by pool: those, and the primaries here, which a fail-over leaves as they are
+	for _, row := range rows {
+		if row.Outage == nil {
+			covered[row.Pool()]++
 			continue
 		}
-		if covered[d.Pool()]++; d.Outage != nil {
-			replicas[d.Pool()] = append(replicas[d.Pool()], d.Directory)
+		ofThatSite := site != "" && (row.Primary == site || row.Demoted)
+		if ofThatSite && row.Outage.Relay == "" && !row.Unpromotable {
+			covered[row.Pool()]++
+			replicas[row.Pool()] = append(replicas[row.Pool()], row.Directory)
 		}
 	}
+
 	for _, p := range pools {
 		targets := replicas[p.Pool]
-		if len(targets) > 1 && covered[p.Pool] == p.Directories {
+		switch {
+		case len(targets) > 1 && covered[p.Pool] == p.Directories:
 			targets = []string{p.Pool}
-		} else if len(targets) > namesShown && len(targets) <= listedMax {
-			commands = append(commands, hints.Here(append([]string{"failover", "--force", p.Pool}, hints.Only(targets)...)...))
+		case len(targets) > namesShown && len(targets) <= listedMax:
+			words := append([]string{"failover", "--force", p.Pool}, hints.Only(targets)...)
+			commands = append(commands, hints.Here(words...))
 			continue
-		} else if root := slices.Index(targets, p.Pool); root >= 0 {
-			targets[root] += "/" // its name alone means the whole pool
+		default:
+			if root := slices.Index(targets, p.Pool); root >= 0 {
+				targets[root] += "/" // its name alone means the whole pool
+			}
 		}
 		for _, target := range targets {
 			commands = append(commands, hints.Here("failover", "--force", target))
@@ -255,7 +283,7 @@ func takeOverCommands(site string, rows []Row, pools []api.Pool) (commands hints
 	return commands
 }
 
-// inTurn returns a remedy with the first of some steps, which counts the rest in a comment.
+// inTurn returns a remedy with the first few of some steps. Its effect says how many it has left out.
 func inTurn(purpose string, steps hints.Line) hints.Remedy {
 	if more := len(steps) - namesShown; more > 0 {
 		return hints.Remedy{Purpose: purpose, Steps: steps[:namesShown], Effect: fmt.Sprintf("and %d more", more)}
@@ -283,8 +311,9 @@ func (m Map) commandsAt(site string, rows []Row, words ...string) hints.Line {
 func sharedWith(site string, all []Row) func(api.Directory) bool {
 	shared := map[string]bool{}
 	for _, row := range all {
-		has := (row.Primary == site && row.State == Replaying) || len(replicasAt(site, []Row{row})) > 0
-		shared[row.Directory] = has && !slices.Contains(row.Namesakes, site)
+		followsSite := row.Primary == site && row.State == Replaying
+		hasCopy := followsSite || len(replicasAt(site, []Row{row})) > 0
+		shared[row.Directory] = hasCopy && !slices.Contains(row.Namesakes, site)
 	}
 	return func(d api.Directory) bool { return shared[d.Name] || d.Ended != nil }
 }
@@ -299,20 +328,23 @@ func (m Map) commandsSparing(site string, rows []Row, spares func(api.Directory)
 	for i, scope := range scopes {
 		pool, path, _ := strings.Cut(scope, "/") // a pool's name alone would mean the whole pool
 		at := m.placeOf(site, pool)
-		commands[i] = at.Step(append(slices.Clip(words), cmp.Or(at.Pool, pool)+"/"+path)...)
+		there := cmp.Or(at.Pool, pool) + "/" + path
+		commands[i] = at.Step(append(slices.Clip(words), there)...)
 	}
 	return commands
 }
 
 // replicaHint returns the commands that give a pool's directories a replica.
 func (m Map) replicaHint(pool string, rows, all []Row) hints.Advice {
-	namesakes := ""
+	namesakes := "" // a site at which all the directories have namesakes
 	for _, p := range m.Peers {
 		if p.Pool != pool || p.Direction == events.ReceiveOnly {
 			continue
 		}
-		if free := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return slices.Contains(r.Namesakes, p.Site) }); len(free) > 0 {
-			return hints.Advice{inTurn("add a replica at site "+p.Site+", unless one is queued there", m.commandsSparing(p.Site, free, sharedWith(p.Site, all), "mirror", "add"))}
+		free := slices.DeleteFunc(slices.Clone(rows), func(r Row) bool { return slices.Contains(r.Namesakes, p.Site) })
+		if len(free) > 0 {
+			add := m.commandsSparing(p.Site, free, sharedWith(p.Site, all), "mirror", "add")
+			return hints.Advice{inTurn("add a replica at site "+p.Site+", unless one is queued there", add)}
 		}
 		namesakes = p.Site
 	}
@@ -346,18 +378,18 @@ func WorstLag(worst api.Lag, replicas []api.Replica) api.Lag {
 // ReplicaRemark briefly describes the problems of a primary's replicas, or returns "".
 func (m Mirror) ReplicaRemark() string {
 	var all []string
-	for _, t := range m.sharedCauses() {
-		if t.state == missing {
+	for _, cause := range m.sharedCauses() {
+		if cause.state == missing {
 			return "no replica"
 		}
-		if t.state == outdated {
+		if cause.state == outdated {
 			return "site " + m.RecreatedAt() + " has a newer directory of this name"
 		}
-		remark := "is " + string(t.state) + m.silenceOf(t)
-		if row, is := t.hindrance(); is {
+		remark := "is " + string(cause.state) + m.silenceOf(cause)
+		if row, isHindrance := cause.hindrance(); isHindrance {
 			remark = row.remark
 		}
-		all = append(all, "replica "+t.of+" "+remark)
+		all = append(all, "replica "+cause.of+" "+remark)
 	}
 	return strings.Join(all, ", ")
 }

@@ -19,14 +19,17 @@ func SingleMasters(directories []api.Directory) (names []string) {
 	return names
 }
 
-// SingleMasterText explains the risk of one or more such directories, of which it names at most most, and its remedy.
+// SingleMasterText explains the risk of one or more directories with a single master, and its remedy. most bounds how many
+// of them it names.
 func SingleMasterText(names []string, most int) string {
 	remedy := func(directory string) string {
 		return hints.Command("cluster", "set", directory, "--masters", strconv.Itoa(api.SafeMasters))
 	}
 	if len(names) == 1 {
-		return fmt.Sprintf("%s has one master, and would not survive the loss of its node. With three nodes, give it three: %s", names[0], remedy(names[0]))
+		return fmt.Sprintf("%s has one master, and would not survive the loss of its node. With three nodes, give it three: %s",
+			names[0], remedy(names[0]))
 	}
-	return fmt.Sprintf("%d directories have one master, and would not survive the loss of their node: %s. With three nodes, give each of them three: %s",
+	return fmt.Sprintf(
+		"%d directories have one master, and would not survive the loss of their node: %s. With three nodes, give each of them three: %s",
 		len(names), Some(names, most), remedy("POOL/DIR"))
 }

@@ -26,9 +26,8 @@ const SilenceRetention = 7 * 24 * time.Hour
 func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
-		found = append(found, Warn(condition.QuorumLost,
-			Subject{Kind: OfThisSite}, "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
-			regainQuorumHint()))
+		message := "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last"
+		found = append(found, Warn(condition.QuorumLost, Subject{Kind: OfThisSite}, message, regainQuorumHint()))
 	}
 	// Only a notifier records that a service has died, so without one the map lists all as alive. Without a quorum a
 	// notifier may run and not answer.
@@ -62,8 +61,9 @@ func fullStream(s api.FullStream) Warning {
 	case fault.NotReady:
 		remedy = "start the notifier service of a node"
 	}
-	return Warn(condition.ControlStreamFull, Named(s.Stream),
-		fmt.Sprintf("the stream holds %s of its %s, and is not compacted: %s", quantity.Size(s.Bytes), quantity.Size(s.MaxBytes), s.Reason), hints.Do(remedy))
+	message := fmt.Sprintf("the stream holds %s of its %s, and is not compacted: %s",
+		quantity.Size(s.Bytes), quantity.Size(s.MaxBytes), s.Reason)
+	return Warn(condition.ControlStreamFull, Named(s.Stream), message, hints.Do(remedy))
 }
 
 // unequalTimeouts reports nodes that disagree on the failure timeout. Such nodes are not rejected, so that the timeout
@@ -140,16 +140,17 @@ func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 		}
 		switch {
 		case p.BackError != "" && p.BackURL != "":
-			warn("check "+fmt.Sprintf(way, "this one"), "it cannot reach this site at %s, so it could not follow it after a fail-over: %s", p.BackURL, p.BackError)
+			warn("check "+fmt.Sprintf(way, "this one"),
+				"it cannot reach this site at %s, so it could not follow it after a fail-over: %s", p.BackURL, p.BackError)
 		case p.BackError != "":
 			warn("remove the peer at both sites, and import a new token", "it does not take this site for a peer: %s", p.BackError)
 		}
 	}
 	for _, e := range c.Ended {
 		if events.InstantOf(now).Sub(e.At) < SilenceRetention {
-			found = append(found, Warn(condition.MirroringEnded,
-				Subject{OfPool, e.Pool}, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
-				hints.Do("import a new token to start again").Or("take note", hints.Here("mirror", "peer", "remove", e.Pool, e.Site))))
+			message := fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339))
+			do := hints.Do("import a new token to start again").Or("take note", hints.Here("mirror", "peer", "remove", e.Pool, e.Site))
+			found = append(found, Warn(condition.MirroringEnded, Subject{OfPool, e.Pool}, message, do))
 		}
 	}
 	return found
@@ -168,9 +169,11 @@ func (r Reports) divergedWarnings() (found []Warning) {
 		}
 		for _, image := range c.Images {
 			export := c.Name + "/" + image
-			found = append(found, Warn(condition.WritesStranded,
-				Named(c.Name), fmt.Sprintf("its copy at node %s had diverged and was kept: %s %s writes after %v that the directory has lost", c.Node, export, has, c.Common),
-				listHint(c.Name).Or(fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then", export, c.Node), hints.Here("image", "remove", export))).In(c.Name, ""))
+			message := fmt.Sprintf("its copy at node %s had diverged and was kept: %s %s writes after %v that the directory has lost",
+				c.Node, export, has, c.Common)
+			copyFirst := fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then", export, c.Node)
+			do := listHint(c.Name).Or(copyFirst, hints.Here("image", "remove", export))
+			found = append(found, Warn(condition.WritesStranded, Named(c.Name), message, do).In(c.Name, ""))
 		}
 	}
 	return found
@@ -185,13 +188,14 @@ func (r Reports) softWarnings() (found []Warning) {
 		switch {
 		case l.Error == "":
 		case l.Unknown:
-			found = append(found, Warn(condition.WritesStranded,
-				Named(what), fmt.Sprintf("the soft master's log at node %s cannot be opened: %s", l.Node, l.Error),
-				hints.Do("restore it").Or("to give its writes up: "+away)).In(l.Name, ""))
+			message := fmt.Sprintf("the soft master's log at node %s cannot be opened: %s", l.Node, l.Error)
+			do := hints.Do("restore it").Or("to give its writes up: " + away)
+			found = append(found, Warn(condition.WritesStranded, Named(what), message, do).In(l.Name, ""))
 		case l.Writes > 0:
-			found = append(found, Warn(condition.WritesStranded,
-				Named(what), fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s", l.Node, quantity.Size(l.Bytes), l.Writes, l.Error),
-				hints.Do("have the directory open as a primary, within that node's reach").Or("to give them up: "+away)).In(l.Name, ""))
+			message := fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s",
+				l.Node, quantity.Size(l.Bytes), l.Writes, l.Error)
+			do := hints.Do("have the directory open as a primary, within that node's reach").Or("to give them up: " + away)
+			found = append(found, Warn(condition.WritesStranded, Named(what), message, do).In(l.Name, ""))
 		}
 	}
 	return found

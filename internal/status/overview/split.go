@@ -28,12 +28,13 @@ func UsersText(side api.SplitSide) string {
 	if side.InUse() && len(side.Users) == 0 {
 		return "unknown"
 	}
+	users := fmt.Sprintf("%.100s", oneLine(Some(side.Users, 1)))
 	return strings.Map(func(r rune) rune {
 		if unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune(" ._:@/-", r) {
 			return r
 		}
 		return '_'
-	}, fmt.Sprintf("%.100s", oneLine(Some(side.Users, 1))))
+	}, users)
 }
 
 // SidesFor returns the sides that a choice for a site keeps and gives up.
@@ -44,7 +45,8 @@ func SidesFor(s *api.Split, keep string) (kept, givenUp api.SplitSide) {
 	return s.Theirs, s.Ours
 }
 
-// SparingUse returns a split brain whose advice gives up no side that is in use.
+// SparingUse returns a split brain whose advice gives up no side that is in use. If the first choice would, it either puts
+// the other choice first, or advises neither and says why.
 func SparingUse(s api.Split) *api.Split {
 	choices := SplitChoices(&s)
 	if len(choices) < 2 {
@@ -58,12 +60,12 @@ func SparingUse(s api.Split) *api.Split {
 		}
 	}
 	switch {
-	case !givenUp.InUse():
+	case !givenUp.InUse(): // the advice stays
 	case !givenUp.UsersKnown:
 		doubt(givenUp.Site + " has not said whether guests use it")
 	case kept.InUse():
 		doubt("guests may use both sites")
-	default:
+	default: // only the side that would be given up is in use
 		slices.Reverse(choices)
 		s.SetChoices(choices...)
 		if kept.Entries == 0 {
@@ -100,7 +102,9 @@ func PeriodText(p api.Period) string {
 // unless the other site was promoted over this one, and is the side to keep.
 func FailbackHint(directory string, s *api.Split) hints.Advice {
 	wasPrimary := s.Ours.Primary || slices.ContainsFunc(s.Ours.Tags, func(t api.SplitTag) bool { return t.Site == s.Ours.Site })
-	if !wasPrimary || s.Keep != s.Theirs.Site || !s.Theirs.Primary || s.Theirs.Promoted <= max(s.Ours.Promoted, s.Ours.Writes.Until) {
+	advisesTheirs := s.Keep == s.Theirs.Site && s.Theirs.Primary
+	promotedOverUs := s.Theirs.Promoted > max(s.Ours.Promoted, s.Ours.Writes.Until)
+	if !wasPrimary || !advisesTheirs || !promotedOverUs {
 		return nil
 	}
 	return hints.Advice{{

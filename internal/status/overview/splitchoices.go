@@ -73,7 +73,9 @@ func (o Option) GivesUp() string { return o.Splits.givenUpFor(o.Keep) }
 // Options returns both choices for each directory. Directories share a choice only if the same side suits them. Those
 // choices come first, and then the others that give up nothing in use.
 func (g Splits) Options() (all []Option) {
-	ours, theirs, forAll := g[0].Split.Ours.Site, g[0].Split.Theirs.Site, g.Keep()
+	ours := g[0].Split.Ours.Site
+	theirs := g[0].Split.Theirs.Site
+	forAll := g.Keep()
 	var suitOurs, suitTheirs, idle, contested Splits
 	for _, m := range g {
 		switch s := m.Split; {
@@ -91,7 +93,9 @@ func (g Splits) Options() (all []Option) {
 			idle = append(idle, m)
 		}
 	}
-	for _, o := range []Option{
+
+	// Each option is a site to keep, and the directories to keep it for.
+	ranked := []Option{
 		{ours, suitOurs},
 		{theirs, suitTheirs},
 		{theirs, idle},
@@ -100,7 +104,8 @@ func (g Splits) Options() (all []Option) {
 		{ours, suitTheirs},
 		{theirs, contested},
 		{ours, contested},
-	} {
+	}
+	for _, o := range ranked {
 		o.Splits = slices.DeleteFunc(slices.Clone(o.Splits), func(m Mirror) bool { return m.choice(o.Keep).Steps == nil })
 		if len(o.Splits) > 0 {
 			all = append(all, o)
@@ -135,10 +140,11 @@ func (g Splits) Choices(all []Mirror) hints.Advice {
 			if i := slices.IndexFunc(choices, func(known sharedChoice) bool { return known.key == key }); i >= 0 {
 				choices[i].splits = append(choices[i].splits, m)
 			} else {
-				choices = append(choices, sharedChoice{c, key, c.Keep == keep, Splits{m}})
+				choices = append(choices, sharedChoice{SplitChoice: c, key: key, advised: c.Keep == keep, splits: Splits{m}})
 			}
 		}
 	}
+
 	var advised, sparing, others hints.Advice
 	for _, c := range choices {
 		switch {
@@ -161,12 +167,13 @@ func (c sharedChoice) sparesUse() bool {
 	})
 }
 
-// withPath returns a step that ends with a directory, for another path in the same pool.
+// withPath takes a step that ends with a directory, and returns it with another path in the same pool.
 func withPath(s hints.Step, path string) hints.Step {
 	last := len(s.Words) - 1
 	return s.With(last, ancestors(s.Words[last])[0]+"/"+path)
 }
 
+// remedy returns the choice's steps, repeated for each of its scopes.
 func (c sharedChoice) remedy(all []Mirror) hints.Remedy {
 	r := hints.Remedy{GivesUp: c.splits.givenUpFor(c.Keep), Effect: c.Effect}
 	for _, scope := range c.scopes(all) {
@@ -213,7 +220,12 @@ func (c sharedChoice) scopes(all []Mirror) []string {
 	return Scopes(names, others)
 }
 
+// needsNoResyncAnywhere reports whether the copy here and all its replicas are in order, so that a resync would skip them.
 func (m Mirror) needsNoResyncAnywhere() bool {
-	return m.Error == "" && !m.NeedsResync() && !m.Demoted && m.Replaced == nil && m.Replaces == nil && m.lostSite == "" &&
-		!slices.ContainsFunc(m.Replicas, func(r api.Replica) bool { return r.State != api.ReplicaFollowing || r.Quarantined })
+	if m.Error != "" || m.NeedsResync() || m.Demoted {
+		return false
+	}
+	failedOver := m.Replaced != nil || m.Replaces != nil || m.lostSite != ""
+	troubled := func(r api.Replica) bool { return r.State != api.ReplicaFollowing || r.Quarantined }
+	return !failedOver && !slices.ContainsFunc(m.Replicas, troubled)
 }

@@ -29,6 +29,8 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 	if s.Map, err = FetchOutline(ctx, nc); err != nil {
 		return Survey{}, err
 	}
+
+	// The details are fetched beside the rows. The deferred function completes a survey of either kind.
 	details := make(chan Details, 1)
 	go func() { details <- FetchDetails(ctx, nc, reportTimeout) }()
 	defer func() {
@@ -37,6 +39,7 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 		s.At = time.Now()
 		s.ShareOutages()
 	}()
+
 	if !all {
 		if brief, complete, err := FetchBrief(ctx, nc, s.Map.Site.Instances); complete && err == nil {
 			s.Rows = brief.Rows
@@ -58,8 +61,10 @@ func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err er
 func (s *Survey) ShareOutages() {
 	outages := s.outages()
 	for i, row := range s.Rows {
-		if o, isAway := outages[row.Primary]; isAway && row.isPaused() && !row.hasEnded() && row.Outage == nil {
-			s.Rows[i].Outage = &o
+		outage, isAway := outages[row.Primary]
+		cannotNotice := row.isPaused() && !row.hasEnded() && row.Outage == nil
+		if isAway && cannotNotice {
+			s.Rows[i].Outage = &outage
 		}
 	}
 }
@@ -90,7 +95,8 @@ func (s Survey) Warnings() []Warning {
 		s.Details.warnings(),
 	)
 	if len(s.Map.Site.Instances) == 0 {
-		found = append(found, Warn(condition.NodeSilent, Subject{Kind: OfThisSite}, "no node is alive: does the notifier service run?", hints.Do("start a node", hints.Here("serve"))))
+		do := hints.Do("start a node", hints.Here("serve"))
+		found = append(found, Warn(condition.NodeSilent, Subject{Kind: OfThisSite}, "no node is alive: does the notifier service run?", do))
 	}
 	if s.FromLog {
 		found = append(found, Unassessed("no answer: this status was read from the log, and nothing can be changed"))

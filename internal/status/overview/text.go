@@ -90,7 +90,9 @@ func RoleName(r events.Role) string {
 
 // MappingName returns the display name of a state of the map. JSON and metric labels have the state's own value.
 func MappingName(state string) string {
-	names := map[string]string{Mapped: "hosted", "mapping": "opening", "resolving": "reopening", "shuffling": "moving", "unmapping": "removing"}
+	names := map[string]string{
+		Mapped: "hosted", "mapping": "opening", "resolving": "reopening", "shuffling": "moving", "unmapping": "removing",
+	}
 	return cmp.Or(names[state], state)
 }
 

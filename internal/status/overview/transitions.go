@@ -29,10 +29,12 @@ func (s Survey) FetchTransitions(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
+// markTransitions marks the rows that are being removed, and those that are being added and still have their first steps.
 func (s Survey) markTransitions(all map[events.DirectoryID]api.Transition) {
 	for i := range s.Rows {
 		row := &s.Rows[i]
-		if t := all[row.ID]; t == api.BeingRemoved || (t == api.BeingAdded && row.hasFirstSteps()) {
+		t := all[row.ID]
+		if t == api.BeingRemoved || (t == api.BeingAdded && row.hasFirstSteps()) {
 			row.Transition = t
 			row.expectsReplica = slices.ContainsFunc(s.Map.Peers, func(p PoolPeer) bool {
 				return p.Pool == row.Pool() && p.Direction != events.ReceiveOnly && !slices.Contains(row.Namesakes, p.Site)
@@ -43,6 +45,7 @@ func (s Survey) markTransitions(all map[events.DirectoryID]api.Transition) {
 
 // hasFirstSteps reports whether a directory has a problem that every new one has for a moment.
 func (row Row) hasFirstSteps() bool {
+	// row is a copy. Ask what it would expect if it were new.
 	row.Transition = api.BeingAdded
 	row.expectsReplica = true
 	return slices.ContainsFunc(row.allWarnings(), row.expects) || slices.ContainsFunc(row.sharedCauses(), row.expectsShared)
@@ -89,9 +92,8 @@ func (s Survey) TransitionNotes() (notes []Cause) {
 	for _, t := range []api.Transition{api.BeingAdded, api.BeingRemoved} {
 		rows := slices.DeleteFunc(slices.Clone(s.Rows), func(row Row) bool { return row.Transition != t || !row.Healthy() })
 		if len(rows) > 0 {
-			notes = append(notes, Cause{
-				Condition: condition.Name(t), Rank: condition.Noted, What: directoryNames(rows), Message: TransitionText(t),
-			}.With(hints.Remedy{Steps: showAll()}))
+			note := Cause{Condition: condition.Name(t), Rank: condition.Noted, What: directoryNames(rows), Message: TransitionText(t)}
+			notes = append(notes, note.With(hints.Remedy{Steps: showAll()}))
 		}
 	}
 	return notes

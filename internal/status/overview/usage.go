@@ -66,13 +66,14 @@ func FetchUsage(ctx context.Context, nc *nats.Conn, m Map, items string) Usage {
 	inParallel(len(hosts), func(i int) {
 		r := &replies[i]
 		r.Instance = hosts[i]
-		// The services of one process have the same data folder.
-		request := &api.UsageRequest{Items: items, OpenOnly: slices.ContainsFunc(hosts[:i], func(other api.Instance) bool {
-			return other.Node == r.Node && other.Incarnation == r.Incarnation
-		})}
+		// The services of one process have the same data folder, so only the first of them measures all of it.
+		sameProcess := func(other api.Instance) bool { return other.Node == r.Node && other.Incarnation == r.Incarnation }
+		request := &api.UsageRequest{Items: items, OpenOnly: slices.ContainsFunc(hosts[:i], sameProcess)}
 		r.report, r.err = api.HostReport.At(r.Node, r.Service).Call(ctx, api.ToSite(nc), api.ReportRequest{Usage: request})
 	})
-	m.Site.Silent = slices.DeleteFunc(slices.Clone(m.Site.Silent), func(i api.Instance) bool { return m.Now().Sub(i.Since.Time()) >= SilenceRetention })
+
+	longGone := func(i api.Instance) bool { return m.Now().Sub(i.Since.Time()) >= SilenceRetention }
+	m.Site.Silent = slices.DeleteFunc(slices.Clone(m.Site.Silent), longGone)
 	return sumUsage(m, replies, items)
 }
 
@@ -114,22 +115,29 @@ type usageSum struct {
 func sumUsage(m Map, replies []usageReply, items string) Usage {
 	m.Directories = slices.Concat(m.Directories, m.Site.DrillClones())
 	u := Usage{Nodes: []NodeUsage{}, Pools: []PoolUsage{}, Directories: make([]DirectoryUsage, len(m.Directories))}
-	sum := usageSum{map[string]*NodeUsage{}, map[events.DirectoryID]*DirectoryUsage{}, map[events.DirectoryID]events.DirectoryID{}}
+	sum := usageSum{
+		nodes:       map[string]*NodeUsage{},
+		directories: map[events.DirectoryID]*DirectoryUsage{},
+		sources:     map[events.DirectoryID]events.DirectoryID{},
+	}
 	for i, d := range m.Directories {
 		u.Directories[i] = DirectoryUsage{Directory: d.Name, Copies: []api.CopyUsage{}}
-		if sum.directories[d.ID] = &u.Directories[i]; d.ClonedFrom != nil {
+		sum.directories[d.ID] = &u.Directories[i]
+		if d.ClonedFrom != nil {
 			sum.sources[d.ID] = d.ClonedFrom.Directory
 		}
 		if d.Name == items {
 			u.Directories[i].Items = sumItems(replies)
 		}
 	}
+
 	sum.addReplies(replies)
 	sum.addStreams(replies)
 	sum.addSilent(m)
 	for _, name := range slices.Sorted(maps.Keys(sum.nodes)) {
 		u.Nodes = append(u.Nodes, *sum.nodes[name])
 	}
+
 	pools := map[string]api.Space{}
 	for i, d := range m.Directories {
 		space := pools[d.Pool]
@@ -153,7 +161,7 @@ func (s usageSum) node(name string) *NodeUsage {
 
 // addReplies adds each data folder once, however many services have measured it.
 func (s usageSum) addReplies(replies []usageReply) {
-	var order [][2]string
+	var order [][2]string // the keys of folders, each a node and a data folder
 	folders := map[[2]string][]*api.Usage{}
 	for _, r := range replies {
 		node := s.node(r.Node)
@@ -173,10 +181,15 @@ func (s usageSum) addReplies(replies []usageReply) {
 		}
 		folders[key] = append(folders[key], r.report.Usage)
 	}
+
 	slices.SortStableFunc(order, func(a, b [2]string) int { return strings.Compare(a[0], b[0]) })
 	for _, key := range order {
 		node := s.node(key[0])
-		node.Add(api.Space{OtherBytes: slices.MaxFunc(folders[key], func(a, b *api.Usage) int { return cmp.Compare(a.OtherBytes, b.OtherBytes) }).OtherBytes})
+		var otherBytes uint64 // the most that any service has measured
+		for _, usage := range folders[key] {
+			otherBytes = max(otherBytes, usage.OtherBytes)
+		}
+		node.Add(api.Space{OtherBytes: otherBytes})
 		for _, c := range s.assignLinked(bestCopies(folders[key])) {
 			c.Node = node.Node
 			node.Add(c.Space)
@@ -223,10 +236,12 @@ func bestCopies(replies []*api.Usage) (copies []api.CopyUsage) {
 	index := map[place]int{}
 	for _, reply := range replies {
 		for _, c := range reply.Copies {
-			i, seen := index[place{c.ID, c.Folder}]
+			at := place{id: c.ID, folder: c.Folder}
+			i, seen := index[at]
 			switch {
 			case !seen:
-				index[place{c.ID, c.Folder}], copies = len(copies), append(copies, c)
+				index[at] = len(copies)
+				copies = append(copies, c)
 			case c.Kind != api.CopyClosed && (copies[i].Kind == api.CopyClosed || known(c) > known(copies[i])):
 				copies[i] = c
 			}
@@ -235,18 +250,25 @@ func bestCopies(replies []*api.Usage) (copies []api.CopyUsage) {
 	return copies
 }
 
-// assignLinked counts each file that several copies have for the one that shows most of it, and among equals for the
-// source of the others.
+// assignLinked counts each file that several copies share for only one of them: the copy that explains most of its bytes,
+// and among equals the source of the others. For the rest, the file counts as shared.
 func (s usageSum) assignLinked(copies []api.CopyUsage) []api.CopyUsage {
-	owners := map[uint64]int{}
+	owners := map[uint64]int{} // by inode: an index in copies
 	for i, c := range copies {
 		for inode, file := range c.Linked {
 			best, seen := owners[inode]
-			if !seen || cmp.Or(cmp.Compare(explained(file), explained(copies[best].Linked[inode])), cmp.Compare(s.generation(copies[best].ID), s.generation(c.ID))) > 0 {
+			if !seen {
+				owners[inode] = i
+				continue
+			}
+			owner := copies[best]
+			ours, theirs := explained(file), explained(owner.Linked[inode])
+			if ours > theirs || (ours == theirs && s.generation(c.ID) < s.generation(owner.ID)) {
 				owners[inode] = i
 			}
 		}
 	}
+
 	for i := range copies {
 		c := &copies[i]
 		for inode, file := range c.Linked {
@@ -261,7 +283,7 @@ func (s usageSum) assignLinked(copies []api.CopyUsage) []api.CopyUsage {
 	return copies
 }
 
-// generation returns through how many clones a directory descends from one that is none.
+// generation returns through how many clones a directory descends from one that is no clone. A cycle cannot make it loop.
 func (s usageSum) generation(id events.DirectoryID) (n int) {
 	for ; s.sources[id] != "" && n < len(s.sources); id = s.sources[id] {
 		n++
@@ -276,7 +298,8 @@ func (s usageSum) addStreams(replies []usageReply) {
 			continue
 		}
 		for id, bytes := range r.report.Usage.Streams {
-			if d := s.directories[id]; d != nil && !slices.ContainsFunc(d.Copies, func(c api.CopyUsage) bool { return c.Kind == api.CopyJournal }) {
+			d := s.directories[id]
+			if d != nil && !slices.ContainsFunc(d.Copies, func(c api.CopyUsage) bool { return c.Kind == api.CopyJournal }) {
 				s.addCopy(api.CopyUsage{ID: id, Kind: api.CopyJournal, Space: api.Space{JournalBytes: bytes, UsedBytes: bytes}})
 			}
 		}
@@ -310,7 +333,8 @@ func sumItems(replies []usageReply) (items []api.Removable) {
 			if i, seen := index[key]; seen {
 				items[i].FreesBytes += item.FreesBytes
 			} else {
-				index[key], items = len(items), append(items, item)
+				index[key] = len(items)
+				items = append(items, item)
 			}
 		}
 	}

@@ -48,7 +48,8 @@ func (w Warning) IsAtPeer() bool { return w.directories != nil }
 
 // advising returns the warning with other remedies.
 func (w Warning) advising(do hints.Advice) Warning {
-	w.Remedies, w.Do = do, do.String()
+	w.Remedies = do
+	w.Do = do.String()
 	return w
 }
 
