@@ -39,7 +39,8 @@ func nameOf(k key, what string) string {
 // only the last message.
 func (o origin) compose(r record, v *view) receiver.Message {
 	var begun, ended, lasting section
-	state, urgent := "OK", false
+	state := "OK" // or the severity of the first finding, which is the worst
+	urgent := false
 	for _, f := range v.findings {
 		if state == "OK" {
 			state = strings.ToUpper(string(f.causes[0].Severity))
@@ -51,6 +52,8 @@ func (o origin) compose(r record, v *view) receiver.Message {
 			lasting.add(headline(f.causes[0], v.survey), o.describe(f, v.survey, "still, since "+stamp(e.Began), 0)...)
 		}
 	}
+
+	// Add the entries that have no finding now.
 	for _, e := range r.Entries {
 		switch {
 		case !e.isOpen() && e.Unsent:
@@ -59,14 +62,17 @@ func (o origin) compose(r record, v *view) receiver.Message {
 			lasting.add(e.headline(), lines("ABSENT for "+age(v.absent[e.key])+", too short to count as ended: "+e.headline()+"."))
 		case e.isOpen() && !slices.ContainsFunc(v.findings, func(f finding) bool { return f.key == e.key }):
 			state = strings.Replace(state, "OK", "WARNING", 1)
-			lasting.add(e.headline(), lines("NOT KNOWN TO HAVE ENDED: "+e.headline()+".", "It began at "+stamp(e.Began)+", and the site has not been able to check it again."))
+			lasting.add(e.headline(), lines("NOT KNOWN TO HAVE ENDED: "+e.headline()+".",
+				"It began at "+stamp(e.Began)+", and the site has not been able to check it again."))
 		}
 	}
+
 	paragraphs := slices.Concat(begun.paragraphs, lasting.paragraphs, ended.paragraphs)
 	topic := ""
 	switch {
 	case r.Failures > 0:
-		topic = "summary: " + cmp.Or(firstOf(slices.Concat(begun.headlines, lasting.headlines)), "messages arrive again")
+		current := firstOf(slices.Concat(begun.headlines, lasting.headlines))
+		topic = "summary: " + cmp.Or(current, "messages arrive again")
 		paragraphs = append(paragraphs, "Messages could not be delivered since "+stamp(r.FailingSince)+". This one replaces them.")
 	case len(begun.headlines) > 0:
 		topic = firstOf(begun.headlines)
@@ -104,6 +110,7 @@ func (o origin) describe(f finding, s overview.Survey, when string, returns int)
 		} else {
 			all = append(all, "Cause: "+o.evidence(c))
 		}
+
 		all = append(all, o.adviceLines(c)...)
 		if o.hasGuests && len(c.Remedy.Steps.MovedScopes()) > 0 {
 			all = append(all, "That moves only the disks. To move the guests too, add --plan FILE.")
@@ -119,13 +126,15 @@ func (o origin) describe(f finding, s overview.Survey, when string, returns int)
 	return paragraphs
 }
 
-// adviceLines puts each command on a line of its own, which begins with two spaces.
+// adviceLines returns the lines that say what to do about a cause. Each command has a line of its own, which begins with two
+// spaces.
 func (o origin) adviceLines(c overview.Cause) (all []string) {
 	advice := hints.Advice{c.Remedy}
 	own := c.Warnings[0].Remedies
 	atHost := slices.ContainsFunc(own, func(r hints.Remedy) bool { return r.Host() != "" })
 	choices := len(own) > 1 && len(own.Steps()) == 0
-	if atHost || choices { // the cause has them all in one sentence
+	useOwn := atHost || choices // the cause's remedy would have them all in one sentence
+	if useOwn {
 		advice = own
 	}
 	for i, r := range advice {
@@ -140,13 +149,14 @@ func (o origin) adviceLines(c overview.Cause) (all []string) {
 			all = append(all, o.commandLines(lead+purpose, r)...)
 		}
 	}
-	if (atHost || choices) && len(c.Warnings) > 1 {
+	if useOwn && len(c.Warnings) > 1 {
 		all = append(all, "That is for the first of them. See the remedies for the others:", "  "+o.atSite(overview.ShowAll))
 	}
 	return all
 }
 
-// commandLines gives each site a line of its own, because a command refuses to run at another.
+// commandLines returns the lines for the steps of a remedy. Each site gets a line of its own, because a command refuses to run
+// at another.
 func (o origin) commandLines(lead string, r hints.Remedy) []string {
 	place := o.placeOf(r.Steps[0])
 	lead += " (" + place + "):"
@@ -190,6 +200,7 @@ func (o origin) evidence(c overview.Cause) string {
 	return text
 }
 
+// describeEnd returns the paragraph for an entry that has ended.
 func describeEnd(e entry, findings []finding) string {
 	if slices.ContainsFunc(findings, func(f finding) bool { return f.critical() && mayReplace(f, e) }) {
 		return lines("No longer reported: " + e.headline() + ". The problem above may have replaced it.")
@@ -235,12 +246,15 @@ func (o origin) body(paragraphs []string) string {
 		first, _, _ := strings.Cut(p, "\n")
 		return first
 	}
-	firstLinesBytes := len(strings.Join(lists.Map(paragraphs, firstLine), "\n\n"))
+
+	// A paragraph is kept whole only if that leaves room for the first lines of the later ones, up to a third of the body.
+	laterBytes := len(strings.Join(lists.Map(paragraphs, firstLine), "\n\n"))
 	var body strings.Builder
 	omitted := 0
 	for _, p := range paragraphs {
-		firstLinesBytes -= len(firstLine(p))
-		if body.Len()+len(p)+min(firstLinesBytes, room/3) > room {
+		laterBytes -= len(firstLine(p))
+		reserved := min(laterBytes, room/3)
+		if body.Len()+len(p)+reserved > room {
 			p = firstLine(p)
 			omitted++
 		}
@@ -261,7 +275,7 @@ func (o origin) testMessage() receiver.Message {
 	}
 }
 
-// lines joins lines, in which a name can then begin no line of its own.
+// lines joins lines. It first replaces the line breaks inside each, so that no name can begin a line of its own.
 func lines(all ...string) string {
 	for i, line := range all {
 		all[i] = strings.TrimRight(receiver.OneLine(line), " ")

@@ -48,8 +48,13 @@ func (h *heartbeat) describe(bool) api.Receiver {
 	return api.Receiver{ID: h.ID, Name: h.Name, Heartbeat: true, Error: failure}
 }
 
+// step makes the next call if that is due within [heartbeatLead], and the assessment shows nothing that holds it back.
 func (h *heartbeat) step(ctx context.Context, a overview.Assessment) {
-	if early := time.Until(h.next); early <= heartbeatLead && heldBack(a.Warnings) == "" && wait.Sleep(ctx, early) {
+	left := time.Until(h.next)
+	if left > heartbeatLead || heldBack(a.Warnings) != "" {
+		return
+	}
+	if wait.Sleep(ctx, left) {
 		h.next = time.Now().Add(heartbeatInterval)
 		h.call(ctx, a, receiver.Message{})
 	}
@@ -64,7 +69,8 @@ func (h *heartbeat) call(ctx context.Context, a overview.Assessment, m receiver.
 		return api.ReceiverTest{HeldBack: why}
 	}
 	result := resultOf(h.Send(ctx, m))
-	if before, _ := h.failure.Swap(result.Error).(string); before == "" && !result.Sent && ctx.Err() == nil {
+	earlierError, _ := h.failure.Swap(result.Error).(string)
+	if earlierError == "" && !result.Sent && ctx.Err() == nil {
 		h.log.Warn("the heartbeat fails; trying again until it works", "error", result.Error)
 	}
 	return result

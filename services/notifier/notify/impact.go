@@ -48,16 +48,24 @@ func impactLines(i overview.Impact, site string) []string {
 			states = append(states, overview.Some(g.Names, namesShown)+": "+text)
 		}
 	}
-	return []string{"Guests: " + guests + ".", "Running: " + strings.Join(states, "; ") + ".", "Protected by a replica: " + protectionText(i.Replicas) + "."}
+	return []string{
+		"Guests: " + guests + ".",
+		"Running: " + strings.Join(states, "; ") + ".",
+		"Protected by a replica: " + protectionText(i.Replicas) + ".",
+	}
 }
 
 // sideLines say what only each side of a split brain has. Several are compared by the command of their cause.
 func sideLines(c overview.Cause, s overview.Survey) (all []string) {
 	row, found := lists.Find(s.Rows, func(row overview.Row) bool { return row.Directory == c.Warnings[0].Directory })
-	if c.Condition != condition.SplitBrain || len(c.Warnings) > 1 || !found || row.Split == nil {
+	isOneSplit := c.Condition == condition.SplitBrain && len(c.Warnings) == 1
+	if !isOneSplit || !found || row.Split == nil {
 		return nil
 	}
-	return []string{"One version has " + overview.GivenUp(row.Split.Ours) + ".", "The other has " + overview.GivenUp(row.Split.Theirs) + "."}
+	return []string{
+		"One version has " + overview.GivenUp(row.Split.Ours) + ".",
+		"The other has " + overview.GivenUp(row.Split.Theirs) + ".",
+	}
 }
 
 func activityText(s overview.GuestState) string {

@@ -73,13 +73,15 @@ func (l *login) guard(r receiver.Receiver) receiver.Receiver {
 	return r
 }
 
-// note takes the result of an attempt.
+// note records the result of an attempt: a refusal counts, and a success ends a series of refusals.
 func (l *login) note(err error) {
 	old := l.state.Load()
 	next := api.ReceiverLogin{Account: l.Account, Version: old.Version + 1}
 	switch {
 	case receiver.IsRefused(err):
-		next.Refusals, next.Password, next.Error = 1, l.Password, err.Error()
+		next.Refusals = 1
+		next.Password = l.Password
+		next.Error = err.Error()
 		if !hasPassed(refusalDelay, old.At, time.Now()) {
 			next.Refusals += old.Refusals
 		}
@@ -91,7 +93,10 @@ func (l *login) note(err error) {
 
 // adopt takes the state of another notifier if it is newer, unless another password was refused there. l may be nil.
 func (l *login) adopt(other *api.ReceiverLogin) {
-	if l == nil || other == nil || other.Account != l.Account || (other.Refusals > 0 && other.Password != l.Password) {
+	if l == nil || other == nil || other.Account != l.Account {
+		return
+	}
+	if other.Refusals > 0 && other.Password != l.Password {
 		return
 	}
 	select {
@@ -106,7 +111,7 @@ func (l *login) adopt(other *api.ReceiverLogin) {
 }
 
 func (l *login) store(shared api.ReceiverLogin) {
-	state := &loginState{shared, time.Now()}
+	state := &loginState{ReceiverLogin: shared, At: time.Now()}
 	l.state.Store(state)
 	if err := writeJSON(l.file, state); err != nil {
 		l.log.Warn("the record of refused logins cannot be saved, so a restart may repeat one", "error", err)

@@ -81,14 +81,18 @@ func (e entry) headline() string {
 	return cmp.Or(e.Headline, headline(overview.Cause{Condition: e.Condition, What: e.What}, overview.Survey{}))
 }
 
-// mayHold reports whether an assessment shows the cause, perhaps as the consequence of another, or cannot tell for
-// its directories, to which it may have spread since it was told.
+// mayHold reports whether an assessment shows the cause, perhaps as the consequence of another, or cannot tell for one of
+// its directories. spread are the directories to which it may have spread since it was told.
 func (e entry) mayHold(a overview.Assessment, spread []string) bool {
 	if e.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "" { // it is not being called
 		return true
 	}
-	return e.isAmong(a.Warnings) || slices.ContainsFunc(slices.Concat(e.Directories, spread), func(name string) bool {
-		return !a.Covers(overview.Recorded(e.Condition, cmp.Or(name, e.Subject), "", "").In(name, ""))
+	if e.isAmong(a.Warnings) {
+		return true
+	}
+	return slices.ContainsFunc(slices.Concat(e.Directories, spread), func(name string) bool {
+		w := overview.Recorded(e.Condition, cmp.Or(name, e.Subject), "", "").In(name, "")
+		return !a.Covers(w)
 	})
 }
 
@@ -97,7 +101,8 @@ func (e entry) isAmong(warnings []overview.Warning) bool {
 }
 
 func (r record) isNewerThan(other record) bool {
-	return cmp.Or(cmp.Compare(r.Deliveries, other.Deliveries), cmp.Compare(r.Version, other.Version), cmp.Compare(r.Writer, other.Writer)) > 0
+	order := cmp.Or(cmp.Compare(r.Deliveries, other.Deliveries), cmp.Compare(r.Version, other.Version), cmp.Compare(r.Writer, other.Writer))
+	return order > 0
 }
 
 func (r record) index(k key) int {
@@ -113,12 +118,16 @@ func (r record) hasNews() bool {
 	return slices.ContainsFunc(r.Entries, func(e entry) bool { return e.Unsent })
 }
 
-// hasPassed also holds for a time in the future, so that a clock that was wrong delays nothing for long.
+// hasPassed reports whether d has passed between since and now. That also holds if since is as far in the future, so that a
+// clock that was wrong delays nothing for long.
 func hasPassed(d time.Duration, since, now time.Time) bool { return now.Sub(since).Abs() >= d }
 
 // isDue reports whether there is a message to send: news, a summary or a reminder.
 func (r record) isDue(now time.Time) bool {
-	return r.hasNews() || r.Failures > 0 || (slices.ContainsFunc(r.Entries, entry.isOpen) && hasPassed(reminderInterval, r.Sent, now))
+	if r.hasNews() || r.Failures > 0 {
+		return true
+	}
+	return slices.ContainsFunc(r.Entries, entry.isOpen) && hasPassed(reminderInterval, r.Sent, now)
 }
 
 // advance returns the record with the beginnings and ends that are due.
@@ -130,20 +139,27 @@ func (r record) advance(v *view) (_ record, changed bool) {
 	if begins {
 		r = r.withFindings(v)
 	}
+
 	// The causes of one outage end some seconds apart, and their ends are to share a message.
 	endsSoon := func(e entry) bool {
 		left := endDelay(e.Returns) - v.absence(e)
 		return e.isOpen() && v.absent[e.key] > 0 && left > beginMargin && left < endDelay(0)
 	}
 	var grace time.Duration
-	if slices.ContainsFunc(r.Entries, endsSoon) || slices.ContainsFunc(v.findings, func(f finding) bool { return !r.isOpen(f.key) }) {
+	hasUntoldFinding := slices.ContainsFunc(v.findings, func(f finding) bool { return !r.isOpen(f.key) })
+	if slices.ContainsFunc(r.Entries, endsSoon) || hasUntoldFinding {
 		grace = aftermathTimeout
 	}
 	ends := slices.ContainsFunc(r.Entries, func(e entry) bool { return e.isOpen() && v.absence(e) >= endDelay(e.Returns)+grace })
-	// An end that is nearly due shares the message.
-	for i, e := range r.Entries {
-		if absent := v.absence(e); (begins || ends) && e.isOpen() && absent >= endDelay(e.Returns)-beginMargin {
-			r.Entries[i].Ended, r.Entries[i].Unsent = v.at.Add(-absent), true
+
+	// If a message goes out, an end that is nearly due shares it.
+	if begins || ends {
+		for i, e := range r.Entries {
+			absent := v.absence(e)
+			if e.isOpen() && absent >= endDelay(e.Returns)-beginMargin {
+				r.Entries[i].Ended = v.at.Add(-absent)
+				r.Entries[i].Unsent = true
+			}
 		}
 	}
 	r.Entries = r.retained(v.at)
@@ -193,20 +209,26 @@ func (r record) isNews(f finding, v *view) bool {
 	if !r.isOpen(f.key) {
 		return true
 	}
-	told, names := r.Entries[r.index(f.key)], f.directories()
-	untold := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(told.Directories, name) })
-	spread := len(names) > told.Critical || (told.Critical <= directoriesMax && untold)
+	told := r.Entries[r.index(f.key)]
 	quiet := hasPassed(relapseInterval, r.Sent, v.at)
-	switch {
-	case slices.ContainsFunc(f.aspects, func(a aspect) bool { return told.isNews(a, v.lasted[sign{f.key, a}], quiet) }):
+	isNewAspect := func(a aspect) bool { return told.isNews(a, v.lasted[sign{f.key, a}], quiet) }
+	if slices.ContainsFunc(f.aspects, isNewAspect) {
 		return true
-	case !f.critical():
+	}
+	if !f.critical() {
 		return false
 	}
+
+	// A critical finding is also news if it was not critical before, or has spread to more directories. An entry names only
+	// up to directoriesMax of those, so with more only their number counts.
+	names := f.directories()
+	untold := slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(told.Directories, name) })
+	spread := len(names) > told.Critical || (told.Critical <= directoriesMax && untold)
 	return told.Critical == 0 || (spread && hasPassed(spreadInterval, r.Sent, v.at))
 }
 
-// isNews reports whether an aspect that has lasted for some time is worth another message.
+// isNews reports whether an aspect that has lasted for some time is worth another message. quiet says that no message was
+// sent for [relapseInterval].
 func (e entry) isNews(a aspect, lasted time.Duration, quiet bool) bool {
 	switch {
 	case e.Aspects == nil, slices.Contains(e.Aspects, a):
@@ -228,14 +250,19 @@ func (r record) opened(f finding, v *view) []entry {
 	if f.critical() {
 		e.Critical = len(names)
 	}
+
 	i := r.index(f.key)
 	if i < 0 {
 		return append(r.Entries, e)
 	}
+
+	// The new entry takes over the past of the one that it replaces.
 	if old := r.Entries[i]; old.isOpen() {
 		e.Earlier = slices.DeleteFunc(slices.Concat(old.Aspects, old.Earlier), func(a aspect) bool { return slices.Contains(e.Aspects, a) })
 		e.Earlier = e.Earlier[:min(len(e.Earlier), aspectsMax)]
-		if e.Returns = old.Returns; slices.ContainsFunc(old.Directories, func(name string) bool { return slices.Contains(names, name) }) {
+		e.Returns = old.Returns
+		sharesDirectory := slices.ContainsFunc(old.Directories, func(name string) bool { return slices.Contains(names, name) })
+		if sharesDirectory {
 			e.Began = old.Began
 		}
 	} else if !hasPassed(endedRetention, old.Ended, v.at) {
@@ -244,10 +271,12 @@ func (r record) opened(f finding, v *view) []entry {
 	return append(slices.Delete(r.Entries, i, i+1), e)
 }
 
-// retained returns the entries that are still needed.
+// retained returns the entries that are still needed: the open ones, and the last few that have ended.
 func (r record) retained(now time.Time) (kept []entry) {
 	for i, e := range r.Entries {
-		if e.isOpen() || (len(r.Entries)-i <= endedMax && (e.Unsent || !hasPassed(endedRetention, e.Ended, now))) {
+		amongLast := len(r.Entries)-i <= endedMax
+		stillMatters := e.Unsent || !hasPassed(endedRetention, e.Ended, now)
+		if e.isOpen() || (amongLast && stillMatters) {
 			kept = append(kept, e)
 		}
 	}

@@ -115,6 +115,7 @@ func (s *sender) test(ctx context.Context, a overview.Assessment) api.ReceiverTe
 	return resultOf(err)
 }
 
+// deliver sends the message that tells all findings, and records the outcome.
 func (s *sender) deliver(ctx context.Context, a overview.Assessment) error {
 	if len(a.Survey.Rows) > 0 && a.Survey.Map.Directories == nil { // with them, commands have the scopes that `status` gives
 		a.Survey.Map.Directories = s.of.directories(ctx)
@@ -138,7 +139,9 @@ func (s *sender) recordFailure(ctx context.Context, err error, at time.Time) {
 		return // the process stops
 	}
 	r := *s.record.Load()
-	r.Failures, r.FailingSince, r.Error = r.Failures+1, cmp.Or(r.FailingSince, at), err.Error()
+	r.Failures++
+	r.FailingSince = cmp.Or(r.FailingSince, at)
+	r.Error = err.Error()
 	if r.Failures == 1 {
 		s.log.Warn("messages cannot be delivered; trying again until they can", "error", err)
 	}
@@ -152,8 +155,10 @@ func (s *sender) write(r record) {
 	s.adopt(r)
 }
 
+// adopt makes a record the current one, and sets the time of the next attempt by its failures.
 func (s *sender) adopt(r record) {
-	if old := s.record.Swap(&r); r.Failures == 0 {
+	old := s.record.Swap(&r)
+	if r.Failures == 0 {
 		s.retryAt = 0
 	} else if r.Failures != old.Failures {
 		s.retryAt = s.view.watched + wait.Delay(retryFirst, retryMax, int(r.Failures-1))
@@ -169,21 +174,24 @@ func (s *sender) merge(nodes []api.NodeReceivers) {
 			if other.ID != s.ID || json.Unmarshal(other.Record, &r) != nil {
 				continue
 			}
-			s.peers[n.Node] = peer{n.Node, n.Started, s.view.watched}
+			s.peers[n.Node] = peer{node: n.Node, started: n.Started, heard: s.view.watched}
 			if r.isNewerThan(*s.record.Load()) {
 				s.adopt(r)
 			}
 		}
 	}
-	s.peers[s.node] = peer{s.node, s.started, s.view.watched}
+	s.peers[s.node] = peer{node: s.node, started: s.started, heard: s.view.watched}
 	maps.DeleteFunc(s.peers, func(_ string, p peer) bool { return s.view.watched-p.heard > peerTimeout })
 }
 
+// hasTurn reports whether this notifier is the record's writer. The notifiers are in the order of their start, and each
+// failed attempt passes the turn to the next.
 func (s *sender) hasTurn() bool {
 	order := slices.SortedFunc(maps.Values(s.peers), func(a, b peer) int {
 		return cmp.Or(cmp.Compare(a.started, b.started), cmp.Compare(a.node, b.node))
 	})
-	return order[s.record.Load().Failures%uint(len(order))].node == s.node
+	turn := s.record.Load().Failures % uint(len(order))
+	return order[turn].node == s.node
 }
 
 func (s *sender) load() {
@@ -198,6 +206,7 @@ func (s *sender) load() {
 	s.record.Store(&r)
 }
 
+// save writes the record to its file if it has changed. It logs a failure once for each version.
 func (s *sender) save() {
 	r := s.record.Load()
 	if r == s.saved {

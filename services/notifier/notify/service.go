@@ -112,7 +112,8 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 }
 
-// list reads the files first for all but notifiers, so that `notify test` uses a file that has just been corrected.
+// list serves [api.NotifyList]. Unless a notifier asks, it reads the files first, so that `notify test` uses a file that has
+// just been corrected.
 func (s *Service) list(ctx context.Context, request api.NotifyListRequest) (api.NodeReceivers, error) {
 	if !request.Records {
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)

@@ -85,7 +85,8 @@ func findingsOf(a overview.Assessment) (all []finding) {
 		}
 		k := keyOf(c.Warnings[0])
 		if _, known := at[k]; !known {
-			at[k], all = len(all), append(all, finding{key: k})
+			at[k] = len(all)
+			all = append(all, finding{key: k})
 		}
 		all[at[k]].causes = append(all[at[k]].causes, c)
 	}
@@ -101,8 +102,8 @@ func (f finding) critical() bool { return f.causes[0].Rank.Critical() }
 func (f finding) delay() time.Duration {
 	c := f.causes[0]
 	all := slices.Concat(c.Warnings, c.Consequences)
-	worst := all[slices.IndexFunc(all, func(w overview.Warning) bool { return w.Severity == c.Severity })]
-	return worst.Condition.Row().For + beginMargin
+	worst := slices.IndexFunc(all, func(w overview.Warning) bool { return w.Severity == c.Severity })
+	return all[worst].Condition.Row().For + beginMargin
 }
 
 // directories returns the directory of each warning once, and "" for a warning about another subject.
@@ -148,6 +149,8 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	v.at = a.At
 	v.watched += step
 	v.find(a)
+
+	// Each map is built again, so what is no longer found drops out. Only held fades gradually.
 	held := map[key]time.Duration{}
 	unbroken := map[key]time.Duration{}
 	for k, before := range v.held {
@@ -159,28 +162,35 @@ func (v *view) observe(a overview.Assessment, entries []entry) {
 	spread := map[key][]string{}
 	lasted := map[sign]time.Duration{}
 	for _, f := range v.findings {
-		for _, a := range f.aspects {
-			lasted[sign{f.key, a}] = v.lasted[sign{f.key, a}] + step
+		for _, aspect := range f.aspects {
+			s := sign{key: f.key, aspect: aspect}
+			lasted[s] = v.lasted[s] + step
 		}
 		spread[f.key] = f.directories()
 		unbroken[f.key] = v.unbroken[f.key] + step
 		held[f.key] = min(v.held[f.key]+step, f.delay())
 	}
+
+	// An open entry without a finding counts as absent only if the assessment proves that.
 	for _, e := range entries {
 		if !e.isOpen() || spread[e.key] != nil {
 			continue
 		}
-		if spread[e.key] = v.spread[e.key]; !e.mayHold(a, spread[e.key]) {
+		spread[e.key] = v.spread[e.key]
+		if !e.mayHold(a, spread[e.key]) {
 			absent[e.key] = v.absent[e.key] + step
 		}
 	}
+
 	v.held = held
 	v.unbroken = unbroken
 	v.absent = absent
 	v.spread = spread
-	v.lasted, v.seen = lasted, v.seenAfter(a, entries)
+	v.lasted = lasted
+	v.seen = v.seenAfter(a, entries)
 }
 
+// seenAfter returns what [view.seen] is after an assessment.
 func (v *view) seenAfter(a overview.Assessment, entries []entry) map[key]time.Time {
 	seen := map[key]time.Time{}
 	for _, e := range entries {
@@ -202,12 +212,14 @@ func (v *view) absence(e entry) time.Duration {
 	return max(own, v.at.Sub(e.Gone))
 }
 
-// find sets the findings. The receiver learns of its own failure from the summary. The error of a heartbeat that is held
-// back may be long outdated.
+// find sets the findings of an assessment, but for two. The receiver learns of its own failure from the summary. The error of
+// a heartbeat that is held back may be long outdated.
 func (v *view) find(a overview.Assessment) {
 	v.survey = a.Survey
 	v.findings = slices.DeleteFunc(findingsOf(a), func(f finding) bool {
-		return f.key == key{condition.NotifyFailing, v.receiver} || (f.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != "")
+		ownFailure := f.key == key{Condition: condition.NotifyFailing, Subject: v.receiver}
+		heartbeatHeldBack := f.Condition == condition.HeartbeatFailing && heldBack(a.Warnings) != ""
+		return ownFailure || heartbeatHeldBack
 	})
 }
 

@@ -48,6 +48,7 @@ func isTechnical(c condition.Name) bool {
 	}, c)
 }
 
+// wordingOf looks up the wording of a cause in [wordings]. Without one, the condition's summary is the headline.
 func wordingOf(c overview.Cause) wording {
 	name := c.Condition
 	if name == condition.ReplicaStalled && len(c.Warnings) > 0 && c.Warnings[0].IsAtPeer() { // the writes go the other way
@@ -56,7 +57,7 @@ func wordingOf(c overview.Cause) wording {
 	for paragraph := range strings.SplitSeq(wordings, "\n\n") {
 		if text, found := strings.CutPrefix(paragraph, string(name)+": "); found {
 			first, rest, _ := strings.Cut(text, "\n")
-			return wording{first, strings.Join(strings.Fields(rest), " ")}
+			return wording{headline: first, explanation: strings.Join(strings.Fields(rest), " ")}
 		}
 	}
 	return wording{headline: name.Row().Summary}

@@ -35,7 +35,7 @@ func (c Config) read() (all []wanted) {
 			all = append(all, wanted{Receiver: r, isHeartbeat: isHeartbeat})
 		}
 		for _, p := range problems {
-			all = append(all, wanted{receiver.Receiver{ID: p.ID, Name: p.Name}, isHeartbeat, p.Err.Error()})
+			all = append(all, wanted{Receiver: receiver.Receiver{ID: p.ID, Name: p.Name}, isHeartbeat: isHeartbeat, problem: p.Err.Error()})
 		}
 	}
 	add(c.Receivers, false)
@@ -86,13 +86,16 @@ func (s *Service) reconcile(ctx context.Context) (failure error) {
 
 // newWorker returns a worker that shares its login with any of the others that has the same.
 func (s *Service) newWorker(w wanted, others []*running) *running {
-	node, log := s.deps.Node, s.deps.Log.With("receiver", w.Name)
-	r, folder := &running{wanted: w}, filepath.Join(node.Data, recordsFolder)
+	node := s.deps.Node
+	log := s.deps.Log.With("receiver", w.Name)
+	folder := filepath.Join(node.Data, recordsFolder)
+	r := &running{wanted: w}
 	if w.problem != "" {
 		log.Warn("a file of receivers is wrong; reading it again until it is right", "error", w.problem)
 		r.worker = unusable{ID: w.ID, Name: w.Name, Heartbeat: w.isHeartbeat, Error: w.problem, Unusable: true}
 		return r
 	}
+
 	to := withTimeout(w.Receiver, s.deps.Timeout)
 	if w.Login != (receiver.Login{}) {
 		if other, shares := lists.Find(others, func(other *running) bool { return other.Login == w.Login }); shares {
@@ -102,6 +105,7 @@ func (s *Service) newWorker(w wanted, others []*running) *running {
 		}
 		to = r.login.guard(to)
 	}
+
 	if w.isHeartbeat {
 		r.worker = &heartbeat{Receiver: to, log: log, local: s.warnings, next: time.Now().Add(heartbeatDelay)}
 		return r
@@ -120,7 +124,8 @@ func (s *Service) start(ctx context.Context, r *running) error {
 	ctx, cancel := context.WithCancel(ctx)
 	tests := make(chan chan<- api.ReceiverTest)
 	ended := make(chan struct{})
-	stop, err := rpc.Serve(ctx, s.deps.Conn, s.deps.Log, api.NotifyTest.At(r.ID).Handle(func(ctx context.Context, _ api.Nothing) (api.ReceiverTest, error) {
+	// A test runs in the worker's goroutine, so the handler only passes the request on.
+	handleTest := func(ctx context.Context, _ api.Nothing) (api.ReceiverTest, error) {
 		result := make(chan api.ReceiverTest, 1)
 		select {
 		case tests <- result:
@@ -128,11 +133,13 @@ func (s *Service) start(ctx context.Context, r *running) error {
 		case <-ctx.Done():
 			return api.ReceiverTest{}, ctx.Err()
 		}
-	}))
+	}
+	stop, err := rpc.Serve(ctx, s.deps.Conn, s.deps.Log, api.NotifyTest.At(r.ID).Handle(handleTest))
 	if err != nil {
 		cancel()
 		return fmt.Errorf("answer requests about messages: %w", err)
 	}
+
 	go func() {
 		defer close(ended)
 		defer stop()

@@ -43,10 +43,12 @@ func chatText(m Message) string {
 }
 
 func (e endpoint) slack(ctx context.Context, m Message, authorities *x509.CertPool) error {
-	body, err := json.Marshal(map[string]string{"text": chatText(chatLimit(e.url.Hostname()).fit(m))})
-	if err == nil {
-		_, err = e.call(ctx, authorities, http.MethodPost, http.Header{"Content-Type": {"application/json"}}, string(body))
+	text := chatText(chatLimit(e.url.Hostname()).fit(m))
+	body, err := json.Marshal(map[string]string{"text": text})
+	if err != nil {
+		return err
 	}
+	_, err = e.call(ctx, authorities, http.MethodPost, http.Header{"Content-Type": {"application/json"}}, string(body))
 	return err
 }
 
@@ -58,8 +60,11 @@ func (e endpoint) ping(ctx context.Context, _ Message, authorities *x509.CertPoo
 	return err
 }
 
-// call follows no redirect, because a login page would then count as success.
-func (e endpoint) call(ctx context.Context, authorities *x509.CertPool, method string, header http.Header, body string) (answer string, err error) {
+// call sends one request, and returns the body of its answer. It follows no redirect, because a login page would then count
+// as success.
+func (e endpoint) call(
+	ctx context.Context, authorities *x509.CertPool, method string, header http.Header, body string,
+) (answer string, err error) {
 	request, err := http.NewRequestWithContext(ctx, method, e.url.String(), strings.NewReader(body))
 	if err != nil {
 		return "", redact.Error(err)
@@ -71,6 +76,7 @@ func (e endpoint) call(ctx context.Context, authorities *x509.CertPool, method s
 	} else if e.url.User != nil {
 		header.Set("Authorization", "Bearer "+e.url.User.Username())
 	}
+
 	transport := &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: responseBytesMax,
 		TLSClientConfig: &tls.Config{RootCAs: authorities, MinVersion: tls.VersionTLS12}, ForceAttemptHTTP2: true,

@@ -28,13 +28,13 @@ type limit struct {
 // ntfyLimit is below the 4,096 bytes from which ntfy makes an attachment. It counts the title too, because ntfy cuts what it
 // pushes to phones at 4,000 bytes for all fields.
 func ntfyLimit() limit {
-	return limit{BodyBytesMax, func(m Message) int { return len(m.Title) + len(m.Body) }}
+	return limit{most: BodyBytesMax, size: func(m Message) int { return len(m.Title) + len(m.Body) }}
 }
 
 // chatLimit is the limit of Slack, which splits a longer message, or else that of Discord, which refuses one. An unknown host
 // may be a proxy for Discord.
 func chatLimit(host string) limit {
-	l := limit{2000, func(m Message) int { return len(utf16.Encode([]rune(chatText(m)))) }}
+	l := limit{most: 2000, size: func(m Message) int { return len(utf16.Encode([]rune(chatText(m)))) }}
 	if strings.EqualFold(host, "hooks.slack.com") {
 		l.most = 4000
 	}
@@ -48,7 +48,8 @@ func (l limit) fit(m Message) Message {
 		return l.size(Message{Title: m.Title, Body: strings.Join(paragraphs, "\n\n")}) <= l.most
 	}
 	paragraphs := shorten(strings.Split(m.Body, "\n\n"), fits)
-	if m.Body = strings.Join(paragraphs, "\n\n"); m.Test {
+	m.Body = strings.Join(paragraphs, "\n\n")
+	if m.Test {
 		// A test must fail wherever the longest message would. Services count spaces inside the text, and show none of these.
 		paragraphs[0] += strings.Repeat(" ", max(l.most-l.size(m), 0))
 		m.Body = strings.Join(paragraphs, "\n\n")
@@ -61,9 +62,11 @@ func shorten(all []string, fits func(...string) bool) []string {
 	if fits(all...) {
 		return all
 	}
-	var tail []string
+	var tail []string // the footer, and before it a note if paragraphs are left out
 	if len(all) > 1 {
-		all, tail = all[:len(all)-1], all[len(all)-1:]
+		footer := len(all) - 1
+		tail = all[footer:]
+		all = all[:footer]
 	}
 	if len(all) > 1 {
 		tail = slices.Concat([]string{paragraphsLeftOut}, tail)
@@ -83,7 +86,7 @@ func shortenParagraph(paragraph string, fits func(string) bool) string {
 	for n := len(lines); n > 0; n-- {
 		kept := lines[:n]
 		switch {
-		case n == len(lines):
+		case n == len(lines): // no line is left out yet
 		case isCommand(lines[n]):
 			kept = slices.Concat(kept, []string{commandLeftOut})
 		case isCommand(lines[n-1]): // the next line may say what the command gives up
@@ -91,6 +94,7 @@ func shortenParagraph(paragraph string, fits func(string) bool) string {
 		default:
 			kept = slices.Concat(kept, []string{paragraphsLeftOut})
 		}
+		// Cut the lines of prose to ever smaller widths.
 		for width := BodyBytesMax; width >= proseRunesMin; width -= width / 8 {
 			text := strings.Join(lists.Map(kept, func(line string) string { return shortenProse(line, width) }), "\n")
 			if fits(text) {

@@ -44,7 +44,8 @@ func NewList(flag string, values []string, parse func(string) ([]Receiver, error
 	l := &List{flag: flag, parse: parse}
 	urls := &List{flag: flag, parse: parse}
 	for _, value := range values {
-		if l.sources = append(l.sources, source{value: value}); !isFile(value) {
+		l.sources = append(l.sources, source{value: value})
+		if !isFile(value) {
 			urls.sources = append(urls.sources, source{value: value})
 		}
 	}
@@ -54,7 +55,7 @@ func NewList(flag string, values []string, parse func(string) ([]Receiver, error
 	return l, nil
 }
 
-// isFile does not take a URL with @ before it for a file, because errors show the name of a file.
+// isFile reports whether a value is @FILE. A URL with @ before it does not count, because errors show the name of a file.
 func isFile(value string) bool {
 	return strings.HasPrefix(value, "@") && !strings.Contains(value, ":/")
 }
@@ -77,7 +78,8 @@ func (l *List) Read() (all []Receiver, problems []Problem) {
 			case len(all) == receiversMax:
 				err = cmp.Or(err, fmt.Errorf("it takes at most %d receivers", receiversMax))
 			default:
-				if named[r.Name]++; named[r.Name] > 1 {
+				named[r.Name]++
+				if named[r.Name] > 1 {
 					r.Name = fmt.Sprintf("%s #%d", r.Name, named[r.Name])
 				}
 				all = append(all, r)
@@ -94,6 +96,7 @@ func (l *List) Read() (all []Receiver, problems []Problem) {
 	return all, problems
 }
 
+// read parses the source's URL, or reads its file again.
 func (s *source) read(parse func(string) ([]Receiver, error)) {
 	if s.final {
 		return
@@ -112,7 +115,8 @@ func (s *source) read(parse func(string) ([]Receiver, error)) {
 	if err == nil {
 		found, err = parseFile(text, parse)
 	}
-	if s.err = err; len(found) > 0 {
+	s.err = err
+	if len(found) > 0 {
 		s.receivers = found
 	}
 }
@@ -122,7 +126,8 @@ func parseFile(text string, parse func(string) ([]Receiver, error)) (all []Recei
 	for i, line := range strings.Split(text, "\n") {
 		for _, raw := range urlsIn(line) {
 			some, err := parse(raw)
-			if all = append(all, some...); err != nil && first == nil {
+			all = append(all, some...)
+			if err != nil && first == nil {
 				first = fmt.Errorf("line %d: %w", i+1, err)
 			}
 		}

@@ -28,6 +28,7 @@ type mailbox struct {
 	from, to *mail.Address
 }
 
+// parseMail returns a receiver for each recipient of an smtp or smtps URL.
 func parseMail(u *url.URL) (all []Receiver, _ error) {
 	// A plus is part of an address, as in ops+east@example.org. Outlook puts semicolons between addresses.
 	query, err := url.ParseQuery(strings.NewReplacer("+", "%2B", ";", ",").Replace(u.RawQuery))
@@ -35,7 +36,8 @@ func parseMail(u *url.URL) (all []Receiver, _ error) {
 	from := query.Get("from")
 	delete(query, "to")
 	delete(query, "from")
-	if err != nil || to == "" || len(query) > 0 || len(u.Path) > 1 {
+	hasMore := len(query) > 0 || len(u.Path) > 1 // other parameters, or a path
+	if err != nil || to == "" || hasMore {
 		return nil, errors.New("write the URL like smtp://USER:PASSWORD@HOST:PORT?to=ADDRESS&from=ADDRESS; only the host and to= are required")
 	}
 	if u.Scheme == "smtp" && u.Port() == "465" {
@@ -53,7 +55,8 @@ func parseMail(u *url.URL) (all []Receiver, _ error) {
 		return nil, errors.New("from= takes an address such as tidemark@example.org")
 	}
 	for _, recipient := range recipients {
-		all = append(all, newReceiver(u.Scheme, u, recipient.Address, mailbox{u, sender, recipient}.send))
+		box := mailbox{url: u, from: sender, to: recipient}
+		all = append(all, newReceiver(u.Scheme, u, recipient.Address, box.send))
 	}
 	return all, nil
 }
@@ -68,6 +71,7 @@ func (m mailbox) send(ctx context.Context, text Message, authorities *x509.CertP
 	message.Subject(withoutEncodedWords(text.Title))
 	message.SetGenHeader("Auto-Submitted", "auto-generated")
 	message.SetBodyString(gomail.TypeTextPlain, text.Body)
+
 	auth := &login{url: m.url}
 	client, err := gomail.NewClient(m.url.Hostname(), m.options(ctx, auth, authorities)...)
 	if err != nil {
@@ -81,19 +85,21 @@ func (m mailbox) send(ctx context.Context, text Message, authorities *x509.CertP
 		return err
 	}
 	defer func() { _ = client.CloseWithSMTPClient(session) }()
-	if err := client.SendWithSMTPClient(session, message); !message.IsDelivered() { // a later error must not repeat it
+	err = client.SendWithSMTPClient(session, message)
+	if !message.IsDelivered() { // an error after the delivery must not make the caller repeat it
 		return err
 	}
 	return nil
 }
 
-// checksCertificate lets a password leave this host only over TLS with a valid certificate. Otherwise smtp:// may send plain
-// text, so it encrypts if it can, as mail servers do among themselves: most relays have signed their own certificate, and
-// none has one for 127.0.0.1.
+// checksCertificate reports whether the server's certificate must be valid. A password leaves this host only over TLS with
+// a valid certificate. Without one, smtp:// may send plain text, so it encrypts if it can, as mail servers do among
+// themselves: most relays have signed their own certificate, and none has one for 127.0.0.1.
 func (m mailbox) checksCertificate() bool {
 	return m.url.Scheme == "smtps" || (m.url.User != nil && !isLoopback(m.url))
 }
 
+// options returns the options of the mail client. The default port and the use of TLS depend on the scheme and the login.
 func (m mailbox) options(ctx context.Context, auth smtp.Auth, authorities *x509.CertPool) []gomail.Option {
 	host := m.url.Hostname()
 	implicit := m.url.Scheme == "smtps"
@@ -114,6 +120,7 @@ func (m mailbox) options(ctx context.Context, auth smtp.Auth, authorities *x509.
 		port = "587"
 		policy = gomail.TLSMandatory
 	}
+
 	options := []gomail.Option{
 		gomail.WithTLSConfig(config), gomail.WithTLSPolicy(policy), gomail.WithTimeout(time.Hour), // ctx has the time limit
 		gomail.WithDialContextFunc(func(_ context.Context, network, _ string) (net.Conn, error) {
@@ -125,7 +132,8 @@ func (m mailbox) options(ctx context.Context, auth smtp.Auth, authorities *x509.
 		}),
 	}
 	if name, err := os.Hostname(); err == nil && !strings.Contains(name, ".") { // many relays refuse a name without a domain
-		options = append(options, gomail.WithHELO(name+"."+m.from.Address[strings.LastIndex(m.from.Address, "@")+1:]))
+		domain := m.from.Address[strings.LastIndex(m.from.Address, "@")+1:]
+		options = append(options, gomail.WithHELO(name+"."+domain))
 	}
 	if hasLogin {
 		options = append(options, gomail.WithSMTPAuthCustom(auth))

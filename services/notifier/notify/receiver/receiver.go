@@ -104,6 +104,7 @@ func Parse(raw string) ([]Receiver, error) {
 	case transport == "http" && !isLoopback(u):
 		return nil, fmt.Errorf("%s:// is not encrypted, and only for this host: use %[1]ss://", u.Scheme)
 	}
+
 	u.Scheme = transport
 	if isChat {
 		if discordPath.MatchString(u.Path) {
@@ -111,7 +112,8 @@ func Parse(raw string) ([]Receiver, error) {
 		}
 		return []Receiver{newReceiver(kind, u, "", endpoint{u}.slack)}, nil
 	}
-	if u.Path = strings.TrimRight(u.Path, "/"); u.Path == "" {
+	u.Path = strings.TrimRight(u.Path, "/")
+	if u.Path == "" {
 		return nil, errors.New("the URL names no topic: write it like ntfy+https://ntfy.example.org/TOPIC")
 	}
 	return []Receiver{newReceiver(kind, u, "", endpoint{u}.ntfy)}, nil
@@ -129,11 +131,12 @@ func ParseHeartbeat(raw string) ([]Receiver, error) {
 	return []Receiver{newReceiver("heartbeat", u, "", endpoint{u}.ping)}, nil
 }
 
+// parseURL parses a URL that has a host. Its errors quote nothing of the URL.
 func parseURL(raw string) (*url.URL, error) {
 	u, err := url.Parse(unquote(raw))
-	// An unescaped character ends the host early, and part of the password would then be shown as a host or a port.
-	if err != nil || u.Fragment != "" || ((u.Port() != "" || u.User != nil) && strings.Contains(u.Path, "@")) {
-		return nil, errors.New("it is not a valid URL: in a password, write %25 for %, %2F for /, %3F for ?, %23 for #, and likewise for other symbols")
+	if err != nil || hasUnescapedPassword(u) {
+		return nil, errors.New(
+			"it is not a valid URL: in a password, write %25 for %, %2F for /, %3F for ?, %23 for #, and likewise for other symbols")
 	}
 	if u.Hostname() == "" {
 		return nil, errors.New("it is not a URL of the form SCHEME://HOST, or @FILE")
@@ -142,6 +145,13 @@ func parseURL(raw string) (*url.URL, error) {
 		return nil, errors.New("the URL's port must be from 1 to 65535")
 	}
 	return u, nil
+}
+
+// hasUnescapedPassword reports whether a character of a password seems to have ended the URL's host early. Part of the password
+// would then be shown as a host or a port.
+func hasUnescapedPassword(u *url.URL) bool {
+	hasPortOrUser := u.Port() != "" || u.User != nil
+	return u.Fragment != "" || (hasPortOrUser && strings.Contains(u.Path, "@"))
 }
 
 // unquote removes the quotes that a shell, a word processor or a mail program has put around a URL.
@@ -180,7 +190,8 @@ func newReceiver(kind string, u *url.URL, recipient string, send attempt) Receiv
 	r.Send = func(ctx context.Context, m Message) error {
 		m.Title = OneLine(m.Title)
 		err := send(ctx, m, nil)
-		if errors.As(err, new(*tls.CertificateVerificationError)) { // nothing has been sent
+		// Nothing has been sent after such an error, and this host may trust more authorities by now.
+		if errors.As(err, new(*tls.CertificateVerificationError)) {
 			err = send(ctx, m, currentAuthorities())
 		}
 		return explain(ctx, &own, err)
@@ -210,7 +221,8 @@ func withoutSecrets(u *url.URL, text string) string {
 	secrets := []string{u.EscapedPath(), u.RawQuery}
 	if password, _ := u.User.Password(); password != "" {
 		encode := base64.StdEncoding.EncodeToString
-		secrets = append(secrets, encode([]byte("\x00"+u.User.Username()+"\x00"+password)), encode([]byte(password)), password)
+		plainLogin := "\x00" + u.User.Username() + "\x00" + password // as SMTP's AUTH PLAIN sends it
+		secrets = append(secrets, encode([]byte(plainLogin)), encode([]byte(password)), password)
 	}
 	for _, secret := range secrets {
 		if len(secret) >= secretBytesMin {
