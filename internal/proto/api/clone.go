@@ -24,7 +24,8 @@ type CloneImageRequest struct {
 	Bandwidth uint64            `json:"bandwidth,omitempty"` // of a copy, in bytes per second; 0: no limit
 }
 
-// Repeats reports whether a request with the metadata asked repeats the one that has made an image with the metadata has.
+// Repeats reports whether a request repeats the one that has made an image: it asks for some metadata, and the image has all
+// of them.
 func Repeats(asked, has map[string]string) bool {
 	for key, value := range asked {
 		if got, ok := has[key]; !ok || got != value {

@@ -70,8 +70,8 @@ type Cluster struct {
 
 // Healthy reports whether the directory has all its configured copies, and all are healthy.
 func (c *Cluster) Healthy() bool {
-	return c.Outcome == events.OutcomeAgreed && c.Pending == "" &&
-		!slices.ContainsFunc(c.Nodes, func(m Member) bool { return m.State != MemberHealthy })
+	unhealthy := func(m Member) bool { return m.State != MemberHealthy }
+	return c.Outcome == events.OutcomeAgreed && c.Pending == "" && !slices.ContainsFunc(c.Nodes, unhealthy)
 }
 
 // Member is a node that has a seat of a directory.

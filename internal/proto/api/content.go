@@ -72,17 +72,19 @@ type ContentRequest struct {
 
 // ReadContent sends a [ContentRead] to the host of a directory.
 func ReadContent(ctx context.Context, to Target, r ContentRequest) (data []byte, err error) {
-	err = to.Send(ctx, Call{Request: ContentRead.Spec, send: func(ctx context.Context, nc *nats.Conn, subject string, _ rpc.Options) error {
+	send := func(ctx context.Context, nc *nats.Conn, subject string, _ rpc.Options) error {
 		series, err := rpc.CallSeries(nc, subject, r)
 		if err != nil {
 			return err
 		}
 		defer series.Close()
-		if data, err = series.Next(ctx); err == nil && uint64(len(data)) != r.Length {
+		data, err = series.Next(ctx)
+		if err == nil && uint64(len(data)) != r.Length {
 			return fault.New(fault.Corrupt, "the host has sent %d bytes instead of %d", len(data), r.Length)
 		}
 		return err
-	}})
+	}
+	err = to.Send(ctx, Call{Request: ContentRead.Spec, send: send})
 	return data, err
 }
 
@@ -116,9 +118,14 @@ func (c Content) EachRead(name string, gapBytesMax uint64, ask func(ContentReque
 // planReads returns the reads that cover ranges of data. It joins those that are close, and splits long ones.
 func planReads(data []ByteRange, gapBytesMax uint64) (reads []ByteRange) {
 	for _, r := range data {
-		if n := len(reads); n > 0 && r.Offset-reads[n-1].End() <= gapBytesMax && r.End()-reads[n-1].Offset <= ContentReadMax {
-			reads[n-1].Length = r.End() - reads[n-1].Offset
-			continue
+		if len(reads) > 0 {
+			last := &reads[len(reads)-1]
+			gap := r.Offset - last.End()
+			joined := r.End() - last.Offset
+			if gap <= gapBytesMax && joined <= ContentReadMax {
+				last.Length = joined
+				continue
+			}
 		}
 		for at := r.Offset; at < r.End(); at += ContentReadMax {
 			reads = append(reads, ByteRange{Offset: at, Length: min(r.End()-at, ContentReadMax)})

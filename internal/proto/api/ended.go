@@ -24,21 +24,27 @@ func RemovedAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, histor
 
 // Removals is [RemovedAt] for any site, and for a filter with any number of histories.
 func Removals(ctx context.Context, site Target, f SharedFilter) (all []SharedDirectory, _ error) {
-	for f.Removed = range slices.Chunk(f.Removed, RemovedMax) {
+	for chunk := range slices.Chunk(f.Removed, RemovedMax) {
+		f.Removed = chunk
 		got, err := SharedList.At(f.Pool).Call(ctx, site, f)
 		if err != nil && !rpc.IsUnknownField(err) {
 			return nil, err
 		}
 		all = append(all, got...)
 	}
-	return slices.DeleteFunc(all, func(d SharedDirectory) bool { return d.Ended == nil || events.CheckName(d.Ended.Site) != nil }), nil
+	invalid := func(d SharedDirectory) bool { return d.Ended == nil || events.CheckName(d.Ended.Site) != nil }
+	return slices.DeleteFunc(all, invalid), nil
 }
 
 // RemovalAmong returns the removal of the replaced primary's history among those that a site has recorded, or nil. A record
 // may be from an earlier outage if that site has a copy again, or if another site has made it. Then the times decide.
 func (r *Replacement) RemovalAmong(removals []SharedDirectory, history string, hasCopy bool) *events.DirectoryEnd {
 	found, _ := lists.Find(removals, func(d SharedDirectory) bool {
-		return d.History == history && (d.Ended.At >= r.At || (!hasCopy && d.Ended.Site == r.By))
+		if d.History != history {
+			return false
+		}
+		surelyThisOutage := !hasCopy && d.Ended.Site == r.By
+		return surelyThisOutage || d.Ended.At >= r.At
 	})
 	return found.Ended
 }
@@ -56,8 +62,8 @@ func WholeSide(ctx context.Context, host Target, site, caller string) (SplitSide
 	return wholeSide(ctx, host, site, HistoryRequest{Site: caller, Below: 1, Changed: true})
 }
 
-// WholeSideAfter is [WholeSide] without the host's scan of all its objects. It takes what only that finds from an earlier
-// result. If the history has gone on since, the last write is a bound.
+// WholeSideAfter is [WholeSide] without the host's scan of all its objects. It takes what only a scan finds from scanned, an
+// earlier result. If the history has gone on since, the time of the last write is only a bound.
 func WholeSideAfter(ctx context.Context, host Target, caller string, scanned SplitSide) (SplitSide, error) {
 	side, err := wholeSide(ctx, host, scanned.Site, HistoryRequest{Site: caller, Below: 1, Changed: true, Since: AfterAll})
 	bound := side.Writes
@@ -70,6 +76,7 @@ func WholeSideAfter(ctx context.Context, host Target, caller string, scanned Spl
 	return side, err
 }
 
+// wholeSide builds a side from the host's status and from its answer to a request for its history.
 func wholeSide(ctx context.Context, host Target, site string, r HistoryRequest) (SplitSide, error) {
 	status, err := DirectoryStatus.Call(ctx, host, Nothing{})
 	if err != nil {
@@ -87,7 +94,7 @@ func wholeSide(ctx context.Context, host Target, site string, r HistoryRequest) 
 	if status.Contents != nil { // the journal also counts what was overwritten
 		side.Bytes = min(side.Bytes, status.Contents.Size)
 	}
-	if stored := status.Scrub; stored != nil { // it does not count what came as a clone or a parcel
+	if stored := status.Scrub; stored != nil { // the journal does not count what came as a clone or a parcel
 		side.Bytes = max(side.Bytes, stored.ProvenBytes+stored.UnprovenBytes)
 	}
 	return side, err
@@ -104,10 +111,12 @@ const (
 
 // OrderOf orders two namesakes by the removals that their sites have recorded. Clocks could be wrong, so it uses none.
 func OrderOf(here, there SharedDirectory) Order {
-	switch older, newer := slices.Contains(here.RemovedHistories, there.History), slices.Contains(there.RemovedHistories, here.History); {
-	case older == newer:
+	thereIsOlder := slices.Contains(here.RemovedHistories, there.History)
+	hereIsOlder := slices.Contains(there.RemovedHistories, here.History)
+	switch {
+	case thereIsOlder == hereIsOlder:
 		return ""
-	case older:
+	case thereIsOlder:
 		return Older
 	}
 	return Newer

@@ -228,12 +228,14 @@ func (t Trash) Find(directory events.DirectoryName, name string) (RemovedImage, 
 	}
 	switch len(found) {
 	case 0:
-		return RemovedImage{}, fault.New(fault.NotFound, "no removed image %s is kept here: `tidemark mirror trash list %s` shows what is", directory.Join(name), directory)
+		return RemovedImage{}, fault.New(fault.NotFound, "no removed image %s is kept here: `tidemark mirror trash list %s` shows what is",
+			directory.Join(name), directory)
 	case 1:
 		return found[0], nil
 	}
 	names := lists.Map(found, func(f RemovedImage) string { return f.Image })
-	return RemovedImage{}, fault.New(fault.Usage, "%d removed images were called %s; say which: %s", len(found), directory.Join(name), strings.Join(names, ", "))
+	return RemovedImage{}, fault.New(fault.Usage, "%d removed images were called %s; say which: %s",
+		len(found), directory.Join(name), strings.Join(names, ", "))
 }
 
 // TrashReadRequest asks for the next data of a retained image, within a range of bytes.

@@ -182,23 +182,31 @@ type JournalSetRequest struct {
 
 // Check returns an error with the code [fault.Usage] for a setting out of its range.
 func (r JournalSetRequest) Check() error {
-	for _, bound := range []struct {
+	bounds := []struct {
 		what     string
 		value    *int64
 		min, max int64
-		none     bool
+		canBeOff bool // by a negative value
 	}{
-		{"the limit of a journal is from 64MiB, below which it could not be trimmed, to 1EiB", r.LimitBytes, JournalBytesMin, journalBytesMax, false},
+		{
+			"the limit of a journal is from 64MiB, below which it could not be trimmed, to 1EiB",
+			r.LimitBytes, JournalBytesMin, journalBytesMax, false,
+		},
 		{"a replica may lag by 1 byte to 1EiB, or never be disconnected for that", r.LagBytes, 1, journalBytesMax, true},
 		{"a replica may commit nothing for up to 365 days, or never be disconnected for that", (*int64)(r.LagAge), 1, int64(SettingMax), true},
 		{"a message of the journal is closed at 1 byte to 512KiB", r.FlushBytes, 1, events.BatchBytesMax, false},
 		{"a message of the journal is sent with 1 entry or more, or there is no such bound", r.FlushEntries, 1, math.MaxInt32, true},
 		{"a message of the journal is held back for up to 1m", (*int64)(r.FlushAge), 1, int64(FlushAgeMax), true},
-	} {
-		if bound.value == nil || *bound.value == 0 || (bound.none && *bound.value < 0) {
+	}
+	for _, bound := range bounds {
+		if bound.value == nil {
 			continue
 		}
-		if *bound.value < bound.min || *bound.value > bound.max {
+		value := *bound.value
+		if value == 0 || (bound.canBeOff && value < 0) {
+			continue
+		}
+		if value < bound.min || value > bound.max {
 			return fault.New(fault.Usage, "%s", bound.what)
 		}
 	}
@@ -225,7 +233,8 @@ type JournalSettings struct {
 func JournalSettingsOf(f events.JournalConfigured) JournalSettings {
 	s := JournalSettings{
 		Directory: f.Directory, At: f.At,
-		LimitBytes: setting(f.LimitBytes), LagBytes: setting(f.LagBytes), FlushBytes: setting(f.FlushBytes), FlushEntries: setting(f.FlushEntries),
+		LimitBytes: setting(f.LimitBytes), LagBytes: setting(f.LagBytes),
+		FlushBytes: setting(f.FlushBytes), FlushEntries: setting(f.FlushEntries),
 		LagSeconds: seconds(f.LagAge), FlushSeconds: seconds(f.FlushAge),
 	}
 	if f.WritethroughUntilFlush != 0 {
@@ -247,6 +256,7 @@ func setting(v int64) *int64 {
 	return &v
 }
 
+// seconds is [setting] for a duration.
 func seconds(d time.Duration) *float64 {
 	v := setting(int64(d))
 	if v == nil {

@@ -15,7 +15,13 @@ type Protection struct {
 
 // Plus returns the protection of the directories of both.
 func (p Protection) Plus(q Protection) Protection {
-	return Protection{p.Directories + q.Directories, p.Primaries + q.Primaries, p.Replica.Plus(q.Replica), p.Snapshot.Plus(q.Snapshot), p.Backup.Plus(q.Backup)}
+	return Protection{
+		Directories: p.Directories + q.Directories,
+		Primaries:   p.Primaries + q.Primaries,
+		Replica:     p.Replica.Plus(q.Replica),
+		Snapshot:    p.Snapshot.Plus(q.Snapshot),
+		Backup:      p.Backup.Plus(q.Backup),
+	}
 }
 
 // Coverage counts the directories that have one kind of protection, that lack it, and of which that is not known.
@@ -30,7 +36,9 @@ type Coverage struct {
 
 // Plus returns the coverage of the directories of both.
 func (c Coverage) Plus(d Coverage) Coverage {
-	if c.Have == 0 || (d.Have > 0 && (d.OldestSeconds > c.OldestSeconds || (d.OldestSeconds == c.OldestSeconds && d.Oldest < c.Oldest))) {
+	// Of two that are equally old, the first name counts, so that the order of the sum does not matter.
+	older := d.OldestSeconds > c.OldestSeconds || (d.OldestSeconds == c.OldestSeconds && d.Oldest < c.Oldest)
+	if c.Have == 0 || (d.Have > 0 && older) {
 		c.Oldest = d.Oldest
 		c.OldestSeconds = d.OldestSeconds
 	}
@@ -53,7 +61,7 @@ func (c CopyCount) Plus(d CopyCount) CopyCount {
 	if c.Directories == 0 || (d.Directories > 0 && d.Fewest < c.Fewest) {
 		c.Fewest = d.Fewest
 	}
-	return CopyCount{c.Directories + d.Directories, c.Fewest, max(c.Most, d.Most), c.Single + d.Single}
+	return CopyCount{Directories: c.Directories + d.Directories, Fewest: c.Fewest, Most: max(c.Most, d.Most), Single: c.Single + d.Single}
 }
 
 // CopyCount counts the directory's copies.

@@ -28,6 +28,7 @@ func ProbePeerQuorum(ctx context.Context, nc *nats.Conn, pool string) error {
 	return probeByResolve(ctx, nc, SharedResolve.At(pool), pool)
 }
 
+// probeByResolve asks the connection's own server, without a detour, to resolve the root of a pool.
 func probeByResolve(ctx context.Context, nc *nats.Conn, resolve Request[events.DirectoryName, Directory], pool string) error {
 	direct := TargetFunc(func(ctx context.Context, call Call) error {
 		call.Exchange = rpc.Query

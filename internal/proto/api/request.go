@@ -131,7 +131,9 @@ func (r Request[Body, Reply]) HandleLong(f func(context.Context, Body, func(rpc.
 }
 
 // HandleShared is [Request.Handle] for a peer's request about any pool; see [rpc.OnShared].
-func HandleShared[Body, Reply any](r Request[Body, Reply], pool func(Body) string, f func(context.Context, Body) (Reply, error)) rpc.Handler {
+func HandleShared[Body, Reply any](
+	r Request[Body, Reply], pool func(Body) string, f func(context.Context, Body) (Reply, error),
+) rpc.Handler {
 	return rpc.OnShared(r.Name, pool, f)
 }
 
@@ -182,7 +184,9 @@ func (r HostRequest[Body, Reply]) Handle(id events.DirectoryID, f func(context.C
 }
 
 // HandleLong is [Request.HandleLong] for one directory.
-func (r HostRequest[Body, Reply]) HandleLong(id events.DirectoryID, f func(context.Context, Body, func(rpc.Progress)) (Reply, error)) rpc.Handler {
+func (r HostRequest[Body, Reply]) HandleLong(
+	id events.DirectoryID, f func(context.Context, Body, func(rpc.Progress)) (Reply, error),
+) rpc.Handler {
 	return rpc.OnLong(HostSubject(id, r.Spec), f)
 }
 
@@ -204,7 +208,9 @@ func (r SeriesRequest[Body]) Open(to Route, body Body) (*rpc.Series, error) {
 }
 
 // Handle returns a handler that answers the request about a directory with the messages that f sends.
-func (r SeriesRequest[Body]) Handle(id events.DirectoryID, f func(ctx context.Context, body Body, send func([]byte) error) error) rpc.Handler {
+func (r SeriesRequest[Body]) Handle(
+	id events.DirectoryID, f func(ctx context.Context, body Body, send func([]byte) error) error,
+) rpc.Handler {
 	return rpc.OnSeries(HostSubject(id, r.Spec), f)
 }
 

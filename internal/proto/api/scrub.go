@@ -28,7 +28,14 @@ type ScrubTrust struct {
 
 // Covers reports whether the choice concerns some of the bytes of a range. t may be nil.
 func (t *ScrubTrust) Covers(image string, offset, length uint64) bool {
-	return t != nil && (t.Image == "" || (t.Image == image && offset <= t.Last && t.First < offset+length))
+	if t == nil {
+		return false
+	}
+	if t.Image == "" { // the choice is for all images
+		return true
+	}
+	overlaps := offset <= t.Last && t.First < offset+length
+	return t.Image == image && overlaps
 }
 
 // ScrubCounts are the figures of a scrub.

@@ -111,12 +111,14 @@ func (r Retry) Do(ctx context.Context, step func(context.Context) error) error {
 	return r.run(ctx, false, step)
 }
 
+// run repeats send while its error may pass, for at most r.For. repeatable says that the request may be executed twice.
 func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Context) error) error {
 	if !repeatable {
 		r.Attempt = wait.Backoff{}
 		r.Also = nil
 	}
-	deadline, timeout := time.Now().Add(r.For), r.Attempt.Next()
+	deadline := time.Now().Add(r.For)
+	timeout := r.Attempt.Next()
 	var previous error
 	for {
 		attempt := ctx
@@ -125,16 +127,22 @@ func (r Retry) run(ctx context.Context, repeatable bool, send func(context.Conte
 			attempt, cancel = context.WithTimeout(ctx, timeout)
 		}
 		err := send(attempt)
-		if attempt.Err() != nil {
+		if attempt.Err() != nil { // the next attempt gets more time
 			timeout = r.Attempt.Next()
 		}
 		cancel()
+
 		switch {
-		case err == nil, !repeatable && errors.Is(err, rpc.ErrTaken):
+		case err == nil:
+			return nil
+		case !repeatable && errors.Is(err, rpc.ErrTaken): // it may have been executed
 			return err
 		case ctx.Err() != nil && previous != nil: // an attempt that was cut short explains nothing
 			return previous
-		case !r.mayPass(err), time.Now().After(deadline), !wait.Sleep(ctx, r.Pause.Next()):
+		case !r.mayPass(err), time.Now().After(deadline):
+			return err
+		}
+		if !wait.Sleep(ctx, r.Pause.Next()) {
 			return err
 		}
 		previous = err
@@ -153,6 +161,8 @@ func Probe(to Target, tooOld func() error) Target {
 		if !rpc.IsNoResponder(err) || call.Request.Since == V01 {
 			return err
 		}
+
+		// Send a request that all releases serve.
 		if call.Request.OfHost {
 			if ImageList.Do(ctx, to, Nothing{}) != nil {
 				return err
