@@ -115,6 +115,7 @@ func (c Catalog) Image(name string) (api.Image, error) {
 	return c.describe(info), nil
 }
 
+// describe returns an image in the form of the API. A local image has the usage and quarantine of its local content.
 func (c Catalog) describe(i store.ImageInfo) api.Image {
 	if i.Local() && c.Local != nil {
 		if content, ok := c.Local(i.ID); ok {
@@ -128,6 +129,7 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	if limit == events.SnapshotsMax {
 		limit = 0 // the image has no limit of its own
 	}
+
 	image := api.Image{
 		ID: i.ID, Name: c.Name.Join(i.Name), Image: i.Name, Size: i.Size, ObjectSize: i.ObjectSize,
 		Objects: i.Objects, UsedBytes: i.UsedBytes, Version: i.Version, Directory: c.ID,
@@ -217,12 +219,15 @@ func (c Catalog) Refusals() []rpc.Handler {
 			return api.Nothing{}, refuse()
 		}),
 		api.ImageRepair.Handle(c.ID, func(context.Context, api.ImageRequest) (api.Repaired, error) {
-			return api.Repaired{}, fault.New(fault.NotPrimary, "directory %s follows another site here: `%s` repairs this copy", c.Name, hints.Command("mirror", "verify", "--repair", c.Name.String()))
+			return api.Repaired{}, fault.New(fault.NotPrimary, "directory %s follows another site here: `%s` repairs this copy",
+				c.Name, hints.Command("mirror", "verify", "--repair", c.Name.String()))
 		}),
 	}
+	refuseAny := func(context.Context, any) (any, error) { return nil, refuse() }
 	for _, request := range api.All() {
-		if request.Has(api.PrimaryOnly) && request != api.ImageRemove.Spec && request != api.ImageRepair.Spec {
-			handlers = append(handlers, api.Retyped[any, any](request).Handle(c.ID, func(context.Context, any) (any, error) { return nil, refuse() }))
+		handledAbove := request == api.ImageRemove.Spec || request == api.ImageRepair.Spec
+		if request.Has(api.PrimaryOnly) && !handledAbove {
+			handlers = append(handlers, api.Retyped[any, any](request).Handle(c.ID, refuseAny))
 		}
 	}
 	return handlers

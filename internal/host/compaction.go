@@ -80,7 +80,8 @@ func (c *Compaction) step(ctx context.Context) (more, settled bool, err error) {
 		return false, false, nil
 	}
 	more, err = c.copy.Compact(ctx)
-	return more, err == nil && !more && c.copy.Idle(), err
+	settled = err == nil && !more && c.copy.Idle()
+	return more, settled, err
 }
 
 // Pin prevents layers from being merged and returns the pin's id. The pin lasts until it is released, or is not renewed
@@ -91,8 +92,8 @@ func (c *Compaction) Pin() uint64 {
 	if len(c.pins) == 0 {
 		c.release = c.copy.PinLayers()
 	}
-	c.wakeup.Notify() // Run must wake up to expire the pin
-	pin := rand.Uint64() | 1
+	c.wakeup.Notify()        // Run must wake up to expire the pin
+	pin := rand.Uint64() | 1 // never zero
 	c.pins[pin] = time.Now().Add(pinTimeout)
 	return pin
 }

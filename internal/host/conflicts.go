@@ -57,7 +57,8 @@ func RefusedWrites(st *store.Store) (all []api.ConflictImage) {
 	for name, image := range st.Named(isConflictName) {
 		if m := image.Metadata(); m[ConflictOfKey] != "" {
 			all = append(all, api.ConflictImage{
-				Image: name, Of: m[ConflictOfKey], Client: cmp.Or(m[ConflictClientNameKey], m[ConflictClientKey]), HasSnapshots: image.HasSnapshots(),
+				Image: name, Of: m[ConflictOfKey], HasSnapshots: image.HasSnapshots(),
+				Client: cmp.Or(m[ConflictClientNameKey], m[ConflictClientKey]),
 			})
 		}
 	}
@@ -67,7 +68,8 @@ func RefusedWrites(st *store.Store) (all []api.ConflictImage) {
 
 // AddConflicts adds conflict images to a status, as far as it has room for them.
 func AddConflicts(s *api.Status, images []api.ConflictImage) {
-	s.Conflicts = append(s.Conflicts, images[:min(len(images), api.ConflictImagesMax-len(s.Conflicts))]...)
+	room := api.ConflictImagesMax - len(s.Conflicts)
+	s.Conflicts = append(s.Conflicts, images[:min(len(images), room)]...)
 }
 
 // conflictMarker is the content of conflictMarkerFile.
@@ -149,6 +151,7 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	return c
 }
 
+// openReplaced opens one preserved copy with its marker.
 func openReplaced(fsys vfs.FS, folder string) (*replacedCopy, error) {
 	st, err := store.Open(fsys, folder)
 	if err != nil {
@@ -313,8 +316,9 @@ func (c *Conflicts) Remove(name string) error {
 	if len(left.Images) > 0 {
 		return nil
 	}
-	_, err := replaced.store.KeepOnlyTrash()
-	if err = errors.Join(err, c.removeEmpty()); err != nil {
+
+	_, trimErr := replaced.store.KeepOnlyTrash()
+	if err := errors.Join(trimErr, c.removeEmpty()); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil
@@ -331,8 +335,11 @@ func (c *Conflicts) describe(directory Catalog) []api.Image {
 	for _, k := range c.all() {
 		from := Catalog{ID: directory.ID, Name: directory.Name, Store: k.copy.store, ReadOnly: true}
 		image := from.describe(k.image.Info())
-		image.ConflictOf, image.UUID = image.Image, "" // the UUID would resolve to the image that replaced it
-		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}
+		image.ConflictOf = image.Image
+		image.UUID = "" // it would resolve to the image that replaced this one
+		image.Image = k.name()
+		image.Name = directory.Name.Join(k.name())
+		image.Names = []string{k.name()}
 		images = append(images, image)
 	}
 	return images
@@ -359,13 +366,15 @@ func (d *Directory) MarkDiverged(st *store.Store, common, applied events.Positio
 		if slices.Contains(marker.Images, image.ID) {
 			marker.Diverged.Names[image.ID] = image.Name
 		} else if marker.Diverged.Partial {
-			marker.Diverged.Names[image.ID], marker.Images = image.Name, append(marker.Images, image.ID)
+			marker.Diverged.Names[image.ID] = image.Name
+			marker.Images = append(marker.Images, image.ID)
 		}
 	}
 	if len(marker.Images) == 0 {
 		return "", nil
 	}
-	// A site that has lost history reuses positions, so an earlier copy may have ended at the same one.
+
+	// Find a free name. A site that has lost history reuses positions, so an earlier copy may have ended at the same one.
 	for marker.Ended = max(ended, applied); ; marker.Ended++ {
 		folder := store.RefusedDir(d.Folder(), marker.Ended.String())
 		taken, err := d.Service.FS.Exists(folder)
@@ -394,7 +403,9 @@ func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err er
 	if err != nil || marker.Diverged == nil {
 		return c, false, err
 	}
-	c = api.DivergedCopy{Name: marker.Diverged.Directory.String(), Folder: folder, Common: marker.Diverged.Common, Partial: marker.Diverged.Partial}
+	c = api.DivergedCopy{
+		Name: marker.Diverged.Directory.String(), Folder: folder, Common: marker.Diverged.Common, Partial: marker.Diverged.Partial,
+	}
 	for _, id := range marker.Images {
 		c.Images = append(c.Images, ConflictName(marker.Diverged.Names[id], marker.Ended))
 	}
@@ -411,7 +422,10 @@ func (s Service) reportDiverged(to *api.Report) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.Log.Warn("kept copies cannot be listed", "error", err)
 	}
-	for _, name := range slices.DeleteFunc(names, func(name string) bool { return !store.IsRefused(name) }) {
+	for _, name := range names {
+		if !store.IsRefused(name) {
+			continue
+		}
 		c, ok, err := divergedIn(s.FS, filepath.Join(parent, name))
 		if err != nil {
 			s.Log.Warn("the marker of a kept copy cannot be read", "folder", name, "error", err)
@@ -431,7 +445,8 @@ func (d *Directory) RemoveSpare(keep string) error {
 	folders, err := store.RefusedFolders(d.Service.FS, d.Folder())
 	for _, folder := range folders {
 		marker, readErr := readMarker(d.Service.FS, folder)
-		if errors.Is(readErr, fs.ErrNotExist) || (readErr == nil && len(marker.Images) == 0) { // only trash, which other copies have too
+		onlyTrash := errors.Is(readErr, fs.ErrNotExist) || (readErr == nil && len(marker.Images) == 0)
+		if onlyTrash { // the other copies have the trash too
 			err = errors.Join(err, d.Service.FS.RemoveAll(folder))
 		}
 	}

@@ -47,21 +47,25 @@ func (c Contents) open(n api.ContentName) (nbd.Device, error) {
 	return c.Copy.OpenReadOnly(name, func() {})
 }
 
+// describe answers [api.ContentInfo]. It names the image and snapshot by UUID, so that the names survive a rename.
 func (c Contents) describe(n api.ContentName) (api.Content, error) {
 	device, err := c.open(n)
 	if err != nil {
 		return api.Content{}, err
 	}
 	content := api.Content{Name: n, Size: device.Info().Size}
-	st := c.Copy.Store
 	_ = device.Close(context.Background()) // it has written nothing
+
+	st := c.Copy.Store
 	image, ok := st.Lookup(n.Image)
 	if !ok { // a conflict image or a removed one, which never changes
 		return content, nil
 	}
-	content.Name.Image, content.ObjectSize = st.Identity().ImageUUID(image.ID()), image.ObjectSize()
-	switch snapshot, ok := image.Snapshot(n.Snapshot); {
-	case ok:
+	content.Name.Image = st.Identity().ImageUUID(image.ID())
+	content.ObjectSize = image.ObjectSize()
+	snapshot, isSnapshot := image.Snapshot(n.Snapshot)
+	switch {
+	case isSnapshot:
 		content.Name.Snapshot = snapshot.UUID()
 	case n.Snapshot != "":
 		return content, fault.New(fault.NotFound, "the snapshot %q was removed", n.Snapshot)
@@ -79,6 +83,7 @@ func (c Contents) describe(n api.ContentName) (api.Content, error) {
 	return content, nil
 }
 
+// mapData answers [api.ContentMap] with the ranges that have data, and the offset at which to continue.
 func (c Contents) mapData(ctx context.Context, r api.ContentRequest) (api.DataMap, error) {
 	device, err := c.open(r.ContentName)
 	if err != nil {
@@ -109,7 +114,8 @@ func (c Contents) read(ctx context.Context, r api.ContentRequest, send func([]by
 	}
 	defer func() { _ = device.Close(ctx) }() // it has written nothing
 	data := make([]byte, r.Length)
-	switch err := device.ReadAt(ctx, data, r.Offset); {
+	err = device.ReadAt(ctx, data, r.Offset)
+	switch {
 	case err == nil:
 		return send(data)
 	case len(c.Copy.Store.Integrity().DamageOf(err)) > 0: // its repair has failed, so the caller need not ask again
@@ -125,7 +131,8 @@ func (c Contents) readGuest(ctx context.Context, r api.ByteRange) (api.GuestData
 	if r.Length > api.GuestBytesMax {
 		return out, fault.New(fault.Usage, "a read takes 1 to %d bytes, not %d", api.GuestBytesMax, r.Length)
 	}
-	err := c.read(ctx, api.ContentRequest{ContentName: api.ContentName{Image: api.GuestImage}, ByteRange: r}, func(data []byte) error {
+	request := api.ContentRequest{ContentName: api.ContentName{Image: api.GuestImage}, ByteRange: r}
+	err := c.read(ctx, request, func(data []byte) error {
 		out.Data = data
 		return nil
 	})

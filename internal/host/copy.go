@@ -74,29 +74,32 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	if err != nil {
 		return nil, err
 	}
-	var journal *bus.Log
-	if err = store.DropFork(s.FS, d.Folder()); err == nil { // a fork left by a restore would keep files shared
-		journal, err = o.Journal(ctx, st)
+	if err := store.DropFork(s.FS, d.Folder()); err != nil { // a fork left by a restore would keep files shared
+		return nil, errors.Join(err, st.Close())
 	}
+	journal, err := o.Journal(ctx, st)
 	if err != nil {
 		return nil, errors.Join(err, st.Close())
 	}
+
 	primary, compactable := o.Primary, o.Compactable
 	holds := &JournalHolds{journal: journal}
 	o.Applier.TrimBelow = func() events.Position {
-		needed, except := applier.Everything, ""
+		// The journal keeps what this node, a hold, or any follower but the primary's site still needs.
+		needed, primarySite := applier.Everything, ""
 		if o.Needed != nil {
 			needed = o.Needed()
 		}
 		if primary != nil {
-			except = primary()
+			primarySite = primary()
 		}
 		bytes, limit := journal.Size()
 		held := holds.needed(bytes, limit, func() bool { return s.Space.Check(diskspace.Background) != nil })
-		return min(needed, held, s.Followers.Needed(d.ID, d.Name.Pool, except))
+		return min(needed, held, s.Followers.Needed(d.ID, d.Name.Pool, primarySite))
 	}
 	o.Applier.Mirrored = func() bool { return primary != nil || s.Followers.FollowedElsewhere(d.ID) }
 	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
+
 	c := newListedCopy(d, st, journal, o.Applier, true)
 	c.admit = o.Admit
 	c.Holds = holds
@@ -114,6 +117,7 @@ func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config
 	return newListedCopy(d, st, journal, cfg, false)
 }
 
+// newListedCopy assembles a copy, and adds it to the service's open copies.
 func newListedCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
 	cfg.Lossy = d.Service.Durability == bus.Relaxed
 	cfg.RecordSafe = !cfg.Lossy
@@ -145,8 +149,15 @@ func NewStandbyCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier
 	return c
 }
 
+// assemble builds a copy around an open store and journal. It completes cfg, and makes every applied message count for
+// the node's load and the copy's ages.
 func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config, mirrored bool) *Copy {
-	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal, cfg.Group = st, journal, d.Log, d.Wakeup, d.Service.checkpoints
+	cfg.Store = st
+	cfg.Log = journal
+	cfg.Logger = d.Log
+	cfg.Signal = d.Wakeup
+	cfg.Group = d.Service.checkpoints
+
 	applied, load := cfg.OnApplied, d.Service.Load
 	counter := ages.Open(d.Service.FS, st.Folder(), st.Applied(), d.Log)
 	cfg.OnApplied = func(m events.JournalMessage) {
@@ -156,11 +167,15 @@ func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Confi
 			applied(m)
 		}
 	}
+
 	if lost := st.LostChecksums(); len(lost) > 0 {
 		d.Log.Error("files of checksums are missing; their blocks are unproven until the next scrub", "folder", st.Folder(), "files", lost)
 	}
 	st.Compactor().KeepWithin(d.Service.Space)
-	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored), Ages: counter, ended: make(chan struct{})}
+	return &Copy{
+		Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), Repairs: d.newRepairer(st, mirrored),
+		Ages: counter, ended: make(chan struct{}),
+	}
 }
 
 // Borrowed reports whether the copy only reads another copy's journal; see [Borrow].
@@ -190,7 +205,8 @@ type AmendHead func(head *events.HeadAdvanced, now time.Time)
 // Maintain starts goroutines in group that publish heads, compact, and repair and report damage, until ctx ends.
 func (c *Copy) Maintain(ctx context.Context, group *errgroup.Group, amend AmendHead) {
 	group.Go(func() error {
-		return c.Applier.PublishHeads(ctx, func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) })
+		send := func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) }
+		return c.Applier.PublishHeads(ctx, send)
 	})
 	group.Go(func() error { return c.Compaction.Run(ctx) })
 	group.Go(func() error { return c.Repairs.Run(ctx) })
@@ -235,10 +251,12 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Safe = marks.Safe
 	s.Applied = marks.Applied
 	s.Committed = marks.Committed
-	s.Stream, s.History = c.Journal.Name(), c.Store.Identity().History
+	s.Stream = c.Journal.Name()
+	s.History = c.Store.Identity().History
 	s.Bytes, s.BytesLimit = c.Journal.Size()
 	s.Since = c.Journal.Since()
 	s.Damage = c.Damage()
+
 	s.Contents = &api.Contents{}
 	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	oldest, without := c.Store.LastSnapshots()
@@ -246,12 +264,14 @@ func (c *Copy) Describe(s *api.Status) {
 	if made, known := c.Ages.Date(oldest.Position, oldest.Time); known {
 		s.Contents.LastSnapshot = made
 	}
+
 	s.Guest = api.GuestStatus{}
 	if record, ok := c.Store.Lookup(api.GuestImage); ok {
 		stored := guests.StoredIn(record.Metadata(), c.Dir.Name, s.Role)
 		s.Guest = c.Dir.Guests.Status(stored, s.Role, time.Now())
 		s.Contents.UnprotectedDisks = stored.Unprotected
 	}
+
 	AddConflicts(s, c.Conflicts.keptByResync())
 	for _, schedule := range c.Store.Schedules().Schedules {
 		s.Schedules = append(s.Schedules, c.DescribeSchedule(schedule))
@@ -406,7 +426,8 @@ type Heads struct {
 // openHeads opens a journal to the followers of a directory.
 func openHeads(d *Directory, log *bus.Log) *Heads {
 	s, pool := d.Service, d.Name.Pool
-	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Wakeup, func(site string) error { return s.Admit(pool, site) })}
+	admit := func(site string) error { return s.Admit(pool, site) }
+	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Wakeup, admit)}
 }
 
 // Journal returns the source of the followers' feeds.
@@ -424,10 +445,12 @@ const (
 // followers. publish returns the delay before the next call, or zero to wait for [Directory.Wakeup].
 func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanced) (again time.Duration, err error) {
 	legacy := h.hasLegacyFollower()
-	if !moved && !h.journal.Followed() && len(h.service.Followers.Others(h.id)) == 0 { // otherwise a feed could start with a stale head
+	// With any follower the head is kept current, or else its feed could start with a stale one.
+	if !moved && !h.journal.Followed() && len(h.service.Followers.Others(h.id)) == 0 {
 		h.withdrawRelayed()
 		return 0, nil
 	}
+
 	head := build()
 	h.mu.Lock()
 	changed := moved || headChanged(h.last, head)
@@ -435,6 +458,7 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 		h.last = head
 	}
 	h.mu.Unlock()
+
 	switch {
 	case changed:
 		h.journal.Head(head, last)
@@ -443,7 +467,9 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	case !legacy:
 		return headIdleInterval, nil
 	}
-	if again = headInterval; !legacy && head.Origin == nil {
+
+	again = headInterval
+	if !legacy && head.Origin == nil {
 		again = headIdleInterval
 	}
 	return again, h.service.Bus.Send(head)
@@ -470,16 +496,23 @@ const RelayDelayMax = originTimeout + headIdleInterval + time.Second
 // headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
 // always counts as changed, because followers assume that nothing has changed unless they receive a head.
 func headChanged(last, head *events.HeadAdvanced) bool {
-	if last == nil || last.Pressed != head.Pressed || last.Reads != head.Reads || (last.Confirmed == 0) != (head.Confirmed == 0) ||
-		!slices.Equal(last.Disconnected, head.Disconnected) || (last.Origin == nil) != (head.Origin == nil) ||
-		!reflect.DeepEqual(last.Successor, head.Successor) {
+	if last == nil {
 		return true
 	}
-	if head.Origin == nil {
-		return false
+	if last.Pressed != head.Pressed || last.Reads != head.Reads || (last.Confirmed == 0) != (head.Confirmed == 0) {
+		return true
 	}
+	if !slices.Equal(last.Disconnected, head.Disconnected) || !reflect.DeepEqual(last.Successor, head.Successor) {
+		return true
+	}
+
 	was, is := last.Origin, head.Origin
-	return was.Site != is.Site || !slices.Equal(was.Through, is.Through) || was.Logged != is.Logged || max(was.Age, is.Age) > originTimeout
+	if was == nil || is == nil {
+		return was != is
+	}
+	sameRoute := was.Site == is.Site && slices.Equal(was.Through, is.Through)
+	silent := max(was.Age, is.Age) > originTimeout
+	return !sameRoute || was.Logged != is.Logged || silent
 }
 
 // diskProbe detects a disk that does not keep up with the messages of one opening, however few they are.

@@ -49,7 +49,9 @@ func (w DamageWatch) Run(ctx context.Context, st *store.Store) error {
 		w.reportQuarantined(quarantined, now)
 		w.ReportRestored(quarantined, now)
 		quarantined = now
-		if !poller.Next(ctx, damageCheckInterval, consistent && len(quarantined) == 0) {
+		// In a consistent store only an entry can quarantine an image, and that notifies Wakeup.
+		idle := consistent && len(quarantined) == 0
+		if !poller.Next(ctx, damageCheckInterval, idle) {
 			return nil
 		}
 	}

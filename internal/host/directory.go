@@ -59,8 +59,9 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	abandoned, abandon := context.WithCancel(context.Background())
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
-		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
-		clonedFrom: r.ClonedFrom, Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Followers.Positions.Signal(r.Directory),
+		Token: s.FencingToken(r.Assignment), Wakeup: s.Followers.Positions.Signal(r.Directory),
+		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, clonedFrom: r.ClonedFrom,
+		seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
 	}
 }
 
@@ -124,12 +125,12 @@ func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop fu
 
 // ServeStatus serves the directory's status and takes reports on its guest, in any state, until stop is called.
 func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context) (api.Status, error)) (stop func(), err error) {
-	return d.Serve(ctx, api.DirectoryStatus.Handle(d.ID, func(ctx context.Context, _ api.Nothing) (api.Status, error) {
-		return status(ctx)
-	}), api.GuestTell.Handle(d.ID, func(_ context.Context, r api.GuestReport) (api.Nothing, error) {
+	describe := func(ctx context.Context, _ api.Nothing) (api.Status, error) { return status(ctx) }
+	hear := func(_ context.Context, r api.GuestReport) (api.Nothing, error) {
 		d.Guests.Hear(r, time.Now())
 		return api.Nothing{}, nil
-	}))
+	}
+	return d.Serve(ctx, api.DirectoryStatus.Handle(d.ID, describe), api.GuestTell.Handle(d.ID, hear))
 }
 
 // Emit emits a lifecycle event of the directory; see [eventlog.Outbox]. Nothing depends on its delivery.
@@ -219,7 +220,8 @@ func (l *ReopenLoop) Run(ctx context.Context, attempt func(context.Context) erro
 			l.Failures = 0
 		}
 		next := classify(ctx, err)
-		if again = next.again; next.await != nil {
+		again = next.again
+		if next.await != nil {
 			next.await(l.Backoff.Next())
 		}
 	}
@@ -238,7 +240,9 @@ func StopReopening() Decision { return Decision{} }
 func ReopenNow() Decision { return Decision{again: true} }
 
 // ReopenAfter starts the next attempt when await, which is given the backoff's next delay, has returned.
-func ReopenAfter(await func(delay time.Duration)) Decision { return Decision{true, await} }
+func ReopenAfter(await func(delay time.Duration)) Decision {
+	return Decision{again: true, await: await}
+}
 
 // Directories is the set of directories that a service hosts. Each runs in its own goroutine.
 type Directories[R Runner] struct {
@@ -382,11 +386,15 @@ func (l Local) Discard(ctx context.Context, why string) error {
 		return err
 	}
 	_, stateErr := l.dir.Service.Bus.State(ctx, l.Stream)
-	if err = l.Drop(ctx); err == nil && (exists || !errors.Is(stateErr, bus.ErrNotFound)) {
+	hadContent := exists || !errors.Is(stateErr, bus.ErrNotFound)
+	if err := l.Drop(ctx); err != nil {
+		return err
+	}
+	if hadContent {
 		l.dir.Log.Warn("the content of local images was dropped", "reason", why)
 		l.dir.EmitAt("", events.LocalDropped, events.Mark{}, why)
 	}
-	return err
+	return nil
 }
 
 // Health is the condition of a copy, with the cause if it is not healthy. The zero value means unknown.
@@ -416,13 +424,15 @@ func (d *Directory) Report(ctx context.Context, h Health) error {
 	}
 	d.reported.mu.Lock()
 	defer d.reported.mu.Unlock()
-	if d.reported.condition == h.Condition && d.reported.damaged == h.Damaged && d.reported.failing == (h.Failing != nil) {
+	failing := h.Failing != nil
+	if d.reported.condition == h.Condition && d.reported.damaged == h.Damaged && d.reported.failing == failing {
 		return nil
 	}
-	d.reported.condition = ""
+
+	d.reported.condition = "" // unknown until the publish has succeeded
 	f := &events.CopyReported{
-		Directory: d.ID, Client: d.Service.Followers.Self(), Node: d.Service.Node.Name, Condition: h.Condition, At: events.InstantOf(time.Now()),
-		Damaged: h.Damaged,
+		Directory: d.ID, Client: d.Service.Followers.Self(), Node: d.Service.Node.Name,
+		Condition: h.Condition, Damaged: h.Damaged, At: events.InstantOf(time.Now()),
 	}
 	if h.Failing != nil {
 		f.Failing = h.Failing.Error()
@@ -435,6 +445,6 @@ func (d *Directory) Report(ctx context.Context, h Health) error {
 	}
 	d.reported.condition = h.Condition
 	d.reported.damaged = h.Damaged
-	d.reported.failing = h.Failing != nil
+	d.reported.failing = failing
 	return nil
 }

@@ -74,12 +74,14 @@ func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 		return nil, fault.New(fault.NotFound, "export: %w", err)
 	}
 	for _, d := range e.Hosted() {
-		if d.Directory().Name == image.DirectoryName {
-			if kept := d.Kept(); kept.Has(image.Image) && !serves(d, image.Image) {
-				return kept.Export(image)
-			}
-			return d.Export(ctx, image)
+		if d.Directory().Name != image.DirectoryName {
+			continue
 		}
+		kept := d.Kept()
+		if kept.Has(image.Image) && !serves(d, image.Image) { // an image of the copy wins over a kept one of its name
+			return kept.Export(image)
+		}
+		return d.Export(ctx, image)
 	}
 	return nil, fault.New(fault.NotFound, "this node serves no export %q", name)
 }
@@ -145,10 +147,11 @@ func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
 		return err
 	}
 	v.Load.Use()
-	return rangeError(v.Repairs.Read(ctx, func() error {
+	err := v.Repairs.Read(ctx, func() error {
 		_, err := v.Content.ReadAt(p, int64(off))
 		return err
-	}))
+	})
+	return rangeError(err)
 }
 
 // rangeError reports a range beyond the image's end as a usage error: the image has shrunk since the client read its
@@ -212,7 +215,8 @@ func (v View) Export(closed func()) ReadOnlyExport {
 // During a restore it opens only snapshots, because the images are in a state that no guest has had. The guest
 // record stays readable, because a recovery plan needs it to fail over.
 func (c *Copy) OpenReadOnly(name events.ImageName, closed func()) (ReadOnlyExport, error) {
-	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring && name.Snapshot == "" && name.Image != api.GuestImage {
+	_, restoring := c.Store.Jobs().Find(store.Job.Restores)
+	if restoring && name.Snapshot == "" && name.Image != api.GuestImage {
 		return ReadOnlyExport{}, fault.New(fault.Busy,
 			"%s is in the middle of a restore: wait for its end, or fail over if the primary is lost", c.Dir.Name)
 	}
@@ -233,6 +237,7 @@ func OpenReadOnly(st *store.Store, name events.ImageName, gone <-chan struct{}, 
 	if name.Snapshot == "" {
 		return e, image.CheckContent()
 	}
+
 	snapshot, ok := image.Snapshot(name.Snapshot)
 	if !ok {
 		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no snapshot %q", name)
@@ -243,7 +248,10 @@ func OpenReadOnly(st *store.Store, name events.ImageName, gone <-chan struct{}, 
 	e.Content = snapshot
 	either, stop := wait.Either(gone, snapshot.Removed())
 	e.Gone = either
-	e.close = func() { stop(); closed() }
+	e.close = func() {
+		stop()
+		closed()
+	}
 	return e, nil
 }
 

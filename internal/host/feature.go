@@ -74,5 +74,8 @@ func (fs Features) Handlers() (all []rpc.Handler) {
 
 // Task returns the [Feature.Run] of work that cannot fail.
 func Task(work func(context.Context)) func(context.Context) error {
-	return func(ctx context.Context) error { work(ctx); return nil }
+	return func(ctx context.Context) error {
+		work(ctx)
+		return nil
+	}
 }

@@ -68,21 +68,18 @@ func (t *FencingToken) Check(ctx context.Context) error {
 	if revoked != nil {
 		return revoked
 	}
+
 	newest, err := t.bus.Last(ctx, events.StreamPositions, a.Seat().FenceSubject())
-	if errors.Is(err, bus.ErrNotFound) {
-		err = nil
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, bus.ErrNotFound) {
 		return fmt.Errorf("check the fences of directory %s: %w", a.Directory, err)
 	}
-	var fence events.PositionsFenced
-	if newest.Sequence > 0 {
-		fact, err := events.Unmarshal(newest.Data)
-		if f, ok := fact.(*events.PositionsFenced); ok && err == nil {
-			fence = *f
-		} else {
-			return fmt.Errorf("check the fences of directory %s: message %d is not a fence: %w", a.Directory, newest.Sequence, err)
-		}
+	if newest.Sequence == 0 { // the seat has never been fenced
+		return t.recordFence(0, 0)
+	}
+	fact, err := events.Unmarshal(newest.Data)
+	fence, ok := fact.(*events.PositionsFenced)
+	if !ok || err != nil {
+		return fmt.Errorf("check the fences of directory %s: message %d is not a fence: %w", a.Directory, newest.Sequence, err)
 	}
 	return t.recordFence(fence.Epoch, newest.Sequence)
 }
@@ -94,7 +91,8 @@ func (t *FencingToken) recordFence(epoch, sequence uint64) error {
 	defer t.mu.Unlock()
 	t.known = true
 	t.fence = sequence
-	if epoch < t.assignment.Epoch || sequence == 0 || t.revoked != nil {
+	coversToken := sequence > 0 && epoch >= t.assignment.Epoch
+	if !coversToken || t.revoked != nil {
 		return t.revoked
 	}
 	t.revoked = fault.New(fault.Fenced, "this node was taken for dead, and directory %s given on: epoch %d is fenced: %w",
@@ -136,6 +134,7 @@ func (t *FencingToken) Publish(ctx context.Context, f events.Fact) error {
 				return err
 			}
 		}
+		// The newest fence is unknown, or there is a newer one. Read it, and try again unless it covers this token.
 		if err := t.Check(ctx); err != nil {
 			return err
 		}

@@ -24,11 +24,13 @@ func (g *journalGrowth) observe(all []api.ReportedStatus) uint64 {
 	for i := range all {
 		s := &all[i]
 		mark := s.Position
-		if mark.Bytes == 0 || (s.Role != events.Master && s.State != overview.Replaying && s.Outage == nil && !s.Paused) {
+		syncing := s.Role != events.Master && s.State != overview.Replaying && s.Outage == nil && !s.Paused
+		if mark.Bytes == 0 || syncing {
 			continue
 		}
-		switch last, known := g.marks[s.ID]; {
-		case !known:
+		last, known := g.marks[s.ID]
+		switch {
+		case !known: // counting begins at this mark
 		case mark.Bytes >= last.Bytes:
 			g.total += mark.Bytes - last.Bytes
 		case mark.Position.Tag() == last.Position.Tag(): // a later report has overtaken this one

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"sync"
 
@@ -44,7 +43,9 @@ func (h *JournalHolds) Release(name string) {
 
 // ReadAfter calls each with the messages from a mark to the journal's present end, which must not be before the
 // position applied. Errors are those of [applier.Find].
-func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied events.Position, each func(events.JournalMessage) error) error {
+func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied events.Position,
+	each func(events.JournalMessage) error,
+) error {
 	first, err := applier.Find(ctx, h.journal, mark)
 	if err != nil {
 		return err
@@ -58,23 +59,29 @@ func (h *JournalHolds) ReadAfter(ctx context.Context, mark events.Mark, applied 
 		if err != nil {
 			return err
 		}
-		if position, chain := m.Continues(); !mark.Same(events.Mark{Position: position, Chain: chain}) { // the caller has no counts
+		position, chain := m.Continues()
+		if !mark.Same(events.Mark{Position: position, Chain: chain}) { // the caller's mark has no counts
 			return applier.ErrDiverged
 		}
 		mark = m.Ends()
 		return each(m)
 	})
-	if err == nil && mark.Position < applied { // it was emptied, or the state was stale
+	if err == nil && mark.Position < applied { // the journal was emptied, or its state was stale
 		err = applier.ErrTrimmed
 	}
 	return err
 }
 
-// needed returns the position after which a journal of some bytes is held. A limit of zero is none.
+// needed returns the position after which the holds keep a journal. bytes and limit are the journal's size and its limit,
+// or zero for none. If the journal has grown too large or the disk is full, needed ends all holds.
 func (h *JournalHolds) needed(bytes, limit uint64, diskIsFull func() bool) events.Position {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.after) > 0 && (bytes >= min(cmp.Or(limit/holdShare, holdBytesMax), holdBytesMax) || diskIsFull()) {
+	bytesMax := uint64(holdBytesMax)
+	if share := limit / holdShare; share > 0 {
+		bytesMax = min(share, bytesMax)
+	}
+	if len(h.after) > 0 && (bytes >= bytesMax || diskIsFull()) {
 		clear(h.after)
 	}
 	needed := applier.Everything

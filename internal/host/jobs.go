@@ -38,7 +38,8 @@ func (j Jobs) journalJobs(match func(store.Job) bool) (described []api.Job) {
 	}
 	all, _ := j.Catalog.Store.Jobs().All()
 	for _, job := range all {
-		if (job.Open() || time.Since(job.Concluded.Time.Time()) <= events.JobsKept) && match(job) {
+		listed := job.Open() || time.Since(job.Concluded.Time.Time()) <= events.JobsKept
+		if listed && match(job) {
 			described = append(described, j.Describe(job))
 		}
 	}
@@ -62,12 +63,11 @@ func (j Jobs) List(ctx context.Context, name string) (_ []api.Job, changed <-cha
 		return nil, nil, fault.New(fault.NotReady, "the copy of %s here is not open", j.Catalog.Name)
 	}
 	image, err := j.Catalog.lookup(name)
-	return j.journalJobs(func(job store.Job) bool {
-		if err != nil {
-			return job.Name == name
-		}
-		return job.Involves(image.ID()) && job.Intent.Type != events.JobRestore
-	}), changed, err
+	if err != nil { // a removed or renamed image may still have jobs under that name
+		return j.journalJobs(func(job store.Job) bool { return job.Name == name }), changed, err
+	}
+	ofImage := func(job store.Job) bool { return job.Involves(image.ID()) && job.Intent.Type != events.JobRestore }
+	return j.journalJobs(ofImage), changed, nil
 }
 
 // Control calls Execute.
@@ -91,18 +91,21 @@ func (j Jobs) Describe(job store.Job) api.Job {
 	if !job.Open() {
 		out.Ending = job.Ending
 	}
+
 	done := job.Done
 	left := job.Intent.Bytes - min(job.Done, job.Intent.Bytes)
 	if j.Progress != nil && job.Open() {
-		if d, l, ok := j.Progress(job.ID()); ok {
-			done = d
-			left = l
+		if workDone, workLeft, ok := j.Progress(job.ID()); ok {
+			done = workDone
+			left = workLeft
 		} else if out.State == events.JobIsRunning {
 			out.State = events.JobIsCreated
 		}
 	}
-	out.Cur, out.End = done, done+max(left, 1) // Cur == End would suggest that the job is ready
-	if out.Ready || (!job.Open() && job.Ending != events.JobCancelled && job.Ending != events.JobFailed) {
+	out.Cur = done
+	out.End = done + max(left, 1) // Cur == End would suggest that the job is ready
+	succeeded := !job.Open() && job.Ending != events.JobCancelled && job.Ending != events.JobFailed
+	if out.Ready || succeeded {
 		out.End = max(done, job.Intent.Bytes)
 		out.Cur = out.End
 	}

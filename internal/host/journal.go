@@ -42,7 +42,9 @@ func (j *Journal) handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		api.JournalInfo.Handle(c.ID, func(context.Context, api.Nothing) (api.Journal, error) {
 			info := j.Info
-			info.Directory, info.Name, info.History = c.ID, c.Name.String(), c.Store.Identity().History
+			info.Directory = c.ID
+			info.Name = c.Name.String()
+			info.History = c.Store.Identity().History
 			info.Stream = j.Log.Name()
 			return info, nil
 		}),
@@ -126,17 +128,22 @@ type JournalArchiver struct {
 // ArchiveJournal copies a journal's current messages; [JournalArchiver.CatchUp] adds later ones. With discard it
 // archives nothing. Lack of space is no error here; see [JournalArchiver.Refused]. It skips the part that is retained
 // only as history, if its extent is known: the images contain all of it, and it may take most of the disk.
-func (s Service) ArchiveJournal(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*JournalArchiver, error) {
+func (s Service) ArchiveJournal(ctx context.Context, name events.DirectoryName, id events.DirectoryID,
+	log *bus.Log, discard bool,
+) (*JournalArchiver, error) {
 	site := s.Node.Site.Name
 	a := &JournalArchiver{bus: s.Bus, log: log, site: site, id: id}
 	a.stream = events.Stream{Name: events.KeptStream(name, id), Subjects: []string{events.KeptSubject(site, id, "*")}}
 	state, err := log.State(ctx)
 	a.last = state.Last
-	if err != nil || discard || state.Last < state.First {
+	isEmpty := state.Last < state.First
+	if err != nil || discard || isEmpty {
 		return a, err
 	}
-	if below := log.KeptBelow(); below > state.First {
-		a.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
+
+	if below := log.KeptBelow(); below > state.First { // the messages before it are only history
+		a.next = below
+		state.Bytes -= min(state.Bytes, log.Kept())
 	}
 	if err := s.Space.Fits(state.Bytes); err != nil {
 		a.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)
@@ -166,7 +173,8 @@ func (a *JournalArchiver) CatchUp(ctx context.Context) error {
 	}
 	subject := events.KeptSubject(a.site, a.id, a.reply.Kept)
 	var err error
-	switch a.next, err = a.bus.Copy(ctx, a.log.Name(), a.next, a.stream, subject); {
+	a.next, err = a.bus.Copy(ctx, a.log.Name(), a.next, a.stream, subject)
+	switch {
 	case err == nil:
 		return nil
 	case !errors.Is(err, bus.ErrFull):
@@ -178,8 +186,13 @@ func (a *JournalArchiver) CatchUp(ctx context.Context) error {
 
 // Abandon is called after a failed reset. It drops the archive if the journal still has the messages.
 func (a *JournalArchiver) Abandon(ctx context.Context) error {
-	if state, err := a.log.State(context.WithoutCancel(ctx)); err != nil || state.First > a.last || a.reply.Kept == "" {
+	state, err := a.log.State(context.WithoutCancel(ctx))
+	if err != nil {
 		return err
+	}
+	journalLostMessages := state.First > a.last
+	if journalLostMessages || a.reply.Kept == "" {
+		return nil
 	}
 	return a.drop(ctx)
 }
@@ -195,7 +208,8 @@ func (a *JournalArchiver) drop(ctx context.Context) error {
 
 // discardJournal deletes a kept journal.
 func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest) (api.Nothing, error) {
-	if events.Token(r.Kept) != r.Kept || events.Token(string(r.Directory)) != string(r.Directory) || r.Kept == "" || r.Directory == "" {
+	isToken := func(text string) bool { return text != "" && events.Token(text) == text }
+	if !isToken(r.Kept) || !isToken(string(r.Directory)) {
 		return api.Nothing{}, fault.New(fault.Usage, "%q is no name of a kept journal", r.Kept)
 	}
 	stream := events.KeptStream(r.DirectoryName, r.Directory)
@@ -223,7 +237,8 @@ func (s Service) removeKept(ctx context.Context, name events.DirectoryName, id e
 // [applier.Config]. Everything that a running restore needs is retained, without a limit.
 func keptFrom(st *store.Store) (from events.Position, bytesMax uint64) {
 	keep, points, _ := st.RestorePoints().Points()
-	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
+	isAutomatic := func(p *store.RestorePoint) bool { return p.Name == "" }
+	if i := slices.IndexFunc(points, isAutomatic); i >= 0 {
 		from = points[i].Position
 	}
 	if job, ok := st.Jobs().Find(store.Job.Restores); ok {

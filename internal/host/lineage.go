@@ -57,6 +57,7 @@ func (rc RemoteCopy) HistoryAndDisk(ctx context.Context, ours lineage.History) (
 	if n := len(ours.Tags); n > 0 {
 		request.Known = ours.Tags[n-1].Mark
 	}
+	// The pages come newest first. Older tags than a shared one are not needed.
 	for page := range tagPagesMax {
 		reply, err := rc.read(ctx, request)
 		if err != nil {
@@ -125,6 +126,7 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	if at.Peer.SameSite {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
+
 	// The peer is asked first: searching our journal can use up the timeout, and only that search has a fallback.
 	sent := time.Now()
 	changed, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1, Changed: true, Since: common.Position})
@@ -137,10 +139,13 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	s.Ours.UsersKnown = true
 	s.Ours.Objects = b.Store.ChangedSince(common.Position)
 	s.Ours.Writes = WritesSince(ctx, b.Store, b.Journal, common.Position)
-	if changed.Writes.Until == 0 && s.Theirs.Entries > 0 && (err != nil || changed.Objects > 0) {
+	reportsNoTimes := changed.Writes.Until == 0 && s.Theirs.Entries > 0
+	mayHaveWritten := err != nil || changed.Objects > 0
+	if reportsNoTimes && mayHaveWritten {
 		common.Time = s.CommonTime
 		s.Theirs.Writes = entriesPeriod(b.Theirs, common)
 	}
+
 	s.PromotedOver = b.promotedOver(ctx, at, s.Ours.Writes.Until != 0)
 	b.advise(s, at.Peer)
 	if !at.Peer.SameSite {
@@ -149,6 +154,7 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	return overview.SparingUse(*s)
 }
 
+// side describes one side of the split brain. rest is that side's history since the split.
 func (b SplitBrain) side(name string, primary bool, end events.Mark, rest lineage.Suffix, peer events.PeerAdded) api.SplitSide {
 	side := api.SplitSide{
 		Site: name, Primary: primary, End: end.Position, Tags: []api.SplitTag{}, Entries: rest.Entries, Bytes: rest.Bytes,
@@ -193,7 +199,8 @@ func Owns(h lineage.History, site string) bool {
 
 // PrimaryPlace returns where commands reach the site that has claimed the copy's last tag.
 func (c *Copy) PrimaryPlace() (at hints.Place) {
-	if tag, s := c.Store.Tag(), c.Dir.Service; tag != nil && tag.Site != s.Node.Site.UUID {
+	tag, s := c.Store.Tag(), c.Dir.Service
+	if tag != nil && tag.Site != s.Node.Site.UUID {
 		at.Site = tag.Site // beyond the peers only its UUID is known
 		if peer, ok := s.Followers.Peers.Find(c.Dir.Name.Pool, tag.Site); ok {
 			at = hints.PlaceOf(peer)

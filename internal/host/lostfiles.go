@@ -113,7 +113,8 @@ func (w *fileWatch) add(s *watchedStore) {
 	s.backoff = wait.Backoff{First: filesCheckInterval, Max: restoreIntervalMax}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.stores[id] = append(slices.DeleteFunc(slices.Clone(w.stores[id]), (*watchedStore).closed), s)
+	stillOpen := slices.DeleteFunc(slices.Clone(w.stores[id]), (*watchedStore).closed)
+	w.stores[id] = append(stillOpen, s)
 }
 
 func (s *watchedStore) closed() bool { return s.store.HeldFiles().Closed() }
@@ -135,12 +136,15 @@ func (w *fileWatch) open() []*watchedStore {
 
 // run checks the stores until ctx ends. A hung disk can block it, so nothing waits for its end.
 func (w *fileWatch) run(ctx context.Context) {
-	for rest := filesCheckInterval; w != nil && wait.Sleep(ctx, wait.Until(rest)); {
+	if w == nil {
+		return
+	}
+	for rest := filesCheckInterval; wait.Sleep(ctx, wait.Until(rest)); {
 		var busy time.Duration
 		for _, s := range w.open() {
 			began := time.Now()
 			s.check(began)
-			busy += min(time.Since(began), filesCheckInterval/filesRestFactor) // the rest was a wait for a checkpoint
+			busy += min(time.Since(began), filesCheckInterval/filesRestFactor) // any longer time was a wait for a checkpoint
 		}
 		rest = min(max(filesCheckInterval, busy*filesRestFactor), restoreIntervalMax)
 	}
@@ -153,7 +157,7 @@ func (s *watchedStore) check(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.restoring != nil:
+	case s.restoring != nil: // the attempt records its own result
 	case len(lost.Names) == 0:
 		s.lost = lost
 		s.why = nil
@@ -161,7 +165,8 @@ func (s *watchedStore) check(now time.Time) {
 		s.backoff.Reset()
 	case !slices.Equal(lost.Names, s.lost.Names):
 		s.lost = lost
-		s.log.Error("files of a copy were deleted or replaced while in use", "folder", s.store.Folder(), "files", overview.Some(lost.Names, lostFilesMax))
+		s.log.Error("files of a copy were deleted or replaced while in use",
+			"folder", s.store.Folder(), "files", overview.Some(lost.Names, lostFilesMax))
 	case !now.Before(s.due):
 		s.restore()
 	}
@@ -172,19 +177,27 @@ func (s *watchedStore) check(now time.Time) {
 func (s *watchedStore) restore() <-chan struct{} {
 	if s.restoring == nil {
 		s.restoring = make(chan struct{})
-		go func() {
-			lost, err := s.store.HeldFiles().RestoreInTurn(s.turn)
-			s.announce(lost, err)
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			if s.lost, s.why = (store.LostFiles{}), err; err != nil {
-				s.lost, s.due = lost, time.Now().Add(s.backoff.Next())
-			}
-			close(s.restoring)
-			s.restoring = nil
-		}()
+		go s.attemptRestore()
 	}
 	return s.restoring
+}
+
+// attemptRestore is one attempt of [watchedStore.restore]. After a failure it sets the time of the next.
+func (s *watchedStore) attemptRestore() {
+	lost, err := s.store.HeldFiles().RestoreInTurn(s.turn)
+	s.announce(lost, err)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.why = err
+	if err == nil {
+		s.lost = store.LostFiles{}
+	} else {
+		s.lost = lost
+		s.due = time.Now().Add(s.backoff.Next())
+	}
+	close(s.restoring)
+	s.restoring = nil
 }
 
 // announce reports the result of an attempt.
@@ -226,7 +239,8 @@ func (s *watchedStore) describe() *api.LostFiles {
 	if len(s.lost.Names) == 0 || s.closed() {
 		return nil
 	}
-	lost := &api.LostFiles{Folder: s.store.Folder(), Files: s.lost.Names[:min(len(s.lost.Names), lostFilesMax)], Count: len(s.lost.Names)}
+	named := s.lost.Names[:min(len(s.lost.Names), lostFilesMax)]
+	lost := &api.LostFiles{Folder: s.store.Folder(), Files: named, Count: len(s.lost.Names)}
 	if s.why != nil {
 		lost.Unrestored = s.why.Error()
 	}
@@ -249,7 +263,8 @@ func (w *fileWatch) describe(id events.DirectoryID, b *api.BadBlocks) {
 		if lost := s.describe(); lost != nil {
 			b.LostFiles = append(b.LostFiles, *lost)
 		}
-		if s.restored != nil && !s.closed() {
+		ofCopy := s.restored != nil
+		if ofCopy && !s.closed() {
 			b.LostChecksums = append(b.LostChecksums, s.store.LostChecksums()...)
 		}
 	}

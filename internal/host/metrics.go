@@ -40,7 +40,7 @@ func (f failedReads) next(now uint64) failedReads {
 	if now < f.seen {
 		f.seen = 0
 	}
-	return failedReads{f.total + now - f.seen, now}
+	return failedReads{total: f.total + now - f.seen, seen: now}
 }
 
 // directoryLabels returns the labels of every directory metric. The directory's name includes the pool, as in commands.
@@ -151,15 +151,19 @@ func gaugeOf(b bool) float64 {
 
 // copyGauges returns the metrics of a copy and its journal.
 func copyGauges(role events.Role, states []string) Gauges {
-	state := Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state")
+	state := Desc("tidemark_directory_state",
+		"1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state")
 	split := Desc("tidemark_split_brain", "1 while the history here and another site's have diverged, or both are primary.", role)
 	applied := Desc("tidemark_last_applied_timestamp_seconds",
 		"When the newest entry that this copy has applied was written at its primary.", role)
 	bytes := Desc("tidemark_journal_bytes", "Bytes that the directory's journal takes at this site.", role)
 	limit := Desc("tidemark_journal_limit_bytes", "Bytes that the directory's journal may take; 0: there is no limit.", role)
 	journalSpan := Desc("tidemark_history_seconds", "How far back the directory's journal reaches at this site.", role)
-	quarantined := Desc("tidemark_images_aside", "Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role)
-	return Gauges{Descs: []*prometheus.Desc{state, split, applied, bytes, limit, journalSpan, quarantined}, Collect: func(s *api.Status, gauge SetGauge) {
+	quarantined := Desc("tidemark_images_aside",
+		"Images of the directory that are quarantined at this node, because an entry can never be applied to them here.", role)
+
+	descs := []*prometheus.Desc{state, split, applied, bytes, limit, journalSpan, quarantined}
+	return Gauges{Descs: descs, Collect: func(s *api.Status, gauge SetGauge) {
 		for _, one := range states {
 			gauge(state, gaugeOf(one == s.State), one)
 		}
@@ -180,11 +184,14 @@ func copyGauges(role events.Role, states []string) Gauges {
 func replicaGauges(role events.Role) Gauges {
 	missing := Desc("tidemark_replica_missing", "1 while the directory's pool is mirrored and no site follows the directory.", role)
 	state := Desc("tidemark_replica_state", "1 for the state in which the primary sees a replica, 0 for the others.", role, "replica", "state")
-	silent := Desc("tidemark_replica_unheard_seconds", "How long the primary has had no contact with a replica; 0 while it has.", role, "replica")
+	silent := Desc("tidemark_replica_unheard_seconds",
+		"How long the primary has had no contact with a replica; 0 while it has.", role, "replica")
 	seconds := Desc("tidemark_replica_lag_seconds", "Age of the oldest entry that a replica has not committed.", role, "replica")
 	bytes := Desc("tidemark_replica_lag_bytes", "Bytes of entries that a replica has not committed.", role, "replica")
 	synchronous := Desc("tidemark_synchronous_state", "1 for the state that a synchronous directory is in, 0 for the others.", role, "state")
-	return Gauges{Descs: []*prometheus.Desc{missing, state, silent, seconds, bytes, synchronous}, Collect: func(s *api.Status, gauge SetGauge) {
+
+	descs := []*prometheus.Desc{missing, state, silent, seconds, bytes, synchronous}
+	return Gauges{Descs: descs, Collect: func(s *api.Status, gauge SetGauge) {
 		if s.Role != events.Master {
 			return
 		}
@@ -207,9 +214,13 @@ func replicaGauges(role events.Role) Gauges {
 
 // scheduleGauges returns the metrics of the schedules in a journal.
 func scheduleGauges(role events.Role) Gauges {
-	taken := Desc("tidemark_schedule_last_snapshot_timestamp_seconds", "When the newest snapshot of a schedule was taken; 0: it has none.", role, "schedule")
-	age := Desc("tidemark_schedule_last_snapshot_age_seconds", "Age of the newest snapshot of a schedule; absent while it has none.", role, "schedule")
-	snapshots := Desc("tidemark_schedule_snapshots", "Snapshots of the directory that a schedule has taken, and that still exist.", role, "schedule")
+	taken := Desc("tidemark_schedule_last_snapshot_timestamp_seconds",
+		"When the newest snapshot of a schedule was taken; 0: it has none.", role, "schedule")
+	age := Desc("tidemark_schedule_last_snapshot_age_seconds",
+		"Age of the newest snapshot of a schedule; absent while it has none.", role, "schedule")
+	snapshots := Desc("tidemark_schedule_snapshots",
+		"Snapshots of the directory that a schedule has taken, and that still exist.", role, "schedule")
+
 	return Gauges{Descs: []*prometheus.Desc{taken, age, snapshots}, Collect: func(s *api.Status, gauge SetGauge) {
 		for _, one := range s.Schedules {
 			if one.BackupOnly { // it takes no snapshots

@@ -48,7 +48,9 @@ func (o *openCopies) add(c *Copy) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.byFolder[c.Store.Folder()] = CopyInfo{c.Dir.ID, c.Dir.Name, kind, c.Store, c.Applier, c.Journal, c.Conflicts}
+	o.byFolder[c.Store.Folder()] = CopyInfo{
+		ID: c.Dir.ID, Name: c.Dir.Name, Kind: kind, Store: c.Store, Applier: c.Applier, Journal: c.Journal, Conflicts: c.Conflicts,
+	}
 }
 
 // remove forgets a copy, unless a later opening has taken its place.

@@ -17,8 +17,10 @@ import (
 func LastWrite(ctx context.Context, st *store.Store, log *bus.Log) (at events.Instant, exact bool) {
 	last := st.LastWritten()
 	h := HistoryOf(st)
-	if n := len(h.Tags); n > 0 && h.Tags[n-1].Note().LastWrite != 0 {
-		return h.Tags[n-1].Note().LastWrite, true
+	if n := len(h.Tags); n > 0 {
+		if noted := h.Tags[n-1].Note().LastWrite; noted != 0 { // the last claim has recorded it
+			return noted, true
+		}
 	}
 	if at, err := applier.TimeOf(ctx, log, last); err == nil {
 		return at, true
@@ -41,10 +43,14 @@ func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed boo
 	if exact {
 		over.LastWrite = last
 	}
+
+	// Compare the two timestamps, with the difference of the sites' clocks.
 	sent := time.Now()
 	reply, err := at.read(ctx, api.HistoryRequest{Site: at.Self, Below: 1})
-	if over.WrittenAfter = api.WrittenUnknown; err == nil {
-		over.WrittenAfter = writtenAfter(last.Sub(over.At), clockLead(sent, time.Now(), reply.Now), exact)
+	over.WrittenAfter = api.WrittenUnknown
+	if err == nil {
+		lead := clockLead(sent, time.Now(), reply.Now)
+		over.WrittenAfter = writtenAfter(last.Sub(over.At), lead, exact)
 	}
 	return over
 }
@@ -52,7 +58,10 @@ func (b SplitBrain) promotedOver(ctx context.Context, at RemoteCopy, changed boo
 // clockLead returns how far another clock is ahead at most, given its reading during a request. It is zero if the
 // reading is missing, or shows no difference.
 func clockLead(sent, answered time.Time, theirs events.Instant) time.Duration {
-	if t := theirs.Time(); theirs != 0 && (t.Before(sent) || t.After(answered)) {
+	if theirs == 0 {
+		return 0
+	}
+	if t := theirs.Time(); t.Before(sent) || t.After(answered) {
 		return t.Sub(sent)
 	}
 	return 0
@@ -81,17 +90,26 @@ func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration)
 	if wasWrong && s.PromotedOver != nil && s.Ours.Writes.Until != 0 {
 		s.PromotedOver.WrittenAfter = api.WrittenUnknown
 	}
-	corrected, givenUp := s.Theirs, s.Ours
+	if s.Keep == "" {
+		return
+	}
+
+	// Choose again, with the other side's times moved to this site's clock.
+	corrected := s.Theirs
 	for _, at := range []*events.Instant{&corrected.Promoted, &corrected.Writes.Until} {
 		if *at != 0 {
 			*at = events.InstantOf(at.Time().Add(-lead))
 		}
 	}
+	keep, _, sure := preferredSide(&corrected, &s.Ours)
+	adviceHolds := !wasWrong && sure && keep.Site == s.Keep
+
+	givenUp := s.Ours
 	if s.Keep == s.Ours.Site {
 		givenUp = s.Theirs
 	}
-	keep, _, sure := preferredSide(&corrected, &s.Ours)
-	if s.Keep != "" && max(givenUp.Writes.Until, givenUp.Promoted) != 0 && (wasWrong || !sure || keep.Site != s.Keep) {
+	restsOnTimes := max(givenUp.Writes.Until, givenUp.Promoted) != 0
+	if restsOnTimes && !adviceHolds {
 		s.Keep = ""
 		s.Why = api.ClocksDisagreed
 	}
@@ -100,7 +118,9 @@ func doubtClocks(s *api.Split, now, theirNow events.Instant, lead time.Duration)
 // hasImpossibleTime reports whether a side has a time from before the split, or from the future. A zero is not known.
 func hasImpossibleTime(s api.SplitSide, split, now events.Instant) bool {
 	impossible := func(at events.Instant) bool {
-		return at != 0 && ((split != 0 && split.Sub(at) > clockSlack) || (now != 0 && at.Sub(now) > clockSlack))
+		beforeSplit := split != 0 && split.Sub(at) > clockSlack
+		inFuture := now != 0 && at.Sub(now) > clockSlack
+		return at != 0 && (beforeSplit || inFuture)
 	}
 	return impossible(s.Promoted) || impossible(s.Writes.Until)
 }

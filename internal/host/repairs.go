@@ -17,7 +17,8 @@ import (
 // or a staging copy, has no other copies and emits no events about blocks. It also has the store's lost files restored.
 func (d *Directory) newRepairer(st *store.Store, mirrored bool) *repair.Repairer {
 	d.watchFiles(st)
-	cfg := repair.Config{Store: st, Tally: &d.repairs, Log: d.Log, Emit: func(string, events.Lifecycle, string, *events.RepairNote) {}}
+	emitNothing := func(string, events.Lifecycle, string, *events.RepairNote) {}
+	cfg := repair.Config{Store: st, Tally: &d.repairs, Log: d.Log, Emit: emitNothing}
 	if mirrored {
 		cfg.Others = d.otherCopies()
 		if parent := cfg.Others.Parent; parent != nil {
@@ -84,7 +85,11 @@ func (d *Directory) BadBlocks(open *Copy) (b api.BadBlocks) {
 // Health returns the health of a copy that works, whatever damage its blocks have. One with lost files counts as
 // failing and not as faulty, so that it stays open unless policy has a better one: its descriptors may have the only copy.
 func (c *Copy) Health() Health {
-	return Health{Condition: events.CopySound, Damaged: c.Repairs.Damaged(), Failing: cmp.Or(c.files().unsafe(), c.Dir.repairs.Failing(time.Now()))}
+	return Health{
+		Condition: events.CopySound,
+		Damaged:   c.Repairs.Damaged(),
+		Failing:   cmp.Or(c.files().unsafe(), c.Dir.repairs.Failing(time.Now())),
+	}
 }
 
 // RepairWait bounds the wait for a repair by work that can also carry bad blocks along. It is well below the time that

@@ -47,10 +47,12 @@ func SchedulesRevision(st *store.Store) (revision events.Revision) {
 
 // AppliedRevision returns a revision that the last owner of a store's history is known to support.
 func AppliedRevision(st *store.Store) events.Revision {
-	if revision := SchedulesRevision(st); revision > 0 { // their snapshots prove nothing: without a schedule, an older site may be primary
+	// Only existing schedules count. Their snapshots prove nothing: once the schedules are gone, an older site may be primary.
+	if revision := SchedulesRevision(st); revision > 0 {
 		return revision
 	}
-	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
+	isShared := func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }
+	if slices.ContainsFunc(st.Images(), isShared) {
 		return events.RevisionShared
 	}
 	if jobs, _ := st.Jobs().All(); len(jobs) > 0 || UsesJobEntries(st) {

@@ -74,10 +74,17 @@ type Service struct {
 // NewService returns the common part of a service that hosts nothing yet.
 func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
 	s := &Service{
-		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys, Followers: followers.NewTracker(node),
-		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
-		Requests: rpc.NewMux(b.Conn(), log), Load: &job.Load{}, Parcels: new(atomic.Int32), open: &openCopies{byFolder: map[string]CopyInfo{}},
-		permissions: repair.WatchPermissions(b.Conn(), log), files: &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
+		Resources: b.Resources(), Name: name, Bus: b, Node: node, Log: log, FS: fsys,
+		Followers:   followers.NewTracker(node),
+		Events:      eventlog.NewOutbox(b, log),
+		Feeds:       feed.NewServer(b.Conn(), log),
+		Ended:       make(chan string, 1),
+		Requests:    rpc.NewMux(b.Conn(), log),
+		Load:        &job.Load{},
+		Parcels:     new(atomic.Int32),
+		open:        &openCopies{byFolder: map[string]CopyInfo{}},
+		permissions: repair.WatchPermissions(b.Conn(), log),
+		files:       &fileWatch{stores: map[events.DirectoryID][]*watchedStore{}},
 		checkpoints: make(applier.Group),
 	}
 	s.Feeds.Admissions = &s.Followers.Admissions
@@ -91,15 +98,21 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.Followers.Follow(inner, s.Bus) })
 	for _, task := range s.Tasks {
-		group.Go(func() error { task(inner); return nil })
+		group.Go(func() error {
+			task(inner)
+			return nil
+		})
 	}
-	go s.files.run(inner)
+	go s.files.run(inner) // outside the group, because a hung disk can block it
+
 	group.Go(func() error {
 		if err := s.Followers.AwaitLoaded(inner); err != nil {
 			return err
 		}
-		report := Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, append(s.Reports, s.reportDisk, s.reportNATS, s.reportDiverged)...)
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(s.Handlers, report, api.JournalDiscard.Handle(s.discardJournal))...)
+		reports := append(s.Reports, s.reportDisk, s.reportNATS, s.reportDiverged)
+		report := Reporting(s.Node.Name, s.Name, s.Statuses, s.answerQuestion, reports...)
+		handlers := append(s.Handlers, report, api.JournalDiscard.Handle(s.discardJournal))
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, handlers...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
 		}
@@ -115,14 +128,15 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func()) error {
 
 // Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. A
 // request that asks something else goes to answer, which may be nil.
-func Reporting(node, service string, statuses func() []api.ReportedStatus, answer func(context.Context, api.ReportRequest) (api.Report, error),
-	more ...func(*api.Report),
+func Reporting(node, service string, statuses func() []api.ReportedStatus,
+	answer func(context.Context, api.ReportRequest) (api.Report, error), more ...func(*api.Report),
 ) rpc.Handler {
 	var growth journalGrowth
 	return api.HostReport.At(node, service).Handle(func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
 		if answer != nil && (r.OldCopy != nil || r.Usage != nil) {
 			return answer(ctx, r)
 		}
+
 		all := slices.DeleteFunc(statuses(), func(d api.ReportedStatus) bool { return d.DrillPlan != "" })
 		out := api.Report{Node: node, Service: service, Held: len(all), Directories: all, Protection: overview.ProtectionOf(all, time.Now())}
 		for _, d := range all {
@@ -138,7 +152,8 @@ func Reporting(node, service string, statuses func() []api.ReportedStatus, answe
 			add(&out)
 		}
 		if r.Unusual {
-			out.Directories = slices.DeleteFunc(all, func(d api.ReportedStatus) bool { return len(d.Jobs) == 0 && overview.RowOfStatus(d).Healthy() })
+			isUsual := func(d api.ReportedStatus) bool { return len(d.Jobs) == 0 && overview.RowOfStatus(d).Healthy() }
+			out.Directories = slices.DeleteFunc(all, isUsual)
 		}
 		return out, nil
 	})
@@ -187,15 +202,17 @@ func (s Service) Remove(ctx context.Context, id events.DirectoryID, name events.
 
 // removeFiles deletes this node's copy of a directory, and leaves the journal alone.
 func (s Service) removeFiles(id events.DirectoryID, name events.DirectoryName) error {
-	if found, _, err := store.Peek(s.FS, s.Node.ReplicaDir(id)); err == nil { // a damaged copy must be removable
-		if err := found.CheckDirectory(s.Node.ReplicaDir(id), id); err != nil {
+	folder := s.Node.ReplicaDir(id)
+	// Refuse a copy of another directory. One that cannot be read is removed, because a damaged copy must be removable.
+	if found, _, err := store.Peek(s.FS, folder); err == nil {
+		if err := found.CheckDirectory(folder, id); err != nil {
 			return fmt.Errorf("remove %s: %w", name, err)
 		}
 	}
-	if err := store.Destroy(s.FS, s.Node.ReplicaDir(id)); err != nil && !errors.Is(err, store.ErrNotFound) {
+	if err := store.Destroy(s.FS, folder); err != nil && !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
-	if err := store.DropAll(s.FS, s.Node.ReplicaDir(id)); err != nil {
+	if err := store.DropAll(s.FS, folder); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil
@@ -229,8 +246,8 @@ func (s Service) Release(id events.DirectoryID, name events.DirectoryName) {
 func (s Service) reportDisk(r *api.Report) {
 	if l, known := s.Disks.Gauge().Level(); known {
 		r.Disk = &api.Disk{
-			TotalBytes: l.Total, FreeBytes: l.Free, ReserveBytes: l.Reserve, Growth: l.Rate, FullIn: l.FullIn.Seconds(), Observed: l.Observed.Seconds(),
-			Sampled: l.Sampled.Seconds(),
+			TotalBytes: l.Total, FreeBytes: l.Free, ReserveBytes: l.Reserve, Growth: l.Rate,
+			FullIn: l.FullIn.Seconds(), Observed: l.Observed.Seconds(), Sampled: l.Sampled.Seconds(),
 		}
 	}
 }

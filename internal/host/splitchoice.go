@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -23,12 +24,13 @@ func WritesSince(ctx context.Context, st *store.Store, journal *bus.Log, since e
 		return api.Period{}
 	}
 	h := HistoryOf(st)
-	first := since + 1
+	first := since + 1 // the first entry after since
 	for _, t := range h.Tags {
-		if t.Predecessor.Position == first-1 { // no entry lies between
+		if t.Predecessor.Position == first-1 { // a claim comes next, so the entry is in that tag or a later one
 			first = t.Mark.Position + 1
 		}
 	}
+
 	period := api.Period{From: tagPeriod(h, first).From, Until: tagPeriod(h, last).Until, UntilIsBound: true}
 	if at, err := applier.TimeOf(ctx, journal, first); err == nil {
 		period.From = at
@@ -58,11 +60,11 @@ func entriesPeriod(h lineage.History, common events.Mark) api.Period {
 	period := api.Period{From: common.Time, Until: h.End.Time}
 	for _, t := range h.Tags {
 		switch {
-		case t.Mark.Position <= common.Position:
+		case t.Mark.Position <= common.Position: // a claim of the common history
 			period.From = max(period.From, t.Mark.Time)
-		case t.Mark.Entries == common.Entries:
+		case t.Mark.Entries == common.Entries: // a claim before the first of the entries
 			period.From = t.Mark.Time
-		case t.Mark.Entries == h.End.Entries:
+		case t.Mark.Entries == h.End.Entries: // the first claim after the last of them
 			return api.Period{From: period.From, Until: t.Mark.Time}
 		}
 	}
@@ -82,11 +84,15 @@ func lastPromotion(tags []events.TagClaimed) events.Instant {
 // preferredSide returns the side of a split brain that is offered first, and why. It is not sure if that side may lack
 // the writes that are wanted. The result does not depend on the order of the sides, so both sites give the same advice.
 func preferredSide(a, b *api.SplitSide) (keep *api.SplitSide, why string, sure bool) {
-	if b.Promoted > a.Promoted || (b.Promoted == a.Promoted && (b.Writes.Until > a.Writes.Until || (b.Writes.Until == a.Writes.Until && b.Site < a.Site))) {
+	// Make a the side that was promoted last or, failing that, written last. The name breaks a tie.
+	order := cmp.Or(cmp.Compare(b.Promoted, a.Promoted), cmp.Compare(b.Writes.Until, a.Writes.Until), cmp.Compare(a.Site, b.Site))
+	if order > 0 {
 		a, b = b, a
 	}
+	promoted := a.Promoted > b.Promoted
 	inUse := func(x, y *api.SplitSide) bool { return x.Primary && !y.Primary && x.Writes.Until >= y.Writes.Until }
-	switch promoted := a.Promoted > b.Promoted; {
+
+	switch {
 	case promoted && b.Writes.Until <= a.Promoted:
 		return a, a.Site + " was promoted last", true
 	case promoted && a.Writes.Until == 0:
@@ -114,6 +120,7 @@ func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 		}})
 		return
 	}
+
 	theirs := hints.PlaceOf(peer)
 	theirs.Primary = b.TheirsPrimary
 	var others []hints.Place
@@ -130,6 +137,7 @@ func (b SplitBrain) advise(s *api.Split, peer events.PeerAdded) {
 		}
 		return api.SplitChoice{Keep: keep.Site, Remedy: r}
 	}
+
 	choices := []api.SplitChoice{choice(theirs, ours, s.Ours), choice(ours, theirs, s.Theirs)}
 	keep, why, sure := preferredSide(&s.Theirs, &s.Ours)
 	if keep == &s.Ours {

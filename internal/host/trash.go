@@ -94,7 +94,9 @@ func (t *Trash) list() api.Trash {
 func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
 	now := time.Now()
 	until := image.Since.Time().Add(keep)
-	if counted := now.Add(keep - t.age(image, now)); counted.Sub(until).Abs() > trashCheckInterval { // or it would vary with each request
+	// Use the copy's own count only where it differs from the stamp, because it varies slightly with each request.
+	counted := now.Add(keep - t.age(image, now))
+	if counted.Sub(until).Abs() > trashCheckInterval {
 		until = counted
 	}
 	return api.RemovedImage{
@@ -106,7 +108,9 @@ func (t *Trash) describe(image trashed, keep time.Duration) api.RemovedImage {
 // age returns the age by which an image expires.
 func (t *Trash) age(image trashed, now time.Time) time.Duration {
 	at := image.At
-	if image.in != t.Catalog.Store { // its position may be of another history, but it is older than the copy that replaced it
+	// The position of an image in a replaced copy may be of another history. But the image is older than the node's
+	// copy, so that copy's whole running time counts.
+	if image.in != t.Catalog.Store {
 		at = 0
 	}
 	return ages.Of(image.Since, events.InstantOf(now), t.ranSince(at))
@@ -141,6 +145,7 @@ func (t *Trash) Read(ctx context.Context, r api.TrashReadRequest) (api.TrashPiec
 	if size := image.Content.Size(); r.Offset >= r.End || r.End > size {
 		return api.TrashPiece{}, fault.New(fault.Usage, "bytes %d to %d of image %s, which has %d", r.Offset, r.End, r.Image, size)
 	}
+
 	end := r.Offset + min(r.End-r.Offset, trashScanBytes)
 	extents, err := image.Content.Extents(r.Offset, end-r.Offset)
 	if err != nil {
@@ -155,7 +160,8 @@ func (t *Trash) Read(ctx context.Context, r api.TrashReadRequest) (api.TrashPiec
 		data := make([]byte, min(e.Length, trashPieceBytes))
 		err := View{Content: image.Content, Repairs: image.repairs}.ReadAt(ctx, data, at)
 		if errors.Is(err, syscall.EIO) {
-			err = fmt.Errorf("%w; to save the rest of the image, copy the NBD export %s with `qemu-img convert --salvage`", err, t.Catalog.Name.Join(r.Image))
+			err = fmt.Errorf("%w; to save the rest of the image, copy the NBD export %s with `qemu-img convert --salvage`",
+				err, t.Catalog.Name.Join(r.Image))
 		}
 		return api.TrashPiece{Offset: at, Data: data, Next: at + uint64(len(data))}, err
 	}
@@ -195,7 +201,8 @@ func (t *Trash) Run(ctx context.Context) {
 			t.wakeup.Notify() // the store may have failed, which its compaction detects
 			t.Log.Warn("trash maintenance failed", "error", err)
 		}
-		if !poller.NextOr(ctx, trashCheckInterval, err == nil && len(t.all()) == 0, changed) {
+		idle := err == nil && len(t.all()) == 0
+		if !poller.NextOr(ctx, trashCheckInterval, idle, changed) {
 			return
 		}
 	}
@@ -216,10 +223,12 @@ func (t *Trash) expire(now time.Time) error {
 	kept := t.all()
 	kept = slices.DeleteFunc(kept, func(image trashed) bool { return t.recentlyRead(image.name(), now) })
 	age := map[*store.Snapshot]time.Duration{}
-	for _, image := range slices.Backward(kept) { // time passes meanwhile, which must not reverse those of one age
+	// Time passes while the ages are read. Reading the newest first keeps images of the same age in their order.
+	for _, image := range slices.Backward(kept) {
 		age[image.Content] = t.age(image, now)
 	}
 	slices.SortStableFunc(kept, func(a, b trashed) int { return cmp.Compare(age[b.Content], age[a.Content]) })
+
 	for i, image := range kept {
 		full, err := t.nearlyFull()
 		if err != nil {
@@ -244,13 +253,17 @@ func (t *Trash) expire(now time.Time) error {
 	return nil
 }
 
-// shouldDelete decides whether to delete an image. left is the rest of its retention keep. fullSince is when the disk
-// became nearly full, or zero.
+// shouldDelete decides whether to delete an image. keep is the whole retention, and left what remains of it for the image.
+// fullSince is when the disk became nearly full, or zero. See trashPressureGrace.
 func shouldDelete(left, keep time.Duration, fullSince, now time.Time) bool {
 	if left <= 0 {
 		return true
 	}
-	return !fullSince.IsZero() && now.Sub(fullSince).Seconds() > trashPressureGrace.Seconds()*left.Seconds()/keep.Seconds()
+	if fullSince.IsZero() {
+		return false
+	}
+	graceSeconds := trashPressureGrace.Seconds() * left.Seconds() / keep.Seconds()
+	return now.Sub(fullSince).Seconds() > graceSeconds
 }
 
 func (t *Trash) drop(image trashed) error {
@@ -349,8 +362,8 @@ func (c *Conflicts) removeTrash(name string) error {
 	if err != nil {
 		return err
 	}
-	err = t.in.Trash().Drop(func(o *store.Trashed) bool { return o.Content == t.Content })
-	if err = errors.Join(err, c.removeEmpty()); err != nil {
+	dropErr := t.in.Trash().Drop(func(o *store.Trashed) bool { return o.Content == t.Content })
+	if err := errors.Join(dropErr, c.removeEmpty()); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil

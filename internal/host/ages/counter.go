@@ -55,7 +55,10 @@ type Counter struct {
 
 // Open continues the count of the copy in folder, which is at a mark.
 func Open(fsys vfs.FS, folder string, at events.Mark, log *slog.Logger) *Counter {
-	c := &Counter{fs: fsys, file: filepath.Join(folder, fileName), log: log, from: at.Position, counted: time.Now(), stamp: at.Time, urgent: true}
+	c := &Counter{
+		fs: fsys, file: filepath.Join(folder, fileName), log: log,
+		from: at.Position, counted: time.Now(), stamp: at.Time, urgent: true,
+	}
 	data, err := vfs.ReadWhole(fsys, c.file)
 	if err == nil {
 		err = json.Unmarshal(data, &c.record)
@@ -82,10 +85,12 @@ func (c *Counter) advance() {
 	now := time.Now()
 	wasHeld := c.held
 	c.held = c.holds != nil && c.holds()
-	switch r := &c.record; {
-	case wasHeld:
-	case c.held:
-		r.Samples = []sample{{r.Samples[len(r.Samples)-1].Position, r.Ran}}
+	r := &c.record
+	switch {
+	case wasHeld: // the time of a hold does not count
+	case c.held: // a hold begins: every position counts as reached just now
+		newest := r.Samples[len(r.Samples)-1].Position
+		r.Samples = []sample{{Position: newest, Ran: r.Ran}}
 		c.urgent = true
 	default:
 		r.Ran += now.Sub(c.counted)
@@ -101,12 +106,14 @@ func (c *Counter) Applied(end events.Mark) {
 	c.record.reach(end.Position)
 	setBack := c.stamp.Sub(end.Time) >= setbackMin
 	if setBack {
-		c.record.Setbacks = append(c.record.Setbacks[max(0, len(c.record.Setbacks)+1-setbacksMax):], Setback{end.Position, c.stamp, end.Time})
+		surplus := max(0, len(c.record.Setbacks)+1-setbacksMax)
+		c.record.Setbacks = append(c.record.Setbacks[surplus:], Setback{Position: end.Position, From: c.stamp, To: end.Time})
 		c.urgent = true
 	}
+
 	switch {
-	case c.timer == nil:
-	case setBack: // after the next checkpoint, no replay would show it again
+	case c.timer == nil: // not started
+	case setBack: // store it at once: after the next checkpoint, no replay would show it again
 		c.timer.Reset(0)
 	case c.resting:
 		c.timer.Reset(wait.Until(saveIntervalMin))
@@ -123,8 +130,9 @@ func (c *Counter) Since(at events.Position) time.Duration {
 	return c.record.since(at)
 }
 
-// Date returns when the entry at a position was made, by the present clock. That is its stamp, unless the copy has run with it
-// for longer. If it is then from before this opening, nothing has counted the pause, and it may be older still: known is false.
+// Date returns when the entry at a position was made, by the present clock. That is its stamp, unless the copy has run with
+// the entry for longer than the stamp allows. Date then returns when the copy reached the position. known is false if
+// that may be too late, as for an entry from before this opening: the time while the copy was closed is not counted.
 func (c *Counter) Date(at events.Position, stamp events.Instant) (made events.Instant, known bool) {
 	reached := events.InstantOf(time.Now().Add(-c.Since(at)))
 	if stamp.Sub(reached) <= skewMax {
@@ -132,7 +140,8 @@ func (c *Counter) Date(at events.Position, stamp events.Instant) (made events.In
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return reached, at > c.from && !c.held && c.record.find(at) < len(c.record.Samples)
+	sampled := c.record.find(at) < len(c.record.Samples)
+	return reached, at > c.from && !c.held && sampled
 }
 
 // Setbacks returns the newest setbacks that the copy has applied, in their order.
@@ -158,8 +167,8 @@ func (c *Counter) Start(retentions func() []time.Duration) (stop func()) {
 	return func() { maintain(true) }
 }
 
-// takeDue returns the record if it is to be stored now, and sets the timer. That rests once the stored count shows every
-// position as expired.
+// takeDue returns the record if it is to be stored now, and sets the timer. The timer rests once the stored count shows
+// every position as expired. With final, it stops the timer.
 func (c *Counter) takeDue(retentions []time.Duration, final bool) (r record, due bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,13 +176,18 @@ func (c *Counter) takeDue(retentions []time.Duration, final bool) (r record, due
 		return r, false
 	}
 	c.advance()
-	due = len(retentions) > 0 && (final || c.urgent || c.record.Ran-c.saved >= min(slices.Min(retentions)/savesPerRetention, saveIntervalMax))
+	if len(retentions) > 0 {
+		saveInterval := min(slices.Min(retentions)/savesPerRetention, saveIntervalMax)
+		due = final || c.urgent || c.record.Ran-c.saved >= saveInterval
+	}
 	if due {
-		r = record{c.record.Ran, slices.Clone(c.record.Samples), slices.Clone(c.record.Setbacks)}
+		r = record{Ran: c.record.Ran, Samples: slices.Clone(c.record.Samples), Setbacks: slices.Clone(c.record.Setbacks)}
 		c.saved = r.Ran
 		c.urgent = false
 	}
-	c.resting = len(retentions) == 0 || c.saved-c.record.Samples[len(c.record.Samples)-1].Ran > slices.Max(retentions)
+
+	newest := c.record.Samples[len(c.record.Samples)-1]
+	c.resting = len(retentions) == 0 || c.saved-newest.Ran > slices.Max(retentions)
 	if final {
 		c.timer.Stop()
 		c.timer = nil

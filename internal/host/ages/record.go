@@ -56,12 +56,14 @@ func (r *record) since(at events.Position) time.Duration {
 
 // reach records that the copy is at a position now. If it has gone back, later positions are new when they come again.
 func (r *record) reach(at events.Position) {
-	switch last := len(r.Samples) - 1; {
-	case last >= 0 && at <= r.Samples[last].Position:
+	last := len(r.Samples) - 1
+	switch {
+	case last >= 0 && at <= r.Samples[last].Position: // the copy has not advanced, or has gone back
 		i := r.find(at)
-		r.Samples, r.Samples[i].Position = r.Samples[:i+1], at
+		r.Samples = r.Samples[:i+1]
+		r.Samples[i].Position = at
 		r.Setbacks = slices.DeleteFunc(r.Setbacks, func(s Setback) bool { return s.Position > at })
-	case last > 0 && r.Samples[last].Ran/sampleInterval == r.Ran/sampleInterval:
+	case last > 0 && r.Samples[last].Ran/sampleInterval == r.Ran/sampleInterval: // still in the last sample's interval
 		r.Samples[last] = sample{at, r.Ran}
 	default:
 		r.Samples = append(r.Samples, sample{at, r.Ran})
@@ -73,7 +75,14 @@ func (r *record) reach(at events.Position) {
 func (r *record) thin() {
 	kept := r.Samples[:1]
 	for i := 1; i < len(r.Samples); i++ {
-		if i+1 == len(r.Samples) || r.Samples[i+1].Ran-kept[len(kept)-1].Ran > (r.Ran-r.Samples[i+1].Ran)/thinning {
+		if i+1 == len(r.Samples) { // the newest always stays
+			kept = append(kept, r.Samples[i])
+			break
+		}
+		next := r.Samples[i+1]
+		gapWithout := next.Ran - kept[len(kept)-1].Ran
+		gapMax := (r.Ran - next.Ran) / thinning
+		if gapWithout > gapMax {
 			kept = append(kept, r.Samples[i])
 		}
 	}

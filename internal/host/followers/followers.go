@@ -60,7 +60,8 @@ func Name(site, node string) string { return site + "." + node }
 func (t *Tracker) Follow(ctx context.Context, b *bus.Bus) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		return b.FollowFacts(inner, events.StreamPools, func() { close(t.poolsRead) }, func(seq uint64, f events.Fact) error {
+		loaded := func() { close(t.poolsRead) }
+		return b.FollowFacts(inner, events.StreamPools, loaded, func(seq uint64, f events.Fact) error {
 			defer t.Positions.NotifyAll()
 			defer t.Admissions.Notify()
 			if t.OnPools != nil {
@@ -141,9 +142,13 @@ func (t *Tracker) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	if f.Client == t.Self() {
 		return fault.New(fault.Denied, "client %q is this node's own copy", f.Client)
 	}
+	// The pin keeps the journal from being trimmed until the record is stored.
 	release := t.Positions.Pin(f.Directory, f.Client, f.Mark.Position)
 	defer release()
-	f.Role, f.Registered, f.Reads = events.Slave, true, t.registeredRevision(f)
+
+	f.Reads = t.registeredRevision(f)
+	f.Role = events.Slave
+	f.Registered = true
 	if known, err := t.find(f.Directory, f.Client); err == nil {
 		f.LagAllowed = known[0].LagAllowed // until its next report
 	}
@@ -227,13 +232,15 @@ func (t *Tracker) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionC
 	return t.replaceRecord(ctx, b, f, idled)
 }
 
-// replaceRecord publishes f as a follower's record. It does nothing if the latest record is no longer known.
+// replaceRecord publishes f as a follower's record in place of known. It does nothing if there is a newer record.
 func (t *Tracker) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
 	last, seq := t.Positions.Last(f.Directory, f.Client)
 	if last != known {
 		return nil
 	}
-	f.Incarnation, f.Epoch = "", 0 // the record does not come from the follower itself
+	// The record does not come from the follower itself.
+	f.Incarnation = ""
+	f.Epoch = 0
 	return t.publishOver(ctx, b, seq, f)
 }
 
@@ -271,7 +278,9 @@ func (t *Tracker) find(id events.DirectoryID, name string) ([]events.PositionCom
 func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
 	f.State = state
 	f.At = events.InstantOf(time.Now())
-	f.Incarnation, f.Epoch = "", 0 // the record does not come from the follower itself
+	// The record does not come from the follower itself.
+	f.Incarnation = ""
+	f.Epoch = 0
 	seq, err := b.Publish(ctx, events.StreamPositions, &f)
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
@@ -280,11 +289,13 @@ func (t *Tracker) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 	return nil
 }
 
-// RetainForFormerPrimary is called when a directory is promoted here, and does not block. It registers the former primary, the
-// author of the claim last, as a follower at mark, so that it can follow from there when it returns. As for any
-// follower, entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may
-// follow. reads is a revision that the history proves it to support.
-func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
+// RetainForFormerPrimary registers the former primary as a follower at mark, so that it can follow from there when it
+// returns. It is called when a directory is promoted here, and does not block. last is the former primary's claim, and
+// reads a revision that the history proves it to support. As for any follower, entries are retained only up to the
+// journal's limits. It does nothing unless that site is a peer that may follow.
+func (t *Tracker) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string,
+	last *events.TagClaimed, mark events.Mark, reads events.Revision,
+) error {
 	if last == nil || last.Site == t.node.Site.UUID {
 		return nil
 	}
@@ -361,7 +372,8 @@ func (t *Tracker) recordDuplicate(ctx context.Context, b *bus.Bus, f events.Posi
 	f.Mark = least
 	f.Registered = true
 	last, seq := t.Positions.Last(f.Directory, f.Client)
-	if last.State == events.ClientDisconnected || (last.State == f.State && last.Mark == least) {
+	unchanged := last.State == f.State && last.Mark == least
+	if last.State == events.ClientDisconnected || unchanged {
 		return nil
 	}
 	return t.publishOver(ctx, b, seq, f) // if it is overtaken, the next report follows soon
@@ -403,9 +415,15 @@ func (r Reports) Handlers() []rpc.Handler {
 func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
 	var reply api.PositionReportReply
 	f := request.Position
-	f.Directory, f.Registered, f.Role, f.Reads = r.Directory, false, events.Slave, rpc.Reads(ctx)
-	f.Copying, f.LagAllowed, f.Quarantined = rpc.Copying(ctx), rpc.LagAllowed(ctx), rpc.Quarantined(ctx)
+	f.Directory = r.Directory
+	f.Registered = false
+	f.Role = events.Slave
+	f.Reads = rpc.Reads(ctx)
+	f.Copying = rpc.Copying(ctx)
+	f.LagAllowed = rpc.LagAllowed(ctx)
+	f.Quarantined = rpc.Quarantined(ctx)
 	f.At = events.InstantOf(time.Now()) // it orders the followers of a site, whose clocks may differ
+
 	known, err := r.lastRecord(ctx, f.Client)
 	switch {
 	case err != nil:
@@ -418,11 +436,16 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	default:
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
+
 	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
 	reply.Twice, err = r.Followers.trackDuplicates(ctx, r.Bus, &f)
-	if err != nil || (reply.Twice && f.State != events.ClientConnected) {
-		return reply, err // one duplicate leaves, but the other still needs the journal
+	if err != nil {
+		return reply, err
 	}
+	if reply.Twice && f.State != events.ClientConnected { // one duplicate leaves, but the other still needs the journal
+		return reply, nil
+	}
+
 	if request.Over == 0 {
 		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
 		if err == nil && f.Starts != known.starts && r.Started != nil {
@@ -432,8 +455,9 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 		return reply, err
 	}
 	_, err = r.Bus.PublishOver(ctx, events.StreamPositions, request.Over, &f)
-	if reply.Overtaken = errors.Is(err, bus.ErrOvertaken); reply.Overtaken {
-		err = nil
+	if errors.Is(err, bus.ErrOvertaken) {
+		reply.Overtaken = true
+		return reply, nil
 	}
 	return reply, err
 }
@@ -467,5 +491,5 @@ func (r Reports) lastRecord(ctx context.Context, follower string) (followerRecor
 	if err != nil || !ok {
 		return followerRecord{}, fault.New(fault.Corrupt, "what is known of client %q cannot be read", follower)
 	}
-	return followerRecord{f.Site, m.Sequence, f.Starts}, nil
+	return followerRecord{site: f.Site, sequence: m.Sequence, starts: f.Starts}, nil
 }

@@ -32,19 +32,23 @@ func (t *Tracker) Oldest(id events.DirectoryID, followed string) events.Position
 func (t *Tracker) readers(id events.DirectoryID) []events.PositionCommitted {
 	all := slices.DeleteFunc(t.Others(id), func(f events.PositionCommitted) bool { return f.State == events.ClientDisconnected })
 	return slices.DeleteFunc(slices.Clone(all), func(f events.PositionCommitted) bool {
-		return f.Site != t.node.Site.UUID && slices.ContainsFunc(all, func(other events.PositionCommitted) bool { return succeeds(other, f) })
+		if f.Site == t.node.Site.UUID {
+			return false
+		}
+		return slices.ContainsFunc(all, func(other events.PositionCommitted) bool { return succeeds(other, f) })
 	})
 }
 
-// succeeds reports whether a follower follows for its site in place of an earlier one.
+// succeeds reports whether later is another node of earlier's site, and has reported more recently.
 func succeeds(later, earlier events.PositionCommitted) bool {
 	name, _ := applier.OriginalName(later.Client)
 	former, _ := applier.OriginalName(earlier.Client)
 	return later.Site == earlier.Site && name != former && later.At > earlier.At
 }
 
-// registeredRevision returns the revision to record for a follower that registers. Its request gives only its own, so a
-// lower one that its site has reported for its followers stays until the next report. A new copy sends none for long.
+// registeredRevision returns the revision to record for a follower that registers. Its request gives only its own
+// revision, so a lower one that its site has reported for its followers stays until the next report. That does not apply
+// to a follower that is copying, because it sends no report for a long time.
 func (t *Tracker) registeredRevision(f events.PositionCommitted) events.Revision {
 	if f.Site == t.node.Site.UUID || f.Copying {
 		return f.Reads

@@ -61,15 +61,18 @@ func StoredIn(metadata map[string]string, name events.DirectoryName, role events
 
 // plain makes a sender's text safe for a message, in which readers look for commands to paste.
 func plain(text string) string {
-	return strings.ReplaceAll(strings.Map(func(r rune) rune {
+	shortened := fmt.Sprintf("%.*s", textRunesMax, text)
+	printable := strings.Map(func(r rune) rune {
 		if r == '`' || !strconv.IsPrint(r) {
 			return '?'
 		}
 		return r
-	}, fmt.Sprintf("%.*s", textRunesMax, text)), "tidemark ", "Tidemark ")
+	}, shortened)
+	return strings.ReplaceAll(printable, "tidemark ", "Tidemark ")
 }
 
-// oneWord is for a host's name, which advice puts right before a command, without quotes.
+// oneWord is [plain] for a host's name. It also replaces spaces and punctuation, because advice puts the name right before
+// a command, without quotes.
 func oneWord(name string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("._-", r) {
@@ -79,10 +82,14 @@ func oneWord(name string) string {
 	}, plain(name))
 }
 
+// plainHolder applies [plain] to the texts of a holder.
 func plainHolder(h api.GuestHolder) api.GuestHolder {
-	h.UUID, h.Token, h.Host, h.Left = plain(h.UUID), plain(h.Token), oneWord(h.Host), api.Departure(plain(string(h.Left)))
+	h.UUID = plain(h.UUID)
+	h.Token = plain(h.Token)
+	h.Host = oneWord(h.Host)
+	h.Left = api.Departure(plain(string(h.Left)))
 	if plain(h.Domain) != h.Domain {
-		h.Domain = h.UUID // which virsh takes too
+		h.Domain = h.UUID // virsh takes the UUID in place of the name
 	}
 	return h
 }
@@ -112,24 +119,32 @@ func (r *Reports) Relay(theirs api.GuestStatus, now time.Time) {
 	for _, report := range theirs.Reports {
 		if !report.Relayed && report.AgeSeconds >= 0 && report.AgeSeconds < lifetime.Seconds() {
 			report.Relayed = true
-			r.add(report, now.Add(-time.Duration(report.AgeSeconds*float64(time.Second))))
+			age := time.Duration(report.AgeSeconds * float64(time.Second))
+			r.add(report, now.Add(-age))
 		}
 	}
 }
 
+// add stores a report that was made at a time, in place of the same machine's last one. A relayed report replaces one that
+// came at first hand only if that is outdated.
 func (r *Reports) add(report api.GuestReport, at time.Time) {
-	report.GuestHolder, report.Machine, report.Unprotected = plainHolder(report.GuestHolder), plain(report.Machine), plain(report.Unprotected)
+	report.GuestHolder = plainHolder(report.GuestHolder)
+	report.Machine = plain(report.Machine)
+	report.Unprotected = plain(report.Unprotected)
 	report.Gateway.Apart = plain(report.Gateway.Apart)
-	report.Troubles = lists.Map(report.Troubles[:min(len(report.Troubles), troublesMax)], func(t api.GuestTrouble) api.GuestTrouble {
+	troubles := report.Troubles[:min(len(report.Troubles), troublesMax)]
+	report.Troubles = lists.Map(troubles, func(t api.GuestTrouble) api.GuestTrouble {
 		return api.GuestTrouble{Condition: plain(t.Condition), Detail: plain(t.Detail)}
 	})
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all = slices.DeleteFunc(r.all, func(h heard) bool { return at.Sub(h.at) > lifetime })
-	switch i := slices.IndexFunc(r.all, func(h heard) bool { return h.Machine == report.Machine && h.UUID == report.UUID }); {
+	i := slices.IndexFunc(r.all, func(h heard) bool { return h.Machine == report.Machine && h.UUID == report.UUID })
+	switch {
 	case i < 0 && len(r.all) < hostsMax:
 		r.all = append(r.all, heard{report, at})
-	case i < 0:
+	case i < 0: // there is no room
 	case !report.Relayed, r.all[i].Relayed, at.Sub(r.all[i].at) > api.GuestReportInterval:
 		r.all[i] = heard{report, at}
 	}
@@ -143,25 +158,30 @@ func (r *Reports) Status(stored Stored, role events.Role, now time.Time) api.Gue
 		r.awaited = stored.GuestHolder
 		r.awaitedSince = now
 	}
+
 	var recent []api.GuestReport
 	for _, h := range r.all {
 		// Another UUID is that of a guest in an earlier directory of this name.
-		if age := now.Sub(h.at); age <= lifetime && h.UUID == cmp.Or(stored.UUID, h.UUID) {
+		sameGuest := stored.UUID == "" || h.UUID == stored.UUID
+		if age := now.Sub(h.at); age <= lifetime && sameGuest {
 			h.AgeSeconds = age.Seconds()
 			recent = append(recent, h.GuestReport)
 		}
 	}
 	slices.SortFunc(recent, func(a, b api.GuestReport) int { return strings.Compare(a.Host+" "+a.Machine, b.Host+" "+b.Machine) })
-	return conclude(stored, recent, role == events.Master && now.Sub(r.awaitedSince) > lifetime)
+	reportIsDue := role == events.Master && now.Sub(r.awaitedSince) > lifetime
+	return conclude(stored, recent, reportIsDue)
 }
 
-// conclude believes the host that may run the guest. due is set if that host should have reported by now.
+// conclude derives a guest's status from its record and the recent reports. The report of the host that may run the guest
+// overrides the record. due is set if that host should have reported by now.
 func conclude(stored Stored, recent []api.GuestReport, due bool) api.GuestStatus {
-	s := api.GuestStatus{GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent}
+	s := api.GuestStatus{
+		GuestHolder: stored.GuestHolder, Unprotected: stored.Unprotected, Unwatched: due && stored.Host != "", Reports: recent,
+	}
 	if r, found := holderAmong(recent, stored.GuestHolder); found {
-		// A disk counts as protected only once the record has it.
 		s.GuestHolder = r.GuestHolder
-		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected)
+		s.Unprotected = cmp.Or(r.Unprotected, stored.Unprotected) // a disk counts as protected only once the record has it
 		s.Unwatched = false
 		if r.Unprotected != "" && stored.Left == api.Redefined { // only a sync sees that such disks have replaced images
 			s.Left = stored.Left
@@ -190,8 +210,12 @@ func holderAmong(recent []api.GuestReport, stored api.GuestHolder) (latest api.G
 	return latest, found
 }
 
-// ranTogether compares times, because the last report of a host that has died says that the guest runs.
+// ranTogether reports whether two machines have run the same guest at the same time. It compares the periods, because the
+// last report of a host that has died still says that the guest runs.
 func ranTogether(a, b api.GuestReport) bool {
-	overlap := min(a.AgeSeconds+a.RunningSeconds, b.AgeSeconds+b.RunningSeconds) - max(a.AgeSeconds, b.AgeSeconds)
+	// Both are in seconds before now.
+	laterStart := min(a.AgeSeconds+a.RunningSeconds, b.AgeSeconds+b.RunningSeconds)
+	earlierEnd := max(a.AgeSeconds, b.AgeSeconds)
+	overlap := laterStart - earlierEnd
 	return a.UUID == b.UUID && a.Machine != b.Machine && overlap >= overlapMin.Seconds()
 }

@@ -55,6 +55,7 @@ type answer struct {
 	err    error
 }
 
+// run carries out the attempt, and sets why if blocks stay damaged.
 func (a *attempt) run(ctx context.Context) {
 	a.left = a.in.Remaining(a.damage)
 	a.lagging = map[string]answer{}
@@ -65,12 +66,15 @@ func (a *attempt) run(ctx context.Context) {
 		a.why = ctx.Err()
 		return
 	}
+
+	// The last resorts are the copies that still lag, and another read from this disk.
 	for _, name := range slices.Sorted(maps.Keys(a.lagging)) {
 		a.take(ctx, a.lagging[name], store.Trust{LastResort: true})
 	}
 	for _, d := range a.left {
 		_, _ = a.in.Recheck(d.Layer, d.Index, d.Blocks) // after an error the damage stays known
 	}
+
 	remaining := a.in.Remaining(found)
 	if len(remaining) > 0 {
 		a.why = explain(a.outcomes)
@@ -87,16 +91,22 @@ func (a *attempt) askOthers(ctx context.Context) {
 		defer s.Close()
 	}
 	askParent := sync.OnceFunc(func() { a.askParent(ctx) })
+
 	for began := time.Now(); ; {
 		waited := time.Since(began)
 		site = a.ask(ctx, site)
-		if len(site) == 0 || len(a.lagging) == 0 || waited > a.Timeouts.Wait/4 { // a standby catches up sooner than a peer may answer
+		// A lagging standby may catch up sooner than a peer answers, so it gets a quarter of the wait first.
+		awaitsStandby := len(site) > 0 && len(a.lagging) > 0 && waited <= a.Timeouts.Wait/4
+		if !awaitsStandby {
 			peers = a.ask(ctx, peers)
 		}
 		if len(a.lagging) == 0 { // before any wait: the other copies of a new clone are silent until this one has filled them
 			askParent()
 		}
-		if a.finished() || len(site)+len(peers) == 0 || waited >= a.Timeouts.Wait || !wait.Sleep(ctx, askInterval) {
+		if a.finished() || len(site)+len(peers) == 0 || waited >= a.Timeouts.Wait {
+			return
+		}
+		if !wait.Sleep(ctx, askInterval) {
 			return
 		}
 	}
@@ -128,10 +138,14 @@ func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) 
 		return nil
 	}
 	showings := lists.Map(a.left, a.in.ShownBy)
+	fetch := func(ctx context.Context, s *Source) answer { return a.fetch(ctx, s, showings) }
+
+	// First take the bytes that match our checksums, as the answers arrive.
 	var answered []answer
-	for got := range askAll(ctx, sources, func(ctx context.Context, s *Source) answer { return a.fetch(ctx, s, showings) }) {
+	for got := range askAll(ctx, sources, fetch) {
 		name := got.source.Name
-		if a.outcomes[name] = got.err; got.err != nil {
+		if got.err != nil {
+			a.outcomes[name] = got.err
 			if isSilence(got.err) && !a.silent.exceeds(name, a.Timeouts.Wait, time.Now()) {
 				again = append(again, got.source)
 			}
@@ -141,12 +155,15 @@ func (a *attempt) ask(ctx context.Context, sources []*Source) (again []*Source) 
 		if slices.ContainsFunc(got.offers, func(o store.Offer) bool { return slices.Contains(o.States, store.BlockUnproven) }) {
 			a.outcomes[name] = errUnproven
 		}
-		if a.take(ctx, got, store.Trust{}); a.finished() {
-			a.lags.observe(name, nil, time.Time{}, time.Time{})
+		a.take(ctx, got, store.Trust{})
+		if a.finished() {
+			a.lags.observe(name, nil, time.Time{}, time.Time{}) // the source no longer counts as lagging
 			return nil
 		}
 		answered = append(answered, got)
 	}
+
+	// Then take good blocks by their version, for those of ours whose checksums are lost.
 	for _, got := range answered {
 		if !a.finished() && a.takeByVersion(ctx, got) {
 			again = append(again, got.source)
@@ -197,6 +214,8 @@ func fetchByNames(ctx context.Context, s *Source, showings [][]store.Showing) an
 	if got.offers, got.err = s.Offers(ctx, store.ReadData, got.names...); got.err != nil {
 		return got
 	}
+
+	// Ask for the objects that it has not answered for again, under other names.
 	unknown := slices.DeleteFunc(slices.Clone(got.names), func(n store.Showing) bool {
 		return slices.ContainsFunc(got.offers, func(o store.Offer) bool { return answers(o, n) })
 	})
@@ -231,19 +250,24 @@ func (a *attempt) takeByVersion(ctx context.Context, got answer) (again bool) {
 	if theirs, err := s.History(bounded, a.history()); err == nil {
 		trust.Exact = func() (after, upTo events.Position) { return lineage.ExactVersions(a.history(), theirs) }
 	}
+
 	limit := a.Timeouts.Wait
 	if a.lags.exceeds(s.Name, limit, began) {
 		limit = reachTimeout
 	}
 	reaching, stop := context.WithTimeout(ctx, limit)
 	defer stop()
+
 	var cause error
 	delete(a.lagging, s.Name)
-	if a.take(reaching, got, trust) {
-		cause, a.outcomes[s.Name], a.lagging[s.Name] = errLagging, errLagging, got
+	lags := a.take(reaching, got, trust)
+	if lags {
+		cause = errLagging
+		a.outcomes[s.Name] = errLagging
+		a.lagging[s.Name] = got
 	}
 	a.lags.observe(s.Name, cause, began, time.Now())
-	return cause != nil && !a.lags.exceeds(s.Name, a.Timeouts.Wait, time.Now())
+	return lags && !a.lags.exceeds(s.Name, a.Timeouts.Wait, time.Now())
 }
 
 func (a *attempt) history() lineage.History {
@@ -267,7 +291,8 @@ func (a *attempt) take(ctx context.Context, got answer, trust store.Trust) (lags
 			a.Tally.writeFailed(err, time.Now())
 		}
 		name := got.names[i]
-		offset, length := span(name.Index, name.ObjectSize, offer.Blocks.Except(blocksIn(offer, store.BlockBad)))
+		offered := offer.Blocks.Except(blocksIn(offer, store.BlockBad))
+		offset, length := span(name.Index, name.ObjectSize, offered)
 		a.Record(Repaired{Image: name.Name, Offset: offset, Length: length, Blocks: result.Blocks, Source: got.source.Name})
 		lags = lags || result.Lagging+result.Ahead > 0
 	}

@@ -12,9 +12,9 @@ import (
 
 // This file asks the hosts of releases 0.1.0 and 0.2.0, which have no checksums, and answers those of 0.3.0.
 
-// votesForV030 returns the part of an offer that a scrub of release 0.3.0 may count. That takes each copy's vote for an
-// independent one, and its own copy's blocks then win as good ones. So if it could overrule a third copy, it gets no vote
-// on unproven blocks, and waits.
+// votesForV030 returns the part of an offer that a scrub of release 0.3.0 may count. That release takes each copy's vote
+// for an independent one, so its own copy's unproven blocks could win as good ones. If it could thus overrule a third
+// copy, it gets no vote on unproven blocks, and waits.
 func votesForV030(o store.Offer) store.Offer {
 	if !o.Origin.Further && !o.Origin.Inherited {
 		return o
@@ -47,7 +47,8 @@ func (s *Source) legacyOffers(ctx context.Context, wanted []store.Showing) (offe
 
 // legacyContent fetches blocks of an object, and joins their parts.
 func (s *Source) legacyContent(ctx context.Context, w store.Showing) (store.ObjectCopy, error) {
-	object := store.ObjectCopy{Blocks: make([]uint64, (w.ObjectSize/store.BlockSize+63)/64)} // it insists on this length
+	words := (w.ObjectSize/store.BlockSize + 63) / 64 // an earlier release insists on a bitmap of the whole object
+	object := store.ObjectCopy{Blocks: make([]uint64, words)}
 	copy(object.Blocks, w.Blocks)
 	parts, err := api.VerifyContent.Open(api.ToSeat(s.conn, s.Seat), api.VerifyContentRequest{
 		VerifyObjectRequest: api.VerifyObjectRequest{Site: s.copies.Self, Image: w.View.Image, Snapshot: w.View.Snapshot, Index: w.Index},

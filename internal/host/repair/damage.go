@@ -29,7 +29,8 @@ func without(damage, other []store.Damage) (rest []store.Damage) {
 		known[at] = known[at].Union(o.Blocks)
 	}
 	for _, d := range damage {
-		if d.Blocks = d.Blocks.Except(known[place{d.Layer, d.Index}]); d.Blocks.Count() > 0 {
+		d.Blocks = d.Blocks.Except(known[place{d.Layer, d.Index}])
+		if d.Blocks.Count() > 0 {
 			rest = append(rest, d)
 		}
 	}
@@ -65,7 +66,8 @@ func batches(damage []store.Damage, limit int) iter.Seq[[]store.Damage] {
 func nameOnce(names, showings []store.Showing) []store.Showing {
 	var named store.BlockSet
 	for _, s := range showings {
-		if s.Blocks = s.Blocks.Except(named); s.Blocks.Count() == 0 {
+		s.Blocks = s.Blocks.Except(named)
+		if s.Blocks.Count() == 0 {
 			continue
 		}
 		named = named.Union(s.Blocks)
@@ -97,5 +99,6 @@ func span(index, objectSize uint64, blocks store.BlockSet) (offset, length uint6
 	if len(all) == 0 {
 		return index * objectSize, 0
 	}
-	return index*objectSize + all[0]*store.BlockSize, (all[len(all)-1] - all[0] + 1) * store.BlockSize
+	first, last := all[0], all[len(all)-1]
+	return index*objectSize + first*store.BlockSize, (last - first + 1) * store.BlockSize
 }

@@ -44,7 +44,7 @@ func (d *delays) observe(source string, cause error, began, now time.Time) {
 	if d.bySource == nil {
 		d.bySource = map[string]delay{}
 	}
-	d.bySource[source] = delay{known.since, now, now.Sub(began), cause}
+	d.bySource[source] = delay{since: known.since, last: now, took: now.Sub(began), cause: cause}
 }
 
 // exceeds reports whether a source's delay has lasted for limit.
@@ -52,7 +52,8 @@ func (d *delays) exceeds(source string, limit time.Duration, now time.Time) bool
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	known, ok := d.bySource[source]
-	return ok && now.Sub(known.last) <= delayMemory && known.last.Sub(known.since) >= limit
+	remembered := ok && now.Sub(known.last) <= delayMemory
+	return remembered && known.last.Sub(known.since) >= limit
 }
 
 // skip returns the cause of a delay that has lasted for limit, while it is too early to ask the source again. A source
@@ -60,7 +61,10 @@ func (d *delays) exceeds(source string, limit time.Duration, now time.Time) bool
 func (d *delays) skip(source string, limit time.Duration, now time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if known := d.bySource[source]; known.last.Sub(known.since) >= limit && now.Sub(known.last) < restFactor*known.took {
+	known := d.bySource[source]
+	hasLasted := known.last.Sub(known.since) >= limit
+	tooEarly := now.Sub(known.last) < restFactor*known.took
+	if hasLasted && tooEarly {
 		return known.cause
 	}
 	return nil

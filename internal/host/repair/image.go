@@ -16,10 +16,13 @@ func (r *Repairer) Image(ctx context.Context, image *store.Image, onProgress fun
 	read := map[store.LayerID]store.LayerID{} // for each layer, the uppermost in its chain that has been read
 	for _, l := range r.in.Layers() {
 		below := read[l.Below]
-		if read[l.Layer] = below; l.View.Image != image.ID() {
+		if l.View.Image != image.ID() {
+			read[l.Layer] = below
 			continue
 		}
 		read[l.Layer] = l.Layer
+
+		// Read only the blocks that the layer adds to those that have been read.
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			s, ok, err := r.in.NextOwn(l.Layer, below, index)
 			if errors.Is(err, store.ErrNotFound) && below != 0 { // that snapshot was removed

@@ -21,8 +21,10 @@ func (a *attempt) askParent(ctx context.Context) {
 			continue
 		}
 		names, blocks := a.soughtBlocks()
-		for got := range askAll(ctx, sources, func(ctx context.Context, s *Source) answer { return a.find(ctx, s, names, blocks) }) {
-			if a.take(ctx, got, store.Trust{}); a.finished() {
+		find := func(ctx context.Context, s *Source) answer { return a.find(ctx, s, names, blocks) }
+		for got := range askAll(ctx, sources, find) {
+			a.take(ctx, got, store.Trust{})
+			if a.finished() {
 				break
 			}
 		}
@@ -37,7 +39,8 @@ func (a *attempt) soughtBlocks() (names []store.Showing, blocks []sought) {
 	names = slices.DeleteFunc(names, func(n store.Showing) bool {
 		ours, err := a.in.Offer(n.Layer, n.Index, n.Blocks, store.OfferOptions{})
 		for b := range ours.All() {
-			blocks = append(blocks, sought{n.Index*(n.ObjectSize/store.BlockSize) + b.Block, b.Sum})
+			inImage := n.Index*(n.ObjectSize/store.BlockSize) + b.Block
+			blocks = append(blocks, sought{inImage, b.Sum})
 		}
 		return err != nil
 	})
@@ -55,6 +58,8 @@ func (a *attempt) find(ctx context.Context, s *Source, names []store.Showing, bl
 	if err != nil || len(found.Data) != len(blocks) {
 		return got
 	}
+
+	// The reply has one entry for each block, in the order of the request. A block that the parent lacks has no data.
 	for _, n := range names {
 		content := store.ObjectCopy{Version: n.Version}
 		for block := range n.Blocks.All() {

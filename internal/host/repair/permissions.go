@@ -52,8 +52,11 @@ func (p *Permissions) guard(ctx context.Context, send func(context.Context) erro
 		return fault.New(fault.Denied, "%w", errNotPermitted)
 	}
 	err := send(p.denials.Watch(ctx))
-	if errors.Is(err, errNotPermitted) && p.deniedAt.Swap(new(time.Now())) == nil {
-		p.log.Warn("another copy at this site can be used neither for repairs nor for scrubs", "error", err)
+	if errors.Is(err, errNotPermitted) {
+		earlierDenial := p.deniedAt.Swap(new(time.Now()))
+		if earlierDenial == nil {
+			p.log.Warn("another copy at this site can be used neither for repairs nor for scrubs", "error", err)
+		}
 	}
 	return err
 }

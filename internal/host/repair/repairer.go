@@ -48,7 +48,9 @@ type Repairer struct {
 func New(cfg Config) *Repairer {
 	cfg.Timeouts = cmp.Or(cfg.Timeouts, DefaultTimeouts())
 	r := &Repairer{found: make(chan struct{}, 1)}
-	r.Config, r.in, r.events = cfg, cfg.Store.Integrity(), &announcer{log: cfg.Log, emit: cfg.Emit}
+	r.Config = cfg
+	r.in = cfg.Store.Integrity()
+	r.events = &announcer{log: cfg.Log, emit: cfg.Emit}
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.description.Store(&api.BadBlocks{})
 	r.in.OnDamage(func(cause string, ioError bool) {
@@ -86,6 +88,7 @@ func (r *Repairer) Repair(ctx context.Context, damage ...store.Damage) (Result, 
 	return r.repair(ctx, damage, false)
 }
 
+// repair is [Repairer.Repair], one batch at a time. unproven is as in [attempt].
 func (r *Repairer) repair(ctx context.Context, damage []store.Damage, unproven bool) (result Result, err error) {
 	for batch := range batches(damage, DataBlocksMax) {
 		for _, a := range r.attemptsFor(r.in.Remaining(batch), unproven) {
@@ -93,13 +96,15 @@ func (r *Repairer) repair(ctx context.Context, damage []store.Damage, unproven b
 				result.Why = cmp.Or(a.why, result.Why)
 			}
 		}
-		if err = ctx.Err(); err == nil && r.ctx.Err() != nil {
+		err = ctx.Err()
+		if err == nil && r.ctx.Err() != nil {
 			err = fault.New(fault.NotReady, "the copy is being closed")
 		}
 		if err != nil {
 			break
 		}
 	}
+
 	result.Left = count(r.in.Remaining(damage))
 	result.Repaired = count(damage) - result.Left
 	if result.Left == 0 {
@@ -115,7 +120,10 @@ func (r *Repairer) attemptsFor(batch []store.Damage, unproven bool) (attempts []
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, a := range r.attempts {
-		if rest := without(batch, a.damage); count(rest) < count(batch) && (a.unproven || !unproven) {
+		rest := without(batch, a.damage)
+		overlaps := count(rest) < count(batch)
+		triesAsHard := a.unproven || !unproven
+		if overlaps && triesAsHard {
 			attempts = append(attempts, a)
 			batch = rest
 		}
@@ -123,11 +131,13 @@ func (r *Repairer) attemptsFor(batch []store.Damage, unproven bool) (attempts []
 	if len(batch) == 0 || r.ctx.Err() != nil {
 		return attempts
 	}
+
 	a := &attempt{shared: &r.shared, damage: batch, unproven: unproven, done: make(chan struct{})}
 	r.attempts = append(r.attempts, a)
 	r.running.Go(func() {
 		defer close(a.done)
-		if a.run(r.ctx); a.why != nil {
+		a.run(r.ctx)
+		if a.why != nil {
 			r.unrepaired.Store(&a.why)
 		}
 		r.mu.Lock()
@@ -146,14 +156,15 @@ func (r *Repairer) Read(ctx context.Context, read func() error) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, r.Timeouts.Read)
 	defer cancel()
+
 	var met []store.Damage
 	for rereads := 0; err != nil; err = read() {
 		damage := r.in.DamageOf(err)
-		if len(without(damage, met)) == 0 {
-			rereads++
-		}
-		if len(damage) == 0 {
+		if len(damage) == 0 { // the error has another cause
 			return err
+		}
+		if len(without(damage, met)) == 0 { // all of it has been repaired before
+			rereads++
 		}
 		if rereads == rereadsMax {
 			r.failed.Add(1)
@@ -185,27 +196,30 @@ func (r *Repairer) Run(ctx context.Context) error {
 	var due time.Time // of the next retry
 	for ctx.Err() == nil {
 		var again <-chan time.Time
-		if !r.Store.Consistent() || r.Store.Recovering() {
+		if !r.Store.Consistent() || r.Store.Recovering() { // blocks may only be torn, so wait
 			again = wait.After(checkInterval)
 		} else {
 			damage := r.in.Damaged()
 			began := time.Now()
 			retry := len(left) == 0 || !began.Before(due)
 			tried := damage
-			if !retry {
+			if !retry { // new damage does not wait for the backoff
 				tried = without(damage, left)
 			}
 			if _, err := r.Repair(ctx, tried...); err != nil {
 				return nil //nolint:nilerr // the copy is being closed
 			}
-			if changed := count(damage) != count(left) || len(without(damage, left)) > 0; changed {
-				// An idle store takes none by itself, and a restart would forget the damage. The applier reports an error.
+			changed := count(damage) != count(left) || len(without(damage, left)) > 0
+			if changed {
+				// An idle store takes no checkpoint by itself, and a restart would forget the damage. The applier reports an error.
 				_, _ = r.Store.Checkpoint(ctx)
 			}
+
 			left = r.in.Remaining(damage)
 			unreadable = r.events.reportUnreadable(unreadable, describe(r.in, left))
 			if retry {
-				due = time.Now().Add(max(backoff.Next(), min(restFactor*time.Since(began), retryIntervalMax)))
+				rest := min(restFactor*time.Since(began), retryIntervalMax)
+				due = time.Now().Add(max(backoff.Next(), rest))
 			}
 			if len(left) > 0 {
 				again = time.After(min(checkInterval, time.Until(due)))
@@ -235,7 +249,7 @@ func (r *Repairer) Describe() api.BadBlocks {
 	}
 	r.describing.Lock()
 	defer r.describing.Unlock()
-	if r.described == nil || wait.Fired(r.described) {
+	if r.described == nil || wait.Fired(r.described) { // otherwise an earlier call is still blocked
 		done := make(chan struct{})
 		r.described = done
 		go func() {

@@ -64,7 +64,8 @@ func (r Repaired) String() string {
 	if r.Source == "" {
 		return blocks + " of further images repaired"
 	}
-	return fmt.Sprintf("%s of %s repaired from %s, within %s at %d", blocks, cmp.Or(r.Image, "a removed image"), r.Source, quantity.Size(r.Length), r.Offset)
+	return fmt.Sprintf("%s of %s repaired from %s, within %s at %d",
+		blocks, cmp.Or(r.Image, "a removed image"), r.Source, quantity.Size(r.Length), r.Offset)
 }
 
 // announcer turns repairs into events, so that a burst takes only a few.
@@ -78,10 +79,12 @@ type announcer struct {
 	timer    *time.Timer // nil unless repairs are being collected
 }
 
+// add announces a repair at once if it is the first for a while, and otherwise at the end of the interval.
 func (a *announcer) add(r Repaired) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.waiting = collect(a.waiting, r); a.timer == nil {
+	a.waiting = collect(a.waiting, r)
+	if a.timer == nil {
 		a.interval = wait.Backoff{First: announceIntervalMin, Max: announceIntervalMax}
 		a.announce()
 		a.timer = time.AfterFunc(a.interval.Next(), a.endInterval)
@@ -109,8 +112,10 @@ func (a *announcer) flush() {
 // announce emits the events of the waiting repairs. The caller holds mu.
 func (a *announcer) announce() {
 	for _, r := range a.waiting {
-		a.log.Warn("damaged blocks were repaired", "image", r.Image, "offset", r.Offset, "length", r.Length, "blocks", r.Blocks, "source", r.Source)
-		a.emit(r.Image, events.BlocksRepaired, r.String(), &events.RepairNote{Blocks: r.Blocks, Offset: r.Offset, Length: r.Length, Source: r.Source})
+		a.log.Warn("damaged blocks were repaired",
+			"image", r.Image, "offset", r.Offset, "length", r.Length, "blocks", r.Blocks, "source", r.Source)
+		note := &events.RepairNote{Blocks: r.Blocks, Offset: r.Offset, Length: r.Length, Source: r.Source}
+		a.emit(r.Image, events.BlocksRepaired, r.String(), note)
 	}
 	a.waiting = nil
 }

@@ -59,12 +59,15 @@ type reply struct {
 func (r request) validate() error {
 	blocks := 0
 	for _, o := range r.Objects {
-		if blocks += o.Blocks.Count(); r.Depth == store.ReadData && o.Blocks.Count() == 0 {
+		blocks += o.Blocks.Count()
+		if r.Depth == store.ReadData && o.Blocks.Count() == 0 {
 			return fault.New(fault.Usage, "a request for data names its blocks")
 		}
 	}
-	if r.Depth > store.ReadData || len(r.Objects) > ObjectsMax || (r.Depth == store.ReadData && blocks > DataBlocksMax) {
-		return fault.New(fault.Usage, "%d blocks of %d objects at depth %d are more than one request may ask for", blocks, len(r.Objects), r.Depth)
+	tooMuchData := r.Depth == store.ReadData && blocks > DataBlocksMax
+	if r.Depth > store.ReadData || len(r.Objects) > ObjectsMax || tooMuchData {
+		return fault.New(fault.Usage, "%d blocks of %d objects at depth %d are more than one request may ask for",
+			blocks, len(r.Objects), r.Depth)
 	}
 	return nil
 }
@@ -76,6 +79,7 @@ func Handlers(in *store.Integrity, others Copies, admit func(site string) error)
 	}
 }
 
+// offersHandler returns the handler of [VerifyBlocks] or [VerifyVotes], whichever kind is.
 func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, others Copies, admit func(site string) error) rpc.Handler {
 	return kind.Handle(others.Directory, func(ctx context.Context, r request) (reply, error) {
 		if err := admit(r.Site); err != nil {
@@ -84,15 +88,19 @@ func offersHandler(kind api.HostRequest[request, reply], in *store.Integrity, ot
 		if err := r.validate(); err != nil {
 			return reply{}, err
 		}
+
 		offers, err := ownOffers(ctx, in, r)
-		if err == nil && r.Standbys && r.Depth == store.ReadData && others.Owner == nil {
+		isOwner := others.Owner == nil
+		wantsStandbys := r.Standbys && r.Depth == store.ReadData
+		if err == nil && isOwner && wantsStandbys {
 			offers = append(offers, standbysOffers(ctx, others, offers)...)
 		}
 		for i, o := range offers {
 			if o.Origin == nil {
 				continue
 			}
-			if o.Origin.Further = len(others.Site())+len(others.Peers()) > 1; kind == VerifyBlocks {
+			o.Origin.Further = len(others.Site())+len(others.Peers()) > 1 // there are copies besides the caller's and this one
+			if kind == VerifyBlocks {
 				offers[i] = votesForV030(o)
 			}
 		}
@@ -128,17 +136,23 @@ func standbysOffers(ctx context.Context, others Copies, own []store.Offer) (offe
 	if len(r.Objects) == 0 {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, standbysTimeout)
 	defer cancel()
-	missing := slices.Clone(r.Objects)
-	for theirs := range askAll(ctx, others.Site(), func(ctx context.Context, s *Source) []store.Offer {
+	ask := func(ctx context.Context, s *Source) []store.Offer {
 		theirs, _ := s.send(ctx, VerifyBlocks, r) // the caller asks again later
 		return theirs
-	}) {
+	}
+	missing := slices.Clone(r.Objects)
+	for theirs := range askAll(ctx, others.Site(), ask) {
 		for _, o := range theirs {
 			i := slices.IndexFunc(missing, func(m object) bool { return m.Layer == o.Layer && m.Index == o.Index })
-			if good := blocksIn(o, store.BlockGood); i >= 0 && good.Intersect(missing[i].Blocks).Count() > 0 {
-				offers = append(offers, o.Only(good.Intersect(missing[i].Blocks)))
+			if i < 0 {
+				continue
+			}
+			good := blocksIn(o, store.BlockGood)
+			if useful := good.Intersect(missing[i].Blocks); useful.Count() > 0 {
+				offers = append(offers, o.Only(useful))
 				missing[i].Blocks = missing[i].Blocks.Except(good)
 			}
 		}

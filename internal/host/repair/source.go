@@ -61,7 +61,8 @@ func (c Copies) Site() (all []*Source) {
 	}
 	for _, node := range c.Nodes() {
 		if node != owner {
-			all = append(all, &Source{Name: "node " + node, Node: node, Seat: events.SeatID{Directory: c.Directory, Node: node}, copies: c, conn: c.Conn})
+			seat := events.SeatID{Directory: c.Directory, Node: node}
+			all = append(all, &Source{Name: "node " + node, Node: node, Seat: seat, copies: c, conn: c.Conn})
 		}
 	}
 	return all
@@ -117,7 +118,7 @@ func (s *Source) Close() {
 	}
 }
 
-// connect finds the directory at a peer.
+// connect connects to a peer, and finds the directory there. It does nothing for a source that has a connection.
 func (s *Source) connect(ctx context.Context) (err error) {
 	if s.link != nil && s.link.Ended.Err() != nil {
 		s.Close()
@@ -127,7 +128,7 @@ func (s *Source) connect(ctx context.Context) (err error) {
 	}
 	conn := s.copies.Conn
 	switch {
-	case s.Peer.SameSite:
+	case s.Peer.SameSite: // this site's own connection reaches it
 	case s.Peer.Direction == events.SendOnly || s.Peer.URL == "":
 		return ErrReceiveOnly
 	default:
@@ -136,6 +137,7 @@ func (s *Source) connect(ctx context.Context) (err error) {
 		}
 		conn = s.link.Bulk.Conn() // blocks must not delay the short replies on the other connection
 	}
+
 	there, err := api.ResolveAt(ctx, conn, *s.Peer, s.copies.Name)
 	if err == nil {
 		s.conn = conn
@@ -143,7 +145,8 @@ func (s *Source) connect(ctx context.Context) (err error) {
 		return nil
 	}
 	s.checkNode(err)
-	if s.Close(); fault.CodeOf(err) == fault.NotFound {
+	s.Close()
+	if fault.CodeOf(err) == fault.NotFound {
 		return ErrNoCopy
 	}
 	return noAnswer(err)
@@ -200,13 +203,16 @@ func (s *Source) Offers(ctx context.Context, depth store.Depth, wanted ...store.
 	for _, w := range wanted {
 		r.Objects = append(r.Objects, object{w.Layer, w.Index, w.Blocks})
 	}
+
+	// A copy of an earlier release has no responder for the newer requests, so each falls back on an older one.
 	if depth == store.ReadAll {
 		if offers, err := s.send(ctx, VerifyVotes, r); !rpc.IsNoResponder(err) {
 			return offers, err
 		}
 	}
 	offers, err := s.send(ctx, VerifyBlocks, r)
-	if rpc.IsNoResponder(err) && depth == store.ReadData && s.conn != nil && s.Seat.Node == "" {
+	reachesOwner := s.conn != nil && s.Seat.Node == ""
+	if rpc.IsNoResponder(err) && depth == store.ReadData && reachesOwner {
 		return s.legacyOffers(ctx, wanted)
 	}
 	return offers, err

@@ -85,7 +85,8 @@ func (t *Tally) writeFailed(err error, now time.Time) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.failedWrites = t.failedWrites.with(now, failedWritesInterval, failedWritesMax); len(t.failedWrites) == failedWritesMax {
+	t.failedWrites = t.failedWrites.with(now, failedWritesInterval, failedWritesMax)
+	if len(t.failedWrites) == failedWritesMax {
 		t.fail(now, "repairs cannot be written: %w", err)
 	}
 }
@@ -95,7 +96,8 @@ func (t *Tally) writeFailed(err error, now time.Time) {
 func (t *Tally) readFailed(cause string, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ioErrors = t.ioErrors.with(now, ioErrorsInterval, ioErrorsMax); len(t.ioErrors) == ioErrorsMax {
+	t.ioErrors = t.ioErrors.with(now, ioErrorsInterval, ioErrorsMax)
+	if len(t.ioErrors) == ioErrorsMax {
 		t.fail(now, "it had new I/O errors %d times within an hour: %s", ioErrorsMax, cause)
 	}
 }
@@ -110,7 +112,8 @@ func (t *Tally) cured(damage []store.Damage, now time.Time) {
 	for _, d := range damage {
 		for block := range d.Blocks.All() {
 			at := storedBlock{place{d.Layer, d.Index}, block}
-			if t.repeats[at] = t.repeats[at].with(now, 0, repeatsMax); len(t.repeats[at]) == repeatsMax {
+			t.repeats[at] = t.repeats[at].with(now, 0, repeatsMax)
+			if len(t.repeats[at]) == repeatsMax {
 				t.fail(now, "the same block was damaged %d times within an hour: %s", repeatsMax, d.Cause)
 			}
 		}

@@ -28,7 +28,8 @@ func (s Server) errTooOldFor(bad store.DamagedRange) error {
 		cure += " and no longer in " + strings.Join(others, ", ")
 	}
 	return fault.New(fault.NotReady, "image %s has a bad block at %d at site %s, which this version of Tidemark would take for good: "+
-		"copying goes on once the block is repaired, or %s, or this site is updated", s.Name.Join(cmp.Or(bad.Image, "(removed)")), bad.Offset, s.Site, cure)
+		"copying goes on once the block is repaired, or %s, or this site is updated",
+		s.Name.Join(cmp.Or(bad.Image, "(removed)")), bad.Offset, s.Site, cure)
 }
 
 // VerifyObjectsV020 is [VerifyObjects] as releases up to 0.2.0 send and answer it.
@@ -49,6 +50,7 @@ func (v verifier) objects(ctx context.Context, r VerifyDigestsRequest) (any, err
 	return v.digests(ctx, r)
 }
 
+// objectsV020 returns one page of the digests of a single view.
 func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (VerifyObjectsReply, error) {
 	reply := VerifyObjectsReply{Objects: []VerifiedObject{}}
 	release, err := v.admit(ctx, r.Site)
@@ -60,7 +62,9 @@ func (v verifier) objectsV020(ctx context.Context, r api.VerifyObjectsRequest) (
 	if err := v.checkQuarantine(r.Image); err != nil {
 		return reply, err
 	}
-	for from, read := r.From, uint64(0); ; {
+
+	var read uint64 // bytes, for this page
+	for from := r.From; ; {
 		index, ok, err := v.source.Store.Reader().NextObject(view, from)
 		switch {
 		case err != nil:

@@ -126,7 +126,8 @@ func (s Server) Handlers() []rpc.Handler {
 			return s.history(ctx, r)
 		}),
 		api.SyncEnd.Handle(s.ID, func(_ context.Context, r api.SyncEndRequest) (api.Nothing, error) {
-			if s.Compaction.Unpin(r.Hold); s.OnCopied != nil {
+			s.Compaction.Unpin(r.Hold)
+			if s.OnCopied != nil {
 				s.OnCopied()
 			}
 			return api.Nothing{}, nil
@@ -159,29 +160,33 @@ func (s Server) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginRep
 	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
 		return SyncBeginReply{}, err
 	}
+
+	resumes := r.Mark != (events.Mark{}) // otherwise the follower starts empty
 	if r.Tip != nil && !containsTip(host.HistoryOf(s.Store), *r.Tip) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream}, nil
 	}
-	if r.Mark != (events.Mark{}) && s.Followers.Disconnected(s.ID, r.Follower) {
+	if resumes && s.Followers.Disconnected(s.ID, r.Follower) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream, Disconnected: true}, nil
 	}
 	if !s.Complete() {
 		return SyncBeginReply{}, fault.New(fault.NotReady, "the copy of %s at site %s is not complete yet", s.Name, s.Site)
 	}
+
 	// The start is at or after this store's commit position, so it is still in the journal when the follower requests it.
 	mark := r.Mark
-	if mark == (events.Mark{}) {
+	if !resumes {
 		mark, _ = s.Store.Committed()
 	}
 	err := s.Followers.Register(ctx, events.PositionCommitted{
 		Directory: s.ID, Client: r.Follower, Site: r.Site, Mark: mark, Reads: rpc.Reads(ctx), Copying: r.Copying,
 	})
 	switch {
-	case errors.Is(err, applier.ErrTrimmed) && r.Mark != (events.Mark{}):
+	case errors.Is(err, applier.ErrTrimmed) && resumes:
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream, Disconnected: true}, nil
 	case err != nil:
 		return SyncBeginReply{}, err
 	}
+
 	if s.OnContact != nil {
 		s.OnContact(r.Follower)
 	}
@@ -210,6 +215,7 @@ func (s Server) start(_ context.Context, r api.SyncStartRequest, send func([]byt
 	return sendParts(api.SyncObjectRequest{PartBytes: r.PartBytes}, store.ObjectCopy{Data: data}, send)
 }
 
+// check serves [api.SyncCheck]: it tells a follower whether it may still follow.
 func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckReply, error) {
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.SyncCheckReply{}, err
@@ -224,6 +230,7 @@ func (s Server) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCheckR
 	return reply, nil
 }
 
+// objects serves [api.SyncObjects] with one page of a layer's objects.
 func (s Server) objects(_ context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return api.SyncObjectsReply{}, err
@@ -276,6 +283,7 @@ type objectSender struct {
 	impatientUntil atomic.Int64
 }
 
+// send serves [api.SyncObject]: it reads one object, and sends it without the blocks that the follower has.
 func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send func([]byte) error) error {
 	select {
 	case s.slots <- struct{}{}:
@@ -291,6 +299,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	if err := s.source.Compaction.Renew(r.Hold); err != nil {
 		return err
 	}
+
 	buf, ok := s.buffers.Get().(*[]byte)
 	if !ok {
 		buf = new([]byte)
@@ -313,8 +322,8 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	})
 }
 
-// read reads an object for a follower, after an attempt to repair its bad blocks. The rest go along as bad, except to a
-// follower that would take them for good.
+// read reads an object for a follower, after an attempt to repair its bad blocks. Those that stay bad are sent marked as
+// bad. A follower of an earlier release would take them for good, so it is refused if any image shows them.
 func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []byte) (store.ObjectCopy, error) {
 	st := s.source.Store
 	layer := store.LayerID(r.Layer)
@@ -331,10 +340,13 @@ func (s *objectSender) read(ctx context.Context, r api.SyncObjectRequest, buf []
 	if err != nil || object.Bad == nil || r.States {
 		return object, err
 	}
-	if shown := st.Integrity().Describe([]store.Damage{{Layer: layer, Index: r.Index, Blocks: object.Bad}}, 1); len(shown) > 0 {
+
+	// The follower knows no states of blocks.
+	stillBad := []store.Damage{{Layer: layer, Index: r.Index, Blocks: object.Bad}}
+	if shown := st.Integrity().Describe(stillBad, 1); len(shown) > 0 {
 		return object, s.source.errTooOldFor(shown[0])
 	}
-	object.ClearBad() // the follower is not complete until nothing shows them there either
+	object.ClearBad() // nothing shows the blocks here, and the follower is not complete until nothing shows them there either
 	return object, nil
 }
 
@@ -353,21 +365,27 @@ func (s *objectSender) repair(ctx context.Context, suspect store.Damage) (cured 
 
 // sendParts sends an object in at least one [events.ObjectPart]. Only the first part carries the bitmaps.
 func sendParts(r api.SyncObjectRequest, object store.ObjectCopy, send func([]byte) error) error {
-	most := events.ObjectPartBytesMax
+	partBytes := events.ObjectPartBytesMax
 	if r.PartBytes > 0 {
-		most = min(max(r.PartBytes, partBytesMin), most)
+		partBytes = min(max(r.PartBytes, partBytesMin), partBytes)
 	}
-	parts := max(1, (len(object.Data)+most-1)/most)
+	parts := max(1, (len(object.Data)+partBytes-1)/partBytes)
 	for part := range parts {
+		start := part * partBytes
+		end := min(len(object.Data), start+partBytes)
 		message := events.ObjectPart{
 			Layer: r.Layer, Index: r.Index, Version: object.Version, AtLeast: object.AtLeast, AtMost: object.AtMost,
-			Part: uint32(part), Parts: uint32(parts), Data: object.Data[part*most : min(len(object.Data), (part+1)*most)],
+			Part: uint32(part), Parts: uint32(parts), Data: object.Data[start:end],
 		}
 		if part == 0 {
-			message.Blocks, message.Hidden, message.Same = EncodeBitmap(object.Blocks), EncodeBitmap(object.Hidden), EncodeBitmap(object.Same)
+			message.Blocks = EncodeBitmap(object.Blocks)
+			message.Hidden = EncodeBitmap(object.Hidden)
+			message.Same = EncodeBitmap(object.Same)
 		}
 		if part == 0 && r.States {
-			message.Good, message.Bad, message.Expected = EncodeBitmap(object.Good), EncodeBitmap(object.Bad), object.Expected
+			message.Good = EncodeBitmap(object.Good)
+			message.Bad = EncodeBitmap(object.Bad)
+			message.Expected = object.Expected
 		}
 		if err := send(message.Encode()); err != nil {
 			return err
@@ -438,6 +456,7 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 	if s.FullDisk != nil {
 		reply.FullDisk = s.FullDisk()
 	}
+
 	tags = tagsSince(tags, r.Known)
 	if r.Below > 0 {
 		tags = slices.DeleteFunc(tags, func(t events.TagClaimed) bool { return t.Tag >= r.Below })
@@ -445,6 +464,7 @@ func (s Server) history(ctx context.Context, r api.HistoryRequest) (api.History,
 	first := max(0, len(tags)-tagsPerPage)
 	reply.Tags = tags[first:]
 	reply.More = first > 0
+
 	scans := r.Changed && r.Since != api.AfterAll
 	if scans {
 		reply.Objects = s.Store.ChangedSince(r.Since)
@@ -494,15 +514,19 @@ func containsTip(h lineage.History, tip api.Tip) bool {
 // the others. complete is as in [Server].
 func ComparisonHandlers(c *host.Copy, complete func() bool) []rpc.Handler {
 	d, s := c.Dir, c.Dir.Service
-	handlers := repair.Handlers(c.Store.Integrity(), c.Repairs.Others, func(site string) error {
+	admit := func(site string) error {
 		if d.IsStandby() && site != s.Node.Site.UUID {
 			return fault.New(fault.Denied, "a standby serves only its own site: ask the host of %s", d.Name)
 		}
-		if err := s.Admit(d.Name.Pool, site); err != nil || complete() {
+		if err := s.Admit(d.Name.Pool, site); err != nil {
 			return err
 		}
-		return fault.New(fault.NotReady, "its copy is not complete yet")
-	})
+		if !complete() {
+			return fault.New(fault.NotReady, "its copy is not complete yet")
+		}
+		return nil
+	}
+	handlers := repair.Handlers(c.Store.Integrity(), c.Repairs.Others, admit)
 	if d.IsStandby() { // an owner serves this to its followers anyway
 		source := Server{Catalog: c.Catalog(), Followers: Admission{Service: s}}
 		handlers = append(handlers, api.HistoryRead.Handle(d.ID, source.history))

@@ -124,7 +124,8 @@ func (rs *verifyRuns) digester(site, name string) *store.Digester {
 		})
 	}
 	if !ok || run.name != name {
-		run.name, run.digester = name, rs.store.NewDigester()
+		run.name = name
+		run.digester = rs.store.NewDigester()
 	}
 	run.expiry.Reset(runIdleTimeout)
 	rs.bySite[site] = run
@@ -182,6 +183,7 @@ func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send 
 	return sendParts(api.SyncObjectRequest{}, store.ObjectCopy{Data: data}, send)
 }
 
+// digests returns one page of the digests of the requested views. It skips quarantined images, and says so in the reply.
 func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDigestsReply, error) {
 	reply := VerifyDigestsReply{Objects: []VerifiedObject{}, Quarantined: map[events.ImageID]string{}}
 	release, err := v.admit(ctx, r.Site)
@@ -194,11 +196,12 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 			reply.Quarantined[view.Image] = err.Error()
 		}
 	}
+
 	digester := v.runs.digester(r.Site, r.Run)
-	read := uint64(0)
+	read := uint64(0) // bytes, for this page
 	for index, having := range v.source.Store.Reader().ObjectsOf(r.Views, r.Start.Index) {
 		for _, i := range having {
-			at := VerifyCursor{index, i}
+			at := VerifyCursor{Index: index, View: i}
 			if at.Compare(r.Start) < 0 || reply.Quarantined[r.Views[i].Image] != "" {
 				continue
 			}
@@ -220,6 +223,7 @@ func (v verifier) digests(ctx context.Context, r VerifyDigestsRequest) (VerifyDi
 	return reply, nil
 }
 
+// object returns the digests of one object's blocks. Without a run, a bad block is an error, as in release 0.2.0.
 func (v verifier) object(ctx context.Context, r api.VerifyDigestRequest) (store.ObjectDigest, error) {
 	release, err := v.admit(ctx, r.Site)
 	if err != nil {
@@ -254,14 +258,19 @@ func (v verifier) takeOffer(ctx context.Context, r VerifyRepairRequest) (api.Not
 	if err := offer.Validate(); err != nil {
 		return api.Nothing{}, err
 	}
+
+	// Reading the blocks records any damage.
 	in := st.Integrity()
-	if _, err := in.Offer(offer.Layer, offer.Index, offer.Blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil { // records the damage
+	if _, err := in.Offer(offer.Layer, offer.Index, offer.Blocks, store.OfferOptions{Depth: store.ReadAll}); err != nil {
 		return api.Nothing{}, codeNotFound(err)
 	}
-	damage := slices.DeleteFunc(in.Damaged(), func(d store.Damage) bool { return d.Index != offer.Index || d.Blocks.Intersect(offer.Blocks) == nil })
+	damage := slices.DeleteFunc(in.Damaged(), func(d store.Damage) bool {
+		return d.Index != offer.Index || d.Blocks.Intersect(offer.Blocks) == nil
+	})
 	if len(damage) == 0 {
 		return api.Nothing{}, nil
 	}
+
 	waiting, cancel := context.WithTimeout(ctx, ownRepairTimeout)
 	defer cancel()
 	_, _ = v.source.Repairs.Repair(waiting, damage...) // the offer is for what this leaves
