@@ -177,7 +177,9 @@ writer gets errors for its writes, and for reads of data that has changed.`,
 
 // dismissClients implements evict and clear. It prints the verb done for each affected client, and then
 // consequenceText, or noneText if no client was affected.
-func dismissClients(c *cli, request api.HostRequest[api.ClientRequest, []api.KnownClient], done, noneText, consequenceText string) clientsFunc {
+func dismissClients(
+	c *cli, request api.HostRequest[api.ClientRequest, []api.KnownClient], done, noneText, consequenceText string,
+) clientsFunc {
 	return func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
 		all, err := request.Call(ctx, s.HostOf(name), api.ClientRequest{Client: which})
 		if err != nil {

@@ -125,7 +125,9 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 }
 
 // createClone resolves at in the history of source, and requests the clone from policy. It does not wait for it.
-func createClone(ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.PointInTime) (api.Directory, error) {
+func createClone(
+	ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.PointInTime,
+) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(ctx, source)

@@ -77,7 +77,9 @@ func requestClone(ctx context.Context, c *cli, s *admin.Client, r api.CloneImage
 }
 
 // awaitClonedImage waits for the job that copies an image, or for the new directory that has it.
-func awaitClonedImage(ctx context.Context, c *cli, s *admin.Client, cloned api.ClonedImage, name events.ImageName) (image api.Image, err error) {
+func awaitClonedImage(
+	ctx context.Context, c *cli, s *admin.Client, cloned api.ClonedImage, name events.ImageName,
+) (image api.Image, err error) {
 	d := cloned.Directory
 	if cloned.Job != nil {
 		_, err = awaitSuccess(ctx, c, s, d, *cloned.Job)

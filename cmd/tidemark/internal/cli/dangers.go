@@ -86,7 +86,10 @@ func (c *cli) addQuestions(root *cobra.Command) {
 		cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 			in := invocation{flags: cmd.Flags(), args: args}
 			d := all[risk.Command]
-			if !c.asks() || !risk.AppliesWith(in.has) || (d.notForTrees && isTree(args[0])) {
+			if !c.asks() || !risk.AppliesWith(in.has) {
+				return nil
+			}
+			if d.notForTrees && isTree(args[0]) {
 				return nil
 			}
 			ask := c.withClient(func(ctx context.Context, s *admin.Client, _ []string) error {

@@ -158,7 +158,9 @@ func historyRows(t *term.Table, history api.RetainedHistory) {
 }
 
 // showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
-func showAround(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.PointInTime, request api.ActivityRequest) error {
+func showAround(
+	ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.PointInTime, request api.ActivityRequest,
+) error {
 	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(reqCtx, name)

@@ -105,7 +105,9 @@ func findJobTarget(ctx context.Context, s *admin.Client, text string) (admin.Tar
 
 // jobAction is [cli.action] for a command whose first argument names a job. f returns the job to print. Its context has
 // no deadline.
-func jobAction(c *cli, f func(context.Context, *admin.Client, api.Directory, api.Job) (api.Job, error)) func(*cobra.Command, []string) error {
+func jobAction(
+	c *cli, f func(context.Context, *admin.Client, api.Directory, api.Job) (api.Job, error),
+) func(*cobra.Command, []string) error {
 	return c.withClient(func(ctx context.Context, s *admin.Client, args []string) error {
 		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()

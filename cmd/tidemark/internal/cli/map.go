@@ -49,7 +49,9 @@ func (f *deviceFlags) localHost(c *cli) device.Host {
 }
 
 // action is [cli.action] with the host's mapper and a deadline of --timeout.
-func (f *deviceFlags) action(c *cli, do func(ctx context.Context, m device.Mapper, args []string) error) func(*cobra.Command, []string) error {
+func (f *deviceFlags) action(
+	c *cli, do func(ctx context.Context, m device.Mapper, args []string) error,
+) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		run := c.action(func(ctx context.Context, args []string) error {
 			ctx, cancel := context.WithTimeout(ctx, c.timeout)

@@ -53,7 +53,8 @@ func (cfg *Config) checkCluster() error {
 	}
 	switch {
 	case c.failureTimeout < events.FailureTimeoutDefault || c.failureTimeout > events.FailureTimeoutMax:
-		return fault.New(fault.Usage, "--failure-timeout %s: it is %s to %s", c.failureTimeout, events.FailureTimeoutDefault, events.FailureTimeoutMax)
+		return fault.New(fault.Usage, "--failure-timeout %s: it is %s to %s",
+			c.failureTimeout, events.FailureTimeoutDefault, events.FailureTimeoutMax)
 	case c.listen == "" && len(c.join) > 0:
 		return fault.New(fault.Usage, "--cluster-join needs --cluster-listen: say at which address the other nodes reach this one")
 	case c.listen == "":

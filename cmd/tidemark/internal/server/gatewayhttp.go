@@ -65,7 +65,9 @@ func (h *gatewayHTTP) listen(ctx context.Context) (net.Listener, error) {
 	return l, err
 }
 
-func (h *gatewayHTTP) serve(ctx context.Context, l net.Listener, client *gateway.Client, metrics prometheus.Gatherer, log *slog.Logger) error {
+func (h *gatewayHTTP) serve(
+	ctx context.Context, l net.Listener, client *gateway.Client, metrics prometheus.Gatherer, log *slog.Logger,
+) error {
 	return telemetry.Serve(ctx, l, telemetry.Config{
 		Title: "gateway " + client.ID().String(), Metrics: metrics, Log: log.With("part", "http"),
 		Token: h.token, Names: h.flags.httpNames(), AnyName: h.tls != nil,

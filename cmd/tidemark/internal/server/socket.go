@@ -11,7 +11,9 @@ import (
 )
 
 // ServeSocket listens on a unix socket that only this user can reach, prints the ready line to out, and calls serve.
-func ServeSocket(ctx context.Context, socket string, log *slog.Logger, out io.Writer, serve func(context.Context, net.Listener) error) error {
+func ServeSocket(
+	ctx context.Context, socket string, log *slog.Logger, out io.Writer, serve func(context.Context, net.Listener) error,
+) error {
 	if err := os.MkdirAll(filepath.Dir(socket), 0o700); err != nil {
 		return fmt.Errorf("make the socket's folder: %w", err)
 	}
