@@ -44,9 +44,11 @@ func (r *run) find(ctx context.Context) error {
 			r.guests[d.Name] = g
 		}
 	}
+
+	// A guest that the check names, and that this site lacks, fails the drill too.
 	for _, problem := range r.found.Problems {
 		for _, name := range problem.Names {
-			if r.guests[name] == nil { // this site lacks it
+			if r.guests[name] == nil {
 				r.guests[name] = newCandidate(api.Directory{Name: name}, r.found)
 				r.guests[name].excluded = true
 			}
@@ -117,13 +119,15 @@ func (r *run) cloneAll(ctx context.Context) {
 	all.SetLimit(clonesMax)
 	for _, g := range r.remaining() {
 		all.Go(func() error {
-			g.exclude(r.Log.Do("clone", g.source.Name, func() error { return r.clone(ctx, g) }))
+			err := r.Log.Do("clone", g.source.Name, func() error { return r.clone(ctx, g) })
+			g.exclude(err)
 			return nil
 		})
 	}
 	_ = all.Wait() // each failure is with its guest
 }
 
+// clone clones a guest's directory, and assesses the record that the clone has.
 func (r *run) clone(ctx context.Context, g *candidate) error {
 	clone, err := r.Site.Client.CloneForDrill(ctx, r.plan.Name, g.source, r.At)
 	if err != nil {

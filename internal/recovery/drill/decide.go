@@ -31,7 +31,8 @@ type candidate struct {
 // exclude gives up on the guest, unless err is nil.
 func (g *candidate) exclude(err error) {
 	if err != nil {
-		g.excluded, g.Detail = true, err.Error()
+		g.excluded = true
+		g.Detail = err.Error()
 	}
 }
 
@@ -51,7 +52,8 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 	}
 	missing := stored.Unprotected()
 	for _, disk := range g.definition.Disks {
-		if !disk.Removable && !stored.Skips(disk.Target) && !slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Target == disk.Target }) {
+		isStored := slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Target == disk.Target })
+		if !disk.Removable && !stored.Skips(disk.Target) && !isStored {
 			missing = append(missing, disk.Target)
 		}
 	}
@@ -62,7 +64,8 @@ func (g *candidate) assessRecord(stored record.Record) (err error) {
 	return nil
 }
 
-// chooseCheck fails a guest of which no check could show that it has booted. It is started all the same.
+// chooseCheck returns the guest's check. If no check could show that the guest has booted, that fails the drill, but the
+// guest is started all the same.
 func (g *candidate) chooseCheck(p *plan.Plan) plan.Check {
 	c, err := p.DrillCheck(g.source.Name, g.definition)
 	if err != nil {
@@ -101,6 +104,8 @@ func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.
 	if all := placeTogether(demands, free); fits(all) {
 		return all, nil
 	}
+
+	// Admit the guests one by one, the smallest first, as long as all of them fit.
 	placed = map[string]plan.Placement{}
 	var admitted, others []plan.Demand
 	for _, d := range plan.SmallestFirst(demands) {
@@ -112,6 +117,8 @@ func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.
 			others = append(others, d)
 		}
 	}
+
+	// Give each of the others the host with the most memory left, if that is enough.
 	left := slices.Clone(free)
 	for _, d := range admitted {
 		left[placed[d.Guest].Host] -= d.Memory
@@ -119,7 +126,7 @@ func placeFitting(demands []plan.Demand, free []uint64) (placed map[string]plan.
 	for _, d := range others {
 		host := slices.MaxFunc(d.Hosts, func(a, b int) int { return cmp.Compare(left[a], left[b]) })
 		if d.Memory > left[host] {
-			misfits = append(misfits, misfit{d, host, left[host]})
+			misfits = append(misfits, misfit{Demand: d, host: host, left: left[host]})
 			continue
 		}
 		placed[d.Guest] = plan.Placement{Host: host} // Place does not find every way to fit

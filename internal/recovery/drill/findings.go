@@ -18,7 +18,8 @@ import (
 // check runs the plan's check. Its problems fail the drill, but do not end it.
 func (r *run) check(ctx context.Context) (err error) {
 	_ = r.Log.Do("check the plan", "", func() error { // this error is only for the step
-		if r.found, err = r.plan.AssessInDrill(ctx, r.Site); err == nil && len(r.found.Problems) > 0 {
+		r.found, err = r.plan.AssessInDrill(ctx, r.Site)
+		if err == nil && len(r.found.Problems) > 0 {
 			return errors.New("it found " + quantity.Count(len(r.found.Problems), "problem", "problems"))
 		}
 		return err
@@ -44,7 +45,8 @@ func newCandidate(source api.Directory, found plan.Readiness) *candidate {
 	return g
 }
 
-// reportOtherFindings reports what the check has found, and no candidate has.
+// reportOtherFindings reports the findings of the check that no candidate carries: general ones, and those about
+// directories that are not part of the drill.
 func (r *run) reportOtherFindings() {
 	others := func(all failover.Remarks) (texts []string) {
 		for _, remark := range all {
@@ -77,7 +79,8 @@ func inFull(r failover.Remark) string {
 
 // assessStart takes over what the start of the copy has said. Only a start shows that libvirt does call the hook.
 func (g *candidate) assessStart(started guest.Started, uri string) {
-	g.domain, g.Omitted = started.Domain, appendNew(g.Omitted, started.Omitted...)
+	g.domain = started.Domain
+	g.Omitted = appendNew(g.Omitted, started.Omitted...)
 	for _, warning := range started.Warnings {
 		if warning == started.HookWarning {
 			g.problem("%s", plan.LacksHook(uri))
@@ -104,6 +107,7 @@ func (g *candidate) ofOriginal(err error, domain string) error {
 func (r *run) untried() []string {
 	parts := []string{"stopping the real guests", "promoting the replicas", "traffic on the real networks"}
 	names := slices.Sorted(maps.Keys(r.guests))
+	// add names a part for the started guests that match, if there are any.
 	add := func(part string, match func(*candidate, plan.Prospect) bool) {
 		var matching []string
 		for _, p := range r.found.Guests {
@@ -117,7 +121,9 @@ func (r *run) untried() []string {
 	}
 	add("mapping the devices of ", func(g *candidate, _ plan.Prospect) bool { return g.mapped })
 	add("booting the hypervisor's own definition of ", func(_ *candidate, p plan.Prospect) bool { return p.Retained })
-	add("the hypervisor that a fail-over would choose for ", func(g *candidate, p plan.Prospect) bool { return p.Hypervisor != g.Hypervisor })
+	add("the hypervisor that a fail-over would choose for ", func(g *candidate, p plan.Prospect) bool {
+		return p.Hypervisor != g.Hypervisor
+	})
 	if r.Moment != "" {
 		parts = append(parts, "restoring that moment, and checking the names and networks that the guests had then")
 	}

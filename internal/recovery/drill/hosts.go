@@ -26,15 +26,19 @@ type host struct {
 	networks map[string]isolatedNetwork // by the stored network
 }
 
+// connect connects to the site's hypervisors. It keeps those that answer, and returns the errors of the others.
 func (r *run) connect(ctx context.Context) (failures error) {
 	site := r.plan.At(r.site.Name)
 	for _, uri := range site.Hypervisors {
 		conn, err := hypervisor.Connect(ctx, uri)
-		if failures = errors.Join(failures, err); err == nil {
-			r.hosts = append(r.hosts, &host{
-				Host: guest.Host{Conn: conn, Gateway: site.Gateway}, uri: uri, macs: map[string][]string{}, networks: map[string]isolatedNetwork{},
-			})
+		if err != nil {
+			failures = errors.Join(failures, err)
+			continue
 		}
+		r.hosts = append(r.hosts, &host{
+			Host: guest.Host{Conn: conn, Gateway: site.Gateway}, uri: uri,
+			macs: map[string][]string{}, networks: map[string]isolatedNetwork{},
+		})
 	}
 	return failures
 }
@@ -55,10 +59,12 @@ func (r *run) place(ctx context.Context) (err error) {
 	}
 	var demands []plan.Demand
 	for _, g := range r.remaining() {
-		if d := r.demand(ctx, g); !g.excluded {
+		d := r.demand(ctx, g)
+		if !g.excluded {
 			demands = append(demands, d)
 		}
 	}
+
 	placements, misfits := placeFitting(demands, free)
 	for _, m := range misfits {
 		r.guests[m.Guest].exclude(fmt.Errorf("it needs %s of memory, and %s has only %s left for it",
@@ -74,6 +80,7 @@ func (r *run) place(ctx context.Context) (err error) {
 			}
 		}
 	}
+
 	if lists.Count(r.hosts, func(h *host) bool { return len(h.macs) > 0 }) > 1 {
 		r.report.Notes = append(r.report.Notes, "no hypervisor could take all guests, and those on different ones did not reach each other")
 	}
@@ -95,7 +102,9 @@ func (r *run) demand(ctx context.Context, g *candidate) plan.Demand {
 		o := r.startOptions(g, h)
 		o.DryRun = true
 		_, err := guest.Start(ctx, r.Site, h.Host, g.clone, o)
-		if refusals = errors.Join(refusals, g.ofOriginal(err, o.Name)); err == nil {
+		if err != nil {
+			refusals = errors.Join(refusals, g.ofOriginal(err, o.Name))
+		} else {
 			d.Hosts = append(d.Hosts, i)
 		}
 	}
@@ -123,6 +132,7 @@ func (r *run) startOptions(g *candidate, h *host) guest.StartOptions {
 	return o
 }
 
+// start starts a guest's copy at its hypervisor. An interrupt does not cancel that; see [host].
 func (r *run) start(ctx context.Context, name string) (plan.Machine, error) {
 	g := r.guests[name]
 	o := r.startOptions(g, g.host)
@@ -199,17 +209,18 @@ func (h *host) removeAllOf(ctx context.Context, o owner) error {
 	if err != nil {
 		return err
 	}
+
 	networks, err := conn.Networks(ctx)
 	for _, n := range networks {
 		if o.owns(n.UUID) {
 			err = errors.Join(err, conn.DestroyNetwork(ctx, n.Name))
 		}
 	}
-	filters, unlisted := conn.Filters(ctx)
+	filters, listErr := conn.Filters(ctx)
 	for _, f := range filters {
 		if o.owns(f.UUID.String()) {
 			err = errors.Join(err, conn.UndefineFilter(ctx, f))
 		}
 	}
-	return errors.Join(err, unlisted)
+	return errors.Join(err, listErr)
 }

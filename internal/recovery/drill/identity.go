@@ -20,7 +20,8 @@ type owner [10]byte
 
 func ownerOf(siteID, plan string) owner {
 	sum := sha256.Sum256(fmt.Appendf(nil, "tidemark drill %q %q", siteID, plan))
-	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // version 8, the one for custom UUIDs
+	sum[6] = sum[6]&0x0f | 0x80 // version 8, the one for custom UUIDs
+	sum[8] = sum[8]&0x3f | 0x80 // the variant of RFC 9562
 	return owner(sum[:])
 }
 

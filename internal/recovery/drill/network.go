@@ -39,17 +39,19 @@ func (n isolatedNetwork) attachment() definition.Network {
 	return definition.Network{Kind: definition.Virtual, Name: n.name(), Plain: true, Filter: n.name()}
 }
 
-// address returns one in a random /24 of 198.18.0.0/15, which is reserved for tests. With the real network's subnet,
-// the host would route production's packets into the drill.
+// address returns the address of a host in the network's subnet, a random /24 of 198.18.0.0/15, which is reserved for
+// tests. With the real network's subnet, the hypervisor would route production's packets into the drill.
 func (n isolatedNetwork) address(host byte) netip.Addr {
 	return netip.AddrFrom4([4]byte{198, 18 + n.id[10]&1, n.id[11], host})
 }
 
+// hasGuestAt reports whether an address is in the network's subnet, and is not the hypervisor's own.
 func (n isolatedNetwork) hasGuestAt(address netip.Addr) bool {
 	return netip.PrefixFrom(n.address(0), 24).Contains(address) && address != n.address(1)
 }
 
-// xml has DHCP, because many guests wait for it while they boot. It has no DNS, which would be a way out.
+// xml returns libvirt's definition of the network. It has DHCP, because many guests wait for that while they boot, and
+// no DNS, which would be a way out.
 func (n isolatedNetwork) xml() string {
 	return fmt.Sprintf(`<network ipv6='yes'><name>%s</name><uuid>%s</uuid><bridge name='drill%x' stp='off'/><dns enable='no'/>
 <ip address='%s' prefix='24'><dhcp><range start='%s' end='%s'/></dhcp></ip></network>`,
@@ -66,11 +68,18 @@ func (n isolatedNetwork) filterXML() string {
 		fmt.Sprintf(`<ip protocol='tcp' dstipaddr='%s' dstportstart='%d' dstportend='%d'/>`, n.address(1), checkPortFirst, checkPortLast),
 	}
 	for _, text := range n.macs {
+		mac, err := net.ParseMAC(text)
+		if err != nil || len(mac) != 6 {
+			continue
+		}
 		// A stored address is not trusted. libvirt gives the host's end of an interface one that begins with fe or fa.
-		if mac, err := net.ParseMAC(text); err == nil && len(mac) == 6 && mac[0]&1 == 0 && mac[0] != 0xfe && !n.isTapOf(mac) {
+		isMulticast := mac[0]&1 != 0
+		mayBeHost := mac[0] == 0xfe || n.isTapOf(mac)
+		if !isMulticast && !mayBeHost {
 			allowed = append(allowed, fmt.Sprintf(`<mac dstmacaddr='%s'/>`, mac))
 		}
 	}
+
 	var rules strings.Builder
 	for _, match := range allowed {
 		fmt.Fprintf(&rules, "<rule action='accept' direction='out' priority='100'>%s</rule>\n", match)
@@ -84,10 +93,12 @@ func (n isolatedNetwork) isTapOf(mac net.HardwareAddr) bool {
 	return mac[0] == 0xfa && slices.ContainsFunc(n.macs, func(other string) bool { return strings.HasPrefix(strings.ToLower(other), "fe") })
 }
 
+// createNetwork creates an isolated network and its filter, for the guests with the given MAC addresses.
 func createNetwork(ctx context.Context, conn *hypervisor.Conn, o owner, macs []string) (n isolatedNetwork, err error) {
 	for range subnetAttemptsMax { // libvirt refuses a subnet that is in use
 		n = isolatedNetwork{id: o.newUUID(), macs: macs}
-		if err = conn.CreateNetwork(ctx, n.xml()); err == nil || errors.Is(err, hypervisor.ErrUnreachable) {
+		err = conn.CreateNetwork(ctx, n.xml())
+		if err == nil || errors.Is(err, hypervisor.ErrUnreachable) {
 			break
 		}
 	}
@@ -104,7 +115,8 @@ func createNetwork(ctx context.Context, conn *hypervisor.Conn, o owner, macs []s
 func (n isolatedNetwork) dial(ctx context.Context, to netip.AddrPort) (conn net.Conn, err error) {
 	for port := uint16(checkPortFirst); port <= checkPortLast; port++ {
 		dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(n.address(1), port))}
-		if conn, err = dialer.DialContext(ctx, "tcp", to.String()); !errors.Is(err, syscall.EADDRINUSE) {
+		conn, err = dialer.DialContext(ctx, "tcp", to.String())
+		if !errors.Is(err, syscall.EADDRINUSE) {
 			break
 		}
 	}

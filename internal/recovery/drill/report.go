@@ -97,16 +97,19 @@ func (g Guest) Reasons() (all []string) {
 	return appendNew(all, g.Problems...)
 }
 
-// appendNew keeps only the longer of two texts if one has the other as its cause, or as one of its lines.
+// appendNew appends the texts that say something new. If one text repeats another, as its cause or as one of its lines,
+// only the longer one is kept.
 func appendNew(all []string, texts ...string) []string {
 	for _, text := range texts {
 		if !slices.ContainsFunc(all, func(known string) bool { return repeats(known, text) }) {
-			all = append(slices.DeleteFunc(all, func(known string) bool { return repeats(text, known) }), text)
+			all = slices.DeleteFunc(all, func(known string) bool { return repeats(text, known) })
+			all = append(all, text)
 		}
 	}
 	return all
 }
 
+// repeats reports whether short is a whole line of long, or the cause at the end of one.
 func repeats(long, short string) bool {
 	long = "\n" + long + "\n"
 	return strings.Contains(long, "\n"+short+"\n") || strings.Contains(long, ": "+short+"\n")
@@ -151,8 +154,8 @@ func (r *Report) waiveDataAge() {
 func (r *Report) conclude(from time.Time) {
 	var oldest, slowest float64
 	var failures failover.Remarks
-	cloned := len(r.Guests) > 0
-	up := len(r.Guests) > 0
+	allCloned := len(r.Guests) > 0
+	allUp := len(r.Guests) > 0
 	for _, g := range r.Guests {
 		for _, reason := range g.Reasons() {
 			failures.Add(g.Guest, cmp.Or(reason, string(g.State)))
@@ -161,13 +164,15 @@ func (r *Report) conclude(from time.Time) {
 			oldest = max(oldest, g.Data.AgeSeconds)
 		}
 		slowest = max(slowest, g.UpAt.Sub(from).Seconds())
-		cloned, up = cloned && g.Data != nil, up && g.State.OK()
+		allCloned = allCloned && g.Data != nil
+		allUp = allUp && g.State.OK()
 	}
 	r.Problems = appendNew(r.Problems, lists.Map(failures, failover.Remark.String)...)
-	if cloned {
+
+	if allCloned {
 		r.DataAge.Seconds = &oldest
 	}
-	if up && !from.IsZero() {
+	if allUp && !from.IsZero() {
 		r.Recovery.Seconds = &slowest
 	}
 	if r.Recovery.Missed() {
@@ -180,6 +185,7 @@ func (r *Report) conclude(from time.Time) {
 		r.Problems = append(r.Problems, fmt.Sprintf("the data was %s old, and the target is %s",
 			quantity.Seconds(oldest), quantity.Seconds(r.DataAge.TargetSeconds)))
 	}
+
 	if len(r.Guests) == 0 && len(r.Problems) == 0 {
 		r.Problems = append(r.Problems, "this site has no guest to boot in "+r.Scope)
 	}
@@ -189,7 +195,8 @@ func (r *Report) conclude(from time.Time) {
 // fail adds a problem, unless err is nil.
 func (r *Report) fail(err error) {
 	if err != nil {
-		r.Passed, r.Problems = false, appendNew(r.Problems, err.Error())
+		r.Passed = false
+		r.Problems = appendNew(r.Problems, err.Error())
 	}
 }
 

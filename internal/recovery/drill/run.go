@@ -65,13 +65,16 @@ func (d Drill) Run(ctx context.Context) (*Report, error) {
 		r.publish(ctx)
 		return &r.report, err
 	}
+
 	lock, err := r.owner.lock()
 	if err != nil {
 		return nil, err
 	}
 	defer lock.Close()
 	defer r.disconnect()
-	if err = r.announce(ctx); err == nil {
+
+	err = r.announce(ctx)
+	if err == nil {
 		r.perform(ctx)
 	}
 	r.report.fail(err)
@@ -97,27 +100,34 @@ func (d Drill) Clean(ctx context.Context) error {
 	return errors.Join(r.connect(ctx), r.remove(ctx))
 }
 
-// open reaches the site even if the plan cannot be read, so that the site can be told.
+// open reads the plan, and identifies the site. It asks the site even if the plan cannot be read, so that the site can be
+// told of that failure.
 func (r *run) open(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()
-	site, unreachable := api.SiteInfo.Call(ctx, r.Site.Client, api.Nothing{})
-	r.site, r.report.Site = site, site.Name
+	site, siteErr := api.SiteInfo.Call(ctx, r.Site.Client, api.Nothing{})
+	r.site = site
+	r.report.Site = site.Name
+
 	p, err := plan.Read(r.File)
 	if err != nil {
 		return err
 	}
 	p.Host = r.Host
-	r.plan, r.owner = p, ownerOf(site.UUID, p.Name)
-	r.report.Plan, r.report.File, r.report.Scope = p.Name, p.File, p.Scope.String()
+	r.plan = p
+	r.owner = ownerOf(site.UUID, p.Name)
+	r.report.Plan = p.Name
+	r.report.File = p.File
+	r.report.Scope = p.Scope.String()
 	r.report.DataAge.TargetSeconds = p.Targets.DataAge.Seconds()
 	r.report.Recovery.TargetSeconds = p.Targets.RecoveryTime.Seconds()
 	if r.Moment != "" { // the replicas must still be current
 		r.report.waiveDataAge()
 	}
-	return unreachable
+	return siteErr
 }
 
+// announce tells the site that a drill begins, by when it will have ended, and when the next one is overdue.
 func (r *run) announce(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.Site.Timeout)
 	defer cancel()
@@ -125,25 +135,20 @@ func (r *run) announce(ctx context.Context) error {
 	return api.DrillBegin.Do(ctx, r.Site.Client, begin)
 }
 
+// perform runs the steps of the drill, fills in the report, and removes the copies unless they are to be kept.
 func (r *run) perform(parent context.Context) {
 	ctx, cancel := context.WithTimeout(parent, r.Limit)
 	defer cancel()
+
 	// Without one hypervisor the drill fails, but still shows what the others can do.
 	r.report.fail(r.Log.Do("connect to the hypervisors", "", func() error { return r.connect(ctx) }))
 	err := r.Log.Do("remove earlier drills", "", func() error { return r.remove(ctx) })
 	if err == nil { // after the removal, which frees memory
 		err = r.check(ctx)
 	}
-	from := time.Now()
-	if err == nil && len(r.hosts) > 0 {
-		err = r.Log.Do("find the guests", "", func() error { return r.find(ctx) })
-	}
-	if err == nil && len(r.guests) > 0 {
-		r.cloneAll(ctx)
-		err = r.Log.Do("place the guests and make networks", "", func() error { return r.place(ctx) })
-	}
+	recoveryBegan := time.Now()
 	if err == nil {
-		r.boot(ctx)
+		err = r.recoverCopies(ctx)
 	}
 	switch {
 	case parent.Err() != nil:
@@ -151,13 +156,43 @@ func (r *run) perform(parent context.Context) {
 	case ctx.Err() != nil:
 		err = fault.New(fault.Timeout, "it did not end within %s: see --limit", r.Limit)
 	}
+
 	r.report.fail(err)
 	r.reportOtherFindings()
 	r.report.Untried = r.untried()
+	r.reportGuests()
+	r.report.conclude(recoveryBegan)
+
+	r.report.Kept = r.Keep && ctx.Err() == nil
+	if !r.report.Kept {
+		r.report.fail(r.Log.Do("remove the drill", "", func() error { return r.remove(ctx) }))
+	}
+}
+
+// recoverCopies finds, clones, places and boots the guests. A failure of a single guest stays with that guest.
+func (r *run) recoverCopies(ctx context.Context) error {
+	if len(r.hosts) > 0 {
+		if err := r.Log.Do("find the guests", "", func() error { return r.find(ctx) }); err != nil {
+			return err
+		}
+	}
+	if len(r.guests) > 0 {
+		r.cloneAll(ctx)
+		if err := r.Log.Do("place the guests and make networks", "", func() error { return r.place(ctx) }); err != nil {
+			return err
+		}
+	}
+	r.boot(ctx)
+	return nil
+}
+
+// reportGuests adds the guests to the report, in the plan's order. One that was never started gets the reason.
+func (r *run) reportGuests() {
 	for _, group := range r.plan.Order(slices.Collect(maps.Keys(r.guests))) {
 		for _, name := range group.Guests {
 			g := r.guests[name].Guest
-			if g.Group = group.Name; len(g.Problems) == 0 {
+			g.Group = group.Name
+			if len(g.Problems) == 0 {
 				g.Detail = cmp.Or(g.Detail, "the drill ended before its start")
 			} else {
 				g.Detail = cmp.Or(g.Detail, g.Problems[0])
@@ -165,15 +200,11 @@ func (r *run) perform(parent context.Context) {
 			r.report.Guests = append(r.report.Guests, g)
 		}
 	}
-	r.report.conclude(from)
-	if r.report.Kept = r.Keep && ctx.Err() == nil; !r.report.Kept {
-		r.report.fail(r.Log.Do("remove the drill", "", func() error { return r.remove(ctx) }))
-	}
 }
 
 // boot starts and checks the guests that have a hypervisor, and runs the drill's hooks.
 func (r *run) boot(ctx context.Context) {
-	p := *r.plan
+	p := *r.plan // a copy of the plan, with the checks that the drill has chosen
 	p.Drill.Checks = map[string]plan.Check{}
 	for name, g := range r.guests {
 		if g.host != nil {
@@ -184,12 +215,13 @@ func (r *run) boot(ctx context.Context) {
 	if len(names) == 0 {
 		return
 	}
+
 	starter := plan.Starter{Plan: &p, Action: plan.Drill, Site: r.site.Name, Log: r.Log, Start: r.start, Checked: r.photograph}
 	results, err := starter.Run(ctx, names)
 	for _, result := range results {
 		r.guests[result.Guest].Result = result
 		if !result.State.OK() {
-			err = nil // it would repeat this result
+			err = nil // the error would only repeat this result
 		}
 	}
 	if ctx.Err() != nil {
@@ -202,9 +234,10 @@ func (r *run) boot(ctx context.Context) {
 	}
 }
 
-// crossCheck comes after all groups, so that it adds nothing to the recovery time.
+// crossCheck runs [plan.Starter.CrossCheck] for each guest. It comes after all groups, so that it adds nothing to the
+// recovery time.
 func (r *run) crossCheck(ctx context.Context, starter plan.Starter, results []plan.Result) {
-	starter.Plan = r.plan // which tells the checks that were written for drills
+	starter.Plan = r.plan // only the original plan tells which checks were written for drills
 	var all sync.WaitGroup
 	for _, result := range results {
 		all.Go(func() {
@@ -224,8 +257,8 @@ func (r *run) remove(ctx context.Context) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
-	_, atSite := r.Site.Client.RemoveDrillClones(ctx, r.plan.Name)
-	if err = errors.Join(err, atSite); err != nil {
+	_, siteErr := r.Site.Client.RemoveDrillClones(ctx, r.plan.Name)
+	if err := errors.Join(err, siteErr); err != nil {
 		return fmt.Errorf("parts of a drill remain until the next one, or `drill --clean`: %w", err)
 	}
 	return nil
@@ -233,18 +266,22 @@ func (r *run) remove(ctx context.Context) (err error) {
 
 // publish saves the report and tells the site. Each of the two learns if the other has failed.
 func (r *run) publish(ctx context.Context) {
-	r.report.Ended, r.report.Steps = time.Now(), r.Log.Steps()
-	unsaved := r.Save(r.report)
-	r.report.fail(unsaved)
-	known := slices.ContainsFunc(r.site.Drills, func(p api.PlanDrills) bool { return p.Plan == r.report.Plan })
-	if r.site.UUID == "" || (r.plan == nil && !known) { // a mistyped file name must not become a plan that has failed
+	r.report.Ended = time.Now()
+	r.report.Steps = r.Log.Steps()
+	saveErr := r.Save(r.report)
+	r.report.fail(saveErr)
+
+	siteKnowsPlan := slices.ContainsFunc(r.site.Drills, func(p api.PlanDrills) bool { return p.Plan == r.report.Plan })
+	mayBeMistyped := r.plan == nil && !siteKnowsPlan // a mistyped file name must not become a plan that has failed
+	if r.site.UUID == "" || mayBeMistyped {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Site.Timeout)
 	defer cancel()
-	if err := api.DrillEnd.Do(ctx, r.Site.Client, api.DrillEndRequest{Plan: r.report.Plan, DrillResult: r.report.result()}); err != nil {
+	end := api.DrillEndRequest{Plan: r.report.Plan, DrillResult: r.report.result()}
+	if err := api.DrillEnd.Do(ctx, r.Site.Client, end); err != nil {
 		r.report.fail(fmt.Errorf("the site has not recorded the result: %w", err))
-		if unsaved == nil {
+		if saveErr == nil {
 			r.report.fail(r.Save(r.report))
 		}
 	}

@@ -18,16 +18,18 @@ func asPNG(data []byte) ([]byte, error) {
 	}
 	var width, height int
 	pixels := bytes.NewBuffer(data)
-	if _, err := fmt.Fscanf(pixels, "P6\n%d %d\n255\n", &width, &height); err != nil ||
-		min(width, height) < 1 || max(width, height) > screenSideMax || pixels.Len() != 3*width*height {
+	_, err := fmt.Fscanf(pixels, "P6\n%d %d\n255\n", &width, &height)
+	validSize := min(width, height) >= 1 && max(width, height) <= screenSideMax
+	if err != nil || !validSize || pixels.Len() != 3*width*height {
 		return nil, errors.New("the picture is neither a PNG nor a whole PPM")
 	}
+
 	picture := image.NewRGBA(image.Rect(0, 0, width, height))
 	for i := 0; pixels.Len() > 0; i += 4 {
 		copy(picture.Pix[i:], pixels.Next(3))
 		picture.Pix[i+3] = 0xff
 	}
 	var encoded bytes.Buffer
-	err := png.Encode(&encoded, picture)
+	err = png.Encode(&encoded, picture)
 	return encoded.Bytes(), err
 }
