@@ -76,7 +76,8 @@ func New(cfg Config) *Compactor {
 // Run checks the streams at intervals until ctx ends. The state must be known.
 func (c *Compactor) Run(ctx context.Context) {
 	for failures := 0; ; {
-		switch err := c.Check(ctx); {
+		err := c.Check(ctx)
+		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
@@ -98,16 +99,20 @@ var errBusy = errors.New("another policy service compacts the stream")
 func (c *Compactor) Check(ctx context.Context) error {
 	var err error
 	for _, s := range c.streams {
-		err = cmp.Or(err, c.makeRoom(ctx, s, 0))
+		roomErr := c.makeRoom(ctx, s, 0)
+		err = cmp.Or(err, roomErr)
 	}
-	// A stream without a higher limit may still have room for a snapshot.
-	if compactErr := c.compactDue(ctx); !errors.Is(compactErr, errBusy) && !errors.Is(compactErr, bus.ErrOvertaken) {
+	// Compact even after a failure: a stream whose limit could not be raised may still have room for a snapshot.
+	compactErr := c.compactDue(ctx)
+	anotherIsAtIt := errors.Is(compactErr, errBusy) || errors.Is(compactErr, bus.ErrOvertaken)
+	if !anotherIsAtIt {
 		err = cmp.Or(err, compactErr)
 	}
 	c.report(err)
 	return err
 }
 
+// makeRoom calls [bus.Bus.MakeRoom], and records the stream's state if that has read it.
 func (c *Compactor) makeRoom(ctx context.Context, s *stream, more uint64) error {
 	state, err := c.cfg.Bus.MakeRoom(ctx, s.name, more)
 	if state != (bus.State{}) {
@@ -126,6 +131,7 @@ func (c *Compactor) compactDue(ctx context.Context) error {
 			return err
 		}
 	}
+
 	due := func(s *stream) bool { return s.isDue(c.cfg.After) }
 	if !slices.ContainsFunc(c.streams, due) {
 		return nil
@@ -148,8 +154,11 @@ func (c *Compactor) compactDue(ctx context.Context) error {
 // isDue reports whether the messages since the last snapshot outweigh it. So a start reads at most about twice what
 // exists, and each fact pays for writing about one fact of a snapshot.
 func (s *stream) isDue(after uint64) bool {
-	since := s.state.Last - min(s.state.Last, max(s.snapshotAt, s.state.First-1))
-	return since >= max(after, s.snapshot.Facts) || (since >= largeMin && s.state.Bytes > 4*bus.PurgeSlack+2*s.snapshot.Bytes)
+	covered := max(s.snapshotAt, s.state.First-1)
+	since := s.state.Last - min(s.state.Last, covered)
+	manyMessages := since >= max(after, s.snapshot.Facts)
+	manyBytes := since >= largeMin && s.state.Bytes > 4*bus.PurgeSlack+2*s.snapshot.Bytes
+	return manyMessages || manyBytes
 }
 
 // lacksBarrier reports whether the stream is one that must stop earlier releases before another is purged, and does not

@@ -60,16 +60,23 @@ func (c *Compactor) round(ctx context.Context, s *stream) error {
 	if err != nil {
 		return fmt.Errorf("make a snapshot of stream %s: %w", s.name, err)
 	}
+
 	parts, end := events.SplitSnapshot(s.name, begun, facts)
-	end.Barrier, end.Chain, end.At = barrier, chain, statelog.Now()
+	end.Barrier = barrier
+	end.Chain = chain
+	end.At = statelog.Now()
 	if end.PurgeBelow, err = c.cfg.Bus.PurgePoint(ctx, s.name, barrier); err != nil {
 		return err
 	}
-	if err := c.makeRoom(ctx, s, end.Bytes); err != nil && s.state.Bytes+end.Bytes > s.state.MaxBytes {
-		return err
+	roomErr := c.makeRoom(ctx, s, end.Bytes)
+	if roomErr != nil && s.state.Bytes+end.Bytes > s.state.MaxBytes { // a failure matters only if the snapshot does not fit
+		return roomErr
 	}
+
+	// Each message is published on condition that no other snapshot has begun since.
+	begunSubject := (&events.StreamSnapshotBegun{Stream: s.name}).Subject()
 	publish := func(f events.Fact) error {
-		_, err := c.cfg.Bus.PublishWhile(ctx, s.name, (&events.StreamSnapshotBegun{Stream: s.name}).Subject(), begun, f)
+		_, err := c.cfg.Bus.PublishWhile(ctx, s.name, begunSubject, begun, f)
 		return err
 	}
 	for _, part := range parts {
@@ -84,8 +91,8 @@ func (c *Compactor) round(ctx context.Context, s *stream) error {
 	return c.purge(ctx, s)
 }
 
-// newest returns the last message of a fact's subject, decoded into that fact, or zero if there is none. A message of
-// another kind leaves the fact as it is.
+// newest decodes the last message of a fact's subject into that fact, and returns its sequence, or zero if there is none.
+// A message of another kind leaves the fact as it is.
 func newest[F any, P interface {
 	*F
 	events.Fact
@@ -110,16 +117,20 @@ func (c *Compactor) begin(ctx context.Context, s *stream) (begun, barrier uint64
 	if err != nil {
 		return 0, 0, err
 	}
-	if previous > s.snapshotAt && last.Node != c.cfg.Node.Name && statelog.Now().Sub(last.At).Abs() < abandonAfter {
+	unfinished := previous > s.snapshotAt
+	if unfinished && last.Node != c.cfg.Node.Name && statelog.Now().Sub(last.At).Abs() < abandonAfter {
 		return 0, 0, errBusy
 	}
-	if err := b.Purge(ctx, s.name, "", 0); err != nil { // without that permission a snapshot would only take more room
+
+	// This purge drops nothing. It tests the permission, without which a snapshot would only take more room.
+	if err := b.Purge(ctx, s.name, "", 0); err != nil {
 		return 0, 0, err
 	}
 	if barrier, err = c.raiseBarrier(ctx, s.name); err != nil {
 		return 0, 0, err
 	}
-	begun, err = b.PublishOver(ctx, s.name, previous, &events.StreamSnapshotBegun{Stream: s.name, Node: c.cfg.Node.Name, At: statelog.Now()})
+	beginning := &events.StreamSnapshotBegun{Stream: s.name, Node: c.cfg.Node.Name, At: statelog.Now()}
+	begun, err = b.PublishOver(ctx, s.name, previous, beginning)
 	return begun, barrier, err
 }
 
@@ -128,7 +139,8 @@ func (c *Compactor) raiseBarrier(ctx context.Context, stream string) (first uint
 	if stream == events.StreamPools { // its barrier repeats the site's identity, which must not change meanwhile
 		return c.cfg.StateLog.Commit(ctx, stream, func(st *state.State) (events.Fact, error) {
 			id := st.Identity(c.cfg.Node.Site)
-			return events.Barrier(stream, &events.SiteNumbered{Site: id.UUID, Name: id.Name, Number: id.Number, At: statelog.Now()})[0], nil
+			identity := &events.SiteNumbered{Site: id.UUID, Name: id.Name, Number: id.Number, At: statelog.Now()}
+			return events.Barrier(stream, identity)[0], nil
 		})
 	}
 	for i, f := range events.Barrier(stream, nil) {
@@ -166,8 +178,9 @@ func (c *Compactor) awaitEvents(ctx context.Context, stream string, begun uint64
 
 // reduce returns the facts of the snapshot that begins at a sequence and, for POOLS, the chain of what it covers.
 func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (facts []events.KeptFact, chain []byte, err error) {
-	b, compaction := c.cfg.Bus, state.NewCompaction(stream)
-	now, err := b.State(ctx, stream)
+	b := c.cfg.Bus
+	compaction := state.NewCompaction(stream)
+	streamState, err := b.State(ctx, stream)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -175,13 +188,16 @@ func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (fa
 	if err != nil {
 		return nil, nil, err
 	}
+
+	// Add the facts of the previous snapshot, and then the messages since its beginning.
 	for _, k := range previous.Kept {
 		compaction.Add(k.Sequence, k.Data)
 	}
 	var running events.MessageChain
 	copy(running[:], previous.End.Chain)
-	err = b.ReadTo(ctx, stream, max(previous.End.Begun, now.First), begun-1, func(m bus.Message) error {
-		if compaction.Add(m.Sequence, m.Data); stream == events.StreamPools {
+	err = b.ReadTo(ctx, stream, max(previous.End.Begun, streamState.First), begun-1, func(m bus.Message) error {
+		compaction.Add(m.Sequence, m.Data)
+		if stream == events.StreamPools {
 			running = running.Extend(m.Data)
 		}
 		return nil
@@ -192,6 +208,7 @@ func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (fa
 	if stream == events.StreamPools {
 		chain = running[:]
 	}
+
 	if err := c.drop(ctx, stream, compaction); err != nil {
 		return nil, nil, err
 	}
@@ -201,7 +218,8 @@ func (c *Compactor) reduce(ctx context.Context, stream string, begun uint64) (fa
 
 // drop removes from a snapshot what no longer exists at the site.
 func (c *Compactor) drop(ctx context.Context, stream string, compaction *state.Compaction) error {
-	// Only the fact that a directory is forgotten takes it out of the queue of first syncs, if its host has not.
+	// A directory that is still in the queue of first syncs must stay in the snapshot. If its host has not taken it out of
+	// the queue, only the fact that it is forgotten does.
 	queued := map[events.DirectoryID]bool{}
 	if stream == events.StreamDirectories {
 		err := c.cfg.Bus.Newest(ctx, events.StreamPositions, events.SyncSubject("*"), func(fact events.Fact) {
@@ -236,13 +254,15 @@ func (c *Compactor) purge(ctx context.Context, s *stream) error {
 	case err != nil:
 		return err
 	case snapshot.Sequence > ended:
-		return errBusy // that one may not be synced
+		return errBusy // a newer snapshot has ended meanwhile, and may not be synced
 	case snapshot.Sequence > 0:
 		if err := purgeCovered(ctx, b, snapshot.End); err != nil {
 			return err
 		}
 	}
-	s.ended, s.snapshot, s.snapshotAt = ended, snapshot.End, snapshot.Sequence
+	s.ended = ended
+	s.snapshot = snapshot.End
+	s.snapshotAt = snapshot.Sequence
 	_ = c.makeRoom(ctx, s, 0) // for the stream's new size and limit; the next check reports a failure
 	return nil
 }

@@ -27,7 +27,9 @@ func (c *Pairing) peerSet(ctx context.Context, r api.PeerSettings) (api.Peer, er
 	if err != nil {
 		return api.Peer{}, err
 	}
-	for _, was := range statelog.Get(c.stateLog, func(st *state.State) []events.PeerAdded { return st.RecordsOf(peer.Peer) }) {
+
+	records := statelog.Get(c.stateLog, func(st *state.State) []events.PeerAdded { return st.RecordsOf(peer.Peer) })
+	for _, was := range records {
 		err := c.stateLog.ChangePool(ctx, "cap a peer of", was.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
 			f, ok := p.Peers[peer.Peer]
 			if !ok || f.Bandwidth == r.Bandwidth {

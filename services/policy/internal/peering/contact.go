@@ -71,6 +71,7 @@ func (c *contact) recordAttempt(err error, at time.Time, to timeouts.Timeouts) t
 		}
 		return to.Hello
 	}
+
 	if c.failingSince.IsZero() {
 		c.failingSince = at
 	}
@@ -101,14 +102,16 @@ func (c *contact) recordReverse(st api.ContactState, url, why string) {
 	c.BackURL = ""
 	c.BackError = ""
 	if st == api.Unreachable {
-		c.BackURL, c.BackError = url, printable(why)
+		c.BackURL = url
+		c.BackError = printable(why)
 	}
 }
 
 // printable turns text from another site into a single line of bounded length, without control characters.
 func printable(text string) string {
 	const limit = 500
-	line := strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }), " ")
+	words := strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+	line := strings.Join(words, " ")
 	if len(line) > limit {
 		line = strings.ToValidUTF8(line[:limit], "") + "…"
 	}
@@ -202,17 +205,20 @@ func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 	if err != nil {
 		return api.Contacts{}, err
 	}
+
 	for _, r := range relations {
 		p := r.Peer
 		c := api.Contact{
 			Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly},
 			SiteKeyRefused: p.PairingKeyOnly && m.node.Auth,
 		}
-		if known := m.contacts.get(p); p.URL == "" {
+		known := m.contacts.get(p)
+		if p.URL == "" {
 			c.LastHello = known.lastHello
 		} else {
 			c.Reach = known.Reach
-			c.Error, c.BackURL = cmp.Or(c.Error, known.addressError), redact.URL(c.BackURL)
+			c.Error = cmp.Or(c.Error, known.addressError)
+			c.BackURL = redact.URL(c.BackURL)
 		}
 		out.Peers = append(out.Peers, c)
 	}

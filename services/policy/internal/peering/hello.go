@@ -38,6 +38,7 @@ func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 		hello.Address = m.ownAddress()
 	}
 	m.describeKeys(&hello, conn)
+
 	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
 	request, err := m.dialer.Sign(api.SharedHello.At(pool).Subject(), pool, hello)
 	if err != nil {
@@ -86,21 +87,27 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	if hello.To != reply.Site {
 		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
-	known, err := m.authenticate(ctx, signed, api.SharedHello.At(signed.Pool).Subject(), hello.From)
-	if err == nil && known.Peer == "" {
-		err = fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
-	}
+
+	subject := api.SharedHello.At(signed.Pool).Subject()
+	known, err := m.authenticate(ctx, signed, subject, hello.From)
 	if err != nil {
 		return reply, err
 	}
+	if known.Peer == "" {
+		return reply, fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
+	}
+
 	m.contacts.update(known, func(c *contact) {
-		c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} // the sender supports hellos
+		// The sender supports hellos, so earlier denials no longer count.
+		c.helloDenied = time.Time{}
+		c.leaveDenied = time.Time{}
 		c.lastHello = statelog.Now()
 	})
 	reply.Address = m.ownAddress()
-	if peers.Proves(signed, api.SharedHello.At(signed.Pool).Subject(), known.Key) { // also where NATS requires no keys yet
+	if peers.Proves(signed, subject, known.Key) { // a key needs a signature even where NATS requires no keys yet
 		m.admitOffered(ctx, known, hello)
 	}
+
 	r := m.relationTo(hello.From)
 	reply.AdmitsPairingKey = r.Peer.PairingKey != ""
 	for _, f := range r.Former {
@@ -149,16 +156,20 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 	case moved:
 		return api.Reachable, hello.URL, ""
 	}
-	first := false
+
+	mustVisit := false
 	keyLost := r.Peer.DialsWithPairingKey && !hello.AdmitsPairingKey
 	c := all.update(r.Peer, func(c *contact) {
-		first = !c.answering && (c.State != api.Reachable || keyLost)
-		c.answering = c.answering || first
+		if !c.answering && (c.State != api.Reachable || keyLost) {
+			mustVisit = true
+			c.answering = true
+		}
 	})
-	if first {
+	if mustVisit {
 		err := m.visit(ctx, r, true)
 		c = all.update(r.Peer, func(c *contact) {
-			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), m.timeouts), false
+			c.recordAttempt(err, statelog.Now().Time(), m.timeouts)
+			c.answering = false
 		})
 	}
 	return c.State, r.Peer.URL, c.Error
@@ -175,8 +186,8 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 	c := m.contacts.get(r.Peer)
 	before, known := c.announced[a.Node]
 	switch {
-	case movedTo(r.Peer, a) == r.Peer:
-	case known && before == a && c.State == api.Reachable:
+	case movedTo(r.Peer, a) == r.Peer: // the record has this address
+	case known && before == a && c.State == api.Reachable: // the node's address is unchanged, and the recorded one works
 	case a.URL != r.Peer.URL && peers.Overlap(a.URL, r.Peer.URL): // a node has joined or left
 		var reply api.Address
 		if reply, err = m.probeAddress(ctx, r, a); err == nil {
@@ -187,10 +198,13 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 			err = m.updateAddress(ctx, r, a)
 		}
 	default:
-		if moved, err = m.HasMoved(ctx, r, a, known && before != a); moved {
+		changed := known && before != a
+		moved, err = m.HasMoved(ctx, r, a, changed)
+		if moved {
 			err = m.updateAddress(ctx, r, a)
 		}
 	}
+
 	m.contacts.update(r.Peer, func(c *contact) {
 		c.addressError = ""
 		if err != nil {
@@ -206,7 +220,10 @@ func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 // announces such a list while its cluster starts, and the hello can arrive after those with the whole list. A reply with
 // another authority proves nothing: nodes name only the addresses that their authority covers.
 func dropsLiveNode(known string, announced, reply api.Address) bool {
-	return announced.Authority == reply.Authority && slices.ContainsFunc(peers.Addresses(known), func(address string) bool {
+	if announced.Authority != reply.Authority {
+		return false
+	}
+	return slices.ContainsFunc(peers.Addresses(known), func(address string) bool {
 		return !peers.Overlap(address, announced.URL) && peers.Overlap(address, reply.URL)
 	})
 }
@@ -219,27 +236,29 @@ func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address,
 		api.Address
 		err error
 	}
-	old := make(chan answer, 1)
+	oldAnswer := make(chan answer, 1)
 	oldCtx, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
 	go func() {
 		there, err := m.probeAddress(oldCtx, r, recordedAddress(r.Peer))
-		old <- answer{there, err}
+		oldAnswer <- answer{there, err}
 	}()
-	_, err := m.probeAddress(ctx, r, a)
-	known := <-old
-	if known.err != nil && err == nil && oldCtx.Err() == nil { // the site may have been starting, and be up by now
-		known.Address, known.err = m.probeAddress(oldCtx, r, recordedAddress(r.Peer))
+	_, newErr := m.probeAddress(ctx, r, a)
+	old := <-oldAnswer
+	if old.err != nil && newErr == nil && oldCtx.Err() == nil { // the site may have been starting, and be up by now
+		old.Address, old.err = m.probeAddress(oldCtx, r, recordedAddress(r.Peer))
 	}
+
 	switch {
-	case known.err != nil:
-		return err == nil, err
-	case known.Node == a.Node && known.URL != a.URL:
-		return false, fault.New(fault.Busy, "the same node of that site runs at %s, too: one of the two is a copy of its data folder; stop that", redact.URL(r.Peer.URL))
-	case !changed:
+	case old.err != nil:
+		return newErr == nil, newErr
+	case old.Node == a.Node && old.URL != a.URL:
+		return false, fault.New(fault.Busy, "the same node of that site runs at %s, too: one of the two is a copy of its data folder; stop that",
+			redact.URL(r.Peer.URL))
+	case !changed: // another node has its own address, and the old one still works
 		return false, nil
 	}
-	return err == nil, err
+	return newErr == nil, newErr
 }
 
 // probeAddress sends a hello to an address, and returns the address that the site announces in its reply.

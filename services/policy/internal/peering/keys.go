@@ -37,8 +37,8 @@ func (m *Monitor) describeKeys(hello *api.Hello, conn peerConn) {
 	records := m.recordsOf(conn.relation.Peer)
 	hello.PairingKey = m.pairingKey(conn.relation.Site)
 	hello.AdmitsPairingKey = conn.relation.Peer.PairingKey != ""
-	hello.DialsWithPairingKey = conn.relation.Peer.DialsWithPairingKey &&
-		!slices.ContainsFunc(records, func(f events.PeerAdded) bool { return !f.DialsWithPairingKey })
+	allRecordsSwitched := !slices.ContainsFunc(records, func(f events.PeerAdded) bool { return !f.DialsWithPairingKey })
+	hello.DialsWithPairingKey = conn.relation.Peer.DialsWithPairingKey && allRecordsSwitched
 }
 
 // admitOffered applies a hello that the peer has signed.
@@ -53,7 +53,8 @@ func (m *Monitor) admitOffered(ctx context.Context, peer events.PeerAdded, hello
 // admitting returns k with another pairing key of the peer, which may be empty. The refusal of the site key lasts as long
 // as the pairing key stays, because the hellos of the peer's nodes can overtake each other.
 func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
-	k.PairingKeyOnly = key != "" && (used || (k.PairingKeyOnly && k.PairingKey == key))
+	alreadyRefused := k.PairingKeyOnly && k.PairingKey == key
+	k.PairingKeyOnly = key != "" && (used || alreadyRefused)
 	k.PairingKey = key
 	return k
 }
@@ -65,7 +66,9 @@ func admitting(k events.PairingKeys, key string, used bool) events.PairingKeys {
 func (m *Monitor) applyKeys(ctx context.Context, conn peerConn, reply api.HelloReply) {
 	peer := conn.relation.Peer
 	m.contacts.update(peer, func(c *contact) {
-		if c.keyDisputed++; !peer.Auth || peer.DialsWithPairingKey == reply.AdmitsPairingKey {
+		if peer.Auth && peer.DialsWithPairingKey != reply.AdmitsPairingKey {
+			c.keyDisputed++
+		} else {
 			c.keyDisputed = 0
 		}
 	})

@@ -62,10 +62,11 @@ func (m *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) 
 // applyEndings removes the peerings that the other site reports as ended, and confirms each to it.
 func (m *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.Ending) {
 	for _, e := range ended {
-		var shared bool
-		if e.Pool, shared = conn.relation.LocalPool(e.Pool); !shared {
+		localPool, shared := conn.relation.LocalPool(e.Pool)
+		if !shared {
 			continue
 		}
+		e.Pool = localPool
 		known, err := m.RemoveEndedPeer(ctx, conn.relation.Site, e, 0)
 		if err == nil && known.Peer != "" {
 			err = m.sendLeave(ctx, conn, known)
@@ -83,10 +84,15 @@ func (m *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending
 	_, err = m.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		was = events.PeerAdded{}
 		p := st.PoolOrFormer(e.Pool)
-		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || (since != 0 && since != p.Peers[site].At) {
+		if p == nil {
 			return nil, nil
 		}
-		was = p.Peers[site]
+		peer := p.Peers[site]
+		rejoined := !endingMatches(e, peer) || (since != 0 && since != peer.At)
+		if peer.Peer == "" || rejoined {
+			return nil, nil
+		}
+		was = peer
 		m.log.Info("a peer ended the peering", "pool", e.Pool, "site", was.Site)
 		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: statelog.Now(), ByPeer: true}, nil
 	})
@@ -111,9 +117,12 @@ func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 			"site %s is reached at %s, and there it still is a peer of the pool %q: the sender of this leave request runs from a copy of its data folder",
 			known.Site, redact.URL(known.URL), l.Pool)
 	}
-	if was, err := m.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
+
+	removed, err := m.RemoveEndedPeer(ctx, l.From, l.Ending, known.At)
+	if err != nil || removed.Peer != "" {
 		return api.Nothing{}, err
 	}
+	// This site had removed the peer already, which the request shows the other site to know.
 	for _, f := range m.relationTo(l.From).Former {
 		if f.Pool == l.Pool {
 			m.recordLeaveDelivered(ctx, f)

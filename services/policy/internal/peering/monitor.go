@@ -42,7 +42,7 @@ type Monitor struct {
 
 // NewMonitor returns a monitor that contacts no peer before Run.
 func NewMonitor(c Config) *Monitor {
-	return &Monitor{c.StateLog, c.Node, c.Dialer, c.Log, c.Timeouts, newContacts()}
+	return &Monitor{stateLog: c.StateLog, node: c.Node, dialer: c.Dialer, log: c.Log, timeouts: c.Timeouts, contacts: newContacts()}
 }
 
 // Collector returns the metrics of the peers' reachability.
@@ -85,8 +85,9 @@ func (m *Monitor) monitorPeer(ctx context.Context, site string) {
 		switch {
 		case r.Peer.URL == "": // no address: only the peer can connect
 			m.contacts.forget(site)
-		case len(r.Shared) == 0:
-			if leaveAttempts++; leaveAttempts == 1 {
+		case len(r.Shared) == 0: // a former peer, which only needs the leave requests
+			leaveAttempts++
+			if leaveAttempts == 1 {
 				m.contacts.forget(site)
 			}
 			m.logVisit(r, m.visit(ctx, r, false))
@@ -135,28 +136,29 @@ func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 	sendsHello := time.Since(known.helloDenied) >= helloDeniedBackoff
 	recorded := r.Peer.DialsWithPairingKey
 	r.Peer.DialsWithPairingKey = recorded || known.keyDisputed > 0
-	for _, pool := range r.Shared {
-		if !sendsHello {
-			break
+
+	helloAndLeaves := func(ctx context.Context, conn peerConn) error {
+		// A visit that began before another node's switch must not undo it.
+		if used := conn.relation.Peer.DialsWithPairingKey; used || recorded {
+			m.recordLogin(ctx, conn.relation.Peer, used)
 		}
-		r.HelloPool = pool
-		if err := m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
-			// A visit that began before another node's switch must not undo it.
-			if used := conn.relation.Peer.DialsWithPairingKey; used || recorded {
-				m.recordLogin(ctx, conn.relation.Peer, used)
-			}
-			if err := m.exchangeHello(ctx, conn, answering); err != nil {
-				return err
-			}
-			m.sendLeaves(ctx, conn)
-			return nil
-		}); !errors.Is(err, errHelloDenied) {
+		if err := m.exchangeHello(ctx, conn, answering); err != nil {
 			return err
 		}
+		m.sendLeaves(ctx, conn)
+		return nil
 	}
 	if sendsHello && len(r.Shared) > 0 {
+		for _, pool := range r.Shared {
+			r.HelloPool = pool
+			if err := m.withConn(ctx, r, helloAndLeaves); !errors.Is(err, errHelloDenied) {
+				return err
+			}
+		}
 		m.contacts.update(r.Peer, func(c *contact) { c.helloDenied = time.Now() })
 	}
+
+	// No hello is possible, so only connect and send the leave requests.
 	return m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
 		m.sendLeaves(ctx, conn)
 		return nil
@@ -181,13 +183,15 @@ func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	case peers.Denied(ctx):
 		return errHelloDenied
 	case errors.As(err, new(notPeerError)):
-		if statelog.Now().Sub(conn.relation.Peer.At) > m.timeouts.Join { // during a join, one site records the peering before the other
+		// During a join, one site records the peering before the other.
+		if statelog.Now().Sub(conn.relation.Peer.At) > m.timeouts.Join {
 			update(func(c *contact) { c.recordReverse(api.Unreachable, "", err.Error()) })
 		}
 		return nil
 	case err != nil:
 		return err
 	}
+
 	update(func(c *contact) { c.recordReverse(reply.Back, reply.BackURL, reply.BackError) })
 	m.applyKeys(ctx, conn, reply)
 	if !answering {

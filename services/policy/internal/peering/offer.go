@@ -30,11 +30,13 @@ func (c *Pairing) withOffer(st *state.State, peer events.PeerAdded, signed *api.
 	var offer api.KeyOffer
 	expected := api.Correspondents{From: peer.Peer, To: c.node.Site.UUID}
 	if signed != nil {
-		valid := peers.Proves(*signed, api.PeerJoin.Subject(), peer.Key) && json.Unmarshal(signed.Body, &offer) == nil
-		if !valid || offer.Correspondents != expected || offer.Token != peer.Token || !keys.IsPublic(offer.PairingKey) {
+		proven := peers.Proves(*signed, api.PeerJoin.Subject(), peer.Key) && json.Unmarshal(signed.Body, &offer) == nil
+		forThisJoin := offer.Correspondents == expected && offer.Token == peer.Token
+		if !proven || !forThisJoin || !keys.IsPublic(offer.PairingKey) {
 			return nil, fault.New(fault.Denied, "site %s presents an invalid pairing key", peer.Site)
 		}
 	}
+
 	for _, known := range st.RecordsOf(peer.Peer) {
 		// Where neither site requires keys there is no login to protect, and each process may have another site key.
 		guarded := (c.node.Auth || known.Auth) && known.PairingKeys != events.PairingKeys{}
@@ -60,7 +62,11 @@ func isSameSite(known, peer events.PeerAdded, offer api.KeyOffer) bool {
 	case peer.URL == "": // this site never logs in there
 		return true
 	}
+	if offer.PairingKey == "" { // nothing signed vouches for the address
+		return false
+	}
 	vouched := slices.Concat(peers.Addresses(known.URL), peers.Addresses(offer.URL))
-	return offer.PairingKey != "" && slices.Contains([]string{"", known.Authority, offer.Authority}, peer.Authority) &&
-		!slices.ContainsFunc(peers.Addresses(peer.URL), func(address string) bool { return !slices.Contains(vouched, address) })
+	isUnvouched := func(address string) bool { return !slices.Contains(vouched, address) }
+	authorityIsVouched := slices.Contains([]string{"", known.Authority, offer.Authority}, peer.Authority)
+	return authorityIsVouched && !slices.ContainsFunc(peers.Addresses(peer.URL), isUnvouched)
 }

@@ -67,7 +67,7 @@ type Pools interface {
 
 // NewPairing returns a Pairing that counts denied joins in refused.
 func NewPairing(c Config, pools Pools, refused prometheus.Counter) *Pairing {
-	return &Pairing{c.StateLog, pools, c.Node, c.Dialer, c.Log, c.Timeouts, refused}
+	return &Pairing{stateLog: c.StateLog, pools: pools, node: c.Node, dialer: c.Dialer, log: c.Log, timeouts: c.Timeouts, refused: refused}
 }
 
 // Handlers returns the handlers for tokens, joins, settings and removals.
@@ -83,14 +83,14 @@ func (c *Pairing) Handlers() []rpc.Handler {
 
 // peerToken issues a token, and enables mirroring of the pool if it is off.
 func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.PeerTokenReply, error) {
-	ttl := r.Expires
-	ttl = cmp.Or(ttl, tokenTTLDefault)
+	ttl := cmp.Or(r.Expires, tokenTTLDefault)
 	if ttl < 0 || ttl > tokenTTLMax {
 		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token is valid for more than 0 and at most %s, not %s", tokenTTLMax, ttl)
 	}
 	if err := state.CheckURL(c.node.URL); err != nil {
 		return api.PeerTokenReply{}, fault.New(fault.NotReady, "this site cannot be reached by a peer: %w", err)
 	}
+
 	id, err := site.NewID()
 	if err != nil {
 		return api.PeerTokenReply{}, err
@@ -108,6 +108,7 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 		return api.PeerTokenReply{}, err
 	}
 	expires := events.InstantOf(time.Now().Add(ttl))
+
 	enabled, err := c.pools.EnableMirroring(ctx, r.Pool)
 	if err != nil {
 		return api.PeerTokenReply{}, err
@@ -123,6 +124,7 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 	if err != nil {
 		return api.PeerTokenReply{}, err
 	}
+
 	token, err := bootstrap{
 		Version: tokenVersion, Pool: r.Pool, Site: self.Name, UUID: self.UUID, URL: endpoint.URL,
 		Token: id, Secret: text, Expires: expires, Seed: seed, Authority: endpoint.Authority,
@@ -149,9 +151,13 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		if r.UUID == self.UUID {
 			return nil, fault.New(fault.Busy, "a site cannot be its own peer")
 		}
-		if err := cmp.Or(c.checkPeerName(st, r.Pool, st.Pools[r.Pool], r.UUID, r.Site), st.CheckPairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
+		if err := c.checkPeerName(st, r.Pool, st.Pools[r.Pool], r.UUID, r.Site); err != nil {
 			return nil, err
 		}
+		if err := st.CheckPairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool)); err != nil {
+			return nil, err
+		}
+
 		joining := events.PeerAdded{
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
 			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: remotePoolField(r.RemotePool, r.Pool),
@@ -161,6 +167,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		if err != nil {
 			return nil, err
 		}
+
 		numbers := c.takenNumbers(st, r.UUID)
 		reply = api.JoinReply{
 			Site: self.Name, UUID: self.UUID, Number: self.Number, Numbers: numbers,
@@ -174,6 +181,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 				return nil, err
 			}
 		}
+
 		if known, ok := st.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
 			if known == *added {
@@ -186,7 +194,9 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 }
 
 func checkJoin(r api.JoinRequest) error {
-	if events.CheckName(r.Site) != nil || !state.IsID(r.UUID) || r.Number > events.MaxSiteNumber || (r.RemotePool != "" && events.CheckName(r.RemotePool) != nil) {
+	validSite := events.CheckName(r.Site) == nil && state.IsID(r.UUID) && r.Number <= events.MaxSiteNumber
+	validPool := r.RemotePool == "" || events.CheckName(r.RemotePool) == nil
+	if !validSite || !validPool {
 		return fault.New(fault.Usage, "the joining site does not identify itself")
 	}
 	if !isKey(r.Key) {
@@ -266,6 +276,7 @@ func (c *Pairing) peerRemove(ctx context.Context, r api.PeerRemoveRequest) (api.
 		if found != "" {
 			return &events.PeerRemoved{Pool: r.Pool, Peer: found, At: statelog.Now()}, nil
 		}
+
 		ended := maps.Clone(p.Departed)
 		maps.DeleteFunc(ended, func(_ string, f events.PeerAdded) bool { return f.Direction != state.EndedByPeer })
 		if found, err = findPeer(r, ended); err != nil {
@@ -340,6 +351,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	if c.isReceiveOnly(r.Pool, token.UUID) {
 		r.Direction = events.ReceiveAndSend // the peer already follows this site, so the peering becomes two-way
 	}
+
 	join, err := c.joinRequest(r, token)
 	if err != nil {
 		return api.Peer{}, err
@@ -348,6 +360,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	if err != nil {
 		return api.Peer{}, err
 	}
+
 	// The peer is added last, so that an interrupted import can be repeated with the same token.
 	if token.createsPool(r.Pool) {
 		if err := c.pools.EnsurePool(ctx, r.Pool); err != nil {
@@ -362,10 +375,12 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		if err := c.checkNewPeer(st, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
-		added, err = c.withOffer(st, events.PeerAdded{
-			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: statelog.Now(),
-			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
-		}, reply.Offer)
+		peer := events.PeerAdded{
+			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number,
+			At: statelog.Now(), Token: token.Token, Key: reply.Key, Auth: token.Seed != "",
+			RemotePool: remotePoolField(token.Pool, r.Pool), Authority: token.Authority,
+		}
+		added, err = c.withOffer(st, peer, reply.Offer)
 		return added, err
 	})
 	if err != nil {
@@ -374,7 +389,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	return state.APIPeer(*added), nil
 }
 
-// joinRequest returns the request with which this site presents a token, but for the site's name and number.
+// joinRequest returns the request with which this site presents a token. [Pairing.join] adds the site's name and number.
 func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join api.JoinRequest, err error) {
 	join = api.JoinRequest{
 		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
@@ -388,7 +403,9 @@ func (c *Pairing) joinRequest(r api.PeerImportRequest, token bootstrap) (join ap
 		own = c.stateLog.Endpoint(c.node)
 		join.URL = own.URL
 		join.Auth = own.Auth
-		if token.Authority != "" { // otherwise the site may refuse the field; if not, it takes it from the first hello
+		// A site whose token has no authority may run a release that refuses the field. A later release gets the authority
+		// from the first hello.
+		if token.Authority != "" {
 			join.Authority = own.Authority
 		}
 	}
@@ -404,21 +421,25 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 	p := st.Pools[r.Pool]
 	if p == nil && !token.createsPool(r.Pool) {
 		missing := fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
-		if err != nil { // the intact token may create the pool
+		if err != nil { // report both, because an undamaged token might have created the pool
 			missing = fault.New(fault.NotFound, "%w; and %w", err, missing)
 		}
 		return bootstrap{}, missing
-	} else if p == nil { // it is created once the other site has accepted the token
+	}
+	if p == nil { // it is created once the other site has accepted the token
 		p = &state.Pool{}
 		err = confusable.Check(r.Pool, maps.Keys(st.Pools))
 	}
 	if err != nil {
 		return token, err
 	}
+
+	poolThere := cmp.Or(r.RemotePool, r.Pool)
+	inCluster := c.node.FailureTimeout != 0
 	switch {
-	case token.Pool != cmp.Or(r.RemotePool, r.Pool):
+	case token.Pool != poolThere:
 		return token, fault.New(fault.Usage, "the token is for the pool %q, not for %q; add --remote-pool with that name if the pool here is to follow it",
-			token.Pool, cmp.Or(r.RemotePool, r.Pool))
+			token.Pool, poolThere)
 	case token.UUID == c.node.Site.UUID && token.Pool == r.Pool:
 		return token, fault.New(fault.Busy, "the token was created by this very site (%s): a site cannot be its own peer", token.Site)
 	case token.Expires <= statelog.Now():
@@ -426,7 +447,7 @@ func (c *Pairing) checkImport(st *state.State, r api.PeerImportRequest) (bootstr
 			token.Expires.Time().Format(time.RFC3339), token.Site)
 	case token.UUID == c.node.Site.UUID:
 		return token, st.CheckLocalCopy(r.Pool, token.Pool)
-	case token.Authority != "" && c.node.FailureTimeout != 0 && st.OlderNode() != "":
+	case token.Authority != "" && inCluster && st.OlderNode() != "":
 		return token, fault.New(fault.NotReady, "node %s runs a version that would not trust the token's authority: upgrade all nodes first, "+
 			"or create the token with --ca-out, and give that file to every node as --nats-ca", st.OlderNode())
 	}
@@ -512,7 +533,10 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 	if err != nil {
 		return nil, err
 	}
-	options = append(options, nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
+	options = append(options,
+		nats.Name("tidemark join"), nats.Timeout(c.timeouts.Dial), nats.NoReconnect(), nats.RetryOnFailedConnect(false))
+
+	// The site's NATS server may learn of a new token a little late, so a refusal is retried.
 	nc, err := peers.Reach(token.URL, options...)
 	for began := time.Now(); errors.Is(err, nats.ErrAuthorization) && time.Since(began) < c.timeouts.NewToken; {
 		if !wait.Sleep(ctx, tokenRetryDelay) {
@@ -520,6 +544,7 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 		}
 		nc, err = peers.Reach(token.URL, options...)
 	}
+
 	if token.Authority != "" && errors.As(err, new(*tls.CertificateVerificationError)) {
 		return nil, fault.New(fault.Denied, "TLS: its certificate does not match the token: another site answers at this address, or a clock is wrong: %w", err)
 	}
@@ -560,16 +585,24 @@ func (c *Pairing) joinLocalPool(ctx context.Context, pool string, token bootstra
 	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)
 	err := c.stateLog.ChangePool(ctx, "add a peer of", token.Pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
 		bearer := api.JoinRequest{Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: uuid}
-		if err := cmp.Or(c.checkToken(st, bearer), p.CheckShareable(token.Pool), c.checkPeerName(st, token.Pool, p, uuid, name)); err != nil {
+		if err := c.checkToken(st, bearer); err != nil {
+			return nil, err
+		}
+		if err := p.CheckShareable(token.Pool); err != nil {
+			return nil, err
+		}
+		if err := c.checkPeerName(st, token.Pool, p, uuid, name); err != nil {
 			return nil, err
 		}
 		return &events.PeerAdded{
-			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: statelog.Now(), RemotePool: pool, SameSite: true,
+			Pool: token.Pool, Peer: uuid, Site: name, Direction: events.SendOnly, Token: token.Token, At: statelog.Now(),
+			RemotePool: pool, SameSite: true,
 		}, nil
 	})
 	if err != nil {
 		return api.Peer{}, err
 	}
+
 	if _, err := c.pools.EnableMirroring(ctx, pool); err != nil {
 		return api.Peer{}, err
 	}
@@ -577,10 +610,11 @@ func (c *Pairing) joinLocalPool(ctx context.Context, pool string, token bootstra
 		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: statelog.Now(),
 		RemotePool: token.Pool, SameSite: true,
 	}
-	return state.APIPeer(added), c.stateLog.ChangePool(ctx, "add a peer of", pool, func(st *state.State, _ *state.Pool) (events.Fact, error) {
+	err = c.stateLog.ChangePool(ctx, "add a peer of", pool, func(st *state.State, _ *state.Pool) (events.Fact, error) {
 		if err := st.CheckLocalCopy(pool, token.Pool); err != nil {
 			return nil, err
 		}
 		return &added, nil
 	})
+	return state.APIPeer(added), err
 }

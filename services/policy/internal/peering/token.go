@@ -92,6 +92,7 @@ func decodeToken(text string) (bootstrap, error) {
 	if err != nil {
 		return bad("it is damaged")
 	}
+
 	var b bootstrap
 	dec := json.NewDecoder(bytes.NewReader(raw))
 	dec.DisallowUnknownFields()
@@ -101,10 +102,13 @@ func decodeToken(text string) (bootstrap, error) {
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
 		return bad("something follows its content")
 	}
+
+	validNames := events.CheckName(b.Pool) == nil && events.CheckName(b.Site) == nil
+	validIDs := state.IsID(b.UUID) && state.IsID(b.Token)
 	switch {
 	case b.Version != tokenVersion:
 		return bad(fmt.Sprintf("its version is %d, but this program supports %d", b.Version, tokenVersion))
-	case events.CheckName(b.Pool) != nil, events.CheckName(b.Site) != nil, !state.IsID(b.UUID), !state.IsID(b.Token), b.Secret == "", b.Expires <= 0:
+	case !validNames, !validIDs, b.Secret == "", b.Expires <= 0:
 		return bad("a field is missing or wrong")
 	}
 	if err := cmp.Or(state.CheckURL(b.URL), checkAuthority(b.Authority)); err != nil {

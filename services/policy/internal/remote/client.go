@@ -42,7 +42,7 @@ type Client struct {
 
 // New returns a client for the site with the UUID self.
 func New(l *statelog.Log, b *bus.Bus, dialer peers.Dialer, self string, t timeouts.Timeouts) *Client {
-	return &Client{l, b, dialer, self, t}
+	return &Client{stateLog: l, bus: b, dialer: dialer, self: self, timeouts: t}
 }
 
 // addressablePeers returns the peers of a pool that have an address, sorted by name.
@@ -59,7 +59,8 @@ func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 		return nil, err
 	}
 	options = append(options, peers.Detours(peer)...)
-	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(c.timeouts.Request), nats.NoReconnect())...)
+	options = append(options, nats.Name(name), nats.Timeout(c.timeouts.Request), nats.NoReconnect())
+	nc, err := peers.Reach(url, options...)
 	if err != nil {
 		refused := peers.ClassifyDialError(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
@@ -93,53 +94,64 @@ func (c *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name eve
 }
 
 // copyAt queries a peer for its copy of the directory with the given history. An empty history matches any.
-func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
+func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName,
+	history string, openTimeout time.Duration,
+) api.PeerCopy {
 	result := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
-	err := func() error {
-		began := time.Now()
-		nc, err := c.connect(peer, grants.ConnectionFor("tidemark promote", peer.There(name).String()))
-		if err != nil {
-			return err
-		}
-		defer nc.Close()
-		ctx, cancel := c.afterConnect(ctx, began)
-		defer cancel()
-		d, err := api.ResolveAt(ctx, nc, peer, name)
-		if fault.CodeOf(err) == fault.NotFound {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		result.Role = d.Role
-		result.Promoting = d.Promoting
-		result.Drill = d.DrillSince != 0
-		if history != "" {
-			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
-			theirs, err := at.Identity(ctx)
-			result.Unserved = err != nil
-			if result.Other = err == nil && theirs != "" && theirs != history; result.Other {
-				return nil
-			}
-		}
-		if d.Role == events.Master && !result.Unserved {
-			status, _ := api.DirectoryStatus.Call(ctx, api.ToHost(nc, d.ID), api.Nothing{}) // without it, it may take writes
-			if status.Replaced != nil {
-				result.Replaced = true
-				result.Position = status.Position
-			}
-		}
-		if d.Role == events.Master || d.Promoting {
-			return nil
-		}
-		status, err := c.HostStatus(ctx, nc, d.ID, openTimeout)
-		result.Position = status.Position
-		return err
-	}()
-	if err != nil {
+	if err := c.describeCopy(ctx, &result, peer, name, history, openTimeout); err != nil {
 		result.Error = err.Error()
 	}
 	return result
+}
+
+// describeCopy fills in result for [Client.copyAt], as far as it gets. A peer without the directory leaves it as it is.
+func (c *Client) describeCopy(ctx context.Context, result *api.PeerCopy, peer events.PeerAdded, name events.DirectoryName,
+	history string, openTimeout time.Duration,
+) error {
+	began := time.Now()
+	nc, err := c.connect(peer, grants.ConnectionFor("tidemark promote", peer.There(name).String()))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	ctx, cancel := c.afterConnect(ctx, began)
+	defer cancel()
+
+	d, err := api.ResolveAt(ctx, nc, peer, name)
+	if fault.CodeOf(err) == fault.NotFound {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	result.Role = d.Role
+	result.Promoting = d.Promoting
+	result.Drill = d.DrillSince != 0
+
+	if history != "" {
+		at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
+		theirs, err := at.Identity(ctx)
+		result.Unserved = err != nil
+		result.Other = err == nil && theirs != "" && theirs != history
+		if result.Other {
+			return nil
+		}
+	}
+
+	if d.Role == events.Master && !result.Unserved {
+		// A primary that does not answer counts as not replaced, because it may take writes.
+		status, _ := api.DirectoryStatus.Call(ctx, api.ToHost(nc, d.ID), api.Nothing{})
+		if status.Replaced != nil {
+			result.Replaced = true
+			result.Position = status.Position
+		}
+	}
+	if d.Role == events.Master || d.Promoting {
+		return nil
+	}
+	status, err := c.HostStatus(ctx, nc, d.ID, openTimeout)
+	result.Position = status.Position
+	return err
 }
 
 // HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open

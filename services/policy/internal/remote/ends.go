@@ -46,7 +46,7 @@ func (c *Client) ClaimsOf(ctx context.Context, of state.OfferedCopy) ([]events.T
 
 // EndAt returns the end of a directory if the site that a replica has followed reports one in time, or else nil.
 func (c *Client) EndAt(ctx context.Context, site string, name events.DirectoryName, history string) *events.DirectoryEnd {
-	found := make(chan *events.DirectoryEnd, 1)
+	found := make(chan *events.DirectoryEnd, 1) // a channel, because the call may outlast askBriefly
 	c.askBriefly(ctx, name.Pool, []string{site}, func(ctx context.Context, peer events.PeerAdded) {
 		removed, _ := c.RemovedAt(ctx, peer, history) // without an answer, it has not ended
 		select {
@@ -86,9 +86,11 @@ func (c *Client) AwaitReplicas(ctx context.Context, id events.DirectoryID, name 
 		}
 	}
 	c.askBriefly(ctx, name.Pool, sites, func(ctx context.Context, peer events.PeerAdded) {
-		for backoff := (wait.Backoff{First: PollInterval, Max: courtesyTimeout / 8}); ; {
+		backoff := wait.Backoff{First: PollInterval, Max: courtesyTimeout / 8}
+		for {
 			there := c.copyAt(ctx, peer, name, "", 0)
-			if there.Error != "" || there.Role != events.Slave || there.Position.Position >= here.Position.Position || !wait.Sleep(ctx, backoff.Next()) {
+			stillLags := there.Error == "" && there.Role == events.Slave && there.Position.Position < here.Position.Position
+			if !stillLags || !wait.Sleep(ctx, backoff.Next()) {
 				return
 			}
 		}

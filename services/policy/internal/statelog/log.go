@@ -274,8 +274,10 @@ func (l *Log) ProbeQuorum(ctx context.Context) {
 		began := time.Now()
 		p.since.Store(&began)
 		for _, stream := range Streams() {
-			for err := bus.ErrNoQuorum; errors.Is(err, bus.ErrNoQuorum) && ctx.Err() == nil; {
-				_, err = p.bus.State(ctx, stream)
+			for ctx.Err() == nil { // until the stream answers
+				if _, err := p.bus.State(ctx, stream); !errors.Is(err, bus.ErrNoQuorum) {
+					break
+				}
 			}
 		}
 		p.since.Store(nil)
