@@ -95,7 +95,8 @@ func (all roll) exposed(self report) []string {
 		ends := all.holders(self, group)
 		own, hasOwn := self.Logs[group]
 		if len(ends) == 0 {
-			// The group's stream was deleted if the whole cluster runs without it, or if no member that has replied has its log.
+			// The group's stream was deleted if the whole cluster runs without it, or if others have replied and this member
+			// lacks its log too. The logs of members that are in doubt or fresh do not count.
 			clusterLacksIt := census.serves() && complete
 			noLogLeft := !hasOwn && len(all) > 1
 			if clusterLacksIt || noLogLeft {
@@ -133,7 +134,7 @@ func (all roll) spares(self report) bool {
 	complete := all.complete(self)
 	for _, group := range all.exposed(self) {
 		holders := len(all.holders(self, group))
-		needsNoLeader := holders == 0 && complete // all members have replied, and no other has a log of the group
+		needsNoLeader := holders == 0 && complete // all members have replied, and no other voter has a log of the group
 		if holders < groupQuorum(self, group) && !needsNoLeader {
 			return false
 		}
