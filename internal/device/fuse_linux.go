@@ -64,14 +64,15 @@ type imageFile struct {
 }
 
 // attachFUSE makes a loop device on a FUSE file.
-func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
+func attachFUSE(r *record, toGateway *relay) (*kernelEnd, error) {
 	connection, root, err := mountFUSE()
 	if err != nil {
 		return nil, fmt.Errorf("mount a FUSE file system: %w", err)
 	}
 	defer unix.Close(root)
+
 	kernel := os.NewFile(uintptr(connection), "/dev/fuse")
-	f := &imageFile{kernel: newRawIO(kernel), relay: y}
+	f := &imageFile{kernel: newRawIO(kernel), relay: toGateway}
 	f.size.Store(r.Size)
 	gone := make(chan struct{})
 	go func() {
@@ -79,6 +80,7 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 		defer kernel.Close()
 		f.serve()
 	}()
+
 	access := unix.O_RDWR
 	if r.ReadOnly {
 		access = unix.O_RDONLY // which makes the loop device read-only
@@ -98,11 +100,11 @@ func attachFUSE(r *record, y *relay) (*kernelEnd, error) {
 		}
 		return resizeLoop(path)
 	}
-	return &kernelEnd{path, resize, gone}, nil
+	return &kernelEnd{path: path, resize: resize, gone: gone}, nil
 }
 
-// mountFUSE returns a FUSE connection and the root of its file system. That is attached to no folder: so no mount
-// namespace can keep a copy of it, and it ends with its last open file.
+// mountFUSE returns a FUSE connection and the root of its file system. The file system is attached to no folder, so no
+// mount namespace can keep a copy of it, and it ends with its last open file.
 func mountFUSE() (connection, root int, err error) {
 	system, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -112,7 +114,9 @@ func mountFUSE() (connection, root int, err error) {
 	if connection, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err != nil {
 		return 0, 0, fmt.Errorf("open /dev/fuse: %w", err)
 	}
-	for key, value := range map[string]int{"fd": connection, "user_id": os.Geteuid(), "group_id": os.Getegid(), "max_read": fuseBytesMax} {
+
+	options := map[string]int{"fd": connection, "user_id": os.Geteuid(), "group_id": os.Getegid(), "max_read": fuseBytesMax}
+	for key, value := range options {
 		err = cmp.Or(err, unix.FsconfigSetString(system, key, strconv.Itoa(value)))
 	}
 	// The kernel's own threads, and any user of the device, reach the file through the loop device.
@@ -131,7 +135,8 @@ func mountFUSE() (connection, root int, err error) {
 
 // serve executes the kernel's requests until the file system has ended.
 func (f *imageFile) serve() {
-	for buffer := make([]byte, fuseWriteInBytes+fuseBytesMax); ; {
+	buffer := make([]byte, fuseWriteInBytes+fuseBytesMax)
+	for {
 		switch n, err := f.kernel.Read(buffer); {
 		case err == nil:
 			f.execute(buffer[:n])
@@ -141,7 +146,8 @@ func (f *imageFile) serve() {
 	}
 }
 
-// execute begins a request. It does not keep in.
+// execute begins the request in a message of the kernel, whose layout is that of linux/fuse.h. The caller may reuse the
+// message afterwards.
 func (f *imageFile) execute(in []byte) {
 	order := binary.NativeEndian
 	operation := order.Uint32(in[4:])
@@ -150,9 +156,12 @@ func (f *imageFile) execute(in []byte) {
 	args := in[fuseInBytes:]
 	switch operation {
 	case fuseRead, fuseWrite:
-		f.transfer(id, order.Uint64(args[8:]), order.Uint32(args[16:]), in[fuseWriteInBytes:])
+		offset := order.Uint64(args[8:])
+		length := order.Uint32(args[16:])
+		f.transfer(id, offset, length, in[fuseWriteInBytes:])
 	case fuseFsync: // a loop device turns flushes into it, and follows each FUA write with one
-		f.relay.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: func(errno wire.Errno) { f.reply(id, statusOf(errno)) }})
+		done := func(errno wire.Errno) { f.reply(id, statusOf(errno)) }
+		f.relay.submit(&request{Request: wire.Request{Command: wire.CmdFlush}, done: done})
 	case fuseFallocate:
 		offset := order.Uint64(args[8:])
 		length := order.Uint64(args[16:])
@@ -161,7 +170,8 @@ func (f *imageFile) execute(in []byte) {
 	case fuseInit:
 		f.reply(id, 0, fuse.InitOut{
 			Major: fuseMajor, Minor: fuseMinor, Flags: fuse.CAP_ASYNC_DIO | fuse.CAP_BIG_WRITES | fuse.CAP_MAX_PAGES,
-			MaxBackground: fuseRequestsMax, CongestionThreshold: fuseRequestsMax, MaxWrite: fuseBytesMax, MaxPages: uint16(fuseBytesMax / os.Getpagesize()),
+			MaxBackground: fuseRequestsMax, CongestionThreshold: fuseRequestsMax,
+			MaxWrite: fuseBytesMax, MaxPages: uint16(fuseBytesMax / os.Getpagesize()),
 		})
 	case fuseLookup: // only this process can reach the folder
 		f.reply(id, 0, fuse.EntryOut{NodeId: fileNode, EntryValid: math.MaxInt32, Attr: f.attributes(fileNode)})
@@ -186,20 +196,26 @@ func (f *imageFile) attributes(node uint64) fuse.Attr {
 
 // transfer relays a write or, if there is no data, a read.
 func (f *imageFile) transfer(id, offset uint64, length uint32, data []byte) {
+	// One buffer has the reply's header, and after it the data that is read or written.
 	const writeOutBytes = 8
 	buffer := f.relay.buffer(fuseOutBytes + max(int(length), writeOutBytes))
-	r := &request{Request: wire.Request{Command: wire.CmdRead, Offset: offset, Length: length}, data: (*buffer)[fuseOutBytes:][:length]}
+	r := &request{
+		Request: wire.Request{Command: wire.CmdRead, Offset: offset, Length: length},
+		data:    (*buffer)[fuseOutBytes:][:length],
+	}
 	if copy(r.data, data) > 0 {
 		r.Command = wire.CmdWrite
 	}
+
 	r.done = func(errno wire.Errno) {
 		defer f.relay.buffers.Put(buffer)
 		out := (*buffer)[:fuseOutBytes+length]
 		switch {
 		case errno != 0:
 			out = out[:fuseOutBytes]
-		case r.Command == wire.CmdWrite:
-			out = binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(out[:fuseOutBytes], length), 0)
+		case r.Command == wire.CmdWrite: // its reply has the number of bytes written, and padding
+			out = binary.NativeEndian.AppendUint32(out[:fuseOutBytes], length)
+			out = binary.NativeEndian.AppendUint32(out, 0)
 		}
 		_ = f.send(out, id, -int32(statusOf(errno))) // serve sees the end of the file system too
 	}
@@ -226,7 +242,8 @@ func (f *imageFile) zero(offset, length uint64, mode uint32) (status unix.Errno)
 	return status
 }
 
-// statusOf returns the kernel's error for a gateway's. Any other could make it stop sending that kind of request.
+// statusOf returns the kernel's error for a gateway's: ENOSPC, or else EIO. Any other could make the kernel stop sending
+// that kind of request.
 func statusOf(errno wire.Errno) unix.Errno {
 	switch errno {
 	case 0:
@@ -243,9 +260,9 @@ func (f *imageFile) grow(size uint64) error {
 	f.size.Store(size)
 	// The kernel ignores new attributes of a file that is being written, but not data beyond its end. No read sees that
 	// byte, because all bypass the cache.
-	return errors.Join(
-		f.send(fuseMessage(fuse.NotifyStoreOut{Nodeid: fileNode, Offset: size - 1, Size: 1}, byte(0)), 0, fuseNotifyStore),
-		f.send(fuseMessage(fuse.NotifyInvalInodeOut{Ino: fileNode}), 0, fuseNotifyInvalidate))
+	lastByte := fuseMessage(fuse.NotifyStoreOut{Nodeid: fileNode, Offset: size - 1, Size: 1}, byte(0))
+	invalidation := fuseMessage(fuse.NotifyInvalInodeOut{Ino: fileNode})
+	return errors.Join(f.send(lastByte, 0, fuseNotifyStore), f.send(invalidation, 0, fuseNotifyInvalidate))
 }
 
 func (f *imageFile) reply(id uint64, status unix.Errno, body ...any) {

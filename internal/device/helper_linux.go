@@ -61,6 +61,7 @@ func RunHelper() int {
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGPIPE)
 	unix.Umask(0o022)
 	runtime.GOMAXPROCS(1) // it only copies, and a second thread would be woken for work that the first has done by then
+
 	h := &helper{log: slog.New(slog.NewTextHandler(os.Stderr, nil)), resized: make(chan struct{}, 1)}
 	h.relay.pending = map[uint64]*request{}
 	h.relay.telling = func() { _ = h.update(func(r *record) { r.Told = true }) } // without the record, a loss stays
@@ -68,21 +69,24 @@ func RunHelper() int {
 		h.log.Error("a helper is started by `tidemark map`, not by hand", "error", err)
 		return 2
 	}
+
 	ctx := context.Background()
-	wanted, unwanted := context.WithCancel(ctx)
+	wanted, unwanted := context.WithCancel(ctx) // wanted ends when Map closes the standard input
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		unwanted()
 	}()
 	err := h.start(ctx, wanted)
 	_ = unix.Close(lockDescriptor)
+
 	h.mu.Lock()
-	result := report{h.record.Device, failureOf(explain(err)), h.warnings}
+	result := report{Device: h.record.Device, Error: failureOf(explain(err)), Warnings: h.warnings}
 	h.mu.Unlock()
 	_ = json.NewEncoder(os.Stdout).Encode(result) // the caller may have gone
 	if err != nil {
 		return 1
 	}
+
 	h.keepUp()
 	if err := h.snapshot().relink(ctx); err != nil {
 		h.log.Warn("the link of the device stays", "error", err)
@@ -92,7 +96,7 @@ func RunHelper() int {
 
 func (h *helper) warn(what string, err error) {
 	h.log.Warn("the device has a limitation", "what", what, "error", err)
-	h.warnings = append(h.warnings, warning{what, err.Error()})
+	h.warnings = append(h.warnings, warning{What: what, Error: err.Error()})
 }
 
 // start gets the mapping, and makes the device. wanted bounds the wait for the gateway. After an error, the caller of
@@ -102,29 +106,42 @@ func (h *helper) start(ctx, wanted context.Context) error {
 		h.warn(ioflusher.Warning, err)
 	}
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0) // it needs the same right, and frees next to nothing
-	r := h.snapshot()
-	reply, conn, err := askUntil(wanted, r, deviceproto.Map, func(err error) bool {
+
+	isFinal := func(err error) bool {
 		code := fault.CodeOf(err)
 		isMissing := errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EINVAL)
 		return isMissing || (code != fault.NotReady && code != fault.Timeout)
-	})
+	}
+	r := h.snapshot()
+	reply, conn, err := askUntil(wanted, r, deviceproto.Map, isFinal)
 	if err != nil {
 		return err
 	}
-	if err := r.Wanted.Check(r.Image, reply.Identity); err != nil { // a gateway of release 0.3.0 has not
+	if err := r.Wanted.Check(r.Image, reply.Identity); err != nil { // a gateway of release 0.3.0 has not checked that
 		return err
 	}
+
 	r.UUID = reply.Identity.UUID()
-	r.Size, r.Identity, r.State, r.Reason, r.PID = reply.Size, reply.Identity, Connected, "", os.Getpid()
-	h.record, h.imageSize = *r, r.Size
+	r.Size = reply.Size
+	r.Identity = reply.Identity
+	r.State = Connected
+	r.Reason = ""
+	r.PID = os.Getpid()
+	h.record = *r
+	h.imageSize = r.Size
 	if r.Size == 0 {
 		return fault.New(fault.Usage, "%s has no size: resize it first", r.Image)
 	}
+
 	go h.relay.run(rawSocket(conn), func() (io.ReadWriteCloser, error) { return h.resume(ctx) })
 	if h.kernel, err = h.attach(r); err != nil {
 		return err
 	}
-	if err := h.update(func(own *record) { own.Path, own.Driver = h.kernel.path, r.Driver }); err != nil {
+	err = h.update(func(own *record) {
+		own.Path = h.kernel.path
+		own.Driver = r.Driver
+	})
+	if err != nil {
 		return err
 	}
 	if err := h.snapshot().relink(ctx); err != nil {
@@ -170,7 +187,8 @@ func (h *helper) update(change func(*record)) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := h.record
-	if change(&h.record); h.record == before {
+	change(&h.record)
+	if h.record == before {
 		return nil
 	}
 	if r := h.record; r.State != before.State {
@@ -182,13 +200,18 @@ func (h *helper) update(change func(*record)) error {
 // resume returns a new connection to the gateway, however long that takes, or why the device cannot continue.
 func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 	setState := func(state State, reason string) {
-		if err := h.update(func(r *record) { r.State, r.Reason = state, reason }); err != nil {
+		err := h.update(func(r *record) {
+			r.State = state
+			r.Reason = reason
+		})
+		if err != nil {
 			h.log.Warn("the device's record is out of date", "error", err)
 		}
 	}
+
 	setState(Waiting, "it is reconnecting to its gateway")
 	wait.Sleep(ctx, retryMin)
-	reply, conn, err := askUntil(ctx, h.snapshot(), deviceproto.Resume, func(err error) bool {
+	reply, conn, err := askUntil(ctx, h.snapshot(), deviceproto.Resume, func(err error) (final bool) {
 		if fault.CodeOf(err) == deviceproto.Ended {
 			return true
 		}
@@ -199,6 +222,7 @@ func (h *helper) resume(ctx context.Context) (io.ReadWriteCloser, error) {
 		setState(Failed, err.Error())
 		return nil, err
 	}
+
 	h.mu.Lock()
 	h.record.NewName = reply.NewName
 	h.imageSize = reply.Size
@@ -214,20 +238,21 @@ func (h *helper) keepUp() {
 	tick := time.NewTicker(upkeepInterval)
 	defer tick.Stop()
 	debug.FreeOSMemory()
-	var seen, freedAt uint64 // counts of requests
+	var seen, freedAt uint64 // the count of requests at the last tick, and when memory was last returned
 	for {
 		select {
 		case <-h.kernel.gone:
 			return
 		case <-h.resized:
 		case <-tick.C:
-			now := h.relay.submitted()
-			if now == seen && now != freedAt {
+			requests := h.relay.submitted()
+			idle := requests == seen
+			if idle && requests != freedAt {
 				debug.FreeOSMemory()
 				debug.FreeOSMemory() // pools keep their buffers for one collection
-				freedAt = now
+				freedAt = requests
 			}
-			seen = now
+			seen = requests
 		}
 		if err := h.followSize(); err != nil {
 			h.log.Warn("the device does not have the image's new size", "error", err)
@@ -235,6 +260,7 @@ func (h *helper) keepUp() {
 	}
 }
 
+// followSize grows the device if the image has grown.
 func (h *helper) followSize() error {
 	h.mu.Lock()
 	has, wants := h.record.Size, h.imageSize

@@ -56,13 +56,17 @@ func reusable(all []*record, req Request, gateway string) (*record, error) {
 	if req.Additional || len(all) == 0 {
 		return nil, nil
 	}
-	switch r := best(filter(all, func(r *record) bool { return r.ReadOnly == req.ReadOnly })); {
+
+	sameMode := filter(all, func(r *record) bool { return r.ReadOnly == req.ReadOnly })
+	switch r := best(sameMode); {
 	case r == nil:
 		return nil, fault.New(fault.Exists, "%s is mapped as %s in the other mode: unmap it first", req.Image, all[0].Path)
 	case req.Wanted.UUID != "" && req.Wanted.UUID != r.UUID:
-		return nil, fault.New(fault.Exists, "%s is image %s now, but was image %s when it was mapped as %s: unmap it first", req.Image, req.Wanted.UUID, r.UUID, r.Path)
+		return nil, fault.New(fault.Exists, "%s is image %s now, but was image %s when it was mapped as %s: unmap it first",
+			req.Image, req.Wanted.UUID, r.UUID, r.Path)
 	case req.Wanted.UUID == "" && r.NewName != "":
-		return nil, fault.New(fault.Exists, "%s was mapped as %s, and has been renamed to %s since: unmap it first", req.Image, r.Path, r.NewName)
+		return nil, fault.New(fault.Exists, "%s was mapped as %s, and has been renamed to %s since: unmap it first",
+			req.Image, r.Path, r.NewName)
 	default:
 		return r, nil
 	}
@@ -94,9 +98,15 @@ func named(all []*record, name, gateway string) (*record, error) {
 	if own := filter(found, func(r *record) bool { return r.Gateway == gateway }); len(own) == 1 {
 		found = own
 	}
-	if working := filter(found, func(r *record) bool { return r.Path != "" }); len(found) > 1 && len(working) <= 1 {
-		found = append(working, found...)[:1]
+
+	// Records whose device is gone do not make a name ambiguous.
+	withPath := filter(found, func(r *record) bool { return r.Path != "" })
+	if len(withPath) == 1 {
+		found = withPath
+	} else if len(withPath) == 0 && len(found) > 1 {
+		found = found[:1]
 	}
+
 	switch len(found) {
 	case 0:
 		return nil, fault.New(fault.NotFound, "%.300q is not mapped: see `tidemark map list`", name)

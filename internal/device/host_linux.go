@@ -45,6 +45,7 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	if h, err = h.withDefaults(); err != nil {
 		return Device{}, err
 	}
+
 	locked, err := lock(ctx, h.State, req.Image)
 	if err != nil {
 		return Device{}, err
@@ -54,23 +55,32 @@ func (h Host) Map(ctx context.Context, req Request) (_ Device, err error) {
 	if err != nil {
 		return Device{}, err
 	}
-	for _, r := range filter(all, func(r *record) bool { return r.formerPath != "" }) { // the new device may get that path
-		h.unlinkDead(ctx, r)
+	for _, r := range all {
+		if r.formerPath != "" { // the new device may get that path
+			h.unlinkDead(ctx, r)
+		}
 	}
+
+	// A record without a device is what a killed Map, or a device that is gone, has left.
 	all = filter(all, func(r *record) bool { return r.Image == req.Image })
 	for _, r := range filter(all, func(r *record) bool { return r.Path == "" }) {
 		h.undo(ctx, r)
 	}
-	switch r, err := reusable(filter(all, func(r *record) bool { return r.Path != "" }), req, h.Gateway); {
+	mapped := filter(all, func(r *record) bool { return r.Path != "" })
+	switch r, err := reusable(mapped, req, h.Gateway); {
 	case err != nil:
 		return Device{}, err
 	case r != nil:
 		return r.Device, nil
 	}
-	r := &record{ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Unattended: req.Unattended, Wanted: req.Wanted, Device: Device{
-		Image: req.Image, Link: filepath.Join(h.Links, req.Image), ReadOnly: req.ReadOnly, Driver: h.Driver, Gateway: h.Gateway,
-		State: Waiting, Reason: "it is being mapped",
-	}}
+
+	r := &record{
+		ID: rand.Text(), Created: time.Now(), Folder: h.State, Links: h.Links, Unattended: req.Unattended, Wanted: req.Wanted,
+		Device: Device{
+			Image: req.Image, Link: filepath.Join(h.Links, req.Image), ReadOnly: req.ReadOnly, Driver: h.Driver, Gateway: h.Gateway,
+			State: Waiting, Reason: "it is being mapped",
+		},
+	}
 	result, err := h.startHelper(ctx, r, locked)
 	if err = cmp.Or(err, result.Error.err()); err != nil {
 		poll(context.WithoutCancel(ctx), exitTimeout, func() bool { return !r.hasHelper() })
@@ -113,12 +123,13 @@ func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (resu
 		return result, err
 	}
 	defer log.Close()
-	if err := unix.Flock(int(log.Fd()), unix.LOCK_EX); err != nil {
+	if err := unix.Flock(int(log.Fd()), unix.LOCK_EX); err != nil { // the helper inherits this lock, which shows that it runs
 		return result, err
 	}
 	if err := r.save(); err != nil {
 		return result, err
 	}
+
 	cmd := exec.Command(h.Helper[0], append(slices.Clone(h.Helper[1:]), r.Image)...) // the name is only for ps
 	cmd.Dir = "/"
 	cmd.Stderr = log
@@ -129,8 +140,10 @@ func (h Host) startHelper(ctx context.Context, r *record, locked *os.File) (resu
 		return result, fmt.Errorf("start the device's helper: %w", err)
 	}
 	defer func() { go cmd.Wait() }() //nolint:errcheck // it only collects the process, whenever that ends
+
 	err = json.NewEncoder(orders).Encode(r)
-	defer context.AfterFunc(ctx, func() { _ = orders.Close() })() // which makes the helper give up
+	stopWatching := context.AfterFunc(ctx, func() { _ = orders.Close() }) // that makes the helper give up
+	defer stopWatching()
 	if err == nil {
 		err = json.NewDecoder(reports).Decode(&result)
 	}
@@ -185,6 +198,7 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	if err := r.removeDevice(ctx); err != nil {
 		return err
 	}
+
 	// The device is gone, so the right to write must go too, even if the caller does not wait.
 	timeout := releaseTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -196,8 +210,10 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	defer cancel()
 	began := time.Now()
 	_, _, err = askUntil(releasing, r, deviceproto.Unmap, func(err error) bool {
-		return fault.CodeOf(err) != fault.NotReady || (errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout)
+		staysAway := errors.Is(err, errNoGateway) && time.Since(began) > gatewayAwayTimeout
+		return fault.CodeOf(err) != fault.NotReady || staysAway
 	})
+
 	const mayLack = "the device has failed, so the image may lack some of its writes"
 	switch {
 	case r.ReadOnly:
@@ -208,7 +224,8 @@ func (h Host) Unmap(ctx context.Context, name string) (err error) {
 	case r.State == Dead: // what the kernel had cached has not reached the gateway
 		h.Log.Warn(mayLack, "image", r.Image, "reason", r.Reason)
 	case err != nil:
-		h.Log.Warn("the gateway has not confirmed the unmap: it delivers the last writes, and gives up the image, when it can", "image", r.Image, "error", err)
+		h.Log.Warn("the gateway has not confirmed the unmap: it delivers the last writes, and gives up the image, when it can",
+			"image", r.Image, "error", err)
 	}
 	return errors.Join(r.relink(ctx), r.remove())
 }
@@ -219,6 +236,8 @@ func (h Host) lockNamed(ctx context.Context, name string) (*record, *os.File, er
 	if err != nil {
 		return nil, nil, err
 	}
+
+	// Bring the name into the form that records have: a device's link, its path, or an image's name.
 	if slices.ContainsFunc(all, func(r *record) bool { return r.Link == filepath.Clean(name) }) {
 		name = filepath.Clean(name) // not its target: a dead device's number may be another's by now
 	} else if target, err := filepath.EvalSymlinks(name); err == nil && filepath.IsAbs(name) {
@@ -230,6 +249,7 @@ func (h Host) lockNamed(ctx context.Context, name string) (*record, *os.File, er
 	if err != nil {
 		return nil, nil, err
 	}
+
 	locked, err := lock(ctx, h.State, r.Image)
 	if err != nil {
 		return nil, nil, err

@@ -68,14 +68,19 @@ func findDevice(id string) (path string, _ Driver) {
 func (r *record) removeDevice(ctx context.Context) error {
 	errInUse := fault.New(fault.Busy, "%s (%s) is in use: unmount it, and end the programs that have it open", r.Path, r.Image)
 	isGone := func() bool { return !r.hasDevice() }
+
 	if r.Driver == NBD && r.State == Dead && !isGone() {
 		// The requests that the helper had taken would wait forever, and so would an unmount.
-		if err := disconnectNBD(r.Path); err != nil || poll(ctx, closeTimeout, isGone) {
+		if err := disconnectNBD(r.Path); err != nil {
 			return err
 		}
-		return errInUse
+		if !poll(ctx, closeTimeout, isGone) {
+			return errInUse
+		}
+		return nil
 	}
-	err := r.removeAtLastClose(unix.O_EXCL, true) // which fails if it is mounted
+
+	err := r.removeAtLastClose(unix.O_EXCL, true) // O_EXCL fails if the device is mounted
 	if err == nil && !poll(ctx, closeTimeout, isGone) {
 		err = errors.Join(errInUse, r.removeAtLastClose(0, false))
 	}
@@ -106,5 +111,5 @@ func (r *record) removeAtLastClose(flags int, remove bool) error {
 	case remove:
 		return unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0)
 	}
-	return unix.IoctlLoopSetStatus64(fd, &unix.LoopInfo64{})
+	return unix.IoctlLoopSetStatus64(fd, &unix.LoopInfo64{}) // this clears the flag that LOOP_CLR_FD has set
 }

@@ -71,7 +71,7 @@ func commandNBD(command uint8, fill func(*netlink.AttributeEncoder)) (reply []by
 		return nil, err
 	}
 	message := genetlink.Message{Header: genetlink.Header{Command: command, Version: family.Version}, Data: data}
-	if command != nbdConnect { // which alone has a reply of its own
+	if command != nbdConnect { // only that command has a reply of its own
 		_, err = conn.Execute(message, family.ID, netlink.Request|netlink.Acknowledge)
 		return nil, err
 	}
@@ -118,7 +118,7 @@ func disconnectNBDAtLastClose(path, id string, disconnect bool) error {
 
 // attachNBD makes a device of the kernel's NBD client. The kernel gets a socket to this process and not one to the
 // gateway, so it never sees a connection break.
-func attachNBD(r *record, y *relay) (*kernelEnd, error) {
+func attachNBD(r *record, toGateway *relay) (*kernelEnd, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -134,15 +134,21 @@ func attachNBD(r *record, y *relay) (*kernelEnd, error) {
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
-		serveKernel(conn, y)
+		serveKernel(conn, toGateway)
 	}()
+
 	path, err := connectNBD(r, pair[1])
-	if id := r.ID; err == nil && hasID(path, NBD, id) {
-		return &kernelEnd{path, func(size uint64) error { return reconfigureNBD(path, id, nbdSize, size) }, gone}, nil
-	} else if err == nil {
-		err = errors.Join(errors.New("the kernel's NBD client does not show which image a device has: it needs Linux 5.14"), disconnectNBD(path))
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
 	}
-	return nil, errors.Join(err, conn.Close())
+	id := r.ID
+	if !hasID(path, NBD, id) {
+		tooOld := errors.New("the kernel's NBD client does not show which image a device has: it needs Linux 5.14")
+		err = errors.Join(tooOld, disconnectNBD(path))
+		return nil, errors.Join(err, conn.Close())
+	}
+	resize := func(size uint64) error { return reconfigureNBD(path, id, nbdSize, size) }
+	return &kernelEnd{path: path, resize: resize, gone: gone}, nil
 }
 
 // connectNBD gives a socket to an unused device, and returns its path.
@@ -178,11 +184,12 @@ func connectNBD(r *record, socket int) (string, error) {
 }
 
 // serveKernel relays the kernel's requests until it disconnects. The device's queue bounds how many are pending.
-func serveKernel(conn net.Conn, y *relay) {
+func serveKernel(conn net.Conn, toGateway *relay) {
 	defer conn.Close()
 	var replying sync.Mutex
 	requests := bufio.NewReaderSize(conn, readBufferBytes)
-	for header := make([]byte, wire.RequestSize); ; {
+	header := make([]byte, wire.RequestSize)
+	for {
 		if _, err := io.ReadFull(requests, header); err != nil {
 			return
 		}
@@ -190,26 +197,30 @@ func serveKernel(conn net.Conn, y *relay) {
 		if !ok || asked.Command == wire.CmdDisconnect {
 			return
 		}
+
 		size := wire.SimpleSize // the reply's header precedes the data
 		if asked.Command == wire.CmdRead || asked.Command == wire.CmdWrite {
 			size += int(min(asked.Length, wire.PayloadDefault)) // which is the kernel's limit too
 		}
-		buffer := y.buffer(size)
+		buffer := toGateway.buffer(size)
 		reply := (*buffer)[:size]
-		r := &request{Request: asked, data: reply[wire.SimpleSize:], done: func(errno wire.Errno) {
-			if header := wire.AppendSimple(reply[:0], errno, asked.Cookie); asked.Command != wire.CmdRead || errno != 0 {
-				reply = header
+		done := func(errno wire.Errno) {
+			replyHeader := wire.AppendSimple(reply[:0], errno, asked.Cookie) // this fills in the start of reply
+			if asked.Command != wire.CmdRead || errno != 0 {                 // only a read that has succeeded returns data
+				reply = replyHeader
 			}
 			replying.Lock()
 			defer replying.Unlock()
 			_, _ = conn.Write(reply) // the reader sees a broken socket too
-			y.buffers.Put(buffer)
-		}}
+			toGateway.buffers.Put(buffer)
+		}
+
+		r := &request{Request: asked, data: reply[wire.SimpleSize:], done: done}
 		if asked.Command == wire.CmdWrite {
 			if _, err := io.ReadFull(requests, r.data); err != nil {
 				return
 			}
 		}
-		y.submit(r)
+		toGateway.submit(r)
 	}
 }

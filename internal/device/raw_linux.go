@@ -1,7 +1,6 @@
 package device
 
 import (
-	"cmp"
 	"io"
 	"net"
 	"syscall"
@@ -19,7 +18,8 @@ func newRawIO(c syscall.Conn) rawIO {
 	return rawIO{conn}
 }
 
-// call makes a system call on p, and has wait repeat that when the descriptor is ready.
+// call makes the system call trap on p. wait is the connection's Read or Write, which repeats the call when the descriptor
+// is ready.
 func (rawIO) call(wait func(func(fd uintptr) bool) error, trap uintptr, p []byte) (int, error) {
 	var n uintptr
 	var errno unix.Errno
@@ -29,8 +29,11 @@ func (rawIO) call(wait func(func(fd uintptr) bool) error, trap uintptr, p []byte
 		}
 		return errno != unix.EAGAIN
 	})
-	if err != nil || errno != 0 {
-		return 0, cmp.Or[error](err, errno)
+	if err != nil {
+		return 0, err
+	}
+	if errno != 0 {
+		return 0, errno
 	}
 	return int(n), nil
 }
@@ -46,8 +49,10 @@ func (r rawIO) Read(p []byte) (int, error) {
 
 // Write implements [io.Writer].
 func (r rawIO) Write(p []byte) (written int, err error) {
-	for n := 0; written < len(p) && err == nil; written += n {
+	for written < len(p) && err == nil {
+		var n int
 		n, err = r.call(r.conn.Write, unix.SYS_WRITE, p[written:])
+		written += n
 	}
 	return written, err
 }

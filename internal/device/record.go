@@ -41,7 +41,9 @@ func (r *record) save() error {
 // request returns the device's message to its gateway.
 func (r *record) request(verb deviceproto.Verb) deviceproto.Request {
 	req := deviceproto.Request{Verb: verb, ID: r.ID, Image: r.Image, ReadOnly: r.ReadOnly, Wanted: r.Wanted}
-	if verb == deviceproto.Unmap && r.Told && !r.Unattended && !r.ReadOnly {
+	// The device's user has got the error of its failure, so the unmap may end that loss.
+	failureWasSeen := r.Told && !r.Unattended && !r.ReadOnly
+	if verb == deviceproto.Unmap && failureWasSeen {
 		req.Failed = &r.Identity
 	}
 	return req
@@ -54,13 +56,13 @@ type failure struct {
 	Held    *HeldError `json:"held,omitempty"`
 }
 
-// failureOf returns nil for nil.
+// failureOf returns the form in which an error passes between processes, or nil for nil.
 func failureOf(err error) *failure {
 	if err == nil {
 		return nil
 	}
 	held, _ := errors.AsType[*HeldError](err)
-	return &failure{fault.CodeOf(err), err.Error(), held}
+	return &failure{Code: fault.CodeOf(err), Message: err.Error(), Held: held}
 }
 
 // err reverses [failureOf].

@@ -35,8 +35,8 @@ var errNoGateway = errors.New("no gateway answers")
 
 // ask sends a request to a gateway. After a map or a resume it returns the session's connection.
 func ask(ctx context.Context, socket string, req deviceproto.Request) (reply deviceproto.Reply, _ net.Conn, _ error) {
-	text, _ := json.Marshal(req) // plain data always encode
-	text, conn, err := nbdclient.Private(ctx, "unix", socket, text)
+	question, _ := json.Marshal(req) // plain data always encode
+	text, conn, err := nbdclient.Private(ctx, "unix", socket, question)
 	_, refused := errors.AsType[*nbdclient.RefusedError](err)
 	switch {
 	case refused && req.Verb == deviceproto.Resume:
@@ -48,12 +48,15 @@ func ask(ctx context.Context, socket string, req deviceproto.Request) (reply dev
 	case err != nil:
 		return reply, nil, fault.New(fault.NotReady, "%w at %s: %w", errNoGateway, socket, err)
 	}
-	switch err = json.Unmarshal(text, &reply); {
+
+	err = json.Unmarshal(text, &reply)
+	beginsSession := req.Verb == deviceproto.Map || req.Verb == deviceproto.Resume
+	switch {
 	case reply.Writer != nil:
 		err = fault.New(fault.Busy, "%w", &HeldError{Message: reply.Message, Client: reply.Writer.Client, Name: reply.Writer.Name})
 	case reply.Code != "":
 		err = fault.New(reply.Code, "%s", reply.Message)
-	case err == nil && (req.Verb == deviceproto.Map || req.Verb == deviceproto.Resume):
+	case err == nil && beginsSession:
 		return reply, conn, nil
 	}
 	_ = conn.Close() // it carries nothing more
@@ -117,7 +120,7 @@ func (y *relay) buffer(size int) *[]byte {
 	return new(make([]byte, size))
 }
 
-// submit calls r.done once, from any goroutine.
+// submit sends a request, or keeps it until the gateway is back. r.done is called once, from any goroutine.
 func (y *relay) submit(r *request) {
 	y.sending.Lock()
 	defer y.sending.Unlock()
@@ -129,6 +132,7 @@ func (y *relay) submit(r *request) {
 		y.pending[y.cookie] = r
 	}
 	y.mu.Unlock()
+
 	if failed {
 		y.telling()
 		r.done(wire.EIO)
@@ -140,7 +144,8 @@ func (y *relay) submit(r *request) {
 // send writes a request. After an error it closes the connection, so that [relay.receive] ends too.
 func (y *relay) send(conn io.WriteCloser, r *request) {
 	var rest []byte
-	if y.out = r.Append(y.out[:0]); r.Command == wire.CmdWrite {
+	y.out = r.Append(y.out[:0])
+	if r.Command == wire.CmdWrite {
 		joined := min(len(r.data), joinedBytesMax)
 		y.out = append(y.out, r.data[:joined]...)
 		rest = r.data[joined:]
@@ -165,19 +170,27 @@ func (y *relay) submitted() uint64 {
 // requests fail.
 func (y *relay) run(conn io.ReadWriteCloser, resume func() (io.ReadWriteCloser, error)) {
 	replies := bufio.NewReaderSize(nil, readBufferBytes)
-	for err := error(nil); err == nil; conn, err = resume() {
+	for {
 		var resending sync.WaitGroup
-		resending.Go(func() { y.resend(conn) }) // a gateway stops reading while its replies are not read
+		resending.Go(func() { y.resend(conn) }) // concurrently, because a gateway stops reading while its replies are not read
 		replies.Reset(conn)
 		y.endsWithEIO = false
 		for y.receive(replies) == nil {
 		}
+
 		_ = conn.Close() // it is broken
 		resending.Wait()
 		y.mu.Lock()
 		y.conn = nil
 		y.mu.Unlock()
+
+		var err error
+		if conn, err = resume(); err != nil {
+			break
+		}
 	}
+
+	// The device cannot continue, so the pending requests fail, and so will all later ones.
 	y.sending.Lock()
 	defer y.sending.Unlock()
 	y.mu.Lock()
@@ -214,17 +227,20 @@ func (y *relay) receive(replies *bufio.Reader) error {
 	if err != nil {
 		return err
 	}
+	magic := binary.BigEndian.Uint32(header)
 	errno := wire.Errno(binary.BigEndian.Uint32(header[4:]))
+	cookie := binary.BigEndian.Uint64(header[8:])
 	y.mu.Lock()
-	r := y.pending[binary.BigEndian.Uint64(header[8:])]
+	r := y.pending[cookie]
 	y.mu.Unlock()
 	switch {
-	case r == nil || binary.BigEndian.Uint32(header) != wire.MagicSimple:
+	case r == nil || magic != wire.MagicSimple:
 		return errors.New("the gateway's reply is malformed")
 	case errno == wire.ESHUTDOWN:
 		return errno
 	}
-	_, _ = replies.Discard(wire.SimpleSize) // they are buffered
+
+	_, _ = replies.Discard(wire.SimpleSize) // Peek has buffered these bytes
 	if r.Command == wire.CmdRead && errno == 0 {
 		if _, err := io.ReadFull(replies, r.data); err != nil {
 			return err
@@ -240,16 +256,21 @@ func (y *relay) receive(replies *bufio.Reader) error {
 
 // askUntil repeats a request until it succeeds, final accepts its error, or ctx ends. In the last case it returns the
 // last error that ctx has not caused, if there was one.
-func askUntil(ctx context.Context, r *record, verb deviceproto.Verb, final func(error) bool) (reply deviceproto.Reply, conn net.Conn, err error) {
-	for backoff := (wait.Backoff{First: retryMin, Max: retryMax}); ; {
+func askUntil(
+	ctx context.Context, r *record, verb deviceproto.Verb, final func(error) bool,
+) (reply deviceproto.Reply, conn net.Conn, err error) {
+	backoff := wait.Backoff{First: retryMin, Max: retryMax}
+	for {
 		before := err
-		switch reply, conn, err = ask(ctx, r.Gateway, r.request(verb)); {
+		reply, conn, err = ask(ctx, r.Gateway, r.request(verb))
+		switch {
 		case err == nil:
 			return reply, conn, nil
 		case ctx.Err() != nil && before != nil:
 			return reply, nil, before
 		case ctx.Err() != nil:
-			return reply, nil, fault.New(fault.Timeout, "the gateway at %s has not answered for %s in time: its log says what it waits for", r.Gateway, r.Image)
+			return reply, nil, fault.New(fault.Timeout, "the gateway at %s has not answered for %s in time: its log says what it waits for",
+				r.Gateway, r.Image)
 		case final(err) || !wait.Sleep(ctx, backoff.Next()):
 			return reply, nil, err
 		}

@@ -42,7 +42,8 @@ func Serve(ctx context.Context, l net.Listener, h Host) error {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	defer l.Close()
-	defer context.AfterFunc(ctx, func() { _ = l.Close() })() // which ends Accept
+	stopWatching := context.AfterFunc(ctx, func() { _ = l.Close() }) // that ends Accept
+	defer stopWatching()
 	for {
 		conn, err := l.Accept()
 		switch {
@@ -61,13 +62,17 @@ func serveCall(ctx context.Context, conn net.Conn, h Host) {
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now().Add(time.Second)) })() // time to send the error
+	// Once ctx has ended, the connection gets one more second, to send the error.
+	stopWatching := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now().Add(time.Second)) })
+	defer stopWatching()
+
 	var c call
 	err := json.NewDecoder(io.LimitReader(conn, callMax)).Decode(&c)
 	go func() {
 		_, _ = io.Copy(io.Discard, conn)
 		cancel()
 	}()
+
 	var a answer
 	h.Log = recordWarnings(h.Log, &a.Warnings)
 	switch {
@@ -114,11 +119,13 @@ func (r Remote) List(ctx context.Context) ([]Device, error) {
 	return a.Devices, err
 }
 
+// call sends one call over a new connection, logs the warnings of the answer, and returns its error.
 func (r Remote) call(ctx context.Context, c call) (a answer, err error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", r.Socket)
 	if err == nil {
 		defer conn.Close()
-		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // which ends the call
+		stopWatching := context.AfterFunc(ctx, func() { _ = conn.Close() }) // that ends the call
+		defer stopWatching()
 		if err = json.NewEncoder(conn).Encode(c); err == nil {
 			err = json.NewDecoder(io.LimitReader(conn, answerMax)).Decode(&a)
 		}

@@ -33,6 +33,7 @@ func (h Host) ShutDown(ctx context.Context, timeout time.Duration) (err error) {
 	if all, err = readRecords(h.State, ""); err != nil || len(all) == 0 {
 		return err
 	}
+
 	// Syncing the devices alone would miss the file systems on their partitions, and on LVM or LUKS.
 	syncErr := within(ctx, timeout, func(context.Context) error {
 		unix.Sync()
@@ -44,6 +45,7 @@ func (h Host) ShutDown(ctx context.Context, timeout time.Duration) (err error) {
 	if syncErr != nil {
 		syncErr = fmt.Errorf("the sync has not ended, so writes that no program had synced may be lost: %w", syncErr)
 	}
+
 	if err = forEach(ctx, timeout, all, h.abort); err != nil {
 		err = fmt.Errorf("a device may block the shutdown: %w", err)
 	}
@@ -82,7 +84,8 @@ func (h Host) unmapWhenUnused(ctx context.Context, r *record) error {
 		if r.State == Dead { // this ends the requests that would block the unmount
 			_ = h.Unmap(ctx, r.name())
 		}
-		if r.hasDevice() { // if it is not mounted that is no error, and Unmap reports a mount that stays
+		if r.hasDevice() {
+			// umount's failure is ignored: the device may not be mounted, and Unmap reports a mount that stays.
 			// Not --recursive: that takes other file systems from their users, even if this one then stays.
 			_ = exec.Command("umount", "--all-targets", r.Path).Run()
 		}
@@ -100,7 +103,7 @@ func (h Host) abort(ctx context.Context, r *record) error {
 	h.Log.Warn("a device is still in use, or gets no answer: it now fails, as in a crash", "image", r.Image, "device", r.Path)
 	err := r.killHelper(ctx)
 	if err == nil {
-		err = h.Unmap(ctx, r.name()) // which ends a dead device's requests, even if that stays
+		err = h.Unmap(ctx, r.name()) // this ends a dead device's requests, even if the device stays
 	}
 	if code := fault.CodeOf(err); err != nil && code != fault.Busy && code != fault.NotFound {
 		return fmt.Errorf("%s: %w", r.Image, err)
@@ -118,7 +121,7 @@ func (r *record) killHelper(ctx context.Context) error {
 	if !r.hasHelper() {
 		return nil
 	}
-	// The pid of a helper in a container means another process here.
+	// The pid of a helper in a container means another process here. The real helper has the log as its standard error.
 	log, logErr := os.Stat(r.file(".log"))
 	stderr, processErr := os.Stat(fmt.Sprintf("/proc/%d/fd/2", r.PID))
 	if logErr != nil || processErr != nil || !os.SameFile(log, stderr) {

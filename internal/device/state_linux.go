@@ -24,8 +24,10 @@ const pollInterval = 5 * time.Millisecond
 
 // poll reports whether done has become true before ctx ended or the timeout passed. Zero is no timeout.
 func poll(ctx context.Context, timeout time.Duration, done func() bool) bool {
-	for began := time.Now(); !done(); {
-		if (timeout > 0 && time.Since(began) > timeout) || !wait.Sleep(ctx, pollInterval) {
+	began := time.Now()
+	for !done() {
+		expired := timeout > 0 && time.Since(began) > timeout
+		if expired || !wait.Sleep(ctx, pollInterval) {
 			return false
 		}
 	}
@@ -41,12 +43,16 @@ func lock(ctx context.Context, folder, name string) (*os.File, error) {
 	if err != nil {
 		return nil, explain(err)
 	}
+
+	// Each name locks one byte of the file, at an offset that is derived from its hash.
 	hash := fnv.New64a()
 	_, _ = hash.Write([]byte(name)) // it does not fail
-	if !poll(ctx, 0, func() bool {
-		err = unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(hash.Sum64() >> 2), Len: 1})
+	offset := int64(hash.Sum64() >> 2)
+	tryLock := func() (decided bool) {
+		err = unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: offset, Len: 1})
 		return !errors.Is(err, unix.EAGAIN)
-	}) {
+	}
+	if !poll(ctx, 0, tryLock) {
 		err = fmt.Errorf("another command is mapping or unmapping %s: %w", name, ctx.Err())
 	}
 	if err != nil {
@@ -100,7 +106,8 @@ func (r *record) observe() {
 	if r.Path == "" { // it may have died right after it made the device
 		r.Path, r.Driver = findDevice(r.ID)
 	} else if !r.hasDevice() {
-		r.Path, r.formerPath = "", r.Path
+		r.formerPath = r.Path
+		r.Path = ""
 	}
 }
 
@@ -131,13 +138,19 @@ func (r *record) relink(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	target := best(filter(all, func(other *record) bool { return other.Link == r.Link && other.State != Dead && other.hasDevice() }))
-	for _, other := range append(filter(all, func(other *record) bool { return other.ID != r.ID }), r) {
-		err = errors.Join(err, other.tellUdev(target != nil && other.ID == target.ID))
+
+	mayHaveLink := func(other *record) bool { return other.Link == r.Link && other.State != Dead && other.hasDevice() }
+	target := best(filter(all, mayHaveLink))
+	others := filter(all, func(other *record) bool { return other.ID != r.ID })
+	for _, other := range append(others, r) {
+		hasLink := target != nil && other.ID == target.ID
+		err = errors.Join(err, other.tellUdev(hasLink))
 	}
 	if target == nil {
 		return errors.Join(err, removeLink(r.Link, r.Links))
 	}
+
+	// A rename replaces the link in one step.
 	fresh := filepath.Join(r.Links, "@new") // no pool has this name
 	if err := errors.Join(os.MkdirAll(filepath.Dir(r.Link), 0o755), os.RemoveAll(fresh), os.Symlink(target.Path, fresh)); err != nil {
 		return errors.Join(err, os.RemoveAll(fresh))
@@ -152,7 +165,8 @@ func removeLink(link, top string) error {
 			return err
 		}
 	}
-	for folder := filepath.Dir(link); len(folder) > len(top) && unix.Rmdir(folder) == nil; {
+	folder := filepath.Dir(link)
+	for len(folder) > len(top) && unix.Rmdir(folder) == nil { // Rmdir fails for a folder that is not empty
 		folder = filepath.Dir(folder)
 	}
 	return nil
@@ -168,16 +182,20 @@ func (r *record) tellUdev(hasLink bool) error {
 	file := filepath.Join(r.Folder, "udev", filepath.Base(path))
 	text := fmt.Sprintf("TIDEMARK_ID=%s\nTIDEMARK_LINK=%s\n", r.ID, strings.TrimPrefix(r.Link, "/dev/"))
 	before, _ := os.ReadFile(file) // it may be missing, or be that of another device with this number
+	recorded := string(before) == text
 	var err error
 	switch {
-	case hasLink == (string(before) == text):
+	case hasLink == recorded:
 		return nil
 	case hasLink:
 		err = errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600))
 	default:
 		err = os.Remove(file)
 	}
-	if _, absent := os.Stat("/run/udev/control"); err != nil || absent != nil || r.Folder != StateDefault {
+
+	_, statErr := os.Stat("/run/udev/control")
+	udevRuns := statErr == nil
+	if err != nil || !udevRuns || r.Folder != StateDefault {
 		return err
 	}
 	if err = os.WriteFile(attributeFile(path, "uevent"), []byte("change"), 0); errors.Is(err, fs.ErrNotExist) {

@@ -8,8 +8,9 @@ import (
 	"tidemark/internal/device"
 )
 
-// mayHaveDevice stands in for the comparison of UUIDs, which a `map serve` of release 0.3.0 does not report. A device
-// is not the volume's if its image has another name, or if no gateway has the volume open.
+// mayHaveDevice reports whether a device may be the volume's. It stands in for the comparison of UUIDs, which a
+// `map serve` of release 0.3.0 does not report. A device is not the volume's if its image has another name, or if no
+// gateway has the volume open.
 func (v found) mayHaveDevice(ctx context.Context, d device.Device) (bool, error) {
 	switch {
 	case d.NewName != "":

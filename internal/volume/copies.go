@@ -38,7 +38,11 @@ func countMasters(c *api.Cluster) (n masterCount) {
 
 // mayGrow reports whether waiting can bring a master that is missing, if so many nodes can have a copy.
 func (n masterCount) mayGrow(nodes int) bool {
-	return n.complete < n.wanted && (n.filling > 0 || n.complete+n.faulty < min(n.wanted, nodes))
+	if n.complete >= n.wanted {
+		return false
+	}
+	canPlaceAnother := n.complete+n.faulty < min(n.wanted, nodes)
+	return n.filling > 0 || canPlaceAnother
 }
 
 // awaitCopies waits until the directory has its masters, so that the volume survives its node from the first write on.
@@ -48,7 +52,8 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 	if err != nil || n.complete >= n.wanted {
 		return err
 	}
-	if c.Group != "" && n.complete > n.wanted/2 { // the repair of one copy can take hours
+	// A group that is in use and has most of its masters is not waited for, because the repair of one copy can take hours.
+	if c.Group != "" && n.complete > n.wanted/2 {
 		if used, err := d.hasVolume(ctx, isDraftName); err != nil || used {
 			return err
 		}
@@ -56,8 +61,10 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 	if err := d.setMetadata(ctx, c.draft, keyAwaited, time.Now().UTC().Format(time.RFC3339)); err != nil {
 		return err
 	}
+
 	nodes, err := c.site.countNodes(ctx)
-	for lastFilling := time.Now(); err == nil && n.mayGrow(nodes) && wait.Sleep(ctx, pollInterval); {
+	lastFilling := time.Now()
+	for err == nil && n.mayGrow(nodes) && wait.Sleep(ctx, pollInterval) {
 		if n.filling > 0 {
 			lastFilling = time.Now()
 		} else if time.Since(lastFilling) > placementTimeout {
@@ -66,14 +73,16 @@ func (c creation) awaitCopies(ctx context.Context, d directory) error {
 		n, err = d.countMasters(ctx)
 	}
 	if ctx.Err() != nil {
-		return fault.New(fault.Timeout, "the copies of %s are still being filled: repeat the request to wait for them, and see `tidemark cluster status %s`", c.id, d.name)
+		return fault.New(fault.Timeout, "the copies of %s are still being filled: repeat the request to wait for them, and see `tidemark cluster status %s`",
+			c.id, d.name)
 	}
 	return err
 }
 
 func (d directory) countMasters(ctx context.Context) (masterCount, error) {
 	now, err := api.DirectoryResolve.Call(ctx, policy(d.nc), d.name)
-	if fault.CodeOf(err) == fault.NotFound || (err == nil && now.ID != d.id) {
+	nameHasPassed := err == nil && now.ID != d.id // to another directory
+	if fault.CodeOf(err) == fault.NotFound || nameHasPassed {
 		err = fault.New(fault.NotFound, "directory %s %w", d.name, errRemoved)
 	}
 	return countMasters(now.Cluster), err

@@ -37,15 +37,18 @@ func (s *Site) Create(ctx context.Context, name string, o Options) (Volume, erro
 		case fault.CodeOf(err) != fault.NotFound:
 			return v.Volume, err
 		}
+
 		switch err := c.run(ctx); {
-		case err == nil:
-		case errors.Is(err, errRemoved) && wait.Sleep(ctx, pollInterval): // with the last volume that it had
-		case errors.Is(err, errRemoved):
-			return Volume{}, ctx.Err()
+		case err == nil: // the next round finds the volume
+		case errors.Is(err, errRemoved): // the directory has gone with its last volume, so the next round begins again
+			if !wait.Sleep(ctx, pollInterval) {
+				return Volume{}, ctx.Err()
+			}
 		case ctx.Err() != nil, mayPass(err):
 			return Volume{}, err
 		default:
-			// The caller will not come again, nor delete what it takes for missing. But another's attempt may have succeeded.
+			// The caller will neither repeat the call nor delete a volume that it takes for missing, so the draft goes now.
+			// But another caller's attempt may have succeeded.
 			_ = c.abandon(ctx) // the first error says more
 			if v, findErr := s.find(ctx, c.id); findErr == nil {
 				return v.Volume, nil
@@ -71,6 +74,7 @@ type creation struct {
 	draft string
 }
 
+// newCreation checks the options, fills in the size, and chooses the names of the volume's image and of its draft.
 func newCreation(s *Site, name string, o Options) (c creation, err error) {
 	if err := o.check(); err != nil {
 		return c, err
@@ -84,6 +88,7 @@ func newCreation(s *Site, name string, o Options) (c creation, err error) {
 			return c, err
 		}
 	}
+
 	c = creation{Options: o, site: s, name: name}
 	if c.id, err = NewID(o.Pool, o.Group, name); err != nil {
 		return c, err
@@ -98,19 +103,26 @@ func (c creation) isDraft(image string) bool { return strings.HasPrefix(image, c
 
 // run does the steps of a creation, each of which may have been done before.
 func (c creation) run(ctx context.Context) error {
-	record := Record{Name: c.name, From: c.From, FileSystem: c.FileSystem, MountOptions: c.MountOptions, Created: time.Now().UTC().Truncate(time.Second)}
+	record := Record{
+		Name: c.name, From: c.From, FileSystem: c.FileSystem, MountOptions: c.MountOptions,
+		Created: time.Now().UTC().Truncate(time.Second),
+	}
 	var d directory
 	var source foundSnapshot
 	var err error
 	if c.From == "" {
 		d, err = c.createEmpty(ctx)
-	} else if source, err = c.prepareSource(ctx); err == nil {
+	} else {
+		if source, err = c.prepareSource(ctx); err != nil {
+			return err
+		}
 		record.FileSystem = cmp.Or(c.FileSystem, source.of.FileSystem)
 		d, err = c.createClone(ctx, source)
 	}
 	if err != nil {
 		return err
 	}
+
 	if err := d.recordOwnership(ctx, c.draft); err != nil {
 		return err
 	}
@@ -120,14 +132,18 @@ func (c creation) run(ctx context.Context) error {
 	if err := c.awaitCopies(ctx, d); err != nil {
 		return err
 	}
-	if source.Name == c.workSnapshot() { // only now: without it, the next attempt would begin again
+
+	// The work snapshot goes only now: without it, the next attempt would begin again.
+	if source.Name == c.workSnapshot() {
 		if err := source.of.dir.removeSnapshot(ctx, handle(source.of.image), source.Name); err != nil {
 			return err
 		}
 	}
+	// The new volume takes the directory from the deleted volumes of its name.
 	if err := d.setOwnership(ctx, inState(c.target.Image, deleted), false); err != nil {
 		return err
 	}
+
 	text, err := json.Marshal(record)
 	if err != nil {
 		return err
@@ -138,6 +154,7 @@ func (c creation) run(ctx context.Context) error {
 	return d.rename(ctx, c.draft, c.target.Image) // this commits
 }
 
+// createEmpty creates the directory and an empty draft in it, unless they exist.
 func (c creation) createEmpty(ctx context.Context) (directory, error) {
 	made, err := api.DirectoryCreate.Call(ctx, policy(c.site.nc), c.target.DirectoryName)
 	d := newDirectory(c.site.nc, made)
@@ -149,7 +166,8 @@ func (c creation) createEmpty(ctx context.Context) (directory, error) {
 	if err != nil {
 		return d, err
 	}
-	return d, fault.Ignore(fault.Exists, api.ImageCreate.Do(ctx, d, api.ImageCreateRequest{Image: c.draft, Size: c.Size}))
+	err = api.ImageCreate.Do(ctx, d, api.ImageCreateRequest{Image: c.draft, Size: c.Size})
+	return d, fault.Ignore(fault.Exists, err)
 }
 
 func (c creation) workSnapshot() string { return workSnapshotFor(c.target.DirectoryName, c.draft) }
@@ -159,9 +177,10 @@ func workSnapshotFor(d events.DirectoryName, draft string) string {
 	return workPrefix + "clone-" + digest(d.Join(draft))
 }
 
-// removeWorkSnapshot removes that snapshot, if source is the id of a volume.
+// removeWorkSnapshot removes the work snapshot with a name from a draft's source, if source is the id of a volume.
 func (s *Site) removeWorkSnapshot(ctx context.Context, source, name string) error {
-	return fault.Ignore(fault.NotFound, s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) }))
+	err := s.inDirectory(ctx, ID(source), func(d directory, image string) error { return d.removeSnapshot(ctx, image, name) })
+	return fault.Ignore(fault.NotFound, err)
 }
 
 // createClone makes the draft from a snapshot.
@@ -197,10 +216,11 @@ func (c creation) prepareSource(ctx context.Context) (source foundSnapshot, err 
 	case c.FileSystem == "":
 		return source, nil
 	}
+
 	switch has, err := source.fileSystem(ctx); {
 	case err != nil:
 		return source, err
-	case has == "":
+	case has == "": // the source has no file system, so the wanted one must fit
 		return source, checkFits(c.FileSystem, max(c.Size, source.Size))
 	case has != c.FileSystem:
 		return source, fault.New(fault.Usage, "%s has %s, not %s", c.From, has, c.FileSystem)
@@ -211,10 +231,10 @@ func (c creation) prepareSource(ctx context.Context) (source foundSnapshot, err 
 // snapshotSource returns the work snapshot of the volume that is the source.
 func (c creation) snapshotSource(ctx context.Context) (foundSnapshot, error) {
 	v, err := c.site.find(ctx, ID(c.From))
-	if err == nil {
-		err = c.takeWorkSnapshot(ctx, v)
-	}
 	if err != nil {
+		return foundSnapshot{}, err
+	}
+	if err := c.takeWorkSnapshot(ctx, v); err != nil {
 		return foundSnapshot{}, err
 	}
 	all, err := v.dir.snapshots(ctx, handle(v.image))
@@ -240,6 +260,8 @@ func (c creation) takeWorkSnapshot(ctx context.Context, source found) error {
 			return err
 		}
 	}
+
+	// An earlier draft is outdated, so the creation begins again.
 	if err := fault.Ignore(fault.NotFound, c.abandon(ctx)); err != nil {
 		return err
 	}
@@ -255,8 +277,12 @@ func (c creation) copyIsCurrent(ctx context.Context) (current bool, _ error) {
 		if current || fault.Ignore(fault.NotFound, err) != nil {
 			return err
 		}
+
 		job, err := api.JobInfo.Call(ctx, d, api.JobRequest{Image: c.draft})
-		current = err == nil && (job.Ending == "" || time.Since(job.Ended.Time()) < resumeTimeout)
+		if err == nil {
+			stillCopying := job.Ending == ""
+			current = stillCopying || time.Since(job.Ended.Time()) < resumeTimeout
+		}
 		return err
 	})
 	return current, fault.Ignore(fault.NotFound, err)
@@ -269,7 +295,8 @@ func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, a
 		To:       events.ImageName{DirectoryName: c.target.DirectoryName, Image: c.draft},
 		Metadata: map[string]string{keySource: c.From, keySourceUUID: source.uuid},
 	}
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		reply, err := api.CloneImage.Call(ctx, policy(c.site.nc), request)
 		if fault.CodeOf(err) == fault.Busy && time.Since(began) < settleTimeout { // a directory of that name is being removed
 			err = nil
@@ -283,7 +310,10 @@ func (c creation) clone(ctx context.Context, source foundSnapshot) (directory, a
 		case reply.Job != nil:
 			err = d.awaitJob(ctx, *reply.Job)
 		}
-		if (err == nil && !wait.Sleep(ctx, pollInterval)) || ctx.Err() != nil {
+		if err == nil {
+			wait.Sleep(ctx, pollInterval)
+		}
+		if ctx.Err() != nil {
 			err = fault.New(fault.Timeout, "%s is still being copied to %s: repeat the request to wait for it", c.From, c.id)
 		}
 		if err != nil {
@@ -297,7 +327,8 @@ func (d directory) awaitJob(ctx context.Context, job api.Job) error {
 	// Without an answer, the next request for the clone finds out what has become of it.
 	job, _ = api.JobWait.Call(ctx, d, api.JobRequest{Image: job.Image, ID: job.ID})
 	if job.Error != "" || job.Ending == events.JobCancelled {
-		return fault.New(cmp.Or(job.Code, fault.Internal), "the copy into %s has stopped: %s", d.name, cmp.Or(job.Error, "it was cancelled"))
+		why := cmp.Or(job.Error, "it was cancelled")
+		return fault.New(cmp.Or(job.Code, fault.Internal), "the copy into %s has stopped: %s", d.name, why)
 	}
 	return nil
 }

@@ -19,30 +19,34 @@ import (
 // has other snapshots, and its directory for as long as that has anything else. While a backup reads it together with
 // images that stay, the volume is gone, but the error is busy: repeat the call to free its space.
 func (s *Site) Delete(ctx context.Context, id ID) error {
-	return fault.Ignore(fault.NotFound, s.inDirectory(ctx, id, func(d directory, image string) error {
+	err := s.inDirectory(ctx, id, func(d directory, image string) error {
 		if err := d.requirePrimary(); err != nil {
 			return err
 		}
-		c := cleanup{selects: inState(image, creating, deleted)}
+		leftovers := inState(image, creating, deleted)
 		v, err := d.find(ctx, image)
-		switch {
-		case err == nil:
-			owns := ownsDirectory(v.image, v.metadata)
-			c.schedule = owns
-			c.history = owns
-			if err = v.markDeleted(ctx); err == nil && owns {
-				err = d.setOwnership(ctx, inState(image, deleted), true)
+		if fault.CodeOf(err) == fault.NotFound { // an unfinished creation or deletion may still have left images
+			if err := d.requireComplete(ctx); err != nil {
+				return err
 			}
-		case fault.CodeOf(err) == fault.NotFound:
-			if err = d.requireComplete(ctx); err == nil {
-				return d.removeLeftovers(ctx, c.selects)
-			}
+			return d.removeLeftovers(ctx, leftovers)
 		}
 		if err != nil {
 			return err
 		}
-		return d.tidy(ctx, c)
-	}))
+
+		owns := ownsDirectory(v.image, v.metadata)
+		if err := v.markDeleted(ctx); err != nil {
+			return err
+		}
+		if owns { // the directory goes back to the deleted volumes of this name
+			if err := d.setOwnership(ctx, inState(image, deleted), true); err != nil {
+				return err
+			}
+		}
+		return d.tidy(ctx, cleanup{selects: leftovers, schedule: owns, history: owns})
+	})
+	return fault.Ignore(fault.NotFound, err)
 }
 
 // markDeleted renames the volume's image, which commits its deletion.
@@ -56,11 +60,13 @@ func (v found) markDeleted(ctx context.Context) error {
 		from = v.image.Image
 	}
 	if err := v.dir.rename(ctx, from, name); err != nil {
-		if now, _ := v.dir.find(ctx, name); now.image.ID != v.image.ID { // or else another call has renamed it
+		// The failure does not count if another call has given the image that name already.
+		if now, _ := v.dir.find(ctx, name); now.image.ID != v.image.ID {
 			return err
 		}
 	}
-	// A client may have opened it in between. From now on none finds it.
+
+	// A client may have opened the image before the rename, which is then undone. From now on none finds it.
 	err := v.requireUnused(ctx, name)
 	if fault.CodeOf(err) == fault.Busy {
 		err = errors.Join(err, v.dir.rename(ctx, name, v.image.Image))
@@ -84,7 +90,7 @@ func (v found) requireUnused(ctx context.Context, name string) error {
 // repeated call would delete both.
 func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 	volume, name := id.split()
-	return fault.Ignore(fault.NotFound, s.inDirectory(ctx, volume, func(d directory, image string) error {
+	err := s.inDirectory(ctx, volume, func(d directory, image string) error {
 		if err := d.requirePrimary(); err != nil {
 			return err
 		}
@@ -92,12 +98,15 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 		if err := fault.Ignore(fault.NotFound, err); err != nil {
 			return err
 		}
-		if i := slices.IndexFunc(all, func(s foundSnapshot) bool { return s.position != all[0].position }); i >= 0 {
+		ofOtherTime := func(other foundSnapshot) bool { return other.position != all[0].position }
+		if i := slices.IndexFunc(all, ofOtherTime); i >= 0 {
 			return fault.New(fault.Busy, "%s and %s have the same id: give the one that is to stay another name, with `tidemark snap rename`",
 				all[0].fullName(), all[i].fullName())
 		}
+
+		// The ownership is read first, because the site removes a deleted volume's image with its last snapshot.
 		c := cleanup{selects: inState(image, deleted)}
-		if c.history, err = d.ownedBy(ctx, c.selects); err != nil { // first: the site removes an image with its last snapshot
+		if c.history, err = d.ownedBy(ctx, c.selects); err != nil {
 			return err
 		}
 		for _, snapshot := range slices.Backward(all) { // so that the id never passes to a deleted volume
@@ -106,7 +115,8 @@ func (s *Site) DeleteSnapshot(ctx context.Context, id SnapshotID) error {
 			}
 		}
 		return d.tidy(ctx, c)
-	}))
+	})
+	return fault.Ignore(fault.NotFound, err)
 }
 
 // FinishDeletions frees the images that interrupted deletions have left in a pool, for a driver whose caller does not
@@ -148,6 +158,7 @@ func (d directory) tidy(ctx context.Context, c cleanup) error {
 	return err
 }
 
+// tryTidy is one attempt of [directory.tidy].
 func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 	images, err := d.images(ctx)
 	if err != nil {
@@ -158,28 +169,39 @@ func (d directory) tryTidy(ctx context.Context, c cleanup) error {
 		return err
 	}
 	schedules := status.Schedules
-	var spared []api.Job // a backup of nothing but what goes may fail
+
+	// A backup must not fail if it also reads images that stay. A backup of nothing but what goes may fail.
+	var spared []api.Job
 	if slices.ContainsFunc(images, func(image api.Image) bool { return !c.selects(image.Image) }) {
 		spared = status.Jobs
 	}
+
 	// The schedule goes first, or it could take another snapshot.
 	if i := slices.IndexFunc(schedules, isOwnSchedule); i >= 0 && c.schedule {
 		if err := d.removeUnusedSchedule(ctx, schedules[i], c.selects); err != nil {
 			return err
 		}
 	}
+
 	kept := len(images)
 	for _, image := range images {
-		if c.selects(image.Image) {
-			gone, err := d.discard(ctx, image, schedules, spared)
-			if gone || fault.CodeOf(err) == fault.NotFound {
-				kept--
-			} else if err != nil {
-				return err
-			}
+		if !c.selects(image.Image) {
+			continue
+		}
+		gone, err := d.discard(ctx, image, schedules, spared)
+		if gone || fault.CodeOf(err) == fault.NotFound {
+			kept--
+		} else if err != nil {
+			return err
 		}
 	}
-	if kept > 0 || slices.ContainsFunc(schedules, func(s api.Schedule) bool { return s.Tree == "" && (!isOwnSchedule(s) || !c.schedule) }) {
+
+	// The directory stays for an image, for a schedule of its own that was not removed, or for a replica.
+	keepsDirectory := func(s api.Schedule) bool {
+		removed := isOwnSchedule(s) && c.schedule
+		return s.Tree == "" && !removed
+	}
+	if kept > 0 || slices.ContainsFunc(schedules, keepsDirectory) {
 		return nil
 	}
 	if len(status.Replicas) > 0 && !c.history {
@@ -200,15 +222,16 @@ func (d directory) hasVolume(ctx context.Context, going func(image string) bool)
 		if state == creating {
 			return true, nil
 		}
-		if _, err := d.describe(ctx, image); fault.CodeOf(err) != fault.NotFound {
+		if _, err := d.describe(ctx, image); fault.CodeOf(err) != fault.NotFound { // not_found means that it is no volume
 			return true, err
 		}
 	}
 	return false, err
 }
 
-// removeUnusedSchedule removes the volumes' schedule if no volume stays. It restores it for a volume that was being created
-// meanwhile: that has its draft before it looks at the schedule, so one of the two sets it.
+// removeUnusedSchedule removes the volumes' schedule if no volume stays. It then looks again, and restores the schedule
+// for a volume that was being created meanwhile. A creation makes its draft before it looks at the schedule, so either
+// this call or the creation sets the schedule.
 func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, going func(image string) bool) error {
 	if used, err := d.hasVolume(ctx, going); err != nil || used {
 		return err
@@ -222,29 +245,37 @@ func (d directory) removeUnusedSchedule(ctx context.Context, s api.Schedule, goi
 	return d.setSchedule(ctx, s.ScheduleSettings)
 }
 
-// discard removes the automatic snapshots of an image, and the image if it has no others. It refuses if that would make
-// a backup among the spared jobs fail.
+// discard removes the automatic snapshots of an image, and the image if it has no others. gone reports whether it has
+// removed the image. It refuses if that would make a backup among the spared jobs fail.
 func (d directory) discard(ctx context.Context, listed api.Image, schedules []api.Schedule, spared []api.Job) (gone bool, _ error) {
 	image := listed.Image // not its UUID: an image that has been renamed since is wanted
 	if isDraftName(image) {
 		if err := d.endCloning(ctx, image); err != nil {
 			return false, err
 		}
-	} else if metadata, err := d.metadata(ctx, image); err != nil || metadata[keyRecord] == "" {
-		return false, err
+	} else {
+		metadata, err := d.metadata(ctx, image)
+		if err != nil {
+			return false, err
+		}
+		if metadata[keyRecord] == "" { // an image that is no volume is never removed
+			return false, nil
+		}
 	}
+
 	snapshots, err := d.snapshots(ctx, image)
 	if err != nil {
 		return false, err
 	}
-	gone = true
+	keepsSnapshots := false
 	for _, s := range snapshots {
 		if !isAutomatic(s, schedules) || len(listed.Names) > 1 {
-			gone = false
+			keepsSnapshots = true
 			continue
 		}
 		for _, job := range spared {
-			if job.Type == events.JobBackup && job.Backup != nil && job.Backup.Position == s.Position {
+			readsSnapshot := job.Type == events.JobBackup && job.Backup != nil && job.Backup.Position == s.Position
+			if readsSnapshot {
 				return false, fault.New(fault.Busy, "%s stays until backup %s has read it: repeat the request then", d.name.Join(image), job.ID)
 			}
 		}
@@ -252,7 +283,7 @@ func (d directory) discard(ctx context.Context, listed api.Image, schedules []ap
 			return false, err
 		}
 	}
-	if !gone {
+	if keepsSnapshots {
 		return false, nil
 	}
 	err = api.ImageRemove.Do(ctx, d, api.ImageRequest{Image: image})
@@ -263,18 +294,23 @@ func (d directory) discard(ctx context.Context, listed api.Image, schedules []ap
 // which then removes the image, and returns not_ready to wait for that.
 func (d directory) endCloning(ctx context.Context, image string) error {
 	draft := image
-	if i := strings.LastIndex(image, copyInfix); i > strings.LastIndex(image, newInfix) {
+	if i := strings.LastIndex(image, copyInfix); i > strings.LastIndex(image, newInfix) { // a copy is named after its draft
 		draft = image[:i]
 	}
 	metadata, err := d.metadata(ctx, image)
 	if err != nil {
 		return err
 	}
-	if err := NewSite(d.nc).removeWorkSnapshot(ctx, metadata[keySource], workSnapshotFor(d.name, draft)); err != nil || draft == image {
+	if err := NewSite(d.nc).removeWorkSnapshot(ctx, metadata[keySource], workSnapshotFor(d.name, draft)); err != nil {
 		return err
 	}
+	if draft == image { // no copy is on its way
+		return nil
+	}
+
 	err = api.JobControl.Do(ctx, d, api.JobVerbRequest{JobRequest: api.JobRequest{Image: draft}, Verb: events.JobCancel})
-	if err := fault.Ignore(fault.NotFound, fault.Ignore(fault.Busy, err)); err != nil { // those say that the job has ended
+	jobHasEnded := fault.CodeOf(err) == fault.NotFound || fault.CodeOf(err) == fault.Busy
+	if err != nil && !jobHasEnded {
 		return err
 	}
 	return fault.New(fault.NotReady, "the copy into %s has not ended yet", d.name.Join(draft))
@@ -282,9 +318,13 @@ func (d directory) endCloning(ctx context.Context, image string) error {
 
 // isAutomatic reports whether a snapshot goes with its volume.
 func isAutomatic(s api.Snapshot, schedules []api.Schedule) bool {
-	return !s.Protected && volumeimage.IsAutomatic(s.Snapshot, s.Group, func(name string) bool {
+	if s.Protected {
+		return false
+	}
+	isTreeSchedule := func(name string) bool {
 		return slices.ContainsFunc(schedules, func(one api.Schedule) bool { return one.Name == name && one.Tree != "" })
-	})
+	}
+	return volumeimage.IsAutomatic(s.Snapshot, s.Group, isTreeSchedule)
 }
 
 // removeIfEmpty removes the directory, unless it has a mark, a retention, or a history that is to stay. The site itself
@@ -294,12 +334,18 @@ func (d directory) removeIfEmpty(ctx context.Context, withHistory bool) error {
 		return nil
 	}
 	history, err := api.PastInfo.Call(ctx, d, api.Nothing{})
-	if err != nil || len(history.Marks) > 0 || (history.KeepSeconds > 0 && !withHistory) {
+	if err != nil {
 		return err
 	}
+	historyStays := history.KeepSeconds > 0 && !withHistory
+	if len(history.Marks) > 0 || historyStays {
+		return nil
+	}
+
 	err = api.DirectoryRemove.Do(ctx, policy(d.nc), api.Removal{DirectoryName: d.name})
 	if fault.CodeOf(err) == fault.Busy {
-		if images, listErr := d.images(ctx); listErr != nil || len(images) > 0 { // another call has made a volume, or removed it all
+		// The refusal does not count if another call has made a volume meanwhile, or has removed the directory.
+		if images, listErr := d.images(ctx); listErr != nil || len(images) > 0 {
 			return listErr
 		}
 	}

@@ -46,7 +46,9 @@ func repeat[T any](ctx context.Context, step func() (T, error)) (result T, err e
 func policy(nc *nats.Conn) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		detour.Settle(ctx, nc)
-		_, err := repeat(ctx, func() (none api.Nothing, _ error) { return none, api.ToSite(nc).Taking().Send(ctx, call) })
+		_, err := repeat(ctx, func() (none api.Nothing, _ error) {
+			return none, api.ToSite(nc).Taking().Send(ctx, call)
+		})
 		if api.IsStale(err) { // what this node does not know may exist
 			return fault.New(fault.NoQuorum, "%w", err)
 		}
@@ -90,7 +92,7 @@ func (d directory) Send(ctx context.Context, call api.Call) error {
 func (d directory) whyUnserved(ctx context.Context) error {
 	now, err := api.DirectoryResolve.Call(ctx, api.ToSite(d.nc).Taking(), d.name)
 	switch {
-	case api.IsStale(err), now.NoQuorum && now.ID != d.id: // that proves no removal
+	case api.IsStale(err), now.NoQuorum && now.ID != d.id: // the answer of a node without a quorum proves no removal
 	case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.id:
 		return fault.New(fault.NotFound, "directory %s %w", d.name, errRemoved)
 	case now.Error != "":
@@ -117,7 +119,8 @@ func (d directory) snapshots(ctx context.Context, image string) ([]api.Snapshot,
 }
 
 func (d directory) takeSnapshot(ctx context.Context, image, name string) error {
-	return fault.Ignore(fault.Exists, api.SnapCreate.Do(ctx, d, api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}}))
+	req := api.SnapCreateRequest{SnapRequest: api.SnapRequest{Image: image, Snapshot: name}}
+	return fault.Ignore(fault.Exists, api.SnapCreate.Do(ctx, d, req))
 }
 
 func (d directory) removeSnapshot(ctx context.Context, image, name string) error {
@@ -141,13 +144,14 @@ func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64)
 	return repeat(ctx, func() ([]byte, error) {
 		attempt, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		data, err := api.ReadContent(attempt, api.ToHost(d.nc, d.id), api.ContentRequest{ContentName: name, ByteRange: api.ByteRange{Length: bytes}})
+		req := api.ContentRequest{ContentName: name, ByteRange: api.ByteRange{Length: bytes}}
+		data, err := api.ReadContent(attempt, api.ToHost(d.nc, d.id), req)
 		switch {
 		case err == nil:
 		case rpc.IsNoResponder(err):
 			err = d.whyUnserved(ctx)
-		case attempt.Err() == nil:
-		case errors.Is(d.nc.LastError(), nats.ErrPermissionViolation):
+		case attempt.Err() == nil: // the read has failed before its timeout, so its own error says why
+		case errors.Is(d.nc.LastError(), nats.ErrPermissionViolation): // a server does not answer a read that it denies
 			err = fault.New(fault.Denied, "%w", d.nc.LastError())
 		default:
 			err = fault.New(fault.NotReady, "the host of %s does not answer: %w", d.name, err)
@@ -156,7 +160,7 @@ func (d directory) read(ctx context.Context, name api.ContentName, bytes uint64)
 	})
 }
 
-// requirePrimary refuses a replica. That one may lack a volume which its primary has.
+// requirePrimary refuses a replica, which may lack a volume that its primary has.
 func (d directory) requirePrimary() error {
 	if !d.primary {
 		return fault.New(fault.NotPrimary, "directory %s is not primary at this site: change it at its primary, or promote it first", d.name)
@@ -169,7 +173,8 @@ func (d directory) status(ctx context.Context) (api.Status, error) {
 	return repeat(ctx, func() (api.Status, error) {
 		status, err := api.DirectoryStatus.Call(ctx, d, api.Nothing{})
 		if err == nil && status.Contents == nil { // its silence about schedules proves nothing
-			err = fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without volumes; its state is %s", d.name, status.State)
+			err = fault.New(fault.NotReady, "directory %s is not open, or its node runs a release without volumes; its state is %s",
+				d.name, status.State)
 		}
 		return status, err
 	})

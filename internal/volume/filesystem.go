@@ -73,23 +73,29 @@ func recognise(head []byte, size uint64) content {
 	case binary.LittleEndian.Uint16(super[0x38:]) != magic:
 		return content{zero: len(bytes.Trim(head, "\x00")) == 0}
 	}
+
 	blocks := field(0x04)
-	first := field(0x14)
-	perGroup := field(0x20)
+	firstBlock := field(0x14)
+	blocksPerGroup := field(0x20)
 	blockSize := uint64(1024) << field(0x18)
-	free := field(0x0C)
-	if field(0x60)&incompat64Bit != 0 {
-		free |= field(0x158) << 32
+	freeBlocks := field(0x0C)
+	compatFeatures := field(0x5C)
+	incompatFeatures := field(0x60)
+	if incompatFeatures&incompat64Bit != 0 {
+		freeBlocks |= field(0x158) << 32
 		blocks |= field(0x150) << 32
 	}
+
+	// slack is the least unused space into which the file system can grow. If its last group is full, it needs a new one.
 	slack := uint64(blockBytes)
-	if perGroup == 0 || (blocks-first)%perGroup == 0 {
+	if blocksPerGroup == 0 || (blocks-firstBlock)%blocksPerGroup == 0 {
 		slack = ext4SlackBytes
 	}
-	unjournaled := field(0x5C)&compatJournal == 0 && field(0x60)&incompatExtents != 0 // an ext2 stays what it is
+	unjournaled := compatFeatures&compatJournal == 0 && incompatFeatures&incompatExtents != 0 // an ext2 stays what it is
 	return content{
-		fileSystem: Ext4, undersized: size >= blocks*blockSize+slack,
-		needsJournal: unjournaled && journalFits(size, (blocks-free)*blockSize),
+		fileSystem:   Ext4,
+		undersized:   size >= blocks*blockSize+slack,
+		needsJournal: unjournaled && journalFits(size, (blocks-freeBlocks)*blockSize),
 	}
 }
 
@@ -154,10 +160,12 @@ func growMounted(m Mount, device string) error {
 // growUnmountedExt4 makes an ext4 fill its device, and adds the journal that it was too small for. An interruption can
 // damage it.
 func growUnmountedExt4(device string) error {
-	const corrected = 1
-	var exit *exec.ExitError
-	if err := runTool("e2fsck", "-f", "-p", device); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != corrected) {
-		return err
+	const corrected = 1 // the exit code of an e2fsck that has repaired all errors
+	if err := runTool("e2fsck", "-f", "-p", device); err != nil {
+		exit, exited := errors.AsType[*exec.ExitError](err)
+		if !exited || exit.ExitCode() != corrected {
+			return err
+		}
 	}
 	if err := runTool("resize2fs", device); err != nil {
 		return err
@@ -170,6 +178,7 @@ func growUnmountedExt4(device string) error {
 
 var effectiveCapabilities = regexp.MustCompile(`(?m)^CapEff:\s*([0-9a-f]+)$`)
 
+// canGrowMountedExt4 reports whether this process has CAP_SYS_RESOURCE, which the growth of a mounted ext4 needs.
 func canGrowMountedExt4() bool {
 	const capSysResource = 24
 	status, _ := os.ReadFile("/proc/self/status") // without it, nothing matches
@@ -189,7 +198,8 @@ func runTool(tool string, args ...string) error {
 		return err
 	}
 	if output, err := exec.Command(path, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %.*s", tool, err, messageBytesMax, strings.Join(strings.Fields(string(output)), " "))
+		said := strings.Join(strings.Fields(string(output)), " ")
+		return fmt.Errorf("%s: %w: %.*s", tool, err, messageBytesMax, said)
 	}
 	return nil
 }

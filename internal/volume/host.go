@@ -52,7 +52,8 @@ func (h Host) Attach(ctx context.Context, id ID, readOnly bool) (path string, _ 
 	if path, err = h.attach(ctx, v, readOnly); err != nil || readOnly {
 		return path, err
 	}
-	return path, v.endFormat(ctx) // what is written from now on is no half of a file system
+	// What is written from now on is the user's data, so no later mount may take it for an interrupted format.
+	return path, v.endFormat(ctx)
 }
 
 // attach returns a working device of the very image that the site has shown.
@@ -72,6 +73,7 @@ func (h Host) attach(ctx context.Context, v found, readOnly bool) (path string, 
 	return d.Path, nil
 }
 
+// detachIfStale detaches the volume's device if that has failed, or belongs to another image.
 func (h Host) detachIfStale(ctx context.Context, v found) error {
 	d, err := h.Device(ctx, v.ID)
 	if err != nil {
@@ -144,7 +146,7 @@ func (h Host) Detach(ctx context.Context, id ID) error {
 	if err != nil {
 		return fault.Ignore(fault.NotFound, err)
 	}
-	if thawed, err := thawUnmounted(d.Path); !thawed {
+	if thawed, err := thawUnmounted(d.Path); !thawed { // then the device really is in use
 		return errors.Join(refusal, err)
 	}
 	return fault.Ignore(fault.NotFound, h.Devices.Unmap(ctx, string(id)))
@@ -177,11 +179,14 @@ func (h Host) Mount(ctx context.Context, id ID, target string, o MountOptions) e
 	if err != nil {
 		return err
 	}
-	if m, mounted, err := MountAt(target); err != nil {
+	m, mounted, err := MountAt(target)
+	if err != nil {
 		return err
-	} else if mounted {
+	}
+	if mounted {
 		return h.confirm(ctx, id, m, o)
 	}
+
 	v, err := h.Site.find(ctx, id)
 	if err != nil {
 		return err
@@ -244,11 +249,13 @@ func (h Host) mount(ctx context.Context, attached found, path, target string, o 
 		return err
 	}
 	if v.image.UUID != attached.image.UUID {
-		return fault.New(fault.NotReady, "its name has just passed from image %s to image %s: try again", attached.image.UUID, v.image.UUID)
+		return fault.New(fault.NotReady, "its name has just passed from image %s to image %s: try again",
+			attached.image.UUID, v.image.UUID)
 	}
 	if _, err := thawUnmounted(path); err != nil {
 		return err
 	}
+
 	wanted := cmp.Or(o.FileSystem, v.FileSystem)
 	c, err := v.formatIfEmpty(ctx, path, cmp.Or(wanted, Ext4))
 	if err != nil {
@@ -257,6 +264,7 @@ func (h Host) mount(ctx context.Context, attached found, path, target string, o 
 	if wanted != "" && wanted != c.fileSystem {
 		return fault.New(fault.Usage, "it has %s, not %s", c.fileSystem, wanted)
 	}
+
 	options := slices.Concat(v.MountOptions, o.Options)
 	if o.ReadOnly {
 		options = append(options, "ro")
@@ -266,6 +274,7 @@ func (h Host) mount(ctx context.Context, attached found, path, target string, o 
 			return err
 		}
 	}
+
 	if err := os.MkdirAll(target, 0o750); err != nil {
 		return err
 	}
@@ -305,13 +314,18 @@ func (v found) formatIfEmpty(ctx context.Context, path, fileSystem string) (cont
 		// A forced promotion may have lost the record of the format's end, while the gateway has replayed the writes.
 		return c, v.endFormat(ctx)
 	}
+
+	// Only an interrupted format may be overwritten. Otherwise both the site and the device must show no data.
 	if !v.halfFormatted() {
-		if empty, err := v.hasNoData(ctx); err != nil {
+		empty, err := v.hasNoData(ctx)
+		if err != nil {
 			return c, err
-		} else if !empty || !c.zero {
+		}
+		if !empty || !c.zero {
 			return c, fault.New(fault.Usage, "it has data, but neither ext4 nor xfs, so it is not formatted: repair it, or use it as a raw block device")
 		}
 	}
+
 	if err := checkFormattable(fileSystem, v.Size); err != nil {
 		return c, err
 	}
@@ -341,20 +355,25 @@ func (v found) recordTime(ctx context.Context, key string) error {
 func (v found) hasNoData(ctx context.Context) (bool, error) {
 	for next := uint64(0); next < v.Size; {
 		rest := api.ByteRange{Offset: next, Length: v.Size - next}
-		m, err := api.ContentMap.Call(ctx, v.dir, api.ContentRequest{ContentName: api.ContentName{Image: handle(v.image)}, ByteRange: rest})
-		if err != nil || len(m.Data) > 0 || m.Next <= next {
+		req := api.ContentRequest{ContentName: api.ContentName{Image: handle(v.image)}, ByteRange: rest}
+		m, err := api.ContentMap.Call(ctx, v.dir, req)
+		if err != nil {
 			return false, err
+		}
+		if len(m.Data) > 0 || m.Next <= next { // an answer that makes no progress proves nothing
+			return false, nil
 		}
 		next = m.Next
 	}
 	return true, nil
 }
 
-// growUnmounted grows an ext4 before it is mounted for writing, if that is the only way. That is not journaled, so a
-// snapshot guards it. The snapshot of an interrupted attempt serves the next, and goes before the volume is written again.
+// growUnmounted grows an ext4 before it is mounted for writing, if it cannot grow afterwards. That growth is not journaled,
+// so a snapshot guards it. The snapshot of an interrupted attempt serves the next, and goes before the volume is written
+// again.
 func (h Host) growUnmounted(ctx context.Context, v found, c content, path string) error {
 	needed := c.needsJournal || (c.undersized && !canGrowMountedExt4())
-	if !needed && v.image.Snapshots == 0 {
+	if !needed && v.image.Snapshots == 0 { // nor can an earlier attempt have left its snapshot
 		return nil
 	}
 	if elsewhere, err := mountsOf(path); err != nil || len(elsewhere) > 0 {

@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"cmp"
 	"context"
 
 	"tidemark/internal/base/fault"
@@ -14,6 +13,9 @@ func (s *Site) GetOrProveMissing(ctx context.Context, id ID) (Volume, error) {
 	if fault.CodeOf(err) != fault.NotFound {
 		return v, err
 	}
-	doubt := s.inDirectory(ctx, id, func(d directory, _ string) error { return d.requirePrimary() })
-	return v, cmp.Or(fault.Ignore(fault.NotFound, doubt), err)
+	replicaErr := s.inDirectory(ctx, id, func(d directory, _ string) error { return d.requirePrimary() })
+	if fault.Ignore(fault.NotFound, replicaErr) != nil {
+		return v, replicaErr
+	}
+	return v, err
 }

@@ -36,9 +36,10 @@ func ReadMounts(process string) ([]Mount, error) {
 func parseMounts(text string) (all []Mount, _ error) {
 	mounts, err := mountinfo.GetMountsFromReader(strings.NewReader(text), nil)
 	for _, m := range mounts {
+		options := strings.Split(m.Options+","+m.VFSOptions, ",")
 		all = append(all, Mount{
 			Target: m.Mountpoint, Root: m.Root, FileSystem: m.FSType, Device: unix.Mkdev(uint32(m.Major), uint32(m.Minor)),
-			ReadOnly: slices.Contains(strings.Split(m.Options+","+m.VFSOptions, ","), "ro"),
+			ReadOnly: slices.Contains(options, "ro"),
 		})
 	}
 	return all, err

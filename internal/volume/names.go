@@ -59,14 +59,18 @@ func NewID(pool, group, name string) (ID, error) {
 	if err := checkName("volume", name); err != nil {
 		return "", err
 	}
+
 	before := pool + "/" + ownFolder + "/"
 	after := "/" + ownImage
 	if group != "" {
 		before = pool + "/" + groupFolder + "/" + group + "/"
 		after = ""
 	}
+
+	// The id must leave room for a snapshot's name, and for the shortest result of shorten.
 	space := idBytesMax - len("@") - snapshotBytesMax - len(before+after)
-	if excess := len("x~") + digestDigits - space; excess > 0 {
+	shortest := len("x~") + digestDigits
+	if excess := shortest - space; excess > 0 {
 		return "", fault.New(fault.Usage, "%.100q is %d bytes too long for the id of a volume: choose a shorter pool or group", before, excess)
 	}
 	return ID(before + shorten(name, space) + after), nil
@@ -87,9 +91,9 @@ func shorten(name string, bytes int) string {
 	if len(name) <= bytes && plainName.MatchString(name) {
 		return name
 	}
-	part := plainRun.FindString(name)
-	part = cmp.Or(part, "x")
-	return part[:min(len(part), bytes-len("~")-digestDigits)] + "~" + digest(name)
+	part := cmp.Or(plainRun.FindString(name), "x")
+	partBytesMax := bytes - len("~") - digestDigits
+	return part[:min(len(part), partBytesMax)] + "~" + digest(name)
 }
 
 func digest(text string) string {
@@ -100,7 +104,11 @@ func digest(text string) string {
 // parse returns the name of the volume's image. What is no id names no volume, so the error is not_found.
 func (id ID) parse() (events.ImageName, error) {
 	name, err := events.ParseImage(string(id))
-	if err != nil || name.Snapshot != "" || name.String() != string(id) || nameIn(name.DirectoryName, name.Image) == "" {
+	if err != nil {
+		return name, errNoVolume(id)
+	}
+	exact := name.Snapshot == "" && name.String() == string(id)
+	if !exact || nameIn(name.DirectoryName, name.Image) == "" {
 		return name, errNoVolume(id)
 	}
 	return name, nil
@@ -170,7 +178,8 @@ func stateOf(image string) (string, state) {
 	}
 }
 
-// inState returns a function that selects the images which the volume with an image's name has in some states.
+// inState returns a predicate on the names of images. It selects the images of one volume that are in one of the states.
+// image is the name that the volume's image has while it is present.
 func inState(image string, states ...state) func(string) bool {
 	return func(name string) bool {
 		base, state := stateOf(name)

@@ -69,7 +69,8 @@ func ParseOptions(given map[string]string) (Options, error) {
 	for _, key := range slices.Sorted(maps.Keys(given)) {
 		set, known := setters[strings.ToLower(strings.TrimSpace(key))]
 		if !known {
-			return o, fault.New(fault.Usage, "there is no option %.100q: there are %s", key, strings.Join(slices.Sorted(maps.Keys(setters)), ", "))
+			names := slices.Sorted(maps.Keys(setters))
+			return o, fault.New(fault.Usage, "there is no option %.100q: there are %s", key, strings.Join(names, ", "))
 		}
 		value := strings.TrimSpace(given[key])
 		if value == "" || len(value) > mountOptionsBytesMax {
@@ -91,7 +92,7 @@ func (o *Options) setters() map[string]func(string) error {
 		"from":          into(&o.From, parseText),
 		"shared":        into(&o.Shared, parseBool),
 		"fs":            into(&o.FileSystem, func(v string) (string, error) { return strings.ToLower(v), nil }),
-		"mount-options": into(&o.MountOptions, func(v string) ([]string, error) { return strings.Split(strings.ReplaceAll(v, ", ", ","), ","), nil }),
+		"mount-options": into(&o.MountOptions, parseList),
 		"masters":       into(&o.Masters, parseCount[int]),
 		"history":       into(&o.History, quantity.ParseDuration),
 		"schedule":      o.setTimes,
@@ -105,11 +106,13 @@ func (o *Options) setters() map[string]func(string) error {
 }
 
 func addKeepCounts(setters map[string]func(string) error, prefix string, k *events.KeepCounts) {
-	for name, count := range map[string]*uint32{"last": &k.Last, "hourly": &k.Hourly, "daily": &k.Daily, "weekly": &k.Weekly, "monthly": &k.Monthly} {
+	counts := map[string]*uint32{"last": &k.Last, "hourly": &k.Hourly, "daily": &k.Daily, "weekly": &k.Weekly, "monthly": &k.Monthly}
+	for name, count := range counts {
 		setters[prefix+name] = into(count, parseCount[uint32])
 	}
 }
 
+// into returns a setter that parses a text into a field.
 func into[T any](field *T, parse func(string) (T, error)) func(string) error {
 	return func(text string) (err error) {
 		*field, err = parse(text)
@@ -118,6 +121,11 @@ func into[T any](field *T, parse func(string) (T, error)) func(string) error {
 }
 
 func parseText(text string) (string, error) { return text, nil }
+
+// parseList splits a text at its commas, each of which a space may follow.
+func parseList(text string) ([]string, error) {
+	return strings.Split(strings.ReplaceAll(text, ", ", ","), ","), nil
+}
 
 func parseBool(text string) (bool, error) {
 	b, err := strconv.ParseBool(text)
@@ -187,7 +195,13 @@ func checkMount(fileSystem string, options []string) error {
 // CheckMountable refuses options with which a new volume could be used only as a raw block device.
 func (o *Options) CheckMountable() error {
 	size, err := roundSize(cmp.Or(o.Size, SizeDefault))
-	return cmp.Or(err, checkFits(cmp.Or(o.FileSystem, Ext4), size), checkMount(o.FileSystem, o.MountOptions))
+	if err != nil {
+		return err
+	}
+	if err := checkFits(cmp.Or(o.FileSystem, Ext4), size); err != nil {
+		return err
+	}
+	return checkMount(o.FileSystem, o.MountOptions)
 }
 
 // SizeMin returns the least size at which a file system has a journal, and so survives the death of its host.
@@ -198,8 +212,11 @@ func SizeMin(fileSystem string) uint64 {
 	return journaledBytesMin
 }
 
+// checkFits refuses a size that is too small for a file system to be made at all.
 func checkFits(fileSystem string, size uint64) error {
-	if (fileSystem == XFS && size < xfsBytesMin) || (fileSystem == Ext4 && size < ext4BytesMin) {
+	tooSmallForXFS := fileSystem == XFS && size < xfsBytesMin
+	tooSmallForExt4 := fileSystem == Ext4 && size < ext4BytesMin
+	if tooSmallForXFS || tooSmallForExt4 {
 		return fault.New(fault.Usage, "%w: %s needs at least %d MiB", ErrSize, fileSystem, SizeMin(fileSystem)>>20)
 	}
 	return nil

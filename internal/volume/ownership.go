@@ -12,8 +12,10 @@ import (
 // ownsDirectory reports whether the directory's history and schedule may go with an image; see the package comment. A
 // draft without the key has configured nothing yet.
 func ownsDirectory(image api.Image, metadata map[string]string) bool {
-	_, s := stateOf(image.Image)
-	return volumeimage.OwnsDirectory(image.UUID, metadata) && (s != creating || metadata[volumeimage.KeyOwnsDirectory] != "")
+	if _, s := stateOf(image.Image); s == creating && metadata[volumeimage.KeyOwnsDirectory] == "" {
+		return false
+	}
+	return volumeimage.OwnsDirectory(image.UUID, metadata)
 }
 
 // ownedBy reports whether one of the selected images owns the directory.
@@ -48,12 +50,15 @@ func (d directory) recordOwnership(ctx context.Context, draft string) error {
 	if err != nil {
 		return err
 	}
+
+	// A draft owns the directory unless it finds a history or a schedule there that no image owns.
 	owns := history.KeepSeconds == 0 && !slices.ContainsFunc(status.Schedules, isOwnSchedule)
 	if !owns {
 		if owns, err = d.ownedBy(ctx, func(string) bool { return true }); err != nil {
 			return err
 		}
 	}
+
 	image, err := api.ImageInfo.Call(ctx, d, api.ImageRequest{Image: draft})
 	if err != nil {
 		return err

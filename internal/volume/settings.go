@@ -13,7 +13,8 @@ import (
 // configure applies the settings to the draft and its directory.
 func (c creation) configure(ctx context.Context, d directory) error {
 	if c.Shared {
-		if err := api.ImageFeature.Do(ctx, d, api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}); err != nil {
+		req := api.ImageFeatureRequest{Image: c.draft, Feature: events.FeatureShared, Enabled: true}
+		if err := api.ImageFeature.Do(ctx, d, req); err != nil {
 			return err
 		}
 	}
@@ -40,10 +41,16 @@ func (c creation) configure(ctx context.Context, d directory) error {
 // setSchedule gives the directory the volumes' schedule. It leaves an equal one alone, which keeps its next time.
 func (d directory) setSchedule(ctx context.Context, settings events.ScheduleSettings) error {
 	status, err := d.status(ctx)
-	if err != nil || slices.ContainsFunc(status.Schedules, func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }) {
+	if err != nil {
 		return err
 	}
-	return api.ScheduleCreate.Do(ctx, d, api.ScheduleCreateRequest{ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true})
+	isEqual := func(s api.Schedule) bool { return isOwnSchedule(s) && s.ScheduleSettings == settings }
+	if slices.ContainsFunc(status.Schedules, isEqual) {
+		return nil
+	}
+	return api.ScheduleCreate.Do(ctx, d, api.ScheduleCreateRequest{
+		ScheduleRequest: api.ScheduleRequest{Name: scheduleName}, Settings: settings, Replace: true,
+	})
 }
 
 // settingsFor returns the options, raised to the directory's settings if those protect another volume, even one that
@@ -57,9 +64,14 @@ func (c creation) settingsFor(ctx context.Context, d directory) (Options, error)
 	if err != nil {
 		return o, err
 	}
-	if used, err := d.hasVolume(ctx, inState(c.target.Image, creating)); err != nil || (owned && !used) {
+	used, err := d.hasVolume(ctx, inState(c.target.Image, creating))
+	if err != nil {
 		return o, err
 	}
+	if owned && !used { // the directory's settings protect no other volume
+		return o, nil
+	}
+
 	masters, err := d.countMasters(ctx)
 	if err != nil {
 		return o, err
@@ -92,14 +104,17 @@ func joinSchedules(has, wanted events.ScheduleSettings) events.ScheduleSettings 
 	}
 	s.Backup = has.Backup
 	if wanted.Backup.Repo != "" {
-		s.Backup.Repo, s.Backup.KeepCounts = wanted.Backup.Repo, joinCounts(has.Backup.KeepCounts, wanted.Backup.KeepCounts)
+		s.Backup.Repo = wanted.Backup.Repo
+		s.Backup.KeepCounts = joinCounts(has.Backup.KeepCounts, wanted.Backup.KeepCounts)
 	}
 	return s
 }
 
+// joinCounts returns counts that keep whatever a or b keeps. Counts that are all zero keep everything.
 func joinCounts(a, b events.KeepCounts) events.KeepCounts {
-	if all := (events.KeepCounts{}); a == all || b == all {
-		return all
+	var keepAll events.KeepCounts
+	if a == keepAll || b == keepAll {
+		return keepAll
 	}
 	return events.KeepCounts{
 		Last: max(a.Last, b.Last), Hourly: max(a.Hourly, b.Hourly), Daily: max(a.Daily, b.Daily),

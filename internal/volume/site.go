@@ -74,7 +74,9 @@ var errForeign = errors.New("was not made as a volume")
 func (d directory) describe(ctx context.Context, image api.Image) (found, error) {
 	base, _ := stateOf(image.Image)
 	v := found{dir: d, image: image}
-	v.ID, v.Size, v.Shared = ID(d.name.Join(base)), image.Size, slices.Contains(image.Features, events.FeatureShared)
+	v.ID = ID(d.name.Join(base))
+	v.Size = image.Size
+	v.Shared = slices.Contains(image.Features, events.FeatureShared)
 	var err error
 	if v.metadata, err = d.metadata(ctx, handle(image)); err != nil {
 		return found{}, err
@@ -82,13 +84,18 @@ func (d directory) describe(ctx context.Context, image api.Image) (found, error)
 	if json.Unmarshal([]byte(v.metadata[keyRecord]), &v.Record) != nil {
 		return found{}, fault.New(fault.NotFound, "image %s %w", image.Name, errForeign)
 	}
-	// A restored backup or a cloned directory has the record of its original.
-	if short := v.ID.Name(); shorten(v.Name, max(len(short), len("x~")+digestDigits)) != short {
+
+	// A restored backup or a cloned directory has the record of its original. So the recorded name counts only if the id
+	// was made from it.
+	short := v.ID.Name()
+	space := max(len(short), len("x~")+digestDigits)
+	if shorten(v.Name, space) != short {
 		v.Name = short
 	}
 	return v, nil
 }
 
+// find returns the volume whose image has a name.
 func (d directory) find(ctx context.Context, name string) (found, error) {
 	image, err := api.ImageInfo.Call(ctx, d, api.ImageRequest{Image: name})
 	if err == nil && image.Image != name { // it was taken for a UUID
@@ -113,13 +120,18 @@ func (s *Site) inDirectory(ctx context.Context, id ID, f func(d directory, image
 	return f(d, name.Image)
 }
 
+// find returns the volume with an id. Its error is not_found only if the site knows that there is none.
 func (s *Site) find(ctx context.Context, id ID) (v found, _ error) {
 	look := func(d directory, image string) (err error) {
-		if v, err = d.find(ctx, image); fault.CodeOf(err) == fault.NotFound {
-			return cmp.Or(d.requireComplete(ctx), err)
+		v, err = d.find(ctx, image)
+		if fault.CodeOf(err) == fault.NotFound {
+			if incomplete := d.requireComplete(ctx); incomplete != nil {
+				return incomplete
+			}
 		}
 		return err
 	}
+
 	err := s.inDirectory(ctx, id, look)
 	for errors.Is(err, errRemoved) { // another directory may have the name by now
 		err = s.inDirectory(ctx, id, look)
@@ -251,7 +263,8 @@ func (v found) holders(ctx context.Context) (all []Holder, _ error) {
 		for _, open := range c.Open {
 			if slices.Contains(v.image.Names, open.Image) {
 				connected := c.State == api.ClientConnected || c.State == api.ClientRecovering
-				all = append(all, Holder{Client: c.ID.String(), Name: c.Name, Connected: connected, Writes: open.Mode == "write" || open.Mode == "lease"})
+				writes := open.Mode == "write" || open.Mode == "lease"
+				all = append(all, Holder{Client: c.ID.String(), Name: c.Name, Connected: connected, Writes: writes})
 			}
 		}
 	}
@@ -266,7 +279,8 @@ func (s *Site) HandOver(ctx context.Context, id ID, holder string) error {
 		return err
 	}
 	holders, err := v.holders(ctx)
-	if !slices.ContainsFunc(holders, func(h Holder) bool { return h.is(holder) && h.Connected && h.Writes }) {
+	isConnectedWriter := func(h Holder) bool { return h.is(holder) && h.Connected && h.Writes }
+	if !slices.ContainsFunc(holders, isConnectedWriter) {
 		return err // attaching evicts a holder that is away
 	}
 	return api.ClientHandOver.Do(ctx, v.dir, api.ImageRequest{Image: handle(v.image)})
@@ -282,7 +296,8 @@ func (s *Site) Evict(ctx context.Context, id ID, holder string) error {
 	holders, err := v.holders(ctx)
 	for _, h := range holders {
 		if h.is(holder) {
-			err = errors.Join(err, fault.Ignore(fault.NotFound, api.ClientEvict.Do(ctx, v.dir, api.ClientRequest{Client: h.Client})))
+			evictErr := api.ClientEvict.Do(ctx, v.dir, api.ClientRequest{Client: h.Client})
+			err = errors.Join(err, fault.Ignore(fault.NotFound, evictErr))
 		}
 	}
 	return err

@@ -39,7 +39,12 @@ type foundSnapshot struct {
 
 func (v found) describeSnapshot(s api.Snapshot) foundSnapshot {
 	id := SnapshotID(string(v.ID) + "@" + s.Snapshot)
-	return foundSnapshot{Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()}, v, s.UUID, s.Position}
+	return foundSnapshot{
+		Snapshot: Snapshot{ID: id, Volume: v.ID, Name: s.Snapshot, Size: s.Size, Created: s.Created.Time()},
+		of:       v,
+		uuid:     s.UUID,
+		position: s.Position,
+	}
 }
 
 // fileSystem returns the file system that the snapshot's volume was created for, or else the one that it has, or "".
@@ -72,6 +77,7 @@ func (d directory) volumeSnapshots(ctx context.Context, only string) ([]foundSna
 	}
 }
 
+// tryVolumeSnapshots is one attempt of [directory.volumeSnapshots]. It leaves out drafts and work snapshots.
 func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []foundSnapshot, _ error) {
 	images, err := d.images(ctx)
 	if err != nil {
@@ -79,7 +85,11 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 	}
 	for _, image := range images {
 		base, state := stateOf(image.Image)
-		if image.Snapshots == 0 || state == creating || (only != "" && base != only) || nameIn(d.name, base) == "" {
+		selected := only == "" || base == only
+		if image.Snapshots == 0 || !selected {
+			continue
+		}
+		if state == creating || nameIn(d.name, base) == "" { // it is no volume, nor was one
 			continue
 		}
 		v, err := d.describe(ctx, image)
@@ -102,14 +112,20 @@ func (d directory) tryVolumeSnapshots(ctx context.Context, only string) (all []f
 	return all, nil
 }
 
-// compareSnapshots sorts by id, and among those that share one puts first the snapshot that it means.
+// compareSnapshots sorts by id. Among the snapshots that share an id, it puts first the one that the id means.
 //
-// A volume and deleted ones of its name can have snapshots of one name. The id means the volume's, and otherwise the
-// latest. If that is of the whole directory, it means the newest volume: the others were deleted by then.
+// A volume and deleted ones of its name can have snapshots of one name. The id means the present volume's snapshot, and
+// otherwise the latest. If the latest was taken of the whole directory, the id means that of the newest volume: the
+// others were deleted by then.
 func compareSnapshots(a, b foundSnapshot) int {
 	_, stateA := stateOf(a.of.image.Image)
 	_, stateB := stateOf(b.of.image.Image)
-	return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(stateA, stateB), cmp.Compare(b.position, a.position), cmp.Compare(b.of.image.ID, a.of.image.ID))
+	return cmp.Or(
+		cmp.Compare(a.ID, b.ID),
+		cmp.Compare(stateA, stateB),               // a present volume first
+		cmp.Compare(b.position, a.position),       // then the latest snapshot
+		cmp.Compare(b.of.image.ID, a.of.image.ID), // then the newest volume
+	)
 }
 
 // findSnapshots returns the snapshot that an id means, and then its namesakes in deleted volumes.
@@ -187,13 +203,15 @@ func (s *Site) CreateSnapshot(ctx context.Context, id ID, name string) (Snapshot
 			snapshot, err = v.dir.findSnapshot(ctx, v.image.Image, name)
 		}
 	}
-	if err == nil && snapshot.of.image.ID != v.image.ID { // a caller may hold its id
-		return Snapshot{}, fault.New(fault.Exists, "another volume of the same name has the snapshot %s: choose another name", snapshot.fullName())
+	if err == nil && snapshot.of.image.ID != v.image.ID { // it is a deleted volume's, and a caller may hold its id
+		return Snapshot{}, fault.New(fault.Exists, "another volume of the same name has the snapshot %s: choose another name",
+			snapshot.fullName())
 	}
 	return snapshot.Snapshot, err
 }
 
-// takeSnapshot takes a snapshot from which a volume may be made. That one could not tell half a file system from data.
+// takeSnapshot takes a snapshot from which a volume may be made. It refuses during a format, because the new volume could
+// not tell half a file system from data.
 func (v found) takeSnapshot(ctx context.Context, name string) error {
 	if v.halfFormatted() {
 		return fault.New(fault.NotReady, "volume %s is being formatted: if that was interrupted, mount it once", v.ID)

@@ -30,7 +30,7 @@ func (v found) checkDevice(ctx context.Context, d device.Device) error {
 		return errBroken(d)
 	case d.UUID == v.image.UUID:
 		return nil
-	case d.UUID == "":
+	case d.UUID == "": // a `map serve` of release 0.3.0 reports none
 		if may, err := v.mayHaveDevice(ctx, d); may || err != nil {
 			return err
 		}

@@ -59,7 +59,8 @@ func thawAt(folder int, path string) (thawed bool, _ error) {
 
 // thawUnmounted thaws a file system that was unmounted while it was frozen, and so keeps its device in use for ever.
 //
-// A thaw before the unmount would also end the freeze of a snapshot, whose hook prevents the unmount while it lasts.
+// It is not thawed before the unmount, because that would also end the freeze of a snapshot, whose hook prevents the
+// unmount while it lasts.
 func thawUnmounted(device string) (thawed bool, _ error) {
 	if mounts, err := mountsOf(device); err != nil || len(mounts) > 0 {
 		return false, err

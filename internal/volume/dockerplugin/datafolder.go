@@ -15,7 +15,7 @@ type owner struct{ uid, gid int }
 
 func ownerOf(info fs.FileInfo) owner {
 	if s, ok := info.Sys().(*syscall.Stat_t); ok {
-		return owner{int(s.Uid), int(s.Gid)}
+		return owner{uid: int(s.Uid), gid: int(s.Gid)}
 	}
 	return owner{}
 }
@@ -39,6 +39,7 @@ func makeDataFolder(path string, docker net.Conn) error {
 	case ownerOf(info) != owner{} || !isEmpty(path):
 		return nil
 	}
+
 	root := containersRoot(engineFolder(docker))
 	if root == (owner{}) {
 		return nil

@@ -21,20 +21,29 @@ func checkMountable(o volume.Options) error {
 		return err
 	}
 	fileSystems := []string{cmp.Or(o.FileSystem, volume.Ext4)}
-	if o.From != "" && o.FileSystem == "" {
+	if o.From != "" && o.FileSystem == "" { // the source may have either
 		fileSystems = append(fileSystems, volume.XFS)
 	}
-	readOnly, quotes := false, 0
+
+	readOnly := false // the last of ro and rw counts
+	quotes := 0
 	for _, option := range o.MountOptions {
-		readOnly = option == "ro" || (readOnly && option != "rw")
+		switch option {
+		case "ro":
+			readOnly = true
+		case "rw":
+			readOnly = false
+		}
 		quoted := quotes%2 == 1 || strings.Contains(option, `"`) // a comma between quotes does not end an option
 		quotes += strings.Count(option, `"`)
 		name, _, _ := strings.Cut(option, "=")
 		if quoted || generalOption.MatchString(name) {
 			continue
 		}
-		if !slices.ContainsFunc(fileSystems, func(fs string) bool { return !kernelRefuses(fs, option) }) {
-			return fault.New(fault.Usage, "option mount-options: this host's kernel refuses %q for %s", option, strings.Join(fileSystems, " and "))
+		accepts := func(fileSystem string) bool { return !kernelRefuses(fileSystem, option) }
+		if !slices.ContainsFunc(fileSystems, accepts) {
+			return fault.New(fault.Usage, "option mount-options: this host's kernel refuses %q for %s",
+				option, strings.Join(fileSystems, " and "))
 		}
 	}
 	if readOnly && o.From == "" {

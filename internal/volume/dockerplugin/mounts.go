@@ -33,13 +33,15 @@ type users struct {
 }
 
 func (u *users) add(id string, now time.Time) {
-	if u.lastMount = now; len(u.counts) < usersMax {
+	u.lastMount = now
+	if len(u.counts) < usersMax {
 		u.counts[id]++
 	}
 }
 
 func (u *users) remove(id string) {
-	if u.counts[id]--; u.counts[id] <= 0 {
+	u.counts[id]--
+	if u.counts[id] <= 0 {
 		delete(u.counts, id)
 	}
 }
@@ -62,10 +64,12 @@ func (p *Plugin) withUsers(ctx context.Context, id volume.ID, f func(*users) err
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if u.waiting--; u.waiting == 0 && len(u.counts) == 0 {
+		u.waiting--
+		if u.waiting == 0 && len(u.counts) == 0 {
 			delete(p.users, id)
 		}
 	}()
+
 	select {
 	case u.turn <- struct{}{}:
 		defer func() { <-u.turn }()
@@ -87,6 +91,7 @@ func (p *Plugin) mountpoint(id volume.ID) string {
 	return p.dataOf(id)
 }
 
+// mount answers Docker's Mount. It first releases a volume that is stale here, unless a container still has it.
 func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 	site, id, err := p.locate(r.Name)
 	if err != nil {
@@ -102,6 +107,7 @@ func (p *Plugin) mount(ctx context.Context, r request) (reply, error) {
 		} else if err != nil && fault.CodeOf(err) != fault.NotFound {
 			return err
 		}
+
 		// After a failure the folder stays for a sweep, because a device may still appear.
 		if err := os.MkdirAll(p.folderOf(id), 0o700); err != nil {
 			return err
@@ -130,17 +136,24 @@ func (p *Plugin) unmount(ctx context.Context, r request) (reply, error) {
 
 // releaseIfUnused unmounts and detaches a volume, unless it has a user. bound is [bindMounts]. It does not need the site.
 func (p *Plugin) releaseIfUnused(ctx context.Context, id volume.ID, u *users, bound func() (map[uint64]bool, error)) error {
-	if _, err := os.Lstat(p.folderOf(id)); err != nil || u.mayBeStarting(time.Now()) {
+	if _, err := os.Lstat(p.folderOf(id)); err != nil { // without its folder, the plugin has not attached the volume
 		return vfs.IgnoreMissing(err)
 	}
+	if u.mayBeStarting(time.Now()) {
+		return nil
+	}
 	target := p.targetOf(id)
-	if m, mounted, err := volume.MountAt(target); err != nil {
+	m, mounted, err := volume.MountAt(target)
+	if err != nil {
 		return err
-	} else if mounted {
-		if devices, err := bound(); err != nil || devices[m.Device] {
+	}
+	if mounted {
+		inUse, err := bound()
+		if err != nil || inUse[m.Device] {
 			return err
 		}
 	}
+
 	clear(u.counts)
 	host := volume.Host{Devices: p.cfg.Devices}
 	if d, err := host.Device(ctx, id); err == nil { // Detach reports any error
@@ -167,7 +180,7 @@ func bindMounts() (map[uint64]bool, error) {
 	devices := map[uint64]bool{}
 	seen := map[string]bool{}
 	for _, e := range entries {
-		if _, err := strconv.Atoi(e.Name()); err != nil {
+		if _, err := strconv.Atoi(e.Name()); err != nil { // it is no process
 			continue
 		}
 		// Errors say that the process has ended.
@@ -204,7 +217,8 @@ func (p *Plugin) sweep(ctx context.Context) {
 		if i := slices.IndexFunc(devices, func(d device.Device) bool { return d.Image == string(id) }); i >= 0 {
 			_ = volume.Host{Devices: p.cfg.Devices}.EndRequests(ctx, devices[i]) // the next sweep tries again
 		}
-		if err := p.withUsers(ctx, id, func(u *users) error { return p.releaseIfUnused(ctx, id, u, bound) }); err != nil && ctx.Err() == nil {
+		err := p.withUsers(ctx, id, func(u *users) error { return p.releaseIfUnused(ctx, id, u, bound) })
+		if err != nil && ctx.Err() == nil {
 			p.cfg.Log.Warn("an unused volume is not released yet", "volume", id, "error", err)
 		}
 	}

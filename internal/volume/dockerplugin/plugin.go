@@ -64,9 +64,10 @@ func (p *Plugin) create(ctx context.Context, r request) (reply, error) {
 		return reply{}, err
 	}
 	site, err := p.cfg.Connect()
-	if err == nil {
-		_, err = site.Create(ctx, r.Name, o)
+	if err != nil {
+		return reply{}, err
 	}
+	_, err = site.Create(ctx, r.Name, o)
 	return reply{}, err
 }
 
@@ -91,10 +92,13 @@ func (p *Plugin) parseOptions(given map[string]string) (volume.Options, error) {
 	if o.From == "" || strings.Contains(o.From, "/") {
 		return o, nil
 	}
+
+	// The source is a bare name, which becomes an id in the plugin's pool.
 	name, snapshot, hasSnapshot := strings.Cut(o.From, "@")
 	id, err := p.idOf(name)
-	if o.From = string(id); hasSnapshot && err == nil {
-		o.From = o.From + "@" + snapshot
+	o.From = string(id)
+	if hasSnapshot && err == nil {
+		o.From += "@" + snapshot
 		err = events.CheckName(snapshot)
 	}
 	if err != nil {
@@ -139,7 +143,7 @@ func isOutage(err error) bool {
 	return slices.Contains([]fault.Code{fault.Timeout, fault.NotReady, fault.NoQuorum, fault.Fenced}, fault.CodeOf(err))
 }
 
-// get holds the request during an outage, unless the plugin is stopping.
+// get answers Docker's Get. During an outage it holds the request for up to [holdTimeout], unless the plugin is stopping.
 func (p *Plugin) get(ctx context.Context, r request, stopping <-chan struct{}) (reply, error) {
 	id, err := p.idOf(r.Name)
 	if err != nil {
@@ -147,13 +151,20 @@ func (p *Plugin) get(ctx context.Context, r request, stopping <-chan struct{}) (
 	}
 	deadline := time.Now().Add(holdTimeout)
 	v, err := p.lookUp(ctx, id)
-	for isOutage(err) && time.Now().Before(deadline) && !wait.Fired(stopping) && wait.Sleep(ctx, holdInterval) {
+	for isOutage(err) && time.Now().Before(deadline) {
+		if wait.Fired(stopping) || !wait.Sleep(ctx, holdInterval) {
+			break
+		}
 		v, err = p.lookUp(ctx, id)
 	}
 	if err != nil {
 		return reply{}, err
 	}
-	d := description{Name: r.Name, Mountpoint: p.mountpoint(id), CreatedAt: v.Created, Status: map[string]any{"image": id, "size": v.Size}}
+
+	d := description{
+		Name: r.Name, Mountpoint: p.mountpoint(id), CreatedAt: v.Created,
+		Status: map[string]any{"image": id, "size": v.Size},
+	}
 	if v.From != "" {
 		d.Status["from"] = v.From
 	}
@@ -168,13 +179,14 @@ func (p *Plugin) list(ctx context.Context, _ request) (reply, error) {
 	all, err := site.List(ctx, p.cfg.Pool)
 	var out reply
 	for _, v := range all {
-		if id, _ := p.idOf(v.Name); id == v.ID { // and not one of a group
+		if id, _ := p.idOf(v.Name); id == v.ID { // a group's volume has another id, and is left out
 			out.Volumes = append(out.Volumes, description{Name: v.Name, Mountpoint: p.mountpoint(id), CreatedAt: v.Created})
 		}
 	}
 	if err != nil && len(out.Volumes) == 0 {
 		return reply{}, fmt.Errorf("list the volumes: %w", err)
-	} else if err != nil { // Docker would drop the whole list
+	}
+	if err != nil { // with an error in the reply, Docker would drop the whole list
 		p.cfg.Log.Warn("some volumes are not listed", "error", err)
 	}
 	return out, nil

@@ -73,6 +73,7 @@ func (p *Plugin) Serve(ctx context.Context, l net.Listener) error {
 	return p.serveRequests(ctx, l)
 }
 
+// serveRequests serves HTTP on l until ctx ends, and then gives the running requests [longTimeout] to finish.
 func (p *Plugin) serveRequests(ctx context.Context, l net.Listener) (err error) {
 	server := &http.Server{
 		Handler: p.handler(ctx.Done()), ReadHeaderTimeout: shortTimeout,
@@ -86,6 +87,7 @@ func (p *Plugin) serveRequests(ctx context.Context, l net.Listener) (err error) 
 	case err = <-failed:
 	case <-ctx.Done():
 	}
+
 	finishing, cancel := context.WithTimeout(context.WithoutCancel(ctx), longTimeout)
 	defer cancel()
 	if server.Shutdown(finishing) != nil {
@@ -117,6 +119,7 @@ func readRequest(method string, body io.Reader) (in request, _ error) {
 	}
 }
 
+// handler routes Docker's requests. An error becomes the reply's Err, except [errUnanswered], which closes the connection.
 func (p *Plugin) handler(stopping <-chan struct{}) http.Handler {
 	mux := http.NewServeMux()
 	on := func(method string, timeout time.Duration, f func(context.Context, request) (reply, error)) {
@@ -129,8 +132,10 @@ func (p *Plugin) handler(stopping <-chan struct{}) http.Handler {
 				in.conn, _ = ctx.Value(connKey{}).(net.Conn)
 				out, err = f(ctx, in)
 			}
+
 			unanswered := errors.Is(err, errUnanswered)
-			if unanswered || (err != nil && fault.CodeOf(err) != fault.NotFound) { // Docker asks every plugin about every name
+			failed := err != nil && fault.CodeOf(err) != fault.NotFound // Docker asks every plugin about every name
+			if unanswered || failed {
 				p.cfg.Log.Warn("a request has failed", "request", method, "volume", in.Name, "error", err)
 			}
 			if unanswered {
@@ -147,6 +152,7 @@ func (p *Plugin) handler(stopping <-chan struct{}) http.Handler {
 	always := func(r reply) func(context.Context, request) (reply, error) {
 		return func(context.Context, request) (reply, error) { return r, nil }
 	}
+
 	on("Plugin.Activate", shortTimeout, always(reply{Implements: []string{"VolumeDriver"}}))
 	on("VolumeDriver.Capabilities", shortTimeout, always(reply{Capabilities: &capabilities{Scope: "global"}}))
 	on("VolumeDriver.Create", longTimeout, p.create)

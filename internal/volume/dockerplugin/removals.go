@@ -9,7 +9,8 @@ import (
 
 // finishRemovals frees the volumes whose removal an earlier run has not finished. Docker sends no second Remove for them.
 func (p *Plugin) finishRemovals(ctx context.Context) {
-	for backoff := (wait.Backoff{First: sweepInterval, Max: time.Hour}); ; {
+	backoff := wait.Backoff{First: sweepInterval, Max: time.Hour}
+	for {
 		site, err := p.cfg.Connect()
 		if err == nil {
 			attempt, cancel := context.WithTimeout(ctx, longTimeout)
