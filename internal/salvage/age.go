@@ -38,13 +38,15 @@ func (s *source) timeInJournal(p events.Position) (at events.Instant) {
 		m, err := events.DecodeJournal(data)
 		return err == nil && m.Ends().Position < p
 	}
-	_, _ = jsfile.ReadTail(jsfile.StreamFolder(s.folder.node.NATSDir(), s.journal), precedes, func(data []byte) error { // read reports damage
+	find := func(data []byte) error {
 		m, _ := events.DecodeJournal(data)
 		if batch, ok := m.(*events.Batch); ok && batch.Position(0) <= p && p <= batch.End.Position {
 			at = batch.End.Time
-			return errFound
+			return errFound // this ends the reading
 		}
 		return nil
-	})
+	}
+	folder := jsfile.StreamFolder(s.folder.node.NATSDir(), s.journal)
+	_, _ = jsfile.ReadTail(folder, precedes, find) // source.read reports any damage
 	return at
 }

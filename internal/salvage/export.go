@@ -60,11 +60,15 @@ func (f *Folder) Export(ctx context.Context, r Request) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	target, err := diskfile.Create(ctx, r.File, diskfile.TargetConfig{Size: p.Size, Replace: r.Replace, Advanced: func(done uint64) { r.Progress(done, p.Size) }})
+
+	target, err := diskfile.Create(ctx, r.File, diskfile.TargetConfig{
+		Size: p.Size, Replace: r.Replace, Advanced: func(done uint64) { r.Progress(done, p.Size) },
+	})
 	if err != nil {
 		return Result{}, err
 	}
 	defer target.Close()
+
 	x := &export{plan: p}
 	if r.Guest != "" {
 		err = x.guest(ctx, r.Guest, target)
@@ -86,14 +90,22 @@ type export struct {
 
 // result sums the export up. s has the image's name, even if its content is local.
 func (x *export) result(s *source, file string) Result {
-	// A kill separates blocks from their checksums, but only those that the replay writes again.
-	r := Result{File: file, Replayed: x.replayed, Unchecked: x.unchecked, Bad: x.bad.without(x.rewritten), Omitted: x.omitted.merged(), Notes: []string{}}
+	r := Result{
+		File:      file,
+		Replayed:  x.replayed,
+		Unchecked: x.unchecked,
+		// A kill separates blocks from their checksums, but only those that the replay writes again.
+		Bad:     x.bad.without(x.rewritten),
+		Omitted: x.omitted.merged(),
+		Notes:   []string{},
+	}
 	if len(r.Bad) > 0 {
 		x.problemf("the bad ranges fail their checksums, and have the bytes that were found, or zeroes if none could be read")
 	}
 	if lost := x.from.store.LostChecksums(); len(lost) > 0 && x.unchecked > 0 {
 		x.problemf("files of checksums are lost: %s", strings.Join(lost, ", "))
 	}
+
 	note := func(applies bool, text string) {
 		if applies {
 			r.Notes = append(r.Notes, text)
@@ -109,24 +121,27 @@ func (x *export) result(s *source, file string) Result {
 	return r
 }
 
-// copy writes the blocks of the checkpoint, in order.
+// copy writes the blocks of the checkpoint, in order, and notes those that are bad or have no checksum.
 func (x *export) copy(ctx context.Context, write func(ctx context.Context, p []byte, off uint64) error) error {
 	reader := x.from.store.Reader()
 	buf := make([]byte, x.objectSize)
 	take := func(off uint64, p []byte, checks []store.BlockCheck) error {
 		for i, check := range checks {
 			at := off + uint64(i)*store.BlockSize
+			length := min(store.BlockSize, x.Size-at)
 			unproven := check.State == store.BlockUnproven && !check.Provisional
 			// A node serves an unproven block that fails its checksum, but it is damaged, or has a part of a lost write.
-			if n := min(store.BlockSize, x.Size-at); check.State == store.BlockBad || (unproven && check.Sum.Valid()) {
-				x.bad.add(at, n)
+			failsChecksum := unproven && check.Sum.Valid()
+			if check.State == store.BlockBad || failsChecksum {
+				x.bad.add(at, length)
 			} else if unproven {
-				x.unchecked += n
+				x.unchecked += length
 			}
 		}
 		return write(ctx, p[:min(uint64(len(p)), x.Size-off)], off)
 	}
-	for from := uint64(0); from*x.objectSize < x.Size; {
+
+	for from := uint64(0); from*x.objectSize < x.Size; { // from is the index of an object
 		index, ok, err := reader.NextObject(x.view, from)
 		if err = cmp.Or(err, ctx.Err()); err != nil || !ok {
 			return err
@@ -158,7 +173,8 @@ func (x *export) replay(ctx context.Context, d disk) error {
 		case offset > x.Size || length > x.Size-offset:
 			x.stop(e.position-1, e.time, "an entry lies beyond the end of the image")
 		default:
-			if x.replayed++; len(x.bad) > 0 {
+			x.replayed++
+			if len(x.bad) > 0 {
 				x.rewritten.add(offset, length)
 			}
 			return repeat(d, e.Event, int64(offset), int64(length))
@@ -182,10 +198,13 @@ func repeat(d disk, event events.Event, offset, length int64) (err error) {
 	case events.CompareWritten: // it has an entry only if the comparison succeeded
 		data = e.Data
 	case events.PatternWritten:
-		data = bytes.Repeat(e.Pattern, int(min(length, events.PayloadMax))/len(e.Pattern)+1)
+		repeats := int(min(length, events.PayloadMax))/len(e.Pattern) + 1
+		data = bytes.Repeat(e.Pattern, repeats)
 	default:
 		return fmt.Errorf("replay %T: %w", e, errors.ErrUnsupported)
 	}
+
+	// Only a pattern is shorter than its range, and is then written again and again.
 	for done := int64(0); done < length && err == nil; done += int64(len(data)) {
 		_, err = d.WriteAt(data[:min(int64(len(data)), length-done)], offset+done)
 	}
@@ -198,23 +217,32 @@ func (x *export) guest(ctx context.Context, part string, target *diskfile.Target
 		return fault.New(fault.Corrupt, "%s does not have the size of a guest's record", x.Image.Image)
 	}
 	image := make(memoryDisk, x.Size)
-	if err := x.copy(ctx, func(_ context.Context, p []byte, off uint64) error { copy(image[off:], p); return nil }); err != nil {
+	writeToMemory := func(_ context.Context, p []byte, off uint64) error {
+		copy(image[off:], p)
+		return nil
+	}
+	if err := x.copy(ctx, writeToMemory); err != nil {
 		return err
 	}
 	if err := x.replay(ctx, image); err != nil {
 		return err
 	}
+
 	r, err := record.Read(ctx, image)
 	if err != nil && len(x.Problems) > 0 {
 		return fault.New(fault.Corrupt, "%w; %s", err, strings.Join(x.Problems, "; "))
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	if r.Phase != record.Protected {
 		x.problemf("the guest's phase is %q, so its current disks may be outside Tidemark", r.Phase)
 	}
-	content := map[string][]byte{"definition": []byte(r.Definition), "nvram": r.Firmware.NVRAM, "tpm": r.Firmware.TPM}[part]
-	if x.Size = uint64(len(content)); x.Size == 0 {
+
+	parts := map[string][]byte{"definition": []byte(r.Definition), "nvram": r.Firmware.NVRAM, "tpm": r.Firmware.TPM}
+	content := parts[part]
+	x.Size = uint64(len(content))
+	if x.Size == 0 {
 		return fault.New(fault.NotFound, "the record of guest %s has no %s", r.Name, part)
 	}
 	return target.Write(ctx, content, 0)

@@ -47,10 +47,12 @@ func Open(dir string) (*Folder, error) {
 		return nil, fault.New(fault.NotFound, "%w: name a node's data folder, as given to --data", err)
 	}
 	for _, e := range entries {
-		if !e.Type().IsRegular() && e.Name() != "lost+found" && !strings.HasSuffix(e.Name(), store.LocalDir("")) {
+		ofLocalImages := strings.HasSuffix(e.Name(), store.LocalDir(""))
+		if !e.Type().IsRegular() && e.Name() != "lost+found" && !ofLocalImages {
 			f.copies = append(f.copies, e.Name())
 		}
 	}
+
 	parts, _ := os.ReadDir(f.node.LocksDir()) // without them, each store still has its own lock
 	for _, part := range parts {
 		lock, err := vfs.ReadOnly().Lock(filepath.Join(f.node.LocksDir(), part.Name()))
@@ -61,10 +63,13 @@ func Open(dir string) (*Folder, error) {
 			f.locks = append(f.locks, lock)
 		}
 	}
-	f.clustered, _ = natsd.Clustered(f.node.NATSDir()) // then no journal can be read either
+
+	f.clustered, _ = natsd.Clustered(f.node.NATSDir()) // after an error, no journal can be read either
 	home, _ := site.ReadHome(dir)                      // release 0.1.0 has none, and a damaged one must not stop a salvage
-	if f.node.Site.UUID = home.Site; home.Site == "" {
-		_ = jsfile.ReadStream(jsfile.StreamFolder(f.node.NATSDir(), events.StreamPools), 0, func(_ uint64, data []byte) error {
+	f.node.Site.UUID = home.Site
+	if home.Site == "" { // the stream of pools names the site too
+		pools := jsfile.StreamFolder(f.node.NATSDir(), events.StreamPools)
+		_ = jsfile.ReadStream(pools, 0, func(_ uint64, data []byte) error {
 			fact, _ := events.Unmarshal(data)
 			if numbered, ok := fact.(*events.SiteNumbered); ok {
 				f.node.Site.UUID = numbered.Site
@@ -130,6 +135,7 @@ func (f *Folder) List(ctx context.Context, o Options) ([]Copy, error) {
 	return all, nil
 }
 
+// describe fills c with the copy's directory and role, and with the plan for each name of an image and for each snapshot.
 func (f *Folder) describe(ctx context.Context, c *Copy, o Options) error {
 	s, err := f.open(c.Copy)
 	if err != nil {
@@ -141,8 +147,10 @@ func (f *Folder) describe(ctx context.Context, c *Copy, o Options) error {
 	if err := s.survey(ctx); err != nil {
 		return err
 	}
-	c.Role, c.Problems = s.role(), append(c.Problems, s.unlisted()...)
+	c.Role = s.role()
+	c.Problems = append(c.Problems, s.unlisted()...)
 	c.Warning = s.promotedOver()
+
 	for _, info := range s.store.Images() {
 		var names []events.ImageName
 		for _, name := range info.Names {
@@ -167,7 +175,8 @@ func (f *Folder) describe(ctx context.Context, c *Copy, o Options) error {
 func (f *Folder) find(directory events.DirectoryName, only string) (*source, error) {
 	var found, failed []string
 	for _, name := range f.copies {
-		if name != only && (only != "" || isSide(name)) {
+		wanted := name == only || (only == "" && !isSide(name))
+		if !wanted {
 			continue
 		}
 		switch s, err := f.open(name); {
@@ -176,8 +185,11 @@ func (f *Folder) find(directory events.DirectoryName, only string) (*source, err
 		case errors.Is(err, store.ErrNoStore):
 		case err != nil:
 			failed = append(failed, name+": "+err.Error())
-			if _, err := os.Stat(jsfile.StreamFolder(f.node.NATSDir(), events.JournalStream(directory, events.DirectoryID(name)))); err == nil {
-				found = append(found, name) // or an older namesake would pass for it
+			// A copy that cannot be opened counts if its journal shows that it is of this directory. Otherwise an older
+			// namesake would pass for it.
+			journal := events.JournalStream(directory, events.DirectoryID(name))
+			if _, err := os.Stat(jsfile.StreamFolder(f.node.NATSDir(), journal)); err == nil {
+				found = append(found, name)
 			}
 		default:
 			if s.store.Identity().Name == directory {
@@ -186,11 +198,13 @@ func (f *Folder) find(directory events.DirectoryName, only string) (*source, err
 			s.close()
 		}
 	}
+
 	switch {
 	case len(found) == 1:
 		return f.open(found[0])
 	case len(found) > 1:
-		return nil, fault.New(fault.Usage, "several copies are of %s: compare them with 'salvage list', and add --copy %s", directory, strings.Join(found, " or --copy "))
+		return nil, fault.New(fault.Usage, "several copies are of %s: compare them with 'salvage list', and add --copy %s",
+			directory, strings.Join(found, " or --copy "))
 	case len(failed) > 0:
 		return nil, fault.New(fault.Corrupt, "no copy that can be opened is of %s; %s", directory, strings.Join(failed, "; "))
 	}
@@ -203,12 +217,16 @@ func (f *Folder) checkOutput(name string) error {
 	if info, err := os.Lstat(name); name == "-" || (err == nil && !info.Mode().IsRegular()) {
 		return fault.New(fault.Usage, "%s is no regular file: name a new file, and not a folder, a link, a device or a pipe", name)
 	}
+
+	ownFolders := append([]string{f.node.Data, f.node.NATSDir(), f.path("")}, lists.Map(f.copies, f.path)...)
 	var own []fs.FileInfo
-	for _, dir := range append([]string{f.node.Data, f.node.NATSDir(), f.path("")}, lists.Map(f.copies, f.path)...) {
+	for _, dir := range ownFolders {
 		if info, err := os.Stat(dir); err == nil {
 			own = append(own, info)
 		}
 	}
+
+	// Walk up from the file's folder to the root, which is its own parent.
 	var below fs.FileInfo
 	for dir, _ := filepath.Split(name); ; dir += "../" {
 		info, err := os.Stat(dir + ".")

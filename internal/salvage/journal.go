@@ -34,10 +34,13 @@ type tail struct {
 	err    error // of visit
 }
 
-// decode returns nil for a message that fails its hash.
+// decode returns a message, or nil if it fails its hash. It keeps t.newer and t.seen current.
 func (t *tail) decode(data []byte) events.JournalMessage {
 	m, err := events.DecodeJournal(data)
-	if t.newer = t.newer || errors.Is(err, events.ErrFormat); err == nil {
+	if errors.Is(err, events.ErrFormat) {
+		t.newer = true
+	}
+	if err == nil {
 		t.seen = max(t.seen, m.Ends().Position)
 	}
 	return m
@@ -52,12 +55,15 @@ func (t *tail) offer(data []byte) {
 	}
 }
 
+// takeFrames takes the front log's frames that end at or before a position.
 func (t *tail) takeFrames(upTo events.Position) {
-	for ; len(t.frames) > 0 && t.frames[0].Ends().Position <= upTo; t.frames = t.frames[1:] {
+	for len(t.frames) > 0 && t.frames[0].Ends().Position <= upTo {
 		t.take(t.frames[0])
+		t.frames = t.frames[1:]
 	}
 }
 
+// take advances the tail by a message and visits its entries, if the message continues the chain. It ignores any other.
 func (t *tail) take(m events.JournalMessage) {
 	if !m.Follows(t.end) {
 		return
@@ -72,10 +78,16 @@ func (t *tail) take(m events.JournalMessage) {
 			if n := len(t.run); n > 0 && !e.Part.Continues(t.run[n-1].Part) {
 				t.run = nil // a run that is cut off has no effect
 			}
-			t.run = append(t.run, entry{e, m.Position(i), m.End.Time})
+			t.run = append(t.run, entry{Entry: e, position: m.Position(i), time: m.End.Time})
 			whole := e.Part.Last() && t.run[0].Part.Index == 0
-			for j := 0; whole && j < len(t.run) && t.err == nil; j++ {
-				t.err = t.visit(t.run[j])
+			if !whole {
+				continue
+			}
+			for _, part := range t.run {
+				if t.err != nil {
+					break
+				}
+				t.err = t.visit(part)
 			}
 		}
 	}
@@ -95,39 +107,49 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 	checkpoint, messages := s.store.Committed()
 	dir := s.folder.node.NATSDir()
 	t := &tail{visit: visit, end: checkpoint, claims: s.store.Tags()}
+
 	var header ring.Header
 	var damaged bool
+	var ringErr, raftErr error
 	streamErr := fs.ErrNotExist
-	ringErr := error(nil)
-	raftErr := error(nil)
 	if s.stream != "" {
 		var frames []ring.Frame
-		header, frames, ringErr = ring.In(vfs.ReadOnly(), dir, slog.New(slog.DiscardHandler)).Read(s.stream)
+		frontLogs := ring.In(vfs.ReadOnly(), dir, slog.New(slog.DiscardHandler))
+		header, frames, ringErr = frontLogs.Read(s.stream)
 		for _, frame := range frames {
 			if m := t.decode(frame.Message); m != nil {
 				t.frames = append(t.frames, m)
 			}
 		}
-		offer := func(data []byte) error { t.offer(data); return cmp.Or(t.err, ctx.Err()) }
-		damaged, streamErr = jsfile.ReadTail(jsfile.StreamFolder(dir, s.stream), func(data []byte) bool {
+
+		offer := func(data []byte) error {
+			t.offer(data)
+			return cmp.Or(t.err, ctx.Err())
+		}
+		inCheckpoint := func(data []byte) bool {
 			m := t.decode(data)
 			return m != nil && m.Ends().Position <= checkpoint.Position
-		}, offer)
+		}
+		damaged, streamErr = jsfile.ReadTail(jsfile.StreamFolder(dir, s.stream), inCheckpoint, offer)
+
 		var logs map[string]string
-		if logs, raftErr = jsfile.RaftLogs(dir); logs[s.stream] != "" { // after a kill the newest messages are only there
+		logs, raftErr = jsfile.RaftLogs(dir)
+		if logs[s.stream] != "" { // after a kill the newest messages are only there
 			raftErr = jsfile.ReadRaftLog(logs[s.stream], func(p jsfile.Proposal) error { return offer(p.Data) })
 		}
 		t.takeFrames(t.seen)
 	}
 
+	// Decide whether the history may go on after what was read.
 	r := reading{end: t.end, claims: t.claims, absent: errors.Is(streamErr, fs.ErrNotExist)}
-	number, numberErr := s.store.FrontLog()
-	reached := t.seen
+	frontLog, frontLogErr := s.store.FrontLog()
+	reached := t.seen                                                      // the latest position that is known to have existed
 	if safe, sequence := s.store.Markers().RecordedSafe(); sequence != 0 { // otherwise it is of a journal that was replaced
 		reached = max(reached, safe.Position)
 	}
-	unclean := s.store.Recovering() || reached > checkpoint.Position || number != 0
-	switch unread := cmp.Or(vfs.IgnoreMissing(streamErr), raftErr, numberErr); {
+	unclean := s.store.Recovering() || reached > checkpoint.Position || frontLog != 0
+	unread := cmp.Or(vfs.IgnoreMissing(streamErr), raftErr, frontLogErr)
+	switch {
 	case r.absent && unclean:
 		r.broken = "the journal is missing, and nothing shows that the copy was closed in order"
 	case unread != nil:
@@ -138,7 +160,7 @@ func (s *source) read(ctx context.Context, visit func(entry) error) (reading, er
 		r.broken = fmt.Sprintf("the journal has a gap, and went on at least to %v", reached)
 	case damaged:
 		r.broken = "the end of the journal is damaged"
-	case number != 0 && (ringErr != nil || header.Number != number):
+	case frontLog != 0 && (ringErr != nil || header.Number != frontLog):
 		r.broken = "the front log is missing or damaged"
 	case unclean && messages != 0 && t.seen < checkpoint.Position: // no trim takes the last message
 		r.broken = "the journal is older than the images"

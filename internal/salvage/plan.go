@@ -39,6 +39,7 @@ func (p *plan) stop(at events.Position, time events.Instant, why string) {
 	}
 }
 
+// plan decides what the export of an image or a snapshot reads, and what may be wrong with the result.
 func (s *source) plan(ctx context.Context, name events.ImageName, o Options) (p *plan, err error) {
 	img, ok := s.store.Lookup(name.Image)
 	switch {
@@ -59,7 +60,7 @@ func (s *source) plan(ctx context.Context, name events.ImageName, o Options) (p 
 		p.problemf("%s; --allow-older accepts that", why)
 	}
 	p.Image.Image = name.String()
-	p.Problems = append([]string{}, p.Problems...)
+	p.Problems = append([]string{}, p.Problems...) // JSON shows [] instead of null
 	return p, nil
 }
 
@@ -70,16 +71,22 @@ func (s *source) errNotFound(name events.ImageName) error {
 	return fault.New(fault.NotFound, "there is no %s: 'salvage list' shows what is there", name)
 }
 
-// planSnapshot needs no replay: a snapshot's files stay as they are until a checkpoint has its removal.
+// planSnapshot plans a snapshot. It needs no replay: a snapshot's files stay as they are until a checkpoint has its removal.
 func (s *source) planSnapshot(img *store.Image, name events.ImageName) (*plan, error) {
 	snapshot, ok := img.Snapshot(name.Snapshot)
 	if !ok {
 		return nil, s.errNotFound(name)
 	}
 	info := snapshot.Info()
-	p := &plan{Image{Size: info.Size, Position: info.Position, Time: info.Created}, s, store.View{Image: img.ID(), Snapshot: info.ID}, img.ObjectSize()}
+	p := &plan{
+		Image:      Image{Size: info.Size, Position: info.Position, Time: info.Created},
+		from:       s,
+		view:       store.View{Image: img.ID(), Snapshot: info.ID},
+		objectSize: img.ObjectSize(),
+	}
 	for _, o := range s.operations {
-		if e := effectOf(o.Event); e.all || e.snapshot == info.ID || e.name == name.Image {
+		e := effectOf(o.Event)
+		if e.all || e.snapshot == info.ID || e.name == name.Image {
 			p.problemf("the snapshot is whole, but after %s at %v its name may mean another, or none", e.what, o.position)
 			break
 		}
@@ -95,16 +102,23 @@ func (s *source) firstOperation(images ...events.ImageID) (operation, bool) {
 	})
 }
 
+// planImage plans an image. The replay goes to the end of the journal, unless something stops it earlier.
 func (s *source) planImage(named *store.Image, o Options) (*plan, error) {
 	img := named.Shown()
 	checkpoint := s.store.Applied()
-	p := &plan{Image{Size: img.Size(), Position: s.end.Position, Time: s.endTime}, s, store.View{Image: img.ID()}, img.ObjectSize()}
+	p := &plan{
+		Image:      Image{Size: img.Size(), Position: s.end.Position, Time: s.endTime},
+		from:       s,
+		view:       store.View{Image: img.ID()},
+		objectSize: img.ObjectSize(),
+	}
 	if _, restores := s.store.Jobs().Find(store.Job.Restores); restores {
 		p.problemf("a restore of the directory was unfinished, so the image may be between two moments")
 	}
 	if q := img.Quarantine(); q != nil {
 		p.stop(q.From-1, q.Since, "the image was quarantined ("+q.Cause+")")
 	}
+
 	first, stops := s.firstOperation(named.ID(), img.ID())
 	if !o.Replay && o.AllowOlder && !s.store.Recovering() { // the files are exactly as of the checkpoint
 		if checkpoint.Position < p.Position {
@@ -142,9 +156,11 @@ func (s *source) planLocal(ctx context.Context, img *store.Image, o Options) (_ 
 	if !ok {
 		return nil, fault.New(fault.Corrupt, "image %s is local, and no checkpoint here has its content", img.Name())
 	}
+
 	o.Replay = true
 	p, err := s.local.planImage(content, o)
-	if _, changed := s.firstOperation(img.ID()); changed || s.broken != "" || content.Size() != img.Size() {
+	_, changed := s.firstOperation(img.ID())
+	if changed || s.broken != "" || content.Size() != img.Size() {
 		p.problemf("an operation after %v may have changed this local image", s.store.Applied().Position)
 	}
 	return p, err

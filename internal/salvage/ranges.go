@@ -16,7 +16,7 @@ func (r Range) end() uint64 { return r.Offset + r.Length }
 // ranges is a set of bytes, in any order.
 type ranges []Range
 
-// add merges the ranges whenever they fill their memory, so that repeated and adjacent ones take none.
+// add adds a range. It merges the ranges whenever they fill their memory, so that repeated and adjacent ones take none.
 func (rs *ranges) add(offset, length uint64) {
 	if len(*rs) == cap(*rs) {
 		merged := rs.merged()
@@ -46,13 +46,15 @@ func (rs *ranges) without(other ranges) []Range {
 	for _, r := range rs.merged() {
 		for at := r.Offset; at < r.end(); {
 			switch {
-			case len(cuts) == 0 || cuts[0].Offset >= r.end():
-				out, at = append(out, Range{at, r.end() - at}), r.end()
-			case cuts[0].end() <= at:
+			case len(cuts) == 0 || cuts[0].Offset >= r.end(): // no cut is left in r
+				out = append(out, Range{Offset: at, Length: r.end() - at})
+				at = r.end()
+			case cuts[0].end() <= at: // the cut is passed
 				cuts = cuts[1:]
-			case cuts[0].Offset > at:
-				out, at = append(out, Range{at, cuts[0].Offset - at}), cuts[0].end()
-			default:
+			case cuts[0].Offset > at: // the bytes before the cut stay
+				out = append(out, Range{Offset: at, Length: cuts[0].Offset - at})
+				at = cuts[0].end()
+			default: // at is inside the cut
 				at = cuts[0].end()
 			}
 		}

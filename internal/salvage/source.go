@@ -48,6 +48,7 @@ type operation struct {
 	lastWrite events.Instant // before it
 }
 
+// open opens the copy in a folder of replicas/ for reading, and chooses the stream that continues it.
 func (f *Folder) open(name string) (*source, error) {
 	st, err := store.OpenReadOnly(f.path(name))
 	if err != nil {
@@ -76,14 +77,16 @@ func (s *source) close() {
 // survey reads the journal once. It refuses a copy whose sync is unfinished.
 func (s *source) survey(ctx context.Context) (err error) {
 	if !s.store.Consistent() {
-		return fault.New(fault.NotReady, "the sync of this copy of %s is unfinished, so its images are no disks that ever existed: use another copy, or a backup", s.store.Identity().Name)
+		return fault.New(fault.NotReady, "the sync of this copy of %s is unfinished, so its images are no disks that ever existed: use another copy, or a backup",
+			s.store.Identity().Name)
 	}
-	started := map[events.Position]events.Event{}
+	started := map[events.Position]events.Event{} // the intents of unfinished operations
 	for _, o := range s.store.Unfinished() {
 		started[o.Started] = o.Intent
 	}
 	s.checkpointTime = s.checkpointWritten()
 	s.endTime = s.checkpointTime
+
 	s.reading, err = s.read(ctx, func(e entry) error {
 		switch event := e.Event.(type) {
 		case events.Flushed:
@@ -91,7 +94,7 @@ func (s *source) survey(ctx context.Context) (err error) {
 			started[e.position] = event.Intent
 		case events.OperationFinished:
 			if intent := started[event.Started]; intent != nil && event.Failure == "" {
-				s.operations = append(s.operations, operation{intent, e.position, s.endTime})
+				s.operations = append(s.operations, operation{Event: intent, position: e.position, lastWrite: s.endTime})
 			}
 			delete(started, event.Started)
 		default:
@@ -99,7 +102,7 @@ func (s *source) survey(ctx context.Context) (err error) {
 				s.written[image] = true
 				s.endTime = e.time
 			} else {
-				s.operations = append(s.operations, operation{event, e.position, s.endTime})
+				s.operations = append(s.operations, operation{Event: event, position: e.position, lastWrite: s.endTime})
 			}
 		}
 		return nil
@@ -107,6 +110,7 @@ func (s *source) survey(ctx context.Context) (err error) {
 	return err
 }
 
+// role returns what the copy was to its site. It was the primary if this site has made the last claim.
 func (s *source) role() Role {
 	switch own := s.folder.node.Site.UUID; {
 	case isSide(s.name):
@@ -128,13 +132,14 @@ func (s *source) promotedOver() string {
 	if note.ReplacedBy == "" {
 		return ""
 	}
-	return fmt.Sprintf("site %s was promoted over this copy at %s, and may have later writes", note.ReplacedBy, note.PromotedAt.Time().UTC().Format(time.RFC3339))
+	return fmt.Sprintf("site %s was promoted over this copy at %s, and may have later writes",
+		note.ReplacedBy, note.PromotedAt.Time().UTC().Format(time.RFC3339))
 }
 
 // newerElsewhere says why the site may have later writes than this copy and its journal. It is empty if it has none.
 func (s *source) newerElsewhere() string {
 	node := s.folder.node
-	nodes := map[string]bool{}
+	nodes := map[string]bool{} // this site's nodes that have owned the directory
 	for _, claim := range s.claims {
 		if claim.Site == node.Site.UUID {
 			nodes[claim.Node] = true
@@ -164,7 +169,8 @@ func (s *source) unlisted() (problems []string) {
 		}
 	}
 	if len(names) > 0 {
-		problems = append(problems, fmt.Sprintf("operations after the last checkpoint gave names that only a running node can serve: %s", strings.Join(names, ", ")))
+		problems = append(problems, fmt.Sprintf("operations after the last checkpoint gave names that only a running node can serve: %s",
+			strings.Join(names, ", ")))
 	}
 	if s.end.Position == 0 {
 		problems = append(problems, "the copy is empty: its creation or its sync is unfinished")

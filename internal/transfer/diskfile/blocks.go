@@ -17,9 +17,10 @@ const (
 func dataRuns(p []byte, off uint64) iter.Seq2[uint64, []byte] {
 	return func(yield func(uint64, []byte) bool) {
 		var zeroes [blockBytes]byte
-		start := 0
+		start := 0 // of the run that is not yielded yet
 		for at := 0; at < len(p); {
-			end := min(len(p), at+blockBytes-int((off+uint64(at))%blockBytes))
+			intoBlock := int((off + uint64(at)) % blockBytes) // blocks are aligned in the disk, and not in p
+			end := min(len(p), at+blockBytes-intoBlock)
 			if bytes.Equal(p[at:end], zeroes[:end-at]) {
 				if start < at && !yield(off+uint64(start), p[start:at]) {
 					return

@@ -34,28 +34,33 @@ var protocolName = regexp.MustCompile(`^[^/]*:`)
 func (c *Conversion) readChain(ctx context.Context, l layer) error {
 	visible := uint64(math.MaxUint64) // how much of a layer can show through those above it
 	for l.source != nil {
-		if len(c.layers) == layersMax || slices.ContainsFunc(c.layers, func(above layer) bool { return above.source.isSameFile(l.source) }) {
+		isSame := func(above layer) bool { return above.source.isSameFile(l.source) }
+		if len(c.layers) == layersMax || slices.ContainsFunc(c.layers, isSame) {
 			return fault.New(fault.Usage, "the backing files of %s form a loop, or are more than %d", c.layers[0].source, layersMax)
 		}
+
 		d, err := c.describe(ctx, l)
 		l.format = cmp.Or(l.format, d.Format, l.source.head.format())
 		if why := l.source.head.unreadable(l.format); why != "" {
 			return fault.New(fault.Usage, "%s %s", l.source, why)
 		}
-		incomplete := c.checkLength(ctx, l, d, visible) // also if qemu-img has failed, which often names neither extent nor cause
+		// The length is checked even if qemu-img has failed, because its message often names neither the extent nor the cause.
+		incomplete := c.checkLength(ctx, l, d, visible)
 		if err != nil {
 			return l.explain(ctx, fault.Usage, cmp.Or(incomplete, err))
 		}
 		if incomplete != nil {
 			return incomplete
 		}
+
 		l.ids = d.Specific.Data.contentIDs
 		c.layers = append(c.layers, l)
-		c.size = cmp.Or(c.size, d.Size)
+		c.size = cmp.Or(c.size, d.Size) // the top layer's size is the disk's
 		visible = min(visible, d.Size)
 		if d.Backing == "" {
 			break
 		}
+
 		if !protocolName.MatchString(d.Backing) {
 			d.Backing = l.source.pathOf(d.Backing)
 		}
@@ -88,9 +93,11 @@ func (c *Conversion) openOther(ctx context.Context, by *Source, role, path strin
 		return nil, by.otherFileError(s.name)
 	}
 	if protocolName.MatchString(path) {
-		c.warn("the %s of %s is not named by a path, so the import cannot check that it is complete", role, by) // the name may hold a password
+		// The warning leaves the name out, because it may hold a password.
+		c.warn("the %s of %s is not named by a path, so the import cannot check that it is complete", role, by)
 		return nil, nil
 	}
+
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // a named pipe would wait for a writer
 	if err == nil {
 		c.source.opened = append(c.source.opened, f)
@@ -119,7 +126,8 @@ func (c *Conversion) checkLength(ctx context.Context, l layer, d description, vi
 		end := check.qcow2()
 		if !l.source.head.hasQCOW2Feature(qcow2DataFile) {
 			check.need("data", 0, end)
-		} else if name := d.Specific.Data.DataFile; check.err == nil && name != "" { // qemu looks in the working directory
+		} else if name := d.Specific.Data.DataFile; check.err == nil && name != "" {
+			// The name stays as it is, because qemu looks for a data file in the working directory.
 			return c.checkPart(ctx, l.source, "data file", extent{file: name, flat: true, size: end})
 		}
 	case VMDK:
@@ -142,6 +150,7 @@ func (c *Conversion) checkLength(ctx context.Context, l layer, d description, vi
 	return check.err
 }
 
+// checkPart opens a data file or an extent that a layer names, and refuses it if it is cut short.
 func (c *Conversion) checkPart(ctx context.Context, of *Source, role string, e extent) error {
 	s, err := c.openOther(ctx, of, role, e.file)
 	if s == nil {
@@ -152,6 +161,7 @@ func (c *Conversion) checkPart(ctx context.Context, of *Source, role string, e e
 	return check.err
 }
 
+// checkExtents checks each extent that a vmdk descriptor lists, and compares the list with what qemu-img has found.
 func (c *Conversion) checkExtents(ctx context.Context, s *Source, descriptor string, d description) error {
 	extents, err := parseExtents(descriptor)
 	if err != nil {
@@ -159,15 +169,22 @@ func (c *Conversion) checkExtents(ctx context.Context, s *Source, descriptor str
 	}
 	found := d.Specific.Data.Extents
 	if len(found) > 0 && len(found) != len(extents) {
-		return fault.New(fault.Usage, "%s lists %d extents, but qemu-img would read %d: remove any empty line before an extent", s, len(extents), len(found))
+		return fault.New(fault.Usage, "%s lists %d extents, but qemu-img would read %d: remove any empty line before an extent",
+			s, len(extents), len(found))
 	}
 	for i, e := range extents {
 		e.file = s.pathOf(e.file)
 		if err := c.checkPart(ctx, s, "extent", e); err != nil {
 			return err
 		}
-		if len(found) > 0 && (found[i].Size < e.size || (found[i].Size > e.size && i < len(found)-1)) { // a longer last one moves nothing
-			return fault.New(fault.Corrupt, "the extent %q is for %d bytes, but %s lists it with %d: it may belong to another disk", e.file, found[i].Size, s, e.size)
+		if len(found) == 0 { // qemu-img has named no extents
+			continue
+		}
+		tooShort := found[i].Size < e.size
+		shiftsLaterOnes := found[i].Size > e.size && i < len(found)-1 // a longer last extent moves nothing
+		if tooShort || shiftsLaterOnes {
+			return fault.New(fault.Corrupt, "the extent %q is for %d bytes, but %s lists it with %d: it may belong to another disk",
+				e.file, found[i].Size, s, e.size)
 		}
 	}
 	if mayLackExtents(descriptor) {
@@ -185,7 +202,8 @@ func (c *Conversion) checkRawBacking(s *Source, visible uint64) error {
 		return fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes of the disk's %d, and %s; copy it again, or if it is whole, add the zeroes with `%s`",
 			s, s.size, visible, sign, hints.Words("truncate", "-s", fmt.Sprint(">", visible), s.path))
 	}
-	c.warn("%s has %d bytes of the disk's %d, and the rest counts as zeroes: that is right if the disk was enlarged, and wrong if the file was cut short", s, s.size, visible)
+	c.warn("%s has %d bytes of the disk's %d, and the rest counts as zeroes: that is right if the disk was enlarged, and wrong if the file was cut short",
+		s, s.size, visible)
 	return nil
 }
 

@@ -98,15 +98,15 @@ type packing struct {
 // packing returns the compression or archive that the header shows.
 func (h header) packing() (packing, bool) {
 	for _, p := range []packing{
-		{"gzip", 0, "\x1f\x8b\x08", "gzip -dc"},
-		{"xz", 0, "\xfd7zXZ\x00", "xz -dc"},
-		{"zstd", 0, "\x28\xb5\x2f\xfd", "zstd -dc"},
-		{"zstd", 0, "\x50\x2a\x4d\x18", "zstd -dc"}, // pzstd begins with a skippable frame
-		{"bzip2", 4, "1AY&SY", "bzip2 -dc"},
-		{"lz4", 0, "\x04\x22\x4d\x18", "lz4 -dc"},
-		{"zip", 0, "PK\x03\x04", ""},
-		{"7z", 0, "7z\xbc\xaf\x27\x1c", ""},
-		{"tar or ova", 257, "ustar", ""},
+		{name: "gzip", magic: "\x1f\x8b\x08", decompress: "gzip -dc"},
+		{name: "xz", magic: "\xfd7zXZ\x00", decompress: "xz -dc"},
+		{name: "zstd", magic: "\x28\xb5\x2f\xfd", decompress: "zstd -dc"},
+		{name: "zstd", magic: "\x50\x2a\x4d\x18", decompress: "zstd -dc"}, // pzstd begins with a skippable frame
+		{name: "bzip2", offset: 4, magic: "1AY&SY", decompress: "bzip2 -dc"},
+		{name: "lz4", magic: "\x04\x22\x4d\x18", decompress: "lz4 -dc"},
+		{name: "zip", magic: "PK\x03\x04"},
+		{name: "7z", magic: "7z\xbc\xaf\x27\x1c"},
+		{name: "tar or ova", offset: 257, magic: "ustar"},
 	} {
 		if h.has(p.offset, p.magic) {
 			return p, true
@@ -118,13 +118,14 @@ func (h header) packing() (packing, bool) {
 // otherFile says what the header of a file in a format names outside that file, or returns "". qemu refuses a vhdx or
 // vdi file that has a parent, and does not open that.
 func (h header) otherFile(f Format) string {
-	const qedBackingFile = 1 << 0 // among the features
+	const qcow2BackingFile, qedFeatures, vmdkCapacity = 8, 16, 12 // offsets in the headers
+	const qedBackingFile = 1 << 0                                 // among the features
 	switch {
-	case f == QCOW2 && h.be64(8) != 0, f == QED && h.le64(16)&qedBackingFile != 0:
+	case f == QCOW2 && h.be64(qcow2BackingFile) != 0, f == QED && h.le64(qedFeatures)&qedBackingFile != 0:
 		return "a backing file"
 	case f == QCOW2 && h.hasQCOW2Feature(qcow2DataFile):
 		return "an external data file"
-	case f == VMDK && (!h.has(0, vmdkMagic) || h.le64(12) == 0): // without a capacity, its descriptor counts
+	case f == VMDK && (!h.has(0, vmdkMagic) || h.le64(vmdkCapacity) == 0): // without a capacity, its descriptor counts
 		return "other files as its extents"
 	case f == VMDK && bytes.Contains(h.field(sectorBytes, 20*sectorBytes), []byte("parentFileNameHint")):
 		return "a parent file"
@@ -135,11 +136,12 @@ func (h header) otherFile(f Format) string {
 // unreadable says why qemu-img cannot read the disk of a file in a format, or would read it wrongly. It returns "" if
 // the header shows no such cause.
 func (h header) unreadable(f Format) string {
+	const qcow2Encryption, vpcDiskType = 32, 60 // offsets in the headers
 	const vpcDifferencing = 4
 	switch {
-	case f == QCOW2 && h.be32(32) != 0:
+	case f == QCOW2 && h.be32(qcow2Encryption) != 0:
 		return "is encrypted: convert it with qemu-img and its secret first"
-	case f == VPC && h.has(0, vpcMagic) && h.be32(60) == vpcDifferencing:
+	case f == VPC && h.has(0, vpcMagic) && h.be32(vpcDiskType) == vpcDifferencing:
 		return "holds only the differences to a parent, which qemu-img would take for zeroes: merge the two first"
 	}
 	return ""

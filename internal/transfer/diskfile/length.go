@@ -31,7 +31,8 @@ func newLengthCheck(ctx context.Context, s *Source) *lengthCheck {
 
 // need fails the check unless the file has n bytes at off.
 func (l *lengthCheck) need(what string, off, n uint64) {
-	if end := off + min(n, math.MaxUint64-off); l.err == nil && n > 0 && end > l.source.size {
+	end := off + min(n, math.MaxUint64-off) // without an overflow
+	if l.err == nil && n > 0 && end > l.source.size {
 		l.err = fault.New(fault.Corrupt, "%s is damaged or incomplete: it has %d bytes, but needs at least %d for its %s; copy it again",
 			l.source, l.source.size, end, what)
 	}
@@ -39,7 +40,8 @@ func (l *lengthCheck) need(what string, off, n uint64) {
 
 // read returns n bytes that the file must have at off. The caller limits n.
 func (l *lengthCheck) read(what string, off, n uint64) header {
-	if l.need(what, off, n); l.err != nil {
+	l.need(what, off, n)
+	if l.err != nil {
 		return nil
 	}
 	if l.err = l.interrupted(); l.err != nil {
@@ -60,7 +62,9 @@ func (l *lengthCheck) read(what string, off, n uint64) header {
 func (l *lengthCheck) table(off, entries, width uint64) iter.Seq2[uint64, header] {
 	return func(yield func(uint64, header) bool) {
 		for i := uint64(0); i < entries && l.err == nil; {
-			for entry := range slices.Chunk(l.read("tables", off+i*width, min(entries-i, tableReadEntries)*width), int(width)) {
+			count := min(entries-i, tableReadEntries)
+			batch := l.read("tables", off+i*width, count*width)
+			for entry := range slices.Chunk(batch, int(width)) {
 				if l.err != nil || !yield(i, entry) {
 					return
 				}
@@ -89,14 +93,18 @@ func (d division) pieces() uint64 {
 func (d division) bytesOf(piece uint64) uint64 { return min(d.unit, d.size-min(d.size, piece*d.unit)) }
 
 // tables returns how many tables of a number of entries map the disk.
-func (d division) tables(entries uint64) uint64 { return division{d.pieces(), entries}.pieces() }
+func (d division) tables(entries uint64) uint64 {
+	return division{size: d.pieces(), unit: entries}.pieces()
+}
 
+// vdi checks that a vdi file has all the blocks that its header counts as allocated.
 func (l *lengthCheck) vdi() {
 	const dataOffset, blockSize, blocksAllocated = 0x158, 0x178, 0x184
 	h := l.read("header", 0, sectorBytes)
 	l.need("data", 0, h.le32(dataOffset)+h.le32(blocksAllocated)*h.le32(blockSize))
 }
 
+// vpc checks that a vpc file has its footer, and all of a fixed disk or each allocated block of a dynamic one.
 func (l *lengthCheck) vpc() {
 	const (
 		headerOffset, currentSize, diskType = 16, 48, 60 // in the footer
@@ -109,13 +117,14 @@ func (l *lengthCheck) vpc() {
 	}
 	switch {
 	case !footer.has(0, vpcMagic):
-		l.need("footer", l.source.size, 1)
+		l.need("footer", l.source.size, 1) // this always fails
 	case footer.be32(diskType) == fixed:
 		l.need("data and footer", footer.be64(currentSize), sectorBytes)
 	default:
 		h := l.read("header", footer.be64(headerOffset), 2*sectorBytes)
-		disk := division{footer.be64(currentSize), h.be32(blockSize)}
-		bitmapSectors := division{disk.unit / sectorBytes, 8 * sectorBytes}.pieces()
+		disk := division{size: footer.be64(currentSize), unit: h.be32(blockSize)}
+		// A bitmap with a bit for each sector precedes the data of a block.
+		bitmapSectors := division{size: disk.unit / sectorBytes, unit: 8 * sectorBytes}.pieces()
 		for i, entry := range l.table(h.be64(tableOffset), disk.pieces(), 4) {
 			if sector := entry.be32(0); sector != unallocated {
 				l.need("data", (sector+bitmapSectors)*sectorBytes, disk.bytesOf(i))
@@ -124,6 +133,7 @@ func (l *lengthCheck) vpc() {
 	}
 }
 
+// vhdx checks that a vhdx file has each block that its block table marks as present.
 func (l *lengthCheck) vhdx() {
 	const (
 		regionTable = 192 << 10
@@ -132,8 +142,11 @@ func (l *lengthCheck) vhdx() {
 		stateMask, present, flagsMask                  = 7, 6, 1<<20 - 1
 		bytesPerBitmap                                 = sectorBytes << 23 // qemu-img reads no other size of sector
 	)
+
+	// The region table says where the block table and the metadata are.
 	var tableAt, metadataAt uint64
-	for _, region := range l.table(regionTable+16, l.read("header", regionTable, 16).le32(8), 32) {
+	regions := l.read("header", regionTable, 16).le32(8)
+	for _, region := range l.table(regionTable+16, regions, 32) {
 		switch region.le32(0) {
 		case blockTable:
 			tableAt = region.le64(16)
@@ -141,8 +154,11 @@ func (l *lengthCheck) vhdx() {
 			metadataAt = region.le64(16)
 		}
 	}
+
+	// The metadata have the sizes of the disk and of its blocks.
 	var disk division
-	for _, item := range l.table(metadataAt+32, l.read("metadata", metadataAt, 32).le32(8)>>16, 32) {
+	items := l.read("metadata", metadataAt, 32).le32(8) >> 16
+	for _, item := range l.table(metadataAt+32, items, 32) {
 		switch item.le32(0) {
 		case fileParameters:
 			disk.unit = l.read("metadata", metadataAt+item.le32(16), 8).le32(0)
@@ -153,18 +169,25 @@ func (l *lengthCheck) vhdx() {
 	if disk.pieces() == 0 {
 		return
 	}
+
 	run := bytesPerBitmap / disk.unit // after so many blocks, the table has an entry for their bitmap
-	for i, entry := range l.table(tableAt, disk.pieces()+disk.tables(run)-1, 8) {
-		if e := entry.le64(0); e&stateMask == present && i%(run+1) != run {
-			l.need("data", e&^flagsMask, disk.bytesOf(i-i/(run+1)))
+	bitmaps := disk.tables(run) - 1   // those between the blocks' entries
+	for i, entry := range l.table(tableAt, disk.pieces()+bitmaps, 8) {
+		e := entry.le64(0)
+		isBitmap := i%(run+1) == run
+		if e&stateMask == present && !isBitmap {
+			block := i - i/(run+1)
+			l.need("data", e&^flagsMask, disk.bytesOf(block))
 		}
 	}
 }
 
+// qed checks that a qed file has each cluster that its two levels of tables point to.
 func (l *lengthCheck) qed() {
-	const clusterSize, tableClusters, l1Offset, diskSize, zeroCluster = 4, 8, 40, 48, 1
+	const clusterSize, tableClusters, l1Offset, diskSize = 4, 8, 40, 48 // offsets in the header
+	const zeroCluster = 1                                               // in place of an offset
 	h := l.read("header", 0, 64)
-	disk := division{h.le64(diskSize), h.le32(clusterSize)}
+	disk := division{size: h.le64(diskSize), unit: h.le32(clusterSize)}
 	entries := h.le32(tableClusters) * disk.unit / 8
 	for i, l1 := range l.table(h.le64(l1Offset), disk.tables(entries), 8) {
 		if l1.le64(0) == 0 {
@@ -180,18 +203,22 @@ func (l *lengthCheck) qed() {
 
 // partitionedBytes returns the least size of a raw disk according to its GPT or MBR, or zero if it has neither.
 func (h header) partitionedBytes() (size uint64) {
-	const backupHeader, partitions, bootable, protective = 32, 446, 0x80, 0xee
+	const backupHeader = 32                 // where a GPT's header has the sector of its backup, which is the disk's last
+	const partitions = 446                  // where an MBR has its four entries
+	const bootable, protective = 0x80, 0xee // an entry's only flag, and the kind of entry that announces a GPT
 	if !h.has(sectorBytes-2, "\x55\xaa") {
 		return 0
 	}
-	for p := range slices.Chunk(header(h.field(partitions, 64)), 16) {
-		switch flags, kind := p[0], p[4]; {
+	for entry := range slices.Chunk(header(h.field(partitions, 64)), 16) {
+		flags, kind := entry[0], entry[4]
+		switch {
 		case flags&^bootable != 0: // the boot sector of a file system
 			return 0
 		case kind == protective && h.has(sectorBytes, "EFI PART"):
 			return (h.le64(sectorBytes+backupHeader) + 1) * sectorBytes
 		case kind != 0 && kind != protective:
-			size = max(size, (p.le32(8)+p.le32(12))*sectorBytes)
+			firstSector, sectors := entry.le32(8), entry.le32(12)
+			size = max(size, (firstSector+sectors)*sectorBytes)
 		}
 	}
 	return size

@@ -44,28 +44,33 @@ func (l *lengthCheck) qcow2() (dataEnd uint64) {
 	if clusterBits < clusterBitsMin || clusterBits > clusterBitsMax {
 		return 0
 	}
-	disk := division{h.be64(qcow2DiskSize), 1 << clusterBits}
-	width := uint64(8)
+	disk := division{size: h.be64(qcow2DiskSize), unit: 1 << clusterBits}
+	width := uint64(8) // of an entry in an L2 table
 	if h.hasQCOW2Feature(qcow2Subclusters) {
 		width = 16
 	}
-	entries, external := disk.unit/width, h.hasQCOW2Feature(qcow2DataFile)
+	entries := disk.unit / width // of an L2 table, which fills a cluster
+	external := h.hasQCOW2Feature(qcow2DataFile)
+
 	for i, l1 := range l.table(h.be64(qcow2L1Offset), disk.tables(entries), 8) {
-		if l1.be64(0)&offsetMask == 0 {
+		l2Offset := l1.be64(0) & offsetMask
+		if l2Offset == 0 {
 			continue
 		}
-		for j, l2 := range l.table(l1.be64(0)&offsetMask, min(entries, disk.pieces()-i*entries), width) {
-			e := l2.be64(0)
-			n := disk.bytesOf(i*entries + j)
+		for j, l2 := range l.table(l2Offset, min(entries, disk.pieces()-i*entries), width) {
+			entry := l2.be64(0)
+			offset := entry & offsetMask
+			length := disk.bytesOf(i*entries + j)
 			if width > 8 { // a bitmap says which subclusters are stored
-				n = min(n, uint64(bits.Len64(l2.be32(12)))*disk.unit/subclusters)
+				upToLastStored := uint64(bits.Len64(l2.be32(12)))
+				length = min(length, upToLastStored*disk.unit/subclusters)
 			}
 			switch {
-			case e&compressed != 0:
-				l.compressedCluster(e&(compressed-1), clusterBits)
-			case e&zeroes != 0, n == 0:
-			case e&offsetMask != 0, external && e&copied != 0: // a data file has a cluster at offset 0
-				dataEnd = max(dataEnd, e&offsetMask+n)
+			case entry&compressed != 0:
+				l.compressedCluster(entry&(compressed-1), clusterBits)
+			case entry&zeroes != 0, length == 0:
+			case offset != 0, external && entry&copied != 0: // a data file has a cluster at offset 0
+				dataEnd = max(dataEnd, offset+length)
 			}
 		}
 	}
@@ -75,12 +80,15 @@ func (l *lengthCheck) qcow2() (dataEnd uint64) {
 // compressedCluster checks a cluster whose entry gives its length only in sectors. A whole file may end within them, and
 // the cluster has no checksum, so only decompressing what is there shows whether that is enough.
 func (l *lengthCheck) compressedCluster(entry, clusterBits uint64) {
+	// The entry's low bits are the offset, and the others count the sectors after the first.
 	offsetBits := 62 - (clusterBits - 8)
 	at := entry & (1<<offsetBits - 1)
-	n := (entry>>offsetBits+1)*sectorBytes - at%sectorBytes
+	sectors := entry>>offsetBits + 1
+	n := sectors*sectorBytes - at%sectorBytes
 	if at+n <= l.source.size {
 		return
 	}
+
 	stored := io.NewSectionReader(l.source.file, int64(at), int64(n))
 	cluster := flate.NewReader(stored)
 	if l.source.head.hasQCOW2Feature(qcow2Zstd) {

@@ -46,7 +46,8 @@ func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conve
 	if err := s.checkUnpacked(cfg.Image, "--format", string(cfg.Format)); err != nil {
 		return nil, err
 	}
-	if s.file != nil || cfg.Format != VPC { // otherwise it may have only a footer, which is not read yet
+	mayHaveOnlyFooter := s.file == nil && cfg.Format == VPC // and the end of a pipe is not read yet
+	if !mayHaveOnlyFooter {
 		if err := s.checkHeader(cfg); err != nil {
 			return nil, err
 		}
@@ -63,6 +64,7 @@ func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conve
 			return nil, err
 		}
 	}
+
 	c := &Conversion{source: s, program: program, allowOthers: cfg.AllowOtherFiles}
 	if err := c.readChain(ctx, layer{source: s, format: cfg.Format}); err != nil {
 		return nil, err
@@ -75,10 +77,14 @@ func NewConversion(ctx context.Context, s *Source, cfg ConversionConfig) (*Conve
 	return c, nil
 }
 
+// checkHeader refuses a source that has another format than the user has named, that qemu-img cannot read, or that names
+// other files without permission.
 func (s *Source) checkHeader(cfg ConversionConfig) error {
-	if shown := s.shownFormat(); shown == Raw && cfg.Format == VPC {
+	shown := s.shownFormat()
+	if shown == Raw && cfg.Format == VPC {
 		return fault.New(fault.Usage, "%s is not a vpc file, or has lost its end with the footer; if it is whole, it looks like --format raw", s)
-	} else if shown != cfg.Format {
+	}
+	if shown != cfg.Format {
 		return fault.New(fault.Usage, "%s is not a %s file; it looks like --format %s", s, cfg.Format, shown)
 	}
 	if why := s.head.unreadable(cfg.Format); why != "" {
@@ -131,7 +137,8 @@ func (l layer) explain(ctx context.Context, code fault.Code, err error) error {
 	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && len(exit.Stderr) > 0 {
 		text := bytes.TrimSpace(exit.Stderr)
-		err = fmt.Errorf("%.500q", text[max(0, bytes.LastIndex(text, []byte("qemu-img: "))):]) // it may quote the file's content
+		lastMessage := text[max(0, bytes.LastIndex(text, []byte("qemu-img: "))):]
+		err = fmt.Errorf("%.500q", lastMessage) // quoted, because it may have some of the file's content
 	}
 	return fault.New(code, "qemu-img cannot read %s as %s: %w", l.source, l.format, err)
 }
@@ -153,15 +160,19 @@ type description struct {
 	} `json:"format-specific"`
 }
 
+// describe asks qemu-img about one layer. It refuses a source whose disk is empty.
 func (c *Conversion) describe(ctx context.Context, l layer) (d description, _ error) {
 	out, err := c.command(ctx, []layer{l}, "info --output=json").Output()
-	if err == nil {
-		err = json.Unmarshal(out, &d)
+	if err != nil {
+		return d, err
 	}
-	if err == nil && d.Size == 0 && l.source == c.source {
-		err = errors.New("its disk is empty")
+	if err := json.Unmarshal(out, &d); err != nil {
+		return d, err
 	}
-	return d, err
+	if d.Size == 0 && l.source == c.source {
+		return d, errors.New("its disk is empty")
+	}
+	return d, nil
 }
 
 // checkConsistent lets qemu-img check the tables of the first layer of a chain. Errors in a backing file are only a
@@ -174,12 +185,14 @@ func (c *Conversion) checkConsistent(ctx context.Context, chain []layer) error {
 	switch {
 	case err == nil, exited && (exit.ExitCode() == leaks || exit.ExitCode() == notSupported):
 		return nil
-	case exited && ctx.Err() == nil && !bytes.Contains(exit.Stderr, []byte("Could not open")):
+	case exited && ctx.Err() == nil && !bytes.Contains(exit.Stderr, []byte("Could not open")): // the check has found errors
 		if l.source != c.source {
-			c.warn("`qemu-img check -f %s` finds errors in %s: unless they are only in reference counts, the image may have wrong data", l.format, l.source)
+			c.warn("`qemu-img check -f %s` finds errors in %s: unless they are only in reference counts, the image may have wrong data",
+				l.format, l.source)
 			return nil
 		}
-		return fault.New(fault.Corrupt, "%s is damaged or incomplete: `qemu-img check -f %s` shows how, and may repair it with -r all", l.source, l.format)
+		return fault.New(fault.Corrupt, "%s is damaged or incomplete: `qemu-img check -f %s` shows how, and may repair it with -r all",
+			l.source, l.format)
 	}
 	return l.explain(ctx, fault.Usage, err)
 }
@@ -203,7 +216,9 @@ func (c *Conversion) Copy(ctx context.Context, to nbd.Device) error {
 		_ = server.Serve(serveCtx, newSoleListener(ours)) // qemu-img reports a session that fails
 		_ = ours.Close()                                  // in case it was never accepted
 	})
-	cmd := c.command(ctx, c.layers, "convert -n -W --target-is-zero --target-image-opts", "driver=nbd,server.type=fd,server.str=3,export=disk")
+
+	const target = "driver=nbd,server.type=fd,server.str=3,export=disk" // descriptor 3 is the first of ExtraFiles
+	cmd := c.command(ctx, c.layers, "convert -n -W --target-is-zero --target-image-opts", target)
 	cmd.ExtraFiles = []*os.File{theirs}
 	_, err = cmd.Output()
 	_ = theirs.Close()
@@ -212,6 +227,7 @@ func (c *Conversion) Copy(ctx context.Context, to nbd.Device) error {
 	if err != nil {
 		return explainChangedParent(c.layers, c.layers[0].explain(ctx, fault.Internal, err))
 	}
+
 	for _, s := range c.others {
 		if err := s.checkUnwritten(); err != nil {
 			return err
@@ -265,7 +281,7 @@ type soleListener struct {
 func newSoleListener(conn net.Conn) soleListener {
 	conns := make(chan net.Conn, 1)
 	conns <- conn
-	return soleListener{conn.LocalAddr(), conns, sync.OnceFunc(func() { close(conns) })}
+	return soleListener{addr: conn.LocalAddr(), conns: conns, close: sync.OnceFunc(func() { close(conns) })}
 }
 
 // Accept implements [net.Listener].

@@ -61,6 +61,7 @@ func plainPath(name string) string {
 	return "./" + name
 }
 
+// readHead reads the start of the source into s.head. A stream still has those bytes afterwards.
 func (s *Source) readHead(ctx context.Context) error {
 	if f, ok := s.stream.(*os.File); ok {
 		if err := s.useFile(f); err != nil {
@@ -75,7 +76,8 @@ func (s *Source) readHead(ctx context.Context) error {
 	if err == nil && len(head) == 0 {
 		return errors.New("it is empty")
 	}
-	if s.head = head; s.file == nil {
+	s.head = head
+	if s.file == nil {
 		s.stream = io.MultiReader(bytes.NewReader(head), s.stream)
 	}
 	return err
@@ -162,7 +164,8 @@ func (s *Source) checkUnpacked(image string, flags ...string) error {
 	case s.path == stdinPath:
 		return fault.New(fault.Usage, "%s is compressed with %s: pass it through `%s` first", s, p.name, p.decompress)
 	}
-	command := strings.Join(append([]string{hints.Command("image", "import", "-", image)}, flags...), " ")
+	words := append([]string{hints.Command("image", "import", "-", image)}, flags...)
+	command := strings.Join(words, " ")
 	return fault.New(fault.Usage, "%s is compressed with %s: pipe `%s %s` into `%s`", s, p.name, p.decompress, hints.Words(s.path), command)
 }
 
@@ -170,7 +173,8 @@ func (s *Source) checkUnpacked(image string, flags ...string) error {
 // source's length. write must not use p after it has returned. advanced is told how far the source is read.
 func (s *Source) Copy(ctx context.Context, write func(p []byte, off uint64) error, advanced func(uint64)) (uint64, error) {
 	buffer := make([]byte, chunkBytes)
-	for at := uint64(0); ; advanced(at) {
+	var at uint64
+	for {
 		off, p, err := s.next(ctx, at, buffer)
 		if err != nil {
 			return 0, fmt.Errorf("read %s: %w", s, fileio.WithoutPath(err))
@@ -184,6 +188,7 @@ func (s *Source) Copy(ctx context.Context, write func(p []byte, off uint64) erro
 			}
 		}
 		at = off + uint64(len(p))
+		advanced(at)
 	}
 }
 
@@ -194,10 +199,12 @@ func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = nil
 		}
+		// Keep the stream's last sector, where a vpc file has its footer.
 		s.tail = append(s.tail, buffer[max(0, n-sectorBytes):n]...)
 		s.tail = s.tail[max(0, len(s.tail)-sectorBytes):]
 		return at, buffer[:n], err
 	}
+
 	if err := ctx.Err(); err != nil {
 		return 0, nil, err
 	}
@@ -213,7 +220,7 @@ func (s *Source) next(ctx context.Context, at uint64, buffer []byte) (off uint64
 func (s *Source) dataFrom(at uint64) (start, end uint64) {
 	data, err := s.file.Seek(int64(at), unix.SEEK_DATA)
 	switch {
-	case errors.Is(err, unix.ENXIO):
+	case errors.Is(err, unix.ENXIO): // only a hole follows
 		return s.size, s.size
 	case err != nil || uint64(data) < at:
 		return at, s.size
@@ -262,10 +269,10 @@ func (s *Source) store(ctx context.Context, advanced func(uint64)) error {
 		_, err := f.WriteAt(p, int64(off))
 		return err
 	}, advanced)
-	if err == nil {
-		err = f.Truncate(int64(length))
-	}
 	if err != nil {
+		return err
+	}
+	if err := f.Truncate(int64(length)); err != nil { // Copy has left out the zeroes at the end
 		return err
 	}
 	s.path = stdinPath

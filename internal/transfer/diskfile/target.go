@@ -69,7 +69,8 @@ func Create(ctx context.Context, name string, cfg TargetConfig) (*Target, error)
 	var err error
 	switch info, statErr := os.Stat(name); {
 	case IsStdout(name, cfg.Stdout):
-		t.name, err = "standard output", t.use(cfg.Stdout)
+		t.name = "standard output"
+		err = t.use(cfg.Stdout)
 	case name == "":
 		return nil, fault.New(fault.Usage, "the name of the file is empty")
 	case strings.HasSuffix(name, "/"), statErr == nil && info.IsDir():
@@ -117,15 +118,17 @@ func (t *Target) explain(code fault.Code, err error) error {
 // is killed leaves a large file.
 func (t *Target) createPartial(path string) error {
 	folder, base := filepath.Split(path)
-	f, err := os.CreateTemp(folder+".", strings.ToValidUTF8(base[:min(len(base), partialNameMax)], "")+".partial-*")
-	if err == nil {
-		t.w = f
-		t.file = f
-		t.owned = f
-		t.holes = extended
-		t.path = path
+	pattern := strings.ToValidUTF8(base[:min(len(base), partialNameMax)], "") + ".partial-*"
+	f, err := os.CreateTemp(folder+".", pattern)
+	if err != nil {
+		return err
 	}
-	return err
+	t.w = f
+	t.file = f
+	t.owned = f
+	t.holes = extended
+	t.path = path
+	return nil
 }
 
 // open opens a device or a named pipe.
@@ -170,6 +173,8 @@ func (t *Target) use(w io.Writer) error {
 		}
 		return nil
 	}
+
+	// It is a block device.
 	t.holes = punched
 	size, err := f.Seek(0, io.SeekEnd)
 	if err == nil {
@@ -222,6 +227,8 @@ func (t *Target) advance(to uint64) {
 	t.cfg.Advanced(to)
 }
 
+// zeroUpTo makes the disk read as zeroes from what is written until end: by a hole if the target can have one, and else
+// by writing them.
 func (t *Target) zeroUpTo(ctx context.Context, end uint64) error {
 	switch {
 	case end <= t.at:
@@ -230,9 +237,10 @@ func (t *Target) zeroUpTo(ctx context.Context, end uint64) error {
 		if err := t.file.Truncate(int64(end)); err != nil {
 			return err
 		}
-	case t.holes == punched && punchHole(t.file, t.at, end-t.at):
+	case t.holes == punched && punchHole(t.file, t.at, end-t.at): // the device has made the hole
 	default:
-		for zeroes := make([]byte, min(end-t.at, chunkBytes)); t.at < end; {
+		zeroes := make([]byte, min(end-t.at, chunkBytes))
+		for t.at < end {
 			if err := t.write(ctx, zeroes[:min(end-t.at, chunkBytes)]); err != nil {
 				return err
 			}

@@ -42,7 +42,10 @@ func parseExtents(descriptor string) (extents []extent, _ error) {
 		}
 		sectors, _ := strconv.ParseUint(m[1], 10, 64) // the pattern has checked both
 		offset, _ := strconv.ParseUint("0"+m[4], 10, 64)
-		extents = append(extents, extent{m[3], m[2] == "FLAT" || m[2] == "VMFS", offset * sectorBytes, sectors * sectorBytes})
+		file, kind := m[3], m[2]
+		extents = append(extents, extent{
+			file: file, flat: kind == "FLAT" || kind == "VMFS", offset: offset * sectorBytes, size: sectors * sectorBytes,
+		})
 	}
 	return extents, nil
 }
@@ -50,7 +53,9 @@ func parseExtents(descriptor string) (extents []extent, _ error) {
 // mayLackExtents reports whether the descriptor of a split disk lacks the disk database, which follows the extents. It
 // may be cut between two lines, or written by hand.
 func mayLackExtents(descriptor string) bool {
-	return strings.Contains(descriptor, `"twoGbMaxExtent`) && !strings.Contains(descriptor, "#DDB") && !strings.Contains(descriptor, "\nddb.")
+	isSplit := strings.Contains(descriptor, `"twoGbMaxExtent`)
+	hasDatabase := strings.Contains(descriptor, "#DDB") || strings.Contains(descriptor, "\nddb.")
+	return isSplit && !hasDatabase
 }
 
 // contentIDs ties a vmdk disk to the content that its parent had. A disk gets a new id when it is written.
@@ -90,6 +95,7 @@ func (l *lengthCheck) descriptor() string {
 	return string(text)
 }
 
+// extent checks that the file of one vmdk extent has all its data.
 func (l *lengthCheck) extent(e extent) {
 	if e.flat {
 		l.need("part of the disk", e.offset, e.size)
@@ -99,30 +105,36 @@ func (l *lengthCheck) extent(e extent) {
 	case h.has(0, vmdkMagic):
 		l.hostedSparse(h)
 	case h.has(0, vmfsSparseMagic):
-		const capacity, grainSize, directory = 12, 16, 20
-		at, n := l.lastGrain(division{h.le32(capacity) * sectorBytes, h.le32(grainSize) * sectorBytes}, h.le32(directory), esxTableEntries)
+		const capacity, grainSize, directory = 12, 16, 20 // offsets in the header
+		disk := division{size: h.le32(capacity) * sectorBytes, unit: h.le32(grainSize) * sectorBytes}
+		at, n := l.lastGrain(disk, h.le32(directory), esxTableEntries)
 		l.need("data", at, n)
 	case h.has(0, seSparseMagic):
 		l.seSparse(h)
 	}
 }
 
+// hostedSparse checks that a sparse extent with the header h has its tables, and the grain that lies last.
 func (l *lengthCheck) hostedSparse(h header) {
-	const (
-		flags, capacity, grainSize, tableEntries, directory, overhead, compression = 8, 12, 20, 44, 56, 64, 77
-		hasMarkers, markerBytes                                                    = 1 << 17, 12
-	)
+	// These are offsets in the header.
+	const flags, capacity, grainSize, tableEntries, directory, overhead, compression = 8, 12, 20, 44, 56, 64, 77
+	const hasMarkers = 1 << 17 // among the flags
+	const markerBytes = 12
+
 	if h.le64(directory) == math.MaxUint64 { // a stream ends with the real header and an end marker
-		sectors := division{l.source.size, sectorBytes}.pieces()
-		if h = l.read("footer", (max(sectors, 3)-2)*sectorBytes, sectorBytes); !h.has(0, vmdkMagic) {
-			l.need("footer", l.source.size, 1)
+		sectors := division{size: l.source.size, unit: sectorBytes}.pieces()
+		h = l.read("footer", (max(sectors, 3)-2)*sectorBytes, sectorBytes)
+		if !h.has(0, vmdkMagic) {
+			l.need("footer", l.source.size, 1) // this always fails
 		}
 	}
 	l.need("tables", 0, h.le64(overhead)*sectorBytes)
-	at, n := l.lastGrain(division{h.le64(capacity) * sectorBytes, h.le64(grainSize) * sectorBytes}, h.le64(directory), h.le32(tableEntries))
+
+	disk := division{size: h.le64(capacity) * sectorBytes, unit: h.le64(grainSize) * sectorBytes}
+	at, n := l.lastGrain(disk, h.le64(directory), h.le32(tableEntries))
 	switch {
-	case n == 0, h.has(compression, "\x00"):
-	case h.le32(flags)&hasMarkers != 0:
+	case n == 0, h.has(compression, "\x00"): // there is no grain, or it is not compressed
+	case h.le32(flags)&hasMarkers != 0: // the grain's marker has its compressed length
 		n = markerBytes + l.read("data", at, markerBytes).le32(8)
 	default: // its length is not stored, but qemu verifies its checksum
 		n = 1
@@ -147,16 +159,22 @@ func (l *lengthCheck) lastGrain(disk division, directorySector, entries uint64) 
 	return at, n
 }
 
+// seSparse checks that an seSparse extent with the header h has each allocated grain.
 func (l *lengthCheck) seSparse(h header) {
-	const capacity, grainSize, directory, tables, grains, allocated = 16, 24, 128, 144, 192, 3
-	disk := division{h.le64(capacity) * sectorBytes, h.le64(grainSize) * sectorBytes}
+	const capacity, grainSize, directory, tables, grains = 16, 24, 128, 144, 192 // offsets in the header
+	const allocated = 3                                                          // in the top four bits of a grain's entry
+	disk := division{size: h.le64(capacity) * sectorBytes, unit: h.le64(grainSize) * sectorBytes}
 	for i, table := range l.table(h.le64(directory)*sectorBytes, disk.tables(esxTableEntries), 8) {
 		if table.le64(0) == 0 {
 			continue
 		}
-		for j, grain := range l.table(h.le64(tables)*sectorBytes+table.le32(0)*esxTableEntries*8, esxTableEntries, 8) {
+		tableAt := h.le64(tables)*sectorBytes + table.le32(0)*esxTableEntries*8
+		for j, grain := range l.table(tableAt, esxTableEntries, 8) {
 			if e := grain.le64(0); e>>60 == allocated {
-				number := e&(1<<48-1)<<12 | e>>48&(1<<12-1) // its low 12 bits are stored above the others
+				// The low 12 bits of the grain's number are stored above the others.
+				high := e & (1<<48 - 1)
+				low := (e >> 48) & (1<<12 - 1)
+				number := high<<12 | low
 				l.need("data", h.le64(grains)*sectorBytes+number*disk.unit, disk.bytesOf(i*esxTableEntries+j))
 			}
 		}

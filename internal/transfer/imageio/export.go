@@ -63,9 +63,11 @@ func (s Session) Export(ctx context.Context, name events.ImageName, file string,
 		return Exported{}, err
 	}
 	defer target.Close()
-	if e.content.Writable {
+
+	if e.content.Writable { // it may change meanwhile, so the export reads a snapshot of its own
 		snapshot := api.SnapRequest{Image: e.content.Name.Image, Snapshot: newSnapshotName()}
-		defer e.keepSnapshot(ctx, snapshot)()
+		stopKeeping := e.keepSnapshot(ctx, snapshot)
+		defer stopKeeping()
 		defer func() {
 			bar.End()
 			e.removeSnapshot(ctx, snapshot, err)
@@ -74,6 +76,7 @@ func (s Session) Export(ctx context.Context, name events.ImageName, file string,
 			return Exported{}, err
 		}
 	}
+
 	bar.Begin("exporting " + name.String())
 	if err := e.copy(ctx, target); err != nil {
 		return Exported{}, err
@@ -133,7 +136,8 @@ func (e *exporter) takeSnapshot(ctx context.Context, r api.SnapRequest) error {
 	defer cancel()
 	err := api.SnapCreate.Do(limited, e.Site.Host(e.directory), api.SnapCreateRequest{SnapRequest: r})
 	if err != nil {
-		return fmt.Errorf("%s can be exported only from a snapshot, and none can be taken (name an existing one as IMAGE@SNAPSHOT): %w", e.name, err)
+		return fmt.Errorf("%s can be exported only from a snapshot, and none can be taken (name an existing one as IMAGE@SNAPSHOT): %w",
+			e.name, err)
 	}
 	e.content, err = api.ContentInfo.Call(ctx, e.host(e.directory), api.ContentName(r))
 	return err
@@ -182,7 +186,9 @@ func (e *exporter) copy(ctx context.Context, target *diskfile.Target) error {
 		return nil
 	})
 	err := group.Wait()
-	if code := fault.CodeOf(err); code == "" || code == fault.NotFound || code == fault.Usage { // it may be removed, or have shrunk
+
+	// After a success the content must be unchanged. These two failures may mean that it was removed, or has shrunk.
+	if code := fault.CodeOf(err); code == "" || code == fault.NotFound || code == fault.Usage {
 		if changed := e.checkUnchanged(ctx); changed != nil {
 			return changed
 		}
@@ -197,7 +203,8 @@ func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error
 	}
 	reads := 0
 	return e.content.EachRead(e.name.String(), gapBytesMax, ask, func(r api.ByteRange) error {
-		if reads++; checkIsDue(reads) {
+		reads++
+		if checkIsDue(reads) {
 			if err := e.checkUnchanged(ctx); err != nil {
 				return err
 			}
@@ -209,7 +216,10 @@ func (e *exporter) eachRead(ctx context.Context, read func(api.ByteRange)) error
 
 // checkIsDue reports whether an export checks at this read that its content is unchanged, so that it does not fail only
 // at the end. The intervals double, because a replica stops replaying while it walks the image for a check.
-func checkIsDue(reads int) bool { return reads >= firstCheckReads && reads&(reads-1) == 0 }
+func checkIsDue(reads int) bool {
+	isPowerOfTwo := reads&(reads-1) == 0
+	return reads >= firstCheckReads && isPowerOfTwo
+}
 
 // read fills a piece. After an error the piece is never done.
 func (e *exporter) read(ctx context.Context, r api.ByteRange, p *piece) (err error) {

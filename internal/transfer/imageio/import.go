@@ -72,6 +72,7 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 	if err != nil {
 		return admin.CreatedImage{}, err
 	}
+
 	request := api.ImageCreateRequest{Image: temporaryName(name.Image), Size: roundToSectors(size), ObjectSize: o.ObjectSize}
 	if err := api.CheckCreation(request); err != nil { // before a directory is created for it
 		return admin.CreatedImage{}, err
@@ -82,6 +83,7 @@ func (s Session) Import(ctx context.Context, file string, name events.ImageName,
 	if err := i.runAsClient(ctx, request); err != nil {
 		return admin.CreatedImage{}, err
 	}
+
 	image, err := api.ImageInfo.Call(context.WithoutCancel(ctx), s.host(i.directory), api.ImageRequest{Image: name.Image})
 	if err != nil {
 		err = fmt.Errorf("%s is imported, but cannot be shown: %w", name, err)
@@ -96,7 +98,7 @@ func (i *importer) inspect(ctx context.Context, o ImportOptions) (size uint64, e
 		err = i.source.CheckRaw(i.name.String())
 	case diskfile.Raw:
 	default:
-		if i.source.Size() == 0 {
+		if i.source.Size() == 0 { // a pipe, which the conversion first stores in a file
 			if err := i.checkNameIsFree(ctx); err != nil { // before a whole download is stored
 				return 0, err
 			}
@@ -139,7 +141,8 @@ func (i *importer) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	// A client waits in vain if its key may not attach, whereas a command learns that at once.
-	if err := api.ClientAttach.Do(ctx, i.host(i.directory), api.AttachRequest{Probe: true}); fault.CodeOf(err) == fault.Denied {
+	err = api.ClientAttach.Do(ctx, i.host(i.directory), api.AttachRequest{Probe: true})
+	if fault.CodeOf(err) == fault.Denied {
 		return err
 	}
 	if err := i.removeLeftovers(ctx, killed); err != nil { // also if the name is taken: a kill may follow the rename
@@ -165,17 +168,20 @@ func (i *importer) runAsClient(ctx context.Context, r api.ImageCreateRequest) (e
 		err = i.run(ctx, r)
 		i.Progress.End()
 	}
+
 	ctx, cancel := i.cleanupContext(ctx, err)
 	defer cancel()
-	left := i.undo(ctx, err)
-	if i.link != nil && left == nil { // otherwise the client stays, so that the next import may remove the image
+	undoErr := i.undo(ctx, err)
+	if i.link != nil && undoErr == nil { // otherwise the client stays, so that the next import may remove the image
 		i.link.Close()
 	}
 	_ = client.Close(ctx) // what it has not delivered belongs to an import that has failed
-	if left != nil {
+	if undoErr != nil {
 		temporary := i.name.Join(r.Image)
+		clearClient := hints.Command("client", "clear", i.directory.Name, client.ID().String())
+		removeImage := hints.Command("image", "remove", temporary)
 		i.Console.Warn(fmt.Sprintf("the incomplete image %s may remain (%v): the next import of that name removes it, and so do `%s` and `%s`",
-			temporary, left, hints.Command("client", "clear", i.directory.Name, client.ID().String()), hints.Command("image", "remove", temporary)))
+			temporary, undoErr, clearClient, removeImage))
 	} else if i.stage >= created {
 		_ = i.dismissClient(ctx, api.ClientClear, client.ID()) // it has left, unless it was evicted or its owner has just changed
 	}
@@ -196,6 +202,7 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 		return err
 	}
 	i.stage = created
+
 	i.Progress.Begin("importing " + i.name.String())
 	length, err := i.fill(ctx)
 	if err != nil {
@@ -210,6 +217,7 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	if err := i.resize(ctx, roundToSectors(length)); err != nil {
 		return err
 	}
+
 	// A snapshot of the directory may have caught a part of the disk, which would soon bear the image's name.
 	err = cmp.Or(i.removeSnapshots(ctx, i.image), ctx.Err())
 	if fault.CodeOf(err) == fault.Busy { // one is protected or in use
@@ -220,19 +228,22 @@ func (i *importer) run(ctx context.Context, r api.ImageCreateRequest) (err error
 	if err != nil {
 		return err
 	}
+
 	err = i.link.Operate(steady, events.ImageRenamed{Image: i.image.ID, From: i.image.Image, To: i.name.Image})
 	if fault.CodeOf(err) == fault.Exists {
 		return fmt.Errorf("the name %s is not free any more: %w", i.name, err)
 	}
-	if i.Progress.End(); err == nil && length != i.image.Size {
+	i.Progress.End()
+	if err == nil && length != i.image.Size {
 		i.Console.Infof("%s has %d bytes; the image ends with %d zeroes, which fill its last sector", i.source, length, i.image.Size-length)
 	}
 	return err
 }
 
-// fill writes the disk to the image, and returns its length when all of it is safe.
+// fill writes the disk to the image, and returns its length when all of it is safe. It first tries a parcel, and falls
+// back on the journal.
 func (i *importer) fill(ctx context.Context) (length uint64, err error) {
-	if i.source.Size() == 0 { // a pipe could not be read again
+	if i.source.Size() == 0 { // a pipe could not be read again after a parcel has failed
 		return i.fillThroughJournal(ctx)
 	}
 	site, err := i.Site.Connect()
@@ -254,6 +265,7 @@ func (i *importer) fill(ctx context.Context) (length uint64, err error) {
 	return i.fillThroughJournal(ctx)
 }
 
+// fillThroughJournal is [importer.fill] with ordinary writes. After a failure it abandons those that are not delivered.
 func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err error) {
 	image, err := i.link.Open(ctx, reference(i.image), "", false)
 	if err != nil {
@@ -264,15 +276,17 @@ func (i *importer) fillThroughJournal(ctx context.Context) (length uint64, err e
 		defer cancel()
 		err = cmp.Or(err, image.Close(closeCtx))
 	}()
-	defer context.AfterFunc(ctx, image.Abandon)()
+	stopWatching := context.AfterFunc(ctx, image.Abandon)
+	defer stopWatching()
 	if err := image.Take(ctx); err != nil {
 		return 0, err
 	}
-	copyCtx, fail := context.WithCancelCause(ctx)
+
+	copyCtx, fail := context.WithCancelCause(ctx) // the upload ends it with the first write that fails
 	defer fail(nil)
-	u := newUpload(image, fail)
-	if length, err = i.copy(copyCtx, u); err == nil {
-		err = u.finish(copyCtx)
+	writes := newUpload(image, fail)
+	if length, err = i.copy(copyCtx, writes); err == nil {
+		err = writes.finish(copyCtx)
 	}
 	if err = cmp.Or(ctx.Err(), context.Cause(copyCtx), err); err != nil {
 		image.Abandon()
@@ -291,15 +305,16 @@ func (i *importer) copy(ctx context.Context, to nbd.Device) (uint64, error) {
 	if size := i.source.Size(); size > 0 {
 		advanced = func(at uint64) { i.Progress.Update(at, size) }
 	}
-	return i.source.Copy(ctx, func(p []byte, off uint64) error {
-		if end := roundToSectors(off + uint64(len(p))); end > i.image.Size {
+	write := func(p []byte, off uint64) error {
+		if end := roundToSectors(off + uint64(len(p))); end > i.image.Size { // a pipe has outgrown the image
 			if err := i.resize(ctx, max(end, 2*i.image.Size)); err != nil {
 				return err
 			}
 		}
 		to.Write(ctx, p, off, false, func(error) {})
 		return ctx.Err()
-	}, advanced)
+	}
+	return i.source.Copy(ctx, write, advanced)
 }
 
 func (i *importer) resize(ctx context.Context, size uint64) error {

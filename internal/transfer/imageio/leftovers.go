@@ -37,7 +37,8 @@ func clientName(image string) string { return events.DeriveName(api.ImportClient
 // killedImports returns the absent clients that were importing the image. It fails if one is running, and at a replica.
 func (i *importer) killedImports(ctx context.Context) ([]api.KnownClient, error) {
 	running := func(c api.KnownClient) bool { return c.State == api.ClientConnected || c.State == api.ClientRecovering }
-	for deadline := time.Now().Add(deathTimeout); ; {
+	deadline := time.Now().Add(deathTimeout)
+	for {
 		clients, err := api.ClientList.Call(ctx, i.host(i.directory), api.Nothing{})
 		clients = slices.DeleteFunc(clients, func(c api.KnownClient) bool { return c.Name != clientName(i.name.Image) })
 		switch {
@@ -85,7 +86,9 @@ func (i *importer) freeTemporaryName(ctx context.Context, leftover bool) error {
 }
 
 // dismissClient evicts or clears a client, unless it has left.
-func (i *importer) dismissClient(ctx context.Context, request api.HostRequest[api.ClientRequest, []api.KnownClient], id events.ClientID) error {
+func (i *importer) dismissClient(
+	ctx context.Context, request api.HostRequest[api.ClientRequest, []api.KnownClient], id events.ClientID,
+) error {
 	_, err := request.Call(ctx, i.host(i.directory), api.ClientRequest{Client: id.String()})
 	return fault.Ignore(fault.NotFound, err)
 }
@@ -107,8 +110,9 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 	temporary := temporaryName(i.name.Image)
 	all, err := api.ImageList.Call(ctx, i.host(i.directory), api.Nothing{})
 	for _, image := range all {
-		refused := image.ConflictOf == temporary && !image.ReadOnly // those of a resync are read-only
-		if !refused && (image.ID != id || image.Image != temporary) {
+		isImported := image.ID == id && image.Image == temporary
+		hasRefusedWrites := image.ConflictOf == temporary && !image.ReadOnly // the conflict images of a resync are read-only
+		if !isImported && !hasRefusedWrites {
 			continue
 		}
 		err := i.removeSnapshots(ctx, image)
@@ -122,7 +126,8 @@ func (i *importer) removeImage(ctx context.Context, id events.ImageID) error {
 	return fault.Ignore(fault.NotFound, err)
 }
 
-// reference names an image in requests, also if another takes its name. Release 0.2.0 has no UUIDs.
+// reference returns what names an image in requests, even if another takes its name: its UUID. Release 0.2.0 has no
+// UUIDs, so there it is the name.
 func reference(image api.Image) string { return cmp.Or(image.UUID, image.Image) }
 
 func (i *importer) removeSnapshots(ctx context.Context, image api.Image) error {
@@ -148,11 +153,12 @@ func NewClientFolder() (folder string, remove func(), err error) {
 		if files, _ := os.ReadDir(old); len(files) == 0 { // it is new, or another user's
 			continue
 		}
-		if lock, err := lockFolder(old); err == nil {
+		if lock, err := lockFolder(old); err == nil { // its import has ended
 			_ = os.RemoveAll(old) // the next import tries again
 			_ = lock.Close()
 		}
 	}
+
 	var lock *os.File
 	if folder, err = os.MkdirTemp("", folderPrefix); err == nil {
 		lock, err = lockFolder(folder)

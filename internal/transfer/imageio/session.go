@@ -82,17 +82,19 @@ func (s Session) host(d api.Directory) api.Target {
 		}
 		limited, cancel := context.WithTimeout(ctx, s.Timeout)
 		defer cancel()
-		retry := s.Site.Retry()
-		retry.For = s.Timeout
-		retry.Attempt = wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}
-		retry.Also = mayPass
-		err := retry.To(api.TargetFunc(func(ctx context.Context, call api.Call) error {
+
+		sendOnce := api.TargetFunc(func(ctx context.Context, call api.Call) error {
 			err := s.Site.HostOnce(d).Send(ctx, call)
 			if errors.Is(err, nats.ErrReconnectBufExceeded) { // that is how a connection that is down refuses a request
 				return fault.New(fault.Timeout, "the connection to NATS at %s is lost", redact.URL(s.Site.URL()))
 			}
 			return err
-		})).Send(limited, call)
+		})
+		retry := s.Site.Retry()
+		retry.For = s.Timeout
+		retry.Attempt = wait.Backoff{First: firstAttemptTimeout, Max: s.Timeout}
+		retry.Also = mayPass
+		err := retry.To(sendOnce).Send(limited, call)
 		if mayPass(err) && errors.Is(ctx.Err(), context.Canceled) {
 			return ctx.Err()
 		}
@@ -100,7 +102,8 @@ func (s Session) host(d api.Directory) api.Target {
 	})
 }
 
-// mayPass reports whether a restart or a take-over can cause an error. Those of a closing store have no code.
+// mayPass reports whether a restart or a take-over can cause an error. [fault.Internal] counts, because the errors of a
+// closing store have no code.
 func mayPass(err error) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotReady, fault.Timeout, fault.NoQuorum, fault.Fenced, fault.Internal:

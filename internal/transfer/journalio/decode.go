@@ -55,21 +55,30 @@ func decodeRing(in io.Reader, out io.Writer) error {
 	}
 	header, frames, damage := ring.Decode(file)
 	if header.Stream != "" {
-		err = fileio.WriteJSONLine(out, Message{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
+		summary := map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}
+		if err := fileio.WriteJSONLine(out, Message{Kind: "front_log", Event: summary}); err != nil {
+			return err
+		}
+	}
+
+	type shownFrame struct {
+		Sequence uint64 `json:"sequence"`
+		Message
 	}
 	for _, f := range frames {
 		m, decodeErr := DecodeMessage(f.Message)
-		if damage = cmp.Or(damage, decodeErr); decodeErr == nil && err == nil {
-			err = fileio.WriteJSONLine(out, struct {
-				Sequence uint64 `json:"sequence"`
-				Message
-			}{f.Sequence, m})
+		if decodeErr != nil {
+			damage = cmp.Or(damage, decodeErr)
+			continue
+		}
+		if err := fileio.WriteJSONLine(out, shownFrame{Sequence: f.Sequence, Message: m}); err != nil {
+			return err
 		}
 	}
-	if err == nil && damage != nil {
+	if damage != nil {
 		return fault.New(fault.Corrupt, "%w", damage)
 	}
-	return err
+	return nil
 }
 
 // decodeClientLog prints the header of a file of a gateway's front log, and its requests.
@@ -80,15 +89,19 @@ func decodeClientLog(in io.Reader, out io.Writer) error {
 	}
 	header, requests, damage := gateway.DecodeLog(file)
 	if header.Generation != 0 {
-		err = fileio.WriteJSONLine(out, Message{"client_log", header})
+		if err := fileio.WriteJSONLine(out, Message{Kind: "client_log", Event: header}); err != nil {
+			return err
+		}
 	}
-	for i := 0; i < len(requests) && err == nil; i++ {
-		err = fileio.WriteJSONLine(out, Message{"request", journaltext.Shown{Entry: requests[i]}})
+	for _, request := range requests {
+		if err := fileio.WriteJSONLine(out, Message{Kind: "request", Event: journaltext.Shown{Entry: request}}); err != nil {
+			return err
+		}
 	}
-	if err == nil && damage != nil {
+	if damage != nil {
 		return fault.New(fault.Corrupt, "%w", damage)
 	}
-	return err
+	return nil
 }
 
 // unhex decodes hexadecimal input and returns other input unchanged. This is unambiguous, because no message begins
@@ -122,6 +135,7 @@ func DecodeMessage(data []byte) (Message, error) {
 			return Message{"tag", shownTagOf(m)}, nil
 		}
 	}
+
 	fact, factErr := events.Unmarshal(data)
 	if part, ok := fact.(*events.StreamSnapshotPart); ok {
 		return Message{part.Kind(), shownPartOf(part)}, nil
@@ -161,7 +175,8 @@ func shownPartOf(part *events.StreamSnapshotPart) shownPart {
 	return shown
 }
 
-// looksLikeJournal decides which decoder's error to report.
+// looksLikeJournal reports whether the start of a message names one of the journal's kinds. That decides which decoder's
+// error to report.
 func looksLikeJournal(data []byte) bool {
 	head := data[:min(len(data), 16)]
 	return bytes.Contains(head, []byte("batch")) || bytes.Contains(head, []byte("\xa3tag"))
@@ -189,7 +204,10 @@ type shownTag struct {
 }
 
 func shownTagOf(t *events.TagClaimed) shownTag {
-	return shownTag{t.Tag, t.Reason, t.Site, t.Node, t.Incarnation, t.Predecessor, t.PredecessorSite, t.Mark}
+	return shownTag{
+		Tag: t.Tag, Reason: t.Reason, Site: t.Site, Node: t.Node, Incarnation: t.Incarnation,
+		Predecessor: t.Predecessor, PredecessorSite: t.PredecessorSite, Mark: t.Mark,
+	}
 }
 
 func shownBatchOf(b *events.Batch) shownBatch {

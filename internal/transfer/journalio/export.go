@@ -69,6 +69,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	if err != nil {
 		return err
 	}
+
 	images, err := api.ImageList.Call(reqCtx, e.client.HostUnlessStalled(d), api.Nothing{})
 	var snapshots []api.Snapshot
 	if err == nil {
@@ -84,10 +85,11 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	} else if err != nil {
 		return err
 	}
+
 	if e.journal, err = e.openStream(ctx, name); err != nil {
 		return err
 	}
-	parts := []*exporter{e}
+	parts := []*exporter{e} // for the journal to export, and for each later one
 	if e.Kept != "" {
 		var later []stream
 		if e.journal, later, err = e.journal.findKept(ctx, name, e.Kept); err != nil {
@@ -97,6 +99,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 			parts = append(parts, &exporter{journal: j, ExportOptions: ExportOptions{SkipUnreadable: true}})
 		}
 	}
+
 	e.names = namesNow(images, snapshots, jobs)
 	for _, part := range slices.Backward(parts) {
 		intents, err := part.intents(ctx)
@@ -134,7 +137,7 @@ func (e *exporter) intents(ctx context.Context) ([]events.Event, error) {
 	passed := journaltext.NewNames()
 	err := e.entries(ctx, nil, func(b *events.Batch, i int) error {
 		event := b.Entries[i].Event
-		if _, _, _, data := events.Range(event); data {
+		if _, _, _, changesData := events.Range(event); changesData {
 			return nil
 		}
 		if intent := passed.Advance(b.Position(i), event); intent != nil {
@@ -150,21 +153,19 @@ func (e *exporter) writeTo(ctx context.Context, file string) error {
 	e.count.Directory = e.journal.directory.Name
 	e.count.File = file
 	if file == "-" {
-		err := e.write(ctx, e.out)
-		if err == nil {
-			err = e.reportOmissions()
+		if err := e.write(ctx, e.out); err != nil {
+			return err
 		}
-		return err
+		return e.reportOmissions()
 	}
 	if err := createAtomically(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
 		return err
 	}
 	summary := fmt.Sprintf("%s exported to %s", quantity.Count(e.count.Entries, "entry", "entries"), file)
-	err := e.console.ShowSummary(e.count, summary)
-	if err == nil {
-		err = e.reportOmissions()
+	if err := e.console.ShowSummary(e.count, summary); err != nil {
+		return err
 	}
-	return err
+	return e.reportOmissions()
 }
 
 // entries calls f for every entry. With SkipUnreadable it reports unreadable messages to leaveOut; otherwise they are
@@ -188,7 +189,8 @@ func (e *exporter) leaveOut(first, last uint64) {
 // reportOmissions prints what an import of the file will lack. It returns an error if messages were skipped.
 func (e *exporter) reportOmissions() error {
 	if n := e.count.Unnamed; n > 0 {
-		e.console.Infof("%s about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", quantity.Count(n, "entry is", "entries are"))
+		e.console.Infof("%s about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them",
+			quantity.Count(n, "entry is", "entries are"))
 	}
 	if n := e.count.LeftOut; n > 0 {
 		return fault.New(fault.Corrupt, "%d of %d messages of the journal of %s cannot be read, and are not in the export",
@@ -197,6 +199,7 @@ func (e *exporter) reportOmissions() error {
 	return nil
 }
 
+// write writes the title of the export, and a line for each entry.
 func (e *exporter) write(ctx context.Context, w io.Writer) error {
 	out := bufio.NewWriterSize(w, 1<<20)
 	d := e.journal.directory
@@ -205,6 +208,7 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("write the export: %w", err)
 	}
+
 	var line []byte
 	err = e.entries(ctx, e.leaveOut, func(b *events.Batch, i int) error {
 		var err error
@@ -218,17 +222,19 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 		}
 		return nil
 	})
-	if err == nil {
-		if err = out.Flush(); err != nil {
-			err = fmt.Errorf("write the export: %w", err)
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	if err := out.Flush(); err != nil {
+		return fmt.Errorf("write the export: %w", err)
+	}
+	return nil
 }
 
 // appendLine appends the line of entry i of b to buf, and advances the names past that entry.
 func (e *exporter) appendLine(buf []byte, b *events.Batch, i int) ([]byte, error) {
-	entry, at := b.Entries[i], b.Position(i)
+	entry := b.Entries[i]
+	at := b.Position(i)
 	l := journaltext.Line{Position: at, Time: b.End.Time, Entry: entry, Named: e.names.Of(entry.Event)}
 	if intent := e.names.IntentOf(entry.Event); intent != nil && !l.Complete(intent) {
 		e.count.Unnamed++
@@ -258,6 +264,8 @@ func createAtomically(path string, write func(io.Writer) error) (err error) {
 	if err != nil {
 		return err
 	}
+
+	// Unlike a rename, a link fails if the name is taken.
 	if err := os.Link(f.Name(), path); errors.Is(err, fs.ErrExist) {
 		return fault.New(fault.Exists, "file %s exists: export to another name", path)
 	} else if err != nil {

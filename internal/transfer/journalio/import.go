@@ -37,7 +37,10 @@ func (s *Session) Import(ctx context.Context, name events.DirectoryName, in io.R
 		defer cancel()
 		return api.JournalImport.Call(ctx, s.client.HostOf(name), api.JournalImportRequest{Entries: entries})
 	}
-	i := &importer{send: send, skipBad: o.SkipBad, verbose: o.Verbose, infof: s.console.Infof, started: map[events.Position]startedLine{}}
+	i := &importer{
+		send: send, skipBad: o.SkipBad, verbose: o.Verbose, infof: s.console.Infof,
+		started: map[events.Position]startedLine{},
+	}
 	err := i.importAll(ctx, in)
 	if err == nil || i.count.Skipped > 0 {
 		err = errors.Join(s.console.ShowSummary(i.count, i.count.summary()), err)
@@ -54,7 +57,8 @@ type importResult struct {
 }
 
 func (n importResult) summary() string {
-	return fmt.Sprintf("%s executed, %d had no effect, %s skipped", quantity.Count(n.Executed, "entry", "entries"), n.Ignored, quantity.Count(n.Skipped, "line", "lines"))
+	return fmt.Sprintf("%s executed, %d had no effect, %s skipped",
+		quantity.Count(n.Executed, "entry", "entries"), n.Ignored, quantity.Count(n.Skipped, "line", "lines"))
 }
 
 // importer turns the lines of an export into requests.
@@ -125,6 +129,7 @@ func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 			return err
 		}
 	}
+
 	if lines.Empty() {
 		return fault.New(fault.Corrupt, "there is no entry in it, and not the title that the export of an empty journal has: nothing is imported")
 	}
@@ -158,10 +163,10 @@ var errLine = errors.New("the line cannot be imported")
 
 // addLine queues the entry of a line. An operation is queued when the line of its successful end arrives.
 func (i *importer) addLine(number int, l journaltext.Line) error {
-	event := l.Entry.Event
+	event := l.Entry.Event // what to execute; nil for nothing
 	switch e := event.(type) {
 	case events.OperationStarted:
-		i.started[l.Position] = startedLine{number, l, events.EffectOf(e.Intent)}
+		i.started[l.Position] = startedLine{number: number, line: l, intent: events.EffectOf(e.Intent)}
 		event = nil
 	case events.OperationFinished:
 		event = i.started[e.Started].intent
@@ -205,28 +210,29 @@ func importOfLine(number int, l journaltext.Line, event events.Event) (importLin
 	if !l.Complete(event) {
 		return importLine{}, fmt.Errorf("%w: it does not name its image or snapshot", errLine)
 	}
-	return importLine{number, api.ImportEntry{
-		Image: l.Image, Snapshot: l.Snapshot, Images: l.Images, Entry: events.EncodeEntry(events.Entry{Event: event}),
-	}}, nil
+	entry := api.ImportEntry{Image: l.Image, Snapshot: l.Snapshot, Images: l.Images, Entry: events.EncodeEntry(events.Entry{Event: event})}
+	return importLine{number: number, entry: entry}, nil
 }
 
 // enqueue adds a line to the batch. It buffers the parts of a run until the run is complete.
 func (i *importer) enqueue(p events.Part, l importLine) error {
 	switch {
-	case p.Count == 0:
+	case p.Count == 0: // the entry is no part of a run
 		i.dropOpenRun()
 		i.add(l)
 		return nil
-	case p.Index == 0:
+	case p.Index == 0: // a new run begins
 		i.dropOpenRun()
-	case !p.Continues(i.run.last):
+	case !p.Continues(i.run.last): // the earlier parts of its run are missing
 		i.dropOpenRun()
 		i.count.LeftOut++
 		return nil
 	}
+
 	i.run.last = p
 	i.run.lines = append(i.run.lines, l)
-	if i.run.bytes += l.bytes(); i.run.bytes > runBytesMax {
+	i.run.bytes += l.bytes()
+	if i.run.bytes > runBytesMax {
 		return fmt.Errorf("%w: the parts of one change take more than %d MiB", errLine, runBytesMax>>20)
 	}
 	if p.Last() {
@@ -254,13 +260,19 @@ func (i *importer) add(lines ...importLine) {
 func (i *importer) flush(ctx context.Context) error {
 	for len(i.batch) > 0 {
 		var entries []api.ImportEntry
-		for n := 0; len(entries) < len(i.batch) && n < importBytesMax; n += i.batch[len(entries)-1].bytes() {
-			entries = append(entries, i.batch[len(entries)].entry)
+		requestBytes := 0
+		for _, l := range i.batch {
+			if requestBytes >= importBytesMax {
+				break
+			}
+			entries = append(entries, l.entry)
+			requestBytes += l.bytes()
 		}
 		reply, err := i.send(ctx, entries)
 		if err != nil {
 			return fmt.Errorf("lines %d to %d: %w", i.batch[0].number, i.batch[len(entries)-1].number, err)
 		}
+
 		i.count.Executed += reply.Executed
 		i.count.Ignored += reply.Ignored
 		done := reply.Executed + reply.Ignored
@@ -273,6 +285,8 @@ func (i *importer) flush(ctx context.Context) error {
 		if reply.Refused == nil || done >= uint64(len(sent)) {
 			return fault.New(fault.Corrupt, "lines %d to %d: the answer contradicts itself", sent[0].number, sent[len(sent)-1].number)
 		}
+
+		// The host has refused the line after those that it has done, and has not looked at the rest.
 		refused := badLine(sent[done].number, errors.New(reply.Refused.Message))
 		if !i.skipBad {
 			return refused
@@ -297,16 +311,16 @@ type startedLine struct {
 // owner that opened the journal at that point would have finished them.
 func (i *importer) finishStarted(ctx context.Context) error {
 	for _, at := range slices.Sorted(maps.Keys(i.started)) {
-		o := i.started[at]
-		if _, fills := o.intent.(events.ImageFilled); fills { // an owner records it as failed
+		started := i.started[at]
+		if _, fills := started.intent.(events.ImageFilled); fills { // an owner records it as failed
 			continue
 		}
-		lines, err := importsOf(o.number, o.line, o.intent)
+		lines, err := importsOf(started.number, started.line, started.intent)
 		if err == nil {
 			i.add(lines...)
 			continue
 		}
-		if err := i.skipOrStop(ctx, badLine(o.number, err)); err != nil {
+		if err := i.skipOrStop(ctx, badLine(started.number, err)); err != nil {
 			return err
 		}
 	}
@@ -343,7 +357,8 @@ func importsOfDecision(number int, l journaltext.Line, e events.JobDecided) ([]i
 		return nil, notImportable(fmt.Sprintf("an active commit was %s", e.Ending))
 	case len(e.Remove) != len(l.Snapshots):
 		return nil, fmt.Errorf("%w: it does not name its snapshots", errLine)
-	case e.Ending == events.JobCompleted && len(e.Remove) == 0 && l.Image != "": // a flatten: a commit removes snapshots, and a restore has no image
+	case e.Ending == events.JobCompleted && len(e.Remove) == 0 && l.Image != "":
+		// The job was a flatten, because a commit removes snapshots, and a restore has no image.
 		return importsOf(number, l, events.ImageFlattened{Image: byName})
 	}
 	var lines []importLine

@@ -90,7 +90,7 @@ func (n *inspection) inspectAll(ctx context.Context, j stream) error {
 func (n *inspection) fail(sequence uint64, format string, args ...any) {
 	n.Errors++
 	if len(n.Problems) < problemsMax {
-		n.Problems = append(n.Problems, problem{sequence, fmt.Sprintf(format, args...)})
+		n.Problems = append(n.Problems, problem{Sequence: sequence, Error: fmt.Sprintf(format, args...)})
 	}
 }
 
@@ -116,13 +116,16 @@ func (n *inspection) checkMessage(sequence uint64, data []byte) error {
 	case *events.Batch:
 		err = n.checkBatch(sequence, m)
 	}
-	n.known, n.mark, n.Last = true, m.Ends(), m.Ends().Position
+	n.known = true
+	n.mark = m.Ends()
+	n.Last = n.mark.Position
 	return err
 }
 
 func (n *inspection) checkBatch(sequence uint64, b *events.Batch) error {
 	for i, e := range b.Entries {
-		if n.Entries++; n.First == 0 {
+		n.Entries++
+		if n.First == 0 {
 			n.First = b.Position(i)
 		}
 		n.checkPart(sequence, b.Position(i), e.Part, n.known || i > 0)
@@ -143,7 +146,8 @@ func (n *inspection) checkPart(sequence uint64, at events.Position, p events.Par
 	if p.Index > 0 && n.open == (events.Part{}) && known {
 		n.fail(sequence, "entry %s is part %d of %d without those before it", at, p.Index, p.Count)
 	}
-	if n.open = p; p.Last() {
+	n.open = p
+	if p.Last() {
 		n.open = events.Part{}
 	}
 }

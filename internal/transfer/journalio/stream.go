@@ -113,14 +113,18 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 	err := j.read(ctx, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
-			return fault.New(fault.Corrupt, "message %d of %s: %w; `tidemark journal inspect` looks for more, and `tidemark journal export --no-error` skips it", m.Sequence, j.name, err)
+			return fault.New(fault.Corrupt, "message %d of %s: %w; `tidemark journal inspect` looks for more, and `tidemark journal export --no-error` skips it",
+				m.Sequence, j.name, err)
 		}
 		return eachEntry(message, f)
 	})
+
 	var gap *bus.GapError
 	if errors.As(err, &gap) {
+		// A gap is damage only if the stream still begins before it. Otherwise a trim may have made it.
 		if now, stateErr := j.bus.State(ctx, j.name); stateErr == nil && now.First < gap.Got {
-			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` skips them", gap.Want, gap.Got-1, j.name)
+			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` skips them",
+				gap.Want, gap.Got-1, j.name)
 		}
 		return fault.New(fault.NotReady, "%w: it may just have been cut; try again", err)
 	}
@@ -146,7 +150,7 @@ type Session struct {
 // NewSession returns a session. out takes an export to "-", and details the entries of a verbose inspection.
 // timeout bounds each request, and the wait for each message of a stream.
 func NewSession(console Console, out, details io.Writer, client *admin.Client, timeout time.Duration) *Session {
-	return &Session{console, out, details, client, timeout}
+	return &Session{console: console, out: out, details: details, client: client, timeout: timeout}
 }
 
 // resolve returns the directory and the name of a journal's stream, without its state.
@@ -203,8 +207,9 @@ func (j stream) status(ctx context.Context, why error) (s api.JournalState, err 
 	if d, err := api.DirectoryStatus.Call(ctx, api.ToHost(j.bus.Conn(), j.directory.ID), api.Nothing{}); err == nil {
 		s.State = d.State // it has failed
 	}
+
 	var end events.Mark
-	if j.state.First <= j.state.Last {
+	if j.state.First <= j.state.Last { // the stream has messages
 		log, err := j.bus.ExistingLog(ctx, j.name)
 		if err != nil {
 			return s, err
@@ -249,13 +254,16 @@ func (j stream) followers(ctx context.Context, head events.Mark) ([]api.JournalF
 	all := []api.JournalFollower{}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
-	err := j.bus.Watch(reading, events.StreamPositions, events.ClientsSubject(j.directory.ID), stop, func(_ uint64, fact events.Fact) error {
+	collect := func(_ uint64, fact events.Fact) error {
 		if f, ok := fact.(*events.PositionCommitted); ok && f.State != events.ClientRemoved {
 			all = append(all, api.JournalFollowerOf(*f, head))
 		}
 		return nil
-	})
-	if err != nil && (reading.Err() == nil || ctx.Err() != nil) {
+	}
+	// The watch calls stop once it has caught up, and its end is then no failure.
+	err := j.bus.Watch(reading, events.StreamPositions, events.ClientsSubject(j.directory.ID), stop, collect)
+	caughtUp := reading.Err() != nil && ctx.Err() == nil
+	if err != nil && !caughtUp {
 		return nil, err
 	}
 	return all, nil
@@ -322,10 +330,12 @@ func (j stream) keptJournals(ctx context.Context, name events.DirectoryName) (al
 	if err != nil {
 		return nil, 0, err
 	}
+
+	// Each former journal has a subject, whose last word is its name. They are read from the newest to the oldest.
 	subjects, err := j.bus.Subjects(ctx, j.name)
 	end := j.state.Last
 	for _, subject := range slices.Backward(subjects) {
-		f := formerJournal{subject[strings.LastIndexByte(subject, '.')+1:], j}
+		f := formerJournal{name: subject[strings.LastIndexByte(subject, '.')+1:], stream: j}
 		last, err := j.bus.Last(ctx, j.name, subject)
 		if errors.Is(err, bus.ErrNotFound) { // it is damaged, and ends somewhere before the next journal
 			last.Sequence = end
@@ -364,7 +374,8 @@ func (j stream) findKept(ctx context.Context, name events.DirectoryName, kept st
 	}
 	i := slices.IndexFunc(all, func(f formerJournal) bool { return f.name == kept })
 	if i < 0 {
-		return j, nil, fault.New(fault.NotFound, "no journal %q of %s is kept: `%s` lists them", kept, name, hints.Command("journal", "kept", name.String()))
+		return j, nil, fault.New(fault.NotFound, "no journal %q of %s is kept: `%s` lists them",
+			kept, name, hints.Command("journal", "kept", name.String()))
 	}
 	for _, f := range all[i+1:] {
 		later = append(later, f.stream)

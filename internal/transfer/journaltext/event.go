@@ -123,13 +123,11 @@ type fields map[string]json.RawMessage
 func (f fields) take(name string, into any) error {
 	raw, ok := f[name]
 	delete(f, name)
-	switch {
-	case !ok || bytes.Equal(raw, []byte("null")):
+	if !ok || bytes.Equal(raw, []byte("null")) {
 		return fmt.Errorf("%w: %q is missing", ErrEvent, name)
-	default:
-		if err := json.Unmarshal(raw, into); err != nil {
-			return fmt.Errorf("%w: %q: %w", ErrEvent, name, err)
-		}
+	}
+	if err := json.Unmarshal(raw, into); err != nil {
+		return fmt.Errorf("%w: %q: %w", ErrEvent, name, err)
 	}
 	return nil
 }
@@ -164,11 +162,12 @@ func (f fields) takeEvent(allowed []events.Event) (events.Event, error) {
 	return nil, fmt.Errorf("%w: kind %.40q cannot be here", ErrEvent, kind)
 }
 
+// takeFields reads each field of the event v from the member that is named after it, and returns the event.
 func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 	for i := range v.NumField() {
 		name := snake(v.Type().Field(i).Name)
 		field := v.Field(i)
-		if field.Kind() == reflect.Interface {
+		if field.Kind() == reflect.Interface { // the intent of an operation
 			inner, err := f.takeIntent(name)
 			if err != nil {
 				return nil, err
@@ -176,7 +175,8 @@ func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 			field.Set(reflect.ValueOf(inner))
 			continue
 		}
-		if _, isTime := field.Interface().(events.Instant); isTime && string(f[name]) == "null" { // zero, as from a clock that was never set
+		_, isTime := field.Interface().(events.Instant)
+		if isTime && string(f[name]) == "null" { // zero, as from a clock that was never set
 			delete(f, name)
 			continue
 		}
@@ -228,16 +228,17 @@ func (o object) MarshalJSON() ([]byte, error) {
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		for j, part := range []any{m.key, m.value} {
-			text, err := json.Marshal(part)
-			if err != nil {
-				return nil, err
-			}
-			if j > 0 {
-				b.WriteByte(':')
-			}
-			b.Write(text)
+		key, err := json.Marshal(m.key)
+		if err != nil {
+			return nil, err
 		}
+		value, err := json.Marshal(m.value)
+		if err != nil {
+			return nil, err
+		}
+		b.Write(key)
+		b.WriteByte(':')
+		b.Write(value)
 	}
 	b.WriteByte('}')
 	return b.Bytes(), nil
@@ -319,10 +320,17 @@ func (f fields) takeClient(e *events.Entry) error {
 	if err := f.takeOptional("notice", &n); err != nil || n == nil {
 		return err
 	}
-	for e.Notice = &n.Notice; n.Mode != "" && e.Notice.Mode.String() != n.Mode; e.Notice.Mode++ {
+	e.Notice = &n.Notice
+	if n.Mode == "" {
+		return nil
+	}
+
+	// Find the mode that has this name, by trying each up to the last one.
+	for e.Notice.Mode.String() != n.Mode {
 		if e.Notice.Mode == events.Caching {
 			return fmt.Errorf("%w: mode %.40q is not known", ErrEvent, n.Mode)
 		}
+		e.Notice.Mode++
 	}
 	return nil
 }

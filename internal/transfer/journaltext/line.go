@@ -62,9 +62,16 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	*l = Line{}
 	var p part
 	err := errors.Join(
-		f.take("position", &l.Position), f.takeOptional("time", &l.Time), f.takeOptional("version", &l.Entry.Version), f.takeOptional("part", &p),
-		f.takeOptional("image_name", &l.Image), f.takeOptional("snapshot_name", &l.Snapshot), f.takeOptional("image_names", &l.Images),
-		f.takeOptional("snapshot_names", &l.Snapshots), f.takeClient(&l.Entry))
+		f.take("position", &l.Position),
+		f.takeOptional("time", &l.Time),
+		f.takeOptional("version", &l.Entry.Version),
+		f.takeOptional("part", &p),
+		f.takeOptional("image_name", &l.Image),
+		f.takeOptional("snapshot_name", &l.Snapshot),
+		f.takeOptional("image_names", &l.Images),
+		f.takeOptional("snapshot_names", &l.Snapshots),
+		f.takeClient(&l.Entry),
+	)
 	if err != nil {
 		return err
 	}
@@ -80,10 +87,14 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 
 // check enforces the constraints of the binary form, and the bounds on data.
 func (l *Line) check() error {
-	if p := l.Entry.Part; p != (events.Part{}) && (p.Count < 2 || p.Count > events.PartsMax || p.Index >= p.Count) {
+	p := l.Entry.Part
+	validPart := p.Count >= 2 && p.Count <= events.PartsMax && p.Index < p.Count
+	if p != (events.Part{}) && !validPart {
 		return fmt.Errorf("%w: part %d of %d", ErrEvent, p.Index, p.Count)
 	}
-	if _, offset, length, ok := events.Range(l.Entry.Event); ok && (length == 0 || offset+length < offset) {
+	_, offset, length, hasRange := events.Range(l.Entry.Event)
+	overflows := offset+length < offset
+	if hasRange && (length == 0 || overflows) {
 		return fmt.Errorf("%w: a range of %d bytes from %d", ErrEvent, length, offset)
 	}
 	if _, err := events.DecodeEntry(events.EncodeEntry(l.Entry)); err != nil {
@@ -114,7 +125,8 @@ func (l Line) Append(b []byte) ([]byte, error) {
 		return b, fmt.Errorf("entry %s as JSON: %w", l.Position, err)
 	}
 	b = strconv.AppendInt(b, int64(len(text)), 10)
-	b = append(append(b, ' '), text...)
+	b = append(b, ' ')
+	b = append(b, text...)
 	return append(b, '\n'), nil
 }
 
@@ -189,14 +201,14 @@ func (r *Reader) readLine() ([]byte, error) {
 	for {
 		piece, err := r.r.ReadSlice('\n')
 		if len(text)+len(piece) > LineBytesMax {
-			r.long = err != nil
+			r.long = err != nil // the newline is still to come
 			return nil, fmt.Errorf("%w: it has more than %d bytes", ErrLine, LineBytesMax)
 		}
 		text = append(text, piece...)
 		switch {
 		case errors.Is(err, bufio.ErrBufferFull):
 			continue
-		case errors.Is(err, io.EOF) && len(text) > 0:
+		case errors.Is(err, io.EOF) && len(text) > 0: // the last line has no newline
 		case err != nil:
 			return nil, err
 		}

@@ -95,7 +95,9 @@ func (n Named) Complete(intent events.Event) bool {
 		return !slices.Contains(n.Images, "")
 	}
 	image, snapshot := subjectOf(intent)
-	return (image == 0 || n.Image != "") && (snapshot == 0 || n.Snapshot != "")
+	lacksImage := image != 0 && n.Image == ""
+	lacksSnapshot := snapshot != 0 && n.Snapshot == ""
+	return !lacksImage && !lacksSnapshot
 }
 
 // subjectOf returns the IDs of the existing image and snapshot that an event refers to, or zero for none.
@@ -131,6 +133,7 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 		delete(n.intents, e.Started)
 		at = e.Started
 	}
+
 	switch e := intent.(type) {
 	case events.ImageCreated:
 		n.images[e.Image] = []string{e.Name}
@@ -182,6 +185,7 @@ func (n *Names) Undo(intent events.Event) {
 	}
 }
 
+// rename replaces one of an image's names, and keeps its place among them if it can.
 func (n *Names) rename(image events.ImageID, from, to string) {
 	names := n.images[image]
 	i := slices.Index(names, from)
@@ -278,11 +282,13 @@ func (n *Names) advanceJob(started events.Position, intent events.Event) events.
 // advancePivot gives the clone its parent's names and place among the clones, if the job's creation has been seen.
 func (n *Names) advancePivot(e events.JobDecided) pivot {
 	j := n.jobs[e.Job.String()]
-	p := pivot{e, j.image, n.parents[j.image]}
+	p := pivot{JobDecided: e, clone: j.image, parent: n.parents[j.image]}
 	if p.clone == 0 {
 		return p
 	}
-	if n.images[p.clone] = j.taken; len(n.images[p.parent]) > 0 {
+
+	n.images[p.clone] = j.taken // in case the parent's names are not known
+	if len(n.images[p.parent]) > 0 {
 		n.images[p.clone] = n.images[p.parent]
 	}
 	n.parents[p.clone] = n.parents[p.parent]
@@ -313,7 +319,8 @@ func (n *Names) undoJob(intent events.Event) {
 // undoPivot gives the clone its own name back, and the parent the names that the clone took.
 func (n *Names) undoPivot(p pivot) {
 	j := n.jobs[p.Job.String()]
-	if j.image = cmp.Or(p.clone, n.imageNamed(j.parent)); j.image == 0 {
+	j.image = cmp.Or(p.clone, n.imageNamed(j.parent))
+	if j.image == 0 {
 		clear(n.images) // the clone may be any image, and a missing name is better than a wrong one
 		return
 	}
