@@ -138,7 +138,8 @@ func (c *command) node(ctx context.Context) error {
 	name := c.flags.String("node", "", "`name` of this node in Kubernetes")
 	devices := c.flags.String("devices", "", "`socket` of this node's 'tidemark map serve'")
 	return c.serve(ctx, func(site *volume.Site, fence driver.Fence) driver.Service {
-		node := &driver.Node{Name: *name, Host: volume.Host{Site: site, Devices: device.Remote{Socket: *devices}, Log: c.log}, Fence: fence}
+		host := volume.Host{Site: site, Devices: device.Remote{Socket: *devices}, Log: c.log}
+		node := &driver.Node{Name: *name, Host: host, Fence: fence}
 		go node.WatchDevices(ctx)
 		return node
 	})
@@ -153,6 +154,7 @@ func (c *command) serve(ctx context.Context, service func(*volume.Site, driver.F
 	if err := c.parse(); err != nil {
 		return err
 	}
+
 	site, err := bus.Connect(bus.Config{
 		Name: c.flags.Name(), URL: c.url, Creds: *creds, CA: *ca, Log: c.log,
 		// A node of the site that is starting refuses invited keys for a moment.
@@ -162,6 +164,7 @@ func (c *command) serve(ctx context.Context, service func(*volume.Site, driver.F
 		return err
 	}
 	defer site.Close()
+
 	l, err := listen(ctx, *socket)
 	if err != nil {
 		return err
@@ -179,7 +182,9 @@ func listen(ctx context.Context, path string) (net.Listener, error) {
 	if err == nil {
 		return nil, errors.Join(fault.New(fault.Busy, "another process listens on %s", path), conn.Close())
 	}
-	if info, statErr := os.Lstat(path); statErr == nil && info.Mode()&fs.ModeSocket != 0 && errors.Is(err, syscall.ECONNREFUSED) {
+	info, statErr := os.Lstat(path)
+	isSocket := statErr == nil && info.Mode()&fs.ModeSocket != 0
+	if isSocket && errors.Is(err, syscall.ECONNREFUSED) {
 		if err := os.Remove(path); err != nil {
 			return nil, err
 		}

@@ -47,8 +47,11 @@ func (*Controller) ControllerGetCapabilities(context.Context, *csi.ControllerGet
 
 // CreateVolume creates an empty volume, or a copy of a snapshot or of another volume.
 func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+	if err := required("name", req.GetName()); err != nil {
+		return nil, err
+	}
 	o, err := optionsOf(req)
-	if err := cmp.Or(required("name", req.GetName()), err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	o.Pool = cmp.Or(o.Pool, c.Pool)
@@ -56,6 +59,7 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 	if err != nil {
 		return nil, err
 	}
+
 	unlock, err := c.locks.lock(id)
 	if err != nil {
 		return nil, err
@@ -72,7 +76,8 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 	if err != nil {
 		return nil, err
 	}
-	if !fits(req.GetCapacityRange(), v.Size) || v.From != o.From || v.Shared != o.Shared {
+	matchesRequest := fits(req.GetCapacityRange(), v.Size) && v.From == o.From && v.Shared == o.Shared
+	if !matchesRequest {
 		return nil, fault.New(fault.Exists, "volume %s exists with another size, source or access mode", id)
 	}
 	return &csi.CreateVolumeResponse{Volume: describeVolume(v)}, nil
@@ -82,10 +87,12 @@ func describeVolume(v volume.Volume) *csi.Volume {
 	d := &csi.Volume{VolumeId: string(v.ID), CapacityBytes: int64(v.Size)}
 	switch {
 	case v.From == "":
-	case v.From == string(volumeIn(v.From)):
-		d.ContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: v.From}}}
+	case v.From == string(volumeIn(v.From)): // the id names no snapshot
+		source := &csi.VolumeContentSource_VolumeSource{VolumeId: v.From}
+		d.ContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: source}}
 	default:
-		d.ContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: v.From}}}
+		source := &csi.VolumeContentSource_SnapshotSource{SnapshotId: v.From}
+		d.ContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: source}}
 	}
 	return d
 }
@@ -105,7 +112,8 @@ func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequ
 	if fault.CodeOf(refusal) != fault.Busy {
 		return &csi.DeleteVolumeResponse{}, c.unlessReplica(refusal)
 	}
-	// A node that is gone never unstages.
+
+	// A node that is gone never unstages, so the volume is taken from such nodes.
 	holders, err := c.Site.Holders(ctx, id)
 	if fault.CodeOf(err) == fault.NotFound { // the volume is gone, but its space is not free yet
 		return nil, refusal

@@ -24,6 +24,7 @@ func (l *locks) lock(id volume.ID) (unlock func(), _ error) { return l.add(id, e
 // share is for a call that needs a volume to stay, such as one of many that copy from it.
 func (l *locks) share(id volume.ID) (unlock func(), _ error) { return l.add(id, 1) }
 
+// add counts one more user of a volume: n is 1 for a reader, or exclusive.
 func (l *locks) add(id volume.ID, n int) (unlock func(), _ error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -37,7 +38,8 @@ func (l *locks) add(id volume.ID, n int) (unlock func(), _ error) {
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if l.users[id] -= n; l.users[id] == 0 {
+		l.users[id] -= n
+		if l.users[id] == 0 {
 			delete(l.users, id)
 		}
 	}, nil

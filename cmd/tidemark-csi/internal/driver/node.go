@@ -41,7 +41,7 @@ func (n *Node) register(s grpc.ServiceRegistrar) { csi.RegisterNodeServer(s, n) 
 // WatchDevices fails the requests of dead devices until ctx ends. On the kernel's NBD client they would wait for ever, so
 // their pods could not end, and the kubelet would never unstage.
 func (n *Node) WatchDevices(ctx context.Context) {
-	for watching := true; watching; watching = wait.Sleep(ctx, watchInterval) {
+	for {
 		all, _ := n.Host.Devices.List(ctx) // their service is down when they have just died
 		for _, d := range all {
 			if d.State != device.Dead {
@@ -51,10 +51,14 @@ func (n *Node) WatchDevices(ctx context.Context) {
 				n.Host.Log.Warn("the requests of a dead device may hang", "volume", d.Image, "error", err)
 			}
 		}
+		if !wait.Sleep(ctx, watchInterval) {
+			return
+		}
 	}
 }
 
-// endRequests keeps the device open, so that it is not removed while it may be published.
+// endRequests fails the requests of a dead device. It keeps the device open meanwhile, so that it is not removed while it
+// may be published.
 func (n *Node) endRequests(ctx context.Context, d device.Device) error {
 	if d.Path == "" {
 		return nil
@@ -106,26 +110,31 @@ func (n *Node) change(ctx context.Context, volumeID string, work func(context.Co
 
 // NodeStageVolume maps a volume, and mounts its file system if it is to have one.
 func (n *Node) NodeStageVolume(ctx context.Context, req *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
+	staging := req.GetStagingTargetPath()
+	if err := requiredPath("staging path", staging); err != nil {
+		return nil, err
+	}
 	a, err := accessOf(req.GetVolumeCapability())
-	if err := cmp.Or(requiredPath("staging path", req.GetStagingTargetPath()), err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	return &csi.NodeStageVolumeResponse{}, n.change(ctx, req.GetVolumeId(), func(ctx context.Context, id volume.ID) error {
-		err := n.stage(ctx, id, a, req.GetStagingTargetPath())
+		err := n.stage(ctx, id, a, staging)
 		if errors.Is(err, volume.ErrStale) {
-			err = n.restage(ctx, id, a, req.GetStagingTargetPath(), err)
+			err = n.restage(ctx, id, a, staging, err)
 		}
 		if err == nil || fault.CodeOf(err) == fault.Exists {
 			return err
 		}
 		// After a final error the kubelet never unstages, so a device that is left would keep the volume at this node.
-		if _, left := n.Host.Device(ctx, id); fault.CodeOf(left) != fault.NotFound {
+		if _, deviceErr := n.Host.Device(ctx, id); fault.CodeOf(deviceErr) != fault.NotFound {
 			return status.Error(codes.Unavailable, status.Convert(err).Message())
 		}
 		return err
 	})
 }
 
+// stage mounts a volume's file system at the staging path, or only maps a raw volume.
 func (n *Node) stage(ctx context.Context, id volume.ID, a access, staging string) error {
 	v, err := n.Host.Site.Get(ctx, id)
 	if err != nil {
@@ -139,8 +148,10 @@ func (n *Node) stage(ctx context.Context, id volume.ID, a access, staging string
 			return n.Host.Mount(ctx, id, staging, volume.MountOptions{FileSystem: a.fileSystem, Options: a.options})
 		})
 	}
-	// The kubelet stages a raw volume again for each pod.
-	if _, targets, err := n.publications(ctx, id); fault.Ignore(fault.NotFound, err) != nil || len(targets) > 0 {
+
+	// The kubelet stages a raw volume again for each pod, and a device that is published stays as it is.
+	_, targets, err := n.publications(ctx, id)
+	if fault.Ignore(fault.NotFound, err) != nil || len(targets) > 0 {
 		return err
 	}
 	_, err = n.mapAs(ctx, id, a.readOnly)
@@ -208,6 +219,7 @@ func (n *Node) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVolume
 	})
 }
 
+// unstage unmounts and detaches a volume, unless it is still published.
 func (n *Node) unstage(ctx context.Context, id volume.ID, staging string) error {
 	d, mounts, err := n.publications(ctx, id)
 	if fault.Ignore(fault.NotFound, err) != nil {
@@ -237,8 +249,11 @@ func (n *Node) unstage(ctx context.Context, id volume.ID, staging string) error 
 
 // NodePublishVolume binds a staged volume to a pod's path.
 func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+	if err := requiredPath("target path", req.GetTargetPath()); err != nil {
+		return nil, err
+	}
 	a, err := accessOf(req.GetVolumeCapability())
-	if err := cmp.Or(requiredPath("target path", req.GetTargetPath()), err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	a.readOnly = a.readOnly || req.GetReadonly()
@@ -247,6 +262,7 @@ func (n *Node) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolume
 	})
 }
 
+// publish binds a staged file system or a raw device to a pod's path. It first checks that the volume is not stale.
 func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, target string) error {
 	d, mounts, err := n.publications(ctx, id)
 	if fault.Ignore(fault.NotFound, err) != nil {
@@ -255,23 +271,30 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 	staged, mounts := split(mounts, staging)
 	published, others := split(mounts, target)
 	readOnly := a.readOnly || (staged != nil && staged.ReadOnly) // by a mount option
+
+	// Without a mount at the staging path, a bind would give the pod a folder of the node's own disk. But the first pod may
+	// finish a restaging that an earlier publication has begun.
 	_, restaging := n.restaging.Load(id)
+	finishesRestaging := restaging && len(others) == 0
+	lacksMount := !a.block && staged == nil && !finishesRestaging
 	switch {
-	case staging == "" || (!a.block && staged == nil && (!restaging || len(others) > 0)): // a bind would give the pod a folder of the node's own disk
-		return status.Errorf(codes.FailedPrecondition, "volume %s is not staged at %q: delete its pods at this node, so that the kubelet stages it again", id, staging)
+	case staging == "" || lacksMount:
+		return status.Errorf(codes.FailedPrecondition, "volume %s is not staged at %q: delete its pods at this node, so that the kubelet stages it again",
+			id, staging)
 	case published != nil && published.ReadOnly == readOnly:
 		return nil
 	case published != nil:
 		return fault.New(fault.Exists, "volume %s is published at %s with another read-only flag", id, target)
 	case a.onePod && len(others) > 0:
 		return fault.New(fault.Busy, "volume %s is for one pod, and is published at %s", id, others[0].Target)
-	case a.block && len(others) == 0:
+	case a.block && len(others) == 0: // the first pod chooses the device's mode
 		path, err := n.mapAs(ctx, id, readOnly)
 		if err != nil {
 			return err
 		}
 		return bind(path, target, readOnly)
 	}
+
 	if len(others) > 0 {
 		err = n.Host.Check(ctx, id)
 	} else {
@@ -291,8 +314,8 @@ func (n *Node) publish(ctx context.Context, id volume.ID, a access, staging, tar
 // prepareForFirstPod makes a staged file system that no pod has fit for use.
 func (n *Node) prepareForFirstPod(ctx context.Context, id volume.ID, a access, staging string) error {
 	stored, _ := n.restaging.Load(id)
-	why, begun := stored.(error)
-	if !begun {
+	why, restagingBegun := stored.(error)
+	if !restagingBegun {
 		why = n.Host.Check(ctx, id)
 	}
 	switch {
@@ -356,7 +379,8 @@ func (n *Node) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeSta
 		return nil, fault.New(fault.NotFound, "volume %s is not at %s", req.GetVolumeId(), req.GetVolumePath())
 	}
 	if m.Root != "/" { // the device file
-		return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{describeUsage(csi.VolumeUsage_BYTES, volume.Usage{Total: d.Size})}}, nil
+		size := describeUsage(csi.VolumeUsage_BYTES, volume.Usage{Total: d.Size})
+		return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{size}}, nil
 	}
 	s, err := volume.Statistics(m.Target)
 	return &csi.NodeGetVolumeStatsResponse{Usage: []*csi.VolumeUsage{

@@ -125,7 +125,10 @@ func (a access) check(shared bool) error {
 func checkOffered(shared bool, capabilities []*csi.VolumeCapability) error {
 	for _, c := range capabilities {
 		a, err := accessOf(c)
-		if err := cmp.Or(err, a.check(shared)); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := a.check(shared); err != nil {
 			return err
 		}
 	}
@@ -154,6 +157,7 @@ func optionsOf(req *csi.CreateVolumeRequest) (volume.Options, error) {
 	if o.Schedule.Freeze {
 		return o, fault.New(fault.Usage, "a storage class cannot set freeze: the driver's nodes run no freezer")
 	}
+
 	for _, c := range req.GetVolumeCapabilities() {
 		a, err := accessOf(c)
 		if err != nil {
@@ -166,7 +170,7 @@ func optionsOf(req *csi.CreateVolumeRequest) (volume.Options, error) {
 		return o, err
 	}
 	if source := req.GetVolumeContentSource(); source != nil {
-		o.From = source.GetSnapshot().GetSnapshotId() + source.GetVolume().GetVolumeId()
+		o.From = source.GetSnapshot().GetSnapshotId() + source.GetVolume().GetVolumeId() // only one of them is set
 		if err := required("id of its source", o.From); err != nil {
 			return o, err
 		}
@@ -184,7 +188,11 @@ func sizeIn(r *csi.CapacityRange) (uint64, error) {
 	}
 	least := uint64(r.GetRequiredBytes())
 	most := uint64(r.GetLimitBytes())
-	size := cmp.Or((least+sizeUnit-1)/sizeUnit, most/sizeUnit) * sizeUnit
+	units := (least + sizeUnit - 1) / sizeUnit // rounded up
+	if units == 0 {                            // the range has only a limit, if anything
+		units = most / sizeUnit
+	}
+	size := units * sizeUnit
 	if most > 0 && (size == 0 || size > most) {
 		return 0, fault.New(fault.Usage, "%w: no multiple of %d is between %d and %d", volume.ErrSize, sizeUnit, least, most)
 	}

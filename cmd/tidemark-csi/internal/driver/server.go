@@ -29,7 +29,7 @@ type Service interface {
 
 // Serve answers calls to a service, and to the identity service, until ctx ends.
 func Serve(ctx context.Context, l net.Listener, service Service, version string, log *slog.Logger) error {
-	server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	intercept := func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		reply, err := handle(ctx, req)
@@ -39,19 +39,25 @@ func Serve(ctx context.Context, l net.Listener, service Service, version string,
 			return nil, status.Error(codeOf(err), status.Convert(err).Message())
 		}
 		return reply, nil
-	}))
+	}
+	server := grpc.NewServer(grpc.UnaryInterceptor(intercept))
 	csi.RegisterIdentityServer(server, identity{version: version})
 	service.register(server)
-	defer context.AfterFunc(ctx, func() {
-		defer time.AfterFunc(stopTimeout, server.Stop).Stop()
+
+	// When ctx ends, the running calls get stopTimeout to finish.
+	stopWatching := context.AfterFunc(ctx, func() {
+		forcedStop := time.AfterFunc(stopTimeout, server.Stop)
+		defer forcedStop.Stop()
 		server.GracefulStop()
-	})()
+	})
+	defer stopWatching()
 	if err := server.Serve(l); ctx.Err() == nil {
 		return err
 	}
 	return nil
 }
 
+// volumeOf returns the id or the name that a request has, for the log.
 func volumeOf(req any) string {
 	switch r := req.(type) {
 	case interface{ GetVolumeId() string }:
@@ -72,9 +78,11 @@ func (i identity) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*cs
 }
 
 func (identity) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
+	controller := &csi.PluginCapability_Service{Type: csi.PluginCapability_Service_CONTROLLER_SERVICE}
+	expansion := &csi.PluginCapability_VolumeExpansion{Type: csi.PluginCapability_VolumeExpansion_ONLINE}
 	return &csi.GetPluginCapabilitiesResponse{Capabilities: []*csi.PluginCapability{
-		{Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: csi.PluginCapability_Service_CONTROLLER_SERVICE}}},
-		{Type: &csi.PluginCapability_VolumeExpansion_{VolumeExpansion: &csi.PluginCapability_VolumeExpansion{Type: csi.PluginCapability_VolumeExpansion_ONLINE}}},
+		{Type: &csi.PluginCapability_Service_{Service: controller}},
+		{Type: &csi.PluginCapability_VolumeExpansion_{VolumeExpansion: expansion}},
 	}}, nil
 }
 

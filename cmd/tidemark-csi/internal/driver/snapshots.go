@@ -38,7 +38,8 @@ func (c *Controller) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshot
 }
 
 // hasNamesake reports whether another volume is known to have a snapshot of a name, which the specification forbids.
-// It would do no harm, because ids include the volume. So a volume that is down must not stop the snapshots of the others.
+// A namesake would do no harm, because ids include the volume. So errors are ignored: a volume that is down must not stop
+// the snapshots of the others.
 func (c *Controller) hasNamesake(ctx context.Context, id volume.ID, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, namesakeTimeout)
 	defer cancel()
@@ -63,7 +64,8 @@ func (c *Controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshot
 		return nil, err
 	}
 	defer unlock()
-	return &csi.DeleteSnapshotResponse{}, c.unlessReplica(c.Site.DeleteSnapshot(ctx, volume.SnapshotID(req.GetSnapshotId())))
+	err = c.Site.DeleteSnapshot(ctx, volume.SnapshotID(req.GetSnapshotId()))
+	return &csi.DeleteSnapshotResponse{}, c.unlessReplica(err)
 }
 
 // ListSnapshots lists all snapshots, those of a volume, or the one with an id.

@@ -51,7 +51,7 @@ func New(address, account string) (*Client, error) {
 	if err != nil {
 		return nil, fault.New(fault.Usage, "service account: %w", err)
 	}
-	return &Client{server, account, &http.Client{
+	return &Client{server: server, account: account, http: &http.Client{
 		Timeout:       requestTimeout,
 		Transport:     &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true}, // requests are rare
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -85,7 +85,9 @@ func (c *Client) CreateSecret(ctx context.Context, name string, files map[string
 	if err != nil {
 		return err
 	}
-	secret, err := json.Marshal(map[string]any{"apiVersion": "v1", "kind": "Secret", "metadata": map[string]string{"name": name}, "stringData": files})
+	secret, err := json.Marshal(map[string]any{
+		"apiVersion": "v1", "kind": "Secret", "metadata": map[string]string{"name": name}, "stringData": files,
+	})
 	if err != nil {
 		return fmt.Errorf("encode secret %s: %w", name, err)
 	}
@@ -104,14 +106,17 @@ func (c *Client) CreateSecret(ctx context.Context, name string, files map[string
 func (c *Client) get(ctx context.Context, name string, object any, collection ...string) (found bool, _ error) {
 	path := append(slices.Clone(collection), name)
 	code, reply, err := c.send(ctx, http.MethodGet, nil, path...)
-	if err == nil && code == http.StatusOK {
+	switch {
+	case err != nil:
+	case code == http.StatusOK:
 		err = json.Unmarshal(reply, object)
-	} else if err == nil {
-		r := refusalOf(code, reply)
-		if code == http.StatusNotFound && r.Details.Name == name && r.Details.Kind == collection[len(collection)-1] {
+	default:
+		refusal := refusalOf(code, reply)
+		namesObject := refusal.Details.Name == name && refusal.Details.Kind == collection[len(collection)-1]
+		if code == http.StatusNotFound && namesObject {
 			return false, nil
 		}
-		err = r
+		err = refusal
 	}
 	if err != nil {
 		return false, fmt.Errorf("ask Kubernetes for %s: %w", strings.Join(path, "/"), err)
@@ -119,6 +124,7 @@ func (c *Client) get(ctx context.Context, name string, object any, collection ..
 	return true, nil
 }
 
+// send makes one request to a path below /api/v1, and returns the status code and the body of the reply.
 func (c *Client) send(ctx context.Context, method string, body []byte, path ...string) (code int, reply []byte, _ error) {
 	for _, name := range path {
 		if !objectName.MatchString(name) {
@@ -129,7 +135,8 @@ func (c *Client) send(ctx context.Context, method string, body []byte, path ...s
 	if err != nil {
 		return 0, nil, err
 	}
-	req, err := http.NewRequestWithContext(ctx, method, c.server.JoinPath("api/v1").JoinPath(path...).String(), bytes.NewReader(body))
+	address := c.server.JoinPath("api/v1").JoinPath(path...)
+	req, err := http.NewRequestWithContext(ctx, method, address.String(), bytes.NewReader(body))
 	if err != nil {
 		return 0, nil, err
 	}

@@ -87,7 +87,11 @@ func answer(w http.ResponseWriter, code int, o object) {
 }
 
 func refuse(w http.ResponseWriter, code int, kind, name string) {
-	answer(w, code, object{"kind": "Status", "message": kind + " " + name + ": " + http.StatusText(code), "details": object{"kind": kind, "name": name}})
+	answer(w, code, object{
+		"kind":    "Status",
+		"message": kind + " " + name + ": " + http.StatusText(code),
+		"details": object{"kind": kind, "name": name},
+	})
 }
 
 func (s *Server) getNode(w http.ResponseWriter, r *http.Request) {

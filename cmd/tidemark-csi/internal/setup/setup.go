@@ -61,6 +61,7 @@ func Run(ctx context.Context, cfg Config) error {
 	return nil
 }
 
+// ensureSecret creates a secret with the files that content returns, unless it exists.
 func (cfg Config) ensureSecret(ctx context.Context, name string, content func() (map[string]string, error)) error {
 	if exists, err := cfg.Kubernetes.HasSecret(ctx, name); exists || err != nil {
 		return err
@@ -75,7 +76,8 @@ func (cfg Config) ensureSecret(ctx context.Context, name string, content func() 
 
 // awaitPool returns a connection to the site once that has the pool.
 func (cfg Config) awaitPool(ctx context.Context) (*bus.Bus, error) {
-	for logged := ""; ; {
+	var logged string // the last error that was logged
+	for {
 		site, err := cfg.createPool(ctx)
 		if err == nil || fault.CodeOf(err) == fault.Usage {
 			return site, err
@@ -90,6 +92,7 @@ func (cfg Config) awaitPool(ctx context.Context) (*bus.Bus, error) {
 	}
 }
 
+// createPool connects to the site as its operator, and creates the pool unless it exists.
 func (cfg Config) createPool(ctx context.Context) (*bus.Bus, error) {
 	site, err := bus.Connect(bus.Config{
 		Name: "tidemark-csi setup", URL: cfg.URL, Log: cfg.Log,
@@ -100,7 +103,8 @@ func (cfg Config) createPool(ctx context.Context) (*bus.Bus, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := api.PoolCreate.Do(ctx, api.ToSite(site.Conn()), api.Pool{Pool: cfg.Pool}); err != nil && fault.CodeOf(err) != fault.Exists {
+	err = api.PoolCreate.Do(ctx, api.ToSite(site.Conn()), api.Pool{Pool: cfg.Pool})
+	if fault.Ignore(fault.Exists, err) != nil {
 		site.Close()
 		return nil, fmt.Errorf("create pool %s: %w", cfg.Pool, err)
 	}

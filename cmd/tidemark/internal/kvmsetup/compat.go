@@ -30,7 +30,8 @@ func (s setup) earlierStep(ctx context.Context, name string, args []string) erro
 	case name == "create_pool" && len(args) == 1:
 		return here.createPool(ctx, args[0])
 	case name == "has_context" && len(args) == 2:
-		if _, err := os.Stat(s.path(args[0] + "/tidemark/context/" + args[1] + "/context.json")); err != nil {
+		folder, contextName := args[0], args[1]
+		if _, err := os.Stat(s.path(folder + "/tidemark/context/" + contextName + "/context.json")); err != nil {
 			return exitError(exitFailed)
 		}
 		return nil
@@ -39,7 +40,9 @@ func (s setup) earlierStep(ctx context.Context, name string, args []string) erro
 		if err != nil {
 			return err
 		}
-		return here.failure(here.run(ctx, token, store{here, args[0]}.command("context", "add", args[1], "--token-file", "-")...))
+		contexts := store{host: here, folder: args[0]}
+		add := contexts.command("context", "add", args[1], "--token-file", "-")
+		return here.failure(here.run(ctx, token, add...))
 	}
 	s.warnf("%s: at %s there is no step %s with %d arguments", program, s.hostname, hints.Words(name), len(args))
 	return exitError(exitUnknown)

@@ -54,7 +54,7 @@ func (s setup) addLine(name, line string) error {
 	return s.appendLine(name, line)
 }
 
-// appendLine keeps a file's owner, mode and links, because it may be an operator's.
+// appendLine appends a line in place. That keeps the file's owner, mode and links, because it may be an operator's.
 func (s setup) appendLine(name, line string) error {
 	text, err := s.read(name)
 	if err != nil {
@@ -93,7 +93,7 @@ func (s setup) checkVariable(file, name, value string) error {
 	return err
 }
 
-// setVariable leaves an operator's own setting alone.
+// setVariable adds a variable to an environment file, unless that has it. It fails rather than change an operator's value.
 func (s setup) setVariable(file, name, value string) error {
 	if err := s.checkVariable(file, name, value); err != nil {
 		return err

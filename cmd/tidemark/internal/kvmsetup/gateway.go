@@ -54,12 +54,14 @@ func (s setup) chooseGateway(ctx context.Context, place string) error {
 	return nil
 }
 
-// placeGateway uses variables, which an earlier release ignores.
+// placeGateway writes or removes the drop-ins that run the gateway in its site's process. They use variables, which an
+// earlier release ignores.
 func (s setup) placeGateway(ctx context.Context, place, siteName string) error {
-	for _, dropIn := range []struct{ unit, text string }{
+	dropIns := []struct{ unit, text string }{
 		{siteUnit(siteName), "[Service]\nStateDirectory=tidemark-gateway\nEnvironment=TIDEMARK_HOST_GATEWAY=" + gatewayData + "\n"},
 		{gatewayUnit, "[Service]\nEnvironment=TIDEMARK_GATEWAY_IN_SITE=true\n"},
-	} {
+	}
+	for _, dropIn := range dropIns {
 		file := unitsFolder + "/" + dropIn.unit + ".d/in-site.conf"
 		if place == inSite {
 			if err := s.write(file, dropIn.text); err != nil {
@@ -72,7 +74,8 @@ func (s setup) placeGateway(ctx context.Context, place, siteName string) error {
 	return s.here().do(ctx, "systemctl", "daemon-reload")
 }
 
-// startGateway never restarts one, because that would disconnect its clients. contexts has commas between its names.
+// startGateway sets up and starts this host's gateway, watcher and timer. It never restarts a gateway, because that would
+// disconnect its clients. contexts has commas between its names.
 func (s setup) startGateway(ctx context.Context, contexts string) error {
 	here := s.here()
 	named, err := s.variable(gatewaySettings, contextVariable)
@@ -86,6 +89,7 @@ func (s setup) startGateway(ctx context.Context, contexts string) error {
 	if running && named != contexts {
 		return fmt.Errorf("the gateway at %s runs with other settings: shut its guests down, and stop its socket and service", s.hostname)
 	}
+
 	if err := s.setVariable(gatewaySettings, contextVariable, contexts); err != nil {
 		return err
 	}
@@ -116,7 +120,9 @@ func (s setup) admitQEMU(ctx context.Context) error {
 	if err := here.failure(user); err != nil {
 		return err
 	}
-	if err := s.write(unitsFolder+"/"+socketUnit+".d/qemu.conf", "[Socket]\nSocketUser="+lastLine(user.out)+"\n"); err != nil {
+
+	dropIn := unitsFolder + "/" + socketUnit + ".d/qemu.conf"
+	if err := s.write(dropIn, "[Socket]\nSocketUser="+lastLine(user.out)+"\n"); err != nil {
 		return err
 	}
 	if err := here.do(ctx, "systemctl", "daemon-reload"); err != nil {
@@ -167,8 +173,11 @@ func (s setup) allowInAppArmor(ctx context.Context) error {
 	if err := s.addLine(rules, device.GatewayDefault+" rw,"); err != nil {
 		return err
 	}
+
 	loaded, _ := s.read("/sys/kernel/security/apparmor/profiles") // a container may not read it, and confines no guests
-	for _, profile := range slices.Compact(slices.Sorted(slices.Values(guestProfile.FindAllString(loaded, -1)))) {
+	profiles := guestProfile.FindAllString(loaded, -1)
+	slices.Sort(profiles)
+	for _, profile := range slices.Compact(profiles) {
 		if err := s.here().do(ctx, "apparmor_parser", "--replace", "--skip-cache", "/etc/apparmor.d/libvirt/"+profile); err != nil {
 			return err
 		}

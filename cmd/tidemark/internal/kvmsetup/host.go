@@ -36,7 +36,7 @@ func (s setup) here() host {
 		inner.out = &out
 		inner.messages = &messages
 		code := inner.report(inner.step(ctx, args[0], args[1:]))
-		return result{out.String(), messages.String(), code}
+		return result{out: out.String(), messages: messages.String(), code: code}
 	}
 	return host{label: s.hostname, run: s.machine.run, runStep: runStep, messages: s.messages}
 }
@@ -78,7 +78,8 @@ func (h host) failure(r result) error {
 	return fmt.Errorf("at %s: %s", h.label, text)
 }
 
-// do shows a program's output only if it fails: its advice names steps that the set-up takes by itself.
+// do runs a program. It shows the output only if the program fails, because its advice names steps that the set-up takes
+// by itself.
 func (h host) do(ctx context.Context, args ...string) error {
 	return h.failure(h.run(ctx, "", args...))
 }
@@ -109,6 +110,7 @@ func (h host) query(ctx context.Context, into any, command ...string) error {
 		}
 		return nil
 	}
+
 	var failed struct {
 		Error struct {
 			Code    fault.Code `json:"code"`
@@ -174,7 +176,7 @@ func (h host) site(ctx context.Context) (site, error) {
 	if status.Site.Name == "" || status.Site.UUID == "" {
 		return site{}, fmt.Errorf("at %s: the site does not tell its identity yet", h.label)
 	}
-	return site{h, status.Site, status.Peers}, nil
+	return site{host: h, identity: status.Site, peers: status.Peers}, nil
 }
 
 // shares reports whether the site has another one as a peer of a pool.

@@ -37,12 +37,12 @@ func (c storedContext) isOfAnother(than identity) bool {
 	return c.SiteUUID != "" && c.SiteUUID != than.UUID
 }
 
-func (h host) gatewayStore() store { return store{h, gatewayFolder} }
+func (h host) gatewayStore() store { return store{host: h, folder: gatewayFolder} }
 
 // rootStore returns root's own contexts, also under sudo.
 func (h host) rootStore(ctx context.Context) (store, error) {
 	home := h.run(ctx, "", "sh", "-c", "echo ~root")
-	return store{h, lastLine(home.out) + "/.config"}, h.failure(home)
+	return store{host: h, folder: lastLine(home.out) + "/.config"}, h.failure(home)
 }
 
 // command returns a command of tidemark that uses the store.
@@ -98,18 +98,21 @@ func (st store) ensure(ctx context.Context, g grant) error {
 	if err != nil {
 		return err
 	}
-	if has.Name != "" && has.Error == "" && !has.isOfAnother(g.of.identity) {
+	mayWork := has.Name != "" && has.Error == "" && !has.isOfAnother(g.of.identity)
+	if mayWork {
 		if err := st.logIn(ctx, g.context); fault.CodeOf(err) != fault.Denied {
 			return g.explain(err)
 		}
 	}
+
 	var invited struct {
 		Token string `json:"token"`
 	}
 	if err := g.of.query(ctx, &invited, atSite("access", "invite", g.role, "--name", g.newKeyName())...); err != nil {
 		return err
 	}
-	if err := st.failure(st.run(ctx, invited.Token+"\n", st.command("context", "add", g.context, "--force", "--token-file", "-")...)); err != nil {
+	add := st.command("context", "add", g.context, "--force", "--token-file", "-")
+	if err := st.failure(st.run(ctx, invited.Token+"\n", add...)); err != nil {
 		return err
 	}
 	if st.folder == gatewayFolder { // at once, because a running gateway may read them
@@ -125,5 +128,6 @@ func (g grant) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("a %s's key does not log in at site %s (%w): each host must reach the other's address, by default at TCP port %s", g.role, g.of.Name, err, defaultPort)
+	return fmt.Errorf("a %s's key does not log in at site %s (%w): each host must reach the other's address, by default at TCP port %s",
+		g.role, g.of.Name, err, defaultPort)
 }

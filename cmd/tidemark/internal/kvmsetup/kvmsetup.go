@@ -65,7 +65,10 @@ type setup struct {
 // Main runs a command line at this host, and returns its exit code.
 func Main(args []string) int {
 	hostname, _ := os.Hostname() // only messages have it
-	s := setup{machine: thisMachine{}, root: "/", hostname: hostname, isRoot: os.Geteuid() == 0, in: os.Stdin, out: os.Stdout, messages: os.Stderr}
+	s := setup{
+		machine: thisMachine{}, root: "/", hostname: hostname, isRoot: os.Geteuid() == 0,
+		in: os.Stdin, out: os.Stdout, messages: os.Stderr,
+	}
 	return s.main(context.Background(), args)
 }
 

@@ -1,7 +1,6 @@
 package kvmsetup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +32,7 @@ func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []s
 		hosts = append(hosts, there)
 		heartbeats = append(heartbeats, other[1])
 	}
+
 	receivers, err := urlsOf(receiver) // once, because the file may be a pipe
 	if err != nil {
 		return err
@@ -45,6 +45,7 @@ func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []s
 	if len(hosts) > 1 && strings.TrimSpace(heartbeats[0]) == strings.TrimSpace(heartbeats[1]) {
 		return errors.New("give each host a heartbeat of its own, or one would hide the other's silence")
 	}
+
 	sites := make([]site, len(hosts))
 	for i, h := range hosts {
 		if sites[i], err = h.site(ctx); err != nil {
@@ -63,18 +64,23 @@ func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []s
 			return err
 		}
 	}
+
 	for _, one := range sites {
 		if err := one.step(ctx, "", stepUseURLs, one.Name); err != nil {
 			return err
 		}
 	}
 	for _, one := range sites {
-		err = cmp.Or(s.passOn(one.run(ctx, "", atSite("notify", "test")...)), err)
+		tested := one.run(ctx, "", atSite("notify", "test")...)
+		if testErr := s.passOn(tested); testErr != nil { // the other site is tested all the same
+			err = testErr
+		}
 	}
 	return err
 }
 
-// notifiedHost does not repeat a login that is a URL in the wrong place, because that may be a secret.
+// notifiedHost returns the host of a login. Its error does not repeat a login that is a URL in the wrong place, because
+// that may be a secret.
 func (s setup) notifiedHost(login string) (host, error) {
 	isURL := strings.Contains(login, "://") && !strings.HasPrefix(login, "ssh://")
 	if isURL || strings.HasPrefix(login, "@") {
@@ -115,11 +121,14 @@ func (s setup) stageURLs(ctx context.Context, siteName, setting string) error {
 	if err := s.checkVariable(siteSettings(siteName), urlVariable(setting), "@"+urlFile(siteName, setting)); err != nil {
 		return err
 	}
+
 	staged := urlFile(siteName, setting) + ".new"
 	trial := staged + ".toml"
 	if err := privatefile.Replace(s.path(staged), urls); err != nil {
 		return err
 	}
+
+	// `config check` validates the URLs, through a trial configuration that names the staged file.
 	defer func() { _ = os.Remove(s.path(trial)) }() // nothing else reads it
 	err = s.write(trial, fmt.Sprintf("data = %q\n%s = %q\n", "/var/lib/tidemark/"+siteName, setting, "@"+staged))
 	if err == nil {

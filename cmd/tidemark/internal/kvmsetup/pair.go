@@ -80,10 +80,12 @@ func (s setup) follow(ctx context.Context, pool string, follower, source site) e
 		if err := source.query(ctx, &created, atSite("mirror", "peer", "create-token", pool, "--expires", "1h")...); err != nil {
 			return err
 		}
-		if err := follower.failure(follower.run(ctx, created.Token+"\n", atSite("mirror", "peer", "import-token", pool)...)); err != nil {
+		imported := follower.run(ctx, created.Token+"\n", atSite("mirror", "peer", "import-token", pool)...)
+		if err := follower.failure(imported); err != nil {
 			return err
 		}
 	}
+
 	if err := follower.do(ctx, atSite("mirror", "add", pool+"/...")...); err != nil {
 		return err
 	}
@@ -91,6 +93,7 @@ func (s setup) follow(ctx context.Context, pool string, follower, source site) e
 		return fmt.Errorf("%s does not follow pool %s of %s: %w", follower.Name, pool, source.Name, err)
 	}
 	s.sayf("%s follows pool %s of %s", follower.Name, pool, source.Name)
+
 	// After a fail-over the source has the replicas. It may run an earlier release, which protects guests all the same.
 	for _, at := range []site{source, follower} {
 		if err := at.resyncByDefault(ctx, pool); err != nil {
@@ -104,12 +107,13 @@ func (s setup) follow(ctx context.Context, pool string, follower, source site) e
 // checkFollows fails unless each site has the other's identity as a peer, and the source answers the follower now.
 func checkFollows(ctx context.Context, pool string, follower, source site) error {
 	for _, sides := range [][2]site{{follower, source}, {source, follower}} {
-		now, err := sides[0].site(ctx)
+		own, other := sides[0], sides[1]
+		now, err := own.site(ctx)
 		if err != nil {
 			return err
 		}
-		if !now.shares(pool, sides[1].identity) {
-			return fmt.Errorf("%s lacks the peer %s (%s)", now.Name, sides[1].Name, sides[1].UUID)
+		if !now.shares(pool, other.identity) {
+			return fmt.Errorf("%s lacks the peer %s (%s)", now.Name, other.Name, other.UUID)
 		}
 	}
 	silence, err := follower.askPeer(ctx, pool, source.Name)
@@ -127,7 +131,8 @@ func (s site) askPeer(ctx context.Context, pool, name string) (silence string, _
 	return silent.Error, err
 }
 
-// resyncByDefault does so once: a repetition must not undo what an operator has chosen since.
+// resyncByDefault turns automatic resyncs on for a pool, unless its defaults have that setting already: a repetition must
+// not undo what an operator has chosen since.
 func (h host) resyncByDefault(ctx context.Context, pool string) error {
 	var defaults []map[string]json.RawMessage
 	_ = h.query(ctx, &defaults, atSite("mirror", "defaults", "list", pool)...) // the next command fails too, and says why
@@ -157,6 +162,7 @@ func equipGateway(ctx context.Context, at site, sites ...site) error {
 	return nil
 }
 
+// equipForDrills gives root at a host a key for drills, and creates the folder for plans.
 func (s setup) equipForDrills(ctx context.Context, at site) error {
 	root, err := at.rootStore(ctx)
 	if err != nil {
@@ -184,6 +190,7 @@ func (s setup) reach(ctx context.Context, from, to site, login string, renew boo
 	if err != nil {
 		return err
 	}
+
 	add := []string{"context", "add", to.Name, "--ssh", login}
 	if has.Name != "" {
 		add = append(add, "--force")

@@ -1,7 +1,6 @@
 package kvmsetup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -29,8 +28,8 @@ type replacement struct {
 
 // lostSite returns what a site knows of an earlier site with the other's name, or nil.
 func (s site) lostSite(ctx context.Context, other identity) (*replacement, error) {
-	var begun *replacement
-	if s.do(ctx, "test", "!", "-e", replacementFile) != nil {
+	var begun *replacement                                    // by an interrupted run
+	if s.do(ctx, "test", "!", "-e", replacementFile) != nil { // the file may exist
 		r := s.run(ctx, "", "cat", replacementFile)
 		if err := s.failure(r); err != nil {
 			return nil, err
@@ -43,7 +42,8 @@ func (s site) lostSite(ctx context.Context, other identity) (*replacement, error
 	return findLost(other, s.peers, key, begun), err
 }
 
-// findLost compares a site's identity with the peers and the gateway's context that have its name.
+// findLost compares a site's identity with the peers and the gateway's context that have its name. It returns the
+// replacement that is needed or has begun, or nil.
 func findLost(other identity, peers []peer, key storedContext, begun *replacement) *replacement {
 	lost := replacement{Site: other.Name, URLs: key.URLs}
 	resumed := begun != nil && begun.Site == other.Name
@@ -70,10 +70,12 @@ type succession struct {
 	lost                replacement
 }
 
-// findSuccession returns nil if neither site knows an earlier one of the other's name.
+// findSuccession finds out which of two sites has outlived an earlier one of the other's name. It returns nil if neither
+// has.
 func findSuccession(ctx context.Context, here, there site) (found *succession, _ error) {
 	for _, sides := range [][2]site{{here, there}, {there, here}} {
-		lost, err := sides[0].lostSite(ctx, sides[1].identity)
+		survivor, successor := sides[0], sides[1]
+		lost, err := survivor.lostSite(ctx, successor.identity)
 		switch {
 		case err != nil:
 			return nil, err
@@ -81,7 +83,7 @@ func findSuccession(ctx context.Context, here, there site) (found *succession, _
 			return nil, fmt.Errorf("%s and %s were each paired with another site of the other's name: if one of them is a machine that was replaced, "+
 				"wipe it, or keep it off the network", here.Name, there.Name)
 		case lost != nil:
-			found = &succession{sides[0], sides[1], *lost}
+			found = &succession{survivor: survivor, successor: successor, lost: *lost}
 		}
 	}
 	return found, nil
@@ -174,6 +176,7 @@ func (s setup) succeed(ctx context.Context, pool string, r succession) error {
 	if err != nil {
 		return err
 	}
+
 	if err := r.record(ctx); err != nil { // from here on, a second run finishes the work
 		return err
 	}
@@ -185,6 +188,7 @@ func (s setup) succeed(ctx context.Context, pool string, r succession) error {
 	if len(kept) > 0 {
 		s.warnf("%s keeps these replicas, which cannot be promoted: %s", r.survivor.Name, strings.Join(kept, ", "))
 	}
+
 	for _, pool := range r.lost.Pools {
 		if err := s.follow(ctx, pool, r.successor, r.survivor); err != nil {
 			return err
@@ -236,8 +240,9 @@ type directory struct {
 // orphans returns the replicas whose primary was the lost site, or may have been.
 func orphans(all []directory, lost string) (promotable, others []string) {
 	for _, d := range all {
+		ofOtherPrimary := d.Primary != "" && d.Primary != lost
 		switch {
-		case d.Role == events.Master || d.Ended != nil || cmp.Or(d.Primary, lost) != lost:
+		case d.Role == events.Master, d.Ended != nil, ofOtherPrimary:
 		case d.Unpromotable:
 			others = append(others, d.Name)
 		default:
@@ -284,7 +289,8 @@ func (r succession) failover(ctx context.Context, pool string) string {
 func (r succession) record(ctx context.Context) error {
 	const draft = replacementFile + ".new"
 	text, _ := json.Marshal(r.lost) // strings always encode
-	if err := r.survivor.failure(r.survivor.run(ctx, string(text)+"\n", "dd", "of="+draft, "conv=fsync")); err != nil {
+	written := r.survivor.run(ctx, string(text)+"\n", "dd", "of="+draft, "conv=fsync")
+	if err := r.survivor.failure(written); err != nil {
 		return err
 	}
 	if err := r.survivor.do(ctx, "mv", draft, replacementFile); err != nil {
@@ -301,7 +307,8 @@ func (r succession) giveUpLost(ctx context.Context) error {
 			return err
 		}
 	}
-	held, err := r.successorKey(ctx)
+
+	successorKey, err := r.successorKey(ctx)
 	if err != nil {
 		return err
 	}
@@ -310,7 +317,7 @@ func (r succession) giveUpLost(ctx context.Context) error {
 		return err
 	}
 	for _, key := range all {
-		if gatewayGrant(r.survivor, r.successor).isKeyName(key.Name) && key.Key != held {
+		if gatewayGrant(r.survivor, r.successor).isKeyName(key.Name) && key.Key != successorKey {
 			err := r.survivor.query(ctx, new(any), atSite("access", "revoke", key.Name)...)
 			if fault.Ignore(fault.NotFound, err) != nil {
 				return err

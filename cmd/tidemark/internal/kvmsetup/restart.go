@@ -22,11 +22,13 @@ func (h host) restartRisk(ctx context.Context) error {
 	r := h.run(ctx, "", "sh", "-c", printRunningDomains)
 	guests, err := guest.VulnerableIn(strings.NewReader(r.out))
 	if err = errors.Join(h.failure(r), err); err != nil {
-		return fmt.Errorf("at %s, it is not known which guests a restart of the gateway would give I/O errors (%w): see tidemark guest list", h.label, err)
+		return fmt.Errorf("at %s, it is not known which guests a restart of the gateway would give I/O errors (%w): see tidemark guest list",
+			h.label, err)
 	}
 	if len(guests) == 0 {
 		return nil
 	}
+
 	var names, exposed, remedies []string
 	for _, g := range guests {
 		names = append(names, g.Domain)
@@ -36,10 +38,13 @@ func (h host) restartRisk(ctx context.Context) error {
 			remedies = append(remedies, "shut down "+g.Domain+", which has an error policy of its own")
 		}
 	}
-	if len(exposed) > 0 && h.do(ctx, "tidemark", "guest", "reload", "--all", "--help") == nil {
-		remedies = append(remedies, "run there: "+hints.Reload(exposed...).String())
-	} else if len(exposed) > 0 {
-		remedies = append(remedies, "upgrade that host, or shut down "+strings.Join(exposed, ", "))
+	if len(exposed) > 0 {
+		canReload := h.do(ctx, "tidemark", "guest", "reload", "--all", "--help") == nil // an earlier release cannot
+		if canReload {
+			remedies = append(remedies, "run there: "+hints.Reload(exposed...).String())
+		} else {
+			remedies = append(remedies, "upgrade that host, or shut down "+strings.Join(exposed, ", "))
+		}
 	}
 	return fmt.Errorf("at %s, a restart of the gateway would give I/O errors to %s; to end that, %s",
 		h.label, strings.Join(names, ", "), strings.Join(remedies, "; "))
@@ -64,7 +69,7 @@ func (h host) checkSiteRestart(ctx context.Context) error {
 	return nil
 }
 
-// restartGateway refuses if that could give a guest I/O errors.
+// restartGateway restarts the host's gateway, unless that could give a guest I/O errors.
 func (h host) restartGateway(ctx context.Context) error {
 	if risk := h.restartRisk(ctx); risk != nil {
 		return fmt.Errorf("a gateway needs a restart, to learn the new site's address, so run this again when that is safe: %w", risk)

@@ -34,6 +34,7 @@ func (s setup) startSite(ctx context.Context, name, address string) error {
 	if err := s.checkRunningSite(ctx, name); err != nil {
 		return err
 	}
+
 	if !s.exists("/var/lib/tidemark/" + name) { // an existing host keeps its set-up
 		if err := s.placeGateway(ctx, inSite, name); err != nil {
 			return err
@@ -46,6 +47,7 @@ func (s setup) startSite(ctx context.Context, name, address string) error {
 	if err := here.do(ctx, "systemctl", "enable", "--now", siteUnit(name)); err != nil {
 		return err
 	}
+
 	started, err := here.site(ctx)
 	if err == nil && started.Name != name {
 		err = fmt.Errorf("site %s answers at this host", started.Name)
