@@ -70,20 +70,22 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	if !od.Store.Consistent() || (promoting && !od.Store.Complete()) {
 		return errIncomplete()
 	}
+
 	tag := od.Store.Tag()
 	demoted := tag != nil && tag.Reason == events.TagDemoted
 	// A failed promotion may have logged its claim and nothing else.
-	claimedOnly := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && od.Applier.Marks().Logged.Same(tag.Mark)
+	promotedHere := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID
+	claimedOnly := promotedHere && od.Applier.Marks().Logged.Same(tag.Mark)
 	switch {
 	case reason == events.TagForced:
 		return nil
 	case reason == events.TagPromoted && od.Store.CheckIntact() != nil:
-		return fault.New(fault.Busy, "the copy of %s here is incomplete: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
+		return fault.New(fault.Busy, "the copy of %s here is incomplete: %w; "+
+			"promote another site's, or resync this one, or promote with --force and go on without what it lacks",
 			name, od.Store.CheckIntact())
 	case reason == events.TagPromoted && !demoted && !claimedOnly:
-		return fault.New(fault.Busy,
-			"the other site is still primary of %s, or its demotion has not arrived here: demote it first, or promote with --force and lose what has not arrived",
-			name)
+		return fault.New(fault.Busy, "the other site is still primary of %s, or its demotion has not arrived here: "+
+			"demote it first, or promote with --force and lose what has not arrived", name)
 	case reason != events.TagPromoted && demoted:
 		return fault.New(fault.NotPrimary, "%s was demoted; promote it first", name)
 	case reason != events.TagPromoted && tag != nil && tag.Site != self.UUID:
@@ -96,7 +98,8 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 // copy a resync, so a failure does not stop the promotion.
 func (od *openDirectory) retainForFormerPrimary(ctx context.Context) {
 	d := od.res
-	err := d.followers.RetainForFormerPrimary(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, od.Store.Tag(), od.Applier.Marks().Logged, host.AppliedRevision(od.Store))
+	err := d.followers.RetainForFormerPrimary(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool,
+		od.Store.Tag(), od.Applier.Marks().Logged, host.AppliedRevision(od.Store))
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}
@@ -118,6 +121,7 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 	if err != nil {
 		return err
 	}
+
 	// A tag in a lost tail of the log was still handed out, and must not be reused.
 	recorded, _ := od.Store.Markers().RecordedSafe()
 	last := max(od.Applier.Marks().Logged.Position.Tag(), recorded.Position.Tag(), od.res.above)
@@ -131,6 +135,7 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 	if reason == events.TagOpened && od.lostSafeEntries() {
 		reason = events.TagLost // the process died before it could journal the loss
 	}
+
 	if err := od.Journal.CloseFront(ctx); err != nil { // writes that a former owner acknowledged make the claim fail
 		return err
 	}
@@ -148,7 +153,9 @@ func (od *openDirectory) lostSafeEntries() bool {
 
 // logClaim appends a claim after the log's end, which the caller has read or written, and records it as the opening's
 // latest. It calls logged before the applier receives the claim.
-func (od *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
+func (od *openDirectory) logClaim(
+	ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark),
+) (events.Mark, error) {
 	d := od.res
 	claim := d.newClaim(tag, reason, od.Applier)
 	claim.SetNote(od.noteFor(reason))
@@ -157,7 +164,9 @@ func (od *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason ev
 	} else if previous := od.Store.Tag(); previous != nil {
 		claim.PredecessorSite = previous.Site
 	}
-	err := appendClaim(ctx, od.Journal, od.Applier, events.TagSubject(d.deps.Node.Site.Name, d.dir.ID), claim, func() {
+
+	subject := events.TagSubject(d.deps.Node.Site.Name, d.dir.ID)
+	err := appendClaim(ctx, od.Journal, od.Applier, subject, claim, func() {
 		od.claim.Store(claim)
 		logged(claim.Mark)
 	})
@@ -218,9 +227,18 @@ func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 func (d *dirResources) writerConfig(c *host.Copy, subject string) writer.Config {
 	t := d.deps.Timeouts
 	return writer.Config{
-		Store: c.Store, Log: c.Journal, Applier: c.Applier, Subject: subject, Settings: d.deps.Settings, Logger: c.Dir.Log,
-		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: d.replicated(),
-		Disks: c.Dir.Service.Space, Load: d.shared.Load, Latch: &d.replacement.latch, Expendable: c.Dir.IsPlanClone(),
+		Store:      c.Store,
+		Log:        c.Journal,
+		Applier:    c.Applier,
+		Subject:    subject,
+		Settings:   d.deps.Settings,
+		Logger:     c.Dir.Log,
+		Timeouts:   writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election},
+		Replicated: d.replicated(),
+		Disks:      c.Dir.Service.Space,
+		Load:       d.shared.Load,
+		Latch:      &d.replacement.latch,
+		Expendable: c.Dir.IsPlanClone(),
 	}
 }
 
@@ -237,11 +255,11 @@ func (od *openDirectory) catchUp(ctx context.Context) error {
 	if err := od.front.settle(); err != nil {
 		return err
 	}
-	s := od.res
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		err := od.CatchUp(ctx)
 		stale := errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
-		if !stale || !s.replicated() || time.Since(began) >= s.deps.Timeouts.StaleLeader {
+		if !stale || !od.res.replicated() || time.Since(began) >= od.res.deps.Timeouts.StaleLeader {
 			return err
 		}
 		if !wait.Sleep(ctx, staleRetryInterval) {
@@ -255,7 +273,8 @@ func (od *openDirectory) catchUp(ctx context.Context) error {
 // within Timeouts.StaleLeader, it returns refused.
 func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
 	known := od.Applier.LastSequence()
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		if err := od.catchUp(ctx); err != nil {
 			return err
 		}
@@ -297,6 +316,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	if err != nil {
 		return events.Mark{}, err
 	}
+
 	var mark events.Mark
 	err = od.runOffline(ctx, func() error {
 		defer func() { mark = od.Applier.Marks().Applied }()
@@ -350,12 +370,15 @@ func (od *openDirectory) finishOperations(ctx context.Context) error {
 	if err := od.Applier.Drain(ctx); err != nil {
 		return err
 	}
+
+	// Run the writer only for as long as the operations need it.
 	group, inner := errgroup.WithContext(ctx)
 	writing, stop := context.WithCancel(inner)
 	group.Go(func() error { return od.writer.Run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return ops.NewRunner(inner, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Announce: true}).Recover(inner)
+		runner := ops.NewRunner(inner, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Announce: true})
+		return runner.Recover(inner)
 	})
 	return group.Wait()
 }

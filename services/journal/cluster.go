@@ -37,10 +37,12 @@ func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 			c.outage = nil
 			break
 		}
+		since := now
 		if c.outage != nil { // a new reason does not restart the timeout
-			now = c.outage.Since
+			since = c.outage.Since
 		}
-		c.outage = &writer.Outage{Cause: fault.New(fault.NoQuorum, "no quorum of masters: %s", cmp.Or(f.Reason, string(f.Outcome))), Since: now}
+		cause := fault.New(fault.NoQuorum, "no quorum of masters: %s", cmp.Or(f.Reason, string(f.Outcome)))
+		c.outage = &writer.Outage{Cause: cause, Since: since}
 	}
 	return c
 }
@@ -84,20 +86,20 @@ func (c copies) cluster() (cluster, <-chan struct{}) {
 
 // configured reports whether the directory has a cluster configuration.
 func (c copies) configured() bool {
-	now, _ := c.cluster()
-	return now.configured
+	current, _ := c.cluster()
+	return current.configured
 }
 
 // outage returns nil while the masters have a quorum.
 func (c copies) outage() *writer.Outage {
-	now, _ := c.cluster()
-	return now.outage
+	current, _ := c.cluster()
+	return current.outage
 }
 
 // severalMasters reports whether another copy can take the owner's place.
 func (c copies) severalMasters() bool {
-	now, _ := c.cluster()
-	return now.masters > 1
+	current, _ := c.cluster()
+	return current.masters > 1
 }
 
 // include reports whether a follower of the journal is one of the copies, as a former owner is too. Unlike a replica,
@@ -115,7 +117,8 @@ func (c copies) checkEmptyStart(ctx context.Context) error {
 	if !c.severalMasters() || !slices.ContainsFunc(c.followers.Of(c.id), hasData) {
 		return nil
 	}
-	return absentError{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
+	return absentError{fault.New(fault.NotReady,
+		"this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
 }
 
 // pollInterval is how often a client that waits for its directory checks for it.
@@ -136,7 +139,9 @@ type arrival struct {
 // onMapped handles a new mapping of a directory to a node, at a site with clusters. It records the directories to
 // expect here, and stops the resumption of sessions whose directory another node takes over.
 func (s *Service) onMapped(f *events.DirectoryMapped) {
-	s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
+	ownedHere := f.Node == s.deps.Node.Name && f.Role == events.Master
+	arriving := ownedHere && s.directories.Get(f.Directory) == nil
+	s.expected.set(f, arriving, s.deps.Timeouts.Acquire)
 	if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
 		for r := range s.resumables.of(f.Directory) {
 			r.preventResume() // its client must find the new owner as soon as possible
@@ -144,6 +149,7 @@ func (s *Service) onMapped(f *events.DirectoryMapped) {
 	}
 }
 
+// set expects a mapped directory for the time of timeout if it is arriving, and otherwise no longer expects it.
 func (e *expected) set(f *events.DirectoryMapped, arriving bool, timeout time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -152,7 +158,7 @@ func (e *expected) set(f *events.DirectoryMapped, arriving bool, timeout time.Du
 	}
 	delete(e.of, f.Directory)
 	if arriving {
-		e.of[f.Directory] = arrival{f.Pool, time.Now().Add(timeout)}
+		e.of[f.Directory] = arrival{pool: f.Pool, until: time.Now().Add(timeout)}
 	}
 }
 
@@ -162,7 +168,8 @@ func (s *Service) expects(pool string) bool {
 	now := time.Now()
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	maps.DeleteFunc(e.of, func(id events.DirectoryID, a arrival) bool { return now.After(a.until) || s.directories.Get(id) != nil })
+	overdueOrArrived := func(id events.DirectoryID, a arrival) bool { return now.After(a.until) || s.directories.Get(id) != nil }
+	maps.DeleteFunc(e.of, overdueOrArrived)
 	for _, a := range e.of {
 		if a.pool == pool {
 			return true
@@ -182,8 +189,13 @@ type exports struct {
 // Open implements [nbd.Exports].
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
-	for until := time.Now().Add(e.timeout); err == nil && time.Now().Before(until); {
-		if !e.expects(image.Pool) || e.isHosted(image.DirectoryName) || !wait.Sleep(ctx, pollInterval) {
+	if err != nil {
+		return e.Exports.Open(ctx, name) // which reports the invalid name
+	}
+	deadline := time.Now().Add(e.timeout)
+	for time.Now().Before(deadline) {
+		mayArrive := e.expects(image.Pool) && !e.isHosted(image.DirectoryName)
+		if !mayArrive || !wait.Sleep(ctx, pollInterval) {
 			break
 		}
 	}

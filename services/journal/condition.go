@@ -33,7 +33,9 @@ func diagnose(err error) host.Health {
 	switch {
 	case errors.As(err, new(absentError)):
 		return host.Health{Condition: events.CopyAbsent, Cause: err}
-	case applier.IsJournalError(err), fault.CodeOf(err) == fault.Corrupt, errors.Is(err, store.ErrForeign), errors.As(err, &file), errors.As(err, &errno):
+	case applier.IsJournalError(err), fault.CodeOf(err) == fault.Corrupt, errors.Is(err, store.ErrForeign):
+		return host.Faulty(err)
+	case errors.As(err, &file), errors.As(err, &errno): // an error of the operating system
 		return host.Faulty(err)
 	}
 	return host.Health{}
@@ -47,9 +49,11 @@ type fullStreak int
 
 // check records one check, and returns full once the disk has stayed full. full is nil if the disk has space.
 func (n *fullStreak) check(full error) error {
-	if *n++; full == nil {
+	if full == nil {
 		*n = 0
+		return nil
 	}
+	*n++
 	if *n < fullChecks {
 		return nil
 	}
@@ -126,8 +130,8 @@ func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 
 // reportEnded reports the copy's condition after an opening has failed with err, if err reflects on the copy.
 func (h *health) reportEnded(ctx context.Context, err error) {
-	if v := diagnose(err); v.Condition != "" {
-		h.update(func() { h.ended = v })
+	if diagnosis := diagnose(err); diagnosis.Condition != "" {
+		h.update(func() { h.ended = diagnosis })
 		h.report(ctx)
 	}
 }
@@ -144,11 +148,12 @@ func (h *health) watch(ctx context.Context) {
 		var again <-chan time.Time
 		if c.configured {
 			if od := h.open.Load(); od != nil {
-				if od != watched {
+				if od != watched { // a new opening
 					watched = od
 					full = 0
 				}
-				h.examine(od, &full, int(d.deps.Settings.CheckpointAge/interval))
+				checkpointPolls := int(d.deps.Settings.CheckpointAge / interval)
+				h.examine(od, &full, checkpointPolls)
 			}
 			h.report(ctx)
 			again = wait.After(interval)
@@ -164,21 +169,24 @@ func (h *health) watch(ctx context.Context) {
 // examine checks the copy once, for a full or stalled disk and for quarantined images, and records the result.
 func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls int) {
 	use := diskspace.Data
-	if *full >= fullChecks {
+	if *full >= fullChecks { // a disk that counts as full needs extra space to recover
 		use = diskspace.DataAfterRefusal
 	}
-	s := od.SampleDisk(checkpointPolls)
-	cause := cmp.Or(full.check(od.Dir.Service.Space.Check(use)), od.Stalled())
+	sample := od.SampleDisk(checkpointPolls)
+	staysFull := full.check(od.Dir.Service.Space.Check(use))
+	cause := cmp.Or(staysFull, od.Stalled())
 	if cause == nil { // do not touch a store that may hang
 		cause = od.Store.CheckIntact()
 	}
+
 	claim := od.claim.Load()
 	h.update(func() {
 		if cause != nil && h.fault == nil {
 			od.Dir.Log.Error("the copy here is faulty", "error", cause)
 		}
 		h.fault = cause
-		if claim != nil && s.Committed >= claim.Mark.Position && !od.ended() {
+		checkpointed := claim != nil && sample.Committed >= claim.Mark.Position
+		if checkpointed && !od.ended() { // the failure of an earlier opening no longer counts
 			h.ended = host.Health{}
 		}
 	})
@@ -189,9 +197,9 @@ func (h *health) faultError() error {
 	if !h.res.copies.configured() {
 		return nil
 	}
-	v := h.diagnosis()
-	if v.Cause == nil {
+	diagnosis := h.diagnosis()
+	if diagnosis.Cause == nil {
 		return nil
 	}
-	return fmt.Errorf("the copy here is %s: %w", v.Condition, v.Cause)
+	return fmt.Errorf("the copy here is %s: %w", diagnosis.Condition, diagnosis.Cause)
 }

@@ -74,14 +74,24 @@ type dirResources struct {
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := host.NewDirectory(s.shared, r)
 	res := &dirResources{
-		environment: s.environment, featureState: s.newFeatureState(dir), dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
-		sessions: ops.NewSessions(), unclosed: freeze.NewUnclosed(dir.Service.FS, dir.Folder(), dir.Log), peerCopies: newPeerCopies(dir),
-		copies:      copies{overrides: s.overrides, followers: s.followers, site: s.deps.Node.Site.UUID, id: r.Directory},
-		replacement: replacement{forced: events.ClaimNote{Replaces: r.Replace}},
+		environment:  s.environment,
+		featureState: s.newFeatureState(dir),
+		dir:          dir,
+		above:        r.Above,
+		source:       r.ClonedFrom,
+		lease:        s.lease.Load(),
+		sessions:     ops.NewSessions(),
+		unclosed:     freeze.NewUnclosed(dir.Service.FS, dir.Folder(), dir.Log),
+		peerCopies:   newPeerCopies(dir),
+		copies:       copies{overrides: s.overrides, followers: s.followers, site: s.deps.Node.Site.UUID, id: r.Directory},
+		replacement:  replacement{forced: events.ClaimNote{Replaces: r.Replace}},
 	}
 	return &directory{
-		dirResources: res, reason: firstReason(r), rescue: rescue{r.Rescued, r.Reset}, health: health{res: res},
-		state: Closed,
+		dirResources: res,
+		reason:       firstReason(r),
+		rescue:       rescue{pending: r.Rescued, reset: r.Reset},
+		health:       health{res: res},
+		state:        Closed,
 	}
 }
 
@@ -133,7 +143,7 @@ func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 		return host.ReopenAfter(func(delay time.Duration) {
 			d.enterFailed(err, afterFailure(loop.Failures), delay)
 			reason = d.nextReason(reason)
-			if d.awaitReopen(ctx, delay, err) {
+			if journalGivenUp := d.awaitReopen(ctx, delay, err); journalGivenUp {
 				reason = events.TagLost
 			}
 		})
@@ -166,9 +176,11 @@ func (d *directory) end(err error) {
 	if state == Closed {
 		return
 	}
-	if before := d.pendingFailure(); before != nil && (err == nil || errors.Is(err, context.Canceled)) {
-		err = before
+	earlier := d.pendingFailure()
+	if earlier != nil && (err == nil || errors.Is(err, context.Canceled)) {
+		err = earlier
 	}
+
 	if state.serves() { // the opening failed just as it was told to end
 		d.enter(Stopping, nil)
 	}
@@ -258,7 +270,10 @@ func (d *directory) enterLocked(to State, err error) {
 func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*openDirectory, error) {
 	for {
 		d.mu.Lock()
-		state, od, err, changed := d.state, d.opened, d.err, d.changed.Watch()
+		state := d.state
+		od := d.opened
+		err := d.err
+		changed := d.changed.Watch()
 		d.mu.Unlock()
 		switch {
 		case state.serves():
@@ -294,6 +309,7 @@ func (d *directory) checkServing() error {
 	return err
 }
 
+// becameReady makes an opening the one that serves requests, enters the state Ready, and publishes that.
 func (d *directory) becameReady(od *openDirectory) {
 	d.mu.Lock()
 	d.opened = od
@@ -336,7 +352,8 @@ func (d *directory) announceClosing() (stored <-chan struct{}) {
 		return nil
 	}
 	if d.closing.opened != d.opened {
-		d.closing = closingEvent{d.opened, d.dir.EmitAt("", events.Closing, d.opened.Applier.Marks().Committed, "")}
+		committed := d.opened.Applier.Marks().Committed
+		d.closing = closingEvent{opened: d.opened, stored: d.dir.EmitAt("", events.Closing, committed, "")}
 	}
 	return d.closing.stored
 }
@@ -390,17 +407,20 @@ func (d *dirResources) withRemedies(err error) error {
 	default:
 		return diskspace.WrapFull(err, d.dir.Folder())
 	}
+
 	if errors.Is(err, events.ErrFormat) {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)
 	}
 	if node := nodeWithCopy(d.dir); here.Lost && node != "" {
 		// Following the hints below while that node is only rebooting would lose all entries that were trimmed.
-		err = fmt.Errorf("its copy is at node %s: start that, and the directory goes on there; only if that is lost for good: %w", node, err)
+		err = fmt.Errorf("its copy is at node %s: start that, and the directory goes on there; only if that is lost for good: %w",
+			node, err)
 	}
 	replicas := d.replicaSites()
 	if len(replicas) > 0 {
+		newest := replicas[0]
 		others := append([]hints.Place{here}, replicas[1:]...)
-		err = hints.Errorf("%w; or `%s` goes on with the replica of site %s", err, hints.Keep(d.dir.Name, replicas[0], others...), replicas[0].Site)
+		err = hints.Errorf("%w; or `%s` goes on with the replica of site %s", err, hints.Keep(d.dir.Name, newest, others...), newest.Site)
 	}
 	if here.Lost {
 		err = hints.Errorf("%w; or `%s` gives up what the journal lacks", err, hints.Keep(d.dir.Name, here, replicas...))
@@ -415,8 +435,8 @@ func nodeWithCopy(dir *host.Directory) string {
 	if _, had := dir.Service.Followers.Own(dir.ID); had || len(copies) == 0 {
 		return ""
 	}
-	most := slices.MaxFunc(copies, func(a, b events.PositionCommitted) int { return cmp.Compare(a.Mark.Position, b.Mark.Position) })
-	return strings.TrimPrefix(most.Client, dir.Service.Node.Site.Name+".")
+	newest := slices.MaxFunc(copies, func(a, b events.PositionCommitted) int { return cmp.Compare(a.Mark.Position, b.Mark.Position) })
+	return strings.TrimPrefix(newest.Client, dir.Service.Node.Site.Name+".") // a follower's name is SITE.NODE
 }
 
 // replicaSites returns the other sites that follow the directory, the most up-to-date one first.

@@ -19,7 +19,7 @@ import (
 
 // Exports returns the images of the directories that this node owns.
 func (s *Service) Exports() nbd.Exports {
-	return exports{host.Exports[*directory]{Hosted: s.directories.All}, s.expects, s.deps.Timeouts.Acquire}
+	return exports{Exports: host.Exports[*directory]{Hosted: s.directories.All}, expects: s.expects, timeout: s.deps.Timeouts.Acquire}
 }
 
 // Directory implements [host.Hosted].
@@ -53,7 +53,7 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	switch {
 	case err != nil:
 		return nil, err
-	case d.lease == nil:
+	case d.lease == nil: // only a lost lease interrupts a session that can be resumed
 		return b.Device, nil
 	}
 	return newResumable(ctx, b, name), nil
@@ -76,32 +76,37 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		b.Device, err = od.openSnapshot(ctx, image, name)
 		return b, err
 	}
+
 	replaced := od.res.replacement.latch.Err() != nil
 	readOnly := replaced || image.ReadOnly() || image.Quarantine() != nil || od.jobs.Blocks(image.ID())
-	s, err := od.openSession(ctx, image, name.String(), readOnly)
+	session, err := od.openSession(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Image().CheckContent(); err != nil {
-		s.Release()
+	if err := session.Image().CheckContent(); err != nil {
+		session.Release()
 		return nil, err
 	}
-	s.Settled = od.operations.AwaitSettled
-	s.Recovered = od.clientServer.AwaitRecovery
-	s.Arbitrate(od.clientServer)
-	if nbd.Client(ctx) != "" {
-		s.BeginWriting = func() func(bool) {
+
+	session.Settled = od.operations.AwaitSettled
+	session.Recovered = od.clientServer.AwaitRecovery
+	session.Arbitrate(od.clientServer)
+	if nbd.Client(ctx) != "" { // record whether the client closes the image after writing, for freezes
+		session.BeginWriting = func() func(bool) {
 			unclosed := od.res.unclosed
 			end := unclosed.Begin(image.ID())
-			return func(closed bool) { end(closed || (s.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID()))) }
+			passedOn := func() bool { return session.WriteRight().HandedOver() && unclosed.HasSuccessor(image.ID()) }
+			return func(closed bool) { end(closed || passedOn()) }
 		}
 	}
 	if !replaced {
 		od.clientServer.OpenedDirect(ctx, image)
 	}
-	b.session, b.Device = s, export.UnderLease(od.res.lease, s)
-	if readOnly || s.Image().Quarantine() != nil {
-		b.Device = export.UnderLease(od.res.lease, s.Export(s.Release))
+
+	b.session = session
+	b.Device = export.UnderLease(od.res.lease, session)
+	if readOnly || session.Image().Quarantine() != nil {
+		b.Device = export.UnderLease(od.res.lease, session.Export(session.Release))
 	}
 	return b, nil
 }
@@ -113,17 +118,19 @@ func (d *directory) awaitServing(ctx context.Context) (*openDirectory, error) {
 	return d.current()
 }
 
+// openSnapshot registers a read-only session on a snapshot, and returns its device.
 func (od *openDirectory) openSnapshot(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error) {
 	snapshot, ok := image.Snapshot(name.Snapshot)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
-	e, err := od.OpenReadOnly(name, closed)
+	key := ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)}
+	unregister := od.res.sessions.Add(key)
+	device, err := od.OpenReadOnly(name, unregister)
 	if err != nil {
-		closed()
+		unregister()
 	}
-	return e, err
+	return device, err
 }
 
 // listSessions lists the clients that have the directory's images and snapshots open.
@@ -132,13 +139,15 @@ func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessi
 	listed := map[ops.SessionKey]bool{}
 	for _, key := range od.res.sessions.Keys() {
 		key.User = "" // the clients of one socket share a line
-		if image, ok := od.Store.Image(key.Image); ok && key.Client != "" && !listed[key] {
+		image, ok := od.Store.Image(key.Image)
+		if ok && key.Client != "" && !listed[key] {
 			listed[key] = true
 			all = append(all, api.Session{Image: image.Name(), Client: key.Client})
 		}
 	}
 	for _, h := range od.Store.Clients().Holds(func(clienttable.Hold) bool { return true }) {
-		all = append(all, api.Session{Image: ops.SubjectName(od.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
+		image := ops.SubjectName(od.Copy, clienttable.Subject{Image: h.Image})
+		all = append(all, api.Session{Image: image, Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {
 		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Client, b.Client))
@@ -152,14 +161,19 @@ func (od *openDirectory) openSession(ctx context.Context, image *store.Image, na
 }
 
 // openSessionWith is openSession, and calls onEnd when the session ends or cannot be opened.
-func (od *openDirectory) openSessionWith(ctx context.Context, image *store.Image, name string, readOnly bool, onEnd func()) (s *export.Session, err error) {
-	// First, so that no move or job starts afterwards.
-	unregister := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx), Name: name})
+func (od *openDirectory) openSessionWith(
+	ctx context.Context, image *store.Image, name string, readOnly bool, onEnd func(),
+) (s *export.Session, err error) {
+	// Register the session before the checks, so that no move or job can start after them.
+	key := ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx), User: nbd.User(ctx), Name: name}
+	unregister := od.res.sessions.Add(key)
 	closed := func() {
 		onEnd()
 		unregister()
 	}
-	switch err = od.jobs.AdmitSession(image.ID(), readOnly); {
+
+	err = od.jobs.AdmitSession(image.ID(), readOnly)
+	switch {
 	case err != nil:
 	case od.local.isMoving(image.ID()):
 		err = errMoving(name)
@@ -177,11 +191,15 @@ func (od *openDirectory) openSessionWith(ctx context.Context, image *store.Image
 
 // mirroredSession returns a session on an image's content in the main journal. The session is not registered.
 func (od *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *export.Session {
-	return export.NewSession(export.Config{Name: name, Image: image, Copy: od.Copy, Writer: od.writer, Sync: od.syncMirror, OnRelease: onRelease})
+	return export.NewSession(export.Config{
+		Name: name, Image: image, Copy: od.Copy, Writer: od.writer, Sync: od.syncMirror, OnRelease: onRelease,
+	})
 }
 
 // openForClient opens an image for the gateway or program with the name client.
-func (od *openDirectory) openForClient(ctx context.Context, client string, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
+func (od *openDirectory) openForClient(
+	ctx context.Context, client string, image *store.Image, name string, readOnly bool,
+) (nbd.Device, func(), error) {
 	open := od.openSession
 	if isImport(client, image.Name()) {
 		open = od.openToFill

@@ -37,7 +37,8 @@ func (e *exportSnapshots) start(context.Context) (stop func()) {
 	}
 	return func() {
 		e.mu.Lock()
-		if e.stopped = true; e.timer != nil {
+		e.stopped = true
+		if e.timer != nil {
 			e.timer.Stop()
 		}
 		e.mu.Unlock()
@@ -54,6 +55,7 @@ func (e *exportSnapshots) keep(_ context.Context, r api.SnapRequest) (api.Nothin
 	return api.Nothing{}, nil
 }
 
+// hear records that the export of a snapshot is still running.
 func (e *exportSnapshots) hear(name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -63,7 +65,7 @@ func (e *exportSnapshots) hear(name string) {
 	e.sweepLater()
 }
 
-// sweepLater needs mu.
+// sweepLater schedules a sweep, unless one is to come already. The caller holds mu.
 func (e *exportSnapshots) sweepLater() {
 	if e.timer == nil && !e.stopped {
 		e.timer = time.AfterFunc(e.timeout/4, e.sweep)
@@ -76,19 +78,23 @@ type exportSnapshot struct {
 	removal events.SnapshotRemoved
 }
 
+// find returns the snapshots of exports that the directory's images have.
 func (e *exportSnapshots) find() (found []exportSnapshot) {
 	for _, info := range e.store.Images() {
-		if image, ok := e.store.Image(info.ID); ok {
-			for _, s := range image.Bases() {
-				if name := s.Name(); api.IsExportSnapshot(name) {
-					found = append(found, exportSnapshot{name, events.SnapshotRemoved{Image: info.ID, Snapshot: s.ID()}})
-				}
+		image, ok := e.store.Image(info.ID)
+		if !ok {
+			continue
+		}
+		for _, s := range image.Bases() {
+			if name := s.Name(); api.IsExportSnapshot(name) {
+				found = append(found, exportSnapshot{name: name, removal: events.SnapshotRemoved{Image: info.ID, Snapshot: s.ID()}})
 			}
 		}
 	}
 	return found
 }
 
+// sweep removes the snapshots of silent exports, and schedules the next sweep if any export is still known.
 func (e *exportSnapshots) sweep() {
 	e.mu.Lock()
 	if e.stopped {
@@ -101,17 +107,21 @@ func (e *exportSnapshots) sweep() {
 
 	found := e.find()
 	for _, s := range e.abandoned(found) {
-		// One that is protected or open is refused, and the next sweep tries again.
-		_, _ = e.operations.Run(e.operations.Context(), ops.Operation{Isolation: ops.Shared, Frees: true, Intend: func() (events.Event, error) {
-			if may, is := e.replaced(); may || is || !slices.Contains(e.find(), s) { // it may have been renamed meanwhile
+		intend := func() (events.Event, error) {
+			mayBeReplaced, isReplaced := e.replaced()
+			if mayBeReplaced || isReplaced || !slices.Contains(e.find(), s) { // it may have been renamed meanwhile
 				return nil, fault.New(fault.Busy, "the snapshot stays")
 			}
 			return s.removal, nil
-		}})
+		}
+		// A snapshot that is protected or open is refused, and the next sweep tries again.
+		_, _ = e.operations.Run(e.operations.Context(), ops.Operation{Isolation: ops.Shared, Frees: true, Intend: intend})
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.timer = nil; len(e.heard) > 0 {
+	e.timer = nil
+	if len(e.heard) > 0 {
 		e.sweepLater()
 	}
 }

@@ -58,15 +58,25 @@ func featureGauges() []host.Gauges {
 // backupPrimary returns the operations with which backups take snapshots, and restores make images.
 func (od *openDirectory) backupPrimary() *backup.Primary {
 	return &backup.Primary{
-		Snapshots: od.snapshots, Filler: od.filler, Settled: od.operations.AwaitSettled, Released: od.schedules.Wake,
-		CreateSnapshot: od.createSnapshot, Drain: od.Applier.Drain, Logged: func() events.Position { return od.Applier.Marks().Logged.Position },
+		Snapshots:      od.snapshots,
+		Filler:         od.filler,
+		Settled:        od.operations.AwaitSettled,
+		Released:       od.schedules.Wake,
+		CreateSnapshot: od.createSnapshot,
+		Drain:          od.Applier.Drain,
+		Logged:         func() events.Position { return od.Applier.Marks().Logged.Position },
 	}
 }
 
 // newCopier connects a copier of clones to the other parts of the directory, which must exist.
 func (od *openDirectory) newCopier() *clones.Copier {
 	return clones.New(clones.Config{
-		Copy: od.Copy, Catalog: od.catalog(), Jobs: od.res.backups.Jobs, Ops: od.operations, Filler: od.filler, SourceTimeout: od.timeouts().CloneSilence,
+		Copy:          od.Copy,
+		Catalog:       od.catalog(),
+		Jobs:          od.res.backups.Jobs,
+		Ops:           od.operations,
+		Filler:        od.filler,
+		SourceTimeout: od.timeouts().CloneSilence,
 		Replaced: func() bool {
 			may, is := od.replaced()
 			return may || is

@@ -27,14 +27,16 @@ func (od *openDirectory) newFiller() *fill.Filler {
 		od.Dir.Log.Warn("an image is restored again, through the journal", "error", cause)
 	}}
 	return &fill.Filler{
-		Images: od.images, RemoveSnapshot: od.snapshots.Remove,
+		Images:         od.images,
+		RemoveSnapshot: od.snapshots.Remove,
 		Bypass: func(ctx context.Context, image string, write func(context.Context, nbd.Device) error) (bool, error) {
 			if !od.res.copies.severalMasters() { // the users of an external server may not allow the request yet
 				return false, nil
 			}
 			return parcels.Fill(ctx, image, write)
 		},
-		Operate: make(queueShare, fillOperationsMax).operate, Free: make(queueShare, 1).operate,
+		Operate: make(queueShare, fillOperationsMax).operate,
+		Free:    make(queueShare, 1).operate,
 		Find: func(ctx context.Context, image string) (*store.Image, error) {
 			if err := od.operations.AwaitSettled(ctx); err != nil {
 				return nil, err
@@ -52,8 +54,8 @@ func (od *openDirectory) newParcels() *parcel.Owner {
 	return parcel.NewOwner(parcel.Config{
 		Copy: od.Copy, Synchronous: od.syncMirror.Enabled,
 		Masters: func() int {
-			now, _ := od.res.copies.cluster()
-			return now.masters
+			current, _ := od.res.copies.cluster()
+			return current.masters
 		},
 		IsTemporary: func(name string) bool { return strings.HasSuffix(name, api.ImportSuffix) || repo.IsDraft(name) },
 		Operate: func(ctx context.Context, intend func() (events.Event, error), ended func()) error {
@@ -74,8 +76,10 @@ func (s queueShare) operate(ctx context.Context, f func() error) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	for backoff := (wait.Backoff{First: 10 * time.Millisecond, Max: time.Second}); ; {
-		if err := f(); !errors.Is(err, ops.ErrQueueFull) || !wait.Sleep(ctx, backoff.Next()) {
+	backoff := wait.Backoff{First: 10 * time.Millisecond, Max: time.Second}
+	for {
+		err := f()
+		if !errors.Is(err, ops.ErrQueueFull) || !wait.Sleep(ctx, backoff.Next()) {
 			return err
 		}
 	}
@@ -83,10 +87,12 @@ func (s queueShare) operate(ctx context.Context, f func() error) error {
 
 // openToFill is openSession for a restore, a clone or an import, whose writes are background work.
 func (od *openDirectory) openToFill(ctx context.Context, image *store.Image, name string, readOnly bool) (*export.Session, error) {
-	return od.openSessionWith(ctx, image, name, readOnly, od.writer.BeginBackground(image.ID()))
+	endBackground := od.writer.BeginBackground(image.ID())
+	return od.openSessionWith(ctx, image, name, readOnly, endBackground)
 }
 
-// isImport reports whether a client opens an image to import it. One of the names alone may be a user's choice.
+// isImport reports whether a client opens an image to import it. Both the client's name and the image's must show that,
+// because a user may have chosen either one.
 func isImport(client, image string) bool {
 	return strings.HasPrefix(client, api.ImportClientPrefix) && strings.HasSuffix(image, api.ImportSuffix)
 }

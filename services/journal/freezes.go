@@ -16,8 +16,15 @@ import (
 // newFreezes connects a coordinator of freezes to the other parts of the directory, which must exist.
 func (od *openDirectory) newFreezes() *freeze.Coordinator {
 	return freeze.NewCoordinator(freeze.Config{
-		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Sessions: od.res.sessions,
-		AwaitClients: od.clientServer.AwaitHolders, Hosts: od.freezeHosts, Timeouts: freeze.Timeouts{Freeze: od.timeouts().Freeze, Thaw: od.timeouts().Thaw},
+		Copy:         od.Copy,
+		Writer:       od.writer,
+		Ops:          od.operations,
+		Checks:       od.checks,
+		Snapshots:    od.snapshots,
+		Sessions:     od.res.sessions,
+		AwaitClients: od.clientServer.AwaitHolders,
+		Hosts:        od.freezeHosts,
+		Timeouts:     freeze.Timeouts{Freeze: od.timeouts().Freeze, Thaw: od.timeouts().Thaw},
 	})
 }
 
@@ -31,31 +38,33 @@ func (od *openDirectory) createSnapshot(ctx context.Context, r api.SnapCreateReq
 
 // freezeHosts implements [freeze.Config].Hosts: the gateways, and this node if it has NBD clients of its own.
 func (od *openDirectory) freezeHosts(images []events.ImageID) ([]freeze.Host, error) {
-	if now, _ := od.res.copies.cluster(); now.softMaster != "" {
-		return nil, fmt.Errorf("the soft master at %s takes writes of which the owner does not know", now.softMaster)
+	if current, _ := od.res.copies.cluster(); current.softMaster != "" {
+		return nil, fmt.Errorf("the soft master at %s takes writes of which the owner does not know", current.softMaster)
 	}
 	hosts, err := od.clientServer.FreezeHosts(images)
 	if err != nil {
 		return nil, err
 	}
 	names, err := od.usedHere(images)
-	switch deps := &od.res.deps; {
-	case err != nil || len(names) == 0:
+	if err != nil || len(names) == 0 {
 		return hosts, err
-	case deps.Freezer == nil:
-		return nil, fmt.Errorf("node %s has NBD clients of %s, and runs no hooks", deps.Node.Name, names[0])
-	default:
-		return append(hosts, freeze.Host{Name: "node " + deps.Node.Name, Freeze: func(ctx context.Context, frozen func(), thaw <-chan struct{}) error {
-			return deps.Freezer(ctx, names, frozen, thaw)
-		}}), nil
 	}
+
+	deps := &od.res.deps
+	if deps.Freezer == nil {
+		return nil, fmt.Errorf("node %s has NBD clients of %s, and runs no hooks", deps.Node.Name, names[0])
+	}
+	freezeHere := func(ctx context.Context, frozen func(), thaw <-chan struct{}) error {
+		return deps.Freezer(ctx, names, frozen, thaw)
+	}
+	return append(hosts, freeze.Host{Name: "node " + deps.Node.Name, Freeze: freezeHere}), nil
 }
 
 // usedHere returns the names of those images that an NBD client of this node may write to. It fails if no hook could
 // vouch for one of the images.
 func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ error) {
-	users := map[events.ImageID][]string{}
-	held := map[events.ImageID]bool{}
+	users := map[events.ImageID][]string{} // the NBD clients of this node that may write
+	held := map[events.ImageID]bool{}      // a gateway or a program may write
 	keys := od.res.sessions.Keys()
 	for _, key := range keys {
 		if key.Client != "" && !key.ReadOnly && !slices.Contains(users[key.Image], key.User) {
@@ -65,6 +74,7 @@ func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ er
 	for _, h := range od.Store.Clients().Holds(func(h clienttable.Hold) bool { return h.Mode > events.Reading }) {
 		held[h.Image] = true
 	}
+
 	for _, id := range images {
 		image, ok := od.Store.Image(id)
 		if !ok {
@@ -82,8 +92,10 @@ func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ er
 			return nil, fmt.Errorf("%s was last written at another node, and its writer may not have closed it: %s", name, remedy)
 		case len(users[id]) == 1:
 			for _, key := range keys {
-				if uuid := od.Store.Identity().ImageUUID; key.Client != "" && key.Name == name && key.Image != id {
-					return nil, fmt.Errorf("two images are known as %s, and a hook cannot tell them apart: %s and %s", name, uuid(id), uuid(key.Image))
+				if key.Client != "" && key.Name == name && key.Image != id {
+					uuid := od.Store.Identity().ImageUUID
+					return nil, fmt.Errorf("two images are known as %s, and a hook cannot tell them apart: %s and %s",
+						name, uuid(id), uuid(key.Image))
 				}
 			}
 			names = append(names, name)

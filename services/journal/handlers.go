@@ -19,7 +19,9 @@ import (
 func (od *openDirectory) catalog() host.Catalog {
 	c := od.Catalog()
 	c.ReadOnly = od.res.replacement.latch.Err() != nil
-	c.Settled, c.Journal, c.Local = od.operations.AwaitSettled, od.journalView(), od.local.content
+	c.Settled = od.operations.AwaitSettled
+	c.Journal = od.journalView()
+	c.Local = od.local.content
 	c.RecallLeases = func(ctx context.Context) (func(), error) {
 		if od.servesReplaced.Load() { // no client can deliver here
 			return func() {}, nil
@@ -46,10 +48,16 @@ func (od *openDirectory) handlers() []rpc.Handler {
 
 // onChange returns a handler for a function that changes the directory. Under synchronous mirroring, the handler waits
 // for another site to confirm the change. Then show builds the reply.
-func onChange[Request, Reply any](od *openDirectory, request api.HostRequest[Request, Reply], change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
+func onChange[Request, Reply any](
+	od *openDirectory,
+	request api.HostRequest[Request, Reply],
+	change func(context.Context, Request) error,
+	show func(Request) (Reply, error),
+) rpc.Handler {
 	return request.Handle(od.Dir.ID, func(ctx context.Context, r Request) (Reply, error) {
-		var none Reply
-		if err := od.awaitConfirmation(ctx, change(ctx, r)); err != nil {
+		changeErr := change(ctx, r)
+		if err := od.awaitConfirmation(ctx, changeErr); err != nil {
+			var none Reply
 			return none, od.res.wrapWithDirectory(err)
 		}
 		return show(r)
@@ -57,9 +65,15 @@ func onChange[Request, Reply any](od *openDirectory, request api.HostRequest[Req
 }
 
 // onLong is [onChange] for a long-running change of an image.
-func onLong[Request any](od *openDirectory, request api.HostRequest[Request, api.Image], change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
+func onLong[Request any](
+	od *openDirectory,
+	request api.HostRequest[Request, api.Image],
+	change func(context.Context, Request, func(rpc.Progress)) error,
+	show func(Request) (api.Image, error),
+) rpc.Handler {
 	return request.HandleLong(od.Dir.ID, func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
-		if err := od.awaitConfirmation(ctx, change(ctx, r, progress)); err != nil {
+		changeErr := change(ctx, r, progress)
+		if err := od.awaitConfirmation(ctx, changeErr); err != nil {
 			return api.Image{}, od.res.wrapWithDirectory(err)
 		}
 		return show(r)
@@ -104,7 +118,10 @@ func (od *openDirectory) writeGuest(ctx context.Context, r api.GuestData) error 
 }
 
 func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
-	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
+	// changeAndShow runs a change of a snapshot, and describes the snapshot by the name that it has afterwards.
+	changeAndShow := func(
+		ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string,
+	) (api.Snapshot, error) {
 		images, err := change(ctx, r)
 		if err = od.awaitConfirmation(ctx, err); err != nil {
 			return api.Snapshot{}, od.res.wrapWithDirectory(err)
@@ -118,32 +135,38 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 		onChange(od, api.SnapRollback, od.snapshots.Rollback, noReply),
 		onChange(od, api.SnapLimit, od.snapshots.Limit, noReply),
 		api.SnapProtect.Handle(id, func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
-			return shown(ctx, r, od.snapshots.Protect, r.Snapshot)
+			return changeAndShow(ctx, r, od.snapshots.Protect, r.Snapshot)
 		}),
 		api.SnapUnprotect.Handle(id, func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
-			return shown(ctx, r, od.snapshots.Unprotect, r.Snapshot)
+			return changeAndShow(ctx, r, od.snapshots.Unprotect, r.Snapshot)
 		}),
 		api.SnapRename.Handle(id, func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
 			rename := func(ctx context.Context, from api.SnapRequest) ([]string, error) {
 				return od.snapshots.Rename(ctx, from, r.NewName)
 			}
-			return shown(ctx, api.SnapRequest{Image: r.Image, Snapshot: r.Snapshot}, rename, r.NewName)
+			return changeAndShow(ctx, api.SnapRequest{Image: r.Image, Snapshot: r.Snapshot}, rename, r.NewName)
 		}),
 	}
 }
 
 // onChangeWithReply is [onChange] for a function that builds its own reply.
-func onChangeWithReply[Request, Reply any](od *openDirectory, request api.HostRequest[Request, Reply], f func(context.Context, Request) (Reply, error)) rpc.Handler {
+func onChangeWithReply[Request, Reply any](
+	od *openDirectory, request api.HostRequest[Request, Reply], change func(context.Context, Request) (Reply, error),
+) rpc.Handler {
 	return request.Handle(od.Dir.ID, func(ctx context.Context, r Request) (Reply, error) {
-		reply, err := f(ctx, r)
-		return reply, od.res.wrapWithDirectory(od.awaitConfirmation(ctx, err))
+		reply, err := change(ctx, r)
+		err = od.awaitConfirmation(ctx, err)
+		return reply, od.res.wrapWithDirectory(err)
 	})
 }
 
 func (od *openDirectory) jobHandlers() []rpc.Handler {
-	m := od.jobs
-	return append(m.Table(od.res.featureJobs()...).Handlers(),
-		onChangeWithReply(od, api.ImageCommit, m.Commit), onChangeWithReply(od, api.ImagePull, m.Pull), onChangeWithReply(od, api.PastRestore, m.Restore))
+	table := od.jobs.Table(od.res.featureJobs()...)
+	return append(table.Handlers(),
+		onChangeWithReply(od, api.ImageCommit, od.jobs.Commit),
+		onChangeWithReply(od, api.ImagePull, od.jobs.Pull),
+		onChangeWithReply(od, api.PastRestore, od.jobs.Restore),
+	)
 }
 
 func (od *openDirectory) historyHandlers() []rpc.Handler {
@@ -151,7 +174,11 @@ func (od *openDirectory) historyHandlers() []rpc.Handler {
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
-	return []rpc.Handler{onChangeWithReply(od, api.PastSet, o.set), onChangeWithReply(od, api.MarkSet, o.mark), onChangeWithReply(od, api.MarkRemove, unmark)}
+	return []rpc.Handler{
+		onChangeWithReply(od, api.PastSet, o.set),
+		onChangeWithReply(od, api.MarkSet, o.mark),
+		onChangeWithReply(od, api.MarkRemove, unmark),
+	}
 }
 
 func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
@@ -169,7 +196,9 @@ func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 
 // sourceHandlers returns the handlers through which followers copy and follow the directory.
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
-	server := source.New(od.Copy, func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
+	// The whole log has been replayed by now. After a loss, the history is complete only with this opening's claim.
+	complete := func() bool { return reason != events.TagLost || od.claimed() }
+	server := source.New(od.Copy, complete)
 	server.OnContact = od.roster.recordContact
 	server.OnCopied = od.history.FollowerCopied
 	server.Users = func() ([]string, bool) {
@@ -179,7 +208,12 @@ func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	server.Followers = od.parcels.Guard(server.Followers)
 	confirm := api.SyncConfirm.Handle(od.Dir.ID, od.syncMirror.Confirm)
 	explain := api.SyncExplain.Handle(od.Dir.ID, od.explain)
-	return slices.Concat(server.Handlers(), source.ComparisonHandlers(od.Copy, server.Complete), od.Reports(od.history.StartsChanged).Handlers(), []rpc.Handler{confirm, explain})
+	return slices.Concat(
+		server.Handlers(),
+		source.ComparisonHandlers(od.Copy, server.Complete),
+		od.Reports(od.history.StartsChanged).Handlers(),
+		[]rpc.Handler{confirm, explain},
+	)
 }
 
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
@@ -208,12 +242,15 @@ func (d *dirResources) wrapWithDirectory(err error) error {
 
 // clientHandlers returns the handlers of operators' requests about gateways and programs.
 func (od *openDirectory) clientHandlers() []rpc.Handler {
-	r := od.clientServer
-	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.List(), nil }
+	server := od.clientServer
+	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return server.List(), nil }
 	return []rpc.Handler{
 		api.ClientList.Handle(od.Dir.ID, list),
-		onChangeWithReply(od, api.ClientEvict, r.Evict), onChangeWithReply(od, api.ClientClear, r.Clear), onChangeWithReply(od, api.ClientSet, r.Configure),
-		onChangeWithReply(od, api.ClientHandOver, r.HandOver), onChangeWithReply(od, api.ClientClearImage, r.ClearImage),
+		onChangeWithReply(od, api.ClientEvict, server.Evict),
+		onChangeWithReply(od, api.ClientClear, server.Clear),
+		onChangeWithReply(od, api.ClientSet, server.Configure),
+		onChangeWithReply(od, api.ClientHandOver, server.HandOver),
+		onChangeWithReply(od, api.ClientClearImage, server.ClearImage),
 	}
 }
 
@@ -227,7 +264,8 @@ func (od *openDirectory) awaitConfirmation(ctx context.Context, err error) error
 	ctx, cancel := context.WithTimeout(ctx, od.timeouts().SiteAway+time.Second)
 	defer cancel()
 	if od.syncMirror.Await(ctx) != nil {
-		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", od.syncMirror.Explain())
+		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s",
+			od.syncMirror.Explain())
 	}
 	return nil
 }
@@ -300,6 +338,7 @@ func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver
 		return err
 	}
 	defer od.writer.Resume()
+
 	if err := od.Applier.Drain(ctx); err != nil {
 		return err
 	}
@@ -309,6 +348,7 @@ func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver
 	if err := od.res.disconnectAll(ctx); err != nil {
 		return err
 	}
+
 	if !od.justReset() {
 		if err := od.writer.ClaimNext(events.TagReset, 0); err != nil {
 			return err
@@ -321,11 +361,12 @@ func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver
 	if _, err := od.Applier.Commit(ctx); err != nil {
 		return err
 	}
-	err := od.Applier.BetweenTrims(ctx, func(events.Position) error { return od.Journal.Trim(ctx, od.Applier.LastSequence()) })
-	if err == nil {
-		od.Dir.EmitAt("", events.JournalReset, od.claim.Load().Mark, "")
+	trimAll := func(events.Position) error { return od.Journal.Trim(ctx, od.Applier.LastSequence()) }
+	if err := od.Applier.BetweenTrims(ctx, trimAll); err != nil {
+		return err
 	}
-	return err
+	od.Dir.EmitAt("", events.JournalReset, od.claim.Load().Mark, "")
+	return nil
 }
 
 // repairImage reads an image, and repairs its damaged blocks from other copies.
@@ -340,8 +381,9 @@ func (od *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, pr
 	if image.Local() && len(image.Snapshots()) == 0 {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q is local: no other site has its blocks", r.Image)
 	}
-	if a := image.Quarantine(); a != nil {
-		return api.Repaired{}, fault.New(fault.Busy, "image %q is quarantined, and repairing blocks does not help: %s", r.Image, a.Cause)
+	if quarantine := image.Quarantine(); quarantine != nil {
+		return api.Repaired{}, fault.New(fault.Busy, "image %q is quarantined, and repairing blocks does not help: %s",
+			r.Image, quarantine.Cause)
 	}
 	return od.Repairs.Image(ctx, image, progress)
 }

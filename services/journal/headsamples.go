@@ -21,12 +21,17 @@ type headSample struct {
 	at   time.Time
 }
 
-// with adds a sample if one is due. At the limit it replaces the newest, because the oldest date the lag.
+// with returns the samples with a new one, if the head has moved and a sample is due. At the limit the new sample replaces
+// the newest, because the oldest ones determine the age of a lag.
 func (s headSamples) with(head events.Position, now time.Time) headSamples {
-	if n := len(s); n > 0 && (s[n-1].head == head || now.Sub(s[n-1].at) < headSampleInterval) {
-		return s
+	if len(s) > 0 {
+		newest := s[len(s)-1]
+		if newest.head == head || now.Sub(newest.at) < headSampleInterval {
+			return s
+		}
 	}
-	return append(slices.Clip(s[:min(len(s), headSamplesMax-1)]), headSample{head, now})
+	kept := s[:min(len(s), headSamplesMax-1)]
+	return append(slices.Clip(kept), headSample{head: head, at: now}) // Clip makes append copy
 }
 
 // after returns the samples that a copy at a position has not reached.
@@ -39,8 +44,9 @@ func (s headSamples) after(p events.Position) headSamples {
 
 // age returns for how long, at least, a copy at a position has lacked an entry.
 func (s headSamples) age(p events.Position, now time.Time) time.Duration {
-	if s = s.after(p); len(s) == 0 {
+	unreached := s.after(p)
+	if len(unreached) == 0 {
 		return 0
 	}
-	return max(0, now.Sub(s[0].at))
+	return max(0, now.Sub(unreached[0].at))
 }

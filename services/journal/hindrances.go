@@ -37,8 +37,10 @@ func (s siteHindrance) current(lastSeen, now time.Time) (datedHindrance, bool) {
 	if s.told.Kind != "" && now.Sub(s.told.at) <= toldLifetime {
 		return s.told, true
 	}
+	// A finding counts only if the site has answered clearly later than its replica was last heard.
 	answeredSince := s.found.at.Sub(lastSeen) > answerMargin && s.found.at.Sub(s.told.at) > answerMargin
-	return s.found, s.found.Kind != "" && answeredSince && now.Sub(s.found.at) <= foundLifetime
+	recent := now.Sub(s.found.at) <= foundLifetime
+	return s.found, s.found.Kind != "" && answeredSince && recent
 }
 
 // amend adds to a replica what its site has told. During a resync, the journal knows only how far the new copy has come.
@@ -47,7 +49,7 @@ func (s siteHindrance) amend(r api.Replica, now time.Time) api.Replica {
 		return r
 	}
 	age := now.Sub(s.told.at)
-	if r.SilentFor > age.Seconds() {
+	if r.SilentFor > age.Seconds() { // the replica has told this after its last contact
 		r.ToldAgo = max(age, time.Millisecond).Seconds()
 	}
 	isLastWord := age <= toldLifetime || r.SilentFor > 0
@@ -96,7 +98,7 @@ func (h *hindrances) recordAnswer(site string, err error) {
 	case rpc.IsNoResponder(err):
 		kind = api.HindranceUnhosted
 	}
-	h.setFound(site, datedHindrance{api.Hindrance{Kind: kind}, time.Now()})
+	h.setFound(site, datedHindrance{Hindrance: api.Hindrance{Kind: kind}, at: time.Now()})
 }
 
 // explain answers [api.SyncExplain]. It does not count as contact, because the replica receives nothing by it.
@@ -121,7 +123,8 @@ func (od *openDirectory) knownHindrances(lastSeen map[string]time.Time, now time
 		if !follows {
 			seen = now
 		}
-		if h, known := od.res.peerCopies.hindrances.of(peer.Peer).current(seen, now); known {
+		ofPeer := od.res.peerCopies.hindrances.of(peer.Peer)
+		if h, known := ofPeer.current(seen, now); known {
 			all = append(all, api.KnownHindrance{Site: peer.Site, Hindrance: h.Hindrance, Age: now.Sub(h.at).Seconds()})
 		}
 	}

@@ -47,7 +47,8 @@ func (o *historyOperations) record(ctx context.Context, intent events.Event) err
 // and returns nil, unless writers need the space.
 func (o *historyOperations) recordMaintenance(ctx context.Context, intent events.Event) error {
 	full := o.dir.Service.Space.Check(diskspace.DataAfterRefusal) != nil
-	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
+	head, replicas := o.replicas()
+	if !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
 	}
 	return o.record(ctx, intent)
@@ -65,8 +66,11 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 			return false
 		case api.ReplicaAwaited, api.ReplicaSilent:
 			// The time at which it fell silent is only known to within the silence timeout.
-			quiet := !r.NeverSeen && r.SilentFor > 0 && (idle+silence).Seconds() >= r.SilentFor
-			may = may || r.Entries == 0 || head.Position.Entry() == 0 || quiet
+			idleSinceSilent := !r.NeverSeen && r.SilentFor > 0 && (idle+silence).Seconds() >= r.SilentFor
+			idleSinceClaim := head.Position.Entry() == 0
+			if r.Entries == 0 || idleSinceClaim || idleSinceSilent {
+				may = true
+			}
 		case api.ReplicaDisconnected:
 		}
 	}
@@ -80,7 +84,9 @@ func (o *historyOperations) run(ctx context.Context, intend func() (events.Event
 }
 
 // runRecalling is run, but first recalls the clients' cached writes to the images that leases selects.
-func (o *historyOperations) runRecalling(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (ops.Outcome, error) {
+func (o *historyOperations) runRecalling(
+	ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error),
+) (ops.Outcome, error) {
 	out, err := o.operations.Run(ctx, ops.Operation{Isolation: ops.Ordered, Frees: true, Recalls: leases, Intend: intend})
 	if err != nil {
 		return out, err
@@ -167,30 +173,37 @@ func (o *historyOperations) unmark(ctx context.Context, r api.MarkRequest) error
 // clone was opened before: layers rebuilt from the source's current restore points would not have the numbers that the
 // clone's journal and replicas refer to.
 func (d *dirResources) buildClone(ctx context.Context, from *events.Source) error {
-	switch journal, err := d.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID)); {
+	journal, err := d.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID))
+	switch {
 	case err != nil && !errors.Is(err, bus.ErrNotFound):
 		return err
 	case journal.Last > 0:
-		return fault.New(fault.Corrupt, "the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
+		return fault.New(fault.Corrupt,
+			"the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
 			d.dir.Folder(), d.deps.Node.Name, from.Name)
 	}
 	if full := d.dir.Service.Space.Check(diskspace.History); full != nil && d.dir.IsPlanClone() {
 		return fault.New(fault.NoSpace, "a drill does not take the space that mirroring needs: %s", full.Error())
 	}
+
 	what := fmt.Sprintf("%s as of %v", from.Name, from.Position)
 	switch {
 	case from.Image != nil:
 		what = from.Image.From
 	case from.Position == 0:
-		return fault.New(fault.Busy, "a policy service or a notifier of an earlier release has left out which snapshot of %s is to be cloned: upgrade every node", from.Name)
+		return fault.New(fault.Busy,
+			"a policy service or a notifier of an earlier release has left out which snapshot of %s is to be cloned: upgrade every node",
+			from.Name)
 	}
-	to := api.Watch(api.ToHost(d.deps.Bus.Conn(), events.DirectoryID(events.Token(string(from.Directory)))), d.deps.Timeouts.CloneSilence, nil)
+
+	sourceID := events.DirectoryID(events.Token(string(from.Directory)))
+	sourceHost := api.Watch(api.ToHost(d.deps.Bus.Conn(), sourceID), d.deps.Timeouts.CloneSilence, nil)
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name, Image: from.Image}
-	var err error
 	if from.Vault == 0 {
-		err = api.PastClone.Do(ctx, to, request)
+		err = api.PastClone.Do(ctx, sourceHost, request)
 	} else {
-		err = api.VaultClone.At(from.Node).Do(ctx, to, api.VaultCloneRequest{PastCloneRequest: request, Directory: from.Directory, Vault: from.Vault})
+		fromVault := api.VaultCloneRequest{PastCloneRequest: request, Directory: from.Directory, Vault: from.Vault}
+		err = api.VaultClone.At(from.Node).Do(ctx, sourceHost, fromVault)
 	}
 	if err != nil {
 		code := fault.CodeOf(err)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"tidemark/events"
@@ -57,10 +56,22 @@ type lagMonitor struct {
 func newLagMonitor(od *openDirectory) *lagMonitor {
 	config, _ := od.res.journalConfig(od.Dir.ID)
 	return &lagMonitor{
-		Copy: od.Copy, res: od.res, limit: od.limit, roster: &od.roster, needed: od.syncMirror.Needs,
-		limits: config.lag, waitsFor: config.waitsFor, now: time.Now,
-		alarmed: map[string]bool{}, disconnected: map[string]bool{}, overSince: map[string]time.Time{}, idle: map[string]*idleClock{}, duplicated: map[string]bool{},
-		lastPosition: map[string]events.Position{}, opened: time.Now(), began: od.Applier.Marks().Logged,
+		Copy:         od.Copy,
+		res:          od.res,
+		limit:        od.limit,
+		roster:       &od.roster,
+		needed:       od.syncMirror.Needs,
+		limits:       config.lag,
+		waitsFor:     config.waitsFor,
+		now:          time.Now,
+		alarmed:      map[string]bool{},
+		disconnected: map[string]bool{},
+		overSince:    map[string]time.Time{},
+		idle:         map[string]*idleClock{},
+		duplicated:   map[string]bool{},
+		lastPosition: map[string]events.Position{},
+		opened:       time.Now(),
+		began:        od.Applier.Marks().Logged,
 	}
 }
 
@@ -76,8 +87,9 @@ func (c *lagMonitor) run(ctx context.Context) error {
 			c.Dir.Log.Warn("the journal's clients could not be checked", "error", err)
 		}
 		c.updateRoster(ctx)
+
 		var idle <-chan time.Time
-		if settled && err == nil && c.settled() {
+		if settled && err == nil && c.settled() { // no timer is needed: wait for the directory's wake-up
 			moved = signaled
 			clear(c.idle) // time without lag does not count as idle time
 		} else {
@@ -99,11 +111,18 @@ func (c *lagMonitor) run(ctx context.Context) error {
 func (c *lagMonitor) settled() bool {
 	head := c.Applier.Marks().Logged.Position
 	held, bound := c.Journal.Size()
-	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
-		!slices.ContainsFunc(c.Dir.Service.Followers.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
-			_, second := applier.OriginalName(f.Client)
-			return second || (f.State != events.ClientDisconnected && f.Mark.Position < head)
-		})
+	withinLimit := bound == 0 || held <= bound
+	if !withinLimit || c.limit.state.Load().refused != "" || !c.Dir.Service.Bus.Conn().IsConnected() {
+		return false
+	}
+	for _, f := range c.Dir.Service.Followers.Others(c.Dir.ID) {
+		_, isDuplicate := applier.OriginalName(f.Client)
+		lags := f.State != events.ClientDisconnected && f.Mark.Position < head
+		if isDuplicate || lags {
+			return false
+		}
+	}
+	return true
 }
 
 // check applies the configured size limit, acts on each follower's lag, and decides whether the journal may stretch
@@ -120,39 +139,45 @@ func (c *lagMonitor) check(ctx context.Context) error {
 	if err := errors.Join(c.limit.apply(ctx, config.bytesMax), followers.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
 	}
-	var all error
+
+	var errs error
 	held, bound := c.Journal.Size()
-	stretch, slow := false, false
+	stretch := false
+	slow := false // some follower lags beyond its limit
 	for _, f := range followers.Others(d.dir.ID) {
 		if followers.IsFormerPeer(d.dir.Name.Pool, f) || c.trackDuplicate(ctx, f) {
-			all = errors.Join(all, followers.Unregister(ctx, bus, d.dir.ID, f.Client))
+			errs = errors.Join(errs, followers.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
 			delete(c.disconnected, f.Client)
 			continue
 		}
-		if d.copies.include(f) {
+		if d.copies.include(f) { // a copy at this site
 			blocks, err := c.checkCopy(ctx, f)
-			stretch = stretch || blocks
-			slow = slow || blocks
-			all = errors.Join(all, err)
+			if blocks {
+				stretch = true
+				slow = true
+			}
+			errs = errors.Join(errs, err)
 			continue
 		}
+
 		c.loadAlarms(ctx, f.Client)
 		c.trackReconnect(f)
 		lag, err := c.measureLag(ctx, f)
 		if err != nil {
-			all = errors.Join(all, fmt.Errorf("client %s: %w", f.Client, err))
+			errs = errors.Join(errs, fmt.Errorf("client %s: %w", f.Client, err))
 			continue
 		}
 		stretch = stretch || c.limits.stretches(lag)
 		slow = slow || exceeds(lag.bytes, c.limits.Bytes, 1)
 		action, why := c.limits.decide(lag, c.alarmed[f.Client])
-		all = errors.Join(all, c.act(ctx, f, action, why))
+		errs = errors.Join(errs, c.act(ctx, f, action, why))
 	}
+
 	if !slow && held > bound && c.limits.Bytes > 0 { // the journal only has to be trimmed
-		return all
+		return errs
 	}
-	return errors.Join(all, c.Journal.Stretch(ctx, stretch))
+	return errors.Join(errs, c.Journal.Stretch(ctx, stretch))
 }
 
 // loadAlarms loads the alarms that an earlier owner raised for a follower, when the follower is first seen.
@@ -174,6 +199,7 @@ func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	c.disconnected[f.Client] = gone
 }
 
+// act carries out the decision about a follower, and publishes it.
 func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action lagAction, why string) error {
 	d := c.res
 	switch action {
@@ -230,7 +256,8 @@ func (c *lagMonitor) measureLag(ctx context.Context, f events.PositionCommitted)
 // inGrace reports whether followers still get time to reconnect after the opening.
 func (c *lagMonitor) inGrace(now time.Time, head events.Mark) bool {
 	held, bound := c.Journal.Size()
-	return inReconnectGrace(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
+	written := head.Bytes - min(head.Bytes, c.began.Bytes)
+	return inReconnectGrace(now.Sub(c.opened), written, held, bound)
 }
 
 // measureIdle sets lag.idle, and stores it in POSITIONS from time to time. On those occasions it also sets lag.trimmed.
@@ -248,8 +275,10 @@ func (c *lagMonitor) measureIdle(ctx context.Context, lag *followerLag, now time
 	if !clock.worthStoring(c.limits.Age) {
 		return nil
 	}
+
 	_, err := applier.FirstAfter(ctx, c.Journal, lag.Mark)
-	if lag.trimmed = errors.Is(err, applier.ErrTrimmed); lag.trimmed {
+	lag.trimmed = errors.Is(err, applier.ErrTrimmed)
+	if lag.trimmed {
 		return nil
 	}
 	if err != nil && !errors.Is(err, applier.ErrDiverged) {
@@ -263,15 +292,17 @@ func (c *lagMonitor) measureIdle(ctx context.Context, lag *followerLag, now time
 // checkCopy disconnects a copy at this site that has lagged too far for longer than the grace period. During that
 // period it returns true: the journal may stretch, that is, exceed its size limit.
 func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
-	d, head, now := c.res, c.Applier.Marks().Logged, c.now()
+	head, now := c.Applier.Marks().Logged, c.now()
 	_, bound := c.Journal.Size()
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
-	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && c.Dir.Service.Space.Check(diskspace.Data) != nil
+	stalled := c.lastPosition[f.Client] == f.Mark.Position
+	lag.diskFull = stalled && c.Dir.Service.Space.Check(diskspace.Data) != nil
 	c.lastPosition[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
 		delete(c.overSince, f.Client)
 		return false, nil
 	}
+
 	since := cmp.Or(c.overSince[f.Client], now)
 	c.overSince[f.Client] = since
 	if now.Sub(since) < c.limits.grace {
@@ -280,8 +311,8 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 	if err := c.disconnect(ctx, f); err != nil {
 		return true, err
 	}
-	d.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client,
-		"detail", fmt.Sprintf("it lags by %s after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second)))
+	detail := fmt.Sprintf("it lags by %s after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second))
+	c.res.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client, "detail", detail)
 	return false, nil
 }
 
@@ -292,32 +323,33 @@ const duplicateGrace = time.Hour
 // trackDuplicate reports whether f is the record of a second copy that ran under another follower's name, and only one
 // of the two is left. It publishes events when the duplicate appears and when it ends.
 func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommitted) bool {
-	first, second := applier.OriginalName(f.Client)
-	if !second {
+	name, isDuplicate := applier.OriginalName(f.Client)
+	if !isDuplicate {
 		return false
 	}
 	d := c.res
 	switch {
-	case d.followers.IsDuplicated(d.dir.ID, first):
-		if !c.duplicated[first] && !d.dir.Ongoing(ctx, first, events.Duplicated) {
-			d.dir.Log.Error("two copies run under one name", "client", first)
-			d.dir.EmitAt(first, events.Duplicated, f.Mark, followers.DuplicateError(first).Error())
+	case d.followers.IsDuplicated(d.dir.ID, name):
+		alreadyReported := c.duplicated[name] || d.dir.Ongoing(ctx, name, events.Duplicated)
+		if !alreadyReported {
+			d.dir.Log.Error("two copies run under one name", "client", name)
+			d.dir.EmitAt(name, events.Duplicated, f.Mark, followers.DuplicateError(name).Error())
 		}
-		c.duplicated[first] = true
+		c.duplicated[name] = true
 		return false
-	case !c.duplicated[first] && c.now().Sub(c.opened) < duplicateGrace:
+	case !c.duplicated[name] && c.now().Sub(c.opened) < duplicateGrace: // an earlier owner saw it, and it may report again
 		return false
 	}
-	delete(c.duplicated, first)
-	d.dir.EmitAt(first, events.Unique, f.Mark, "")
+	delete(c.duplicated, name)
+	d.dir.EmitAt(name, events.Unique, f.Mark, "")
 	return true
 }
 
 // duplicateError returns the error for the first follower name that two copies use, or nil.
 func duplicateError(all []events.PositionCommitted) error {
 	for _, f := range all {
-		if first, second := applier.OriginalName(f.Client); second {
-			return followers.DuplicateError(first)
+		if name, isDuplicate := applier.OriginalName(f.Client); isDuplicate {
+			return followers.DuplicateError(name)
 		}
 	}
 	return nil
@@ -385,6 +417,8 @@ const (
 // decide returns the action for a follower and the reason for it. alarmed is set if the follower has an active alarm.
 func (l LagLimits) decide(c followerLag, alarmed bool) (lagAction, string) {
 	bytes, idle := c.bytes, c.idle
+	mayDisconnect := !c.inGrace && !c.neverDisconnect
+	graceIsOver := max(c.over, idle) >= l.grace
 	switch {
 	case c.State == events.ClientDisconnected:
 		return lagUnchanged, ""
@@ -393,14 +427,16 @@ func (l LagLimits) decide(c followerLag, alarmed bool) (lagAction, string) {
 			c.Client, c.Mark.Position)
 	case !alarmed && exceeds(bytes, l.Bytes, alarmDivisor): // an alarm precedes a disconnect for lag in bytes
 		return lagAlarm, fmt.Sprintf("%s lags by %s; %s", c.Client, mebibytes(bytes), c.consequence("at "+mebibytes(uint64(l.Bytes))))
-	case exceeds(bytes, l.Bytes, 1) && max(c.over, idle) >= l.grace && !c.inGrace && !c.neverDisconnect:
+	case exceeds(bytes, l.Bytes, 1) && graceIsOver && mayDisconnect:
 		return lagDisconnect, fmt.Sprintf("%s lags by %s, and the journal waits for no more than %s: it has to be synced again",
 			c.Client, mebibytes(bytes), mebibytes(uint64(l.Bytes)))
-	case exceeds(idle, l.Age, 1) && !c.inGrace && !c.neverDisconnect:
-		return lagDisconnect, fmt.Sprintf("%s has committed nothing for %s, and the journal waits no longer than %s: it has to be synced again",
+	case exceeds(idle, l.Age, 1) && mayDisconnect:
+		return lagDisconnect, fmt.Sprintf(
+			"%s has committed nothing for %s, and the journal waits no longer than %s: it has to be synced again",
 			c.Client, idle.Round(time.Second), l.Age)
 	case !alarmed && exceeds(idle, l.Age, alarmDivisor):
-		return lagAlarm, fmt.Sprintf("%s has committed nothing for %s; %s", c.Client, idle.Round(time.Second), c.consequence("after "+l.Age.String()))
+		return lagAlarm, fmt.Sprintf("%s has committed nothing for %s; %s",
+			c.Client, idle.Round(time.Second), c.consequence("after "+l.Age.String()))
 	case alarmed && !exceeds(bytes, l.Bytes, clearDivisor) && !exceeds(idle, l.Age, clearDivisor):
 		return lagClear, ""
 	}
@@ -418,7 +454,10 @@ func (c followerLag) consequence(limit string) string {
 // stretches reports whether the journal may exceed its size limit for now, because it would otherwise fill up for a
 // follower that seems to be away.
 func (l LagLimits) stretches(c followerLag) bool {
-	return c.State != events.ClientDisconnected && !c.neverDisconnect && exceeds(c.bytes, l.Bytes, 1) && c.idle >= stretchDelay
+	if c.State == events.ClientDisconnected || c.neverDisconnect {
+		return false
+	}
+	return exceeds(c.bytes, l.Bytes, 1) && c.idle >= stretchDelay
 }
 
 // exceeds reports whether lag is more than limit/part. A limit of zero is none.
@@ -442,7 +481,8 @@ type copyLag struct {
 // blocksWriters reports whether waiting for the copy any longer would make writers wait. The limits for replicas do not
 // apply: no write may ever wait for a copy.
 func (c copyLag) blocksWriters() bool {
-	return c.bytes > cmp.Or(c.bound/2, copyLagBytes) || (c.diskFull && c.bytes > 0)
+	limit := cmp.Or(c.bound/2, copyLagBytes)
+	return c.bytes > limit || (c.diskFull && c.bytes > 0)
 }
 
 const (
@@ -496,5 +536,6 @@ func (a *idleClock) worthStoring(limit time.Duration) bool {
 // inReconnectGrace reports whether a follower that lags too far still gets time to reconnect. It does if the directory
 // has been open only briefly, and the journal has space for as many bytes again as were written since.
 func inReconnectGrace(open time.Duration, written, held, bound uint64) bool {
-	return open < returnGrace && (bound == 0 || written <= bound-min(held, bound))
+	free := bound - min(held, bound)
+	return open < returnGrace && (bound == 0 || written <= free)
 }

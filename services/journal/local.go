@@ -102,7 +102,11 @@ func (s *localImages) begin(ctx context.Context) {
 
 // afterOperation aligns the local journal after an operation.
 func (s *localImages) afterOperation(ctx context.Context) {
-	if j, err := s.current(); (j != nil || err != nil) && s.align(ctx) != nil {
+	j, err := s.current()
+	if j == nil && err == nil { // no local journal is open, or has failed to open
+		return
+	}
+	if s.align(ctx) != nil {
 		wait.Wake(s.needsRepair)
 	}
 }
@@ -173,22 +177,26 @@ func (s *localImages) wanted(ctx context.Context) ([]store.ImageInfo, error) {
 	unfinished := s.Store.Unfinished()
 	return slices.DeleteFunc(s.Store.Images(), func(image store.ImageInfo) bool {
 		enables := func(o store.Operation) bool { return o.Intent == localChanged(image.ID, true) }
-		return !image.Local() && !s.isMoving(image.ID) && !slices.ContainsFunc(unfinished, enables)
+		belongs := image.Local() || s.isMoving(image.ID) || slices.ContainsFunc(unfinished, enables)
+		return !belongs
 	}), nil
 }
 
 // open returns the local journal, which it first opens if it is not open or has failed.
 func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	j, _ := s.current()
-	switch {
-	case j == nil:
-	case !j.ended():
-		return j, nil
-	case isFenced(j.close()):
-		return nil, j.err
-	case j.err != nil: // it also ends when the primary is replaced
-		s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
+	if j != nil {
+		if !j.ended() {
+			return j, nil
+		}
+		if isFenced(j.close()) {
+			return nil, j.err
+		}
+		if j.err != nil { // it also ends without an error, when the primary is replaced
+			s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
+		}
 	}
+
 	j, err := s.res.openLocal(ctx, s.nameOf, func() { wait.Wake(s.needsRepair) })
 	if err == nil { // otherwise keep the failed one, so that close reports its error
 		s.setJournal(j)
@@ -231,6 +239,7 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 		case content.Quarantine != nil: // a quarantined image is not changed
 		case content.Size != image.Size && !readOnly(content):
 			return events.ImageResized{Image: content.ID, Size: image.Size}
+			// A read-only image that has to be resized first loses the feature, and gets it back in a later step.
 		case content.Size != image.Size, readOnly(content) != readOnly(image):
 			return events.FeatureChanged{Image: content.ID, Feature: events.FeatureReadOnly, Enabled: !readOnly(content)}
 		}
@@ -265,7 +274,8 @@ func (s *localImages) errUnserved(why error) error {
 	if !beyondRepair(why) {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
 	}
-	return hints.Fault(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
+	return hints.Fault(fault.NotReady,
+		"local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
 		why, hints.ResetLocal(s.Dir.Name))
 }
 
@@ -281,7 +291,8 @@ func (s *localImages) problem() error {
 	const remedy = "no other copy has it: save what it shows, remove it and create it again"
 	switch damage := j.Damage(); {
 	case len(damage.Quarantined) > 0:
-		return fmt.Errorf("local image %s is quarantined: %s; %s", s.nameOf(damage.Quarantined[0].Image), damage.Quarantined[0].Cause, remedy)
+		first := damage.Quarantined[0]
+		return fmt.Errorf("local image %s is quarantined: %s; %s", s.nameOf(first.Image), first.Cause, remedy)
 	case len(damage.Unreadable) > 0:
 		first := damage.Unreadable[0]
 		first.Image = s.nameOf(first.Image)
@@ -305,7 +316,8 @@ func (s *localImages) nameOf(content string) string {
 
 // reset gives up a local journal that cannot be opened, and describes what has become of the images.
 func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (string, error) {
-	d, outcome := s.res, ""
+	d := s.res
+	var outcome string
 	err := s.main.operations.WithLock(ctx, func(ctx context.Context) (err error) {
 		switch why := s.align(ctx); {
 		case why == nil:
@@ -330,7 +342,8 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 // open is moved away, not deleted, because its layers are usable as raw files. outcome is a text for the operator.
 func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
 	outcome = "local images were recovered as far as possible; like after a power cut, recent writes may be missing"
-	if _, err = d.salvage(ctx, d.openOfflineLocal); fault.CodeOf(err) == fault.Corrupt {
+	_, err = d.salvage(ctx, d.openOfflineLocal)
+	if fault.CodeOf(err) == fault.Corrupt {
 		folder := d.dir.Local().Folder
 		moved := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
 		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + moved
@@ -341,6 +354,7 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 	if err != nil {
 		return "", err
 	}
+
 	c, err := d.openOfflineLocal(ctx)
 	if err != nil {
 		return "", err
@@ -387,10 +401,13 @@ func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
 //   - With several masters, a journal that is beyond repair but not empty leaves only the local images unserved.
 //   - The opening fails, and policy maps the directory back to the other node when that returns.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
-	d, last := s.res, lastServingTag(s.Store.Tags())
-	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Store.HasLocal() {
+	d := s.res
+	last := lastServingTag(s.Store.Tags())
+	servedByOtherNode := last.Site == d.deps.Node.Site.UUID && last.Node != d.deps.Node.Name
+	if !servedByOtherNode || !s.Store.HasLocal() {
 		return nil
 	}
+
 	log, err := d.deps.Bus.State(ctx, d.dir.Local().Stream)
 	if err == nil && log.Last == 0 { // every opening logs a claim, so an empty log is a lost one
 		err = applier.ErrLostTail
@@ -398,10 +415,12 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 	if err == nil {
 		_, err = s.open(ctx)
 	}
+
+	acceptsLoss := reason == events.TagForced || rescued
 	switch {
 	case err == nil, ctx.Err() != nil, isFenced(err):
 		return err
-	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.recordAndCheckConsent(d.dir.ID, last.Tag):
+	case acceptsLoss && beyondRepair(err), d.stranded.recordAndCheckConsent(d.dir.ID, last.Tag):
 		return d.dir.Local().Discard(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
 		// The other images must not wait for a node that may be dead. The local log is left untouched, so that only the files
@@ -410,7 +429,8 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 		return nil
 	}
 	d.dir.Log.Warn("the content of local images is not available here", "error", err)
-	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that node is permanently lost, %s discards the content",
+	return fault.New(fault.NotReady,
+		"the content of its local images is at node %s, which has to open it; only if that node is permanently lost, %s discards the content",
 		last.Node, hints.ResetLocal(d.dir.Name))
 }
 
@@ -475,8 +495,13 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 			return s.errUnserved(err)
 		}
 		err = s.move(ctx, image, r.Enabled, progress)
+
 		// Discard the main store's data of local images. After a failed move, also drop a partial local copy.
-		if s.discardMirroredData(ctx) != nil || (err != nil && s.align(ctx) != nil) {
+		cleanupErr := s.discardMirroredData(ctx)
+		if cleanupErr == nil && err != nil {
+			cleanupErr = s.align(ctx)
+		}
+		if cleanupErr != nil {
 			wait.Wake(s.needsRepair)
 		}
 		return err
@@ -486,13 +511,15 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 // move copies an image's content while no client has it open, and journals the change of the feature. The caller holds
 // the operation lock, which is released during the copy.
 func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, progress func(rpc.Progress)) error {
-	defer s.beginMove(image.ID())() // before sessions are counted, so that a later one sees the move
+	endMove := s.beginMove(image.ID()) // before sessions are counted, so that a later one sees the move
+	defer endMove()
 	if err := cmp.Or(s.checkMovable(image), s.checkRevision(toLocal)); err != nil {
 		return err
 	}
 	if err := s.align(ctx); err != nil {
 		return err
 	}
+
 	from, err := s.session(image.ID(), image.Name(), nil)
 	if err != nil {
 		return err
@@ -501,18 +528,21 @@ func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool
 	if toLocal {
 		from, to = to, from
 	}
+	awaitSpace := func(ctx context.Context, bytes uint64) error {
+		return s.main.writer.AwaitBackgroundSpace(ctx, s.res.dir.Service.Space, bytes, context.Context.Err)
+	}
 	err = s.main.operations.WithoutLock(func(ctx context.Context) error {
-		return to.CopyFrom(ctx, from, func(bytes uint64) error {
-			return s.main.writer.AwaitBackgroundSpace(ctx, s.res.dir.Service.Space, bytes, context.Context.Err)
-		}, progress)
+		return to.CopyFrom(ctx, from, func(bytes uint64) error { return awaitSpace(ctx, bytes) }, progress)
 	})
 	if err != nil {
 		return err
 	}
-	_, err = s.main.operations.Execute(ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
+
+	intend := func() (events.Event, error) {
 		// Meanwhile an older copy may have joined, or the journal with the new content may have been given up.
 		return localChanged(image.ID(), toLocal), cmp.Or(s.checkRevision(toLocal), to.WriterErr())
-	}})
+	}
+	_, err = s.main.operations.Execute(ops.Operation{Isolation: ops.Shared, Intend: intend})
 	return err
 }
 
@@ -526,7 +556,8 @@ func (s *localImages) checkMovable(image *store.Image) error {
 		return err
 	}
 	if n := s.res.sessions.Count(uses); n > 0 {
-		return fault.New(fault.Busy, "image %q is open in %d NBD sessions: its content moves to another journal, so end them first", image.Name(), n)
+		return fault.New(fault.Busy, "image %q is open in %d NBD sessions: its content moves to another journal, so end them first",
+			image.Name(), n)
 	}
 	return nil
 }
@@ -543,7 +574,10 @@ func (s *localImages) checkRevision(toLocal bool) error {
 func (s *localImages) discardMirroredData(ctx context.Context) error {
 	for _, info := range s.Store.Images() {
 		image, ok := s.Store.Image(info.ID)
-		if !ok || !info.Local() || s.isMoving(info.ID) || image.ReadOnly() || info.Quarantine != nil {
+		if !ok || !info.Local() || s.isMoving(info.ID) {
+			continue
+		}
+		if image.ReadOnly() || info.Quarantine != nil { // the writer would refuse the discards
 			continue
 		}
 		if err := s.main.session(image, info.Name, nil).DiscardAll(ctx); err != nil {
@@ -577,8 +611,8 @@ func errMoving(image string) error {
 
 // Allow implements [ops.LocalImages]. It refuses to snapshot or roll back a local image, and to change a moving one.
 func (s *localImages) Allow(intent events.Event) error {
-	var changed events.ImageID
-	var needed []events.ImageID
+	var changed events.ImageID  // must not be moving
+	var needed []events.ImageID // must have their content in the main journal
 	switch e := intent.(type) {
 	case events.SnapshotsCreated:
 		needed = e.Images

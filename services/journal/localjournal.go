@@ -46,6 +46,7 @@ func (d *dirResources) openLocal(ctx context.Context, nameOf func(string) string
 	cfg := d.deps.Settings.ApplierConfig(func(m events.JournalMessage) { j.writer.Applied(m) })
 	cfg.TrimBelow = func() events.Position { return applier.Everything }
 	j.Copy = host.NewCopy(d.dir, c.store, c.log, cfg)
+
 	ctx, j.stop = context.WithCancel(ctx)
 	ready := make(chan struct{})
 	go func() {
@@ -56,6 +57,7 @@ func (d *dirResources) openLocal(ctx context.Context, nameOf func(string) string
 			failed()
 		}
 	}()
+
 	select {
 	case <-ready:
 	case <-j.Ended():
@@ -69,21 +71,21 @@ func (d *dirResources) openLocal(ctx context.Context, nameOf func(string) string
 
 // openOfflineLocal opens the local journal's store and log, creating them if necessary, without replaying.
 func (d *dirResources) openOfflineLocal(ctx context.Context) (offlineCopy, error) {
-	deps, at := d.deps, d.dir.Local()
-	r, err := store.Open(deps.FS, at.Folder)
+	deps, local := d.deps, d.dir.Local()
+	st, err := store.Open(deps.FS, local.Folder)
 	if errors.Is(err, store.ErrNotFound) {
-		r, err = store.Create(deps.FS, at.Folder, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: at.Stream})
+		st, err = store.Create(deps.FS, local.Folder, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: local.Stream})
 	}
 	if err != nil {
 		return offlineCopy{}, err
 	}
-	log, err := deps.Bus.OpenLog(ctx, events.Stream{
-		Name: at.Stream, Subjects: []string{d.localSubject()}, MaxBytes: min(cmp.Or(deps.JournalBytesMax, localBytesMax), localBytesMax),
-	})
+
+	maxBytes := min(cmp.Or(deps.JournalBytesMax, localBytesMax), localBytesMax) // the node's limit may be zero, for none
+	log, err := deps.Bus.OpenLog(ctx, events.Stream{Name: local.Stream, Subjects: []string{d.localSubject()}, MaxBytes: maxBytes})
 	if err != nil {
-		return offlineCopy{}, errors.Join(err, r.Close())
+		return offlineCopy{}, errors.Join(err, st.Close())
 	}
-	return offlineCopy{r, log}, nil
+	return offlineCopy{store: st, log: log}, nil
 }
 
 func (d *dirResources) localSubject() string {
@@ -92,20 +94,27 @@ func (d *dirResources) localSubject() string {
 
 // serve takes the log over, closes ready, and accepts changes until ctx ends. If it returns nil, all changes are safe.
 func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
-	err := bus.ErrOvertaken // a former owner may still be writing
-	for tries := 0; tries < claimAttempts && errors.Is(err, bus.ErrOvertaken); tries++ {
+	var err error
+	for range claimAttempts {
 		err = j.takeOver(ctx)
+		if !errors.Is(err, bus.ErrOvertaken) { // otherwise a former owner is still writing
+			break
+		}
 	}
 	if err != nil {
 		return err
 	}
+
 	j.operations = ops.NewRunner(ctx, j.Copy, j.writer, ops.Hooks{})
 	close(ready)
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return j.writer.Run(inner) })
 	group.Go(func() error { return j.writer.WatchSpace(inner) })
 	group.Go(func() error { return j.Repairs.Run(inner) })
-	group.Go(func() error { j.res.scrubs.FollowLocal(inner, j.Copy, j.nameOf); return nil })
+	group.Go(func() error {
+		j.res.scrubs.FollowLocal(inner, j.Copy, j.nameOf)
+		return nil
+	})
 	if err := group.Wait(); err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func (s *sideScan) read(ctx context.Context, conn *nats.Conn, id events.Director
 	}
 	side, err := api.WholeSide(ctx, api.ToHost(conn, id), site, caller)
 	if err == nil {
-		*s = sideScan{id, side, time.Now()}
+		*s = sideScan{directory: id, side: side, at: time.Now()}
 	}
 	return side, err
 }
@@ -95,7 +95,8 @@ func (p *peerCopies) setNamesake(peer events.PeerAdded, n namesake) {
 		p.dir.Wakeup.Notify() // heads name a newer namesake
 	}
 	delete(p.copies, peer.Peer)
-	p.noCopy[peer.Peer], p.namesakes[peer.Peer] = time.Now(), n
+	p.noCopy[peer.Peer] = time.Now()
+	p.namesakes[peer.Peer] = n
 }
 
 // withNamesakes adds the sites that have an unrelated directory of this name.

@@ -117,7 +117,8 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 		od.syncMirror.Applied(m) // before the writer forgets it
 		od.writer.Applied(m)
 	})
-	cfg.OnCommit, cfg.Urgency = od.onCheckpoint, applier.NewUrgency()
+	cfg.OnCommit = od.onCheckpoint
+	cfg.Urgency = applier.NewUrgency()
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return od.front.Sync(ctx, sequence) }
 	od.Copy, err = host.Open(ctx, d.dir, host.OpenOptions{
 		Store:   func(ctx context.Context) (*store.Store, error) { return d.openStore(ctx, reason, d.pendingRescue()) },
@@ -127,13 +128,16 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	if err != nil {
 		return nil, err
 	}
+
 	d.unclosed.Restore()
 	od.Store.HeldFiles().OnRestore(d.unclosed.Restore)
 	od.syncMirror = syncmirror.NewTracker(syncmirror.Config{
 		Copy: od.Copy, Urgency: cfg.Urgency, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
 		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer
 	})
-	od.end, od.front, od.limit = sync.OnceFunc(od.End), newFrontLog(od), newSizeLimit(od.Copy)
+	od.end = sync.OnceFunc(od.End)
+	od.front = newFrontLog(od)
+	od.limit = newSizeLimit(od.Copy)
 	od.history = history.NewManager(od.Copy)
 	od.parcels = od.newParcels()
 	od.local = newLocalImages(od.Copy, od.res)
@@ -173,7 +177,7 @@ func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, 
 func (d *dirResources) openStore(ctx context.Context, reason events.TagReason, rescued rescue) (*store.Store, error) {
 	dir := d.dir.Folder()
 	fsys := d.deps.FS
-	r, err := store.OpenCopy(fsys, dir, d.dir.ID)
+	st, err := store.OpenCopy(fsys, dir, d.dir.ID)
 	promoting := isPromotion(reason)
 	if errors.Is(err, store.ErrNotFound) && !promoting {
 		err = cmp.Or(d.copies.checkEmptyStart(ctx), err)
@@ -194,27 +198,30 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason, r
 	case err != nil:
 		return nil, err
 	}
+
 	staged, err := fsys.Exists(store.StagingDir(dir))
-	empty := promoting && staged && r.Applied() == (events.Mark{}) // the first sync is still filling the staging copy
+	inFirstSync := promoting && staged && st.Applied() == (events.Mark{}) // the first sync is still filling the staging copy
 	switch {
 	case err != nil:
-	case r.NewJournal() && !promoting && !rescued.reset:
+	case st.NewJournal() && !promoting && !rescued.reset:
 		// An owner creates its journal when it is promoted, so the existing journal belongs to another node, which has owned
 		// the directory since. A rescue has given that journal up, because the node is lost.
-		err = fault.New(fault.NotReady, "the copy of %s here does not belong to the existing journal: another node owns the newest copy", d.dir.Name)
-	case r.Syncing() || empty:
+		err = fault.New(fault.NotReady,
+			"the copy of %s here does not belong to the existing journal: another node owns the newest copy", d.dir.Name)
+	case st.Syncing() || inFirstSync:
 		err = errIncomplete()
-	case r.Applied() == (events.Mark{}):
-		if err = d.copies.checkEmptyStart(ctx); err == nil || d.journalRestores(ctx, r) {
+	case st.Applied() == (events.Mark{}): // the copy is empty, or only looks so
+		err = d.copies.checkEmptyStart(ctx)
+		if err == nil || d.journalRestores(ctx, st) {
 			err = store.DropStaging(fsys, dir)
 		}
 	default:
 		err = store.DropStaging(fsys, dir)
 	}
 	if err != nil {
-		return nil, errors.Join(err, r.Close())
+		return nil, errors.Join(err, st.Close())
 	}
-	return r, nil
+	return st, nil
 }
 
 // journalRestores reports whether a copy only looks empty, because its owner died before the first checkpoint. The
@@ -249,7 +256,8 @@ func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason eve
 			d.enterStopping()
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
-			if err = drainApplier(context.WithoutCancel(ctx), od.Applier, od.timeouts().Drain); err == nil {
+			err = drainApplier(context.WithoutCancel(ctx), od.Applier, od.timeouts().Drain)
+			if err == nil {
 				od.clientServer.UnmarkBoot()
 			}
 		}
@@ -278,6 +286,7 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 	}
 	mustAsk := od.loadReplacement(reason)
 	od.retainForFormerPrimary(ctx) // before the former primary can connect
+
 	group, inner := errgroup.WithContext(ctx)
 	stopSource := func() {}
 	defer func() { stopSource() }()
@@ -298,6 +307,7 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 			return err
 		}
 	}
+
 	group.Go(func() error {
 		d.enter(Flushing, nil)
 		if err := od.local.takeOver(inner, reason, d.pendingRescue().pending); err != nil {
@@ -310,7 +320,8 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 			return err
 		}
 		if mustAsk { // only now, because the peer may be starting too, and waiting for this history
-			d.startQuery.await(inner, d.dir.Name, func(peer events.PeerAdded, theirs lineage.History) { od.yieldIfReplaced(inner, peer, theirs) })
+			onHistory := func(peer events.PeerAdded, theirs lineage.History) { od.yieldIfReplaced(inner, peer, theirs) }
+			d.startQuery.await(inner, d.dir.Name, onHistory)
 		}
 		return d.serveRequests(inner, od)
 	})
@@ -326,16 +337,22 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 	defer stopWriting()
 	od.assemble(writable)
 	defer od.operations.Wait()
+
 	group.Go(func() error { return od.configureWriter(inner) })
 	od.syncMirror.Begin() // before the first flush
 	group.Go(func() error { return od.syncMirror.Run(writable) })
 	group.Go(func() error { return od.writer.Run(inner) })
 	group.Go(func() error { return od.writer.WatchSpace(inner) })
 	group.Go(func() error { return od.operations.RunCheckpoints(inner) })
-	defer od.Features.Start(inner, group, host.Opened)()
+	stopFeatures := od.Features.Start(inner, group, host.Opened)
+	defer stopFeatures()
+
+	// serve accepts changes until this primary turns out to be replaced, and serves only reads from then on.
 	serve := func() error {
 		if d.replacement.latch.Err() == nil {
-			if err := d.serveWritable(writable, od, stopWriting); d.replacement.latch.Err() == nil || inner.Err() != nil || isFenced(err) {
+			err := d.serveWritable(writable, od, stopWriting)
+			replaced := d.replacement.latch.Err() != nil
+			if !replaced || inner.Err() != nil || isFenced(err) {
 				return err
 			}
 		}
@@ -360,6 +377,7 @@ func (d *directory) serveWritable(ctx context.Context, od *openDirectory, cancel
 			return err
 		}
 		od.resumeSessions()
+
 		d.admitting.Store(od.clientServer)
 		defer d.admitting.Store(nil)
 		receive, err := od.clientServer.Listen(inner)
@@ -367,7 +385,9 @@ func (d *directory) serveWritable(ctx context.Context, od *openDirectory, cancel
 			return err
 		}
 		group.Go(receive)
-		defer od.Features.Start(inner, group, host.Recovered)()
+		stopRecoveredFeatures := od.Features.Start(inner, group, host.Recovered)
+		defer stopRecoveredFeatures()
+
 		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err
@@ -375,7 +395,8 @@ func (d *directory) serveWritable(ctx context.Context, od *openDirectory, cancel
 		defer stop()
 		d.health.reportServing(inner, od)
 		d.becameReady(od)
-		defer od.Features.Start(inner, group, host.Ready)()
+		stopReadyFeatures := od.Features.Start(inner, group, host.Ready)
+		defer stopReadyFeatures()
 		group.Go(func() error { return od.jobs.Run(inner) })
 		return od.local.keepOpen(inner)
 	})
@@ -393,31 +414,56 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	}
 	after := func(ctx context.Context) {
 		od.local.afterOperation(ctx)
-		od.res.unclosed.Sweep(func(id events.ImageID) bool { _, ok := od.Store.Image(id); return ok })
+		od.res.unclosed.Sweep(func(id events.ImageID) bool {
+			_, exists := od.Store.Image(id)
+			return exists
+		})
 	}
 	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{
 		Allow: od.checks.Allow, Before: before, After: after, Announce: true, Disposable: backup.IsBase, InUse: od.res.backups.Reads,
 	})
 	od.local.main = mainJournal{writer: od.writer, operations: od.operations, checks: od.checks, session: od.mirroredSession}
-	od.images, od.snapshots = ops.NewImages(od.operations, od.local), ops.NewSnapshots(od.operations, od.catalog(), od.local)
+	od.images = ops.NewImages(od.operations, od.local)
+	od.snapshots = ops.NewSnapshots(od.operations, od.catalog(), od.local)
+
 	od.jobs = jobs.NewManager(jobs.Config{
 		Copy: od.Copy, Catalog: od.catalog(), Writer: od.writer, Ops: od.operations, Checks: od.checks, Sessions: od.res.sessions,
 		Local: od.local, History: od.history, BeforeOperation: before,
 	})
 	od.clientServer = attach.NewServer(attach.Config{
-		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions, Unclosed: od.res.unclosed,
-		Lease: od.res.lease, Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, AwaitConfirmation: od.awaitConfirmation,
-		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot, Undisputed: od.isUndisputed, Awaited: od.res.awaitedPeers,
-		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
-		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
+		Copy:              od.Copy,
+		Writer:            od.writer,
+		Ops:               od.operations,
+		Snapshots:         od.snapshots,
+		Sessions:          od.res.sessions,
+		Unclosed:          od.res.unclosed,
+		Lease:             od.res.lease,
+		Claim:             od.claim.Load,
+		BlockedByJob:      od.jobs.Blocks,
+		AwaitConfirmation: od.awaitConfirmation,
+		OpenImage:         od.openForClient,
+		OpenSnapshot:      od.openSnapshot,
+		Undisputed:        od.isUndisputed,
+		Awaited:           od.res.awaitedPeers,
+		Boot:              deps.Boot,
+		NATS:              deps.NATS,
+		Durable:           od.res.replicated() && deps.Durability != bus.Relaxed,
+		AcceptTimeout:     deps.Timeouts.Accept,
+		AwayTimeout:       deps.Timeouts.ClientAway,
 	})
+
 	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
 	od.filler = od.newFiller()
 	od.clones = od.newCopier()
 	od.freezes = od.newFreezes()
 	od.schedules = od.newScheduler()
-	od.exports = &exportSnapshots{store: od.Store, operations: od.operations, timeout: deps.Timeouts.ExportSilence, replaced: od.replaced, heard: map[string]time.Time{}}
-	od.historyOps = &historyOperations{store: od.Store, dir: od.Dir, manager: od.history, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
+	od.exports = &exportSnapshots{
+		store: od.Store, operations: od.operations, timeout: deps.Timeouts.ExportSilence, replaced: od.replaced,
+		heard: map[string]time.Time{},
+	}
+	od.historyOps = &historyOperations{
+		store: od.Store, dir: od.Dir, manager: od.history, operations: od.operations, silence: deps.Timeouts.ReplicaSilence,
+	}
 	od.historyOps.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged
 		return head, od.replication(od.journalFollowers(), head).Replicas
@@ -452,8 +498,11 @@ func (od *openDirectory) journalFollowers() []events.PositionCommitted {
 
 // amendHead adds to a head the disconnected followers, and whether the others should commit and confirm.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
-	head.Disconnected, head.Pressed = od.Dir.Service.Followers.Disconnected(od.Dir.ID), od.takeCommitRequest(head, now)
-	head.Confirm, head.Confirmed, head.Successor = od.syncMirror.Enabled(), od.syncMirror.Guaranteed(), od.res.successor()
+	head.Disconnected = od.Dir.Service.Followers.Disconnected(od.Dir.ID)
+	head.Pressed = od.takeCommitRequest(head, now)
+	head.Confirm = od.syncMirror.Enabled()
+	head.Confirmed = od.syncMirror.Guaranteed()
+	head.Successor = od.res.successor()
 }
 
 func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }
@@ -478,10 +527,11 @@ type frontLog struct {
 }
 
 func newFrontLog(od *openDirectory) *frontLog {
-	return &frontLog{copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
+	log := frontlog.New(frontlog.Config{
 		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Applier.WhenSafe,
 		RecordRing: func(number uint64) error { return od.Store.SetFrontLog(number) },
-	})}
+	})
+	return &frontLog{Log: log, copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled}
 }
 
 // usable reports whether the front log may be used now. A flush that another site must confirm needs a sync of the
@@ -502,7 +552,7 @@ func (f *frontLog) describe() *api.FrontLog {
 // settle verifies that the journal has all entries of a ring (a front log's file) that an earlier opening left open,
 // and then removes the copy's reference to that ring.
 func (f *frontLog) settle() error {
-	c := offlineCopy{f.copy.Store, f.copy.Journal}
+	c := offlineCopy{store: f.copy.Store, log: f.copy.Journal}
 	if err := f.env.checkFrontSettled(c); err != nil {
 		return err
 	}

@@ -35,8 +35,11 @@ type overrides struct {
 
 func newOverrides() *overrides {
 	return &overrides{
-		loaded: make(chan struct{}), journals: map[events.DirectoryID]events.JournalConfigured{}, changed: map[events.DirectoryID]chan struct{}{},
-		clustered: make(chan struct{}), clusters: map[events.DirectoryID]cluster{},
+		loaded:    make(chan struct{}),
+		clustered: make(chan struct{}),
+		journals:  map[events.DirectoryID]events.JournalConfigured{},
+		clusters:  map[events.DirectoryID]cluster{},
+		changed:   map[events.DirectoryID]chan struct{}{},
 	}
 }
 
@@ -52,16 +55,20 @@ func (s *Service) followSettings(ctx context.Context) error {
 			close(c.loaded)
 		}
 	})
-	return fold.Follow(ctx, bus.Source{Stream: events.StreamDirectories, Evolve: func(_ uint64, fact events.Fact) {
+
+	evolve := func(_ uint64, fact events.Fact) {
 		c.apply(fact)
 		switch fact.(type) {
 		case *events.TreeScheduleSet, *events.TreeScheduleRemoved, *events.StreamSnapshot:
 			s.wakeSchedulers()
 		}
-		if f, ok := fact.(*events.DirectoryMapped); ok && wait.Fired(c.loaded) && wait.Fired(c.clustered) {
-			s.onMapped(f)
+		// Only new mappings matter, not those that are read at the start.
+		mapped, ok := fact.(*events.DirectoryMapped)
+		if ok && wait.Fired(c.loaded) && wait.Fired(c.clustered) {
+			s.onMapped(mapped)
 		}
-	}})
+	}
+	return fold.Follow(ctx, bus.Source{Stream: events.StreamDirectories, Evolve: evolve})
 }
 
 func (c *overrides) apply(fact events.Fact) {
@@ -89,9 +96,9 @@ func (c *overrides) restore(snapshot *events.StreamSnapshot) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for id, now := range restored.clusters {
-		if was := c.clusters[id].outage; was != nil && now.outage != nil {
-			now.outage.Since = was.Since
+	for id, current := range restored.clusters {
+		if previous := c.clusters[id].outage; previous != nil && current.outage != nil {
+			current.outage.Since = previous.Since
 		}
 	}
 	c.journals = restored.journals
@@ -154,6 +161,8 @@ func (e *environment) journalConfig(id events.DirectoryID) (journalConfig, <-cha
 // the node's setting applies.
 func (d Deps) withOverride(set events.JournalConfigured) journalConfig {
 	config := journalConfig{group: d.Settings, bytesMax: d.JournalBytesMax, override: set}
+
+	// In set, zero means the node's setting, and a negative value turns a setting off.
 	group := d.Settings
 	group.FlushBytes = cmp.Or(int(set.FlushBytes), group.FlushBytes)
 	group.FlushEntries = max(cmp.Or(int(set.FlushEntries), group.FlushEntries), 0)
@@ -164,10 +173,12 @@ func (d Deps) withOverride(set events.JournalConfigured) journalConfig {
 	if group.Check() == nil {
 		config.group = group
 	}
+
 	if set.LimitBytes >= api.JournalBytesMin {
 		config.bytesMax = set.LimitBytes
 	}
-	config.lag = LagLimits{Bytes: cmp.Or(set.LagBytes, d.Lag.Bytes), Age: cmp.Or(set.LagAge, d.Lag.Age), grace: d.Timeouts.LagGrace}.For(config.bytesMax)
+	lag := LagLimits{Bytes: cmp.Or(set.LagBytes, d.Lag.Bytes), Age: cmp.Or(set.LagAge, d.Lag.Age), grace: d.Timeouts.LagGrace}
+	config.lag = lag.For(config.bytesMax)
 	return config
 }
 
@@ -216,19 +227,22 @@ func newSizeLimit(c *host.Copy) *sizeLimit {
 // therefore stays until the configuration changes. A refusal for lack of space is no error: it is recorded, and retried
 // after limitRetryInterval.
 func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
-	if has := l.state.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetryInterval) {
+	last := l.state.Load()
+	retryDue := last.refused != "" && time.Since(last.at) >= limitRetryInterval
+	if last.bytes == bytes && !retryDue {
 		return nil
 	}
+
 	err := l.copy.Journal.Limit(ctx, uint64(bytes))
 	if err != nil && !errors.Is(err, bus.ErrFull) {
 		return err
 	}
-	now := limitState{bytes: bytes, at: time.Now()}
+	attempt := limitState{bytes: bytes, at: time.Now()}
 	if err != nil {
-		now.refused = cmp.Or(diskspace.FullDisk(err), err.Error())
+		attempt.refused = cmp.Or(diskspace.FullDisk(err), err.Error())
 		l.copy.Dir.Log.Warn("the journal's configured size limit cannot be applied", "bytes", bytes, "error", err)
 	}
-	l.state.Store(&now)
+	l.state.Store(&attempt)
 	l.copy.Dir.Wakeup.Notify()
 	return nil
 }

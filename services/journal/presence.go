@@ -49,7 +49,8 @@ func (r presenceRecord) atStart(now time.Time) presenceRecord {
 
 // ranUntil returns the record of a node that has run until now.
 func (r presenceRecord) ranUntil(now time.Time) presenceRecord {
-	r.Ran, r.At = r.Ran+now.Sub(r.At), now
+	r.Ran += now.Sub(r.At)
+	r.At = now
 	if !r.Returned || r.Ran > returnMax {
 		return presenceRecord{At: now}
 	}
@@ -67,6 +68,7 @@ type presence struct {
 	record presenceRecord
 }
 
+// load reads the node's last record at its start. A record that cannot be read counts as a long absence.
 func (p *presence) load(now time.Time) {
 	var last presenceRecord
 	switch data, err := vfs.ReadWhole(p.fs, p.file); {
@@ -93,7 +95,8 @@ func (p *presence) save(now time.Time) error {
 
 // run keeps the file current until ctx ends.
 func (p *presence) run(ctx context.Context, log *slog.Logger) {
-	for failed := false; ctx.Err() == nil; {
+	failed := false // so that only the first failure in a row is logged
+	for ctx.Err() == nil {
 		changed := p.changed.Watch()
 		err := p.save(time.Now())
 		if err != nil && !failed {
@@ -108,27 +111,32 @@ func (p *presence) run(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// awaited returns what a directory's guest should wait for, given the sites that have not confirmed its primary. Once
-// there are none, that holds until the next long absence.
+// awaited returns the peers for which a directory's guest should wait, given the sites that have not confirmed its
+// primary. Once no such site is left, the directory counts as confirmed until the next long absence.
 func (p *presence) awaited(id events.DirectoryID, sites []string, now time.Time) api.AwaitedPeers {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch r := p.record.ranUntil(now); {
-	case !r.Returned || slices.Contains(r.Confirmed, id):
-	case len(sites) > 0:
-		return api.AwaitedPeers{Sites: sites, For: r.Ran}
-	default:
-		p.record.Confirmed = append(r.Confirmed, id)
-		p.changed.Notify()
+	record := p.record.ranUntil(now)
+	if !record.Returned || slices.Contains(record.Confirmed, id) {
+		return api.AwaitedPeers{}
 	}
+	if len(sites) > 0 {
+		return api.AwaitedPeers{Sites: sites, For: record.Ran}
+	}
+	p.record.Confirmed = append(record.Confirmed, id)
+	p.changed.Notify()
 	return api.AwaitedPeers{}
 }
 
-// awaitedPeers returns that field of [api.AttachReply].
+// awaitedPeers returns the peers for which the directory's guests should wait, for [api.AttachReply].Awaited. They wait
+// after a long absence of this node, and briefly after a start without a network.
 func (d *dirResources) awaitedPeers() api.AwaitedPeers {
 	sites := d.unconfirmedBy()
 	awaited := d.presence.awaited(d.dir.ID, sites, time.Now())
-	if ran := time.Since(d.readyAt); len(awaited.Sites) == 0 && len(sites) > 0 && ran < networkGrace && d.startQuery.wasOffline() {
+	if len(awaited.Sites) > 0 || len(sites) == 0 {
+		return awaited
+	}
+	if ran := time.Since(d.readyAt); ran < networkGrace && d.startQuery.wasOffline() {
 		return api.AwaitedPeers{Sites: sites, For: ran, Offline: true}
 	}
 	return awaited

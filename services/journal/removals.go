@@ -19,17 +19,20 @@ func (s survey) noteRemovals(ctx context.Context, conn *nats.Conn, listed []api.
 	for _, there := range listed {
 		roles[there.Path] = there.Role
 	}
+
 	var asked []*directory
 	filter := api.SharedFilter{Pool: s.peer.PoolThere(), Revived: true}
 	for _, d := range s.directories {
 		od, err := d.current()
-		if err != nil || !od.servesReplaced.Load() || roles[d.dir.Name.Path] == events.Master {
+		replaced := err == nil && od.servesReplaced.Load()
+		if !replaced || roles[d.dir.Name.Path] == events.Master {
 			d.peerCopies.setRemoval(s.peer.Peer, nil)
 			continue
 		}
 		asked = append(asked, d)
 		filter.Removed = append(filter.Removed, od.Store.Identity().History)
 	}
+
 	removals, err := api.Removals(ctx, api.ToSite(conn), filter)
 	if err != nil { // the next poll asks again
 		return
@@ -46,7 +49,8 @@ func (p *peerCopies) setRemoval(site string, end *events.DirectoryEnd) {
 	p.removals[site] = end
 }
 
-// removal decides [api.Replacement].Removed.
+// removal returns how a peer has removed the directory, for [api.Replacement].Removed. It returns nil if no peer that
+// answers has done so, or if one has revived the directory.
 func (p *peerCopies) removal() *events.DirectoryEnd {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,6 +59,7 @@ func (p *peerCopies) removal() *events.DirectoryEnd {
 			return nil
 		}
 	}
-	site, _ := lists.Find(slices.Sorted(maps.Keys(p.removals)), func(site string) bool { return p.removals[site] != nil && !p.silent[site] })
+	removedAt := func(site string) bool { return p.removals[site] != nil && !p.silent[site] }
+	site, _ := lists.Find(slices.Sorted(maps.Keys(p.removals)), removedAt)
 	return p.removals[site]
 }

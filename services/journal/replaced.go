@@ -26,9 +26,10 @@ const siteStartMax = time.Minute
 // isSiteStart tells an opening after the start of a site from a take-over or a reopening. last and end are the journal's
 // last claim and the time of its last message, and ready is when this service became ready.
 func isSiteStart(last *events.TagClaimed, end time.Time, self site.Node, ready, now time.Time) bool {
-	if last.Node == self.Name {
+	if last.Node == self.Name { // this node was the owner, so the question is whether it has restarted
 		return last.Process() != self.Incarnation
 	}
+	// The former owner stopped writing before this service was ready, and that was only a moment ago.
 	return end.Before(ready) && now.Sub(ready) < siteStartMax
 }
 
@@ -77,11 +78,13 @@ func (r *replacement) notes() (replaced, forced events.ClaimNote) {
 func (r *replacement) replace(name events.DirectoryName, note events.ClaimNote) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	refusal := fault.New(fault.NotPrimary, "site %s has replaced this site as the primary; use it there, or run `%s` here", note.ReplacedBy, hints.Command("failback", name.Pool+cmp.Or(name.Path, "/")))
+	refusal := fault.New(fault.NotPrimary, "site %s has replaced this site as the primary; use it there, or run `%s` here",
+		note.ReplacedBy, hints.Command("failback", name.Pool+cmp.Or(name.Path, "/")))
 	if !r.latch.Close(refusal) {
 		return
 	}
-	if r.replaced = note; r.stopWriting != nil {
+	r.replaced = note
+	if r.stopWriting != nil {
 		r.stopWriting()
 	}
 }
@@ -89,7 +92,8 @@ func (r *replacement) replace(name events.DirectoryName, note events.ClaimNote) 
 // untilReplaced returns a context that also ends when the primary is replaced.
 func (r *replacement) untilReplaced(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	if r.update(func() { r.stopWriting = cancel }); r.latch.Err() != nil {
+	r.update(func() { r.stopWriting = cancel })
+	if r.latch.Err() != nil { // it is replaced already
 		cancel()
 	}
 	return ctx, cancel
@@ -98,15 +102,17 @@ func (r *replacement) untilReplaced(ctx context.Context) (context.Context, conte
 // loadReplacement decides from the replayed journal whether the primary is replaced, or can be. It reports whether the
 // opening must ask the peers before it takes writes.
 func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool) {
-	d, last, r := od.res, od.Store.Tag(), &od.res.replacement
+	d := od.res
+	r := &d.replacement
+	last := od.Store.Tag()
 	mirrored := len(successors(d.followers.Peers, d.dir.Name.Pool)) > 0
-	known, _ := r.notes() // a full journal may have refused its claim
-	armed := true
+	known, _ := r.notes() // an earlier opening's note, in case a full journal has refused the claim that records it
+	armed := true         // no guest has written, so the primary can still give way
 	switch {
 	case isPromotion(reason):
 		armed = false
 		known = events.ClaimNote{}
-	case last == nil:
+	case last == nil: // a new directory
 	case last.Note().ReplacedBy != "":
 		known = last.Note()
 	case isSiteStart(last, od.Applier.Marks().Logged.Time.Time(), d.deps.Node, d.readyAt, time.Now()):
@@ -117,6 +123,7 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 		armed = found && !od.Store.HasLocal() && od.Store.LastWritten() < start
 		mustAsk = armed && mirrored && last.Node == d.deps.Node.Name
 	}
+
 	r.update(func() {
 		r.replaced = events.ClaimNote{}
 		r.latch.Reset(armed || known.ReplacedBy != "")
@@ -146,10 +153,12 @@ func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAd
 	if !trusted || !r.latch.Unwritten() || r.latch.Err() != nil {
 		return
 	}
-	promotion := lineage.Compare(host.HistoryOf(od.Store), theirs).Replacement(d.deps.Node.Site.UUID)
+	relation := lineage.Compare(host.HistoryOf(od.Store), theirs)
+	promotion := relation.Replacement(d.deps.Node.Site.UUID)
 	if promotion == nil {
 		return
 	}
+
 	promoted, _ := d.followers.Peers.Find(peer.Pool, promotion.Site) // the peer may only follow that site
 	note := events.ClaimNote{ReplacedBy: cmp.Or(promoted.Site, peer.Site), Promotion: promotion.Tag, PromotedAt: promotion.Mark.Time}
 	if at, exact := host.LastWrite(ctx, od.Store, od.Journal); exact { // the journal may be trimmed before the fail-back
@@ -168,18 +177,20 @@ func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error 
 		}
 	}
 	d.dir.Log.Warn("another site has replaced this primary, which takes no writes until a fail-back", "site", note.ReplacedBy)
+
 	od.clientServer.AbandonRecovery()
 	if j, _ := od.local.current(); j != nil { // it ends with the parts that write
 		wait.Receive(ctx, j.Ended())
 	}
 	od.local.begin(ctx)
+
 	stop, err := d.dir.Serve(ctx, od.replacedHandlers()...)
 	if err != nil {
 		return err
 	}
 	defer stop()
 	od.servesReplaced.Store(true)
-	if d.checkServing() != nil {
+	if d.checkServing() != nil { // the opening was not ready before it was replaced
 		d.health.reportServing(ctx, od)
 		d.becameReady(od)
 	}
@@ -194,18 +205,26 @@ func (od *openDirectory) replacedHandlers() []rpc.Handler {
 	id := od.Dir.ID
 	refusal := od.res.wrapWithDirectory(r.latch.Err())
 	handlers := od.withCurrentSettings(od.handlers())
-	alsoRefused := []api.Spec{api.ClientAttach.Spec, api.BackupCreate.Spec, api.BackupRestore.Spec, api.ScheduleCreate.Spec, api.ScheduleRun.Spec, api.JobControl.Spec}
-	served := []api.Spec{api.ClientList.Spec, api.MirrorOverrule.Spec}
+	alsoRefused := []api.Spec{
+		api.ClientAttach.Spec, api.BackupCreate.Spec, api.BackupRestore.Spec,
+		api.ScheduleCreate.Spec, api.ScheduleRun.Spec, api.JobControl.Spec,
+	}
+	stillServed := []api.Spec{api.ClientList.Spec, api.MirrorOverrule.Spec}
 	for _, request := range api.All() {
-		if (request.Has(api.PrimaryOnly) && !slices.Contains(served, request)) || slices.Contains(alsoRefused, request) {
-			refuse := api.Retyped[any, any](request).Handle(id, func(context.Context, any) (any, error) { return nil, refusal })
-			handlers = append(slices.DeleteFunc(handlers, func(h rpc.Handler) bool { return h.Subject == refuse.Subject }), refuse)
+		needsPrimary := request.Has(api.PrimaryOnly) && !slices.Contains(stillServed, request)
+		if !needsPrimary && !slices.Contains(alsoRefused, request) {
+			continue
 		}
+		// Replace the request's handler by one that refuses it.
+		refuse := api.Retyped[any, any](request).Handle(id, func(context.Context, any) (any, error) { return nil, refusal })
+		handlers = slices.DeleteFunc(handlers, func(h rpc.Handler) bool { return h.Subject == refuse.Subject })
+		handlers = append(handlers, refuse)
 	}
 	return handlers
 }
 
-// overrule answers [api.MirrorOverrule].
+// overrule answers [api.MirrorOverrule]: it makes a replaced primary the primary again. It ends the opening, and
+// [directory.openAndServe] continues with a forced promotion.
 func (r *replacement) overrule(context.Context, api.Nothing) (api.Nothing, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -225,7 +244,9 @@ func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) e
 		d.replacement.update(func() { d.replacement.reopen = reopen })
 		err := d.runOpening(opening, reason)
 		state, _ := d.stateAndError()
-		if reopen(); ctx.Err() != nil || state != Closing {
+		reopen()
+		overruled := ctx.Err() == nil && state == Closing // only overrule closes an opening before ctx ends
+		if !overruled {
 			return err
 		}
 		d.enter(Closed, nil) // the next opening replays whatever this one could not apply
@@ -255,10 +276,12 @@ func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b h
 		}
 	}
 	return &api.Replacement{
-		Site: at.Peer.Site, URL: redact.URL(at.Peer.URL), Pool: at.Peer.RemotePool, By: d.deps.Node.Site.Name, Tag: promotion.Tag, At: promotion.Mark.Time,
+		Site: at.Peer.Site, URL: redact.URL(at.Peer.URL), Pool: at.Peer.RemotePool,
+		By: d.deps.Node.Site.Name, Tag: promotion.Tag, At: promotion.Mark.Time,
 	}, nil
 }
 
+// ownReplacement describes how this site was replaced, from its own note. By is empty if it was not.
 func (d *directory) ownReplacement() *api.Replacement {
 	note, _ := d.replacement.notes()
 	return &api.Replacement{Site: d.deps.Node.Site.Name, By: note.ReplacedBy, Tag: note.Promotion, At: note.PromotedAt}
@@ -270,11 +293,13 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	refusal := d.replacement.latch.Err()
 	seen := d.peerCopies.replacement(own.By)
 	switch {
-	case refusal != nil && od.servesReplaced.Load():
-		s.State, s.Error, s.Replaced = api.StateReplaced, refusal.Error(), new(*cmp.Or(d.peerCopies.withNewestPrimary(own.By), seen, own))
-		s.Replaced.Silent = !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), func(p events.PeerAdded) bool {
-			return p.Site == own.By && !d.peerCopies.isSilent(p.Peer)
-		})
+	case refusal != nil && od.servesReplaced.Load(): // another site has replaced this one
+		s.State = api.StateReplaced
+		s.Error = refusal.Error()
+		mostDetailed := cmp.Or(d.peerCopies.withNewestPrimary(own.By), seen, own)
+		s.Replaced = new(*mostDetailed)
+		isAnsweringSuccessor := func(p events.PeerAdded) bool { return p.Site == own.By && !d.peerCopies.isSilent(p.Peer) }
+		s.Replaced.Silent = !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), isAnsweringSuccessor)
 		if s.Replaced.Silent {
 			d.addThirdSites(s.Replaced)
 		} else {
@@ -282,7 +307,8 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 			s.Replaced.Followed = od.isFollowedBy(own.By)
 		}
 		if end := s.Replaced.Removed; end != nil {
-			s.Error = "site " + end.Site + " has removed the directory since this site was replaced; `" + hints.Command("status") + "` names the choices"
+			s.Error = "site " + end.Site + " has removed the directory since this site was replaced; `" +
+				hints.Command("status") + "` names the choices"
 		} else if s.Replaced.Followed {
 			s.Error = "site " + own.By + " has given up its promotion, and this site takes no writes until `" +
 				hints.Command("mirror", "promote", "--force", hints.Directory(d.dir.Name.String())) + "`"
@@ -290,7 +316,7 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 		s.Primary = s.Replaced.By
 		s.Split = nil
 		s.Synchronous = nil
-	case seen != nil && seen.By == own.Site:
+	case seen != nil && seen.By == own.Site: // this site has replaced another
 		s.Replaces = seen
 	case refusal == nil:
 		s.Replaces, s.ForcedOver = d.unansweredPromotion(od.Store.Tags())
@@ -298,49 +324,71 @@ func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	s.Unchallenged = s.Replaceable && refusal == nil && od.isUnchallenged()
 }
 
-// isUnchallenged decides [api.Status].Unchallenged. An earlier answer is not enough: the peer may have taken over since.
+// isUnchallenged reports whether no peer can have taken over, for [api.Status].Unchallenged: each one follows this
+// primary now, or has just answered that it has no copy. An earlier answer is not enough, because the peer may have taken
+// over since.
 func (od *openDirectory) isUnchallenged() bool {
 	d := od.res
 	for _, peer := range successors(d.followers.Peers, d.dir.Name.Pool) {
-		if !od.Heads.Journal().FeedsSite(peer.Peer) && !d.peerCopies.lacksCopy(peer.Peer, time.Now().Add(-2*watchInterval)) {
+		if od.Heads.Journal().FeedsSite(peer.Peer) {
+			continue
+		}
+		recently := time.Now().Add(-2 * watchInterval)
+		if !d.peerCopies.lacksCopy(peer.Peer, recently) {
 			return false
 		}
 	}
 	return d.successor() == nil && d.peerCopies.split() == nil
 }
 
-// isFollowedBy decides [api.Replacement].Followed for a successor that is a peer. A peer that has not answered could be primary.
+// isFollowedBy reports whether the peer that had replaced this primary follows it again, for [api.Replacement].Followed.
+// All peers must answer, because one that does not could be primary.
 func (od *openDirectory) isFollowedBy(successor string) bool {
 	d := od.res
-	return d.peerCopies.replacement("") == nil && !slices.ContainsFunc(d.followers.Peers.Receivable(d.dir.Name.Pool), func(p events.PeerAdded) bool {
-		return !d.peerCopies.compared(p.Peer) || d.peerCopies.isSilent(p.Peer) || (p.Site == successor && !od.siteIsCurrent(p.Peer))
-	})
+	if d.peerCopies.replacement("") != nil {
+		return false
+	}
+	for _, peer := range d.followers.Peers.Receivable(d.dir.Name.Pool) {
+		answers := d.peerCopies.compared(peer.Peer) && !d.peerCopies.isSilent(peer.Peer)
+		if !answers {
+			return false
+		}
+		if peer.Site == successor && !od.siteIsCurrent(peer.Peer) {
+			return false
+		}
+	}
+	return true
 }
 
 // addThirdSites adds to a replacement by a silent site what the sites that answer have: a newer primary, or else the
 // copy with the most changes that this site lacks.
 func (d *directory) addThirdSites(r *api.Replacement) {
-	var most uint64
+	var mostEntries uint64
 	for _, peer := range d.peerCopies.withCopy() {
 		seen := d.peerCopies.replacement(peer.Site)
 		if seen == nil || d.peerCopies.isSilent(peer.Peer) {
 			continue
 		}
-		switch theirs := seen.Sides.Theirs; {
-		case theirs.Primary && !theirs.Replaced && theirs.Promoted != 0:
+		theirs := seen.Sides.Theirs
+		isNewerPrimary := theirs.Primary && !theirs.Replaced && theirs.Promoted != 0
+		isLaterReplacedPrimary := theirs.Replaced && theirs.End > seen.Sides.Ours.End
+		switch {
+		case isNewerPrimary:
 			r.By = peer.Site
 			r.Sides = seen.Sides
 			r.Silent = false
 			r.MoreAt = nil
 			return
-		case theirs.Entries > most && (!theirs.Primary || (theirs.Replaced && theirs.End > seen.Sides.Ours.End)):
-			most, r.MoreAt = theirs.Entries, &api.PeerAddress{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool}
+		case theirs.Entries > mostEntries && (!theirs.Primary || isLaterReplacedPrimary):
+			mostEntries = theirs.Entries
+			r.MoreAt = &api.PeerAddress{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool}
 		}
 	}
 }
 
 // unansweredPromotion describes the last promotion, if it was forced over a site that has neither followed since nor
-// answered this process: as a replacement without sides, or by the name of that site if it has recorded no fail-over.
+// answered this process. If the promotion's note says that it replaces that site, the result is a replacement without
+// sides. Otherwise it is only the site's name, in forcedOver.
 func (d *directory) unansweredPromotion(tags []events.TagClaimed) (_ *api.Replacement, forcedOver string) {
 	for _, t := range slices.Backward(tags) {
 		if !isPromotion(t.Reason) {
@@ -351,13 +399,19 @@ func (d *directory) unansweredPromotion(tags []events.TagClaimed) (_ *api.Replac
 			return f.Site == peer.Peer && f.Mark.Position >= t.Mark.Position
 		}
 		forced := t.Note().Replaces || t.Reason == events.TagForced
-		if !forced || peer.Direction != events.ReceiveAndSend || d.peerCopies.compared(peer.Peer) || slices.ContainsFunc(d.followers.Others(d.dir.ID), followed) {
+		if !forced || peer.Direction != events.ReceiveAndSend {
+			break
+		}
+		if d.peerCopies.compared(peer.Peer) || slices.ContainsFunc(d.followers.Others(d.dir.ID), followed) {
 			break
 		}
 		if !t.Note().Replaces {
 			return nil, peer.Site
 		}
-		return &api.Replacement{Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool, By: d.deps.Node.Site.Name, Tag: t.Tag, At: t.Mark.Time}, ""
+		return &api.Replacement{
+			Site: peer.Site, URL: redact.URL(peer.URL), Pool: peer.RemotePool,
+			By: d.deps.Node.Site.Name, Tag: t.Tag, At: t.Mark.Time,
+		}, ""
 	}
 	return nil, ""
 }

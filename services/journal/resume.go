@@ -61,7 +61,8 @@ func snapshotID(image *store.Image, name string) events.SnapshotID {
 
 // newResumable returns an export that can continue in a later opening. ctx identifies its client.
 func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
-	set, timeout := &b.opened.res.resumables, b.opened.timeouts().Acquire
+	set := &b.opened.res.resumables
+	timeout := b.opened.timeouts().Acquire
 	r := &resumable{set: set, bound: b, ended: make(chan struct{}), noResume: make(chan struct{})}
 	r.preventResume = sync.OnceFunc(func() { close(r.noResume) })
 	r.reopen = func(od *openDirectory, old *binding) (*binding, error) {
@@ -77,8 +78,12 @@ func newResumable(ctx context.Context, b *binding, name events.ImageName) *resum
 // of yields the sessions of a directory.
 func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 	return func(yield func(*resumable) bool) {
-		for key, of := range s.all.Range {
-			if r, ok := key.(*resumable); ok && of == id && !yield(r) {
+		for key, directory := range s.all.Range {
+			r, ok := key.(*resumable)
+			if !ok || directory != id {
+				continue
+			}
+			if !yield(r) {
 				return
 			}
 		}
@@ -93,8 +98,11 @@ func (od *openDirectory) resumeSessions() {
 	for r := range od.res.resumables.of(od.Dir.ID) {
 		r.mu.Lock()
 		old := r.bound
-		needsResume := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.noResume)
-		r.resuming = r.resuming || needsResume
+		mayResume := !wait.Fired(r.ended) && !wait.Fired(r.noResume)
+		needsResume := old.lost() && !r.resuming && mayResume
+		if needsResume {
+			r.resuming = true
+		}
 		r.mu.Unlock()
 		if !needsResume {
 			continue
@@ -107,6 +115,7 @@ func (od *openDirectory) resumeSessions() {
 		}
 		resumed[r] = b
 	}
+
 	// An NBD client may have several sessions. None may read before the writes of all of them have been resubmitted.
 	for r, b := range resumed {
 		if b.session.WriteRight() != nil {
@@ -114,7 +123,7 @@ func (od *openDirectory) resumeSessions() {
 		}
 	}
 	for r, b := range resumed {
-		finish := func() {
+		finish := func() { // resubmit until no request is left, which switches the session to b
 			for more := true; more; {
 				more = r.resubmit(b, true)
 			}
@@ -135,13 +144,17 @@ func (od *openDirectory) resumeSessions() {
 // only by one or more ordinary openings of the same node. All but the latest of these must have no entries.
 func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events.Position) bool {
 	at := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Mark.Same(claim.Mark) })
-	if at < 0 || at == len(tags)-1 || tags[at+1].Predecessor.Position < logged {
+	if at < 0 || at == len(tags)-1 {
+		return false
+	}
+	if tags[at+1].Predecessor.Position < logged { // the end of claim's tag was lost
 		return false
 	}
 	for i := at + 1; i < len(tags); i++ {
 		t := tags[i]
-		written := i > at+1 && !t.Predecessor.Same(tags[i-1].Mark)
-		if written || t.Reason != events.TagOpened || t.Site != claim.Site || t.Node != claim.Node {
+		previousHasEntries := i > at+1 && !t.Predecessor.Same(tags[i-1].Mark)
+		reopenedHere := t.Reason == events.TagOpened && t.Site == claim.Site && t.Node == claim.Node
+		if previousHasEntries || !reopenedHere {
 			return false
 		}
 	}
@@ -162,6 +175,7 @@ func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.Ima
 	if right != nil && right.HandedOver() {
 		return nil, fault.New(fault.Fenced, "it had handed the image over to another writer")
 	}
+
 	name.Image = image.Name()
 	next, err := newBinding(ctx, od, name)
 	switch {
@@ -228,8 +242,11 @@ func (r *resumable) watch(b *binding) {
 	case <-b.opened.res.lease.Ended():
 	case <-r.ended:
 	}
-	for until := time.Now().Add(r.set.timeout); b.lost() && time.Now().Before(until); {
-		if wait.Fired(b.replaced) || wait.Fired(r.noResume) || b.superseded(r.set.owns) || !wait.Sleep(r.set.context(), pollInterval) {
+
+	deadline := time.Now().Add(r.set.timeout)
+	for b.lost() && time.Now().Before(deadline) {
+		decided := wait.Fired(b.replaced) || wait.Fired(r.noResume) || b.superseded(r.set.owns)
+		if decided || !wait.Sleep(r.set.context(), pollInterval) {
 			break
 		}
 	}
@@ -247,7 +264,8 @@ func (r *resumable) endIf(condition func() bool) {
 	r.set.all.Delete(r)
 	for e := r.unanswered.Front(); e != nil; {
 		q := requestAt(e)
-		if e = e.Next(); q.held {
+		e = e.Next() // before answer removes the element
+		if q.held {
 			r.answer(q, errNotResumed)
 		}
 	}
@@ -263,7 +281,9 @@ func requestAt(e *list.Element) *request {
 // answer completes a request. If a submission of it is still running, send calls done later. The caller holds r.mu.
 func (r *resumable) answer(q *request, err error) {
 	r.unanswered.Remove(q.place)
-	if q.place, q.result = nil, err; q.calls == 0 {
+	q.place = nil
+	q.result = err
+	if q.calls == 0 {
 		q.done(err)
 	}
 }
@@ -275,7 +295,8 @@ func (r *resumable) submit(done func(error), submit submission) {
 	b := r.bound
 	lost := b.lost()
 	q := &request{submit: submit, done: done, at: b, held: lost}
-	if q.place = r.unanswered.PushBack(q); lost && wait.Fired(r.ended) {
+	q.place = r.unanswered.PushBack(q)
+	if lost && wait.Fired(r.ended) {
 		r.answer(q, errNotResumed)
 	}
 	r.mu.Unlock()
@@ -291,13 +312,17 @@ func (r *resumable) send(q *request, b *binding) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		switch {
-		case q.at != b:
+		case q.at != b: // a later binding answers it
 		case err != nil && b.lost() && !wait.Fired(r.ended):
-			q.held, q.logged = true, q.logged || errors.Is(err, syncmirror.ErrUnconfirmed)
+			q.held = true
+			if errors.Is(err, syncmirror.ErrUnconfirmed) { // the journal has it, and only the other site's confirmation is missing
+				q.logged = true
+			}
 		default:
 			r.answer(q, err)
 		}
 	}
+
 	r.mu.Lock()
 	due := q.at == b
 	logged := q.logged
@@ -308,10 +333,13 @@ func (r *resumable) send(q *request, b *binding) {
 	if !due {
 		return
 	}
+
 	q.submit(b.Device, logged, answered)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if q.calls--; q.calls == 0 && q.place == nil {
+	q.calls--
+	if q.calls == 0 && q.place == nil { // it was answered during the submission
 		q.done(q.result)
 	}
 }
@@ -418,7 +446,7 @@ func (r *resumable) Bitmaps(ctx context.Context) []nbd.Bitmap {
 		bitmaps[i].Extents = func(ctx context.Context, off, length uint64, most int) (extents []nbd.Extent, err error) {
 			err = r.read(ctx, func(b *binding) (err error) {
 				current := bitmap
-				if b != first {
+				if b != first { // the session was resumed, so find the snapshot's bitmap in the new binding
 					all := b.Bitmaps(ctx)
 					at := slices.IndexFunc(all, func(m nbd.Bitmap) bool { return snapshotID(b.image, m.Name) == base })
 					if at < 0 || base == 0 {
@@ -446,7 +474,10 @@ func (r *resumable) Abandon() { r.preventResume() }
 func (r *resumable) Close(ctx context.Context) error {
 	r.preventResume()
 	b := r.binding()
-	r.endIf(func() bool { b = r.bound; return !r.resuming })
+	r.endIf(func() bool {
+		b = r.bound
+		return !r.resuming
+	})
 	select {
 	case <-r.ended:
 		return r.binding().Close(ctx)

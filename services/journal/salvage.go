@@ -28,38 +28,40 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 		wait.Sleep(ctx, delay)
 		return false
 	}
+
 	lock := newRecoveryLock()
 	givenUp := make(chan struct{})
-	stop, err := d.dir.Serve(ctx,
-		api.JournalLoss.Handle(d.dir.ID, func(ctx context.Context, _ api.Nothing) (lost api.JournalLost, err error) {
-			err = lock.do(ctx, func() (bool, error) {
-				lost, err = d.salvage(ctx, d.openOffline)
-				return false, d.wrapWithDirectory(err)
-			})
-			return lost, err
-		}),
-		api.JournalReset.Handle(d.dir.ID, func(ctx context.Context, r api.JournalResetRequest) (reply api.JournalResetReply, err error) {
-			err = lock.do(ctx, func() (bool, error) {
-				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
-					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
-				}
-				close(givenUp)
-				return true, nil
-			})
-			return reply, err
-		}))
+	describeLoss := func(ctx context.Context, _ api.Nothing) (lost api.JournalLost, err error) {
+		err = lock.do(ctx, func() (bool, error) {
+			lost, err = d.salvage(ctx, d.openOffline)
+			return false, d.wrapWithDirectory(err)
+		})
+		return lost, err
+	}
+	resetJournal := func(ctx context.Context, r api.JournalResetRequest) (reply api.JournalResetReply, err error) {
+		err = lock.do(ctx, func() (bool, error) {
+			if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
+				return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
+			}
+			close(givenUp)
+			return true, nil
+		})
+		return reply, err
+	}
+	stop, err := d.dir.Serve(ctx, api.JournalLoss.Handle(d.dir.ID, describeLoss), api.JournalReset.Handle(d.dir.ID, resetJournal))
 	if err != nil {
 		d.dir.Log.Warn("requests to reset the journal cannot be served", "error", err)
 		wait.Sleep(ctx, delay)
 		return false
 	}
 	defer stop()
+
 	select {
 	case <-givenUp:
 	case <-time.After(delay):
 	case <-ctx.Done():
 	}
-	return <-lock
+	return <-lock // waits for a running request, and keeps the lock for good
 }
 
 // recoveryLock serializes work on the copy and the journal of a closed directory. While it is unlocked, the channel
@@ -113,13 +115,13 @@ func (d *dirResources) openOffline(ctx context.Context) (offlineCopy, error) {
 	if err != nil {
 		return offlineCopy{}, errors.Join(err, st.Close())
 	}
-	return offlineCopy{st, log}, nil
+	return offlineCopy{store: st, log: log}, nil
 }
 
 // salvage replays the journal into the copy, up to the first message that is unreadable or does not apply. It returns
 // what a reset would lose. See [journalPart] for why it may take three attempts.
 func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (offlineCopy, error)) (lost api.JournalLost, err error) {
-	part := journalPart{endOfJournal, endOfJournal}
+	part := journalPart{sure: endOfJournal, until: endOfJournal}
 	for {
 		c, err := open(ctx)
 		if err != nil {
@@ -151,37 +153,39 @@ const endOfJournal = events.Position(math.MaxUint64)
 // narrow returns the part to try next after a failure at a message after applied. It returns false if no attempt is
 // left.
 func (p journalPart) narrow(applied events.Position) (journalPart, bool) {
-	if p.sure == endOfJournal {
-		return journalPart{applied, endOfJournal}, true
+	if p.sure == endOfJournal { // the first attempt has failed
+		return journalPart{sure: applied, until: endOfJournal}, true
 	}
-	return journalPart{applied, applied}, p.until == endOfJournal
+	wasSecondAttempt := p.until == endOfJournal
+	return journalPart{sure: applied, until: applied}, wasSecondAttempt
 }
 
 // replayPart applies and checkpoints a part of the journal, and returns the applied position.
 func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journalPart) (applied events.Position, err error) {
-	t := applier.New(applier.Config{Store: c.store, Log: c.log, Logger: d.dir.Log})
-	var why error
+	replay := applier.New(applier.Config{Store: c.store, Log: c.log, Logger: d.dir.Log})
+	var endedBy error
 	// Drain and Commit return the applier's error. An error after the checkpoint undoes nothing.
-	_ = t.RunWhile(ctx, func(context.Context) error {
-		why = t.Salvage(ctx, func(end events.Position) error {
+	_ = replay.RunWhile(ctx, func(context.Context) error {
+		endedBy = replay.Salvage(ctx, func(end events.Position) error {
 			switch {
 			case end > part.until:
 				return applier.ErrInapplicable
-			case end > part.sure:
-				return t.Drain(ctx)
+			case end > part.sure: // one message at a time
+				return replay.Drain(ctx)
 			}
 			return nil
 		})
-		if err = t.Drain(ctx); err == nil {
-			_, err = t.Commit(ctx)
+		if err = replay.Drain(ctx); err == nil {
+			_, err = replay.Commit(ctx)
 		}
 		return nil
 	})
-	if err == nil && why != nil && !applier.IsJournalError(why) { // a transient read error is no loss
-		err = why
+	if err == nil && endedBy != nil && !applier.IsJournalError(endedBy) { // a transient read error is no loss
+		err = endedBy
 	}
-	applied = t.Marks().Applied.Position
-	d.dir.Log.Info("the journal was replayed into the copy as far as possible", "position", applied.String(), "ends", why)
+
+	applied = replay.Marks().Applied.Position
+	d.dir.Log.Info("the journal was replayed into the copy as far as possible", "position", applied.String(), "ends", endedBy)
 	return applied, err
 }
 
@@ -192,6 +196,8 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 		return api.JournalLost{}, err
 	}
 	mark, sequence := c.store.Committed()
+
+	// The journal had reached the position recorded as safe, or that of its last message if that can be read.
 	recorded, _ := c.store.Markers().RecordedSafe()
 	until := recorded.Position
 	if m, err := c.log.Get(ctx, state.Last); err == nil {
@@ -199,6 +205,7 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 			until = max(until, last.Ends().Position)
 		}
 	}
+
 	lost := d.describeContents(state)
 	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.checkFrontSettled(c))
 	if lost.Lost {
@@ -240,6 +247,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	if err != nil {
 		return reply, errors.Join(err, c.store.Close())
 	}
+
 	backup, err := d.shared.ArchiveJournal(ctx, d.dir.Name, d.dir.ID, c.log, discard)
 	defer func() {
 		if err != nil {
@@ -253,6 +261,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	if why := backup.Refused(); why != nil && lost.Lost {
 		return reply, fault.New(fault.NoSpace, "%w; the journal holds what the images lack: make room, or drop it with --discard", why)
 	}
+
 	// Saving took time, and another node may be writing to the journal by now. Messages after state.Last are not dropped.
 	if err := d.dir.Token.Check(ctx); err != nil {
 		return reply, err
@@ -266,6 +275,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	if err := d.forgetFront(c); err != nil {
 		return reply, err
 	}
+
 	mark, _ := c.store.Committed()
 	what := fmt.Sprintf("what was written after %v was given up; the journal had reached %v", lost.After, lost.Until)
 	if !lost.Lost {
@@ -279,7 +289,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 // disconnectAll makes the journal wait for no follower but this copy.
 func (d *dirResources) disconnectAll(ctx context.Context) error {
 	_, err := d.followers.Disconnect(ctx, d.deps.Bus, d.dir.ID, "")
-	if coded := (*fault.Error)(nil); errors.As(err, &coded) && coded.Code == fault.NotFound {
+	if coded, ok := errors.AsType[*fault.Error](err); ok && coded.Code == fault.NotFound {
 		return nil // there are no followers
 	}
 	return err

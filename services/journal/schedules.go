@@ -13,27 +13,38 @@ import (
 // newScheduler connects a scheduler to the other parts of the directory, which must exist.
 func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
-		Copy: od.Copy, Ops: od.operations, Checks: od.checks, Snapshots: od.snapshots, Now: od.res.deps.now, Replaced: od.replaced,
-		Freezes: od.freezes, Backups: od.res.backups,
-		Trees: od.treeSchedules,
+		Copy:      od.Copy,
+		Ops:       od.operations,
+		Checks:    od.checks,
+		Snapshots: od.snapshots,
+		Now:       od.res.deps.now,
+		Replaced:  od.replaced,
+		Freezes:   od.freezes,
+		Backups:   od.res.backups,
+		Trees:     od.treeSchedules,
 	})
 }
 
-// replaced implements [scheduler.Config].Replaced. Only a primary that has logged nothing since it came back is held up:
-// one that was just promoted, or that clients write to, needs its snapshots more than a fail-back without a resync.
+// replaced implements [scheduler.Config].Replaced: it reports whether another site may have been promoted over this one,
+// and whether one is known to be primary. Both are false once this opening has logged an entry, or if it is a promotion:
+// such a primary needs its snapshots more than a fail-back without a resync.
 func (od *openDirectory) replaced() (may, is bool) {
-	head, reason := od.Applier.Marks().Logged, od.claim.Load().Reason
-	if head.Position.Entry() > 0 || reason == events.TagPromoted || reason == events.TagForced {
+	head := od.Applier.Marks().Logged
+	reason := od.claim.Load().Reason
+	if head.Position.Entry() > 0 || isPromotion(reason) {
 		return false, false
 	}
 	replicas := od.replication(od.journalFollowers(), head).Replicas
-	return mayBeReplaced(head, replicas, time.Now(), od.timeouts().ReplicaSilence), od.res.peerCopies.hasPrimary()
+	may = mayBeReplaced(head, replicas, time.Now(), od.timeouts().ReplicaSilence)
+	return may, od.res.peerCopies.hasPrimary()
 }
 
 func (od *openDirectory) scheduleHandlers() []rpc.Handler {
 	s := od.schedules
 	return []rpc.Handler{
-		onChangeWithReply(od, api.ScheduleCreate, s.Create), onChangeWithReply(od, api.ScheduleRun, s.Run), onChange(od, api.ScheduleRemove, s.Remove, noReply),
+		onChangeWithReply(od, api.ScheduleCreate, s.Create),
+		onChangeWithReply(od, api.ScheduleRun, s.Run),
+		onChange(od, api.ScheduleRemove, s.Remove, noReply),
 	}
 }
 
@@ -72,5 +83,7 @@ func (s *Service) wakeSchedulers() {
 
 // describeSchedules replaces the journal's schedules in a status by the scheduler's fuller account.
 func (od *openDirectory) describeSchedules(s *api.Status) {
-	s.Schedules = append(od.schedules.Describe(), slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })...)
+	fromScheduler := od.schedules.Describe()
+	backupOnly := slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })
+	s.Schedules = append(fromScheduler, backupOnly...)
 }

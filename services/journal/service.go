@@ -125,9 +125,12 @@ func New(deps Deps) *Service {
 	if deps.Boot == "" {
 		deps.Boot = attach.ThisBoot()
 	}
+
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Load = cmp.Or(deps.Load, shared.Load)
-	shared.Durability, shared.Links = deps.Durability, link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
+	shared.Durability = deps.Durability
+	shared.Links = link.New("tidemark repair at "+deps.Node.Site.Name, deps.Dialer, deps.Log)
+
 	s := &Service{started: make(chan struct{})}
 	s.environment = &environment{
 		deps: deps, shared: shared, followers: shared.Followers, overrides: newOverrides(),
@@ -162,12 +165,15 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	DIRECTORIES ──> overrides ──> settings of single journals, their masters' quorum, and the schedules of trees
 //	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
-	defer s.shared.Events.Start(ctx)()
+	stopEvents := s.shared.Events.Start(ctx)
+	defer stopEvents()
 	defer s.shared.Links.Close()
 	defer s.shared.Feeds.Close()
 	defer s.fronts.Stop()
 	group, inner := errgroup.WithContext(ctx)
-	defer s.directories.Begin(inner)()
+	endDirectories := s.directories.Begin(inner)
+	defer endDirectories()
+
 	s.presence.load(time.Now())
 	group.Go(func() error {
 		if wait.Receive(inner, s.started) { // a node that cannot serve is still away
@@ -175,9 +181,15 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		return nil
 	})
-	group.Go(func() error { return s.shared.Run(inner, s, func() { s.readyAt = time.Now(); close(s.started) }) })
+	onReady := func() {
+		s.readyAt = time.Now()
+		close(s.started)
+	}
+	group.Go(func() error { return s.shared.Run(inner, s, onReady) })
 	group.Go(func() error { return s.followSettings(inner) })
-	peerWatch := &splitBrainWatch{deps: s.deps, followers: s.followers, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{}}
+	peerWatch := &splitBrainWatch{
+		deps: s.deps, followers: s.followers, directories: s.directories.All, conns: map[peers.Endpoint]*nats.Conn{},
+	}
 	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()
 }
@@ -243,13 +255,15 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	switch {
 	case d == nil:
 	case r.Demote || r.Remove:
-		defer d.recallLeases(ctx)()
+		endRecall := d.recallLeases(ctx)
+		defer endRecall()
 		_ = s.stop(d) // safe to ignore: a demotion or emptiness check replays the log, and a removal deletes it
 	default:
 		if err := s.stopOrHandOver(d); err != nil {
 			return events.Mark{}, false, d.wrap(err)
 		}
 	}
+
 	var mark events.Mark
 	var err error
 	if r.Demote {
@@ -281,9 +295,10 @@ func (s *Service) demote(ctx context.Context, a events.Assignment, name events.D
 
 // checkEmpty returns an error if a directory that this node has released contains images.
 func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName, from *events.Source) error {
-	images, err := newDirectory(s, &events.AcquireRequested{
+	d := newDirectory(s, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: id}, Pool: name.Pool, Path: name.Path, ClonedFrom: from,
-	}).countImages(ctx)
+	})
+	images, err := d.countImages(ctx)
 	switch {
 	case err != nil:
 		return fmt.Errorf("check whether %s is empty: %w", name, err)

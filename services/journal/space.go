@@ -28,7 +28,9 @@ type shortage struct {
 func (s *shortage) update(full bool, now time.Time) (report bool) {
 	switch {
 	case full:
-		report, s.reported, s.since = !s.reported, true, time.Time{}
+		report = !s.reported
+		s.reported = true
+		s.since = time.Time{}
 	case s.since.IsZero():
 		s.since = now
 	}
@@ -75,20 +77,25 @@ func (d *directory) shortageReported() bool {
 	return d.shortage.reported
 }
 
+// run checks the journal's size until ctx ends. It begins with what an earlier owner has published.
 func (m *spaceMonitor) run(ctx context.Context) error {
-	if m.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) { // a take-over of many directories loads the log enough
+	// Delay the first queries, because a take-over of many directories loads the log enough.
+	if m.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) {
 		return nil
 	}
 	m.filling = m.Dir.Ongoing(ctx, "", events.JournalFilling)
 	if m.Dir.Ongoing(ctx, "", events.JournalFull) { // published by an earlier owner
 		m.shortage.inheritShortage()
 	}
-	for poller := m.Dir.Wakeup.Poller(); ; {
+
+	poller := m.Dir.Wakeup.Poller()
+	for {
 		err := m.check(ctx)
 		if err != nil && ctx.Err() == nil {
 			m.Dir.Log.Debug("the journal's size could not be queried", "error", err)
 		}
-		if !poller.Next(ctx, spaceCheckInterval, err == nil && !m.filling && !m.shortage.shortageReported()) {
+		settled := err == nil && !m.filling && !m.shortage.shortageReported()
+		if !poller.Next(ctx, spaceCheckInterval, settled) {
 			return nil
 		}
 	}
@@ -104,16 +111,17 @@ func (m *spaceMonitor) check(ctx context.Context) error {
 	if _, err := m.Journal.State(ctx); err != nil {
 		return err
 	}
+
 	m.seen = head
-	was := m.filling
+	wasFilling := m.filling
 	held, bound := m.Journal.Size()
 	m.bound = bound
-	m.filling = nearlyFull(held, bound, was)
+	m.filling = nearlyFull(held, bound, wasFilling)
 	switch {
-	case m.filling && !was:
+	case m.filling && !wasFilling:
 		m.Dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
 		m.Dir.EmitAt("", events.JournalFilling, m.Applier.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
-	case was && !m.filling:
+	case wasFilling && !m.filling:
 		m.Dir.EmitAt("", events.JournalDrained, m.Applier.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	}
 	return nil
@@ -139,19 +147,26 @@ type commitRequest struct {
 	logged uint64
 }
 
-// isDue reports whether a request follows the last one, for a journal that holds some bytes of its limit. Followers do
-// not know that limit, so they are asked as often as it makes the owner take checkpoints. From half of it on, they are
-// also asked every commitRequestInterval.
+// isDue reports whether the request r should follow the last one, for a journal that has held bytes and a size limit.
+// Followers do not know that limit, so they are asked as often as it makes the owner take checkpoints. From half of the
+// limit on, they are also asked every commitRequestInterval.
 func (r commitRequest) isDue(last commitRequest, held, limit uint64) bool {
-	return limit > 0 && (min(held, r.logged-last.logged) >= applier.CheckpointBytesWithin(limit) ||
-		(held >= limit/2 && r.at.Sub(last.at) >= commitRequestInterval))
+	if limit == 0 {
+		return false
+	}
+	written := min(held, r.logged-last.logged)
+	if written >= applier.CheckpointBytesWithin(limit) {
+		return true
+	}
+	return held >= limit/2 && r.at.Sub(last.at) >= commitRequestInterval
 }
 
 // takeCommitRequest reports whether a head should ask followers to commit, and if so records that. Only amendHead calls
 // it.
 func (od *openDirectory) takeCommitRequest(head *events.HeadAdvanced, now time.Time) bool {
-	request := commitRequest{now, head.Logged.Bytes}
-	if held, limit := od.Journal.Size(); !request.isDue(od.lastCommitRequest, held, limit) {
+	request := commitRequest{at: now, logged: head.Logged.Bytes}
+	held, limit := od.Journal.Size()
+	if !request.isDue(od.lastCommitRequest, held, limit) {
 		return false
 	}
 	od.lastCommitRequest = request

@@ -83,6 +83,7 @@ func (w *splitBrainWatch) poll(ctx context.Context) {
 
 // surveys returns the queries to make, and drops the records of former peers.
 func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
+	// Collect by pool the serving directories that have not settled, or have been signaled since.
 	pools := map[string][]*directory{}
 	held := w.directories()
 	before := w.settled
@@ -95,6 +96,7 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
 		}
 	}
+
 	var all []survey
 	for pool, directories := range pools {
 		peers := w.followers.Peers.Receivable(pool)
@@ -105,7 +107,7 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 		}
 		for _, peer := range peers {
 			if toQuery := w.updateCurrent(ctx, directories, peer); len(toQuery) > 0 {
-				all = append(all, survey{peer, toQuery})
+				all = append(all, survey{peer: peer, directories: toQuery})
 			}
 		}
 	}
@@ -142,14 +144,22 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 		log.Debug("peer not watched", "error", err)
 		return nil
 	}
+	reportError := func(_ *nats.Conn, sub *nats.Subscription, err error) {
+		if w.followers.Peers.Has(peer.Pool, peer.Peer) { // a former peer is expected to deny access
+			bus.Report(log, sub, err)
+		}
+	}
 	options = slices.Concat(options, peers.Roaming(peer.URL, watchInterval), peers.Detours(peer))
-	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.deps.Node.Site.Name), nats.Timeout(w.deps.Timeouts.PeerRequest),
-		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchInterval), nats.IgnoreAuthErrorAbort(),
-		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
-			if w.followers.Peers.Has(peer.Pool, peer.Peer) { // a former peer is expected to deny access
-				bus.Report(log, sub, err)
-			}
-		}))...)
+	options = append(options,
+		nats.Name("tidemark watch of "+w.deps.Node.Site.Name),
+		nats.Timeout(w.deps.Timeouts.PeerRequest),
+		nats.RetryOnFailedConnect(true),
+		nats.MaxReconnects(-1),
+		nats.ReconnectWait(watchInterval),
+		nats.IgnoreAuthErrorAbort(),
+		nats.ErrorHandler(reportError),
+	)
+	conn, err := nats.Connect(peer.URL, options...)
 	if err != nil {
 		log.Debug("peer not watched", "error", err)
 		return nil
@@ -168,11 +178,14 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 	}
 }
 
-// queryPeer checks a peer's copies of the survey's directories. Those that a round has no time for wait for a later one. A
-// comparison has a timeout of its own: if it were cut short, a fail-back could not tell whether guests have written.
+// queryPeer checks a peer's copies of the survey's directories. Directories that the round has no time for wait for a
+// later round. Each comparison has a timeout of its own: if it were cut short, a fail-back could not tell whether guests
+// have written.
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
 	round, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
 	defer cancel()
+
+	// The ping tells a site whose NATS server answers, but not its services, from one that is unreachable.
 	asked := time.Now()
 	ping := make(chan error, 1)
 	go func() { ping <- conn.FlushWithContext(round) }()
@@ -180,7 +193,7 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	list, err := sharedDirectories(round, conn, s.peer)
 	var found datedHindrance
 	if err != nil && <-ping == nil {
-		found = datedHindrance{api.Hindrance{Kind: hindranceOfListing(err)}, asked}
+		found = datedHindrance{Hindrance: api.Hindrance{Kind: hindranceOfListing(err)}, at: asked}
 	}
 	for _, d := range s.directories {
 		d.peerCopies.setSilent(s.peer.Peer, err != nil)
@@ -191,6 +204,7 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
+
 	s.noteRemovals(round, conn, list)
 	var group errgroup.Group
 	group.SetLimit(watchConcurrency)
@@ -237,22 +251,25 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(od.Store))
 	if err != nil { // a failed copy reports only its status
-		status, failed := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
-		if failed == nil {
+		status, statusErr := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{})
+		if statusErr == nil {
 			d.peerCopies.setFullDisk(at.Peer.Peer, status.FullDisk)
 		}
 		d.peerCopies.setHasCopy(at.Peer, true)
-		d.peerCopies.hindrances.recordAnswer(at.Peer.Peer, failed)
+		d.peerCopies.hindrances.recordAnswer(at.Peer.Peer, statusErr)
 		return err
 	}
 	d.peerCopies.hindrances.recordAnswer(at.Peer.Peer, nil)
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	od.yieldIfReplaced(ctx, at.Peer, theirs)
-	if _, hasGuest := od.Store.Lookup(api.GuestImage); hasGuest && primary { // it may run at both, on hosts that each know one site
+
+	// A guest may run at both primaries, on hosts that each report to one site only.
+	if _, hasGuest := od.Store.Lookup(api.GuestImage); hasGuest && primary {
 		if status, err := api.DirectoryStatus.Call(ctx, api.ToHost(at.Conn, at.Directory), api.Nothing{}); err == nil {
 			d.dir.Guests.Relay(status.Guest, time.Now())
 		}
 	}
+
 	self := d.deps.Node.Site
 	divergence := host.SplitBrain{
 		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Store: od.Store, Journal: od.Journal, Primary: true,
@@ -268,6 +285,8 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		d.peerCopies.setSplit(ctx, at.Peer, nil)
 		return nil
 	}
+
+	// The histories differ. That is a split brain, unless one site has replaced the other.
 	replaced, err := d.replacementWith(ctx, at, divergence)
 	if err != nil {
 		return err
@@ -278,7 +297,8 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 		split.Theirs.Replaced = theirs.Tags[n-1].Note().ReplacedBy != ""
 	}
 	if replaced != nil {
-		replaced.Sides, split = split, nil
+		replaced.Sides = split
+		split = nil
 	}
 	d.peerCopies.setDifference(ctx, at.Peer, split, replaced)
 	return nil
@@ -378,7 +398,7 @@ func (p *peerCopies) setDifference(ctx context.Context, peer events.PeerAdded, s
 	case was != nil && split == nil:
 		p.dir.Log.Info("the split brain is resolved", "site", was.Peer)
 		p.dir.EmitAbout(peer.Site, events.Reunited, "")
-	case !seen && p.dir.Ongoing(ctx, peer.Site, events.Diverged):
+	case !seen && p.dir.Ongoing(ctx, peer.Site, events.Diverged): // an earlier owner has published the beginning
 		p.dir.EmitAbout(peer.Site, events.Reunited, "")
 	}
 }
@@ -469,7 +489,10 @@ func (p *peerCopies) withNewestPrimary(by string) (newest *api.Replacement) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, r := range p.replacements {
-		if r != nil && r.By == by && r.Sides.Theirs.Primary && (newest == nil || r.Sides.Theirs.End > newest.Sides.Theirs.End) {
+		if r == nil || r.By != by || !r.Sides.Theirs.Primary {
+			continue
+		}
+		if newest == nil || r.Sides.Theirs.End > newest.Sides.Theirs.End {
 			newest = r
 		}
 	}

@@ -72,15 +72,18 @@ func (q *startQuery) await(ctx context.Context, name events.DirectoryName, found
 		if !arrives(a.listed) {
 			continue
 		}
-		if c := a.byPath[name.Path]; c != nil && arrives(c.done) && len(c.history.Tags) > 0 {
-			found(a.peer, c.history)
+		answer := a.byPath[name.Path]
+		if answer != nil && arrives(answer.done) && len(answer.history.Tags) > 0 {
+			found(a.peer, answer.history)
 		}
 	}
 }
 
+// start asks all peers at once, in the background. The query expires when all have answered, or at the timeout.
 func (q *startQuery) start() {
 	ctx, cancel := context.WithTimeout(q.context(), q.deps.Timeouts.PeerRequest)
-	q.pools, q.expired = map[string][]*peerAnswer{}, ctx.Done()
+	q.pools = map[string][]*peerAnswer{}
+	q.expired = ctx.Done()
 	var asking sync.WaitGroup
 	for _, pool := range q.peers.Pools() {
 		for _, peer := range successors(q.peers, pool) {
@@ -108,9 +111,12 @@ func lacksNetwork(err error) bool {
 // wasOffline reports whether the query has lacked a route or a name server.
 func (q *startQuery) wasOffline() bool { return q.offline.Load() || q.unresolved.Load() > 0 }
 
-// dialOnceOnline waits for the network of a booting machine, until ctx ends. A peer's refusal costs no time.
+// dialOnceOnline repeats dial while the machine lacks a network, as during its boot, until ctx ends. Any other error,
+// such as a peer's refusal, is returned at once.
 func (q *startQuery) dialOnceOnline(ctx context.Context, dial func(*net.Dialer) (*nats.Conn, error)) (*nats.Conn, error) {
-	q.unresolved.Add(1) // the error of a lookup that hangs would come too late
+	// The peer counts as unresolved until its name has been looked up, because the error of a lookup that hangs would
+	// come too late. The dialer calls Control once it has an address.
+	q.unresolved.Add(1)
 	resolved := sync.OnceFunc(func() {
 		if ctx.Err() == nil {
 			q.unresolved.Add(-1)
@@ -121,10 +127,14 @@ func (q *startQuery) dialOnceOnline(ctx context.Context, dial func(*net.Dialer) 
 		resolved()
 		return nil
 	}}
+
 	for {
 		conn, err := dial(dialer)
-		q.offline.CompareAndSwap(false, lacksNetwork(err))
-		if !lacksNetwork(err) || !wait.Sleep(ctx, startRetryInterval) {
+		if !lacksNetwork(err) {
+			return conn, err
+		}
+		q.offline.Store(true)
+		if !wait.Sleep(ctx, startRetryInterval) {
 			return conn, err
 		}
 	}
@@ -138,15 +148,21 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	if err != nil {
 		return err
 	}
+	ignoreErrors := func(*nats.Conn, *nats.Subscription, error) {} // splitBrainWatch reports them
 	options = append(options, nats.Name("tidemark watch of "+q.deps.Node.Site.Name), nats.NoReconnect(),
-		nats.Timeout(q.deps.Timeouts.PeerRequest), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})) // the watch reports them
-	conn, err := q.dialOnceOnline(ctx, func(d *net.Dialer) (*nats.Conn, error) {
-		return peers.Reach(a.peer.URL, append(options, func(o *nats.Options) error { o.Dialer = d; return nil })...)
+		nats.Timeout(q.deps.Timeouts.PeerRequest), nats.ErrorHandler(ignoreErrors))
+	conn, err := q.dialOnceOnline(ctx, func(dialer *net.Dialer) (*nats.Conn, error) {
+		withDialer := func(o *nats.Options) error {
+			o.Dialer = dialer
+			return nil
+		}
+		return peers.Reach(a.peer.URL, append(options, withDialer)...)
 	})
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	list, err := sharedDirectories(ctx, conn, a.peer)
 	for rpc.IsNoResponder(err) && wait.Sleep(ctx, startRetryInterval) {
 		list, err = sharedDirectories(ctx, conn, a.peer)
@@ -156,9 +172,11 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	}
 	answers := make([]copyAnswer, len(list))
 	for i, there := range list {
-		answers[i].done, a.byPath[there.Path] = make(chan struct{}), &answers[i]
+		answers[i].done = make(chan struct{})
+		a.byPath[there.Path] = &answers[i]
 	}
 	listed()
+
 	var group errgroup.Group
 	group.SetLimit(startConcurrency)
 	for i, there := range list {
@@ -179,7 +197,8 @@ func (q *startQuery) replacingHistory(ctx context.Context, conn *nats.Conn, ther
 		if slices.ContainsFunc(h.Tags, func(t events.TagClaimed) bool { return t.Note().Replaces }) {
 			return lineage.History{ID: h.History, Tags: h.Tags, End: h.End}
 		}
-		if !rpc.IsNoResponder(err) || there.Role != events.Master || !wait.Sleep(ctx, startRetryInterval) {
+		hostIsStarting := rpc.IsNoResponder(err) && there.Role == events.Master
+		if !hostIsStarting || !wait.Sleep(ctx, startRetryInterval) {
 			return lineage.History{}
 		}
 	}

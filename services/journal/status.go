@@ -48,7 +48,8 @@ func (d *directory) status(ctx context.Context) (api.Status, error) {
 func (d *directory) localStatus() api.Status {
 	s := d.dir.Status(events.Master)
 	s.Primary = d.dir.Service.Node.Site.Name
-	s.Owner, s.Replaceable = s.Primary, d.replacement.latch.Unwritten()
+	s.Owner = s.Primary
+	s.Replaceable = d.replacement.latch.Unwritten()
 	d.mu.Lock()
 	od, full := d.opened, d.full
 	s.State = string(d.state)
@@ -60,13 +61,17 @@ func (d *directory) localStatus() api.Status {
 	if !State(s.State).serves() {
 		return s
 	}
+
 	if compared := d.peerCopies.split(); compared != nil {
 		split := *compared
 		split.Ours.Users = od.users()
 		s.Split = overview.SparingUse(split)
 	}
 	od.describe(&s, &d.health)
-	if frozen := od.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
+
+	// A full journal and then a lost quorum override the state.
+	frozen := od.Journal.Frozen()
+	if full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
 		full = cmp.Or(frozen, d.dir.Service.Space.Check(diskspace.Data)) // no write has run into it yet
 	}
 	if full != nil {
@@ -85,16 +90,20 @@ func (d *directory) localStatus() api.Status {
 // describe adds the fields that are known only while the directory serves requests.
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
-	s.Tag, s.Jobs = od.claim.Load().Tag, append(od.jobs.API().Open(), s.Jobs...)
+	s.Tag = od.claim.Load().Tag
+	s.Jobs = append(od.jobs.API().Open(), s.Jobs...)
 	followers := od.journalFollowers()
 	s.Followers = od.describeFollowers(followers, s.Position)
 	host.AddConflicts(s, host.RefusedWrites(od.Store)) // replicas have them too, but cannot remove them
 	s.Replication = od.replication(followers, s.Position)
-	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
+	s.Synchronous = od.syncMirror.Describe()
+	s.ClientsStatus = od.clientServer.Status()
 	for _, c := range od.clientServer.List() {
-		s.Contents.Gateways = append(s.Contents.Gateways, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open), OneSite: c.OneSite})
+		summary := api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open), OneSite: c.OneSite}
+		s.Contents.Gateways = append(s.Contents.Gateways, summary)
 	}
-	if err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(followers)); err != nil && s.Error == "" {
+	err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(followers))
+	if err != nil && s.Error == "" {
 		s.SetError(err)
 	}
 }
@@ -104,10 +113,15 @@ func (od *openDirectory) describeFollowers(known []events.PositionCommitted, hea
 	followers := []api.Follower{}
 	for _, f := range known {
 		followers = append(followers, api.Follower{
-			ID: f.Client, Role: f.Role, State: f.State, Position: f.Mark.Position,
-			Entries: head.Entries - min(f.Mark.Entries, head.Entries),
-			Bytes:   head.Bytes - min(f.Mark.Bytes, head.Bytes), Seen: f.At,
-			FullDisk: od.res.peerCopies.fullDiskAt(f.Site), SilentFor: od.silentFor(f),
+			ID:        f.Client,
+			Role:      f.Role,
+			State:     f.State,
+			Position:  f.Mark.Position,
+			Entries:   head.Entries - min(f.Mark.Entries, head.Entries),
+			Bytes:     head.Bytes - min(f.Mark.Bytes, head.Bytes),
+			Seen:      f.At,
+			FullDisk:  od.res.peerCopies.fullDiskAt(f.Site),
+			SilentFor: od.silentFor(f),
 		})
 	}
 	return followers
@@ -120,23 +134,30 @@ func (od *openDirectory) silentFor(f events.PositionCommitted) float64 {
 		return 0
 	}
 	now := time.Now()
-	v, _ := od.roster.stats(f.Client, now)
-	return v.seenAt(od.Heads.Journal().LastSeen(f.Client)).silentFor(now, od.timeouts().ReplicaSilence)
+	stats, _ := od.roster.stats(f.Client, now)
+	stats = stats.seenAt(od.Heads.Journal().LastSeen(f.Client))
+	return stats.silentFor(now, od.timeouts().ReplicaSilence)
 }
 
 // journalView returns the object that answers queries about the directory's journal.
 func (od *openDirectory) journalView() *host.Journal {
 	deps := od.res.deps
-	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
+	settings := deps.Settings
+	lag := deps.Lag.For(deps.JournalBytesMax)
 	return &host.Journal{
 		Log: od.Journal,
 		Info: api.Journal{
-			Subject: events.JournalSubject(deps.Node.Site.Name, od.Dir.ID), Durability: deps.Durability,
-			BytesLimit: uint64(max(deps.JournalBytesMax, 0)),
-			FlushBytes: uint64(settings.FlushBytes), FlushSeconds: settings.FlushAge.Seconds(),
-			FlushEntries: uint64(settings.FlushEntries), Writethrough: settings.WritethroughUntilFlush,
-			InFlight: settings.MaxInFlight, PayloadBytes: uint64(settings.PayloadBytes),
-			LagBytes: uint64(lag.Bytes), LagSeconds: lag.Age.Seconds(),
+			Subject:      events.JournalSubject(deps.Node.Site.Name, od.Dir.ID),
+			Durability:   deps.Durability,
+			BytesLimit:   uint64(max(deps.JournalBytesMax, 0)),
+			FlushBytes:   uint64(settings.FlushBytes),
+			FlushSeconds: settings.FlushAge.Seconds(),
+			FlushEntries: uint64(settings.FlushEntries),
+			Writethrough: settings.WritethroughUntilFlush,
+			InFlight:     settings.MaxInFlight,
+			PayloadBytes: uint64(settings.PayloadBytes),
+			LagBytes:     uint64(lag.Bytes),
+			LagSeconds:   lag.Age.Seconds(),
 		},
 		Condition: func() host.JournalCondition {
 			state, cause := od.state.stateAndError()
@@ -151,33 +172,38 @@ func (od *openDirectory) journalView() *host.Journal {
 // withCurrentSettings amends the replies about the journal with its current configuration. By themselves the handlers
 // report the settings that the node was started with.
 func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handler {
-	s, id := od.res, od.Dir.ID
+	d, id := od.res, od.Dir.ID
 	handlers = api.Amend(api.JournalInfo, id, handlers, func(j *api.Journal) {
-		config, _ := s.journalConfig(id)
+		config, _ := d.journalConfig(id)
 		_, limit := od.Journal.Size()
-		j.BytesLimit, j.FrontLog = limit, od.front.describe()
+		j.BytesLimit = limit
+		j.FrontLog = od.front.describe()
 		j.FlushBytes = uint64(config.group.FlushBytes)
 		j.FlushEntries = uint64(config.group.FlushEntries)
 		j.FlushSeconds = config.group.FlushAge.Seconds()
 		j.Writethrough = config.group.WritethroughUntilFlush
 		j.LagBytes = uint64(config.lag.Bytes)
 		j.LagSeconds = config.lag.Age.Seconds()
-		if config.override.At == 0 {
+		if config.override.At == 0 { // the directory has no settings of its own
 			return
 		}
-		has := od.limit.state.Load()
-		j.Settling = has.bytes != config.bytesMax
-		j.LimitRefused = has.refused
+
+		applied := od.limit.state.Load()
+		j.Settling = applied.bytes != config.bytesMax
+		j.LimitRefused = applied.refused
 		// The journal does not wait for a site that is no longer a peer, nor for another site of the same name.
+		isFormerPeer := func(site, _ string) bool { return !d.followers.Peers.Has(od.Dir.Name.Pool, site) }
 		config.override.NeverDisconnect = maps.Clone(config.override.NeverDisconnect)
-		maps.DeleteFunc(config.override.NeverDisconnect, func(site, _ string) bool { return !s.followers.Peers.Has(od.Dir.Name.Pool, site) })
+		maps.DeleteFunc(config.override.NeverDisconnect, isFormerPeer)
 		j.Set = new(api.JournalSettingsOf(config.override))
 	})
+
 	return api.Amend(api.JournalStatus, id, handlers, func(j *api.JournalState) {
-		config, _ := s.journalConfig(id)
-		for _, f := range s.followers.Others(id) {
+		config, _ := d.journalConfig(id)
+		for _, f := range d.followers.Others(id) {
 			if i := slices.IndexFunc(j.Followers, func(c api.JournalFollower) bool { return c.ID == f.Client }); i >= 0 {
-				j.Followers[i].NeverDisconnect, j.Followers[i].SilentFor = config.waitsFor(f.Site), od.silentFor(f)
+				j.Followers[i].NeverDisconnect = config.waitsFor(f.Site)
+				j.Followers[i].SilentFor = od.silentFor(f)
 			}
 		}
 	})
@@ -188,18 +214,18 @@ func explainFull(why error, followers []api.Follower) string {
 	if disk := diskspace.FullDisk(why); disk != "" {
 		return disk + "; writers wait"
 	}
-	last := ""
+	slowest := ""
 	lag := uint64(0)
-	for _, c := range followers[1:] { // the first is this copy
-		if c.State == events.ClientConnected && c.Bytes > lag {
-			last = c.ID
-			lag = c.Bytes
+	for _, f := range followers[1:] { // the first is this copy
+		if f.State == events.ClientConnected && f.Bytes > lag {
+			slowest = f.ID
+			lag = f.Bytes
 		}
 	}
-	if last == "" {
+	if slowest == "" {
 		return "the journal is full: writers wait until it is trimmed"
 	}
-	return fmt.Sprintf("the journal is full: writers wait until %s, which lags by %s, has caught up or is removed", last, mebibytes(lag))
+	return fmt.Sprintf("the journal is full: writers wait until %s, which lags by %s, has caught up or is removed", slowest, mebibytes(lag))
 }
 
 // metrics collects the metrics of the directories at each scrape.
@@ -228,6 +254,7 @@ func (w written) next(mark events.Mark) written {
 	return w
 }
 
+// shownStates returns all states that a primary's status can show.
 func shownStates() []string {
 	all := []string{"full", string(fault.NoQuorum), api.StateReplaced}
 	for _, s := range []State{Closed, Opening, Replaying, Flushing, Ready, Importing, Stopping, Closing, Restarting, Failed, Fenced} {
@@ -246,9 +273,10 @@ func registerMetrics(reg prometheus.Registerer, directories func() []*directory,
 		unsafe:         desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
 		uncheckpointed: desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
 		clients:        host.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
-		refused:        desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
-		recovering:     desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
-		written:        map[events.DirectoryID]written{},
+		refused: desc("tidemark_clients_refused_requests",
+			"Requests of the known clients that were refused; refused writes are in conflict images."),
+		recovering: desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
+		written:    map[events.DirectoryID]written{},
 	}
 	if reg != nil {
 		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), statuses, featureGauges()...))
@@ -282,19 +310,24 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	m.written = held // drop the counters of released directories
 }
 
+// collect sends the metrics of a directory's journal, and returns its updated counters.
 func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, od *openDirectory, before written) written {
 	marks := od.Applier.Marks()
 	labels := host.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
+	unsafe := marks.Logged.Bytes - min(marks.Safe.Bytes, marks.Logged.Bytes)
+	uncheckpointed := marks.Logged.Bytes - min(marks.Committed.Bytes, marks.Logged.Bytes)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)
-	ch <- prometheus.MustNewConstMetric(m.unsafe, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Safe.Bytes, marks.Logged.Bytes)), labels...)
-	ch <- prometheus.MustNewConstMetric(m.uncheckpointed, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Committed.Bytes, marks.Logged.Bytes)), labels...)
+	ch <- prometheus.MustNewConstMetric(m.unsafe, prometheus.GaugeValue, float64(unsafe), labels...)
+	ch <- prometheus.MustNewConstMetric(m.uncheckpointed, prometheus.GaugeValue, float64(uncheckpointed), labels...)
 	return sum
 }
 
 func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.DirectoryName, r *attach.Server) {
-	states := map[string]float64{api.ClientConnected: 0, api.ClientRecovering: 0, api.ClientDelayed: 0, api.ClientEvicted: 0, api.ClientStale: 0}
+	states := map[string]float64{
+		api.ClientConnected: 0, api.ClientRecovering: 0, api.ClientDelayed: 0, api.ClientEvicted: 0, api.ClientStale: 0,
+	}
 	var refused, recovering float64
 	for _, c := range r.List() {
 		states[c.State]++
@@ -351,8 +384,8 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 	return r
 }
 
-// silentFor returns the seconds since a follower's last contact, or else since its first check. It is zero within
-// silence.
+// silentFor returns the seconds since a follower's last contact, or else since its first check. It returns zero unless
+// that time exceeds silence.
 func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
 	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
 		return quiet.Seconds()
@@ -362,7 +395,9 @@ func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
 
 // lag returns an upper bound for the age of the oldest entry that a follower lacks.
 func (v replicaStats) lag(f events.PositionCommitted, now time.Time) time.Duration {
-	return max(v.lacked.age(f.Mark.Position, now), min(now.Sub(v.oldestMissing), now.Sub(f.Mark.Time.Time())))
+	// Both times bound the lag: the entry is not older than oldestMissing, nor than the last entry that the follower has.
+	estimate := min(now.Sub(v.oldestMissing), now.Sub(f.Mark.Time.Time()))
+	return max(v.lacked.age(f.Mark.Position, now), estimate)
 }
 
 // roster has the stats of a journal's followers, by name. [lagMonitor] updates it. It is not persisted: no decision
@@ -377,11 +412,13 @@ func (r *roster) stats(follower string, now time.Time) (v replicaStats, known bo
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	v = r.of[follower]
-	if known = !v.watched.IsZero(); !known {
+	known = !v.watched.IsZero()
+	if !known {
 		v.watched = now
 		v.oldestMissing = now
 	}
-	if since := now.Add(-lagIdleInterval); v.current && since.After(v.oldestMissing) { // an older write would have triggered another check
+	// A follower that was current can lack only recent writes, because an older one would have triggered another check.
+	if since := now.Add(-lagIdleInterval); v.current && since.After(v.oldestMissing) {
 		v.oldestMissing = since
 	}
 	return v, known
@@ -408,6 +445,7 @@ func (r *roster) replace(all map[string]replicaStats) {
 	r.of = all
 }
 
+// seenAt returns the stats with a contact at the given time, unless they have a later one.
 func (v replicaStats) seenAt(at time.Time) replicaStats {
 	if at.After(v.lastSeen) {
 		v.lastSeen = at
@@ -424,20 +462,22 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 		if c.res.copies.include(f) {
 			continue
 		}
-		v, known := c.roster.stats(f.Client, now)
-		switch v.current = f.Mark.Position >= head.Position; {
-		case v.current:
-			v.oldestMissing = now
-		case !known, v.datedFor != f.Mark.Position && v.lag(f, now) > commitSlack:
+		stats, known := c.roster.stats(f.Client, now)
+		stats.current = f.Mark.Position >= head.Position
+		switch {
+		case stats.current:
+			stats.oldestMissing = now
+		case !known, stats.datedFor != f.Mark.Position && stats.lag(f, now) > commitSlack:
 			// The estimate counts a pause between two writes as lag. The journal has the exact time.
-			v.oldestMissing = f.Mark.Time.Time()
-			v.datedFor = f.Mark.Position
+			stats.oldestMissing = f.Mark.Time.Time()
+			stats.datedFor = f.Mark.Position
 			if next, err := applier.FirstAfter(ctx, c.Journal, f.Mark); err == nil {
-				v.oldestMissing = next.Ends().Time.Time()
+				stats.oldestMissing = next.Ends().Time.Time()
 			}
 		}
-		v.alarmed, v.lacked = c.alarmed[f.Client], v.lacked.with(head.Position, now).after(f.Mark.Position)
-		all[f.Client] = v.seenAt(c.Heads.Journal().LastSeen(f.Client))
+		stats.alarmed = c.alarmed[f.Client]
+		stats.lacked = stats.lacked.with(head.Position, now).after(f.Mark.Position)
+		all[f.Client] = stats.seenAt(c.Heads.Journal().LastSeen(f.Client))
 	}
 	c.roster.replace(all)
 }
@@ -451,45 +491,58 @@ func (od *openDirectory) replication(followers []events.PositionCommitted, head 
 	if !peers.Enabled(pool) {
 		return api.Replication{}
 	}
+
 	var all []api.Replica
-	lastSeen := map[string]time.Time{}
+	lastSeen := map[string]time.Time{} // the latest contact of each site
 	for _, f := range followers {
-		if peer, ok := peers.Find(pool, f.Site); ok {
-			v, _ := od.roster.stats(f.Client, now)
-			v = v.seenAt(od.Heads.Journal().LastSeen(f.Client))
-			r := v.classify(f, head, now, od.timeouts().ReplicaSilence)
-			r.Site = peer.Site
-			r.SameSite = peer.SameSite
-			if r.SilentFor == 0 || !od.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
-				all = append(all, od.res.peerCopies.hindrances.of(f.Site).amend(r, now))
-				lastSeen[f.Site] = v.seenAt(lastSeen[f.Site]).lastSeen
-			}
+		peer, ok := peers.Find(pool, f.Site)
+		if !ok {
+			continue
 		}
+		stats, _ := od.roster.stats(f.Client, now)
+		stats = stats.seenAt(od.Heads.Journal().LastSeen(f.Client))
+		replica := stats.classify(f, head, now, od.timeouts().ReplicaSilence)
+		replica.Site = peer.Site
+		replica.SameSite = peer.SameSite
+		if replica.SilentFor != 0 && od.res.peerCopies.lacksCopy(f.Site, stats.lastSeen) {
+			continue // it was removed there, and could not unregister
+		}
+		all = append(all, od.res.peerCopies.hindrances.of(f.Site).amend(replica, now))
+		lastSeen[f.Site] = stats.seenAt(lastSeen[f.Site]).lastSeen
 	}
 	return od.res.peerCopies.withNamesakes(api.Replication{
 		Mirrored: !od.Dir.Drill, Replicas: bestOfEachSite(all), Hindrances: od.knownHindrances(lastSeen, now),
 	})
 }
 
+// bestOfEachSite returns one replica for each site, sorted by site: the one whose state comes first in
+// [api.ReplicaStates], and then the one that has been silent for the shortest time.
 func bestOfEachSite(all []api.Replica) []api.Replica {
 	states := api.ReplicaStates()
 	slices.SortFunc(all, func(a, b api.Replica) int {
-		return cmp.Or(strings.Compare(a.Site, b.Site), slices.Index(states, a.State)-slices.Index(states, b.State), cmp.Compare(a.SilentFor, b.SilentFor))
+		return cmp.Or(
+			strings.Compare(a.Site, b.Site),
+			cmp.Compare(slices.Index(states, a.State), slices.Index(states, b.State)),
+			cmp.Compare(a.SilentFor, b.SilentFor),
+		)
 	})
 	return slices.CompactFunc(all, func(a, b api.Replica) bool { return a.Site == b.Site })
 }
 
 // lastSeen returns when a follower of the journal last made contact; zero if it never did.
 func (od *openDirectory) lastSeen(follower string, now time.Time) time.Time {
-	v, _ := od.roster.stats(follower, now)
-	return v.seenAt(od.Heads.Journal().LastSeen(follower)).lastSeen
+	stats, _ := od.roster.stats(follower, now)
+	return stats.seenAt(od.Heads.Journal().LastSeen(follower)).lastSeen
 }
 
 // siteIsCurrent reports whether a site is following the journal now, and has all its safe entries.
 func (od *openDirectory) siteIsCurrent(site string) bool {
-	d, safe := od.res, od.Applier.Marks().Safe.Position
-	return od.Heads.Journal().FeedsSite(site) &&
-		!slices.ContainsFunc(d.followers.Others(d.dir.ID), func(f events.PositionCommitted) bool {
-			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
-		})
+	safe := od.Applier.Marks().Safe.Position
+	if !od.Heads.Journal().FeedsSite(site) {
+		return false
+	}
+	lags := func(f events.PositionCommitted) bool {
+		return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
+	}
+	return !slices.ContainsFunc(od.res.followers.Others(od.res.dir.ID), lags)
 }

@@ -26,11 +26,14 @@ func (d *dirResources) successor() *events.Successor {
 func (od *openDirectory) isUndisputed() (followed bool) {
 	d := od.res
 	for _, peer := range d.followers.Peers.Mirroring(d.dir.Name.Pool) {
-		follows := od.Heads.Journal().FeedsSite(peer.Peer)
-		if !follows && !d.peerCopies.lacksCopy(peer.Peer, time.Now().Add(-2*watchInterval)) {
+		if od.Heads.Journal().FeedsSite(peer.Peer) {
+			followed = true
+			continue
+		}
+		recently := time.Now().Add(-2 * watchInterval)
+		if !d.peerCopies.lacksCopy(peer.Peer, recently) {
 			return false
 		}
-		followed = followed || follows
 	}
 	return followed && d.peerCopies.split() == nil
 }

@@ -62,7 +62,8 @@ func (r *restorer) host(id events.DirectoryID) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		ctx, cancel := context.WithTimeout(ctx, r.timeout)
 		defer cancel()
-		return api.ToHost(r.bus.Conn(), events.DirectoryID(events.Token(string(id)))).Send(ctx, call) // a wildcard would reach every directory
+		token := events.Token(string(id)) // a wildcard would reach every directory
+		return api.ToHost(r.bus.Conn(), events.DirectoryID(token)).Send(ctx, call)
 	})
 }
 
@@ -88,17 +89,17 @@ func newRestorer(od *openDirectory) *restorer {
 func (r *restorer) find(trash *host.Trash, req api.TrashRestoreRequest) trashedImage {
 	if req.From == r.here {
 		return trashedImage{
-			func(context.Context) (api.RemovedImage, error) { return trash.Info(req.Image) },
-			func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
+			info: func(context.Context) (api.RemovedImage, error) { return trash.Info(req.Image) },
+			read: func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
 				return trash.Read(ctx, api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
 			},
 		}
 	}
 	return trashedImage{
-		func(ctx context.Context) (api.RemovedImage, error) {
+		info: func(ctx context.Context) (api.RemovedImage, error) {
 			return api.TrashInfo.Call(ctx, r.host(req.From), api.ImageRequest{Image: req.Image})
 		},
-		func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
+		read: func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
 			return api.TrashRead.Call(ctx, r.host(req.From), api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
 		},
 	}
@@ -121,8 +122,10 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 	}
 	tempName := events.DeriveName(name, restoringSuffix)
 	if _, exists := r.store.Lookup(tempName); exists {
-		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was interrupted; in that case, remove that image first", tempName)
+		return fault.New(fault.Exists,
+			"image %q exists: another restore is under way, or was interrupted; in that case, remove that image first", tempName)
 	}
+
 	failure, err := r.filler.Run(ctx, r.opening, fill.Image{
 		Names: []string{name}, Size: info.Size, ObjectSize: info.ObjectSize, Metadata: info.Metadata,
 		Temporary: func(string) string { return tempName },
@@ -139,21 +142,22 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 	}
 }
 
-// copyAll writes the image to a device.
+// copyAll writes the image to a device. Several goroutines each take the next range in turn.
 func (from trashedImage) copyAll(ctx context.Context, to nbd.Device, info api.RemovedImage, progress func(rpc.Progress)) error {
 	var next, copied atomic.Uint64
+	advanced := func(bytes uint64) {
+		progress(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
+	}
 	group, inner := errgroup.WithContext(ctx)
 	for range restorers {
 		group.Go(func() error {
 			for {
 				end := next.Add(restoredRange)
-				if end-restoredRange >= info.Size {
+				start := end - restoredRange
+				if start >= info.Size {
 					return nil
 				}
-				err := from.copyTo(inner, to, end-restoredRange, min(end, info.Size), func(bytes uint64) {
-					progress(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
-				})
-				if err != nil {
+				if err := from.copyTo(inner, to, start, min(end, info.Size), advanced); err != nil {
 					return err
 				}
 			}

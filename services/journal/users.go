@@ -13,7 +13,8 @@ import (
 const usersMax = 8
 
 // users names the guests and clients that can write to the directory at this site. A gateway that is away does not count,
-// because after a fail-over it is at the other site. A guest counts only with a client, because its host may report to both.
+// because after a fail-over it is at the other site. A guest counts only if some client or gateway does, because its host
+// may report to both sites.
 func (od *openDirectory) users() (names []string) {
 	if od.servesReplaced.Load() || !od.assembled.Load() {
 		return nil
@@ -33,6 +34,7 @@ func (od *openDirectory) users() (names []string) {
 	if len(names) == 0 {
 		return nil
 	}
+
 	slices.Sort(names)
 	for _, r := range od.Dir.Guests.Status(guests.Stored{}, events.Master, time.Now()).Reports {
 		if !r.Relayed && !r.Stopped && r.Domain != "" {

@@ -73,7 +73,8 @@ func New(cfg Config) *Copier {
 	return &Copier{cfg: cfg, reads: make(chan struct{}, piecesMax), removalDue: make(chan struct{}, 1), running: map[string]*clone{}}
 }
 
-// Copy answers [api.ImageCopy].
+// Copy answers [api.ImageCopy]. A repeated request gets the job that is running, or the image that it has made. A
+// request without a source only asks for those. Any other request starts a job.
 func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedImage, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,9 +82,11 @@ func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedIm
 		if !api.Repeats(r.Metadata, running.Metadata) {
 			return api.ClonedImage{}, fault.New(fault.Exists, "image %q is being cloned from %s", r.Image, running.From.Name)
 		}
-		jobs := c.cfg.Jobs.Open() // a job leaves running before it ends
-		return api.ClonedImage{Job: &jobs[slices.IndexFunc(jobs, func(j api.Job) bool { return j.ID == running.job })]}, nil
+		jobs := c.cfg.Jobs.Open() // it has the job, because a job is removed from c.running before it ends
+		i := slices.IndexFunc(jobs, func(j api.Job) bool { return j.ID == running.job })
+		return api.ClonedImage{Job: &jobs[i]}, nil
 	}
+
 	if err := c.cfg.Ops.AwaitSettled(ctx); err != nil { // a job that has just ended has renamed its image
 		return api.ClonedImage{}, err
 	}
@@ -94,6 +97,7 @@ func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedIm
 		described, err := c.cfg.Catalog.Image(r.Image)
 		return api.ClonedImage{Image: &described}, err
 	}
+
 	if r.From == nil {
 		return api.ClonedImage{}, nil
 	}
@@ -106,16 +110,25 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 	if len(c.running) >= runningMax {
 		return api.Job{}, fault.New(fault.Busy, "%d images are being cloned into it, which is the maximum: wait for one", runningMax)
 	}
-	id, err := site.NewID()
-	err = cmp.Or(err, api.CheckImage(r.Image, r.From.Content.Size, r.From.Content.ObjectSize), store.CheckMetadata(r.Metadata), ops.CheckNewName(c.cfg.Copy.Store, r.Image))
+	id, idErr := site.NewID()
+	err := cmp.Or(
+		idErr,
+		api.CheckImage(r.Image, r.From.Content.Size, r.From.Content.ObjectSize),
+		store.CheckMetadata(r.Metadata),
+		ops.CheckNewName(c.cfg.Copy.Store, r.Image),
+	)
 	if err != nil {
 		return api.Job{}, err
 	}
+
 	dir := c.cfg.Copy.Dir
 	one := &clone{ImageCopyRequest: r, job: "clone-" + id}
-	described := api.Job{ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth}
+	described := api.Job{
+		ID: one.job, Name: dir.Name.Join(r.Image), Image: r.Image, Type: events.JobClone, Source: r.From.Name, Bandwidth: r.Bandwidth,
+	}
 	rule := job.Rule{Credit: job.TimerSlack} // the writer makes it yield
-	run, err := c.cfg.Jobs.Start(described, rule, func(ctx, open context.Context, run *job.Run) error { return c.run(ctx, open, one, run.Meter) })
+	work := func(ctx, open context.Context, run *job.Run) error { return c.run(ctx, open, one, run.Meter) }
+	run, err := c.cfg.Jobs.Start(described, rule, work)
 	if err != nil {
 		return api.Job{}, err
 	}
@@ -168,7 +181,8 @@ func (c *Copier) RemoveLeftovers(ctx context.Context) {
 
 // removeUntilGone returns when there are no leftovers, or when ctx ends.
 func (c *Copier) removeUntilGone(ctx context.Context) {
-	for backoff := (wait.Backoff{First: time.Second, Max: time.Minute}); ; {
+	backoff := wait.Backoff{First: time.Second, Max: time.Minute}
+	for {
 		leftovers, err := c.leftovers(ctx)
 		if err == nil && len(leftovers) == 0 {
 			return
@@ -196,8 +210,8 @@ func (c *Copier) removeUnfinished(ctx context.Context) error {
 	return err
 }
 
-// leftovers returns the names of the images that have only their temporary names, and no job. One that is renamed
-// afterwards is thus not removed.
+// leftovers returns the names of the images that have only their temporary names, and no job. It returns names rather
+// than IDs, so that an image that is renamed afterwards is not removed.
 func (c *Copier) leftovers(ctx context.Context) (names []string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

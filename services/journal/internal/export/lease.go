@@ -20,7 +20,7 @@ func UnderLease(l *lease.Lease, device nbd.Device) nbd.Device {
 	if l == nil {
 		return device
 	}
-	return leased{device, l}
+	return leased{Device: device, lease: l}
 }
 
 // confirm returns err, the result of a read, if it is not nil. Otherwise it waits until the lease proves the read

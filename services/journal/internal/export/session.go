@@ -56,8 +56,14 @@ type Config struct {
 // NewSession returns a session that writes without acquiring the right to write, unless [Session.Arbitrate] is called.
 func NewSession(cfg Config) *Session {
 	return &Session{
-		View:  host.View{Name: cfg.Name, Content: cfg.Image, Repairs: cfg.Copy.Repairs, Load: cfg.Copy.Dir.Service.Load, Gone: cfg.Copy.Ended()},
-		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, sync: cfg.Sync, onRelease: cfg.OnRelease,
+		View: host.View{
+			Name: cfg.Name, Content: cfg.Image, Repairs: cfg.Copy.Repairs, Load: cfg.Copy.Dir.Service.Load, Gone: cfg.Copy.Ended(),
+		},
+		image:     cfg.Image,
+		copy:      cfg.Copy,
+		writer:    cfg.Writer,
+		sync:      cfg.Sync,
+		onRelease: cfg.OnRelease,
 	}
 }
 
@@ -98,8 +104,8 @@ func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	if err := s.View.ReadAt(ctx, p, off); err != nil {
 		return err
 	}
-	if d := s.right.Load(); d != nil {
-		return cmp.Or(s.checkIntact(), d.CheckRead(off, uint64(len(p))))
+	if right := s.right.Load(); right != nil {
+		return cmp.Or(s.checkIntact(), right.CheckRead(off, uint64(len(p))))
 	}
 	return s.checkIntact()
 }
@@ -124,7 +130,8 @@ func (s *Session) acquireRight(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.right.Store(right); s.BeginWriting != nil {
+	s.right.Store(right)
+	if s.BeginWriting != nil {
 		end := s.BeginWriting()
 		s.endWriting.Store(&end)
 	}
@@ -140,14 +147,16 @@ func (s *Session) beginChange(ctx context.Context, fua bool) error {
 }
 
 func (s *Session) endChange() {
-	if d := s.right.Load(); d != nil {
-		d.EndChange()
+	if right := s.right.Load(); right != nil {
+		right.EndChange()
 	}
 }
 
 // Release ends the session without a sync, and gives up its right to write.
 func (s *Session) Release() { s.release(false) }
 
+// release unregisters the session, and gives up its right to write. closed is set if the client has closed the image,
+// and has not just vanished.
 func (s *Session) release(closed bool) {
 	if end := s.endWriting.Load(); end != nil {
 		(*end)(closed)
@@ -155,15 +164,15 @@ func (s *Session) release(closed bool) {
 	if s.onRelease != nil {
 		s.onRelease()
 	}
-	if d := s.right.Load(); d != nil {
-		d.Release()
+	if right := s.right.Load(); right != nil {
+		right.Release()
 	}
 }
 
 // checkIntact returns an error if the image is quarantined.
 func (s *Session) checkIntact() error {
-	if a := s.image.Quarantine(); a != nil {
-		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrQuarantined, a.Cause)
+	if quarantine := s.image.Quarantine(); quarantine != nil {
+		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrQuarantined, quarantine.Cause)
 	}
 	return nil
 }
@@ -176,7 +185,7 @@ func (s *Session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 	}
 	defer s.endChange()
 	if s.writer.MustPark() {
-		kept := bytes.Clone(p)
+		kept := bytes.Clone(p) // the caller may reuse p when Write returns
 		s.writer.Park(s.access(s.image, off, uint64(len(p))), func() { s.write(ctx, kept, off, fua, done) })
 		return
 	}
@@ -227,8 +236,8 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 		done(err)
 		return
 	}
-	if d := s.right.Load(); d != nil {
-		d.Flushed()
+	if right := s.right.Load(); right != nil {
+		right.Flushed()
 	}
 	done = s.toClient(done)
 	if err := s.writer.RecordFlush(); err != nil {
@@ -265,7 +274,8 @@ func (s *Session) toClient(done func(error)) func(error) {
 
 // trackChange records that the session has written, and makes a FUA change wait for another site.
 func (s *Session) trackChange(ctx context.Context, fua bool, done func(error)) func(error) {
-	if s.wrote.Store(true); fua {
+	s.wrote.Store(true)
+	if fua {
 		return s.sync.Hold(ctx, done)
 	}
 	return done
@@ -318,21 +328,25 @@ func (s *Session) eachAllocated(ctx context.Context, f func(offset, end uint64, 
 	}
 	var changes writer.Group
 	defer func() { err = cmp.Or(err, changes.Wait()) }()
+
 	for index := uint64(0); !changes.Failed(); index++ {
-		var more bool
-		if index, more, err = s.copy.Store.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
+		var found bool
+		index, found, err = s.copy.Store.Reader().NextObject(store.View{Image: s.image.ID()}, index) // skips unwritten objects
+		if err != nil || !found {
 			return err
 		}
 		offset := index * s.image.ObjectSize()
 		extents, err := s.image.Extents(offset, min(s.image.ObjectSize(), s.image.Size()-offset))
-		for _, e := range extents {
-			if !e.Hole && err == nil {
-				err = f(offset, offset+e.Length, &changes)
-			}
-			offset += e.Length
-		}
 		if err != nil {
 			return err
+		}
+		for _, e := range extents {
+			if !e.Hole {
+				if err := f(offset, offset+e.Length, &changes); err != nil {
+					return err
+				}
+			}
+			offset += e.Length
 		}
 	}
 	return nil
@@ -359,7 +373,8 @@ func (w *RangeWriter) Fill(ctx context.Context, r api.ImageFillRequest) error {
 	}
 	unit := uint64(len(r.Pattern))
 	if r.Length == 0 || r.Length > writer.FillBytesMax || r.Length%unit != 0 {
-		return fault.New(fault.Usage, "a fill takes a multiple of the pattern's %d bytes, up to %d, not %d", unit, writer.FillBytesMax, r.Length)
+		return fault.New(fault.Usage, "a fill takes a multiple of the pattern's %d bytes, up to %d, not %d",
+			unit, writer.FillBytesMax, r.Length)
 	}
 	s, err := w.openRange(ctx, r.Image, r.Offset, r.Length)
 	if err != nil {

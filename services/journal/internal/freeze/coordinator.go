@@ -63,7 +63,8 @@ func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, 
 			<-c.turn
 		}
 	}()
-	// Guests are spared a freeze that serves nothing, and the wait for space or for the operation lock.
+
+	// Check and wait before freezing, so that guests are not frozen in vain, nor while the snapshot waits for space.
 	if err := cmp.Or(ops.CheckName(r.Snapshot), c.checkRevision()); err != nil {
 		return nil, err
 	}
@@ -73,9 +74,14 @@ func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, 
 	if err := c.cfg.Writer.AwaitSpace(ctx, diskspace.Data); err != nil {
 		return nil, err
 	}
+
 	f := &Freeze{Coordinator: c, writers: map[events.ImageID]uint64{}}
 	var hosts []Host
-	if err := c.cfg.Ops.WithLock(ctx, func(ctx context.Context) (err error) { hosts, err = f.plan(ctx, r); return err }); err != nil {
+	plan := func(ctx context.Context) (err error) {
+		hosts, err = f.plan(ctx, r)
+		return err
+	}
+	if err := c.cfg.Ops.WithLock(ctx, plan); err != nil {
 		return nil, err
 	}
 	if f.hosts, err = freezeAll(ctx, hosts, c.cfg.Timeouts); err != nil {
@@ -96,10 +102,11 @@ func (f *Freeze) plan(ctx context.Context, r api.SnapRequest) ([]Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, err = f.cfg.Copy.Store.Check(intent)
-	if err = cmp.Or(f.cfg.Checks.Allow(intent), err); err != nil {
+	_, storeErr := f.cfg.Copy.Store.Check(intent)
+	if err := cmp.Or(f.cfg.Checks.Allow(intent), storeErr); err != nil {
 		return nil, err
 	}
+
 	disks := f.withoutRecord(intent.Images)
 	for _, image := range disks {
 		f.writers[image] = f.cfg.Sessions.Writers(image)
@@ -129,12 +136,13 @@ func (f *Freeze) Cancel() {
 
 // End thaws the hosts, and records that the snapshots that were taken meanwhile are frozen, or returns why they are not.
 func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
-	writers := f.checkWriters(f.withoutRecord(taken.Images)) // before the thaw, after which any may come
-	err := f.hosts.end()
+	writersErr := f.checkWriters(f.withoutRecord(taken.Images)) // before the thaw, after which new writers are harmless
+	thawErr := f.hosts.end()
 	<-f.turn
-	if err = cmp.Or(err, writers); err != nil {
+	if err := cmp.Or(thawErr, writersErr); err != nil {
 		return fault.New(fault.Busy, "the freeze has not held: %w", err)
 	}
+
 	var record events.SnapshotsFrozen
 	for i := range taken.Images {
 		record.Snapshots = append(record.Snapshots, taken.First+events.SnapshotID(i))
@@ -148,11 +156,11 @@ func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
 
 // checkWriters returns an error if one of some images may have had a writer that was not frozen.
 func (f *Freeze) checkWriters(images []events.ImageID) error {
-	if slices.ContainsFunc(images, func(image events.ImageID) bool {
+	for _, image := range images {
 		before, known := f.writers[image]
-		return !known || f.cfg.Sessions.Writers(image) != before
-	}) {
-		return errors.New("an image was created or opened meanwhile")
+		if !known || f.cfg.Sessions.Writers(image) != before {
+			return errors.New("an image was created or opened meanwhile")
+		}
 	}
 	return nil
 }
@@ -184,7 +192,8 @@ func (c *Coordinator) withdraw(ctx context.Context, taken events.SnapshotsCreate
 		intend := func() (events.Event, error) {
 			return events.SnapshotRemoved{Image: image, Snapshot: taken.First + events.SnapshotID(i)}, nil
 		}
-		if _, err := c.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: intend}); err != nil && fault.CodeOf(err) != fault.NotFound {
+		_, err := c.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: intend})
+		if err != nil && fault.CodeOf(err) != fault.NotFound {
 			return fault.New(fault.Busy, "%w; the snapshot was taken, and cannot be removed: %w", cause, err)
 		}
 	}

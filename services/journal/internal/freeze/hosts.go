@@ -40,13 +40,15 @@ func freezeAll(ctx context.Context, hosts []Host, timeouts Timeouts) (*group, er
 	frozen := make([]chan struct{}, len(hosts))
 	for i, h := range hosts {
 		frozen[i] = make(chan struct{})
-		g.running.Go(func() { g.run(asking, h, sync.OnceFunc(func() { close(frozen[i]) })) })
+		onFrozen := sync.OnceFunc(func() { close(frozen[i]) })
+		g.running.Go(func() { g.run(asking, h, onFrozen) })
 	}
+
 	timeout := time.After(timeouts.Freeze)
 	for i, h := range hosts {
 		select {
 		case <-frozen[i]:
-		case <-g.thaw:
+		case <-g.thaw: // a host has failed
 			return nil, g.end()
 		case <-timeout:
 			err := fmt.Errorf("%s has not frozen within %v", h.Name, timeouts.Freeze)
@@ -74,7 +76,10 @@ func (g *group) run(ctx context.Context, h Host, frozen func()) {
 func (g *group) beginThaw(failure error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.failure = cmp.Or(g.failure, failure); !wait.Fired(g.thaw) {
+	if g.failure == nil {
+		g.failure = failure
+	}
+	if !wait.Fired(g.thaw) {
 		close(g.thaw)
 	}
 }
@@ -83,7 +88,8 @@ func (g *group) beginThaw(failure error) {
 func (g *group) end() error {
 	g.beginThaw(nil)
 	defer g.abandon()
-	defer time.AfterFunc(g.timeouts.Thaw, g.abandon).Stop()
+	timeout := time.AfterFunc(g.timeouts.Thaw, g.abandon)
+	defer timeout.Stop()
 	g.running.Wait()
 	return g.failure
 }

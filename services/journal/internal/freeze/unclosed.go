@@ -77,7 +77,9 @@ func (u *Unclosed) Has(image events.ImageID) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	marked, err := u.fs.Exists(u.path(image))
-	return u.vanished[image] || (u.writers[image] == 0 && (marked || err != nil))
+	mayBeMarked := marked || err != nil
+	// A mark that no session of this node accounts for is from an earlier writer.
+	return u.vanished[image] || (mayBeMarked && u.writers[image] == 0)
 }
 
 // Sweep forgets the images that no longer exist.
@@ -92,8 +94,8 @@ func (u *Unclosed) Sweep(exists func(events.ImageID) bool) {
 	}
 }
 
-// Restore writes the marks again that were deleted with the copy's folder. It also remembers those of an earlier process
-// for its next call, so each opening begins with one.
+// Restore writes the marks again that were deleted with the copy's folder. It also loads the marks of an earlier
+// process, so that its next call can restore those too. Each opening therefore begins with a call.
 func (u *Unclosed) Restore() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -125,6 +127,7 @@ func (u *Unclosed) path(image events.ImageID) string {
 	return filepath.Join(u.folder, fmt.Sprintf(markFormat, image))
 }
 
+// change is set under the lock. Unless the writer has vanished, it also ends a hand-over: the image has a successor.
 func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -143,6 +146,7 @@ func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
 		delete(u.writers, image)
 		delete(u.vanished, image)
 	}
+
 	marked, err := u.fs.Exists(u.path(image))
 	switch {
 	case marked && !wanted:
@@ -160,12 +164,18 @@ func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
 
 // WrittenElsewhere reports whether an image was last written before this node became its owner, so that it cannot know
 // how the writer has left. A later frozen snapshot, or an operator's clear at a position, removes the doubt.
-func WrittenElsewhere(tags []events.TagClaimed, written func() events.Position, snapshots []store.SnapshotInfo, cleared events.Position) bool {
+func WrittenElsewhere(
+	tags []events.TagClaimed, written func() events.Position, snapshots []store.SnapshotInfo, cleared events.Position,
+) bool {
 	for _, t := range slices.Backward(tags) {
-		if here := tags[len(tags)-1]; t.Site != here.Site || t.Node != here.Node {
-			at := written()
-			return at.Tag() <= t.Tag && cleared < at && !slices.ContainsFunc(snapshots, func(s store.SnapshotInfo) bool { return s.Frozen && s.Position >= at })
+		here := tags[len(tags)-1]
+		if t.Site == here.Site && t.Node == here.Node {
+			continue
 		}
+		// t is the last tag of another node.
+		lastWrite := written()
+		frozenSince := func(s store.SnapshotInfo) bool { return s.Frozen && s.Position >= lastWrite }
+		return lastWrite.Tag() <= t.Tag && cleared < lastWrite && !slices.ContainsFunc(snapshots, frozenSince)
 	}
 	return false
 }

@@ -9,7 +9,7 @@ package jobs
 
 import (
 	"context"
-	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -76,6 +76,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	if _, err := m.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next listing retries
 		m.dir.Log.Warn("a job that the promotion may have interrupted could not be ended yet", "error", err)
 	}
+
 	publisher := newEventPublisher(m.dir, m.store)
 	for {
 		all, changed := m.store.Jobs().All()
@@ -101,6 +102,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
+// progress returns the bytes that a job has done and has left. ok is false until its worker has measured them.
 func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -113,7 +115,9 @@ func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 
 // create journals a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the
 // job, and then calls admit to check the existing ones. An error from either refuses the job.
-func (m *Manager) create(ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
+func (m *Manager) create(
+	ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error,
+) (api.Job, error) {
 	if err := m.dir.RequireRevision(events.RevisionJobs, "jobs"); err != nil {
 		return api.Job{}, err
 	}
@@ -139,10 +143,7 @@ func (m *Manager) create(ctx context.Context, isolation ops.Isolation, intend fu
 // counts.
 func (m *Manager) CheckNoJob(action events.JobType, images ...events.ImageID) error {
 	other, ok := m.store.Jobs().Find(func(j store.Job) bool {
-		involved := len(images) == 0
-		for _, image := range images {
-			involved = involved || j.Involves(image)
-		}
+		involved := len(images) == 0 || slices.ContainsFunc(images, j.Involves)
 		return j.Open() && involved
 	})
 	if ok {
@@ -161,8 +162,12 @@ func (m *Manager) describe(id events.Position) (api.Job, error) {
 
 // blockingJob returns the job that keeps writers from an image, if there is one. A restore blocks readers too.
 func (m *Manager) blockingJob(image events.ImageID) (store.Job, bool) {
-	blocks := func(j store.Job) bool { return j.Restores() || (j.Open() && j.Ending == "" && j.Parent == image) }
-	if job := m.starting.Load(); job != nil && blocks(*job) { // first: it is cleared only once the store shows the job
+	blocks := func(j store.Job) bool {
+		commitsIntoImage := j.Open() && j.Ending == "" && j.Parent == image
+		return j.Restores() || commitsIntoImage
+	}
+	// Look at the starting job first: it is cleared only once the store shows the job.
+	if job := m.starting.Load(); job != nil && blocks(*job) {
 		return *job, true
 	}
 	return m.store.Jobs().Find(blocks)
@@ -183,7 +188,9 @@ func (m *Manager) AdmitSession(image events.ImageID, readOnly bool) error {
 }
 
 // logStep calls intend with the job's current state under the operation lock, and journals the event that it returns.
-func (m *Manager) logStep(ctx context.Context, id events.Position, isolation ops.Isolation, intend func(store.Job) (events.Event, error)) error {
+func (m *Manager) logStep(
+	ctx context.Context, id events.Position, isolation ops.Isolation, intend func(store.Job) (events.Event, error),
+) error {
 	_, err := m.cfg.Ops.Run(ctx, ops.Operation{Isolation: isolation, OfJob: true, Frees: true, Intend: func() (events.Event, error) {
 		job, ok := m.store.Jobs().Get(id)
 		if !ok {
@@ -221,20 +228,23 @@ func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbReq
 
 // verbEvent returns the event for a verb other than pivot. The job must accept the verb.
 func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
+	if r.Verb == events.JobCancel {
+		switch {
+		case !job.ServesParentReads():
+			return events.JobDecided{Job: job.ID(), Ending: events.JobCancelled}
+		case r.Force:
+			return events.JobDecided{Job: job.ID(), Ending: events.JobAbandoned}
+		default:
+			return events.JobDecided{Job: job.ID(), Ending: events.JobStopped}
+		}
+	}
+
 	changed := events.JobChanged{Job: job.ID(), Paused: r.Verb == events.JobPause, Bandwidth: job.Intent.Bandwidth}
-	switch {
-	case r.Verb == events.JobLimit:
+	if r.Verb == events.JobLimit { // only the bandwidth changes
 		changed.Paused = job.Paused
 		changed.Bandwidth = r.Bandwidth
 		changed.Code = string(job.Code)
 		changed.Error = job.Error
-	case r.Verb != events.JobCancel:
-	case !job.ServesParentReads():
-		return events.JobDecided{Job: job.ID(), Ending: events.JobCancelled}
-	case r.Force:
-		return events.JobDecided{Job: job.ID(), Ending: events.JobAbandoned}
-	default:
-		return events.JobDecided{Job: job.ID(), Ending: events.JobStopped}
 	}
 	return changed
 }
@@ -247,10 +257,13 @@ func (m *Manager) pivotEvent(job store.Job) events.Event {
 	if !ok || !job.Intent.Delete {
 		return plain
 	}
+
 	_, origin, _ := clone.Parent()
 	removing := plain
 	removing.Remove = []events.SnapshotID{origin}
-	if _, err := m.store.Check(removing); errors.Join(err, m.cfg.Checks.NotInUse(events.SnapshotRemoved{Snapshot: origin})) != nil {
+	_, storeErr := m.store.Check(removing)
+	useErr := m.cfg.Checks.NotInUse(events.SnapshotRemoved{Snapshot: origin})
+	if storeErr != nil || useErr != nil {
 		return plain
 	}
 	return removing
@@ -270,16 +283,20 @@ func newEventPublisher(dir *host.Directory, r *store.Store) *eventPublisher {
 // publish publishes the steps that are new. An earlier opening may have died before it could, so the first call
 // publishes the last job of each image again. The event log drops duplicates.
 func (p *eventPublisher) publish(all []store.Job) {
-	last := map[string]events.Position{}
+	lastOfImage := map[string]events.Position{}
 	for _, job := range all {
-		last[job.Name] = job.ID()
+		lastOfImage[job.Name] = job.ID()
 	}
+	firstCall := p.published == nil
+
 	published := make(map[events.Position]bool, len(p.published))
 	for _, job := range all {
 		publish := func(what events.Lifecycle, step store.JobTransition, detail ...string) {
-			fresh := !p.published[step.Position] && (p.published != nil || last[job.Name] == job.ID())
-			if fresh && step != (store.JobTransition{}) && step.Position.Tag().Site() == p.site {
-				p.dir.EmitOnce(job.Name, what, events.Mark{Position: step.Position, Time: step.Time}, step.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
+			fresh := !p.published[step.Position] && (!firstCall || lastOfImage[job.Name] == job.ID())
+			loggedHere := step != (store.JobTransition{}) && step.Position.Tag().Site() == p.site
+			if fresh && loggedHere {
+				text := strings.TrimSuffix(strings.Join(detail, ": "), ": ") // the last detail may be empty
+				p.dir.EmitOnce(job.Name, what, events.Mark{Position: step.Position, Time: step.Time}, step.Time, text)
 			}
 			published[step.Position] = true
 		}

@@ -26,8 +26,9 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 	if err != nil {
 		return api.Job{}, err
 	}
+
 	// The time is resolved under the operation lock, which keeps its restore point from being dropped meanwhile.
-	return m.create(ctx, ops.Exclusive, func() (store.Job, error) {
+	intend := func() (store.Job, error) {
 		if err := cmp.Or(m.CheckNoJob(events.JobRestore), m.store.CheckIntact()); err != nil {
 			return job, err
 		}
@@ -37,7 +38,8 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 		moment, err := m.cfg.History.Find(ctx, m.cfg.Catalog, r.At)
 		job.Intent.Moment = moment.Position
 		return job, err
-	}, func() error {
+	}
+	checkNoneOpen := func() error {
 		uses := func(k ops.SessionKey) bool { return k.Snapshot == 0 }
 		if err := m.cfg.Checks.NotHeld(uses); err != nil {
 			return err
@@ -46,7 +48,8 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 			return fault.New(fault.Busy, "its images are open in %d NBD sessions, whose content would change under them: end them first", n)
 		}
 		return nil
-	})
+	}
+	return m.create(ctx, ops.Exclusive, intend, checkNoneOpen)
 }
 
 // restoreTo returns the directory to its state at a position, from any current state. So it is simply repeated after a
@@ -59,8 +62,9 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 		return err
 	}
 	defer func() { err = errors.Join(err, fork.Discard()) }()
-	now := w.store.Images()
-	past, excluded := restorable(now, fork.Images())
+
+	current := w.store.Images()
+	past, excluded := restorable(current, fork.Images())
 	left := uint64(0)
 	for _, image := range past {
 		if err := fork.CheckChanges(image.ImageRecord); err != nil {
@@ -69,11 +73,13 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 		left += image.Bytes
 	}
 	w.meter.Reset(0, left)
+
+	undoing := position == w.id
 	suffix := beforeRestoreSuffix
-	if position == w.id { // the names with the other suffix may be taken
+	if undoing { // the names with the other suffix may be taken
 		suffix = ".undone-restore-"
 	}
-	if err := w.logIntents(ctx, planClearing(now, past, excluded, suffix+w.id.String())...); err != nil {
+	if err := w.logIntents(ctx, planClearing(current, past, excluded, suffix+w.id.String())...); err != nil {
 		return err
 	}
 	for _, image := range past {
@@ -81,10 +87,11 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 			return err
 		}
 	}
-	if position != w.id {
+	if !undoing {
 		return nil
 	}
-	return w.logIntents(ctx, planRenamesBack(w.store.Images(), fork.Images(), beforeRestoreSuffix+w.id.String())...)
+	renames := planRenamesBack(w.store.Images(), fork.Images(), beforeRestoreSuffix+w.id.String())
+	return w.logIntents(ctx, renames...)
 }
 
 // planRenamesBack returns the renames that give excluded images back the names that a restore has taken from them.
@@ -110,16 +117,21 @@ func restorable(now []store.ImageInfo, past []store.ForkedImage) (_ []store.Fork
 	for _, image := range now {
 		excluded[image.ID] = image.Local()
 	}
-	return slices.DeleteFunc(past, func(image store.ForkedImage) bool {
-		excluded[image.ID] = excluded[image.ID] || slices.Contains(image.Features, events.FeatureLocal)
+	restored := slices.DeleteFunc(past, func(image store.ForkedImage) bool {
+		if slices.Contains(image.Features, events.FeatureLocal) {
+			excluded[image.ID] = true
+		}
 		return excluded[image.ID]
-	}), excluded
+	})
+	return restored, excluded
 }
 
 // planClearing returns the operations that make way for the restored images. An image that was created later is
 // removed, unless it has snapshots or is excluded. A name that a different image had at the restored time gets a
 // suffix.
-func planClearing(now []store.ImageInfo, past []store.ForkedImage, excluded map[events.ImageID]bool, suffix string) (intents []events.Event) {
+func planClearing(
+	now []store.ImageInfo, past []store.ForkedImage, excluded map[events.ImageID]bool, suffix string,
+) (intents []events.Event) {
 	owners := map[string]events.ImageID{}
 	restored := map[events.ImageID]bool{}
 	for _, image := range past {
@@ -128,6 +140,7 @@ func planClearing(now []store.ImageInfo, past []store.ForkedImage, excluded map[
 			owners[name] = image.ID
 		}
 	}
+
 	for _, image := range now {
 		if !restored[image.ID] && image.Snapshots == 0 && !excluded[image.ID] {
 			intents = append(intents, events.ImageRemoved{Image: image.ID})
@@ -170,6 +183,7 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.
 	if !ok {
 		return fault.New(fault.Internal, "image %d is missing after it was restored", past.ID)
 	}
+
 	var changes writer.Group
 	err := fork.Changes(past.ID, func(change events.Event) error {
 		parts, err := w.cfg.Writer.Split(image, change)
@@ -203,7 +217,8 @@ func planSettings(metadata map[string]string, now store.ImageInfo, past store.Im
 			intents = append(intents, events.MetadataSet{Image: past.ID, Key: key, Value: past.Metadata[key]})
 		}
 	}
-	if limit := max(past.SnapshotLimit, uint32(now.Snapshots)); limit != now.SnapshotLimit {
+	limit := max(past.SnapshotLimit, uint32(now.Snapshots)) // not below the snapshots that the image has now
+	if limit != now.SnapshotLimit {
 		intents = append(intents, events.SnapshotLimitChanged{Image: past.ID, Limit: limit})
 	}
 	for _, feature := range past.Features {

@@ -27,7 +27,9 @@ func newJob(what events.JobType, p api.Pacing) (store.Job, error) {
 }
 
 // onImage creates a job on an image. intend fills in the details.
-func (m *Manager) onImage(ctx context.Context, what events.JobType, name string, p api.Pacing, intend func(*store.Job, *store.Image) error) (api.Job, error) {
+func (m *Manager) onImage(
+	ctx context.Context, what events.JobType, name string, p api.Pacing, intend func(*store.Job, *store.Image) error,
+) (api.Job, error) {
 	job, err := newJob(what, p)
 	if err != nil {
 		return api.Job{}, err
@@ -36,7 +38,8 @@ func (m *Manager) onImage(ctx context.Context, what events.JobType, name string,
 	if what == events.JobActiveCommit {
 		isolation = ops.Exclusive // writes to the parent are visible only once they are applied
 	}
-	return m.create(ctx, isolation, func() (store.Job, error) {
+
+	plan := func() (store.Job, error) {
 		image, err := ops.FindImage(m.store, name)
 		if err != nil {
 			return job, err
@@ -48,7 +51,8 @@ func (m *Manager) onImage(ctx context.Context, what events.JobType, name string,
 		}
 		err = intend(&job, image)
 		return job, err
-	}, func() error { return m.checkParentUnwritten(job) })
+	}
+	return m.create(ctx, isolation, plan, func() error { return m.checkParentUnwritten(job) })
 }
 
 // checkParentUnwritten refuses an active commit whose parent is open for writing.
@@ -77,16 +81,20 @@ func (m *Manager) Flatten(ctx context.Context, r api.ImageRequest, progress func
 	if err != nil {
 		return err
 	}
+
 	job, err := m.Table().Find(ctx, api.JobRequest{Image: r.Image})
-	if err != nil || job.Type != events.JobFlatten || job.State == events.JobIsConcluded {
-		job, err = m.Pull(ctx, api.PullRequest{Image: r.Image})
+	running := err == nil && job.Type == events.JobFlatten && job.State != events.JobIsConcluded
+	if !running {
+		if job, err = m.Pull(ctx, api.PullRequest{Image: r.Image}); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		job, err = m.Table().Wait(ctx, api.JobRequest{ID: job.ID}, func(p rpc.Progress) {
-			p.Objects, p.ObjectsTotal = p.Bytes/image.ObjectSize(), p.BytesTotal/image.ObjectSize()
-			progress(p)
-		})
-	}
+
+	job, err = m.Table().Wait(ctx, api.JobRequest{ID: job.ID}, func(p rpc.Progress) {
+		p.Objects = p.Bytes / image.ObjectSize()
+		p.ObjectsTotal = p.BytesTotal / image.ObjectSize()
+		progress(p)
+	})
 	switch {
 	case err != nil || job.Ending == events.JobCompleted:
 		return err
@@ -102,7 +110,8 @@ func (m *Manager) Commit(ctx context.Context, r api.CommitRequest) (api.Job, err
 	case r.Shallow && r.Base != "":
 		return api.Job{}, fault.New(fault.Usage, "--shallow and --base exclude each other")
 	case r.Active && r.Top != "":
-		return api.Job{}, fault.New(fault.Usage, "--active commits the active layer, and %.100q is not active: leave out one of --active and --top", r.Top)
+		return api.Job{}, fault.New(fault.Usage,
+			"--active commits the active layer, and %.100q is not active: leave out one of --active and --top", r.Top)
 	case r.Top != "":
 		return m.onImage(ctx, events.JobCommit, r.Image, r.Pacing, func(job *store.Job, image *store.Image) error {
 			return m.planIntermediateCommit(job, image, r)
@@ -127,13 +136,15 @@ func (m *Manager) planIntermediateCommit(job *store.Job, image *store.Image, r a
 		}
 		base = s.ID()
 	}
+
 	plan, err := m.store.Compactor().PlanCommit(image.ID(), top.ID(), base, r.Shallow)
 	if err == nil {
 		err = m.checkRemovable(plan.Removed)
 	}
 	if err == nil && !r.Delete {
 		names := lists.Map(plan.Removed, func(s store.SnapshotInfo) string { return s.Name })
-		err = fault.New(fault.Busy, "the merged layer shows %q, so the snapshots %s would go: say --delete to agree", r.Top, strings.Join(names, ", "))
+		err = fault.New(fault.Busy, "the merged layer shows %q, so the snapshots %s would go: say --delete to agree",
+			r.Top, strings.Join(names, ", "))
 	}
 	job.Intent.Base = plan.Base
 	job.Intent.Top = plan.Top
@@ -157,30 +168,43 @@ func (m *Manager) checkRemovable(snapshots []store.SnapshotInfo) error {
 
 // planActiveCommit validates a commit of a clone into its parent, and fills in the job.
 func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.CommitRequest) error {
-	id, _, _ := clone.Parent()
-	parent, isClone := m.store.Image(id)
+	parentID, _, _ := clone.Parent()
+	parent, isClone := m.store.Image(parentID)
 	switch {
 	case !isClone && len(clone.Snapshots()) == 0:
 		return fault.New(fault.Usage, "image %q has no backing layer: it is no clone, and has no snapshot", r.Image)
 	case !r.Active:
 		return fault.New(fault.Usage, "a commit of the active layer requires --active; --top names another one")
 	case !isClone:
-		return fault.New(fault.Usage, "image %q is no clone, so it has no parent to commit into; `%s` merges its active layer with the one below",
+		return fault.New(fault.Usage,
+			"image %q is no clone, so it has no parent to commit into; `%s` merges its active layer with the one below",
 			r.Image, hints.Command("snap", "remove", m.dir.Name.Join(r.Image)+"@SNAPSHOT"))
 	}
-	job.Parent, job.Base, job.Intent.Delete = id, parent.Name(), r.Delete
+	job.Parent = parentID
+	job.Base = parent.Name()
+	job.Intent.Delete = r.Delete
+
 	described, _ := m.cfg.Catalog.Image(r.Image) // the image was found under the same lock
 	_, origin, _ := strings.Cut(described.Parent, "@")
-	if r.Base != "" && r.Base != origin && r.Base != described.Parent && !slices.Contains(parent.Names(), r.Base) {
-		return fault.New(fault.NotFound, "base: a clone is committed into its parent, %s, not into %.100q", described.Parent, r.Base)
+	if r.Base != "" {
+		namesParent := r.Base == origin || r.Base == described.Parent || slices.Contains(parent.Names(), r.Base)
+		if !namesParent {
+			return fault.New(fault.NotFound, "base: a clone is committed into its parent, %s, not into %.100q", described.Parent, r.Base)
+		}
 	}
-	local := m.cfg.Local
-	err := cmp.Or(m.CheckNoJob(events.JobActiveCommit, id), m.cfg.Checks.Intact(events.ImageFlattened{Image: id}), local.CheckMirrored(clone), local.CheckMirrored(parent))
+
+	err := cmp.Or(
+		m.CheckNoJob(events.JobActiveCommit, parentID),
+		m.cfg.Checks.Intact(events.ImageFlattened{Image: parentID}),
+		m.cfg.Local.CheckMirrored(clone),
+		m.cfg.Local.CheckMirrored(parent),
+	)
 	if err != nil {
 		return err
 	}
 	if bytes, differs := parent.DivergedFrom(clone); differs && !r.Agreed && !r.Delete {
-		return fault.New(fault.Busy, "the parent %q was changed since its snapshot %q (%s written), and would show the clone instead: say --yes to agree, and what it holds now is kept as a snapshot",
+		return fault.New(fault.Busy, "the parent %q was changed since its snapshot %q (%s written), and would show the clone instead: "+
+			"say --yes to agree, and what it holds now is kept as a snapshot",
 			parent.Name(), origin, quantity.Size(bytes))
 	}
 	return nil
@@ -194,8 +218,11 @@ func (m *Manager) readyEvent(job store.Job) (events.Event, error) {
 	if !hasClone || !hasParent {
 		return e, nil // the store's own check reports it
 	}
-	if _, differs := parent.DivergedFrom(clone); differs {
-		e.Keep, e.Snapshot = "before-commit-"+job.ID().String(), m.store.NextSnapshotID()
+	if _, differs := parent.DivergedFrom(clone); differs { // a snapshot keeps the parent's own changes
+		e.Keep = "before-commit-" + job.ID().String()
+		e.Snapshot = m.store.NextSnapshotID()
 	}
-	return e, cmp.Or(m.cfg.Checks.Intact(events.ImageFlattened{Image: clone.ID()}), m.cfg.Checks.Intact(events.ImageFlattened{Image: parent.ID()}))
+	cloneErr := m.cfg.Checks.Intact(events.ImageFlattened{Image: clone.ID()})
+	parentErr := m.cfg.Checks.Intact(events.ImageFlattened{Image: parent.ID()})
+	return e, cmp.Or(cloneErr, parentErr)
 }

@@ -58,6 +58,7 @@ func (w *worker) step(ctx context.Context, expected uint64, do func() (uint64, e
 	if err := w.cfg.Writer.AwaitSpace(ctx, use); err != nil {
 		return err
 	}
+
 	began := time.Now()
 	bytes, err := do()
 	w.dir.Service.Space.Wrote(int(bytes))
@@ -85,5 +86,6 @@ func (w *worker) awaitSpace(ctx context.Context, bytes uint64) error {
 	if bytes == 0 {
 		return nil
 	}
-	return w.cfg.Writer.AwaitBackgroundSpace(ctx, w.dir.Service.Space, bytes, func(ctx context.Context) error { return w.meter.Admit(ctx, 0) })
+	checkUnchanged := func(ctx context.Context) error { return w.meter.Admit(ctx, 0) } // fails with errJobChanged
+	return w.cfg.Writer.AwaitBackgroundSpace(ctx, w.dir.Service.Space, bytes, checkUnchanged)
 }

@@ -44,7 +44,8 @@ type worker struct {
 
 // run works until the job is concluded, or ctx or the writer ends.
 func (w *worker) run(ctx context.Context) {
-	for failures := 0; ctx.Err() == nil && w.cfg.Writer.Accepting(); {
+	failures := 0 // in a row, without progress
+	for ctx.Err() == nil && w.cfg.Writer.Accepting() {
 		_, changed := w.store.Jobs().All()
 		job, ok := w.store.Jobs().Get(w.id)
 		if !ok || !job.Open() {
@@ -55,16 +56,19 @@ func (w *worker) run(ctx context.Context) {
 			wait.Receive(ctx, changed)
 			continue
 		}
-		before, _ := w.meter.Progress()
+
+		doneBefore, _ := w.meter.Progress()
 		err := w.work(ctx, job)
-		if done, _ := w.meter.Progress(); err == nil || done > before {
+		doneAfter, _ := w.meter.Progress()
+		if err == nil || doneAfter > doneBefore {
 			failures = 0
 		}
 		if fault.CodeOf(err) == fault.NoQuorum { // not the job's fault
 			w.cfg.Ops.AwaitQuorum(ctx)
 			continue
 		}
-		if err != nil && !errors.Is(err, errJobChanged) && ctx.Err() == nil && w.cfg.Writer.Accepting() {
+		failed := err != nil && !errors.Is(err, errJobChanged)
+		if failed && ctx.Err() == nil && w.cfg.Writer.Accepting() {
 			failures++
 			w.handleError(ctx, job, err, failures)
 		}
@@ -79,9 +83,11 @@ func (w *worker) work(ctx context.Context, job store.Job) error {
 	if job.Ending != "" {
 		return w.finalize(ctx, job)
 	}
+
 	switch job.Intent.Type {
 	case events.JobActiveCommit:
-		release, err := w.cfg.BeforeOperation(ctx, ops.Operation{Recalls: func(id events.ImageID) bool { return id == job.Intent.Image }})
+		isClone := func(id events.ImageID) bool { return id == job.Intent.Image }
+		release, err := w.cfg.BeforeOperation(ctx, ops.Operation{Recalls: isClone})
 		if err != nil {
 			return err
 		}
@@ -93,11 +99,12 @@ func (w *worker) work(ctx context.Context, job store.Job) error {
 		if err := w.restoreTo(ctx, job.Intent.Moment); err != nil {
 			return err
 		}
-	default:
-		if err := w.copyAll(ctx, 0, func(most uint64) (uint64, bool, error) {
+	default: // a flatten
+		pull := func(most uint64) (bytes uint64, more bool, err error) {
 			bytes, left, err := w.store.Compactor().PullBytes(ctx, job.Intent.Image, most)
 			return bytes, left > 0, err
-		}); err != nil {
+		}
+		if err := w.copyAll(ctx, 0, pull); err != nil {
 			return err
 		}
 	}
@@ -136,8 +143,10 @@ func (w *worker) updateProgress(job store.Job) {
 			left = plan.Bytes
 		}
 	}
-	done, _ := w.meter.Progress()
-	w.meter.Reset(max(done, job.Intent.Bytes-min(left, job.Intent.Bytes)), left)
+
+	doneBefore, _ := w.meter.Progress()
+	done := job.Intent.Bytes - min(left, job.Intent.Bytes)
+	w.meter.Reset(max(doneBefore, done), left)
 	w.measured.Store(true)
 }
 
@@ -172,7 +181,9 @@ func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 // least stepMin bytes. copyAll returns nil early while a follower is copying the layers, which must not change then.
 // Compaction does the rest afterwards.
 func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
-	for more, saved := true, time.Now(); more; {
+	more := true
+	checkpointed := time.Now()
+	for more {
 		job, _ := w.store.Jobs().Get(w.id)
 		_, left := w.meter.Progress()
 		most := max(stepBytes(job.Intent.Bandwidth), stepMin)
@@ -180,9 +191,9 @@ func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uin
 			bytes, more, err = step(most)
 			return bytes, err
 		})
-		if err == nil && more && time.Since(saved) >= checkpointInterval {
+		if err == nil && more && time.Since(checkpointed) >= checkpointInterval {
 			_, err = w.store.Checkpoint(ctx) // this work appends no entry that would trigger one
-			saved = time.Now()
+			checkpointed = time.Now()
 		}
 		if fault.CodeOf(err) == fault.NotReady && w.cfg.Writer.Accepting() {
 			return nil
@@ -196,11 +207,14 @@ func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uin
 
 // finalize does the remaining work of a job whose outcome is decided, and concludes it.
 func (w *worker) finalize(ctx context.Context, job store.Job) error {
+	committed := job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit
+	pivotedWithDelete := job.Ending == events.JobPivoted && job.Intent.Delete
 	switch {
-	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
+	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted: // undo it
 		err := w.restoreTo(ctx, job.ID())
 		if errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
-			err = w.advance(ctx, job, ops.Shared, func(job store.Job) (events.Event, error) { return undoFailedEvent(job, err), nil })
+			undoErr := err
+			err = w.advance(ctx, job, ops.Shared, func(job store.Job) (events.Event, error) { return undoFailedEvent(job, undoErr), nil })
 		}
 		if err != nil {
 			return err
@@ -209,8 +223,9 @@ func (w *worker) finalize(ctx context.Context, job store.Job) error {
 		if err := w.freeCopiedData(ctx); err != nil {
 			return err
 		}
-	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
-		err := w.copyAll(ctx, store.StepBytes, func(uint64) (uint64, bool, error) { return w.store.Compactor().Merge(ctx, job.Intent.Image) })
+	case committed, pivotedWithDelete:
+		merge := func(uint64) (uint64, bool, error) { return w.store.Compactor().Merge(ctx, job.Intent.Image) }
+		err := w.copyAll(ctx, store.StepBytes, merge)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -218,6 +233,7 @@ func (w *worker) finalize(ctx context.Context, job store.Job) error {
 			w.dir.Log.Warn("layers are left to be merged later", "image", job.Name, "error", err)
 		}
 	}
+
 	return w.advance(ctx, job, ops.Shared, func(store.Job) (events.Event, error) {
 		done, _ := w.meter.Progress()
 		return events.JobConcluded{Job: w.id, Bytes: done}, nil
@@ -239,14 +255,17 @@ func truncateError(text string) string {
 // handleError applies the job's error policy. A job whose outcome is decided can only retry.
 func (w *worker) handleError(ctx context.Context, job store.Job, cause error, failures int) {
 	w.dir.Log.Warn("a job has hit an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
-	if event := failureEvent(job, cause, failures); event != nil {
-		err := w.advance(ctx, job, ops.Shared, func(now store.Job) (events.Event, error) { return failureEvent(now, cause, failures), nil })
+	if failureEvent(job, cause, failures) != nil {
+		intend := func(current store.Job) (events.Event, error) { return failureEvent(current, cause, failures), nil }
+		err := w.advance(ctx, job, ops.Shared, intend)
 		if err == nil || errors.Is(err, errJobChanged) {
 			return
 		}
 	}
+
+	// Back off before the retry, unless the job's state has changed.
 	_, changed := w.store.Jobs().All()
-	if now, _ := w.store.Jobs().Get(w.id); now.State() != job.State() {
+	if current, _ := w.store.Jobs().Get(w.id); current.State() != job.State() {
 		return
 	}
 	select {
@@ -276,9 +295,11 @@ func failureEvent(job store.Job, cause error, failures int) events.Event {
 // Compaction frees the rest later.
 func (w *worker) freeCopiedData(ctx context.Context) error {
 	disks := w.dir.Service.Space
-	for more := true; more && disks.Check(diskspace.Recovery) == nil; {
+	more := true
+	for more && disks.Check(diskspace.Recovery) == nil {
 		var err error
-		if more, err = w.store.Compactor().FreeSurplus(ctx); err != nil && ctx.Err() == nil {
+		more, err = w.store.Compactor().FreeSurplus(ctx)
+		if err != nil && ctx.Err() == nil {
 			w.dir.Log.Warn("the data that a job has copied will be freed later", "error", err)
 		}
 	}

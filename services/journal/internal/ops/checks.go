@@ -53,7 +53,7 @@ func (c *Checks) Allow(intent events.Event) error {
 // checkNoJobConflict refuses an operation that would invalidate a job's plan. A flatten has no plan, and a job whose
 // outcome is decided only merges layers, unless it is a restore.
 func (c *Checks) checkNoJobConflict(intent events.Event) error {
-	what := "this operation"
+	what := "this operation" // for the message; empty for metadata, which only a restore conflicts with
 	switch intent.(type) {
 	case events.MetadataSet, events.MetadataRemoved:
 		what = ""
@@ -65,8 +65,11 @@ func (c *Checks) checkNoJobConflict(intent events.Event) error {
 		what = "remove"
 	}
 	job, ok := c.store.Jobs().Find(func(j store.Job) bool {
-		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
-		return j.Restores() || (plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.Involves))
+		if j.Restores() {
+			return true
+		}
+		hasPlan := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
+		return hasPlan && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.Involves)
 	})
 	if ok {
 		return c.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
@@ -131,7 +134,8 @@ func (c *Checks) NotInUse(intent events.Event) error {
 	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions get an error beyond the new end
 		image, exists := c.store.Image(e.Image)
 		return c.NotHeld(func(k SessionKey) bool {
-			return exists && e.Size < image.Size() && k.Image == e.Image && k.Snapshot == 0
+			shrinks := exists && e.Size < image.Size()
+			return shrinks && k.Image == e.Image && k.Snapshot == 0
 		})
 	}
 	if err := c.NotHeld(uses); err != nil {
@@ -151,10 +155,11 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 	if len(holders) == 0 {
 		return nil
 	}
-	// The eviction comes last, because it takes the disks from a guest that runs.
+	// The message names the eviction last, because that takes the disks from a guest that runs.
 	h := holders[0]
 	return fault.New(fault.Busy, "client %v (%s) has %s open: shut down the guest that uses it, or stop the program; "+
-		"only if the client is gone or hangs, end its right with `%s`", h.Client, h.Name, SubjectName(c.copy, h.Subject), evictCommand(c.copy, h))
+		"only if the client is gone or hangs, end its right with `%s`",
+		h.Client, h.Name, SubjectName(c.copy, h.Subject), evictCommand(c.copy, h))
 }
 
 // checkSharable refuses to enable the feature shared while a known copy is too old, and to disable it while in use.
@@ -252,13 +257,15 @@ func NewSessions() *Sessions {
 func (s *Sessions) Add(key SessionKey) func() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.open[key]++; !key.ReadOnly {
+	s.open[key]++
+	if !key.ReadOnly {
 		s.writers[key.Image]++
 	}
 	return sync.OnceFunc(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.open[key]--; s.open[key] == 0 {
+		s.open[key]--
+		if s.open[key] == 0 {
 			delete(s.open, key)
 		}
 	})

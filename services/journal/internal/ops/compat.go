@@ -16,7 +16,8 @@ import (
 // FlattenWithoutJob flattens a clone in a single operation, for a directory with a copy that cannot read the entries of
 // jobs. If the directory closes during the copying, the next opening only detaches the clone from its parent.
 func (o *Images) FlattenWithoutJob(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) error {
-	w, disks := o.runner.writer, o.runner.copy.Dir.Service.Space
+	w := o.runner.writer
+	disks := o.runner.copy.Dir.Service.Space
 	var id events.ImageID
 	op := Operation{Isolation: Shared, Work: func(ctx context.Context) (err error) {
 		defer func() {

@@ -45,7 +45,8 @@ func OrphanSuffix(id events.ImageID) string { return ".orphan-" + strconv.Itoa(i
 
 // IsOrphan reports whether an image is to be removed when its last hold ends. One that was given another name is not.
 func IsOrphan(r *store.Store, image *store.Image) bool {
-	return strings.HasSuffix(image.Name(), OrphanSuffix(image.ID())) && len(image.Names()) == 1 && slices.Contains(r.Clients().Orphans(), image.ID())
+	hasOnlyOrphanName := strings.HasSuffix(image.Name(), OrphanSuffix(image.ID())) && len(image.Names()) == 1
+	return hasOnlyOrphanName && slices.Contains(r.Clients().Orphans(), image.ID())
 }
 
 // CloningSuffix returns the name suffix of the image with a UUID while a snapshot is copied into it.
@@ -62,7 +63,7 @@ func CheckDistinctName(r *store.Store, name string, except events.ImageID) error
 	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
 		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
 	}
-	return confusable.Check(name, func(yield func(string) bool) {
+	otherNames := func(yield func(string) bool) {
 		for _, info := range r.Images() {
 			if info.ID == except {
 				continue
@@ -73,7 +74,8 @@ func CheckDistinctName(r *store.Store, name string, except events.ImageID) error
 				}
 			}
 		}
-	})
+	}
+	return confusable.Check(name, otherNames)
 }
 
 // CheckImageLimit refuses another image in a directory that has [ImagesMax] already.
@@ -129,12 +131,14 @@ func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	return o.runner.OnImage(ctx, Operation{Isolation: Shared, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
+	op := Operation{Isolation: Shared, Recalls: ImageNamed(o.store, r.Image)}
+	return o.runner.OnImage(ctx, op, r.Image, func(parent *store.Image) (events.Event, error) {
 		snapshot, err := FindSnapshot(parent, r.Snapshot)
 		if err != nil {
 			return nil, err
 		}
-		return events.ImageCloned{Image: o.store.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, CheckNewName(o.store, r.NewName)
+		cloned := events.ImageCloned{Image: o.store.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}
+		return cloned, CheckNewName(o.store, r.NewName)
 	})
 }
 
@@ -162,7 +166,7 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error { return 
 func (o *Images) Purge(ctx context.Context, r api.ImageRequest) error {
 	return o.remove(ctx, r, func() error {
 		image, err := FindImage(o.store, r.Image)
-		if err != nil || len(image.Names()) > 1 {
+		if err != nil || len(image.Names()) > 1 { // an image that keeps another name keeps its snapshots
 			return err
 		}
 		if err := o.checkPurge(image); err != nil {
@@ -189,17 +193,19 @@ func (o *Images) checkPurge(image *store.Image) error {
 		steps = append(steps, events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID})
 	}
 	if allow := o.runner.hooks.Allow; allow != nil {
-		return cmp.Or(lists.Map(steps, allow)...)
+		return cmp.Or(lists.Map(steps, allow)...) // the first refusal
 	}
 	return nil
 }
 
+// remove removes a name of an image. first, which may be nil, runs before that under the same lock. If only the
+// snapshots of backups are in the way, it removes those and tries once more.
 func (o *Images) remove(ctx context.Context, r api.ImageRequest, first func() error) error {
 	if _, inStore := o.store.Lookup(r.Image); !inStore && o.conflicts.Has(r.Image) {
 		return o.conflicts.Remove(r.Image) // these images are not journaled
 	}
 	var bases []events.SnapshotRemoved
-	remove := func() error {
+	tryRemove := func() error {
 		op := Operation{Isolation: Exclusive, Destroys: true, Frees: true, first: first}
 		return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (_ events.Event, err error) {
 			if len(image.Names()) == 1 {
@@ -212,15 +218,17 @@ func (o *Images) remove(ctx context.Context, r api.ImageRequest, first func() er
 			return events.ImageUnlinked{Image: image.ID(), Name: r.Image}, nil
 		})
 	}
-	if err := remove(); !errors.Is(err, errHasBases) {
+	if err := tryRemove(); !errors.Is(err, errHasBases) {
 		return err
 	}
+
 	for _, base := range bases {
-		if _, err := o.runner.run(ctx, Operation{Isolation: Shared, Frees: true, Intend: func() (events.Event, error) { return base, nil }}); err != nil {
+		intend := func() (events.Event, error) { return base, nil }
+		if _, err := o.runner.run(ctx, Operation{Isolation: Shared, Frees: true, Intend: intend}); err != nil {
 			return err
 		}
 	}
-	return remove()
+	return tryRemove()
 }
 
 var errHasBases = fault.New(fault.Busy, "a backup has taken a snapshot of the image meanwhile")
@@ -232,8 +240,9 @@ func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemov
 		err = allow(events.ImageRemoved{Image: image.ID()})
 	}
 	for _, s := range image.Snapshots() {
-		if disposable := o.runner.hooks.Disposable; disposable == nil || !disposable(s) || s.Protected {
-			return nil, nil // the store refuses
+		disposable := o.runner.hooks.Disposable
+		if disposable == nil || !disposable(s) || s.Protected {
+			return nil, nil // the store refuses to remove an image that has a snapshot
 		}
 		err = cmp.Or(err, o.runner.inUse(s.Position))
 		bases = append(bases, events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID})
@@ -250,7 +259,8 @@ func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
 		return err
 	}
 	return o.runner.OnImage(ctx, Operation{Isolation: Shared, Frees: true}, r.Image, func(image *store.Image) (events.Event, error) {
-		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, CheckDistinctName(o.store, r.NewName, image.ID())
+		renamed := events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}
+		return renamed, CheckDistinctName(o.store, r.NewName, image.ID())
 	})
 }
 
@@ -272,7 +282,8 @@ func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, p
 	if !slices.Contains(events.Features(), r.Feature) {
 		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))
 	}
-	return o.runner.OnImage(ctx, Operation{Isolation: Exclusive, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
+	op := Operation{Isolation: Exclusive, Recalls: ImageNamed(o.store, r.Image)}
+	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil
 	})
 }

@@ -51,6 +51,7 @@ func (r *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg Impo
 	return i.reply(), nil
 }
 
+// run pauses the writer and executes the entries, up to the first that fails. The caller holds the operation lock.
 func (i *importer) run(ctx context.Context, entries []api.ImportEntry) error {
 	if err := i.Check(); err != nil {
 		return err
@@ -60,7 +61,9 @@ func (i *importer) run(ctx context.Context, entries []api.ImportEntry) error {
 		return err
 	}
 	defer w.Resume()
-	defer i.Begin()()
+	end := i.Begin()
+	defer end()
+
 	for n, entry := range entries {
 		i.execute(ctx, &i.results[n], entry)
 		if i.stopped.Load() {
@@ -119,23 +122,27 @@ func (i *importer) finish(result *importResult, err error) {
 // change submits a change of data, clipped to the image's current size.
 func (i *importer) change(ctx context.Context, result *importResult, name string, event events.Event) {
 	image, err := FindImage(i.copy.Store, name)
-	if err == nil {
-		// A client with the right to write relies on being the only writer.
-		writers := i.copy.Store.Clients().Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
-		if err = i.Local.CheckMirrored(image); len(writers) > 0 {
-			err = ErrHeld(i.copy, writers[0], "writes to %s")
-		}
+	if err != nil {
+		i.finish(result, err)
+		return
+	}
+	// A client with the right to write relies on being the only writer.
+	writers := i.copy.Store.Clients().Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+	err = i.Local.CheckMirrored(image)
+	if len(writers) > 0 {
+		err = ErrHeld(i.copy, writers[0], "writes to %s")
 	}
 	if err != nil {
 		i.finish(result, err)
 		return
 	}
+
 	parts, err := i.writer.Split(image, event)
 	switch {
 	case err != nil:
 		i.finish(result, err)
 		return
-	case len(parts) == 0:
+	case len(parts) == 0: // the range lies beyond the image's end
 		result.ignored = true
 		return
 	}
@@ -149,6 +156,7 @@ func (i *importer) change(ctx context.Context, result *importResult, name string
 			return
 		}
 	}
+
 	i.pending.Add(1)
 	i.writer.SubmitParts(ctx, parts, &i.stopped, func(err error) {
 		i.finish(result, err)
@@ -168,12 +176,13 @@ func (i *importer) executeOperation(e api.ImportEntry, intent events.Event) (ign
 		return true, nil // the surrounding entries move the content, and need a mirrored image
 	}
 	isolation := isolationOf(intent)
+	if isolation == 0 {
+		return false, fault.New(fault.Usage, "an event of type %T cannot be imported", intent)
+	}
+
 	op := Operation{
 		Isolation: isolation, paused: true, Destroys: isolation == Exclusive,
 		Intend: func() (events.Event, error) { return translator{i.copy.Store}.translate(e, intent) },
-	}
-	if isolation == 0 {
-		return false, fault.New(fault.Usage, "an event of type %T cannot be imported", intent)
 	}
 	_, err = i.runner.Execute(op)
 	if alreadyApplied(intent, fault.CodeOf(err)) {
@@ -226,6 +235,7 @@ func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Ev
 	case events.SnapshotsCreated:
 		return t.translateSnapshotsCreated(e, f)
 	}
+
 	image, err := FindImage(t.store, e.Image)
 	if err != nil {
 		return nil, t.orAlreadyRenamed(err, intent)
@@ -238,6 +248,7 @@ func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Ev
 	if translated := translateImageIntent(image, e.Image, intent); translated != nil {
 		return translated, nil
 	}
+
 	snapshot, err := FindSnapshot(image, e.Snapshot)
 	if err != nil {
 		if renamed, ok := intent.(events.SnapshotRenamed); ok {
@@ -309,7 +320,8 @@ func translateImageIntent(image *store.Image, name string, intent events.Event) 
 func (t translator) translateSnapshotIntent(image *store.Image, snapshot *store.Snapshot, intent events.Event) (events.Event, error) {
 	switch f := intent.(type) {
 	case events.ImageCloned:
-		f.Image, f.Parent, f.Snapshot = t.store.NextImageID(), image.ID(), snapshot.ID()
+		f.Image = t.store.NextImageID()
+		f.Parent, f.Snapshot = image.ID(), snapshot.ID()
 		return f, errors.Join(CheckName(f.Name), CheckImageLimit(t.store))
 	case events.SnapshotRemoved:
 		f.Image, f.Snapshot = image.ID(), snapshot.ID()

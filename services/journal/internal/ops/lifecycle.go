@@ -28,7 +28,12 @@ func (r *Runner) announcer(intent events.Event, version events.Position) func(Ou
 	var all []announcement
 	if r.hooks.Announce && version == 0 {
 		st := r.copy.Store
-		all = slices.Concat(imageAnnouncements(st, intent), snapshotAnnouncements(st, events.EffectOf(intent)), historyAnnouncements(st, intent), scheduleAnnouncements(intent))
+		all = slices.Concat(
+			imageAnnouncements(st, intent),
+			snapshotAnnouncements(st, events.EffectOf(intent)),
+			historyAnnouncements(st, intent),
+			scheduleAnnouncements(intent),
+		)
 	}
 	return func(out Outcome) {
 		for _, a := range all {
@@ -38,7 +43,7 @@ func (r *Runner) announcer(intent events.Event, version events.Position) func(Ou
 }
 
 func announce(what events.Lifecycle, with, format string, args ...any) []announcement {
-	return []announcement{{what, with, fmt.Sprintf(format, args...)}}
+	return []announcement{{what: what, with: with, detail: fmt.Sprintf(format, args...)}}
 }
 
 func imageAnnouncements(st *store.Store, intent events.Event) []announcement {

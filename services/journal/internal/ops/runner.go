@@ -110,8 +110,13 @@ type Hooks struct {
 // NewRunner returns a runner that appends through w, the writer of c. Operations run under ctx.
 func NewRunner(ctx context.Context, c *host.Copy, w *writer.Writer, hooks Hooks) *Runner {
 	return &Runner{
-		writer: w, copy: c, ctx: ctx, hooks: hooks,
-		lock: make(chan struct{}, 1), queue: make(chan struct{}, QueueMax), checkpointDue: make(chan struct{}, 1),
+		writer:        w,
+		copy:          c,
+		ctx:           ctx,
+		hooks:         hooks,
+		lock:          make(chan struct{}, 1),
+		queue:         make(chan struct{}, QueueMax),
+		checkpointDue: make(chan struct{}, 1),
 	}
 }
 
@@ -136,20 +141,24 @@ func (r *Runner) SetAllow(allow func(intent events.Event) error) { r.hooks.Allow
 //
 // The removal of a volume's image or of a deleted volume's snapshot is followed by further operations; see volumes.go.
 func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
-	var deleted events.ImageID
-	var lost bool
+	// Note under the lock, before the operation takes effect, whether it concerns a volume.
+	var deletedVolume events.ImageID
+	var volumeIsRemoved bool
 	intend := op.Intend
 	op.Intend = func() (events.Event, error) {
 		intent, err := intend()
-		deleted, lost = deletedVolumeOf(r.copy.Store, intent), removesVolume(r.copy.Store, intent)
+		deletedVolume = deletedVolumeOf(r.copy.Store, intent)
+		volumeIsRemoved = removesVolume(r.copy.Store, intent)
 		return intent, err
 	}
+
 	out, err := r.run(ctx, op)
 	switch {
-	case err != nil, op.Client != nil, op.Recovers, op.OfJob: // a further operation could wait for that recovery or job
-	case deleted != 0:
-		r.freeDeletedVolume(r.ctx, deleted)
-	case lost:
+	case err != nil:
+	case op.Client != nil, op.Recovers, op.OfJob: // a further operation could wait for that recovery or job
+	case deletedVolume != 0:
+		r.freeDeletedVolume(r.ctx, deletedVolume)
+	case volumeIsRemoved:
 		r.disownVolumes(r.ctx)
 	}
 	return out, err
@@ -173,20 +182,22 @@ func (r *Runner) run(ctx context.Context, op Operation) (Outcome, error) {
 		}
 		defer after()
 	}
+
 	var out Outcome
 	err := r.WithLock(ctx, func(context.Context) (err error) {
-		if out, err = r.Execute(op); op.OnEnd != nil {
+		out, err = r.Execute(op)
+		if op.OnEnd != nil {
 			op.OnEnd()
 		}
 		return err
 	})
-	if cause := context.Cause(ctx); err != nil && fault.CodeOf(cause) == fault.NoQuorum {
-		err = cause
+	if err == nil {
+		return out, nil
 	}
-	if err != nil {
-		return Outcome{}, err
+	if cause := context.Cause(ctx); fault.CodeOf(cause) == fault.NoQuorum { // UntilLogTimeout has ended the wait
+		return Outcome{}, cause
 	}
-	return out, nil
+	return Outcome{}, err
 }
 
 // OnImage runs an operation on the named image. intend is called with the image under the lock.
@@ -237,7 +248,10 @@ func (r *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
 	}
 	select {
 	case r.lock <- struct{}{}:
-		return func() { <-r.lock; <-r.queue }, nil
+		return func() {
+			<-r.lock
+			<-r.queue
+		}, nil
 	case <-ctx.Done():
 		<-r.queue
 		return nil, fault.New(fault.Timeout, "another operation on the directory is under way: %w", ctx.Err())
@@ -279,6 +293,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 			return Outcome{}, err
 		}
 	}
+
 	if op.Destroys { // before the pause, because the sync can take long
 		if _, err := r.copy.Applier.Commit(r.ctx); err != nil {
 			return Outcome{}, err
@@ -295,6 +310,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 			return Outcome{}, err
 		}
 	}
+
 	intent, err := op.Intend()
 	if err != nil {
 		return Outcome{}, err
@@ -308,10 +324,15 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
+
 	start := events.Entry{Event: events.OperationStarted{Intent: intent}}
-	if e := op.Client; e != nil {
-		if start.Request, start.Notice, start.Version = e.Request, e.Notice, e.Version; e.Version != 0 && !slices.Equal(before, e.Before) {
-			return Outcome{}, fault.New(fault.VersionMismatch, "found the versions %v where %v were expected", before, e.Before)
+	if request := op.Client; request != nil {
+		start.Request = request.Request
+		start.Notice = request.Notice
+		start.Version = request.Version
+		replayed := request.Version != 0
+		if replayed && !slices.Equal(before, request.Before) {
+			return Outcome{}, fault.New(fault.VersionMismatch, "found the versions %v where %v were expected", before, request.Before)
 		}
 	}
 	if op.Isolation == Ordered {
@@ -353,11 +374,12 @@ func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before [
 	return r.recordFinish(intent, finish, announce), nil
 }
 
-// recordFinish follows a finish that is safe. A replay of the journal does not pass here, and so announces nothing.
+// recordFinish is called once an operation's finish is safe. It requests a checkpoint, and announces the operation. A
+// replay of the journal does not call it, and so announces nothing.
 func (r *Runner) recordFinish(intent events.Event, finish writer.LoggedEntry, announce func(Outcome)) Outcome {
 	r.lastFinish.Store(uint64(finish.Position))
 	wait.Wake(r.checkpointDue)
-	out := Outcome{intent, finish.Position, finish.At}
+	out := Outcome{intent: intent, Position: finish.Position, At: finish.At}
 	announce(out)
 	return out
 }
@@ -458,12 +480,14 @@ func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent
 		r.logFailure(started, fault.New(fault.Busy, "a follower without the parcel may have joined"))
 		return ctx.Err()
 	}
-	var version events.Position
+
+	var version events.Position // nonzero if a client was replaying the operation
 	for _, c := range r.copy.Store.Clients().All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
 			version = c.Begun.Version
 		}
 	}
+
 	for {
 		out, err := r.finish(started, intent, version)
 		switch {

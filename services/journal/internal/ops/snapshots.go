@@ -28,13 +28,14 @@ func checkSnapshotNotConfusable(image *store.Image, name string, except events.S
 	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
 		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
 	}
-	return confusable.Check(name, func(yield func(string) bool) {
+	otherNames := func(yield func(string) bool) {
 		for _, s := range image.Snapshots() {
 			if s.ID != except && !yield(s.Name) {
 				return
 			}
 		}
-	})
+	}
+	return confusable.Check(name, otherNames)
 }
 
 // Snapshots turns the requests that change snapshots into operations.
@@ -62,21 +63,25 @@ func (o *Snapshots) Take(ctx context.Context, r api.SnapRequest) ([]api.Snapshot
 	if err := CheckName(r.Snapshot); err != nil {
 		return nil, events.SnapshotsCreated{}, err
 	}
+
 	var made []api.Snapshot
-	out, err := o.runner.Run(ctx, Operation{Isolation: Ordered, Recalls: ImageNamed(o.store, r.Image), Intend: func() (events.Event, error) {
+	intend := func() (events.Event, error) {
 		intent, images, err := o.CreationIntent(r.Image, r.Snapshot)
 		for i, image := range images {
-			made = append(made, o.catalog.DescribeSnapshot(image.Name(), store.SnapshotInfo{
-				ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group,
-			}))
+			info := store.SnapshotInfo{ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group}
+			made = append(made, o.catalog.DescribeSnapshot(image.Name(), info))
 		}
 		return intent, err
-	}})
+	}
+	out, err := o.runner.Run(ctx, Operation{Isolation: Ordered, Recalls: ImageNamed(o.store, r.Image), Intend: intend})
 	if err != nil {
 		return nil, events.SnapshotsCreated{}, err
 	}
+
+	// These fields are known only now that the operation has a position.
 	for i := range made {
-		made[i].Position, made[i].Created = out.Position, out.At
+		made[i].Position = out.Position
+		made[i].Created = out.At
 		made[i].UUID = store.SnapshotUUID(made[i].ID, out.Position, out.At)
 	}
 	intent, _ := out.intent.(events.SnapshotsCreated)
@@ -113,21 +118,30 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 		}
 		return []*store.Image{image}, nil
 	}
+
 	var images []*store.Image
 	for _, info := range o.store.Images() {
-		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() && !IsOrphan(o.store, image) && !IsUnfinishedClone(o.store, info) {
-			images = append(images, image)
+		image, ok := o.store.Image(info.ID)
+		if !ok || info.Quarantine != nil || info.Local() {
+			continue
 		}
+		if IsOrphan(o.store, image) || IsUnfinishedClone(o.store, info) {
+			continue
+		}
+		images = append(images, image)
 	}
 	if len(images) == 0 {
-		return nil, fault.New(fault.NotFound, "the directory has no image to snapshot (local and quarantined images are excluded, as are unfinished clones)")
+		return nil, fault.New(fault.NotFound,
+			"the directory has no image to snapshot (local and quarantined images are excluded, as are unfinished clones)")
 	}
 	return images, nil
 }
 
 // onSnapshots runs an operation on the named snapshot of one image, or of each image that has one of that name. It
 // returns the names of the images.
-func (o *Snapshots) onSnapshots(ctx context.Context, r api.SnapRequest, op Operation, intend func(*store.Image, *store.Snapshot) (events.Event, error)) ([]string, error) {
+func (o *Snapshots) onSnapshots(
+	ctx context.Context, r api.SnapRequest, op Operation, intend func(*store.Image, *store.Snapshot) (events.Event, error),
+) ([]string, error) {
 	names := []string{r.Image}
 	if r.Image == "" {
 		var err error
@@ -173,7 +187,8 @@ func (o *Snapshots) imagesWithSnapshot(ctx context.Context, snapshot string) ([]
 
 // Remove removes a snapshot.
 func (o *Snapshots) Remove(ctx context.Context, r api.SnapRequest) error {
-	_, err := o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+	op := Operation{Isolation: Shared, Frees: true}
+	_, err := o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 	return err
@@ -185,7 +200,8 @@ func (o *Snapshots) Rename(ctx context.Context, r api.SnapRequest, name string) 
 		return nil, err
 	}
 	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
-		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, checkSnapshotNotConfusable(image, name, s.ID())
+		renamed := events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}
+		return renamed, checkSnapshotNotConfusable(image, name, s.ID())
 	})
 }
 
@@ -198,14 +214,15 @@ func (o *Snapshots) Protect(ctx context.Context, r api.SnapRequest) ([]string, e
 
 // Unprotect reverses [Snapshots.Protect].
 func (o *Snapshots) Unprotect(ctx context.Context, r api.SnapRequest) ([]string, error) {
-	return o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+	op := Operation{Isolation: Shared, Frees: true}
+	return o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotUnprotected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 }
 
 // Rollback returns an image to the content of a snapshot. No client may have the image open for writing.
 func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
-	if r.Image == "" { // do not leave a directory half rolled back
+	if r.Image == "" { // a local image cannot be rolled back, so refuse now rather than leave the directory half rolled back
 		for _, info := range o.store.Images() {
 			if image, ok := o.store.Image(info.ID); ok && info.Local() {
 				if _, has := image.Snapshot(r.Snapshot); has {
@@ -223,8 +240,7 @@ func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
 
 // Limit sets how many snapshots an image may have; 0 selects the maximum.
 func (o *Snapshots) Limit(ctx context.Context, r api.SnapLimitRequest) error {
-	limit := r.Limit
-	limit = cmp.Or(limit, events.SnapshotsMax)
+	limit := cmp.Or(r.Limit, events.SnapshotsMax)
 	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.SnapshotLimitChanged{Image: image.ID(), Limit: limit}, nil
 	})

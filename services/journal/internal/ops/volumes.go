@@ -26,7 +26,8 @@ func deletedVolumeOf(st *store.Store, intent events.Event) events.ImageID {
 	if !ok || !volumeimage.IsDeleted(image.Names(), image.Metadata()) {
 		return 0
 	}
-	if slices.ContainsFunc(image.Snapshots(), func(s store.SnapshotInfo) bool { return s.ID == e.Snapshot && api.IsExportSnapshot(s.Name) }) {
+	isOfExport := func(s store.SnapshotInfo) bool { return s.ID == e.Snapshot && api.IsExportSnapshot(s.Name) }
+	if slices.ContainsFunc(image.Snapshots(), isOfExport) {
 		return 0
 	}
 	return e.Image
@@ -37,18 +38,15 @@ func deletedVolumeOf(st *store.Store, intent events.Event) events.ImageID {
 // renamed meanwhile stays.
 func (r *Runner) freeDeletedVolume(ctx context.Context, id events.ImageID) {
 	intend := func() (events.Event, error) { return r.nextRemoval(id) }
-	for {
-		_, err := intend() // first without the lock: an image that stays should pause no writer
+	var err error
+	for err == nil { // until nextRemoval returns errNothingToFree, or a step fails
+		_, err = intend() // first without the lock: an image that stays should pause no writer
 		if err == nil {
 			_, err = r.run(ctx, Operation{Isolation: Exclusive, Destroys: true, Frees: true, Intend: intend})
 		}
-		if err == nil {
-			continue
-		}
-		if !errors.Is(err, errNothingToFree) && ctx.Err() == nil {
-			r.copy.Dir.Log.Warn("the image of a deleted volume cannot be removed yet", "image", imageName(r.copy.Store, id), "error", err)
-		}
-		return
+	}
+	if !errors.Is(err, errNothingToFree) && ctx.Err() == nil {
+		r.copy.Dir.Log.Warn("the image of a deleted volume cannot be removed yet", "image", imageName(r.copy.Store, id), "error", err)
 	}
 }
 
@@ -58,6 +56,7 @@ func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	if !ok || !volumeimage.IsDeleted(image.Names(), image.Metadata()) {
 		return nil, errNothingToFree
 	}
+
 	schedules := r.copy.Store.Schedules()
 	ofTree := func(name string) bool {
 		one, _ := schedules.Find(name)
@@ -74,7 +73,8 @@ func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	if r.hooks.Allow == nil {
 		return next, nil
 	}
-	return next, r.hooks.Allow(events.ImageRemoved{Image: id}) // a driver takes back the deletion of a volume that is in use
+	// Check the image's removal before each step, because a driver takes back the deletion of a volume that is in use.
+	return next, r.hooks.Allow(events.ImageRemoved{Image: id})
 }
 
 // removesVolume reports whether an intent removes the image of a volume that no driver has deleted.
@@ -94,7 +94,10 @@ func copiesVolume(st *store.Store, r api.MetadataRequest) bool {
 		return false
 	}
 	image, ok := st.Lookup(r.Image)
-	return ok && !strings.Contains(image.Name(), volumeimage.DraftInfix) && !volumeimage.IsDriversRecord(image.Metadata()[r.Key])
+	if !ok || strings.Contains(image.Name(), volumeimage.DraftInfix) { // a driver has made the draft
+		return false
+	}
+	return !volumeimage.IsDriversRecord(image.Metadata()[r.Key])
 }
 
 // disownVolumes records in the remaining volumes and drafts that the directory's history must outlast them.

@@ -48,9 +48,10 @@ func (s *Scheduler) Run(ctx context.Context, r api.ScheduleRequest) (api.Schedul
 		return api.ScheduleResult{}, err
 	}
 	defer s.Wake()
+
 	var ran events.ScheduleRan
 	op := ops.Operation{Recalls: ops.EveryImage, Intend: func() (_ events.Event, err error) {
-		if one, err = s.find(r.Name); err == nil {
+		if one, err = s.find(r.Name); err == nil { // again, under the operation lock
 			ran, err = s.runIntent(r.Name, s.cfg.Now(), true)
 		}
 		return ran, err
@@ -74,13 +75,17 @@ func (s *Scheduler) Remove(ctx context.Context, r api.ScheduleRequest) error {
 	defer s.Wake()
 	intend := func() (events.Event, error) {
 		one, err := s.find(r.Name)
-		if tree, wanted := s.cfg.Trees()[r.Name]; wanted && (err != nil || one.Tree != "") {
+		tree, inTree := s.cfg.Trees()[r.Name]
+		isOwn := err == nil && one.Tree == ""
+		if inTree && !isOwn {
 			root := s.ofTree(tree).Tree
-			err = fault.New(fault.Busy, "schedule %q is that of the tree %s: `%s` removes it from all its directories", r.Name, root, hints.Command("schedule", "remove", root, r.Name))
+			err = fault.New(fault.Busy, "schedule %q is that of the tree %s: `%s` removes it from all its directories",
+				r.Name, root, hints.Command("schedule", "remove", root, r.Name))
 		}
 		return events.ScheduleRemoved{Name: r.Name}, err
 	}
-	if _, err := intend(); err != nil { // before an older copy can object: the name may be that of a schedule of the site
+	// Check the name before an older copy can object to the command, because it may be that of a schedule of the site.
+	if _, err := intend(); err != nil {
 		return err
 	}
 	err := s.command(ctx, r.DryRun, ops.Operation{Frees: true, Intend: intend})
@@ -119,25 +124,33 @@ func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) 
 // finish prunes after a command, and describes the result. ran is zero unless the command has taken a snapshot.
 func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool, ran events.ScheduleRan) api.ScheduleResult {
 	calendar, err := s.calendar(one.Settings)
-	var p pruning
+	var pruned pruning
 	var expiredBackups []string
 	var lastOf map[string][]string
 	switch {
 	case err != nil:
 	case dryRun:
-		p = s.preview(one, calendar.Zone(), ran)
+		pruned = s.preview(one, calendar.Zone(), ran)
 		expiredBackups, lastOf, err = s.cfg.Backups.Preview(ctx, backup.Plan{Name: one.Name, Settings: one.Settings}, ran.Due)
 	default:
 		s.cfg.Backups.Wake()
-		p, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
+		pruned, err = s.prune(ctx, one, calendar.Zone()) // a round does what is left
 	}
-	out := api.ScheduleResult{Schedule: s.describe(one), DryRun: dryRun, Snapshot: ran.Name, Removed: append([]string{}, p.removed...), Held: p.held}
+
+	out := api.ScheduleResult{
+		Schedule: s.describe(one),
+		DryRun:   dryRun,
+		Snapshot: ran.Name,
+		Removed:  append([]string{}, pruned.removed...),
+		Held:     pruned.held,
+	}
 	out.RemovedBackups = expiredBackups
 	out.LastBackupOf = lastOf
+	// Show the error of this command, which is done nevertheless, instead of that of the last round.
 	out.Overdue = false
 	out.Error = ""
 	out.Diagnosis = nil
-	if err != nil { // of this command, which is done nevertheless, and not of the last round
+	if err != nil {
 		out.SetError(err)
 	}
 	return out

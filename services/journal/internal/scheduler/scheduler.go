@@ -87,7 +87,8 @@ func New(cfg Config) *Scheduler { return &Scheduler{cfg: cfg} }
 func (s *Scheduler) Start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	s.mu.Lock()
-	s.ctx, s.started = ctx, s.cfg.Now()
+	s.ctx = ctx
+	s.started = s.cfg.Now()
 	s.mu.Unlock()
 	s.Wake()
 	return func() {
@@ -172,11 +173,12 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 	before := s.failures
 	s.mu.Unlock()
 
-	may, replaced := s.cfg.Replaced()
-	if may && !replaced && justStarted {
+	mayBeReplaced, replaced := s.cfg.Replaced()
+	if mayBeReplaced && !replaced && justStarted { // give the peers time to answer
 		s.endRound(before)
 		return contactInterval
 	}
+
 	next := s.cfg.Now().Add(roundInterval)
 	failures := map[string]failure{}
 	for _, name := range s.names() {
@@ -187,7 +189,9 @@ func (s *Scheduler) Round(ctx context.Context) time.Duration {
 		if f.err == nil || ctx.Err() != nil || errors.Is(f.err, writer.ErrClosed) {
 			continue
 		}
-		if was, failed := before[name]; !failed || !was.time.Equal(f.time) || was.overdue != f.overdue {
+		was, failedBefore := before[name]
+		alreadyReported := failedBefore && was.time.Equal(f.time) && was.overdue == f.overdue
+		if !alreadyReported {
 			s.report(name, f.err)
 		}
 		failures[name] = f
@@ -215,6 +219,7 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 	if replaced {
 		return retry(), s.heldBack(name)
 	}
+
 	treeErr := s.followTree(ctx, name)
 	one, found := s.table().Find(name)
 	if !found {
@@ -225,24 +230,30 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 	if err != nil {
 		return retry(), failure{err: err, overdue: true}
 	}
+
 	now := s.cfg.Now()
 	f.time = upcoming(calendar, one, now)
-	if again = f.time; !f.time.After(now) {
+	again = f.time
+	var takeErr error
+	if !f.time.After(now) { // a snapshot is due
 		again = calendar.Next(f.time)
-		err = s.takeDue(ctx, one, f.time)
+		takeErr = s.takeDue(ctx, one, f.time)
 	}
 	pruned, pruneErr := s.prune(ctx, one, calendar.Zone())
-	f.err, f.overdue = cmp.Or(err, treeErr, pruneErr), err != nil || treeErr != nil
+
+	f.err = cmp.Or(takeErr, treeErr, pruneErr)
+	f.overdue = takeErr != nil || treeErr != nil
 	switch {
 	case f.err != nil && retry().Before(again):
 		return retry(), f
-	case f.err == nil && len(pruned.removed) == removalsMax:
+	case f.err == nil && len(pruned.removed) == removalsMax: // more may have expired
 		return now, f
 	}
 	return again, f
 }
 
-// heldBack returns the failure of a schedule that may take no snapshot, which has none until a snapshot is due.
+// heldBack returns the failure of a schedule that must take no snapshot, because another site is primary too. It is zero
+// until a snapshot is due.
 func (s *Scheduler) heldBack(name string) failure {
 	one, found := s.table().Find(name)
 	if !found {
@@ -252,7 +263,8 @@ func (s *Scheduler) heldBack(name string) failure {
 	if calendar, err := s.calendar(one.Settings); err == nil && upcoming(calendar, one, now).After(now) {
 		return failure{}
 	}
-	return failure{err: fault.New(fault.SplitBrain, "another site is primary too, and a snapshot here would make a resync necessary"), overdue: true}
+	err := fault.New(fault.SplitBrain, "another site is primary too, and a snapshot here would make a resync necessary")
+	return failure{err: err, overdue: true}
 }
 
 // upcoming returns the time that a schedule runs for next.
@@ -260,6 +272,7 @@ func upcoming(c schedule.Calendar, one store.Schedule, now time.Time) time.Time 
 	return c.Upcoming(time.Unix(0, int64(one.Done)), now) // zero is a time here: that of a clock that was never set
 }
 
+// calendar returns the calendar of a schedule's settings. It caches them only while rounds run, which empty the cache.
 func (s *Scheduler) calendar(settings events.ScheduleSettings) (schedule.Calendar, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -282,7 +295,8 @@ func (s *Scheduler) Describe() (all []api.Schedule) {
 		one, found := s.table().Find(name)
 		if !found {
 			one = s.ofTree(s.cfg.Trees()[name])
-			one.Name, one.Done = name, events.InstantOf(s.cfg.Now())
+			one.Name = name
+			one.Done = events.InstantOf(s.cfg.Now())
 		}
 		if out := s.describe(one); found || out.Overdue {
 			all = append(all, out)
@@ -291,38 +305,48 @@ func (s *Scheduler) Describe() (all []api.Schedule) {
 	return all
 }
 
+// describe returns a schedule's status. It is overdue if its last round has failed to take a snapshot, if the current
+// round is stuck, or if its newest snapshot is too old.
 func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	out := s.cfg.Copy.DescribeSchedule(one)
 	now := s.cfg.Now()
-	out.LastBackup, out.Unfrozen = s.cfg.Backups.LastOf(one.Name), s.whyUnfrozen(one)
+	out.LastBackup = s.cfg.Backups.LastOf(one.Name)
+	out.Unfrozen = s.whyUnfrozen(one)
 	tooOld := false
 	if calendar, err := s.calendar(one.Settings); err == nil {
-		out.Next, tooOld = events.InstantOf(upcoming(calendar, one, now)), newestIsTooOld(s.table(), out, calendar, now)
+		out.Next = events.InstantOf(upcoming(calendar, one, now))
+		tooOld = newestIsTooOld(s.table(), out, calendar, now)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if f, failed := s.failures[one.Name]; failed {
 		out.Overdue = f.overdue
 		out.SetError(f.err)
 	}
-	if stuck := !s.began.IsZero() && now.Sub(s.began) > stuckTimeout; stuck && !out.Overdue && !out.Next.Time().After(now) {
+	stuck := !s.began.IsZero() && now.Sub(s.began) > stuckTimeout
+	due := !out.Next.Time().After(now)
+	if stuck && due && !out.Overdue {
 		out.Overdue = true
 		out.SetError(fault.New(fault.Busy, "it waits for other operations on the directory"))
 	}
 	if tooOld && !out.Overdue {
 		out.Overdue = true
-		out.SetError(hints.Errorf("it has no snapshot of its last two times: `%s` takes one", hints.Here("schedule", "run", out.Directory, one.Name)))
+		remedy := hints.Here("schedule", "run", out.Directory, one.Name)
+		out.SetError(hints.Errorf("it has no snapshot of its last two times: `%s` takes one", remedy))
 	}
 	return out
 }
 
-// newestIsTooOld goes by the snapshots that exist, and not by the time that the rounds take for done. The age counts
-// too, because a clock that was ahead leaves a time in the future.
+// newestIsTooOld reports whether a schedule's newest snapshot is past its deadline. It goes by the snapshots that exist,
+// not by the time that the rounds have recorded as done. It takes the earlier of the snapshot's due time and the time
+// that its age implies, because a clock that was ahead leaves a due time in the future.
 func newestIsTooOld(t store.ScheduleTable, s api.Schedule, c schedule.Calendar, now time.Time) bool {
 	for _, taken := range slices.Backward(t.Snapshots) {
 		if taken.Schedule == s.Name {
-			made := events.InstantOf(now.Add(-time.Duration(s.AgeSeconds * float64(time.Second))))
-			return now.After(c.Deadline(min(taken.Due, made).Time(), lateTimeout))
+			age := time.Duration(s.AgeSeconds * float64(time.Second))
+			made := min(taken.Due, events.InstantOf(now.Add(-age)))
+			return now.After(c.Deadline(made.Time(), lateTimeout))
 		}
 	}
 	return false

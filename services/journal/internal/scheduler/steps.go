@@ -58,8 +58,8 @@ func (s *Scheduler) checkContinuous(settings events.ScheduleSettings) error {
 	return s.cfg.Copy.Dir.RequireRevision(events.RevisionContinuous, "continuous backups")
 }
 
-// setting returns the intent that gives the directory a schedule. One that it replaces passes on the time that is done,
-// unless the times change.
+// setting returns the intent that gives the directory a schedule. If it replaces a schedule with the same times, it
+// continues after the last time that the old one has done. Otherwise it begins now.
 func (s *Scheduler) setting(one store.Schedule) events.ScheduleSet {
 	since := events.InstantOf(s.cfg.Now())
 	if was, found := s.table().Find(one.Name); found && was.Settings.SameTimes(one.Settings) {
@@ -72,7 +72,8 @@ func (s *Scheduler) site() string { return s.cfg.Copy.Dir.Service.Node.Site.UUID
 
 // ofTree returns the schedule that a directory has from a tree of this site.
 func (s *Scheduler) ofTree(t events.TreeScheduleSet) store.Schedule {
-	return store.Schedule{Name: t.Name, Settings: t.Settings, Tree: api.TreeName(events.DirectoryName{Pool: t.Pool, Path: t.Path}), Site: s.site()}
+	tree := api.TreeName(events.DirectoryName{Pool: t.Pool, Path: t.Path})
+	return store.Schedule{Name: t.Name, Settings: t.Settings, Tree: tree, Site: s.site()}
 }
 
 // followTree makes a schedule agree with this site's trees. The directory's own schedule of that name prevails. One from
@@ -85,18 +86,24 @@ func (s *Scheduler) followTree(ctx context.Context, name string) error {
 		has, found := s.table().Find(name)
 		tree, wanted := s.cfg.Trees()[name]
 		want := s.ofTree(tree)
-		if found && has.Settings != want.Settings && (has.Site != want.Site || has.Tree == want.Tree) && tree.At < s.promoted() {
+		differs := found && has.Settings != want.Settings
+		ofOtherTreeHere := has.Site == want.Site && has.Tree != want.Tree
+		if differs && !ofOtherTreeHere && tree.At < s.promoted() {
 			want.Settings = schedule.Widen(want.Settings, has.Settings)
 		}
-		switch want.Done = has.Done; {
-		case wanted && (!found || (has.Tree != "" && has != want)):
+
+		want.Done = has.Done                      // so that the comparison ignores it
+		outdated := has.Tree != "" && has != want // never the directory's own schedule
+		switch {
+		case wanted && (!found || outdated):
 			return s.setting(want), s.checkContinuous(want.Settings)
-		case !wanted && found && has.Site == s.site():
+		case !wanted && found && has.Site == s.site(): // its tree at this site no longer has it
 			return events.ScheduleRemoved{Name: name}, nil
 		}
 		return nil, errObsolete
 	}
-	_, err := intend()
+
+	_, err := intend() // first without the lock, because there is usually nothing to do
 	was, _ := s.table().Find(name)
 	if err == nil {
 		err = s.log(ctx, ops.Operation{Frees: true, Intend: intend})
@@ -120,13 +127,20 @@ func (s *Scheduler) promoted() events.Instant {
 
 // reportEndedBackups says so if a new tree without backups has replaced another site's schedule that made some.
 func (s *Scheduler) reportEndedBackups(was store.Schedule) {
-	now, _ := s.table().Find(was.Name)
-	if repo := was.Settings.Backup.Repo; repo != "" && was.Site != s.site() && now.Settings.Backup.Repo == "" {
-		s.cfg.Copy.Dir.Log.Warn("a schedule makes no more backups, because that of this site's tree has no --backup", "schedule", was.Name, "tree", now.Tree)
-		s.cfg.Copy.Dir.EmitAbout(repo, events.BackupFailed, fmt.Sprintf("schedule %s makes no more backups: that of this site's tree %s has replaced it, and has no --backup", was.Name, now.Tree))
+	current, _ := s.table().Find(was.Name)
+	repo := was.Settings.Backup.Repo
+	if repo == "" || was.Site == s.site() || current.Settings.Backup.Repo != "" {
+		return
 	}
+	dir := s.cfg.Copy.Dir
+	dir.Log.Warn("a schedule makes no more backups, because that of this site's tree has no --backup",
+		"schedule", was.Name, "tree", current.Tree)
+	detail := fmt.Sprintf("schedule %s makes no more backups: that of this site's tree %s has replaced it, and has no --backup",
+		was.Name, current.Tree)
+	dir.EmitAbout(repo, events.BackupFailed, detail)
 }
 
+// unlessObsolete prefixes err with the name of a step. It returns nil for nil and for errObsolete.
 func unlessObsolete(step string, err error) error {
 	if err == nil || errors.Is(err, errObsolete) {
 		return nil
@@ -141,7 +155,7 @@ func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Ti
 	}
 	var ran events.ScheduleRan
 	op := ops.Operation{Recalls: ops.EveryImage, Intend: func() (_ events.Event, err error) {
-		if now, _ := s.table().Find(one.Name); now != one {
+		if current, _ := s.table().Find(one.Name); current != one {
 			return nil, errObsolete
 		}
 		ran, err = s.runIntent(one.Name, due, false)
@@ -155,12 +169,15 @@ func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Ti
 
 // runIntent returns the intent of a schedule's run for a time.
 func (s *Scheduler) runIntent(name string, at time.Time, manual bool) (events.ScheduleRan, error) {
-	e, _, err := s.cfg.Snapshots.CreationIntent("", s.freeName(name+"-"+at.UTC().Format(timeLayout)))
-	return events.ScheduleRan{Schedule: name, Due: events.InstantOf(at), Manual: manual, Name: e.Name, First: e.First, Images: e.Images}, err
+	snapshot := s.freeName(name + "-" + at.UTC().Format(timeLayout))
+	created, _, err := s.cfg.Snapshots.CreationIntent("", snapshot)
+	return events.ScheduleRan{
+		Schedule: name, Due: events.InstantOf(at), Manual: manual, Name: created.Name, First: created.First, Images: created.Images,
+	}, err
 }
 
-// freeName returns name, or name-N if a snapshot has it or such a form of it. N is higher than theirs, so that the name of
-// a snapshot that was just pruned does not return.
+// freeName returns name if no snapshot is called name or name-N. Otherwise it returns name-N with a higher N than any
+// of those has, so that the name of a snapshot that was just pruned does not return.
 func (s *Scheduler) freeName(name string) string {
 	var highest uint64
 	for _, image := range s.images() {
@@ -197,7 +214,7 @@ type ownSnapshot struct {
 	position events.Position
 }
 
-// expired returns the snapshots that a schedule no longer keeps, as if the run next had taken place, which may be zero.
+// expired returns the snapshots that a schedule no longer keeps. Unless next is zero, it counts that run as done.
 // Each image is counted by itself, so one that gets no more snapshots, such as a quarantined one, keeps those it has.
 func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events.ScheduleRan) (all []ownSnapshot) {
 	times := map[events.SnapshotID]time.Time{}
@@ -208,18 +225,24 @@ func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events
 			}
 		}
 	}
+
 	for _, image := range s.images() {
 		var series []ownSnapshot
 		for _, info := range image.Snapshots() {
 			if at, own := times[info.ID]; own {
-				removal := events.SnapshotRemoved{Image: image.ID(), Snapshot: info.ID}
-				series = append(series, ownSnapshot{removal, s.cfg.Copy.Dir.Name.Join(image.Name()) + "@" + info.Name, at, info.Position})
+				series = append(series, ownSnapshot{
+					removal:  events.SnapshotRemoved{Image: image.ID(), Snapshot: info.ID},
+					name:     s.cfg.Copy.Dir.Name.Join(image.Name()) + "@" + info.Name,
+					time:     at,
+					position: info.Position,
+				})
 			}
 		}
 		if slices.Contains(next.Images, image.ID()) {
 			series = append(series, ownSnapshot{time: next.Due.Time()})
 		}
-		all = append(all, schedule.Expired(series, func(o ownSnapshot) time.Time { return o.time }, one.Settings.KeepCounts, zone)...)
+		timeOf := func(o ownSnapshot) time.Time { return o.time }
+		all = append(all, schedule.Expired(series, timeOf, one.Settings.KeepCounts, zone)...)
 	}
 	return all
 }
@@ -256,15 +279,20 @@ func (s *Scheduler) preview(one store.Schedule, zone *time.Location, next events
 // prune removes up to removalsMax of a schedule's expired snapshots.
 func (s *Scheduler) prune(ctx context.Context, one store.Schedule, zone *time.Location) (p pruning, err error) {
 	for _, o := range s.expired(one, zone, events.ScheduleRan{}) {
-		if err = s.checkRemoval(o); err == nil { // a held one need not wait for the lock in every round
-			_, err = s.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: func() (events.Event, error) {
-				t := s.table()
-				if now, _ := t.Find(one.Name); now.Settings != one.Settings || !t.Has(o.removal.Snapshot) {
-					return nil, errObsolete
-				}
-				return o.removal, nil
-			}})
+		intend := func() (events.Event, error) {
+			table := s.table()
+			current, _ := table.Find(one.Name)
+			if current.Settings != one.Settings || !table.Has(o.removal.Snapshot) {
+				return nil, errObsolete
+			}
+			return o.removal, nil
 		}
+		// Check without the lock first, so that a snapshot that must stay does not wait for it in every round.
+		err = s.checkRemoval(o)
+		if err == nil {
+			_, err = s.cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Frees: true, Intend: intend})
+		}
+
 		switch code := fault.CodeOf(err); {
 		case err == nil:
 			p.removed = append(p.removed, o.name)

@@ -37,12 +37,28 @@ const (
 
 // shown returns the state that the status shows.
 func (p phase) shown() api.SynchronyState {
-	return [...]api.SynchronyState{starting: api.Waiting, inSync: api.Synchronous, waiting: api.Waiting, degraded: api.Degraded, rejoining: api.Degraded}[p]
+	switch p {
+	case starting, waiting:
+		return api.Waiting
+	case inSync:
+		return api.Synchronous
+	case degraded, rejoining:
+		return api.Degraded
+	case asynchronous:
+	}
+	return ""
 }
 
 // alarm returns the alarm that is active during a phase, if any.
 func (p phase) alarm() events.Lifecycle {
-	return [...]events.Lifecycle{waiting: events.SynchronousWaiting, degraded: events.SynchronousDegraded, rejoining: events.SynchronousDegraded}[p]
+	switch p {
+	case waiting:
+		return events.SynchronousWaiting
+	case degraded, rejoining:
+		return events.SynchronousDegraded
+	case asynchronous, starting, inSync:
+	}
+	return ""
 }
 
 // pendingFlush is a position that another site has yet to confirm.
@@ -75,7 +91,10 @@ func (s *syncState) recoveryThreshold() time.Duration { return s.awayTimeout / 2
 
 // set applies the setting; an empty whenAway turns synchronous mirroring off. logged is the end of the journal.
 func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []pendingFlush) {
-	s.whenAway, s.failedOver = whenAway, s.failedOver && whenAway == s.whenAway
+	if whenAway != s.whenAway { // a new setting applies at once, even after a fail-over
+		s.failedOver = false
+	}
+	s.whenAway = whenAway
 	switch {
 	case whenAway == "":
 		due = s.pending
@@ -97,7 +116,9 @@ func (s *syncState) losesNoFlush() bool { return s.waits() && s.confirmed >= s.a
 
 // failOver degrades a directory that has just been opened, until a replica has caught up.
 func (s *syncState) failOver(since, now time.Time) (due []pendingFlush) {
-	s.failedOver = s.failedOver || s.phase == starting
+	if s.phase == starting {
+		s.failedOver = true
+	}
 	return s.restore(degraded, since, now)
 }
 
@@ -130,34 +151,45 @@ func (s *syncState) add(flush pendingFlush) (held bool) {
 // confirm records that another site has everything up to a position. A promptly confirmed probe begins the rejoining.
 func (s *syncState) confirm(position events.Position, now time.Time) (due []pendingFlush) {
 	s.confirmed = max(s.confirmed, position)
-	if s.phase == degraded && len(s.pending) > 0 && s.pending[0].position <= s.confirmed && now.Sub(s.pending[0].at) <= s.recoveryThreshold() && s.penaltyOver(now) {
-		s.phase = rejoining
+	if s.phase == degraded && len(s.pending) > 0 {
+		probe := s.pending[0]
+		promptlyConfirmed := probe.position <= s.confirmed && now.Sub(probe.at) <= s.recoveryThreshold()
+		if promptlyConfirmed && s.penaltyOver(now) {
+			s.phase = rejoining
+		}
 	}
 	return s.advance(now)
 }
 
-// advance makes the transitions that are due.
+// advance makes the transitions that are due. It returns the flushes that are confirmed, or that need no confirmation
+// any more because the directory is degraded.
 func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 	due = s.take(func(f pendingFlush) bool { return f.position <= s.confirmed })
-	var oldest time.Duration
+	var longestWait time.Duration
 	if len(s.pending) > 0 {
-		oldest = now.Sub(s.pending[0].at)
+		longestWait = now.Sub(s.pending[0].at)
 	}
-	complete, alarmed := s.confirmed >= s.acknowledged, s.phase.alarm() != ""
-	switch away := oldest >= s.awayTimeout; {
+
+	caughtUp := s.confirmed >= s.acknowledged // another site has every answered flush
+	alarmed := s.phase.alarm() != ""
+	away := longestWait >= s.awayTimeout
+	// After an alarm, the other site must meet the stricter recovery threshold.
+	keepsUp := (!alarmed && !away) || longestWait <= s.recoveryThreshold()
+	switch {
 	case s.phase == asynchronous:
 	case s.phase == degraded && !s.waits():
-		if complete && s.penaltyOver(now) {
+		if caughtUp && s.penaltyOver(now) {
 			s.enter(inSync, now)
 		}
-	case complete && ((!alarmed && !away) || oldest <= s.recoveryThreshold()):
+	case caughtUp && keepsUp:
 		s.enter(inSync, now)
 	case s.waits() && (away || alarmed):
 		s.enter(waiting, now)
 	case away, s.phase == waiting:
 		s.degrade(now)
 	}
-	if s.phase == degraded {
+
+	if s.phase == degraded { // complete the held flushes, and keep only a probe
 		for _, f := range s.take(func(f pendingFlush) bool { return f.done != nil }) {
 			due = append(due, f)
 			s.acknowledged = max(s.acknowledged, f.position)
@@ -192,14 +224,18 @@ func (s *syncState) take(match func(pendingFlush) bool) (taken []pendingFlush) {
 	return taken
 }
 
+// enter changes the phase, and records the time if that changes the shown state.
 func (s *syncState) enter(p phase, now time.Time) {
 	if p.shown() != s.phase.shown() {
-		if s.since = now; s.phase.shown() == api.Degraded {
+		s.since = now
+		if s.phase.shown() == api.Degraded {
 			s.recovered = now
 		}
 	}
 	s.phase = p
-	s.failedOver = s.failedOver && p != inSync
+	if p == inSync {
+		s.failedOver = false
+	}
 }
 
 // nextDeadline returns when the passing of time alone changes the state; zero for never.

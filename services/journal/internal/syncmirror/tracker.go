@@ -61,7 +61,12 @@ type Setting func() (events.JournalConfigured, <-chan struct{})
 
 // NewTracker returns a tracker that holds no flush until [Tracker.LoadSetting] is called.
 func NewTracker(cfg Config) *Tracker {
-	return &Tracker{cfg: cfg, state: syncState{awayTimeout: cfg.AwayTimeout}, wake: make(chan struct{}, 1), unfit: map[string]api.Unfitness{}}
+	return &Tracker{
+		cfg:   cfg,
+		state: syncState{awayTimeout: cfg.AwayTimeout},
+		wake:  make(chan struct{}, 1),
+		unfit: map[string]api.Unfitness{},
+	}
 }
 
 // Enabled reports whether the directory is set to be synchronous.
@@ -70,9 +75,10 @@ func (t *Tracker) Enabled() bool { return t != nil && t.cfg.Urgency.On() }
 // update calls f under the lock, and then completes the flushes that f returns.
 func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
 	t.mu.Lock()
-	before, next := t.state.phase, t.state.nextDeadline()
+	phaseBefore := t.state.phase
+	deadlineBefore := t.state.nextDeadline()
 	due := f(time.Now())
-	changed := before != t.state.phase || !next.Equal(t.state.nextDeadline())
+	changed := phaseBefore != t.state.phase || !deadlineBefore.Equal(t.state.nextDeadline())
 	t.mu.Unlock()
 	if changed {
 		wait.Wake(t.wake)
@@ -124,18 +130,24 @@ func (t *Tracker) Run(ctx context.Context) error {
 	alarm := t.restoreAlarm(ctx)
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for announced := false; ; {
+	wasGuaranteed := false
+	for {
 		changed := t.LoadSetting()
-		if guaranteed := t.Guaranteed() != 0; guaranteed != announced { // an idle directory sends no head by itself
-			announced = guaranteed
+		guaranteed := t.Guaranteed() != 0
+		if guaranteed != wasGuaranteed { // heads carry the guarantee, and an idle directory sends none by itself
+			wasGuaranteed = guaranteed
 			t.cfg.Dir.Wakeup.Notify()
 		}
+
 		t.mu.Lock()
-		phase, next := t.state.phase, t.state.nextDeadline()
+		phase := t.state.phase
+		deadline := t.state.nextDeadline()
 		t.mu.Unlock()
 		alarm = t.publishAlarm(alarm, phase)
-		if timer.Stop(); !next.IsZero() {
-			timer.Reset(time.Until(next))
+
+		timer.Stop()
+		if !deadline.IsZero() {
+			timer.Reset(time.Until(deadline))
 		}
 		select {
 		case <-changed:
@@ -154,6 +166,7 @@ func unconfirmed(why error) error {
 	return fault.New(fault.NotReady, "%w: %w", ErrUnconfirmed, why)
 }
 
+// end fails the flushes that are held, and makes later ones fail.
 func (t *Tracker) end() {
 	t.mu.Lock()
 	t.ended = true
@@ -175,6 +188,7 @@ func (t *Tracker) Hold(ctx context.Context, done func(error)) func(error) {
 			done(err)
 			return
 		}
+		// Only one of the context's end and the confirmation calls done.
 		stop := context.AfterFunc(ctx, func() { done(unconfirmed(ctx.Err())) })
 		t.enqueue(func(err error) {
 			if stop() {
@@ -188,7 +202,7 @@ func (t *Tracker) Hold(ctx context.Context, done func(error)) func(error) {
 func (t *Tracker) enqueue(done func(error)) {
 	position := t.cfg.Applier.Marks().Safe.Position
 	t.mu.Lock()
-	held := t.state.add(pendingFlush{position, time.Now(), done})
+	held := t.state.add(pendingFlush{position: position, at: time.Now(), done: done})
 	first := len(t.state.pending) == 1
 	ended := t.ended
 	t.mu.Unlock()
@@ -197,7 +211,7 @@ func (t *Tracker) enqueue(done func(error)) {
 		done(nil)
 	case ended:
 		t.end()
-	case first:
+	case first: // Run has to set its timer
 		wait.Wake(t.wake)
 	}
 }
@@ -205,7 +219,8 @@ func (t *Tracker) enqueue(done func(error)) {
 // Await returns when everything that is safe here now is confirmed, or no longer needs to be.
 func (t *Tracker) Await(ctx context.Context) error {
 	done := make(chan error, 1)
-	t.Hold(ctx, func(err error) { done <- err })(nil)
+	safeHere := t.Hold(ctx, func(err error) { done <- err })
+	safeHere(nil)
 	return <-done
 }
 
@@ -236,8 +251,10 @@ func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing,
 			return api.Nothing{}, err
 		}
 	}
+
 	t.update(func(now time.Time) []pendingFlush {
-		if t.unfit[c.Follower] = c.Unfit; c.Unfit != "" || c.Safe.Position <= t.state.confirmed {
+		t.unfit[c.Follower] = c.Unfit
+		if c.Unfit != "" || c.Safe.Position <= t.state.confirmed {
 			return nil
 		}
 		t.confirmedBy = c.Follower
@@ -260,7 +277,7 @@ func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
 	case mark.Position >= end.Position:
 		return fault.New(fault.Usage, "%v is not in the journal: %w", mark.Position, applier.ErrDiverged)
 	}
-	_, err := applier.Find(ctx, t.cfg.Journal, mark)
+	_, err := applier.Find(ctx, t.cfg.Journal, mark) // an older mark, which only the log has
 	return err
 }
 
@@ -269,22 +286,25 @@ func (t *Tracker) candidates() []events.PositionCommitted {
 	dir, followers := t.cfg.Dir, t.cfg.Dir.Service.Followers
 	return slices.DeleteFunc(followers.Others(dir.ID), func(f events.PositionCommitted) bool {
 		peer, ok := followers.Peers.Find(dir.Name.Pool, f.Site)
-		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
+		atOtherSite := ok && !peer.SameSite && f.Site != dir.Service.Node.Site.UUID
+		return !atOtherSite || f.State == events.ClientRemoved
 	})
 }
 
-// Guaranteed returns [events.HeadAdvanced.Confirmed]. With several peers, none can tell what the others confirm: one may
-// begin to follow at any time.
+// Guaranteed returns the position for [events.HeadAdvanced.Confirmed]: up to it, the only replica has every answered
+// flush. It returns zero unless flushes wait for that replica. It also does so with several peers, because none of them
+// can tell what the others confirm, and one may begin to follow at any time.
 func (t *Tracker) Guaranteed() events.Position {
 	if !t.Enabled() {
 		return 0
 	}
-	all := t.candidates()
+	replicas := t.candidates()
 	peers := t.cfg.Dir.Service.Followers.Peers.Mirroring(t.cfg.Dir.Name.Pool)
 	peers = slices.DeleteFunc(peers, func(p events.PeerAdded) bool { return p.SameSite })
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(peers) != 1 || len(all) != 1 || all[0].Client != t.confirmedBy || !t.state.losesNoFlush() {
+	onlyOneConfirms := len(peers) == 1 && len(replicas) == 1 && replicas[0].Client == t.confirmedBy
+	if !onlyOneConfirms || !t.state.losesNoFlush() {
 		return 0
 	}
 	return t.state.confirmed
@@ -296,25 +316,29 @@ func (t *Tracker) Needs(f events.PositionCommitted) bool {
 		return false
 	}
 	t.mu.Lock()
+	// While the directory is in sync, only the follower that confirms is needed. Otherwise any candidate may be.
 	needed := !t.state.failedOver && (t.state.phase != inSync || t.confirmedBy == f.Client)
 	t.mu.Unlock()
-	return needed && slices.ContainsFunc(t.candidates(), func(c events.PositionCommitted) bool { return c.Client == f.Client })
+	isFollower := func(c events.PositionCommitted) bool { return c.Client == f.Client }
+	return needed && slices.ContainsFunc(t.candidates(), isFollower)
 }
 
 // restoreAlarm resumes and returns the alarm that an earlier owner has left, so that a degraded directory does not make
 // its clients wait again.
 func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	for _, p := range []phase{waiting, degraded} {
-		if since, active := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm()); active {
-			resumes := p == degraded && failedOver(t.cfg.Store.Tags())
-			t.update(func(now time.Time) []pendingFlush {
-				if resumes {
-					return t.state.failOver(since, now)
-				}
-				return t.state.restore(p, since, now)
-			})
-			return p.alarm()
+		since, active := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm())
+		if !active {
+			continue
 		}
+		afterFailOver := p == degraded && failedOver(t.cfg.Store.Tags())
+		t.update(func(now time.Time) []pendingFlush {
+			if afterFailOver {
+				return t.state.failOver(since, now)
+			}
+			return t.state.restore(p, since, now)
+		})
+		return p.alarm()
 	}
 	return ""
 }
@@ -347,7 +371,9 @@ func EndAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
 
 // publishAlarm ends the alarm raised and raises the alarm of phase p, if they differ. It returns the alarm of p.
 func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycle {
-	alarm, dir, mark := p.alarm(), t.cfg.Dir, t.cfg.Applier.Marks().Logged
+	alarm := p.alarm()
+	dir := t.cfg.Dir
+	mark := t.cfg.Applier.Marks().Logged
 	if alarm == raised {
 		return alarm
 	}
@@ -373,15 +399,20 @@ func (t *Tracker) Describe() *api.Synchrony {
 		return nil
 	}
 	t.mu.Lock()
-	d, by := t.state, t.confirmedBy
+	state, confirmedBy := t.state, t.confirmedBy
 	t.mu.Unlock()
-	if d.phase == asynchronous {
+	if state.phase == asynchronous {
 		return nil
 	}
 	out := &api.Synchrony{
-		State: d.phase.shown(), WhenAway: d.whenAway, Since: events.InstantOf(d.since), Starting: d.phase == starting, Confirmed: d.confirmed, By: by,
+		State:     state.phase.shown(),
+		WhenAway:  state.whenAway,
+		Since:     events.InstantOf(state.since),
+		Starting:  state.phase == starting,
+		Confirmed: state.confirmed,
+		By:        confirmedBy,
 	}
-	if d.phase != inSync {
+	if state.phase != inSync {
 		out.Why = t.Explain()
 	}
 	return out
