@@ -93,7 +93,7 @@ func (m mailbox) send(ctx context.Context, text Message, authorities *x509.CertP
 }
 
 // checksCertificate reports whether the server's certificate must be valid. A password leaves this host only over TLS with
-// a valid certificate. Without one, smtp:// may send plain text, so it encrypts if it can, as mail servers do among
+// a valid certificate. Without a password, smtp:// may send plain text, so it encrypts if it can, as mail servers do among
 // themselves: most relays have signed their own certificate, and none has one for 127.0.0.1.
 func (m mailbox) checksCertificate() bool {
 	return m.url.Scheme == "smtps" || (m.url.User != nil && !isLoopback(m.url))
