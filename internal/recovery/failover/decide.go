@@ -575,7 +575,6 @@ func checkGateways(p *pair) decision {
 		}
 	}
 	for _, c := range p.there.status.RefusedClients {
-
 		// A site that refuses the gateway matters, unless it is another peer of the site that the gateway uses.
 		mayBeThisSite := func(s api.RefusedSite) bool { return !overview.ShareAddress(s.URL, p.peer.others) }
 		i := slices.IndexFunc(c.RefusedSites, mayBeThisSite)

@@ -100,8 +100,8 @@ func (s *State) DecideEnd(o Orphan, listings []*Listing, now events.Instant) (ev
 
 	switch {
 	case d.HasEnded() && d.Settings.Ended.Kept && len(o.Primaries()) > 0:
-	// A kept copy does not follow again, and raises no warning. So it is renamed below, as for a new directory.
-	// Otherwise the peer's directory would have no replica here.
+		// A kept copy does not follow again, and raises no warning. So it is renamed below, as for a new directory.
+		// Otherwise the peer's directory would have no replica here.
 	case d.HasEnded() && o.isRevived():
 		return d.WithEnd(events.DirectoryEnd{}, now), nil
 	case o.Offer.hasPrimary(o.History):
