@@ -286,7 +286,7 @@ func (i *importer) flush(ctx context.Context) error {
 			return fault.New(fault.Corrupt, "lines %d to %d: the answer contradicts itself", sent[0].number, sent[len(sent)-1].number)
 		}
 
-		// The host has refused the line after those that it has done, and has not looked at the rest.
+		// The host has refused the line after those that it has done, and has executed none of the rest.
 		refused := badLine(sent[done].number, errors.New(reply.Refused.Message))
 		if !i.skipBad {
 			return refused
