@@ -55,6 +55,8 @@ type Site struct {
 	CA    string // PEM file with the trusted certificate authorities; empty: the system's
 }
 
+// resolve converts a site for package gateway. If Creds names a file with a token, the token supplies the key, and the
+// addresses and the authority unless those are set.
 func (s Site) resolve() (gateway.Site, error) {
 	text, err := textfile.File(s.Creds, invite.TextBytesMax)
 	if err != nil || !invite.Is(text) { // gateway.Open reports a file that it cannot read
@@ -109,7 +111,7 @@ func (c *closing) run(ctx context.Context, end func(context.Context) error) erro
 		defer close(c.done)
 		return public(end(ctx))
 	}
-	if !wait.Receive(ctx, c.done) && !wait.Fired(c.done) {
+	if !wait.Receive(ctx, c.done) && !wait.Fired(c.done) { // if both have ended, the close counts
 		return ctx.Err()
 	}
 	return nil
@@ -130,7 +132,7 @@ func Open(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, public(err)
 	}
-	return &Client{c, newClosing()}, nil
+	return &Client{client: c, closing: newClosing()}, nil
 }
 
 // ID returns the identifier under which directories record the client.
@@ -187,6 +189,7 @@ func (d *Directory) Resize(ctx context.Context, image string, size uint64, allow
 	case size < found.Size:
 		return refuse(fault.Busy, "image %q would shrink from %d to %d bytes and lose what lies beyond", image, found.Size, size)
 	}
+	// The version makes the owner refuse the resize if the image has grown meanwhile, and would now shrink.
 	return public(d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size}, found.Version))
 }
 
@@ -227,6 +230,7 @@ func (d *Directory) find(ctx context.Context, image string) (clientproto.Descrip
 	return found, public(err)
 }
 
+// onImage executes the operation that intent builds from an image's ID. name is the name to validate first.
 func (d *Directory) onImage(ctx context.Context, image, name string, intent func(events.ImageID) events.Event) error {
 	found, err := d.find(ctx, image)
 	if err != nil {
@@ -235,6 +239,7 @@ func (d *Directory) onImage(ctx context.Context, image, name string, intent func
 	return d.operate(ctx, intent(found.Image), name)
 }
 
+// operate validates names, and then executes an operation.
 func (d *Directory) operate(ctx context.Context, intent events.Event, names ...string) error {
 	for _, name := range names {
 		if err := events.CheckName(name); err != nil {
@@ -257,8 +262,9 @@ func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 	if err != nil {
 		return nil, public(err)
 	}
-	i := &Image{opened, newClosing()}
-	if err = i.check(0, 0, true); err == nil {
+	i := &Image{image: opened, closing: newClosing()}
+	err = i.check(0, 0, true)
+	if err == nil {
 		err = public(opened.Take(ctx))
 	}
 	if err != nil {
@@ -271,23 +277,26 @@ func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 // OpenReadOnly opens IMAGE or IMAGE@SNAPSHOT for reading.
 func (d *Directory) OpenReadOnly(ctx context.Context, name string) (*Image, error) {
 	image, snapshot, isSnapshot := strings.Cut(name, "@")
-	if err := events.CheckName(snapshot); isSnapshot && err != nil {
-		return nil, refuse(fault.Usage, "snapshot of %.100q: %w", name, err)
+	if isSnapshot {
+		if err := events.CheckName(snapshot); err != nil {
+			return nil, refuse(fault.Usage, "snapshot of %.100q: %w", name, err)
+		}
 	}
 	opened, err := d.dir.Open(ctx, image, snapshot, true)
 	if err != nil {
 		return nil, public(err)
 	}
-	return &Image{opened, newClosing()}, nil
+	return &Image{image: opened, closing: newClosing()}, nil
 }
 
 // Size returns the size in bytes that the image had when it was opened.
 func (i *Image) Size() uint64 { return i.image.Info().Size }
 
+// check refuses a request on a closed image, a change of a read-only one, and a range beyond the image's end.
 func (i *Image) check(offset, length uint64, changes bool) error {
 	switch info := i.image.Info(); {
 	case i.closing.begun.Load():
-		return &codedError{fault.New(fault.Usage, "image %s is closed", info.Name), true}
+		return &codedError{error: fault.New(fault.Usage, "image %s is closed", info.Name), closed: true}
 	case changes && info.ReadOnly:
 		return refuse(fault.ReadOnly, "image %s is read-only", info.Name)
 	case offset > info.Size || length > info.Size-offset:
@@ -296,7 +305,8 @@ func (i *Image) check(offset, length uint64, changes bool) error {
 	return nil
 }
 
-// result prepares the error of a request. One that Close has overtaken could otherwise look like an eviction.
+// result prepares the error of a request for the caller. If the image was closed meanwhile, it returns that instead,
+// because the request's own error could look like an eviction.
 func (i *Image) result(err error) error {
 	if err == nil {
 		return nil
@@ -318,7 +328,8 @@ func (i *Image) Write(ctx context.Context, p []byte, offset uint64) error {
 	if err := i.check(offset, uint64(len(p)), true); err != nil || len(p) == 0 {
 		return err
 	}
-	return i.result(i.image.Await(ctx, func(ctx context.Context, done func(error)) { i.image.Write(ctx, p, offset, false, done) }))
+	write := func(ctx context.Context, done func(error)) { i.image.Write(ctx, p, offset, false, done) }
+	return i.result(i.image.Await(ctx, write))
 }
 
 // Discard makes a range read as zeroes, and frees its space.
@@ -326,9 +337,10 @@ func (i *Image) Discard(ctx context.Context, offset, length uint64) error {
 	if err := i.check(offset, length, true); err != nil || length == 0 {
 		return err
 	}
-	return i.result(i.image.Await(ctx, func(ctx context.Context, done func(error)) {
+	discard := func(ctx context.Context, done func(error)) {
 		i.image.Zero(ctx, nbd.ZeroRequest{Offset: offset, Length: length}, done)
-	}))
+	}
+	return i.result(i.image.Await(ctx, discard))
 }
 
 // Flush returns when all writes that have returned are safe at the owner.

@@ -64,7 +64,7 @@ func public(err error) error {
 	if err == nil || err == context.Canceled || err == context.DeadlineExceeded { //nolint:errorlint // only the bare ones
 		return err
 	}
-	return &codedError{err, gateway.IsClosed(err)}
+	return &codedError{error: err, closed: gateway.IsClosed(err)}
 }
 
 // refuse returns an error of this package's own.
@@ -81,10 +81,26 @@ func (e *codedError) Is(target error) bool {
 		return target == fs.ErrClosed
 	}
 	code := fault.CodeOf(e.error)
-	return (code == fault.ReadOnly && target == fs.ErrPermission) || target == map[fault.Code]error{
-		fault.Usage: fs.ErrInvalid, fault.NotFound: fs.ErrNotExist, fault.Exists: fs.ErrExist, fault.Denied: fs.ErrPermission,
-		fault.Busy: ErrBusy, fault.ReadOnly: ErrReadOnly, fault.NotPrimary: ErrNotPrimary, fault.NotReady: ErrNotReady,
-		fault.SplitBrain: ErrSplitBrain, fault.VersionMismatch: ErrEvicted, fault.Fenced: ErrFenced, fault.NoSpace: ErrNoSpace,
-		fault.Timeout: ErrTimeout, fault.Corrupt: ErrCorrupt, fault.NoQuorum: ErrNoQuorum, fault.Internal: ErrInternal,
-	}[code]
+	if code == fault.ReadOnly && target == fs.ErrPermission { // the only code with two sentinels
+		return true
+	}
+	sentinels := map[fault.Code]error{
+		fault.Usage:           fs.ErrInvalid,
+		fault.NotFound:        fs.ErrNotExist,
+		fault.Exists:          fs.ErrExist,
+		fault.Denied:          fs.ErrPermission,
+		fault.Busy:            ErrBusy,
+		fault.ReadOnly:        ErrReadOnly,
+		fault.NotPrimary:      ErrNotPrimary,
+		fault.NotReady:        ErrNotReady,
+		fault.SplitBrain:      ErrSplitBrain,
+		fault.VersionMismatch: ErrEvicted,
+		fault.Fenced:          ErrFenced,
+		fault.NoSpace:         ErrNoSpace,
+		fault.Timeout:         ErrTimeout,
+		fault.Corrupt:         ErrCorrupt,
+		fault.NoQuorum:        ErrNoQuorum,
+		fault.Internal:        ErrInternal,
+	}
+	return target == sentinels[code]
 }

@@ -52,6 +52,7 @@ func (v view) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
+// check refuses a negative offset, a closed image, and a context that has ended.
 func (v view) check(off int64) error {
 	if off < 0 {
 		return refuse(fault.Usage, "the offset %d is negative", off)

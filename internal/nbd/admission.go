@@ -1,7 +1,6 @@
 package nbd
 
 import (
-	"cmp"
 	"container/list"
 	"context"
 	"errors"
@@ -58,23 +57,33 @@ const (
 
 // withDefaults returns l with defaults for zero fields and impossible values corrected.
 func (l Limits) withDefaults() Limits {
-	l.Connections = cmp.Or(max(l.Connections, 0), ConnectionsDefault)
-	l.Handshakes = cmp.Or(max(l.Handshakes, 0), 32)
-	l.HandshakeTimeout = cmp.Or(max(l.HandshakeTimeout, 0), 10*time.Second)
-	l.OptionBytes = cmp.Or(max(l.OptionBytes, 0), 64<<10)
-	l.RequestsPerConn = cmp.Or(max(l.RequestsPerConn, 0), 128)
-	l.BytesPerConn = cmp.Or(max(l.BytesPerConn, 0), 64<<20)
-	l.ReadsPerConn = cmp.Or(max(l.ReadsPerConn, 0), 32)
-	l.PayloadMax = cmp.Or(max(l.PayloadMax, 0), wire.PayloadDefault)
-	l.PayloadMax = min(max(l.PayloadMax, payloadMin), payloadCeiling)
-	l.BytesPerConn = max(l.BytesPerConn, l.PayloadMax)
-	l.BytesTotal = cmp.Or(max(l.BytesTotal, 0), 512<<20)
-	l.BytesTotal = max(l.BytesTotal, 2*l.BytesPerConn)
+	l.Connections = positiveOr(l.Connections, ConnectionsDefault)
+	l.Handshakes = positiveOr(l.Handshakes, 32)
+	l.HandshakeTimeout = positiveOr(l.HandshakeTimeout, 10*time.Second)
+	l.OptionBytes = positiveOr(l.OptionBytes, 64<<10)
+	l.RequestsPerConn = positiveOr(l.RequestsPerConn, 128)
+	l.BytesPerConn = positiveOr(l.BytesPerConn, 64<<20)
+	l.BytesTotal = positiveOr(l.BytesTotal, 512<<20)
+	l.ReadsPerConn = positiveOr(l.ReadsPerConn, 32)
+	l.PayloadMax = positiveOr(l.PayloadMax, wire.PayloadDefault)
+	l.StallTimeout = positiveOr(l.StallTimeout, time.Minute)
+	l.DrainTimeout = positiveOr(l.DrainTimeout, 30*time.Second)
 	l.exemptBytes = exemptBytes
 	l.largeSockets = largeSocketsMax
-	l.StallTimeout = cmp.Or(max(l.StallTimeout, 0), time.Minute)
-	l.DrainTimeout = cmp.Or(max(l.DrainTimeout, 0), 30*time.Second)
+
+	// Each of these limits must have room for the one before it.
+	l.PayloadMax = min(max(l.PayloadMax, payloadMin), payloadCeiling)
+	l.BytesPerConn = max(l.BytesPerConn, l.PayloadMax)
+	l.BytesTotal = max(l.BytesTotal, 2*l.BytesPerConn)
 	return l
+}
+
+// positiveOr returns value if it is positive, and otherwise fallback.
+func positiveOr[T int | time.Duration](value, fallback T) T {
+	if value > 0 {
+		return value
+	}
+	return fallback
 }
 
 // stuckConnections is how many connections must be stuck, each at its own limit, to use up the budget of all. The

@@ -171,11 +171,13 @@ func withUser(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, userKey{}, conn.RemoteAddr().String())
 	}
 	if pid, _, _ := sockpeer.Of(socket); pid != 0 {
-		return context.WithValue(context.WithValue(ctx, processKey{}, pid), userKey{}, fmt.Sprint("process ", pid))
+		ctx = context.WithValue(ctx, processKey{}, pid)
+		return context.WithValue(ctx, userKey{}, fmt.Sprint("process ", pid))
 	}
 	return context.WithValue(ctx, userKey{}, fmt.Sprintf("connection %p", socket))
 }
 
+// clientOf returns the address that [Client] shows for a connection.
 func clientOf(conn net.Conn) string {
 	if socket, ok := conn.LocalAddr().(*net.UnixAddr); ok { // its clients have no address of their own
 		return "unix:" + socket.Name

@@ -64,8 +64,8 @@ func (p *buffers) get(n int) *buffer {
 	if size > p.pooledMax {
 		p.guard.MakeRoom(size)
 	}
-	n = headroom + size
-	return &buffer{b: make([]byte, n, n+tailroom), class: class}
+	length := headroom + size
+	return &buffer{b: make([]byte, length, length+tailroom), class: class}
 }
 
 // put returns a buffer to the pool; nil is ignored.

@@ -86,17 +86,23 @@ func (h *handshake) answerMetaContext(ctx context.Context, opt wire.Option, data
 		h.refuseFor(opt, err)
 		return
 	}
+
+	wantsBitmaps := !set || slices.ContainsFunc(slices.Collect(maps.Keys(queries)), isBitmap)
 	var chosen []string
-	for _, c := range h.offered(ctx, !set || slices.ContainsFunc(slices.Collect(maps.Keys(queries)), isBitmap)) {
-		var id uint32
-		switch {
-		case set && queries[c.name]:
+	for _, c := range h.offered(ctx, wantsBitmaps) {
+		named := queries[c.name]
+		var id uint32 // zero in the answer to a LIST
+		if set {
+			if !named {
+				continue
+			}
 			chosen = append(chosen, c.name)
 			id = uint32(len(chosen))
-		case set || !listed(c.name, queries) || (c.unlisted && !queries[c.name]):
+		} else if !listed(c.name, queries) || (c.unlisted && !named) {
 			continue
 		}
-		h.reply(opt, wire.RepMetaContext, append(binary.BigEndian.AppendUint32(nil, id), c.name...))
+		answer := binary.BigEndian.AppendUint32(nil, id)
+		h.reply(opt, wire.RepMetaContext, append(answer, c.name...))
 	}
 	if set {
 		h.meta = selection{export: name, contexts: chosen}
@@ -107,8 +113,11 @@ func (h *handshake) answerMetaContext(ctx context.Context, opt wire.Option, data
 // listed reports whether the queries of a LIST match a context: by its name, by its namespace, or by the prefix of all
 // dirty bitmaps. An empty list of queries matches every context.
 func listed(name string, queries map[string]bool) bool {
+	if len(queries) == 0 || queries[name] {
+		return true
+	}
 	namespace, _, _ := strings.Cut(name, ":")
-	return len(queries) == 0 || queries[name] || queries[namespace+":"] || (queries[wire.DirtyBitmap] && isBitmap(name))
+	return queries[namespace+":"] || (queries[wire.DirtyBitmap] && isBitmap(name))
 }
 
 // parseQueries reads the export's name and the queries.

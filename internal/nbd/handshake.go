@@ -68,26 +68,35 @@ func (h *handshake) run(ctx context.Context) (_ *negotiated, err error) {
 		if err != nil {
 			return nil, err
 		}
+
+		// Prepare the answers. After ABORT, err stays set until its answer is sent.
 		h.out = h.out[:0]
 		var result *negotiated
-		if !ok {
+		if ok {
+			result, err = h.answer(ctx, opt, data)
+			if err != nil && !errors.Is(err, errAborted) {
+				return nil, err
+			}
+		} else {
 			h.refuse(opt, wire.RepErrTooBig, "the option is too long")
-		} else if result, err = h.answer(ctx, opt, data); err != nil && !errors.Is(err, errAborted) {
-			return nil, err
 		}
+
+		// If the server admits no further session, a refusal replaces the answers.
 		if result != nil {
-			if err := h.startSession(); err != nil {
+			if refused := h.startSession(); refused != nil {
 				h.dev = result.dev // so that it is closed
-				if result, err = nil, h.refuseFull(opt, err); err != nil {
+				result = nil
+				if err := h.refuseFull(opt, refused); err != nil {
 					return nil, err
 				}
 			}
 		}
-		if _, werr := h.conn.Write(h.out); werr != nil {
+
+		if _, writeErr := h.conn.Write(h.out); writeErr != nil {
 			if result != nil {
 				h.dev = result.dev // so that it is closed
 			}
-			return nil, errors.Join(err, werr)
+			return nil, errors.Join(err, writeErr)
 		}
 		if result != nil || err != nil {
 			return result, err
@@ -138,7 +147,8 @@ func (h *handshake) readOption() (opt wire.Option, data []byte, ok bool, err err
 	length := uint64(binary.BigEndian.Uint32(header[12:]))
 	limit := uint64(h.server.limits.OptionBytes)
 	if length > limit {
-		if h.discarded += length; h.discarded > discardOptions*limit || opt == wire.OptExportName {
+		h.discarded += length
+		if h.discarded > discardOptions*limit || opt == wire.OptExportName { // EXPORT_NAME has no error reply
 			return 0, nil, false, fmt.Errorf("an option of %d bytes", length)
 		}
 		_, err := io.CopyN(io.Discard, h.conn, int64(length))
@@ -198,7 +208,8 @@ func (h *handshake) refuseFull(opt wire.Option, err error) error {
 	}
 	h.server.reportFull(h.conn)
 	h.out = h.out[:0]
-	h.refuse(opt, wire.RepErrPolicy, fmt.Sprintf("%d connections are open, no more are allowed (--nbd-max-connections)", h.server.limits.Connections))
+	text := fmt.Sprintf("%d connections are open, no more are allowed (--nbd-max-connections)", h.server.limits.Connections)
+	h.refuse(opt, wire.RepErrPolicy, text)
 	return nil
 }
 

@@ -62,7 +62,7 @@ func (in *inbox) await() error {
 func (in *inbox) take(n int) ([]byte, error) {
 	if !in.buffered(n) {
 		in.arm()
-		if in.r+n > len(in.buf) {
+		if in.r+n > len(in.buf) { // move the unread bytes to the front, to make room for the rest
 			in.w = copy(in.buf, in.buf[in.r:in.w])
 			in.r = 0
 		}
@@ -86,15 +86,17 @@ func (in *inbox) read(p []byte) error {
 		part := p[:min(len(p), stride)]
 		n := copy(part, in.buf[in.r:in.w])
 		in.r += n
-		if n < len(part) {
+		if missing := len(part) - n; missing > 0 {
 			in.arm()
 			in.beforeWait()
-			rest := part[n:min(cap(part), len(part)+wire.RequestSize)]
-			got, err := io.ReadAtLeast(in.from, rest, len(part)-n)
+			withNextHeader := part[n:min(cap(part), len(part)+wire.RequestSize)]
+			got, err := io.ReadAtLeast(in.from, withNextHeader, missing)
 			if err != nil {
 				return err
 			}
-			in.r, in.w = 0, copy(in.buf, rest[len(part)-n:got])
+			// Whatever has arrived beyond part goes into the inbox, which is empty by now.
+			in.r = 0
+			in.w = copy(in.buf, withNextHeader[missing:got])
 		}
 		p = p[len(part):]
 	}
@@ -162,7 +164,7 @@ func (in *inbox) watchHangup(gone func()) (stop func()) {
 		}
 	})
 	return func() {
-		in.setDeadline(time.Unix(1, 0))
+		in.setDeadline(time.Unix(1, 0)) // a deadline in the past ends the watch
 		watching.Wait()
 		in.setDeadline(time.Time{})
 		in.armed = false

@@ -68,7 +68,8 @@ func commandName(c wire.Command) string {
 
 // answered counts a request whose reply is built.
 func (m *metrics) answered(r *request, errno wire.Errno) {
-	m.seconds[min(int(r.Command), len(m.seconds)-1)].Observe(time.Since(r.started).Seconds())
+	series := min(int(r.Command), len(m.seconds)-1) // unknown commands share the last
+	m.seconds[series].Observe(time.Since(r.started).Seconds())
 	switch {
 	case errno != 0:
 		m.failed.WithLabelValues(commandName(r.Command)).Inc()

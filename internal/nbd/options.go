@@ -1,7 +1,6 @@
 package nbd
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"math/bits"
@@ -30,10 +29,12 @@ func (h *handshake) open(ctx context.Context, name string) (Device, error) {
 	if h.dev != nil && h.devName == name {
 		return h.dev, nil
 	}
+
 	openCtx, cancel := h.openContext(ctx)
 	defer cancel()
-	named := withUser(context.WithValue(openCtx, clientKey{}, clientOf(h.conn)), h.conn)
-	dev, err := h.server.exports.Open(named, name)
+	openCtx = context.WithValue(openCtx, clientKey{}, clientOf(h.conn))
+	openCtx = withUser(openCtx, h.conn)
+	dev, err := h.server.exports.Open(openCtx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -83,15 +84,17 @@ func (h *handshake) enterTransmission(ctx context.Context, name string) *negotia
 func (h *handshake) deviceInfo(dev Device) Info {
 	info := dev.Info()
 	limit := uint32(h.server.limits.PayloadMax)
-	info.BlockMin = cmp.Or(info.BlockMin, 1)
-	if bits.OnesCount32(info.BlockMin) != 1 || info.BlockMin > 64<<10 {
+	if bits.OnesCount32(info.BlockMin) != 1 || info.BlockMin > 64<<10 { // not a power of two, or too large
 		info.BlockMin = 1
 	}
 	if bits.OnesCount32(info.BlockPreferred) != 1 {
 		info.BlockPreferred = 4096
 	}
 	info.BlockPreferred = min(max(info.BlockPreferred, info.BlockMin, 512), limit)
-	info.BlockMax = max(min(cmp.Or(info.BlockMax, limit), limit), info.BlockPreferred)
+	if info.BlockMax == 0 || info.BlockMax > limit {
+		info.BlockMax = limit
+	}
+	info.BlockMax = max(info.BlockMax, info.BlockPreferred)
 	info.BlockMax -= info.BlockMax % info.BlockMin
 	return info
 }
@@ -158,11 +161,14 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *neg
 	for range n {
 		wanted[wire.InfoType(r.uint16())] = true
 	}
+
 	dev, err := h.open(ctx, name)
 	if err != nil {
 		h.refuseFor(opt, err)
 		return nil
 	}
+
+	// The size and the flags are always sent, and the other properties only on request.
 	info := h.deviceInfo(dev)
 	b := binary.BigEndian.AppendUint16(nil, uint16(wire.InfoExport))
 	b = binary.BigEndian.AppendUint64(b, info.Size)

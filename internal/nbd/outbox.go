@@ -181,7 +181,11 @@ func (o *outbox) stopWaiting(err error) {
 // recheckWaiter wakes the request that waits for the budget, but only if it can stop waiting: otherwise it would lose
 // its place in the semaphore's queue. The caller holds mu.
 func (o *outbox) recheckWaiter() {
-	if o.wakeWaiter != nil && (o.failed != nil || o.waitErr != nil || o.exempt+o.waitingBytes <= o.exemptMax) {
+	if o.wakeWaiter == nil {
+		return
+	}
+	fitsExempt := o.exempt+o.waitingBytes <= o.exemptMax
+	if o.failed != nil || o.waitErr != nil || fitsExempt {
 		o.wakeWaiter()
 	}
 }
@@ -195,7 +199,8 @@ func (o *outbox) push(r *request) {
 		return
 	}
 	if o.requests == 1 && !o.corked && o.failed == nil { // r is the only request, so the writer is idle
-		if r.reply = o.fastPath.Send(r.reply); len(r.reply) == 0 {
+		r.reply = o.fastPath.Send(r.reply) // returns what it could not send at once
+		if len(r.reply) == 0 {
 			defer o.mu.Unlock()
 			o.single[0] = r
 			o.releaseBudget(o.subtract(o.single[:]))
@@ -331,7 +336,7 @@ func (o *outbox) write() error {
 	o.mu.Lock()
 	err := o.failed
 	o.mu.Unlock()
-	pending := 0
+	pending := 0 // bytes that are gathered, and not sent yet
 	for _, r := range o.taken {
 		if err != nil {
 			return err
@@ -346,7 +351,8 @@ func (o *outbox) write() error {
 			part := reply[:min(len(reply), stride)]
 			o.pieces = append(o.pieces, part)
 			reply = reply[len(part):]
-			if pending += len(part); pending >= gatherBytes {
+			pending += len(part)
+			if pending >= gatherBytes {
 				err = o.send()
 				pending = 0
 			}

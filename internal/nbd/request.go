@@ -38,6 +38,7 @@ func (r *request) complete(err error) {
 		return
 	}
 	if r.Command == wire.CmdRead {
+		// Put the header into the buffer's headroom, directly before the data.
 		header := r.dataHeader(r.head[:0])
 		r.reply = r.buf.b[headroom-len(header) : headroom+int(r.Length)]
 		copy(r.reply, header)
@@ -52,7 +53,8 @@ func (r *request) fail(err error) {
 	errno := Errno(err)
 	if r.session.structured {
 		text := clientMessage(err, errno.Error())
-		b := wire.AppendChunk(r.head[:0], wire.ChunkDone, wire.ChunkError, r.Cookie, uint32(6+len(text)))
+		payloadBytes := uint32(4 + 2 + len(text)) // the errno, the length of the text, and the text
+		b := wire.AppendChunk(r.head[:0], wire.ChunkDone, wire.ChunkError, r.Cookie, payloadBytes)
 		b = binary.BigEndian.AppendUint32(b, uint32(errno))
 		b = binary.BigEndian.AppendUint16(b, uint16(len(text)))
 		r.reply = append(b, text...)
@@ -82,9 +84,10 @@ const maxDescriptors = 1 << 16
 // and those beyond the request or the limit, and merges equal neighbours. Without any extent it reports the context's
 // unknown state.
 func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int) []byte {
-	const fixed = wire.StructuredSize + 4
+	const fixed = wire.StructuredSize + 4 // the chunk's header and the context's id, which are filled in last
 	start := len(b)
 	b = slices.Grow(b, fixed+8*min(len(extents)+1, limit))[:start+fixed]
+
 	left := uint64(r.Length)
 	var length uint64 // of the current extent
 	var state uint32
@@ -102,13 +105,12 @@ func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int)
 			continue
 		}
 		left -= n
-		if s := stateOf(e); s != state && length > 0 {
+		next := stateOf(e)
+		if next != state && length > 0 {
 			flush()
 			length = 0
-			state = s
-		} else {
-			state = s
 		}
+		state = next
 		if count == limit {
 			break
 		}
@@ -120,11 +122,13 @@ func (r *request) appendStatus(b []byte, which int, extents []Extent, limit int)
 		state = r.session.contexts[which].unknown
 		flush()
 	}
+
 	var flags uint16
 	if which == len(r.session.contexts)-1 {
 		flags = wire.ChunkDone
 	}
-	wire.AppendChunk(b[:start], flags, wire.ChunkBlockStatus, r.Cookie, uint32(len(b)-start-wire.StructuredSize))
+	payloadBytes := uint32(len(b) - start - wire.StructuredSize)
+	wire.AppendChunk(b[:start], flags, wire.ChunkBlockStatus, r.Cookie, payloadBytes) // writes in place
 	binary.BigEndian.PutUint32(b[start+wire.StructuredSize:], uint32(which+1))
 	return b
 }

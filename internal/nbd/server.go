@@ -86,10 +86,11 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	defer sessions.Wait()
 	stop := context.AfterFunc(ctx, func() { _ = l.Close() })
 	defer func() {
-		if stop() {
+		if stop() { // otherwise the end of ctx has closed it
 			_ = l.Close()
 		}
 	}()
+
 	backoff := wait.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := l.Accept()
@@ -109,6 +110,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			}
 			continue
 		}
+
 		backoff.Reset()
 		handshakeCtx, cancel := context.WithTimeout(ctx, s.limits.HandshakeTimeout)
 		c := &clientConn{conn: conn, cancel: cancel}
@@ -156,6 +158,7 @@ func (s *Server) serveConn(ctx, handshakeCtx context.Context, c *clientConn) {
 		// client depends on it.
 		_ = tcp.SetNoDelay(true)
 	}
+
 	result, err := s.handshake(ctx, handshakeCtx, c)
 	switch {
 	case errors.Is(err, errAborted), errors.Is(err, errEvicted), errors.Is(err, io.EOF):
@@ -186,8 +189,9 @@ func (s *Server) negotiate(ctx, handshakeCtx context.Context, c *clientConn) (*n
 	if err := conn.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) }) // a deadline in the past interrupts I/O
 	defer stop()
+
 	h := &handshake{server: s, conn: conn, startSession: func() error { return s.admission.startSession(c) }}
 	result, err := h.run(handshakeCtx)
 	if err != nil {

@@ -73,10 +73,11 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	s.reads = workqueue.New(s.server.limits.ReadsPerConn, func(r *request) { s.serveQueued(work, r) })
 	s.startRead = AsyncReads(work, s.dev)
 	reason := s.serve(work)
-	disconnected := errors.Is(reason, errDisconnect) && !s.ending.Load()
+	disconnected := errors.Is(reason, errDisconnect) && !s.ending.Load() // of the client's own accord
 	if s.abandoner != nil && !errors.Is(reason, errDisconnect) {
 		s.abandoner.Abandon()
 	}
+
 	s.out.uncork()
 	close(readerDone)
 	s.reads.Close()
@@ -115,9 +116,9 @@ func (s *session) watchShutdown(ctx context.Context, readerDone <-chan struct{},
 	case <-ctx.Done():
 		if s.server.hangsUp {
 			_ = s.conn.Close()
-		}
-		if s.server.hangsUp && s.abandoner != nil {
-			s.abandoner.Abandon()
+			if s.abandoner != nil {
+				s.abandoner.Abandon()
+			}
 		}
 	}
 	s.ending.Store(true)
@@ -129,17 +130,18 @@ func (s *session) watchShutdown(ctx context.Context, readerDone <-chan struct{},
 // drain waits up to DrainTimeout for the requests in flight. Then it cancels the device's calls and waits as long
 // again. It reports whether all were answered.
 func (s *session) drain(cancel func()) bool {
-	bound := s.server.limits.DrainTimeout
-	first := time.AfterFunc(bound, cancel)
-	defer first.Stop()
-	second := time.AfterFunc(2*bound, s.out.abandon)
-	defer second.Stop()
+	timeout := s.server.limits.DrainTimeout
+	cancelTimer := time.AfterFunc(timeout, cancel)
+	defer cancelTimer.Stop()
+	abandonTimer := time.AfterFunc(2*timeout, s.out.abandon)
+	defer abandonTimer.Stop()
 	return s.out.drain()
 }
 
 // serve reads and dispatches requests until the client disconnects or a request cannot be read. It returns the reason,
 // which is never nil.
 func (s *session) serve(ctx context.Context) error {
+	// While more requests are buffered, replies are held back to be sent together. That ends before any wait for the client.
 	corked := false
 	s.in.beforeWait = func() {
 		if corked {
@@ -147,6 +149,7 @@ func (s *session) serve(ctx context.Context) error {
 			s.out.uncork()
 		}
 	}
+
 	for {
 		if !corked && s.in.buffered(2*wire.RequestSize) {
 			corked = true
@@ -161,7 +164,8 @@ func (s *session) serve(ctx context.Context) error {
 		}
 		r := s.server.newRequest(s)
 		var ok bool
-		if r.Request, ok = wire.ParseRequest(header); !ok {
+		r.Request, ok = wire.ParseRequest(header)
+		if !ok {
 			return errors.New("a request has the wrong magic")
 		}
 		if r.Command == wire.CmdDisconnect {
@@ -180,7 +184,8 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 	if s.ending.Load() && refused == nil {
 		refused = wire.ESHUTDOWN
 	}
-	r.atDevice = refused == nil && (r.Command == wire.CmdFlush || (r.Length > 0 && r.Command != wire.CmdCache))
+	needsDevice := r.Command == wire.CmdFlush || (r.Length > 0 && r.Command != wire.CmdCache)
+	r.atDevice = refused == nil && needsDevice
 	if refused == nil && (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) {
 		r.weight = int(r.Length)
 		r.memory = memoryFor(r.weight)
@@ -188,12 +193,14 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 	if r.Command == wire.CmdWrite && !s.in.buffered(r.weight) {
 		r.atDevice = false // until its data has arrived: the end of a session does not wait for that
 	}
+
 	switch err := s.admit(ctx, r); {
 	case errors.Is(err, wire.ESHUTDOWN):
 		refused = err
 	case err != nil:
 		return err
 	}
+
 	switch {
 	case refused != nil:
 		if err := s.skip(r); err != nil {
@@ -217,7 +224,7 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 		s.reads.Push(r)
 	case r.Command == wire.CmdWrite:
 		return s.write(ctx, r)
-	default:
+	default: // TRIM or WRITE_ZEROES
 		s.dev.Zero(ctx, ZeroRequest{
 			Offset: r.Offset,
 			Length: uint64(r.Length),
@@ -233,20 +240,25 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 // server's budget, it counts r as a refused request and returns ESHUTDOWN. After any other error the connection is
 // unusable.
 func (s *session) admit(ctx context.Context, r *request) error {
+	// The reader does not read while it waits, so it has to watch for a client that hangs up.
 	stop := func() {}
 	if s.abandoner != nil && s.out.mustWait(r) {
 		stop = s.in.watchHangup(s.abandoner.Abandon)
 	}
 	err := s.out.admit(r)
-	if stop(); !errors.Is(err, errNoBudget) {
+	stop()
+	if !errors.Is(err, errNoBudget) {
 		return err
 	}
+
 	stop = s.in.watchHangup(func() { s.out.stopWaiting(io.EOF) })
 	err = s.out.awaitBudget(ctx, r)
 	stop()
 	if !errors.Is(err, wire.ESHUTDOWN) {
 		return err
 	}
+
+	// A refusal needs no memory, but still counts until its reply is written.
 	r.weight = 0
 	r.memory = 0
 	r.atDevice = false
@@ -290,6 +302,7 @@ func (s *session) check(r *request) error {
 	default:
 		return wire.EINVAL
 	}
+
 	size := s.info.Size
 	length := uint64(r.Length)
 	switch {
@@ -349,6 +362,7 @@ func (s *session) write(ctx context.Context, r *request) error {
 		s.borrower.WriteBorrowed(ctx, r.buf.data(n), r.Offset, fua, r.done)
 		return nil
 	}
+
 	buf, err := s.readPayload(n)
 	if err != nil {
 		s.server.buffers.put(buf)
@@ -371,14 +385,17 @@ func (s *session) write(ctx context.Context, r *request) error {
 func (s *session) readPayload(n int) (*buffer, error) {
 	pool := &s.server.buffers
 	buf := pool.get(min(n, payloadStep))
-	for have := 0; ; {
+	have := 0
+	for {
 		upto := min(n, buf.size())
 		if err := s.in.read(buf.data(upto)[have:]); err != nil {
 			return buf, err
 		}
-		if have = upto; have == n {
+		have = upto
+		if have == n {
 			return buf, nil
 		}
+
 		size := min(n, 4*have)
 		if size > pool.pooledMax { // the steps between would be garbage
 			size = n
@@ -395,7 +412,8 @@ func (s *session) serveQueued(ctx context.Context, r *request) {
 	if r.Command == wire.CmdBlockStatus {
 		s.blockStatus(ctx, r)
 	} else {
-		r.complete(s.dev.ReadAt(ctx, r.allocate(), r.Offset))
+		err := s.dev.ReadAt(ctx, r.allocate(), r.Offset)
+		r.complete(err)
 	}
 }
 

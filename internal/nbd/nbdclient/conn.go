@@ -63,8 +63,9 @@ func Dial(ctx context.Context, network, address, export string) (*Conn, error) {
 		return nil, err
 	}
 	p, err := h.enter(export)
-	if stopped := detach(); err == nil {
-		err = stopped
+	detachErr := detach()
+	if err == nil {
+		err = detachErr
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open NBD export %q: %w", export, errors.Join(err, h.conn.Close()))
@@ -120,6 +121,7 @@ func (c *Conn) do(ctx context.Context, k *call, payload []byte) error {
 	k.request.Cookie = c.cookie
 	c.calls[c.cookie] = k
 	c.mu.Unlock()
+
 	if err := c.send(k.request, payload); err != nil {
 		c.fail(err)
 	}
@@ -129,7 +131,8 @@ func (c *Conn) do(ctx context.Context, k *call, payload []byte) error {
 	case <-ctx.Done():
 		c.fail(context.Cause(ctx))
 		// The receiver ends at once, and answers all calls when it does.
-		if err := <-k.done; err == nil || errors.As(err, new(Errno)) {
+		err := <-k.done
+		if err == nil || errors.As(err, new(Errno)) { // the server's reply has come first
 			return err
 		}
 		return ctx.Err()
@@ -256,12 +259,14 @@ func (c *Conn) fua(wanted bool) uint16 {
 
 // eachPiece calls f for consecutive parts of a range, of at most largest bytes each. An empty range is one empty part.
 func (c *Conn) eachPiece(length, largest uint64, f func(at, n uint64) error) error {
-	for at := uint64(0); ; {
+	at := uint64(0)
+	for {
 		n := min(length-at, largest)
 		if err := f(at, n); err != nil {
 			return err
 		}
-		if at += n; at >= length {
+		at += n
+		if at >= length {
 			return nil
 		}
 	}

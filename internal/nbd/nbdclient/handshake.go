@@ -72,8 +72,9 @@ func dial(ctx context.Context, network, address string) (*handshake, func() erro
 	return h, detach, nil
 }
 
+// exchangeFlags reads the server's magic numbers and flags, and sends the client's flags.
 func (h *handshake) exchangeFlags() error {
-	var b [18]byte
+	var b [8 + 8 + 2]byte
 	if _, err := io.ReadFull(h.r, b[:]); err != nil {
 		return fmt.Errorf("read the NBD handshake: %w", err)
 	}
@@ -81,7 +82,8 @@ func (h *handshake) exchangeFlags() error {
 		return errors.New("this is not an NBD server of the newstyle")
 	}
 	const needed = wire.HandshakeFixedNewstyle | wire.HandshakeNoZeroes
-	if binary.BigEndian.Uint16(b[16:])&needed != needed {
+	offered := binary.BigEndian.Uint16(b[16:])
+	if offered&needed != needed {
 		return errors.New("the NBD server is too old")
 	}
 	_, err := h.conn.Write(binary.BigEndian.AppendUint32(nil, needed))
@@ -99,11 +101,14 @@ func (h *handshake) request(opt wire.Option, data []byte, each func(wire.OptRepl
 		if _, err := io.ReadFull(h.r, b[:]); err != nil {
 			return fmt.Errorf("read the answer to an NBD option: %w", err)
 		}
+		magic := binary.BigEndian.Uint64(b[:])
+		answered := wire.Option(binary.BigEndian.Uint32(b[8:]))
 		kind := wire.OptReply(binary.BigEndian.Uint32(b[12:]))
 		length := binary.BigEndian.Uint32(b[16:])
-		if binary.BigEndian.Uint64(b[:]) != wire.MagicOptReply || wire.Option(binary.BigEndian.Uint32(b[8:])) != opt || length > replyMax {
+		if magic != wire.MagicOptReply || answered != opt || length > replyMax {
 			return fmt.Errorf("the answer to NBD option %d is malformed", opt)
 		}
+
 		payload := make([]byte, length)
 		if _, err := io.ReadFull(h.r, payload); err != nil {
 			return fmt.Errorf("read the answer to an NBD option: %w", err)
@@ -141,11 +146,13 @@ func List(ctx context.Context, network, address string) ([]string, error) {
 	defer func() { _ = h.conn.Close() }()
 	defer func() { _ = detach() }()
 	var names []string
+	// An answer has the length of a name in 4 bytes, and then the name.
 	err = h.request(wire.OptList, nil, func(kind wire.OptReply, b []byte) error {
 		if kind != wire.RepServer || len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {
 			return errors.New("the NBD server's list is malformed")
 		}
-		names = append(names, string(b[4:4+binary.BigEndian.Uint32(b)]))
+		length := binary.BigEndian.Uint32(b)
+		names = append(names, string(b[4:4+length]))
 		return nil
 	})
 	if err != nil {
@@ -190,21 +197,23 @@ func (h *handshake) enter(export string) (params, error) {
 	}
 	if p.structured {
 		query := wire.AppendString(nil, export)
-		query = binary.BigEndian.AppendUint32(query, 1)
+		query = binary.BigEndian.AppendUint32(query, 1) // the number of queries
 		query = wire.AppendString(query, wire.BaseAllocation)
 		_, err = h.try(wire.OptSetMetaContext, query, func(kind wire.OptReply, b []byte) error {
 			if kind != wire.RepMetaContext || len(b) < 4 || string(b[4:]) != wire.BaseAllocation {
 				return errors.New("the NBD server selected a context that was not requested")
 			}
-			p.allocation, p.context = true, binary.BigEndian.Uint32(b)
+			p.allocation = true
+			p.context = binary.BigEndian.Uint32(b)
 			return nil
 		})
 		if err != nil {
 			return p, err
 		}
 	}
+
 	req := wire.AppendString(nil, export)
-	req = binary.BigEndian.AppendUint16(req, 1)
+	req = binary.BigEndian.AppendUint16(req, 1) // the number of requested properties
 	req = binary.BigEndian.AppendUint16(req, uint16(wire.InfoBlockSize))
 	described := false
 	err = h.request(wire.OptGo, req, func(kind wire.OptReply, b []byte) error {
@@ -212,10 +221,13 @@ func (h *handshake) enter(export string) (params, error) {
 			return errors.New("the NBD server's description of the export is malformed")
 		}
 		switch info := wire.InfoType(binary.BigEndian.Uint16(b)); {
-		case info == wire.InfoExport && len(b) == 12:
-			p.size, p.flags, described = binary.BigEndian.Uint64(b[2:]), binary.BigEndian.Uint16(b[10:]), true
-		case info == wire.InfoBlockSize && len(b) == 14:
-			p.payloadMax = min(max(binary.BigEndian.Uint32(b[10:]), 512), wire.PayloadDefault)
+		case info == wire.InfoExport && len(b) == 12: // the type, the size and the flags
+			p.size = binary.BigEndian.Uint64(b[2:])
+			p.flags = binary.BigEndian.Uint16(b[10:])
+			described = true
+		case info == wire.InfoBlockSize && len(b) == 14: // the type, and the least, the preferred and the largest size
+			largest := binary.BigEndian.Uint32(b[10:])
+			p.payloadMax = min(max(largest, 512), wire.PayloadDefault)
 		}
 		return nil
 	})

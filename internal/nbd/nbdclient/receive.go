@@ -30,6 +30,7 @@ func (c *Conn) receive() {
 
 // readReply reads one simple reply or one chunk.
 func (c *Conn) readReply() error {
+	// Both kinds of header have the cookie at the same place; see package wire for their layouts.
 	var b [wire.StructuredSize]byte
 	if _, err := io.ReadFull(c.r, b[:wire.SimpleSize]); err != nil {
 		return err
@@ -47,16 +48,21 @@ func (c *Conn) readReply() error {
 	case magic != wire.MagicStructured || !c.params.structured:
 		return errors.New("the NBD server's reply has the wrong magic")
 	}
+
 	if _, err := io.ReadFull(c.r, b[wire.SimpleSize:]); err != nil {
 		return err
 	}
+	flags := binary.BigEndian.Uint16(b[4:])
+	kind := wire.ChunkType(binary.BigEndian.Uint16(b[6:]))
 	length := binary.BigEndian.Uint32(b[16:])
-	if err := c.readChunk(k, wire.ChunkType(binary.BigEndian.Uint16(b[6:])), length); err != nil {
+	if err := c.readChunk(k, kind, length); err != nil {
 		return err
 	}
-	if binary.BigEndian.Uint16(b[4:])&wire.ChunkDone == 0 {
+	if flags&wire.ChunkDone == 0 {
 		return nil
 	}
+
+	// That was the last chunk, so the reply must be complete.
 	switch {
 	case k.err != nil:
 	case k.request.Command == wire.CmdRead && k.filled != uint64(len(k.data)):
@@ -70,8 +76,10 @@ func (c *Conn) readReply() error {
 
 // readSimple reads the rest of a simple reply.
 func (c *Conn) readSimple(k *call, errno Errno) error {
-	structuredOnly := (k.request.Command == wire.CmdRead && c.params.structured) || k.request.Command == wire.CmdBlockStatus
-	if structuredOnly && (errno == 0 || k.request.Command == wire.CmdRead) {
+	// With structured replies, a READ never has a simple one, and a BLOCK_STATUS only for an error.
+	structuredRead := k.request.Command == wire.CmdRead && c.params.structured
+	statusWithoutError := k.request.Command == wire.CmdBlockStatus && errno == 0
+	if structuredRead || statusWithoutError {
 		return errors.New("the NBD server sent a simple reply where a structured one was agreed")
 	}
 	if errno != 0 {
@@ -96,8 +104,10 @@ func (c *Conn) complete(k *call, err error) {
 // textMax bounds the payload of an error chunk, in bytes.
 const textMax = 64 << 10
 
-// readChunk reads the payload of a chunk.
+// readChunk reads the payload of a chunk. It refuses a length that does not fit the chunk's kind; see [wire.ChunkType].
 func (c *Conn) readChunk(k *call, kind wire.ChunkType, length uint32) error {
+	fitsExtents := length >= 12 && length%8 == 4 && length <= 4+8<<20 // a context's id, and 1 to 2^20 extents of 8 bytes
+	isError := kind&(1<<15) != 0
 	switch {
 	case kind == wire.ChunkNone && length == 0:
 		return nil
@@ -110,9 +120,9 @@ func (c *Conn) readChunk(k *call, kind wire.ChunkType, length uint32) error {
 		return err
 	case kind == wire.ChunkOffsetHole && length == 12:
 		return c.readHole(k)
-	case kind == wire.ChunkBlockStatus && length >= 12 && length%8 == 4 && length <= 4+8<<20:
+	case kind == wire.ChunkBlockStatus && fitsExtents:
 		return c.readStatus(k, length)
-	case kind&(1<<15) != 0 && length >= 6 && length <= textMax:
+	case isError && length >= 6 && length <= textMax:
 		return c.readError(k, length)
 	}
 	return fmt.Errorf("the NBD server sent a chunk of type %#x with %d bytes", kind, length)
@@ -135,7 +145,7 @@ func (c *Conn) readOffset(k *call, n uint64) ([]byte, error) {
 
 // readHole reads a chunk that represents zeroes.
 func (c *Conn) readHole(k *call) error {
-	b, err := c.r.Peek(12)
+	b, err := c.r.Peek(12) // the offset and the length
 	if err != nil {
 		return err
 	}
@@ -145,7 +155,7 @@ func (c *Conn) readHole(k *call) error {
 		return err
 	}
 	clear(p)
-	_, err = c.r.Discard(4)
+	_, err = c.r.Discard(4) // the length
 	return err
 }
 
@@ -155,7 +165,8 @@ func (c *Conn) readStatus(k *call, length uint32) error {
 	if _, err := io.ReadFull(c.r, b); err != nil {
 		return err
 	}
-	if k.request.Command != wire.CmdBlockStatus || binary.BigEndian.Uint32(b) != c.params.context || k.extents != nil {
+	contextID := binary.BigEndian.Uint32(b)
+	if k.request.Command != wire.CmdBlockStatus || contextID != c.params.context || k.extents != nil {
 		return errors.New("the NBD server sent extents that were not asked for")
 	}
 	left := uint64(k.request.Length)
@@ -179,14 +190,14 @@ func (c *Conn) readError(k *call, length uint32) error {
 		return err
 	}
 	errno := Errno(binary.BigEndian.Uint32(b))
-	n := uint32(binary.BigEndian.Uint16(b[4:]))
-	if errno == 0 || n > length-6 {
+	textBytes := uint32(binary.BigEndian.Uint16(b[4:]))
+	if errno == 0 || textBytes > length-6 {
 		return errors.New("the NBD server sent a malformed error")
 	}
 	if k.err == nil {
 		k.err = errno
-		if n > 0 {
-			k.err = fmt.Errorf("%w: %s", errno, b[6:6+n])
+		if textBytes > 0 {
+			k.err = fmt.Errorf("%w: %s", errno, b[6:6+textBytes])
 		}
 	}
 	return nil

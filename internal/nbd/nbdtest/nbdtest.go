@@ -219,11 +219,11 @@ func (h *handle) change(ctx context.Context, op Op, done func(error), apply func
 
 // mark records which pages are allocated. A page that is only partly freed stays allocated.
 func (h *handle) mark(off, n uint64, allocated bool) {
-	first, last := off/pageBytes, (off+n+pageBytes-1)/pageBytes
+	first, end := off/pageBytes, (off+n+pageBytes-1)/pageBytes // all pages that the range touches
 	if !allocated {
-		first, last = (off+pageBytes-1)/pageBytes, (off+n)/pageBytes
+		first, end = (off+pageBytes-1)/pageBytes, (off+n)/pageBytes // only those that it covers
 	}
-	for i := first; i < last; i++ {
+	for i := first; i < end; i++ {
 		h.pages[i] = allocated
 	}
 }

@@ -174,7 +174,7 @@ type Request struct {
 
 // ParseRequest reads a header of [RequestSize] bytes, and reports whether its magic is correct.
 func ParseRequest(b []byte) (Request, bool) {
-	_ = b[RequestSize-1]
+	_ = b[RequestSize-1] // one bounds check for all fields
 	return Request{
 		Flags:   binary.BigEndian.Uint16(b[4:]),
 		Command: Command(binary.BigEndian.Uint16(b[6:])),
