@@ -287,9 +287,17 @@ func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.C
 		cc.conn.AwaitBacklog(backlog)
 	}
 
+	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
+	if answer.Err == nil && h.Mode == events.Reading && h.Snapshot == 0 { // only such a hold allows a rollback
+		answer.Err = toClientError(cc.server.cfg.Ops.AwaitSettled(ctx))
+	}
+	if answer.Err != nil {
+		cc.answer(ctx, answer)
+		return
+	}
+
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)
-	answer := clientproto.Answer{ID: c.ID}
 	answer.Versions, answer.Err = cc.readInto(ctx, h, c, buffer)
 	if answer.Err == nil {
 		answer.Body = (*buffer)[:c.Length]
@@ -300,15 +308,6 @@ func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.C
 // readInto reads the range of a call into buffer, which it enlarges if necessary. It returns the versions of the objects
 // read, except for a snapshot.
 func (cc *clientConn) readInto(ctx context.Context, h *handle, c clientproto.Call, buffer *[]byte) ([]events.Position, error) {
-	if err := checkCallRange(h, c, clientproto.ReadMax); err != nil {
-		return nil, err
-	}
-	if h.Mode == events.Reading && h.Snapshot == 0 { // only such a hold allows a rollback
-		if err := cc.server.cfg.Ops.AwaitSettled(ctx); err != nil {
-			return nil, toClientError(err)
-		}
-	}
-
 	if uint64(cap(*buffer)) < c.Length {
 		*buffer = make([]byte, c.Length)
 	}

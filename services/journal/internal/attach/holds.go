@@ -61,7 +61,8 @@ func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle,
 		closeDevice := func() { _ = device.Close(ctx) } // a snapshot has nothing to sync
 		return &handle{Hold: hold, image: image, device: device, close: closeDevice, activity: &activity{}}, err
 	case image.Local():
-		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
+		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node",
+			name, events.FeatureLocal)
 	}
 	if err := image.CheckContent(); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)

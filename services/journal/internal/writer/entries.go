@@ -34,7 +34,9 @@ func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 
 // LogPair appends an operation's start and finish with no entry between them, and returns when both are safe. After an
 // error, the start's position is zero unless the start was logged.
-func (w *Writer) LogPair(start events.Entry, finishOf func(started events.Position) events.Entry) (started, finished LoggedEntry, err error) {
+func (w *Writer) LogPair(
+	start events.Entry, finishOf func(started events.Position) events.Entry,
+) (started, finished LoggedEntry, err error) {
 	done := make(chan error, 1)
 	startDone := make(chan error, 1)
 	w.mu.Lock()
