@@ -190,11 +190,11 @@ func (srv *Server) remove(
 // Evict ends all holds of a client, or of all clients that are away.
 func (srv *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
 	notice := func(id events.ClientID) events.Notice { return eviction(id, "an operator has evicted it") }
-	awayWithHolds := func(c api.KnownClient) bool {
+	awayAndNotEvicted := func(c api.KnownClient) bool {
 		_, isAway := srv.away(c.ID)
 		return isAway && c.State != api.ClientEvicted
 	}
-	return srv.remove(ctx, notice, func() ([]api.KnownClient, error) { return srv.selectClients(req.Client, awayWithHolds) })
+	return srv.remove(ctx, notice, func() ([]api.KnownClient, error) { return srv.selectClients(req.Client, awayAndNotEvicted) })
 }
 
 // Clear removes from the table a client that is away or evicted, or all clients that are stale or evicted.
