@@ -26,9 +26,10 @@ import (
 // claimAttempts bounds the attempts to claim a tag while a former owner is still writing.
 const claimAttempts = 10
 
-// claimWithRetry claims a tag after the log's end, which fences every earlier writer, and waits until the claim is
-// applied. If another writer is still appending, it catches up and tries again, claimAttempts times in all. While the
-// log is full it waits without limit, and calls serveFollowers so that followers can free space.
+// claimWithRetry claims a tag at the end of the journal, which fences every earlier writer, and waits until the claim
+// is applied. If another writer is still appending, claimWithRetry replays the new entries and tries again,
+// claimAttempts times in all. While the journal is full, it waits without limit, and calls serveFollowers so that
+// followers can advance and the journal can be trimmed.
 func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagReason, serveFollowers func() error) error {
 	for tries := 0; tries < claimAttempts; {
 		err := od.claimTag(ctx, reason)
@@ -62,8 +63,10 @@ func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRe
 	return fmt.Errorf("claim a tag: %w", bus.ErrOvertaken)
 }
 
-// checkClaim refuses an orderly promotion until the former primary's demotion has been replayed here. It also refuses
-// an ordinary opening of a directory that this site does not own, because another site may own it.
+// checkClaim returns an error if this node must not claim a tag for the given reason. It refuses an inconsistent copy,
+// and any promotion of an incomplete copy. It refuses an orderly (not forced) promotion if the copy is damaged, or if
+// the former primary's demotion has not been replayed here. It refuses an ordinary opening if the latest tag is a
+// demotion or belongs to another site, because another site may then be the primary.
 func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	name, self := od.Dir.Name, od.res.deps.Node.Site
 	promoting := isPromotion(reason)
@@ -106,13 +109,13 @@ func (od *openDirectory) retainForFormerPrimary(ctx context.Context) {
 }
 
 // claimTag appends a claim of the next tag, on condition that the log still ends where the caller read it, and creates
-// the writer. It first announces the commit position, which fails if policy has fenced this node. That covers both
-// orders:
+// the writer. It first announces the commit position, which fails if policy has fenced this node. A fenced node is thus
+// stopped whenever the fence came:
 //
 //   - Fenced before the announcement: the announcement fails.
-//   - Fenced after it, and replaced: the successor has appended, so the condition fails.
+//   - Fenced after the announcement, and a new owner has taken over: that owner has appended, so the condition fails.
 //
-// A fenced node therefore never takes a tag from its successor.
+// A fenced node therefore never takes a tag from the new owner.
 func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) error {
 	if err := od.announceCommit(ctx, od.Applier.Marks().Committed); err != nil {
 		return fmt.Errorf("claim a tag: %w", err)
@@ -151,8 +154,9 @@ func (od *openDirectory) lostSafeEntries() bool {
 	return recorded.Position > od.Applier.Marks().Logged.Position
 }
 
-// logClaim appends a claim after the log's end, which the caller has read or written, and records it as the opening's
-// latest. It calls logged before the applier receives the claim.
+// logClaim appends a claim of tag to the journal, records the claim as the opening's latest, and returns the claim's
+// mark. The caller must have read or written the journal up to its end. The callback logged runs after the append,
+// before the applier receives the claim.
 func (od *openDirectory) logClaim(
 	ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark),
 ) (events.Mark, error) {
@@ -268,9 +272,10 @@ func (od *openDirectory) catchUp(ctx context.Context) error {
 	}
 }
 
-// catchUpAfterRefusal runs after a replicated log has refused a claim. It reads until the log shows the entries after
-// the known end, since no claim can succeed before that, and checks that they still allow a claim. If none appear
-// within Timeouts.StaleLeader, it returns refused.
+// catchUpAfterRefusal prepares another attempt after a replicated journal has refused a claim with the error refused.
+// The refusal suggests that the journal has entries that this node has not read, and no claim can succeed before they
+// are read. The function therefore reads until new entries appear, and then checks that the directory may still be
+// claimed. If no entries appear within Timeouts.StaleLeader, it returns the error refused.
 func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
 	known := od.Applier.LastSequence()
 	began := time.Now()
@@ -289,19 +294,20 @@ func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.
 	}
 }
 
-// runOffline runs the applier while work runs, without serving requests, and then closes the directory. work does not
-// get the context that ends with the applier: it must fail with the applier's error, whose code matters, and not with a
-// cancellation.
+// runOffline runs the applier while the function work runs, without serving requests, and then closes the directory.
+// The function work is deliberately not given the context that ends when the applier fails. It must fail with the
+// applier's own error, whose code matters to callers, and not with a cancellation.
 func (od *openDirectory) runOffline(ctx context.Context, work func() error) error {
 	err := od.Applier.RunWhile(ctx, func(context.Context) error { return work() })
 	return errors.Join(err, od.close())
 }
 
-// demote opens the directory without serving requests, claims a tag that leaves it without a primary, and closes it. A
-// directory that is already demoted stays so.
+// demote opens the directory without serving requests, claims a tag that leaves the directory without a primary, and
+// closes it. It returns the mark up to which the copy is then applied. A directory that is already demoted gets no new
+// tag.
 //
-// If the copy is unreadable, the directory is released without that tag, so that it can be resynced from another site.
-// That site can only be promoted by force, because no journal ends with a demotion.
+// If the copy is corrupt, demote claims no tag and succeeds with a zero mark, so that the copy can be resynced from
+// another site. That site can then only be promoted by force, because no journal ends with a demotion.
 func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	od, err := d.open(ctx, events.TagDemoted)
 	if fault.CodeOf(err) == fault.Corrupt {
@@ -358,8 +364,9 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 	return images, err
 }
 
-// finishOperations finishes the operations that an earlier opening left unfinished, under a tag of its own, so that the
-// next primary inherits none.
+// finishOperations finishes, before a demotion, the operations that an earlier opening left unfinished, so that the
+// next primary inherits none of them. It claims a new tag to log them. It also claims that tag if durable entries of
+// the journal were lost, because the claim records the loss.
 func (od *openDirectory) finishOperations(ctx context.Context) error {
 	if len(od.Store.Unfinished()) == 0 && !od.lostSafeEntries() {
 		return nil

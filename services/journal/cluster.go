@@ -102,13 +102,15 @@ func (c copies) severalMasters() bool {
 	return current.masters > 1
 }
 
-// include reports whether a follower of the journal is one of the copies, as a former owner is too. Unlike a replica,
-// such a copy repairs itself, and policy reports its problems.
+// include reports whether a follower of the journal is one of the copies in this site's cluster, such as a standby or a
+// former owner. Unlike a replica, such a copy repairs itself, and policy reports its problems.
 func (c copies) include(f events.PositionCommitted) bool {
 	return f.Site == c.site && c.configured()
 }
 
-// checkEmptyStart refuses to create an empty copy if other masters may have the directory's data.
+// checkEmptyStart returns an error if this node must not start the directory from an empty copy. That is the case if
+// the directory has several masters, and some copy has reported a position after the start of the journal. The
+// directory then has data, and a node that has this data must open it.
 func (c copies) checkEmptyStart(ctx context.Context) error {
 	if err := c.overrides.await(ctx); err != nil {
 		return err
@@ -136,8 +138,9 @@ type arrival struct {
 	until time.Time
 }
 
-// onMapped handles a new mapping of a directory to a node, at a site with clusters. It records the directories to
-// expect here, and stops the resumption of sessions whose directory another node takes over.
+// onMapped handles the fact that policy has assigned a directory to a node, at a site with clusters. If this node is to
+// become the owner, onMapped records that an acquire is expected, so that NBD clients wait for the directory. If
+// another node takes the directory over from this node, the directory's NBD sessions here stop waiting for its return.
 func (s *Service) onMapped(f *events.DirectoryMapped) {
 	ownedHere := f.Node == s.deps.Node.Name && f.Role == events.Master
 	arriving := ownedHere && s.directories.Get(f.Directory) == nil
@@ -149,7 +152,8 @@ func (s *Service) onMapped(f *events.DirectoryMapped) {
 	}
 }
 
-// set expects a mapped directory for the time of timeout if it is arriving, and otherwise no longer expects it.
+// set records whether this node expects to acquire the directory that f assigns. If arriving is true, the directory is
+// expected until the timeout has passed. Otherwise any earlier expectation is dropped.
 func (e *expected) set(f *events.DirectoryMapped, arriving bool, timeout time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

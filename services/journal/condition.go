@@ -47,7 +47,9 @@ const fullChecks = 3
 // fullStreak counts the consecutive checks that found the disk full.
 type fullStreak int
 
-// check records one check, and returns full once the disk has stayed full. full is nil if the disk has space.
+// check records the result of one check of the disk. The parameter full is the error that says that the disk is full,
+// or nil if the disk has space. check returns that error once fullChecks checks in a row have found the disk full, and
+// nil before.
 func (n *fullStreak) check(full error) error {
 	if full == nil {
 		*n = 0
@@ -77,7 +79,9 @@ type health struct {
 	served bool
 }
 
-// diagnosis returns the copy's condition, which is zero while it is not known yet.
+// diagnosis returns the condition of the owner's copy. A fault that ended an earlier opening takes precedence over a
+// fault that the periodic check has found. Without a fault, the result is zero (unknown) until an opening has been
+// about to serve requests.
 func (h *health) diagnosis() host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -166,7 +170,9 @@ func (h *health) watch(ctx context.Context) {
 	}
 }
 
-// examine checks the copy once, for a full or stalled disk and for quarantined images, and records the result.
+// examine checks the owner's copy once, for a full or stalled disk and for quarantined images, and records the result
+// in h. full counts the consecutive checks that found the disk full. checkpointPolls is the number of checks that fit
+// into the interval between two checkpoints.
 func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls int) {
 	use := diskspace.Data
 	if *full >= fullChecks { // a disk that counts as full needs extra space to recover

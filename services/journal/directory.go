@@ -113,7 +113,8 @@ func (d *directory) Run(ctx context.Context) {
 }
 
 // keepOpen opens the directory, and reopens it after each failure, until ctx ends. If another writer takes the
-// directory over, it stays fenced until then.
+// directory over, the directory is not reopened, and stays in the state Fenced until ctx ends. reason is the reason
+// that the first claim of a tag records.
 func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 	loop := host.ReopenLoop{Backoff: wait.Backoff{First: reopenBackoffFirst, Max: reopenBackoffMax}, ResetAfter: reopenBackoffMax}
 	attempt := func(ctx context.Context) error {
@@ -169,8 +170,10 @@ func (d *directory) enterFailed(err error, state State, delay time.Duration) {
 	d.dir.EmitFailed(err)
 }
 
-// end moves the directory to the state Closed, and sets closeErr. err is non-nil if the last opening could not make its
-// accepted changes safe. An earlier failure counts too, if the directory has not been ready since.
+// end moves the directory to the state Closed. err is non-nil if the last opening could not make its accepted changes
+// durable. end stores that error in closeErr, for the caller that stops the directory. If the last opening had no error
+// or was only canceled, end stores the error of an earlier opening instead, unless the directory has been ready again
+// since that error.
 func (d *directory) end(err error) {
 	state, _ := d.stateAndError()
 	if state == Closed {
@@ -194,9 +197,10 @@ func (d *directory) end(err error) {
 	d.enter(Closed, err)
 }
 
-// pendingFailure returns the last error of a directory that has served requests and failed since. It returns nil once
-// the directory is ready again, because opening makes the whole log safe. It also returns nil for a fenced directory,
-// whose log is its successor's concern.
+// pendingFailure returns the last error of a directory that has served requests and has failed since. Such a failure
+// may have left accepted changes that are not durable. The result is nil once the directory is ready again, because
+// each opening syncs the whole journal. It is also nil for a fenced directory, because the new owner is responsible for
+// the journal.
 func (d *directory) pendingFailure() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -343,8 +347,8 @@ func (d *directory) wrap(err error) error {
 	return fmt.Errorf("directory %s: %w", d.dir.Name, err)
 }
 
-// announceClosing publishes, once for each opening, that the directory is about to close. The channel is closed when
-// the event is stored or dropped. It is nil if the directory is not serving.
+// announceClosing publishes the event that the directory is about to close, once for each opening. The returned channel
+// is closed when the event has been stored or dropped. The channel is nil if the directory is not serving requests.
 func (d *directory) announceClosing() (stored <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -395,8 +399,10 @@ func (d *directory) committed() events.Mark {
 	return d.opened.Applier.Marks().Committed
 }
 
-// withRemedies appends advice to an error of this node's copy or journal: to continue with the replica of another site,
-// or to give up the lost entries. It leaves out the remedy of restoring the files.
+// withRemedies adds advice for the operator to the error with which an opening failed. If this node's copy is corrupt,
+// or its journal has lost entries, the advice is to continue with the replica of another site. For a journal, the
+// advice also offers to give up the lost entries. Restoring the files is a further remedy, which is not mentioned here.
+// Any other error gets an explanation only if it means that the disk is full.
 func (d *dirResources) withRemedies(err error) error {
 	here := hints.Place{Site: d.deps.Node.Site.Name, URL: d.deps.Node.URL, Primary: true}
 	switch {
@@ -428,8 +434,9 @@ func (d *dirResources) withRemedies(err error) error {
 	return err
 }
 
-// nodeWithCopy returns the node of this site that has the newest copy. It returns "" if there is none, or if this node
-// has ever had a copy itself.
+// nodeWithCopy returns the name of the node of this site that has the newest copy of the directory, so that an error
+// can send the operator there. It returns "" if no node has reported a copy, or if this node has ever had a copy
+// itself.
 func nodeWithCopy(dir *host.Directory) string {
 	copies := dir.Service.Followers.Copies(dir.ID)
 	if _, had := dir.Service.Followers.Own(dir.ID); had || len(copies) == 0 {

@@ -59,7 +59,9 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 	return newResumable(ctx, b, name), nil
 }
 
-// newBinding opens an image or a snapshot for an NBD client.
+// newBinding opens an image or a snapshot for an NBD client, and returns the device together with the opening and the
+// image that it is bound to. An image is opened read-only if this primary has been replaced, or if the image is
+// read-only, quarantined or blocked by a job.
 func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (_ *binding, err error) {
 	if name.Snapshot != "" { // an acknowledged snapshot may not be applied yet
 		if err := od.operations.AwaitSettled(ctx); err != nil {
@@ -160,7 +162,9 @@ func (od *openDirectory) openSession(ctx context.Context, image *store.Image, na
 	return od.openSessionWith(ctx, image, name, readOnly, func() {})
 }
 
-// openSessionWith is openSession, and calls onEnd when the session ends or cannot be opened.
+// openSessionWith registers and opens a session on an image, in the journal that has the image's content: the main
+// journal, or the journal of local images. It calls onEnd when the session ends, and also if the session cannot be
+// opened.
 func (od *openDirectory) openSessionWith(
 	ctx context.Context, image *store.Image, name string, readOnly bool, onEnd func(),
 ) (s *export.Session, err error) {
@@ -196,7 +200,8 @@ func (od *openDirectory) mirroredSession(image *store.Image, name string, onRele
 	})
 }
 
-// openForClient opens an image for the gateway or program with the name client.
+// openForClient opens an image for a gateway or program, whose name is in client. It returns the image as a device, and
+// a function that releases the session. The writes of an import are treated as background work.
 func (od *openDirectory) openForClient(
 	ctx context.Context, client string, image *store.Image, name string, readOnly bool,
 ) (nbd.Device, func(), error) {

@@ -29,8 +29,9 @@ type exportSnapshots struct {
 	stopped bool
 }
 
-// start looks at the snapshots that an earlier opening has left. Their exports may go on, so they get the whole timeout.
-// stop waits for a sweep that is under way.
+// start begins to watch the temporary snapshots of `image export` commands that an earlier opening has left. Those
+// commands may still be running, so each snapshot gets the whole timeout before it is removed. The returned function
+// stops the watching, and waits for any removal that is under way.
 func (e *exportSnapshots) start(context.Context) (stop func()) {
 	for _, s := range e.find() {
 		e.hear(s.name)
@@ -94,7 +95,9 @@ func (e *exportSnapshots) find() (found []exportSnapshot) {
 	return found
 }
 
-// sweep removes the snapshots of silent exports, and schedules the next sweep if any export is still known.
+// sweep removes the temporary snapshots of `image export` commands that have sent no sign of activity within the
+// timeout. It removes nothing while this primary may have been replaced, because a new entry would then make a resync
+// necessary. It schedules the next sweep if any export is still known.
 func (e *exportSnapshots) sweep() {
 	e.mu.Lock()
 	if e.stopped {
@@ -126,7 +129,9 @@ func (e *exportSnapshots) sweep() {
 	}
 }
 
-// abandoned returns those of the snapshots whose exports are silent. It forgets the silent exports that have none.
+// abandoned returns the snapshots in found whose `image export` commands have not been heard from within the timeout.
+// For a snapshot that is seen for the first time, the timeout starts now. abandoned also forgets the silent commands
+// whose snapshots do not exist.
 func (e *exportSnapshots) abandoned(found []exportSnapshot) (silent []exportSnapshot) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -21,7 +21,8 @@ import (
 // fillOperationsMax bounds the operations of restores and clones in the directory's queue, which must keep room for others.
 const fillOperationsMax = ops.QueueMax / 8
 
-// newFiller connects a filler to the directory's operations, which must exist.
+// newFiller returns the filler that creates images and writes their content for restores and clones. od.operations must
+// already exist. With several masters, the filler tries to send the content as a parcel, past the journal.
 func (od *openDirectory) newFiller() *fill.Filler {
 	parcels := parcel.Sender{Conn: od.res.deps.Bus.Conn(), Directory: od.Dir.ID, GaveUp: func(cause error) {
 		od.Dir.Log.Warn("an image is restored again, through the journal", "error", cause)
@@ -49,7 +50,8 @@ func (od *openDirectory) newFiller() *fill.Filler {
 	}
 }
 
-// newParcels connects the owner's part of parcels to the directory. It uses the operations only for requests.
+// newParcels returns the part that handles parcels at the directory's owner. It may be called before od.operations
+// exists, because the part uses od.operations only when it serves a request.
 func (od *openDirectory) newParcels() *parcel.Owner {
 	return parcel.NewOwner(parcel.Config{
 		Copy: od.Copy, Synchronous: od.syncMirror.Enabled,
@@ -68,7 +70,8 @@ func (od *openDirectory) newParcels() *parcel.Owner {
 // queueShare is a part of the queue of operations. It has an element for each operation under way.
 type queueShare chan struct{}
 
-// operate calls f, which runs an operation, when the share has room. It repeats f while the queue is full.
+// operate calls f, which runs an operation, as soon as fewer than cap(s) other calls are under way. While f fails
+// because the directory's queue of operations is full, operate repeats f with a backoff.
 func (s queueShare) operate(ctx context.Context, f func() error) error {
 	select {
 	case s <- struct{}{}:

@@ -60,8 +60,10 @@ func (od *openDirectory) freezeHosts(images []events.ImageID) ([]freeze.Host, er
 	return append(hosts, freeze.Host{Name: "node " + deps.Node.Name, Freeze: freezeHere}), nil
 }
 
-// usedHere returns the names of those images that an NBD client of this node may write to. It fails if no hook could
-// vouch for one of the images.
+// usedHere returns the sorted names of those of the given images that an NBD client of this node has open for writing.
+// Before a snapshot, this node's freeze hook must freeze the users of these images. usedHere fails if a freeze could
+// not guarantee that one of the images is consistent. That is so if the image has several writing NBD clients, if a
+// former writer may not have closed it, or if two open images have the same name.
 func (od *openDirectory) usedHere(images []events.ImageID) (names []string, _ error) {
 	users := map[events.ImageID][]string{} // the NBD clients of this node that may write
 	held := map[events.ImageID]bool{}      // a gateway or a program may write

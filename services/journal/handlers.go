@@ -106,7 +106,8 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 	}
 }
 
-// writeGuest answers [api.GuestWrite], which a drill's key may send to every directory.
+// writeGuest answers [api.GuestWrite]: it writes a few bytes into the image [api.GuestImage]. The key of a drill may
+// send this request to every directory, so writeGuest itself refuses any directory that is not a drill's clone.
 func (od *openDirectory) writeGuest(ctx context.Context, r api.GuestData) error {
 	switch {
 	case !od.Dir.IsPlanClone():
@@ -254,9 +255,10 @@ func (od *openDirectory) clientHandlers() []rpc.Handler {
 	}
 }
 
-// awaitConfirmation returns err, an operation's result, if it is not nil. Otherwise, under synchronous mirroring, it
-// waits for another site to confirm the operation. It runs outside the operation lock, under which writers may be
-// paused, and with a timeout, because a person waits for the reply.
+// awaitConfirmation waits until another site has confirmed an operation, if the directory is mirrored synchronously.
+// err is the operation's result. If err is not nil, it is returned at once. The wait takes place outside the operation
+// lock, because writers may be paused while that lock is held. The wait has a timeout, because a person is waiting for
+// the reply.
 func (od *openDirectory) awaitConfirmation(ctx context.Context, err error) error {
 	if err != nil || !od.syncMirror.Enabled() {
 		return err
@@ -302,9 +304,10 @@ func (od *openDirectory) disconnectFollower(ctx context.Context, r api.JournalFo
 	return err
 }
 
-// resetJournal drops the journal's entries and disconnects its followers, which then need a resync. The copy here does
-// not change, nor does a journal that contains only its reset. Unless r.Discard is set, the journal is saved to a file,
-// most of it before writers are paused. Only one reset runs at a time, so that the saved journal is in one piece.
+// resetJournal drops the journal's entries and disconnects its followers, which then need a resync. This node's copy
+// does not change. A journal that contains only the claim of an earlier reset gets no new claim, and is not saved. Any
+// other journal is saved to a file unless r.Discard is set, and most of it is saved before writers are paused. Only one
+// reset runs at a time, so that the saved journal is in one piece.
 func (od *openDirectory) resetJournal(ctx context.Context, r api.JournalResetRequest) (api.JournalResetReply, error) {
 	if !od.resetting.TryLock() {
 		return api.JournalResetReply{}, fault.New(fault.Busy, "the journal of %s is being reset already", od.Dir.Name)

@@ -21,8 +21,9 @@ type headSample struct {
 	at   time.Time
 }
 
-// with returns the samples with a new one, if the head has moved and a sample is due. At the limit the new sample replaces
-// the newest, because the oldest ones determine the age of a lag.
+// with returns the samples plus a new sample, which says that the journal ended at head at the time now. It adds
+// nothing if the head has not moved, or if the newest sample is too recent. If there are already headSamplesMax
+// samples, the new sample replaces the newest one, because the oldest samples determine for how long a copy has lagged.
 func (s headSamples) with(head events.Position, now time.Time) headSamples {
 	if len(s) > 0 {
 		newest := s[len(s)-1]

@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// toldLifetime is how long a hindrance counts that a replica has told. It repeats that every 3 s.
+	// toldLifetime is how long a hindrance stays valid after a replica has reported it. Replicas report every 3 s.
 	toldLifetime = 12 * time.Second
-	// foundLifetime is the same for one that the watch has found, which may take two rounds that time out to replace it.
+	// foundLifetime is how long a hindrance stays valid after [splitBrainWatch] has found it. The next finding may come
+	// only after two rounds of requests that time out.
 	foundLifetime = 18 * time.Second
 	// answerMargin is by how much a site's answer must be later than its replica's last contact, to show that the site
 	// has not fallen silent together with the replica.
@@ -32,7 +33,9 @@ type siteHindrance struct {
 	found datedHindrance // by [splitBrainWatch]
 }
 
-// current returns the hindrance that holds now for a replica that was last seen at a time, and false if none is known.
+// current returns the hindrance that now applies to a replica whose last contact was at lastSeen, and false if none is
+// known. A hindrance that the replica itself has recently reported (s.told) takes precedence over one that this primary
+// has inferred by polling the replica's site (s.found).
 func (s siteHindrance) current(lastSeen, now time.Time) (datedHindrance, bool) {
 	if s.told.Kind != "" && now.Sub(s.told.at) <= toldLifetime {
 		return s.told, true
@@ -43,7 +46,9 @@ func (s siteHindrance) current(lastSeen, now time.Time) (datedHindrance, bool) {
 	return s.found, s.found.Kind != "" && answeredSince && recent
 }
 
-// amend adds to a replica what its site has told. During a resync, the journal knows only how far the new copy has come.
+// amend returns the status r of a replica, completed with the replica's own last report (s.told). During a resync, the
+// journal knows only how far the new copy has come, but a promotion would use the replica's old copy. amend then raises
+// the lag in r to the reported lag of that old copy.
 func (s siteHindrance) amend(r api.Replica, now time.Time) api.Replica {
 	if s.told.at.IsZero() {
 		return r
@@ -89,7 +94,9 @@ func (h *hindrances) setFound(site string, found datedHindrance) {
 	h.update(site, func(s *siteHindrance) { s.found = found })
 }
 
-// recordAnswer records the result of a request to the replica at a site whose policy service has just answered.
+// recordAnswer records what a request to the replica at a peer site has shown, just after that site's policy service
+// has answered. err is the result of the request. If the replica has answered, it runs, and any silence of it is
+// unexplained. If there was no responder, no node hosts the replica.
 func (h *hindrances) recordAnswer(site string, err error) {
 	var kind api.HindranceKind // after any other error, the site may have fallen silent
 	switch {
@@ -101,7 +108,8 @@ func (h *hindrances) recordAnswer(site string, err error) {
 	h.setFound(site, datedHindrance{Hindrance: api.Hindrance{Kind: kind}, at: time.Now()})
 }
 
-// explain answers [api.SyncExplain]. It does not count as contact, because the replica receives nothing by it.
+// explain answers [api.SyncExplain], with which a replica reports its hindrance, and records the report. The request
+// does not count as contact with the replica, because the replica receives no entries through it.
 func (od *openDirectory) explain(_ context.Context, e api.Explanation) (api.Nothing, error) {
 	if err := od.res.followers.Admit(od.Dir.Name.Pool, e.Site); err != nil {
 		return api.Nothing{}, err
@@ -115,8 +123,9 @@ func (od *openDirectory) explain(_ context.Context, e api.Explanation) (api.Noth
 	return api.Nothing{}, nil
 }
 
-// knownHindrances returns the hindrances of the pool's peers. lastSeen has the last contact of each site that has a
-// follower. Any other site has a hindrance only if its replica tells of one.
+// knownHindrances returns the current hindrances of the directory's replicas at the pool's peer sites. lastSeen maps
+// the UUID of each site that follows the journal to the time of its last contact. For a site that is not in lastSeen,
+// only a hindrance that its replica has reported itself is returned.
 func (od *openDirectory) knownHindrances(lastSeen map[string]time.Time, now time.Time) (all []api.KnownHindrance) {
 	for _, peer := range od.res.followers.Peers.Mirroring(od.Dir.Name.Pool) {
 		seen, follows := lastSeen[peer.Peer]

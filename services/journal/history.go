@@ -43,8 +43,9 @@ func (o *historyOperations) record(ctx context.Context, intent events.Event) err
 	return err
 }
 
-// recordMaintenance is record for automatic changes. While a new entry could cause a split brain, it drops the intent
-// and returns nil, unless writers need the space.
+// recordMaintenance journals an automatic change of the directory's history. If another site may have been promoted in
+// this primary's place, a new entry could cause a split brain, so the change is dropped and nil is returned. On a full
+// disk, the change is journaled nevertheless, because writers need the space that it may free.
 func (o *historyOperations) recordMaintenance(ctx context.Context, intent events.Event) error {
 	full := o.dir.Service.Space.Check(diskspace.DataAfterRefusal) != nil
 	head, replicas := o.replicas()
@@ -55,9 +56,12 @@ func (o *historyOperations) recordMaintenance(ctx context.Context, intent events
 }
 
 // mayBeReplaced reports whether a replica may have been promoted with all of this primary's entries. This primary could
-// then follow it without a resync, unless it appends another entry. The result is true if no replica is in contact, and
-// a silent or awaited one lacks no entry. As a replica may have received more than it has reported, it is also enough
-// that nothing was appended since the latest claim, or since that replica fell silent.
+// then follow that replica without a resync, but only if it appends no further entry. head is the end of the journal,
+// and silence is how long a replica may be without contact before it counts as silent.
+//
+// The result is true if no replica is in contact, and a replica that is silent or has not connected yet may have every
+// entry. A replica may have received more than it has reported. It is therefore assumed to have every entry also if
+// nothing was appended since the latest claim, or since the replica fell silent.
 func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, silence time.Duration) (may bool) {
 	idle := now.Sub(head.Time.Time())
 	for _, r := range replicas {
@@ -77,13 +81,16 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 	return may
 }
 
-// run journals the intent that intend returns, without pausing writers, and waits until it is applied. It may use the
-// space reserve: only a new restore point takes space, and very little.
+// run journals the intent that the function intend returns, without pausing writers, and waits until the intent is
+// applied. The operation may use the reserve of space (Frees), because among the changes of a history only a new
+// restore point takes space, and it takes very little.
 func (o *historyOperations) run(ctx context.Context, intend func() (events.Event, error)) (ops.Outcome, error) {
 	return o.runRecalling(ctx, nil, intend)
 }
 
-// runRecalling is run, but first recalls the clients' cached writes to the images that leases selects.
+// runRecalling journals the intent that the function intend returns, and waits until the intent is applied. Before
+// that, it makes clients deliver their cached writes to each image for which the function leases returns true. leases
+// may be nil.
 func (o *historyOperations) runRecalling(
 	ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error),
 ) (ops.Outcome, error) {
@@ -112,7 +119,9 @@ func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.
 	return o.manager.Info(ctx)
 }
 
-// updatedRetention validates a request and applies it to the settings of a history.
+// updatedRetention returns the retention settings keep with the changes of the request r, or an error if the result is
+// out of range. A duration of zero switches the history off, and the result is then the zero value. A size of zero
+// means no limit of size.
 func updatedRetention(keep events.HistoryConfigured, r api.PastSetRequest) (events.HistoryConfigured, error) {
 	if r.Keep != nil {
 		keep.Keep = *r.Keep

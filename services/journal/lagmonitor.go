@@ -106,8 +106,10 @@ func (c *lagMonitor) run(ctx context.Context) error {
 	return nil
 }
 
-// settled reports whether the passing of time alone cannot change the result of a check: no connected follower lags or
-// is a duplicate, and the journal has its configured limit and is within it.
+// settled reports whether the monitor may sleep without a timer, because the passing of time alone cannot change the
+// result of a check. That is so if NATS is connected, the journal is within its size limit, and the server has not
+// refused the configured limit. In addition, no connected follower may lag, and no two copies may report under one
+// follower's name.
 func (c *lagMonitor) settled() bool {
 	head := c.Applier.Marks().Logged.Position
 	held, bound := c.Journal.Size()
@@ -190,7 +192,8 @@ func (c *lagMonitor) loadAlarms(ctx context.Context, follower string) {
 	c.disconnected[follower] = d.dir.Ongoing(ctx, follower, events.Disconnected)
 }
 
-// trackReconnect records whether a follower is disconnected, and publishes an event when it is connected again.
+// trackReconnect records whether a follower is disconnected, which means that the journal no longer keeps entries for
+// it. It publishes the event Reconnected when a disconnected follower is connected again.
 func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
 	if c.disconnected[f.Client] && !gone {
@@ -235,7 +238,8 @@ func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted)
 	return err
 }
 
-// measureLag returns a replica's lag, and advances its clocks in overSince and idle.
+// measureLag returns how far a replica lags: by how many bytes, for how long those bytes have exceeded the limit, and
+// for how long the replica has committed nothing. It updates the monitor's records of these two durations.
 func (c *lagMonitor) measureLag(ctx context.Context, f events.PositionCommitted) (followerLag, error) {
 	head, now := c.Applier.Marks().Logged, c.now()
 	lag := followerLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
@@ -260,7 +264,9 @@ func (c *lagMonitor) inGrace(now time.Time, head events.Mark) bool {
 	return inReconnectGrace(now.Sub(c.opened), written, held, bound)
 }
 
-// measureIdle sets lag.idle, and stores it in POSITIONS from time to time. On those occasions it also sets lag.trimmed.
+// measureIdle sets lag.idle to the time for which a lagging follower has committed nothing. From time to time, it
+// stores that duration in the stream POSITIONS, so that the next opening can continue to count. On those occasions, it
+// also sets lag.trimmed, which says that the journal no longer has the entries that the follower needs.
 func (c *lagMonitor) measureIdle(ctx context.Context, lag *followerLag, now time.Time) error {
 	clock := c.idle[lag.Client]
 	if clock == nil {
@@ -289,8 +295,9 @@ func (c *lagMonitor) measureIdle(ctx context.Context, lag *followerLag, now time
 	return d.followers.RecordIdle(ctx, d.deps.Bus, lag.PositionCommitted, clock.counted)
 }
 
-// checkCopy disconnects a copy at this site that has lagged too far for longer than the grace period. During that
-// period it returns true: the journal may stretch, that is, exceed its size limit.
+// checkCopy checks whether a standby or another copy at this site lags so far that writers would soon have to wait for
+// it. If that has lasted longer than the grace period, checkCopy disconnects the copy, so that the journal can be
+// trimmed. During the grace period, the result stretch is true, which means that the journal may exceed its size limit.
 func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
 	head, now := c.Applier.Marks().Logged, c.now()
 	_, bound := c.Journal.Size()
@@ -320,8 +327,10 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 // and that has not reported since.
 const duplicateGrace = time.Hour
 
-// trackDuplicate reports whether f is the record of a second copy that ran under another follower's name, and only one
-// of the two is left. It publishes events when the duplicate appears and when it ends.
+// trackDuplicate handles the case that two copies report under the same follower name. The second copy then has a
+// follower record of its own, under a derived name. trackDuplicate returns true if f is such a record and only one of
+// the two copies still reports, so that the caller can remove the record. It publishes an event when the duplication
+// begins and when it ends.
 func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommitted) bool {
 	name, isDuplicate := applier.OriginalName(f.Client)
 	if !isDuplicate {
@@ -414,7 +423,9 @@ const (
 	lagDisconnect
 )
 
-// decide returns the action for a follower and the reason for it. alarmed is set if the follower has an active alarm.
+// decide returns what to do about a follower's lag, and a reason for the operator. An alarm is raised at half of a
+// limit, and cleared at a quarter of it. Beyond a limit, the follower is disconnected, so that the journal can be
+// trimmed. alarmed is set if the follower already has an active alarm.
 func (l LagLimits) decide(c followerLag, alarmed bool) (lagAction, string) {
 	bytes, idle := c.bytes, c.idle
 	mayDisconnect := !c.inGrace && !c.neverDisconnect
@@ -478,8 +489,10 @@ type copyLag struct {
 	diskFull bool
 }
 
-// blocksWriters reports whether waiting for the copy any longer would make writers wait. The limits for replicas do not
-// apply: no write may ever wait for a copy.
+// blocksWriters reports whether writers would soon have to wait if the journal kept its entries for this copy any
+// longer. That is so if the lag exceeds half of the journal's size limit (copyLagBytes if there is no limit), or if the
+// copy lags and makes no progress while a disk is full. The configured lag limits of replicas do not apply, because no
+// write may ever wait for a copy at this site.
 func (c copyLag) blocksWriters() bool {
 	limit := cmp.Or(c.bound/2, copyLagBytes)
 	return c.bytes > limit || (c.diskFull && c.bytes > 0)
@@ -510,8 +523,9 @@ type idleClock struct {
 	stored  time.Duration // the part of counted that is in POSITIONS
 }
 
-// count advances the clock to now. A new report of the follower restarts it from f.Idle. lags is set if the follower
-// has anything to commit.
+// count updates the time for which a follower has committed nothing although it lags. f is the follower's latest
+// report, and lags is set if the follower has anything to commit. At the first call, and after each new report, the
+// clock restarts from the idle time that is stored with the report, f.Idle.
 func (a *idleClock) count(f events.PositionCommitted, lags bool, now time.Time) {
 	switch {
 	case a.checked.IsZero() || a.mark != f.Mark || a.at != f.At:
@@ -524,7 +538,8 @@ func (a *idleClock) count(f events.PositionCommitted, lags bool, now time.Time) 
 	a.checked = now
 }
 
-// worthStoring reports whether enough time has accumulated since it was last stored.
+// worthStoring reports whether the idle time has grown enough since it was last stored to be stored again. limit is the
+// idle time at which a follower is disconnected, or zero for no limit. A short limit makes the storing more frequent.
 func (a *idleClock) worthStoring(limit time.Duration) bool {
 	step := idleStoreInterval
 	if limit > 0 {
@@ -533,8 +548,9 @@ func (a *idleClock) worthStoring(limit time.Duration) bool {
 	return a.counted-a.stored >= step
 }
 
-// inReconnectGrace reports whether a follower that lags too far still gets time to reconnect. It does if the directory
-// has been open only briefly, and the journal has space for as many bytes again as were written since.
+// inReconnectGrace reports whether a follower that lags too far still gets time to reconnect after the directory was
+// opened. It does if the directory has been open only briefly, and the journal has space for as many bytes again as
+// were written since the opening. held is the journal's size, and bound is its size limit, or zero for no limit.
 func inReconnectGrace(open time.Duration, written, held, bound uint64) bool {
 	free := bound - min(held, bound)
 	return open < returnGrace && (bound == 0 || written <= free)

@@ -100,7 +100,8 @@ func (s *localImages) begin(ctx context.Context) {
 	}
 }
 
-// afterOperation aligns the local journal after an operation.
+// afterOperation brings the images of the local journal in line with the directory's local images, which an operation
+// may have changed. If that fails, it wakes keepOpen, which retries.
 func (s *localImages) afterOperation(ctx context.Context) {
 	j, err := s.current()
 	if j == nil && err == nil { // no local journal is open, or has failed to open
@@ -134,8 +135,9 @@ func (s *localImages) keepOpen(ctx context.Context) (fenced error) {
 	return fenced
 }
 
-// repair waits until a repair is needed, and attempts it once: it discards what an interrupted move has left in the
-// main journal, and aligns the local journal.
+// repair waits until s.needsRepair is signaled, and then makes one attempt to repair the local images. It discards any
+// data of local images that an interrupted change of the feature local has left in the main store. The local journal is
+// then reopened if necessary, and brought in line with the directory's list of local images.
 func (s *localImages) repair(ctx context.Context) error {
 	if !wait.Receive(ctx, s.needsRepair) {
 		return nil
@@ -168,8 +170,10 @@ func (s *localImages) align(ctx context.Context) (err error) {
 	return j.align(wanted)
 }
 
-// wanted returns the images whose content belongs in the local journal. All other content is deleted. It therefore
-// fails unless the main journal's state is certain, and includes images that an unfinished operation may make local.
+// wanted returns the images whose content belongs in the local journal: the local images, those whose content is being
+// moved between the journals, and those that an unfinished operation may make local. The caller deletes all other
+// content of the local journal. wanted therefore fails unless the main journal is fully applied and its writer has not
+// failed.
 func (s *localImages) wanted(ctx context.Context) ([]store.ImageInfo, error) {
 	if err := cmp.Or(s.Applier.Drain(ctx), s.main.writer.Err()); err != nil {
 		return nil, err
@@ -221,8 +225,9 @@ func (s *localImages) close() error {
 	return nil
 }
 
-// nextAlignment returns the next operation that brings the images of a local journal, have, in line with the wanted
-// images of the directory. It returns nil if they match. next is the ID for a new image.
+// nextAlignment returns the next operation that makes a local journal match the directory's local images, or nil if it
+// matches already. wanted lists the directory's local images. have lists the images of the local journal, each of which
+// stores the content of one local image. next is the ID to use if an image must be created.
 func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.Event {
 	spare := make(map[string]store.ImageInfo, len(have))
 	for _, content := range have {
@@ -338,8 +343,9 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 	return outcome, nil
 }
 
-// giveUpLocal salvages the local journal into its store, and then drops the journal's messages. A store that does not
-// open is moved away, not deleted, because its layers are usable as raw files. outcome is a text for the operator.
+// giveUpLocal gives up a damaged local journal: it replays as much as possible into the store of local images, and then
+// drops the journal's messages. If that store is corrupt, its folder is renamed and an empty store takes its place. The
+// folder is not deleted, because its layers are usable as raw files. outcome is a text for the operator.
 func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
 	outcome = "local images were recovered as far as possible; like after a power cut, recent writes may be missing"
 	_, err = d.salvage(ctx, d.openOfflineLocal)
@@ -374,8 +380,8 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 // once it has that content or has given it up, so that its own stale files are never mistaken for the content.
 
 // dropStale deletes the content that local images had when this site was last primary, if another site has been primary
-// since. A guest that ran there must not find its old swap again, because it might resume from it. This precedes the
-// claim, after which nothing shows that the content is stale.
+// since. A guest that has run at the other site must not find its old swap disk again, because it might resume from it.
+// dropStale must run before this site claims a tag, because only the latest tag shows that another site was primary.
 func (s *localImages) dropStale(ctx context.Context) error {
 	if tag := s.Store.Tag(); tag == nil || tag.Site == s.res.deps.Node.Site.UUID {
 		return nil
@@ -393,8 +399,8 @@ func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
 	return last
 }
 
-// takeOver rebuilds the content from the local journal, if another node of the site served the directory last. If that
-// fails, the first of these applies:
+// takeOver rebuilds the content of local images at this node from the local journal, if another node of the site served
+// the directory last. rescued is set after `cluster rescue`. If the rebuild fails, the first of these applies:
 //
 //   - The content is discarded if an operator has consented, or if the journal is beyond repair in a forced promotion
 //     or a rescue.
@@ -447,8 +453,9 @@ type strandedContent struct {
 	abandoned bool
 }
 
-// recordAndCheckConsent records that the content served under a tag is unavailable, and reports whether an operator has
-// agreed to abandon it.
+// recordAndCheckConsent records that this node lacks the content of a directory's local images, which another node last
+// served under tag. It reports whether an operator has agreed to abandon that content. A consent that was given under
+// another tag does not count.
 func (s *stranded) recordAndCheckConsent(id events.DirectoryID, tag events.Tag) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -461,8 +468,9 @@ func (s *stranded) recordAndCheckConsent(id events.DirectoryID, tag events.Tag) 
 	return s.of[id].abandoned
 }
 
-// abandon answers [api.LocalAbandon]: it records an operator's consent, and reports whether the directory is stranded
-// here.
+// abandon answers [api.LocalAbandon]: it records an operator's consent to discard the content of a directory's local
+// images. It returns false, and records nothing, unless this node has failed to take the directory over for lack of
+// that content.
 func (s *stranded) abandon(_ context.Context, id events.DirectoryID) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -508,8 +516,9 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 	})
 }
 
-// move copies an image's content while no client has it open, and journals the change of the feature. The caller holds
-// the operation lock, which is released during the copy.
+// move copies an image's content from the main journal to the local journal if toLocal is set, and in the other
+// direction otherwise. It then journals the change of the feature local, which makes the move final. No client may have
+// the image open. The caller holds the operation lock, which move releases during the copy.
 func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, progress func(rpc.Progress)) error {
 	endMove := s.beginMove(image.ID()) // before sessions are counted, so that a later one sees the move
 	defer endMove()
@@ -570,7 +579,8 @@ func (s *localImages) checkRevision(toLocal bool) error {
 	return s.Dir.RequireRevision(events.RevisionLocal, "the feature "+events.FeatureLocal)
 }
 
-// discardMirroredData discards the data that local images still have in the main store, and so at all sites.
+// discardMirroredData discards the data that local images still have in the main store, for example from the time
+// before they became local. The discards go through the main journal, so they free the space at all sites.
 func (s *localImages) discardMirroredData(ctx context.Context) error {
 	for _, info := range s.Store.Images() {
 		image, ok := s.Store.Image(info.ID)

@@ -121,8 +121,9 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	return drainApplier(context.WithoutCancel(ctx), j.Applier, j.res.deps.Timeouts.Drain)
 }
 
-// takeOver replays the log and claims a tag after its end, which fences every earlier writer. It checks the fencing
-// token in between, for the reason given at [openDirectory.claimTag].
+// takeOver replays the local journal and claims a tag at its end, which fences every earlier writer. Between the two
+// steps, it checks that policy has not fenced this node, so that a fenced node never takes a tag from the new owner
+// (see [openDirectory.claimTag]).
 func (j *localJournal) takeOver(ctx context.Context) error {
 	if err := j.CatchUp(ctx); err != nil {
 		return err

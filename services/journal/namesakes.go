@@ -33,8 +33,10 @@ type sideScan struct {
 	at        time.Time
 }
 
-// read returns a directory's side, whose users are always current. It scans again only if the history has gone on, and
-// the last scan is old.
+// read returns the summary that an operator needs of a directory to choose between it and its namesake. A full summary
+// needs a scan of the directory's objects, during which guests' writes wait. read therefore reuses the last scan, which
+// s stores, unless the directory has changed since and that scan is older than rescanInterval. The summary's list of
+// users is always current.
 func (s *sideScan) read(ctx context.Context, conn *nats.Conn, id events.DirectoryID, site, caller string) (api.SplitSide, error) {
 	if s.directory == id {
 		side, err := api.WholeSideAfter(ctx, api.ToHost(conn, id), caller, s.side)
@@ -56,7 +58,9 @@ func (d *directory) compareWithNamesake(ctx context.Context, at host.RemoteCopy,
 	d.peerCopies.setNamesake(at.Peer, n)
 }
 
-// orderOfNamesake asks both sites whether they have removed the other's directory. ours is the history of the one here.
+// orderOfNamesake returns whether the peer's namesake is newer or older than the directory here. To find out, it asks
+// both sites whether they have removed the other site's directory. ours identifies the history of the directory here.
+// The result is empty if the order is unknown, or if the namesake is newer but cannot be followed at that peer.
 func (d *directory) orderOfNamesake(ctx context.Context, at host.RemoteCopy, ours string) api.Order {
 	here, hereErr := api.SharedResolve.At(d.dir.Name.Pool).Call(ctx, api.ToSite(d.deps.Bus.Conn()), d.dir.Name)
 	there, thereErr := api.ResolveAt(ctx, at.Conn, at.Peer, d.dir.Name)
@@ -99,7 +103,8 @@ func (p *peerCopies) setNamesake(peer events.PeerAdded, n namesake) {
 	p.namesakes[peer.Peer] = n
 }
 
-// withNamesakes adds the sites that have an unrelated directory of this name.
+// withNamesakes returns the replication status r, completed with the sites that have a namesake of the directory. Where
+// they are known, it adds which of the two directories is newer, and a summary of each.
 func (p *peerCopies) withNamesakes(r api.Replication) api.Replication {
 	p.mu.Lock()
 	defer p.mu.Unlock()

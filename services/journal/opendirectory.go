@@ -145,9 +145,10 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	return od, nil
 }
 
-// openLog opens the journal of the directory's copy, and creates it if necessary. If the server has no space for
-// the directory's own size limit, it tries the service's default. If the journal has reached its limit, it sets the
-// same limit again, because [bus.Log.Limit] also makes space for a claim.
+// openLog opens the journal of the directory's copy, and creates the journal if necessary. If the NATS server has no
+// space for the size limit that is configured for this directory, openLog tries the service's default limit. If the
+// journal is already full, openLog sets the same limit again, because [bus.Log.Limit] also makes space for the claim
+// that this opening must append.
 func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, error) {
 	if err := d.overrides.await(ctx); err != nil {
 		return nil, err
@@ -171,9 +172,12 @@ func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, 
 	return log, err
 }
 
-// openStore opens the node's copy. A new directory gets an empty one, unless it is a clone. If the copy should not have
-// been empty, the replay fails, because the log does not start at its beginning. Only a complete copy can be promoted.
+// openStore opens this node's copy of the directory for an owner. If there is no copy, it builds a clone from its
+// source, or else creates an empty copy. If the directory is in fact not new, the replay into that empty copy fails
+// later, because the trimmed journal does not start at its first entry. A promotion needs an existing, complete copy.
 // The staging copy of a resync is dropped, because the copy that it would replace is becoming the owner's.
+//
+// rescued.reset is set if an operator has given up the journal, because the other nodes are lost.
 func (d *dirResources) openStore(ctx context.Context, reason events.TagReason, rescued rescue) (*store.Store, error) {
 	dir := d.dir.Folder()
 	fsys := d.deps.FS
@@ -224,9 +228,10 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason, r
 	return st, nil
 }
 
-// journalRestores reports whether a copy only looks empty, because its owner died before the first checkpoint. The
-// journal must still have the start of the history, and the message that this copy recorded as safe. That is checked
-// before the replay, whose failure would offer to reset the journal and go on with the empty copy.
+// journalRestores reports whether a replay of the journal will restore a copy that looks empty. A copy looks empty if
+// its owner died before the first checkpoint. The journal must still have its first message, and also the last message
+// that this copy recorded as durable. The check comes before the replay, because the error of a failed replay would
+// advise the operator to reset the journal and to go on with the empty copy.
 func (d *dirResources) journalRestores(ctx context.Context, st *store.Store) bool {
 	safe, safeSequence := st.Markers().RecordedSafe()
 	if safeSequence == 0 || st.NewJournal() {
@@ -245,8 +250,9 @@ func (d *dirResources) journalRestores(ctx context.Context, st *store.Store) boo
 	return continuesAt(events.Mark{}, 1) && continuesAt(safe, safeSequence+1)
 }
 
-// runOpened runs the applier for the whole opening, and the writer while requests are served. The applier outlasts the
-// writer, so that all logged entries are made safe and checkpointed before the end.
+// runOpened serves an opened directory until ctx ends or a part fails. The applier, which applies the journal to the
+// store, runs longer than the serving of requests, so that all logged entries are made durable and are checkpointed
+// before the opening ends.
 func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason events.TagReason) error {
 	return od.Applier.RunWhile(ctx, func(running context.Context) error {
 		err := d.serve(running, od, reason)
@@ -268,11 +274,12 @@ func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason eve
 	})
 }
 
-// serve replays the log into the store, claims a tag, and serves requests until ctx ends or a part fails.
+// serve replays the journal into the store, claims a tag, and serves requests until ctx ends or a part fails.
 //
-// Followers are served before the claim: if the log is too full even for that, only they can free space. With a
-// replicated log they are served only once the log is found full or has accepted the claim. Until then the end that was
-// read may be stale, and a follower with more entries would conclude that it has diverged.
+// If a single NATS server stores the journal, followers are served before the claim. The journal may be too full even
+// for the claim, and only the progress of followers can free space. If several servers store the journal, followers are
+// served only once the journal has accepted the claim or is found full. Until then, a lagging server may have reported
+// an outdated end of the journal, and a follower with more entries would conclude that it has diverged.
 func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.TagReason) error {
 	d.enterFrom(Opening, Replaying) // a no-op if the journal was just given up after a failed replay
 	if err := od.catchUp(ctx); err != nil {
@@ -363,8 +370,9 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 	return group.Wait()
 }
 
-// serveWritable finishes the operations that an earlier opening left unfinished, and then runs all that changes the
-// directory, until ctx ends. After a failure it calls cancel, because operations and clients run under ctx.
+// serveWritable finishes the operations that an earlier opening left unfinished. It then admits clients, and runs the
+// request handlers, features and jobs that change the directory, until ctx ends. cancel must cancel ctx. serveWritable
+// calls it when a part fails, because operations and clients run under ctx and must stop too.
 func (d *directory) serveWritable(ctx context.Context, od *openDirectory, cancel func()) error {
 	group, inner := errgroup.WithContext(ctx)
 	context.AfterFunc(inner, cancel)
@@ -496,7 +504,9 @@ func (od *openDirectory) journalFollowers() []events.PositionCommitted {
 	return all
 }
 
-// amendHead adds to a head the disconnected followers, and whether the others should commit and confirm.
+// amendHead completes a head, the notice that tells followers how far the journal reaches. It adds which followers are
+// disconnected, whether followers should commit now, the state of synchronous mirroring, and the successor of this
+// primary, if there is one.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
 	head.Disconnected = od.Dir.Service.Followers.Disconnected(od.Dir.ID)
 	head.Pressed = od.takeCommitRequest(head, now)
@@ -507,7 +517,8 @@ func (od *openDirectory) amendHead(head *events.HeadAdvanced, now time.Time) {
 
 func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }
 
-// onCheckpoint announces a checkpoint, with a timeout, so that a log without a quorum does not delay the next one.
+// onCheckpoint publishes the commit position after a checkpoint of the store. The request has a timeout, so that NATS
+// servers without a quorum do not delay the next checkpoint.
 func (od *openDirectory) onCheckpoint(ctx context.Context, mark events.Mark) error {
 	if od.res.dir.Abandoned() {
 		return nil
@@ -534,8 +545,10 @@ func newFrontLog(od *openDirectory) *frontLog {
 	return &frontLog{Log: log, copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled}
 }
 
-// usable reports whether the front log may be used now. A flush that another site must confirm needs a sync of the
-// journal, and with several masters no node may be the only one to store a write.
+// usable reports whether flushes may now be answered from the front log, a file on this node that holds recent writes
+// until the journal is synced. They may not under synchronous mirroring, because a flush that another site must confirm
+// needs a sync of the journal. They may not with several masters either, because then no node may be the only one to
+// store a write.
 func (f *frontLog) usable() bool {
 	return f.env.fronts != nil && !f.synchronous() && !f.copies.severalMasters()
 }
@@ -549,8 +562,9 @@ func (f *frontLog) describe() *api.FrontLog {
 	return &api.FrontLog{Mode: string(mode), InUse: inUse, Frames: counts.Frames, Early: counts.Early, Flushes: counts.Flushes}
 }
 
-// settle verifies that the journal has all entries of a ring (a front log's file) that an earlier opening left open,
-// and then removes the copy's reference to that ring.
+// settle checks that no acknowledged writes remain in the ring of an earlier opening. A ring is the file of a front
+// log, which holds recent writes until the journal is synced. If the journal has all entries of the ring, settle
+// removes the copy's reference to the ring.
 func (f *frontLog) settle() error {
 	c := offlineCopy{store: f.copy.Store, log: f.copy.Journal}
 	if err := f.env.checkFrontSettled(c); err != nil {
@@ -570,7 +584,8 @@ func (e *environment) rings() *ring.Folder {
 	return ring.In(e.deps.FS, e.deps.Node.NATSDir(), e.deps.Log)
 }
 
-// checkFrontSettled returns [ring.ErrLost] if a copy refers to a ring with entries that its journal may lack.
+// checkFrontSettled returns [ring.ErrLost] if a copy refers to a ring, the file of a front log, with acknowledged
+// entries that the copy's journal may lack. The ring number 0 means that the copy refers to no ring.
 func (e *environment) checkFrontSettled(c offlineCopy) error {
 	number, err := c.store.FrontLog()
 	if err != nil || number == 0 {

@@ -88,7 +88,9 @@ func (c *overrides) apply(fact events.Fact) {
 	}
 }
 
-// restore takes the settings of a snapshot. An outage of the masters that goes on keeps its start.
+// restore replaces all cached settings with those in a snapshot of the stream DIRECTORIES, and wakes all watchers. If a
+// directory's masters lack a quorum both before and after, the outage keeps its start time, so that the timeout of
+// waiting writes does not restart.
 func (c *overrides) restore(snapshot *events.StreamSnapshot) {
 	restored := newOverrides()
 	for _, fact := range events.Expand(0, snapshot) {
@@ -223,9 +225,10 @@ func newSizeLimit(c *host.Copy) *sizeLimit {
 	return l
 }
 
-// apply sets the journal's limit, once for each configured value. A limit that an operator sets on the stream itself
-// therefore stays until the configuration changes. A refusal for lack of space is no error: it is recorded, and retried
-// after limitRetryInterval.
+// apply sets the size limit of the journal's stream to bytes (zero for no limit), but only if that value differs from
+// the one that was applied last. A limit that an operator sets on the stream itself therefore stays until the
+// configuration changes. If the server refuses the limit for lack of space, apply records the refusal and returns nil,
+// and a call after limitRetryInterval tries again.
 func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
 	last := l.state.Load()
 	retryDue := last.refused != "" && time.Since(last.at) >= limitRetryInterval

@@ -38,7 +38,9 @@ type presenceRecord struct {
 	Confirmed []events.DirectoryID `json:"confirmed,omitempty"`
 }
 
-// atStart returns the record of a node that starts now. A clock that has gone back cannot show that the absence was short.
+// atStart returns the record of a node that starts at now, given the record r from its last run. If the node was down
+// for more than longAbsence, the new record says that it has returned from a long absence. The same applies if the
+// clock has gone back, because the length of the absence is then unknown.
 func (r presenceRecord) atStart(now time.Time) presenceRecord {
 	if away := now.Sub(r.At); away < 0 || away > longAbsence {
 		r = presenceRecord{Returned: true}
@@ -47,7 +49,8 @@ func (r presenceRecord) atStart(now time.Time) presenceRecord {
 	return r
 }
 
-// ranUntil returns the record of a node that has run until now.
+// ranUntil returns the record, updated for a node that has kept running until now. A return from a long absence is
+// forgotten once the node has run for more than returnMax.
 func (r presenceRecord) ranUntil(now time.Time) presenceRecord {
 	r.Ran += now.Sub(r.At)
 	r.At = now
@@ -111,8 +114,10 @@ func (p *presence) run(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// awaited returns the peers for which a directory's guest should wait, given the sites that have not confirmed its
-// primary. Once no such site is left, the directory counts as confirmed until the next long absence.
+// awaited returns the peer sites for which a directory's guests should wait before they start. sites lists the peers
+// that may have taken the directory over, and have not yet confirmed that it is still primary here. Guests wait only
+// after this node has returned from a long absence. Once sites is empty, the directory counts as confirmed, and the
+// result stays empty until the next long absence.
 func (p *presence) awaited(id events.DirectoryID, sites []string, now time.Time) api.AwaitedPeers {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -142,7 +147,10 @@ func (d *dirResources) awaitedPeers() api.AwaitedPeers {
 	return awaited
 }
 
-// unconfirmedBy returns the sites that may have taken the directory over without this primary having given way.
+// unconfirmedBy returns the names of the sites that may have taken the directory over while this site still acts as its
+// primary. These are the peers that have a replica, may be promoted, and have not yet answered a comparison of
+// histories. If a successor is known, only its name is returned. The result is empty if the directory was promoted here
+// or a guest has already written to it.
 func (d *dirResources) unconfirmedBy() (sites []string) {
 	if !d.replacement.latch.Unwritten() { // it was promoted, or is in use already
 		return nil

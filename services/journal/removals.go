@@ -12,8 +12,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// noteRemovals asks the peer whether it has removed the directories of replaced primaries. A fail-back skips those, so the
-// status must not advise one. listed are the peer's directories.
+// noteRemovals asks the peer s.peer whether it has removed any of the directories in s.directories whose primary here
+// has been replaced, and records the answers. A fail-back skips a removed directory, so the status must not advise a
+// fail-back for it. listed has the directories that the peer has now.
 func (s survey) noteRemovals(ctx context.Context, conn *nats.Conn, listed []api.SharedDirectory) {
 	roles := map[string]events.Role{}
 	for _, there := range listed {
@@ -49,8 +50,9 @@ func (p *peerCopies) setRemoval(site string, end *events.DirectoryEnd) {
 	p.removals[site] = end
 }
 
-// removal returns how a peer has removed the directory, for [api.Replacement].Removed. It returns nil if no peer that
-// answers has done so, or if one has revived the directory.
+// removal returns a peer's record that it has removed the directory, for [api.Replacement].Removed. It returns nil if
+// none of the peers that currently answer has such a record. It also returns nil if some peer is the directory's
+// primary, because that peer has revived the directory.
 func (p *peerCopies) removal() *events.DirectoryEnd {
 	p.mu.Lock()
 	defer p.mu.Unlock()

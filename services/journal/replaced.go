@@ -23,8 +23,9 @@ import (
 // siteStartMax is how long after a node is ready another node's directory may still arrive as part of the site's start.
 const siteStartMax = time.Minute
 
-// isSiteStart tells an opening after the start of a site from a take-over or a reopening. last and end are the journal's
-// last claim and the time of its last message, and ready is when this service became ready.
+// isSiteStart reports whether a directory is being opened because its site has just started, and not because of a
+// take-over or a reopening after a failure. last is the journal's last claim, and end is the time of its last message.
+// ready is when this node's journal service became ready.
 func isSiteStart(last *events.TagClaimed, end time.Time, self site.Node, ready, now time.Time) bool {
 	if last.Node == self.Name { // this node was the owner, so the question is whether it has restarted
 		return last.Process() != self.Incarnation
@@ -33,8 +34,8 @@ func isSiteStart(last *events.TagClaimed, end time.Time, self site.Node, ready, 
 	return end.Before(ready) && now.Sub(ready) < siteStartMax
 }
 
-// startOf returns the position of the primary's claim at the last start of its site. found is false if the role has
-// changed since.
+// startOf returns the position of the claim that the primary made at the last start of its site. tags are the
+// directory's claims, oldest first. found is false if there is no such claim, or if the directory was promoted since.
 func startOf(tags []events.TagClaimed) (_ events.Position, found bool) {
 	for _, t := range slices.Backward(tags) {
 		if t.Note().Started {
@@ -74,7 +75,9 @@ func (r *replacement) notes() (replaced, forced events.ClaimNote) {
 	return r.replaced, r.forced
 }
 
-// replace makes the directory a replaced primary, unless it is one or a guest has written.
+// replace marks the directory as a primary that another site has replaced: further writes are refused, and the parts
+// that change the directory are stopped. note names that site, and is recorded in later claims. replace does nothing if
+// the directory is already marked, or if a guest has written to it.
 func (r *replacement) replace(name events.DirectoryName, note events.ClaimNote) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -99,8 +102,10 @@ func (r *replacement) untilReplaced(ctx context.Context) (context.Context, conte
 	return ctx, cancel
 }
 
-// loadReplacement decides from the replayed journal whether the primary is replaced, or can be. It reports whether the
-// opening must ask the peers before it takes writes.
+// loadReplacement determines from the replayed journal whether another site has replaced this primary. If so, it makes
+// the directory refuse writes. Otherwise it determines whether the primary may still give way to a successor, which it
+// may only while no guest has written since the site started. It records both in the latch, the gate that guests'
+// writes must pass. mustAsk is true if the opening must ask the peers for a successor before it accepts writes.
 func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool) {
 	d := od.res
 	r := &d.replacement
@@ -134,7 +139,9 @@ func (od *openDirectory) loadReplacement(reason events.TagReason) (mustAsk bool)
 	return mustAsk
 }
 
-// noteFor returns the note of the opening's next claim.
+// noteFor returns the note, the extra information in a claim, for the opening's next claim. The note of a forced
+// promotion says whether the promotion replaces the former primary. The note of a replaced primary names its successor.
+// Any other note says only whether the claim is the first one after a start of the site.
 func (od *openDirectory) noteFor(reason events.TagReason) events.ClaimNote {
 	switch replaced, forced := od.res.replacement.notes(); {
 	case reason == events.TagForced:
@@ -145,7 +152,9 @@ func (od *openDirectory) noteFor(reason events.TagReason) events.ClaimNote {
 	return events.ClaimNote{Started: od.atSiteStart && od.claim.Load() == nil}
 }
 
-// yieldIfReplaced makes the directory a replaced primary if a peer's history says so, and no guest has written.
+// yieldIfReplaced stops this primary from accepting writes if the peer's history, theirs, contains a promotion that
+// replaces this primary. It does nothing if a guest has already written here, or if the peer is not allowed to replace
+// this site's primaries.
 func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAdded, theirs lineage.History) {
 	d := od.res
 	r := &od.res.replacement
@@ -167,7 +176,9 @@ func (od *openDirectory) yieldIfReplaced(ctx context.Context, peer events.PeerAd
 	r.replace(d.dir.Name, note)
 }
 
-// serveReplaced serves reads and queries, and refuses all else, until ctx ends.
+// serveReplaced serves a primary that another site has replaced, until ctx ends. It answers reads and queries, and
+// refuses all other requests. It first records the replacement in a claim, so that the replacement is still known after
+// a restart.
 func (d *directory) serveReplaced(ctx context.Context, od *openDirectory) error {
 	note, _ := d.replacement.notes()
 	if od.claim.Load().Note() != note {
@@ -255,8 +266,10 @@ func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) e
 	}
 }
 
-// replacementWith returns the replacement that explains a difference from a peer's history, in either direction, or nil.
-// A peer that has not learned of its replacement yet counts too, so that no split brain is reported meanwhile.
+// replacementWith checks whether the difference b between the history here and a peer's history is explained by one
+// site having replaced the other as primary. It returns that replacement, or nil if the difference is a split brain. A
+// peer that this site has replaced counts even before it has learned of that, provided that it can still give way. No
+// split brain is therefore reported in the meantime.
 func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b host.SplitBrain) (*api.Replacement, error) {
 	if d.replacement.latch.Err() != nil {
 		return d.ownReplacement(), nil //nolint:nilerr // the error is the refusal that writers get
@@ -281,13 +294,16 @@ func (d *directory) replacementWith(ctx context.Context, at host.RemoteCopy, b h
 	}, nil
 }
 
-// ownReplacement describes how this site was replaced, from its own note. By is empty if it was not.
+// ownReplacement describes by which site, and with which promotion, this primary was replaced. It uses only what this
+// site has recorded. The field By is empty if the primary was not replaced.
 func (d *directory) ownReplacement() *api.Replacement {
 	note, _ := d.replacement.notes()
 	return &api.Replacement{Site: d.deps.Node.Site.Name, By: note.ReplacedBy, Tag: note.Promotion, At: note.PromotedAt}
 }
 
-// describeReplacement adds a replacement in either direction to the status of a serving directory.
+// describeReplacement adds to the status of a serving directory whether another site has replaced this primary, or this
+// primary has replaced another site's. In the first case, it also sets the state and an error that tells the operator
+// what to do.
 func (d *directory) describeReplacement(s *api.Status, od *openDirectory) {
 	own := d.ownReplacement()
 	refusal := d.replacement.latch.Err()
@@ -360,8 +376,10 @@ func (od *openDirectory) isFollowedBy(successor string) bool {
 	return true
 }
 
-// addThirdSites adds to a replacement by a silent site what the sites that answer have: a newer primary, or else the
-// copy with the most changes that this site lacks.
+// addThirdSites completes r, the description of how this primary was replaced, when the successor does not answer. It
+// looks at the other peers, which do answer. If one of them has been promoted and is primary now, r names that peer as
+// the successor. Otherwise r.MoreAt names the peer whose copy has the most entries that this site lacks, if there is
+// one.
 func (d *directory) addThirdSites(r *api.Replacement) {
 	var mostEntries uint64
 	for _, peer := range d.peerCopies.withCopy() {
@@ -386,9 +404,11 @@ func (d *directory) addThirdSites(r *api.Replacement) {
 	}
 }
 
-// unansweredPromotion describes the last promotion, if it was forced over a site that has neither followed since nor
-// answered this process. If the promotion's note says that it replaces that site, the result is a replacement without
-// sides. Otherwise it is only the site's name, in forcedOver.
+// unansweredPromotion reports on the directory's last promotion, if it was forced and the former primary has not been
+// heard from since: that site has neither followed this journal past the promotion, nor answered this process. If the
+// promotion's claim says that it replaces that site, the first result describes the replacement, without a comparison
+// of the two copies. If the promotion was only forced, forcedOver is that site's name. In all other cases, both results
+// are empty.
 func (d *directory) unansweredPromotion(tags []events.TagClaimed) (_ *api.Replacement, forcedOver string) {
 	for _, t := range slices.Backward(tags) {
 		if !isPromotion(t.Reason) {

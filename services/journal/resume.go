@@ -59,7 +59,8 @@ func snapshotID(image *store.Image, name string) events.SnapshotID {
 	return 0
 }
 
-// newResumable returns an export that can continue in a later opening. ctx identifies its client.
+// newResumable wraps the export b so that its NBD session survives the loss of this node's lease, and continues in a
+// later opening of the directory. ctx identifies the NBD client.
 func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
 	set := &b.opened.res.resumables
 	timeout := b.opened.timeouts().Acquire
@@ -90,9 +91,9 @@ func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 	}
 }
 
-// resumeSessions resumes the NBD sessions that were suspended when the node lost its lease or was fenced. It runs
-// before any gateway or program is admitted, so none can observe that a logged but unacknowledged write is executed
-// twice.
+// resumeSessions resumes, in this opening, the NBD sessions that were suspended when the node lost its lease or was
+// fenced. Their unanswered requests are submitted again, so a write that was logged but not acknowledged is executed
+// twice. No gateway or program can observe that, because resumeSessions runs before any of them is admitted.
 func (od *openDirectory) resumeSessions() {
 	resumed := map[*resumable]*binding{}
 	for r := range od.res.resumables.of(od.Dir.ID) {
@@ -140,8 +141,10 @@ func (od *openDirectory) resumeSessions() {
 	}
 }
 
-// continues reports whether the history in tags contains every entry of claim's tag up to the position logged, followed
-// only by one or more ordinary openings of the same node. All but the latest of these must have no entries.
+// continues reports whether a directory is still as an earlier opening left it, so that the sessions of that opening
+// may be resumed. claim is the earlier opening's claim, logged is the last position that it logged, and tags are the
+// directory's claims now. No entry up to logged may have been lost. At least one claim must follow, and all later
+// claims must be ordinary openings by the same node. Only the latest of those may have entries.
 func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events.Position) bool {
 	at := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Mark.Same(claim.Mark) })
 	if at < 0 || at == len(tags)-1 {
@@ -161,8 +164,9 @@ func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events
 	return true
 }
 
-// reopen binds the same export to a later opening, with the right to write if b had it. It fails if the directory or
-// the export has changed meanwhile.
+// reopen opens the image or snapshot of b again in od, a later opening of the directory, so that the NBD session can
+// continue there. The new binding has the right to write if b had it. reopen fails if the directory or the export has
+// changed meanwhile.
 func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.ImageName) (*binding, error) {
 	image, ok := od.Store.Image(b.image.ID())
 	if !ok || !continues(od.Store.Tags(), b.opened.claim.Load(), b.opened.Applier.Marks().Logged.Position) {
@@ -235,7 +239,9 @@ func (r *resumable) binding() *binding {
 	return r.bound
 }
 
-// watch ends the session when its binding ends, unless it is resumed in time.
+// watch waits until the export b ends or the node's lease is lost, and then ends the NBD session. If the lease was lost
+// or the node was fenced, watch first gives a later opening of the directory a limited time to resume the session. It
+// stops waiting early if resuming is ruled out, for example because another node has opened the directory.
 func (r *resumable) watch(b *binding) {
 	select {
 	case <-b.Ended():
@@ -253,7 +259,8 @@ func (r *resumable) watch(b *binding) {
 	r.endIf(func() bool { return r.bound == b && !r.resuming })
 }
 
-// endIf ends the session and fails the held requests, if condition is true under r.mu.
+// endIf ends the NBD session if condition, which is called under r.mu, returns true. The requests that were waiting for
+// the session to be resumed then fail.
 func (r *resumable) endIf(condition func() bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -288,8 +295,9 @@ func (r *resumable) answer(q *request, err error) {
 	}
 }
 
-// submit sends a request to the current binding, or holds it for the next one if that is lost. It does not block while
-// the directory is closed: the server must keep reading to notice that its client has gone.
+// submit sends a write, a zeroing or a flush to the device of the directory's current opening. If the node has lost its
+// lease or was fenced, the request is instead held until the session is resumed in a later opening. submit does not
+// block meanwhile, because the NBD server must keep reading to notice that its client has gone.
 func (r *resumable) submit(done func(error), submit submission) {
 	r.mu.Lock()
 	b := r.bound
@@ -305,8 +313,9 @@ func (r *resumable) submit(done func(error), submit submission) {
 	}
 }
 
-// send submits a request to a binding, unless a later binding has it by now. A request that fails because the binding
-// is lost is not answered, but held for the next binding.
+// send submits the request q to the binding b, the session's device in one opening of the directory. It does nothing if
+// q has meanwhile been passed to a later binding. If the request fails because the node has lost its lease or was
+// fenced, it is not answered, but held for the next binding.
 func (r *resumable) send(q *request, b *binding) {
 	answered := func(err error) {
 		r.mu.Lock()
@@ -344,8 +353,9 @@ func (r *resumable) send(q *request, b *binding) {
 	}
 }
 
-// resubmit sends a new binding the unanswered requests that it has not received, and reports whether there were any. If
-// there were none and bind is set, the session switches to the binding.
+// resubmit helps to resume a session on b, its device in a new opening of the directory. It sends b all unanswered
+// requests that b has not received yet, and reports whether there were any. If there were none and bind is set, the
+// session switches to b, so that new requests go there too.
 func (r *resumable) resubmit(b *binding, bind bool) bool {
 	var due []*request
 	r.mu.Lock()
@@ -369,7 +379,9 @@ func (r *resumable) resubmit(b *binding, bind bool) bool {
 	return due != nil
 }
 
-// read repeats a read-only request until a binding answers it.
+// read runs a read-only request, try, on the session's device in the directory's current opening. If the node has lost
+// its lease or was fenced, read waits until the session is resumed in a later opening, and runs try there. It fails if
+// the session ends instead.
 func (r *resumable) read(ctx context.Context, try func(*binding) error) error {
 	for {
 		b := r.binding()

@@ -20,9 +20,9 @@ import (
 // resettable reports whether the error of an opening lies in the journal, so that the copy would open without it.
 func resettable(err error) bool { return applier.IsJournalError(err) || frontLost(err) }
 
-// awaitReopen waits out the backoff after an opening that failed with why. If a reset of the journal would help, it
-// serves reset requests meanwhile, and waits for a running one however long that takes. It reports whether the journal
-// was reset.
+// awaitReopen waits for delay before a failed directory is opened again. why is the error of the failed opening. If a
+// reset of the journal would cure that error, awaitReopen serves an operator's requests for a reset meanwhile, and
+// waits for a running request however long it takes. It reports whether the journal was reset.
 func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why error) (reset bool) {
 	if !resettable(why) {
 		wait.Sleep(ctx, delay)
@@ -74,8 +74,9 @@ func newRecoveryLock() recoveryLock {
 	return lock
 }
 
-// do calls work under the lock. work returns whether it has given the journal up. do fails once that has happened, or
-// once awaitReopen has taken the lock for good.
+// do calls work under the lock, which serializes work on a closed directory. work returns whether it has given up the
+// journal. After that, the directory is being reopened, so later calls fail. A call also fails if ctx ends before the
+// lock is free, which it never is again once awaitReopen has taken it.
 func (lock recoveryLock) do(ctx context.Context, work func() (givenUp bool, err error)) error {
 	select {
 	case givenUp := <-lock:
@@ -118,8 +119,12 @@ func (d *dirResources) openOffline(ctx context.Context) (offlineCopy, error) {
 	return offlineCopy{store: st, log: log}, nil
 }
 
-// salvage replays the journal into the copy, up to the first message that is unreadable or does not apply. It returns
-// what a reset would lose. See [journalPart] for why it may take three attempts.
+// salvage replays a damaged journal into the copy, up to the first message that is unreadable or does not apply. It
+// returns what a reset of the journal would then lose. open opens the copy and its journal.
+//
+// Messages are applied in groups, and a bad message keeps its whole group from being checkpointed. salvage therefore
+// makes up to three attempts, each with a freshly opened copy. The second attempt applies messages one at a time to
+// find the last good position, and the third stops at that position.
 func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (offlineCopy, error)) (lost api.JournalLost, err error) {
 	part := journalPart{sure: endOfJournal, until: endOfJournal}
 	for {
@@ -150,8 +155,10 @@ type journalPart struct{ sure, until events.Position }
 
 const endOfJournal = events.Position(math.MaxUint64)
 
-// narrow returns the part to try next after a failure at a message after applied. It returns false if no attempt is
-// left.
+// narrow returns the part of a damaged journal to replay in the next attempt, after an attempt with p has failed just
+// past the position applied. After the first attempt, the messages past that position (sure) are applied one at a time,
+// to find the last good one. After the second attempt, the replay stops at that message (until). The result is false
+// after the third attempt, which is the last.
 func (p journalPart) narrow(applied events.Position) (journalPart, bool) {
 	if p.sure == endOfJournal { // the first attempt has failed
 		return journalPart{sure: applied, until: endOfJournal}, true
@@ -160,7 +167,10 @@ func (p journalPart) narrow(applied events.Position) (journalPart, bool) {
 	return journalPart{sure: applied, until: applied}, wasSecondAttempt
 }
 
-// replayPart applies and checkpoints a part of the journal, and returns the applied position.
+// replayPart applies a part of a damaged journal to the copy, takes a checkpoint, and returns the applied position.
+// Messages up to part.sure are known to be good, and are applied in groups. Later ones are applied one at a time, and
+// none after part.until is applied. A message that cannot be read because it is damaged ends the replay without an
+// error.
 func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journalPart) (applied events.Position, err error) {
 	replay := applier.New(applier.Config{Store: c.store, Log: c.log, Logger: d.dir.Log})
 	var endedBy error
@@ -230,10 +240,12 @@ func (d *dirResources) describeContents(state bus.State) api.JournalLost {
 	return lost
 }
 
-// giveUpJournal drops a journal that cannot be replayed, disconnects its followers, and makes the copy continue from
-// where the replay ended. The copy's files may contain some later writes, like a disk after a power loss. Entries that
-// the copy lacks are dropped only once they are saved to a file, unless discard is set. A crash in between leaves the
-// copy unchanged and the journal shorter, and the reset can be requested again.
+// giveUpJournal drops a journal that cannot be replayed to its end, disconnects its followers, and makes the copy
+// continue from where the replay ended. The copy's files may contain some later writes, like a disk after a power loss.
+//
+// Unless discard is set, the journal is first saved to a file. If there is no space for that file and the journal has
+// entries that the copy lacks, nothing is dropped. A crash partway leaves the copy unchanged and the journal shorter,
+// and the reset can then be requested again.
 func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply api.JournalResetReply, err error) {
 	lost, err := d.salvage(ctx, d.openOffline)
 	if err != nil {
@@ -295,10 +307,11 @@ func (d *dirResources) disconnectAll(ctx context.Context) error {
 	return err
 }
 
-// openBeforeRestore runs after an opening has failed with why, because the journal contains a restore to a point that
-// the copy lacks. Only a forced promotion recovers from that. It treats the entries from there on as never received: it
-// gives the journal up, and saves it if there is space. The next opening finds the restore job unfinished, and undoes
-// it when the job fails.
+// openBeforeRestore handles an opening that has failed with the error why, because the journal contains a restore to a
+// restore point that this copy lacks. Only a forced promotion recovers from that, and for any other reason an error is
+// returned. The forced promotion treats the entries from the restore on as never received: it gives up the journal,
+// saves it to a file if there is space, and opens the directory again. That opening finds the restore job unfinished.
+// The job fails, and is then undone.
 func (d *directory) openBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
 	if reason == events.TagPromoted {
 		return fault.New(fault.Busy, "the copy of %s here could not follow a restore (%s): wait until its resync has ended, "+

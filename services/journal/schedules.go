@@ -25,9 +25,11 @@ func (od *openDirectory) newScheduler() *scheduler.Scheduler {
 	})
 }
 
-// replaced implements [scheduler.Config].Replaced: it reports whether another site may have been promoted over this one,
-// and whether one is known to be primary. Both are false once this opening has logged an entry, or if it is a promotion:
-// such a primary needs its snapshots more than a fail-back without a resync.
+// replaced implements [scheduler.Config].Replaced. The result may is true if another site may have been promoted in
+// this primary's place, and the result is says that another site is known to be primary. Callers then hold back
+// automatic changes, because a new entry would make a resync necessary at the fail-back. Both results are false once
+// this opening has logged an entry, or if the opening is a promotion. For such a primary, scheduled snapshots matter
+// more than avoiding that resync.
 func (od *openDirectory) replaced() (may, is bool) {
 	head := od.Applier.Marks().Logged
 	reason := od.claim.Load().Reason
@@ -81,7 +83,8 @@ func (s *Service) wakeSchedulers() {
 	}
 }
 
-// describeSchedules replaces the journal's schedules in a status by the scheduler's fuller account.
+// describeSchedules replaces the schedules in a status with the scheduler's more detailed descriptions of them. It
+// keeps the schedules that only make backups, which the scheduler does not run.
 func (od *openDirectory) describeSchedules(s *api.Status) {
 	fromScheduler := od.schedules.Describe()
 	backupOnly := slices.DeleteFunc(s.Schedules, func(one api.Schedule) bool { return !one.BackupOnly })

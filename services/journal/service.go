@@ -194,10 +194,12 @@ func (s *Service) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Acquire implements [agent.Host]: the node becomes the owner of a directory. It returns the claim's mark once the
-// directory serves requests, or the error of the first attempt to open it. After a failure the directory is stopped,
-// unless a reset of its journal would help and this is no promotion. Policy releases such a directory before it maps it
-// to another node.
+// Acquire implements [agent.Host]: the node becomes the owner of a directory. It returns the mark of the owner's claim
+// once the directory serves requests, or else the error of the first attempt to open the directory.
+//
+// After a failure, the directory is normally stopped. It keeps running if a reset of its journal would help and the
+// request is not a promotion, so that an operator can request that reset. Policy releases such a directory before it
+// assigns the directory to another node.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Role != events.Master {
 		return events.Mark{}, fault.New(fault.Usage, "the journal service serves primaries, not the role %s", r.Role)
@@ -326,8 +328,9 @@ func (s *Service) Servers() lease.Servers { return s.deps.Servers }
 // Leased implements [agent.Leasing].
 func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
 
-// handOver stops a directory that another master can open, in bounded time and without an error: all acknowledged
-// changes are in the log, whatever happens to this copy. A copy that hangs in disk I/O is abandoned.
+// handOver stops a directory that another master can take over. It takes a bounded time and cannot fail, because all
+// acknowledged changes are in the journal, whatever happens to this node's copy. If the directory does not stop in
+// time, for example because its disk hangs, handOver ends the opening and abandons the copy.
 func (s *Service) handOver(d *directory) {
 	timeout := s.deps.Timeouts.Release
 	if d.health.diagnosis().Cause != nil {

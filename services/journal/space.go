@@ -24,7 +24,8 @@ type shortage struct {
 	since    time.Time // when space returned; zero while there is none
 }
 
-// update records whether the journal is full now, and reports whether to publish that.
+// update records whether the journal is full now. It returns true if the caller should publish that the journal is
+// full, which it should once for each shortage of space.
 func (s *shortage) update(full bool, now time.Time) (report bool) {
 	switch {
 	case full:
@@ -147,9 +148,12 @@ type commitRequest struct {
 	logged uint64
 }
 
-// isDue reports whether the request r should follow the last one, for a journal that has held bytes and a size limit.
-// Followers do not know that limit, so they are asked as often as it makes the owner take checkpoints. From half of the
-// limit on, they are also asked every commitRequestInterval.
+// isDue reports whether the owner should ask its followers again to commit, so that the journal can be trimmed. r has
+// the current time and count of logged bytes, and last has those of the previous request. held is the journal's size,
+// and limit is its size limit, or zero for none.
+//
+// Followers do not know the limit, so they are asked after as many bytes as the owner writes between two checkpoints
+// under that limit. Once the journal is half full, they are also asked every commitRequestInterval.
 func (r commitRequest) isDue(last commitRequest, held, limit uint64) bool {
 	if limit == 0 {
 		return false
@@ -173,7 +177,9 @@ func (od *openDirectory) takeCommitRequest(head *events.HeadAdvanced, now time.T
 	return true
 }
 
-// nearlyFull reports whether a journal is nearly full: from 80 % of its limit, until it is below 70 % again.
+// nearlyFull reports whether a journal of the given size in bytes is nearly full. That begins at 80 % of its size
+// limit, bound, and ends below 70 %. The parameter was is the previous result. A journal without a limit (bound is
+// zero) is never nearly full.
 func nearlyFull(bytes, bound uint64, was bool) bool {
 	const begins, ends = 80, 70 // percent
 	percent := uint64(begins)

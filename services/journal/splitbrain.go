@@ -58,7 +58,8 @@ type survey struct {
 	directories []*directory
 }
 
-// poll queries every peer once. What is known of a peer that does not reply stays.
+// poll queries the peer sites once about their copies of this node's directories, to find split brains. If a peer does
+// not reply, the results of its earlier replies are kept.
 func (w *splitBrainWatch) poll(ctx context.Context) {
 	surveys := w.surveys(ctx)
 	w.closeConnsIf(func(at peers.Endpoint) bool {
@@ -81,7 +82,9 @@ func (w *splitBrainWatch) poll(ctx context.Context) {
 	_ = group.Wait() // each has logged its error
 }
 
-// surveys returns the queries to make, and drops the records of former peers.
+// surveys returns the peers to query in this round, each with the directories to ask it about. A directory whose
+// replicas were all up to date is put in w.settled, and is skipped until its wake-up signal fires. surveys also drops
+// the records of sites that are no longer peers.
 func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 	// Collect by pool the serving directories that have not settled, or have been signaled since.
 	pools := map[string][]*directory{}
@@ -114,9 +117,9 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 	return all
 }
 
-// updateCurrent records as healthy the peer's copies that follow from here and are up to date, which is the common
-// case: such a copy is not primary, has the same history, and has no full disk. It returns the other directories, about
-// which the peer must be queried.
+// updateCurrent returns those of the directories about which the peer must be queried. No query is needed in the common
+// case that the peer's copy follows this primary and is up to date. Such a copy is not primary, has the same history,
+// and has no full disk, and updateCurrent records these facts.
 func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
 	var toQuery []*directory
 	for _, d := range directories {
@@ -178,9 +181,9 @@ func (w *splitBrainWatch) closeConnsIf(matches func(peers.Endpoint) bool) {
 	}
 }
 
-// queryPeer checks a peer's copies of the survey's directories. Directories that the round has no time for wait for a
-// later round. Each comparison has a timeout of its own: if it were cut short, a fail-back could not tell whether guests
-// have written.
+// queryPeer lists a peer's directories, and compares each directory in s with the peer's copy. A comparison starts only
+// within the timeout of this round, and otherwise waits for a later round. Once started, it gets a full timeout of its
+// own. If it were cut short, a fail-back could not tell whether guests have written.
 func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
 	round, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
 	defer cancel()
@@ -231,7 +234,8 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	return group.Wait()
 }
 
-// hindranceOfListing returns what a failed listing shows of a site whose NATS server answers.
+// hindranceOfListing returns the hindrance to assume for a peer's replicas when the peer's NATS server answers, but the
+// request to list its directories has failed with err.
 func hindranceOfListing(err error) api.HindranceKind {
 	switch code := fault.CodeOf(err); {
 	case code == fault.NoQuorum:
@@ -304,10 +308,12 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	return nil
 }
 
-// isSplitBrain decides, at a primary, whether a peer's copy is in a split brain: it is primary too, or has entries that
-// are not in this history. There are three exceptions. The directory may have been handed over between the reads of the
-// two histories. A follower drops diverged claims without entries by itself. And a directory that was created again
-// under the same name is unrelated.
+// isSplitBrain decides, at a primary, whether a peer's copy is in a split brain with it. r relates the history here to
+// the peer's, and primary says whether the peer is primary too. self and peer are the UUIDs of the two sites.
+//
+// It is a split brain if the peer is primary too, or has entries that are not in the history here. There are three
+// exceptions. The sites may only seem to be both primary, because one was demoted between the reads of the two
+// histories. A replica whose diverged part has only claims drops them by itself. A namesake has an unrelated history.
 func isSplitBrain(r lineage.Relation, primary bool, self, peer string) bool {
 	switch r.Kind {
 	case lineage.Diverged:
@@ -381,7 +387,9 @@ func (p *peerCopies) setSplit(ctx context.Context, peer events.PeerAdded, split 
 	p.setDifference(ctx, peer, split, nil)
 }
 
-// setDifference is setSplit that also records a replacement, or nil for none.
+// setDifference records how the directory differs from a peer's copy: by the split brain in split, or because one site
+// has replaced the other. Each is nil if it does not apply. One event is published when a split brain begins and one
+// when it ends, even if an earlier owner saw the beginning.
 func (p *peerCopies) setDifference(ctx context.Context, peer events.PeerAdded, split *api.Split, replaced *api.Replacement) {
 	p.mu.Lock()
 	was, seen := p.splits[peer.Peer]
@@ -471,7 +479,8 @@ func (p *peerCopies) split() *api.Split {
 	return new(first.WithSilentPeer())
 }
 
-// replacement returns the replacement between this site and the named one, or any if the name is empty. It may be nil.
+// replacement returns the record that this site has replaced the named site as primary, or has been replaced by it. An
+// empty name matches any site. The result is nil if there is no such record.
 func (p *peerCopies) replacement(site string) *api.Replacement {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -483,8 +492,10 @@ func (p *peerCopies) replacement(site string) *api.Replacement {
 	return nil
 }
 
-// withNewestPrimary returns this site's replacement by a site, as compared with the primary whose history is the latest, or
-// nil. A fail-back takes that history, and the role may have moved on since the replacement.
+// withNewestPrimary returns a record that the site named in by has replaced this primary, or nil if there is none. Each
+// such record compares this copy with one peer's copy. Among the peers that are primary, withNewestPrimary picks the
+// one whose history ends latest. A fail-back takes that history, and the primary role may have moved to another site
+// since the replacement.
 func (p *peerCopies) withNewestPrimary(by string) (newest *api.Replacement) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

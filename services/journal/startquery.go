@@ -56,8 +56,10 @@ type copyAnswer struct {
 	history lineage.History // zero unless it has a promotion that replaces a primary
 }
 
-// await calls found with each history of a directory that may replace it. It returns when all peers have answered or
-// failed, or the time is up. The first call starts the query.
+// await waits for the peers' answers to the question, asked once after the service's start, whether they have taken
+// over the named directory. It calls found with each peer's history that contains a promotion which replaces a primary.
+// It returns when all peers have answered or failed, or when the query's timeout has passed. The first call starts the
+// query.
 func (q *startQuery) await(ctx context.Context, name events.DirectoryName, found func(events.PeerAdded, lineage.History)) {
 	q.once.Do(q.start)
 	arrives := func(c <-chan struct{}) bool {
@@ -140,7 +142,9 @@ func (q *startQuery) dialOnceOnline(ctx context.Context, dial func(*net.Dialer) 
 	}
 }
 
-// ask fills in one peer's answer.
+// ask connects to the peer a.peer, lists its directories in the pool, and reads the history of each one, to learn
+// whether the peer has replaced this site as primary. It stores the answers in a, and closes each channel in a as soon
+// as that part is final.
 func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	listed := sync.OnceFunc(func() { close(a.listed) })
 	defer listed()
@@ -189,8 +193,9 @@ func (q *startQuery) ask(ctx context.Context, a *peerAnswer) error {
 	return group.Wait()
 }
 
-// replacingHistory returns the newest tags of a peer's copy, if one of them replaces a primary. It waits for a host only
-// if the copy is primary.
+// replacingHistory returns the history of a peer's copy, with its newest tags, if one of those tags is a promotion that
+// replaces a primary. Otherwise, or if the request fails, it returns the zero value. If the peer is the directory's
+// primary but no service there answers yet, it retries until ctx ends.
 func (q *startQuery) replacingHistory(ctx context.Context, conn *nats.Conn, there api.Directory) lineage.History {
 	for {
 		h, err := api.HistoryRead.Call(ctx, api.ToHost(conn, there.ID), api.HistoryRequest{Site: q.deps.Node.Site.UUID})

@@ -169,8 +169,9 @@ func (od *openDirectory) journalView() *host.Journal {
 	}
 }
 
-// withCurrentSettings amends the replies about the journal with its current configuration. By themselves the handlers
-// report the settings that the node was started with.
+// withCurrentSettings wraps the handlers of queries about the journal, so that their replies show the directory's
+// current journal settings, and which followers are silent or never disconnected. By themselves, the handlers report
+// the settings that the node was started with.
 func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handler {
 	d, id := od.res, od.Dir.ID
 	handlers = api.Amend(api.JournalInfo, id, handlers, func(j *api.Journal) {
@@ -358,7 +359,8 @@ type replicaStats struct {
 	lacked        headSamples
 }
 
-// classify returns the status of a follower of a journal that ends at head.
+// classify returns the state and the lag of the replica f, whose journal ends at head. v is what the primary has
+// observed about that replica. silence is how long a replica may be without contact before it counts as silent.
 func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
 	r := api.Replica{State: api.ReplicaFollowing, NeverSeen: v.lastSeen.IsZero(), Copying: f.Copying, Quarantined: f.Quarantined}
 	var lag time.Duration
@@ -384,8 +386,8 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 	return r
 }
 
-// silentFor returns the seconds since a follower's last contact, or else since its first check. It returns zero unless
-// that time exceeds silence.
+// silentFor returns the seconds since a follower's last contact. If there has been no contact, it counts from the time
+// when the primary began to watch the follower. It returns zero unless the duration exceeds the threshold silence.
 func (v replicaStats) silentFor(now time.Time, silence time.Duration) float64 {
 	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
 		return quiet.Seconds()
@@ -407,7 +409,8 @@ type roster struct {
 	of map[string]replicaStats
 }
 
-// stats returns the stats of a follower. known is false if the follower has not been checked yet.
+// stats returns what the primary has observed about a follower: its last contact and the age of its lag. known is false
+// if the lag monitor has not checked the follower yet, and the observation then begins at now.
 func (r *roster) stats(follower string, now time.Time) (v replicaStats, known bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -453,7 +456,8 @@ func (v replicaStats) seenAt(at time.Time) replicaStats {
 	return v
 }
 
-// updateRoster refreshes each replica's stats, including the age of the oldest entry that it lacks.
+// updateRoster refreshes what the status shows about each replica: its last contact, whether it has a lag alarm, and
+// the age of the oldest entry that it lacks. Copies at this site are left out.
 func (c *lagMonitor) updateRoster(ctx context.Context) {
 	now := time.Now()
 	head := c.Applier.Marks().Logged
@@ -482,8 +486,9 @@ func (c *lagMonitor) updateRoster(ctx context.Context) {
 	c.roster.replace(all)
 }
 
-// replication returns the status of the replicas at other sites. It shows each site's best follower, because a replica
-// that moves to another node leaves a silent follower at the old one.
+// replication returns the status of the replicas at other sites, for a journal that ends at head. If a site has several
+// followers, only the one in the best state is shown, because a replica that moves to another node leaves the record of
+// a silent follower at the old node.
 func (od *openDirectory) replication(followers []events.PositionCommitted, head events.Mark) api.Replication {
 	peers := od.res.followers.Peers
 	pool := od.Dir.Name.Pool

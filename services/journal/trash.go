@@ -142,7 +142,8 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 	}
 }
 
-// copyAll writes the image to a device. Several goroutines each take the next range in turn.
+// copyAll copies the content of an image in the trash to a device. Several goroutines work at once, and each takes the
+// next range that is not yet taken.
 func (from trashedImage) copyAll(ctx context.Context, to nbd.Device, info api.RemovedImage, progress func(rpc.Progress)) error {
 	var next, copied atomic.Uint64
 	advanced := func(bytes uint64) {

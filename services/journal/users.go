@@ -12,9 +12,9 @@ import (
 // usersMax bounds the users that a directory names.
 const usersMax = 8
 
-// users names the guests and clients that can write to the directory at this site. A gateway that is away does not count,
-// because after a fail-over it is at the other site. A guest counts only if some client or gateway does, because its host
-// may report to both sites.
+// users returns the names of at most usersMax guests, clients and gateways that can write to the directory at this
+// site. A disconnected gateway does not count, because after a fail-over it uses the other site. A running guest counts
+// only if some client or gateway can write here, because the guest's hypervisor may report it to both sites.
 func (od *openDirectory) users() (names []string) {
 	if od.servesReplaced.Load() || !od.assembled.Load() {
 		return nil

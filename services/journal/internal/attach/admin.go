@@ -16,8 +16,9 @@ import (
 	"tidemark/services/journal/internal/ops"
 )
 
-// List describes the known clients, sorted by name. A recovering client's gap is its connection's, or else the recovery
-// window's. Other clients have the gap that the table recorded.
+// List describes the known clients, sorted by name. A client's gap is the position after which the journal may have
+// lost requests of that client. For a client that is being recovered, the gap comes from its connection, or else from
+// the recovery that is under way. For any other client, it comes from the table of clients.
 func (srv *Server) List() []api.KnownClient {
 	table := srv.table.All()
 	waitingFor := srv.window.waitingFor()
@@ -131,8 +132,8 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 	return s
 }
 
-// selectClients returns the one client whose ID or name is idOrName. If that is empty, it returns all that match
-// fallback.
+// selectClients returns the one client whose ID or name is idOrName, and fails if none or several match. If idOrName is
+// empty, it returns all clients for which the function fallback returns true.
 func (srv *Server) selectClients(idOrName string, fallback func(api.KnownClient) bool) ([]api.KnownClient, error) {
 	all := slices.DeleteFunc(srv.List(), func(c api.KnownClient) bool {
 		if idOrName == "" {
@@ -159,7 +160,9 @@ func (srv *Server) dismissal(id events.ClientID) events.Notice {
 	return events.Notice{What: events.ClientLeft, Client: id, Line: srv.table.Get(id).Line}
 }
 
-// remove disconnects the chosen clients and journals a notice for each. It returns their previous state.
+// remove disconnects the clients that choose returns, and journals for each one the change of the client table that
+// notice returns, such as an eviction. It then deletes the orphans that no client holds any more. It returns the
+// clients as they were before.
 func (srv *Server) remove(
 	ctx context.Context, notice func(events.ClientID) events.Notice, choose func() ([]api.KnownClient, error),
 ) ([]api.KnownClient, error) {
@@ -211,8 +214,9 @@ func (srv *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.Know
 	})
 }
 
-// expiredClients selects the absent clients to remove when a new one joins: the stale ones and, beyond the policy's
-// limit, the ones that have been away longest.
+// expiredClients selects the absent clients to remove when a new client joins. A client is absent if it has been
+// disconnected for at least awayAfter and is not being recovered. The result has those that have been away for longer
+// than p.KeepFor. If more than p.KeepMost absent clients would remain, it also has those that have been away longest.
 func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Duration) []api.KnownClient {
 	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
 		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering

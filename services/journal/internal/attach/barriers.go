@@ -15,8 +15,9 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// runBarrier executes a barrier, and replies when it is safe. If a replayed one is refused, the refusal is journaled in
-// its place.
+// runBarrier executes a barrier, which is any numbered request of a client other than a change of data, such as opening
+// or resizing an image. It replies to the client once the result is durable. A client may be replaying the request
+// because the journal has lost it. If such a replay is refused, the refusal is journaled in place of the request.
 func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	srv := cc.server
 	err := cc.executeBarrier(ctx, e)
@@ -49,7 +50,10 @@ func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	cc.sendDone(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
 }
 
-// executeBarrier changes a hold or runs an operation. It refuses a replayed request that no longer fits the directory.
+// executeBarrier executes a client's numbered request that is not a change of data. A request with a notice changes the
+// client's hold on an image. Any other request is an operation, such as a resize or a snapshot. A request that the
+// client replays after the journal has lost it carries its original position in e.Version, and is refused if it no
+// longer fits the directory.
 func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
 	srv := cc.server
 	replayed := e.Version != 0
@@ -112,8 +116,9 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 	return cfg.AwaitConfirmation(ctx, nil)
 }
 
-// checkNotShrinking refuses a resize that would shrink the image only because the image has grown since the client sent
-// the request. The caller holds the operation lock.
+// checkNotShrinking refuses a client's resize that may shrink the image only because the image has grown since the
+// client sent the request. destroys is set if the resize was already a shrink when the request arrived. Any other kind
+// of request passes. The caller holds the operation lock.
 func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 	resize, _ := e.Event.(events.ImageResized)
 	image, ok := srv.cfg.Store.Image(resize.Image)
@@ -128,8 +133,10 @@ func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 	return nil
 }
 
-// checkNoLaterWrites refuses to replay an operation that would destroy or snapshot data written after it. The image's
-// version cannot show that, because writes do not change it. The caller holds the operation lock.
+// checkNoLaterWrites checks an operation that a client replays after the journal has lost it. It refuses a removal, a
+// shrink or a snapshot if the image was written after the operation's original position, e.Version, because the replay
+// would destroy or include that later data. Comparing the image's version would not show this, because writes do not
+// change that version. The caller holds the operation lock.
 func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error {
 	cfg := &srv.cfg
 	for _, id := range store.ImagesOf(intent) {
@@ -154,8 +161,10 @@ func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) erro
 	return nil
 }
 
-// endHoldsForReplay calls [clientConn.endOlderHolds] for a removal or a shrink that is about to be replayed. It ends no
-// hold if the store would refuse the operation, or has other versions than the request expects.
+// endHoldsForReplay prepares the replay of a lost request that removes or shrinks an image. It ends the holds on the
+// image that are older than the request, because they must have ended before the request first succeeded. It ends no
+// hold if the replay is going to fail, because the store would refuse the operation or has other versions than the
+// request expects.
 func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
@@ -219,7 +228,8 @@ func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Eve
 	return events.ImageRenamed{Image: f.Image, From: f.Name, To: events.DeriveName(f.Name, ops.OrphanSuffix(f.Image))}
 }
 
-// removeOrphans removes the orphans that no client holds any more, except those that were given another name.
+// removeOrphans deletes the orphans that no client holds any more. An orphan that has meanwhile been given another name
+// is kept. A failure is only logged, and the next call tries again.
 func (srv *Server) removeOrphans(ctx context.Context) {
 	cfg := &srv.cfg
 	for _, id := range srv.table.Orphans() {

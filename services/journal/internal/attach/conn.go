@@ -138,8 +138,9 @@ func (cc *clientConn) read(ctx context.Context) error {
 	}
 }
 
-// decodeRequest decodes a request, checks that it is in sequence, and records its number. The entry is valid until the
-// next frame is read.
+// decodeRequest decodes a client's numbered request into an entry, and records its number. It fails if the number is
+// not higher than the previous one, or if the client has too many requests in flight. It also fails while a barrier, a
+// request other than a change of data, is still running. The entry is valid until the next frame is read.
 func (cc *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 	e, err := events.DecodeEntry(body)
 	if err != nil {
@@ -159,7 +160,9 @@ func (cc *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 	return e, nil
 }
 
-// request executes a numbered request. An error ends the connection.
+// request starts to execute a client's numbered request. A change of data is submitted at once. Any other request is a
+// barrier: it runs in its own goroutine, and the client may send no further request until it is answered. An error ends
+// the connection.
 func (cc *clientConn) request(ctx context.Context, body []byte) error {
 	e, err := cc.decodeRequest(body)
 	if err != nil || cc.stopped.Load() {
@@ -180,7 +183,8 @@ func (cc *clientConn) request(ctx context.Context, body []byte) error {
 	return nil
 }
 
-// sendDone reports to the client that a request is logged. idle is set if no other reply is about to follow.
+// sendDone tells the client that a request is logged at position. idle is set if no other reply is about to follow. If
+// the request was the replay of a lost one, sendDone also records that its original version is in the journal again.
 func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, idle bool) {
 	if o.Version != position { // a replayed request
 		cc.server.window.markRestored(o.Version)
@@ -189,9 +193,10 @@ func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, 
 	cc.conn.Send(idle, d.Append)
 }
 
-// sendFailed reports to the client that a request has failed, and ends the connection. The next connection starts from
-// what the journal contains. The connection stays only if last is set (no later request is in flight) and the error is
-// not transient. Once a failure has stopped the connection, others that would stop it are not sent.
+// sendFailed tells the client that the request with the given number has failed, and normally ends the connection. The
+// client's next connection then continues from what the journal contains. The connection stays open only if the error
+// is not transient and last is set, which means that no later request is in flight. Of the failures that end the
+// connection, only the first is sent.
 func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
 	err = toClientError(err)
 	endsConnection := !last || clientproto.IsTransient(err)
@@ -219,7 +224,9 @@ const extentsMax = 8192
 //nolint:gochecknoglobals // a pool of buffers that all connections share
 var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// call starts to answer a call. An error ends the connection.
+// call starts to answer a call, which is a client's request that is answered but not journaled, such as a read or a
+// flush. A client's reports that it has returned its leases, or has frozen or thawed its guests, also arrive as calls,
+// but get no answer. An error ends the connection.
 func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	c, err := clientproto.DecodeCall(body)
 	switch {
@@ -276,8 +283,9 @@ type readCall struct {
 	call   clientproto.Call
 }
 
-// answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be
-// too new, which makes the client stricter than necessary, but they are never too old.
+// answerRead answers a client's read with the data and with the versions of the objects that were read. After a loss of
+// journal entries, these versions show whether the client has read lost data. They are taken after the data, so they
+// are never too old. They may be too new, which only makes that check stricter than necessary.
 func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
 	backlog := cc.server.cfg.Journal.Memory().Budget().InFlight
 	if backlog > 0 && c.Length > uint64(backlog/8) {
@@ -374,8 +382,10 @@ func (cc *clientConn) executeCall(ctx context.Context, h *handle, c clientproto.
 	}
 }
 
-// awaitRight executes the call AwaitRight: it waits until no other writer has the image. It lets a patient client try
-// again if the other writer is idle and has flushed, because that writer may be the source of a live migration.
+// awaitRight executes the call AwaitRight: it waits until no other writer has the image, and fails if one remains. If
+// the client has set req.Patient, and the other writer has been idle and has flushed, the reply tells the client to try
+// again, because that writer may be the source of a live migration. If the client has set req.Identify, the reply names
+// the other client in place of an error.
 func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto.RightRequest) (clientproto.RightReply, error) {
 	if req.Yielded != 0 {
 		if err := cc.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
@@ -397,7 +407,9 @@ func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto
 	return clientproto.RightReply{}, toClientError(err)
 }
 
-// answerLookup executes the call Lookup. h is nil unless the client holds the subject s.
+// answerLookup executes the call Lookup, which describes an image or a snapshot to the client. s identifies the image
+// or snapshot by ID, unless req has a name. h is the client's open handle of s, or nil. Only with a handle does the
+// reply say whether the image is shared and, on request, give its content version and timeline.
 func (cc *clientConn) answerLookup(
 	ctx context.Context, h *handle, s clienttable.Subject, req clientproto.LookupRequest,
 ) (clientproto.Opened, error) {
@@ -446,9 +458,9 @@ func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap strin
 	return nil, fault.New(fault.NotFound, "the snapshot %.100q was removed", bitmap)
 }
 
-// lookUp describes the named image or snapshot. Without a name it describes the subject s, which the client has just
-// opened, so it first makes other clients deliver their cached writes. With neither, it only confirms that the
-// directory is served.
+// lookUp describes the named image or snapshot. If the name is empty, it describes the image or snapshot that s
+// identifies. The client has then just opened it, so lookUp first makes other clients deliver their cached writes to
+// it. If s is zero too, the empty result only confirms that the directory is served.
 func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
 	cfg := &cc.server.cfg
 	if err := cfg.Ops.AwaitSettled(ctx); err != nil {

@@ -19,7 +19,9 @@ import (
 // freezeErrorMax bounds the error that a gateway reports of a freeze, in bytes. A longer one is cut.
 const freezeErrorMax = 1024
 
-// AwaitHolders waits until no recovery runs, and each client with an image open is served or counts as away.
+// AwaitHolders waits until no recovery runs, and until each client that may write to an image is either served again or
+// has been disconnected for so long that it counts as away. It waits for those clients for at most twice AwayTimeout,
+// and then returns nil all the same.
 func (srv *Server) AwaitHolders(ctx context.Context) error {
 	if err := srv.AwaitRecovery(ctx); err != nil {
 		return err
@@ -67,7 +69,10 @@ func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, er
 	return hosts, nil
 }
 
-// noteUnclosed records the images that a notice of the owner takes from their writer, or that an operator clears.
+// noteUnclosed updates the list of images whose last writer may not have closed them, for a change n of the client
+// table that the owner is about to journal. Such images cannot get a frozen snapshot. An image is added if n takes it
+// away from its writer, unless that writer has handed it over to another. An image is removed if n records that an
+// operator has cleared it.
 func (srv *Server) noteUnclosed(n events.Notice) {
 	endsImageHold := n.What == events.ImageHeld && n.Mode == events.Unheld && n.Snapshot == 0
 	switch {
@@ -109,7 +114,8 @@ func (f *freezes) begin(frozen func()) (id uint64, result <-chan error) {
 	return f.last, f.result
 }
 
-// report takes the call Frozen or Thawed. It ignores those about a freeze that is over.
+// report passes a gateway's call Frozen or Thawed to the freeze that is waiting for it. The body of Thawed is empty if
+// the freeze has held, and is otherwise the text of an error. Calls about a freeze that is over are ignored.
 func (f *freezes) report(c clientproto.Call) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -49,18 +49,19 @@ func (h history) latestExcept(skip func(events.TagClaimed) bool) events.TagClaim
 	return h.tags[0]
 }
 
-// currentTerm returns the claim that began the current term. A term begins when the directory comes to a site, or
-// continues there after a loss. [api.AttachState] stores its rank as Reign.
+// currentTerm returns the claim that began the current term. A term is a period in which the directory stays at one
+// site and loses no entries. Clients store the rank of this claim in [api.AttachState].Reign.
 func (h history) currentTerm() events.TagClaimed { return h.latestExcept(isRoutine) }
 
-// stateForClient returns what a client stores about this history when it has seen a position.
+// stateForClient returns what a client stores about the directory's history when it has seen the position seen. With
+// it, a site can later tell whether the client has missed a promotion (Promotion) or a loss of entries (Reign).
 func (h history) stateForClient(seen events.Position) api.AttachState {
 	promotion := h.latestExcept(keepsPrimary)
 	return api.AttachState{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen}
 }
 
-// rank returns a claim's tag without the [ForcedLead] of a forced promotion. Unlike tags, ranks are comparable between
-// sites that have diverged.
+// rank returns a claim's tag, minus the [ForcedLead] tags that a forced promotion has skipped. Unlike tags, such ranks
+// can be compared between sites whose histories have diverged.
 func rank(claim events.TagClaimed) events.Tag {
 	skipped := claim.Tag - claim.Predecessor.Position.Tag()
 	if claim.Reason == events.TagForced && skipped > ForcedLead {
@@ -69,9 +70,11 @@ func rank(claim events.TagClaimed) events.Tag {
 	return claim.Tag
 }
 
-// divergedFrom returns the position after which this history continued without the end of a client's history. That
-// happens at a forced promotion, which may also have missed a loss, or at a loss at the site that the client last used.
-// A loss at another site does not make that site a successor.
+// divergedFrom checks whether this history has legitimately continued without the last entries that a client has seen.
+// s is what the client has stored about the history. If so, end is the position after which this history went its own
+// way. Two kinds of claim that the client has not seen yet justify that: a forced promotion, and a claim that records a
+// loss of entries at the site that the client last used. A loss at another site does not, because it does not make that
+// site the successor of the client's primary.
 func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged bool) {
 	for _, t := range slices.Backward(h.tags) {
 		lost := t.Reason == events.TagLost
@@ -90,8 +93,10 @@ func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged 
 	return end, diverged
 }
 
-// ancestry returns a position such that everything before it in this history happened before version. That is version
-// itself, unless its tag never arrived here and is higher than the tag with which this site continued.
+// ancestry returns a position such that every earlier entry of this history is known to have happened before version,
+// the original position of a replayed request. If this history has the tag of version, the result is version itself.
+// Otherwise that tag never arrived here, and may be higher than the tags with which this site has continued. The result
+// is then at most the position of the latest claim that brought the directory to this site or recorded a loss.
 func (h history) ancestry(version events.Position) events.Position {
 	if _, known := h.endOf(version.Tag()); known {
 		return version
@@ -117,8 +122,10 @@ func (h history) common(s api.AttachState) (events.Position, error) {
 	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
 }
 
-// probe describes this history to a client that chooses among sites, without admitting it. The reply has the ranks of
-// the first claim and of each claim that changed the primary site. It fails as [history.common] does.
+// probe describes this history to a client that is choosing among sites, without admitting the client. s is what the
+// client has stored about the history. The reply lists the first claim and each claim that changed the primary site, by
+// their [rank], and has the last position that the client's history shares with this one. probe fails if the client has
+// used another directory of this name, or a later primary.
 func (h history) probe(s api.AttachState) (reply api.AttachReply, err error) {
 	reply.State = h.stateForClient(h.end)
 	for i, t := range h.tags {

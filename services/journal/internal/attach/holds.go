@@ -47,7 +47,8 @@ func (cc *clientConn) describe(s clienttable.Subject) (clientproto.Description, 
 	return d, nil
 }
 
-// open opens the subject of a hold, as for an NBD client.
+// open opens the image or snapshot of a client's hold as a block device, in the same way as for an NBD client. It
+// refuses to open a snapshot for writing, and to open a local image at all.
 func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
 	cfg := &cc.server.cfg
 	image, name, err := ops.FindSubject(cc.server.cfg.Copy, hold.Subject)
@@ -87,8 +88,9 @@ func (cc *clientConn) openHolds(ctx context.Context) {
 	}
 }
 
-// refreshHandles installs the opened handles, and then updates or closes each handle to match the table. It opens
-// nothing itself. The caller holds the operation lock.
+// refreshHandles brings the connection's handles, its open images and snapshots, in line with the client's holds in the
+// client table. It first adds the handles in opened, which the caller has just opened. It then updates each handle from
+// its hold, or closes the handle if the hold has ended. The caller holds the operation lock.
 func (cc *clientConn) refreshHandles(opened ...*handle) {
 	var holds []clienttable.Hold
 	if c := cc.server.table.Get(cc.id); c != nil {
@@ -129,8 +131,9 @@ func (cc *clientConn) closeHandles() {
 	cc.handles = nil
 }
 
-// changeHold executes a request to open or close an image or snapshot, or to get the right to write an image. It logs
-// the new hold as a notice on a no-op entry. The caller holds the operation lock.
+// changeHold executes a client's request to open or close an image or snapshot, or to get the right to write an image.
+// It journals the new state of the hold in an entry that changes no data. e.Version is non-zero if the client is
+// replaying a request that the journal has lost. The caller holds the operation lock.
 func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error) {
 	srv := cc.server
 	n := events.Notice{
@@ -199,8 +202,10 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	return err
 }
 
-// baseVersion returns the content version on which a writer builds, as a list of one, or nil for a shared image. It
-// refuses the right to write to a client that has built on other content. The caller holds the operation lock.
+// baseVersion returns the version of an image's content at the moment when a client gets the right to write. The
+// version is journaled with the request e, so that a replay can check it. The result is a list of one element, or nil
+// for a shared image. baseVersion fails if the client expects other content: in a replay, or because another writer has
+// changed the image since this client handed it over. The caller holds the operation lock.
 func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
 	if image.Shared() {
 		return nil, nil
@@ -221,10 +226,13 @@ func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events
 	return []events.Position{content}, nil
 }
 
-// endOlderHolds runs before a request is replayed. It sets older holds whose mode is at least conflictMin to the mode
-// downgradeTo. The request succeeded originally, so those holds had been ended or downgraded by then; if the owner did
-// that, no client's log records it. Once the recovery window has closed the holds remain, because their clients may
-// have used them since. The caller holds the operation lock.
+// endOlderHolds removes the holds that would wrongly block the replay of a lost request. version is the request's
+// original position. Each hold on the image that is older than version, and whose mode is at least conflictMin, is set
+// to the mode downgradeTo.
+//
+// The request succeeded originally, so those holds had been ended or downgraded by then. If the owner had done that, no
+// client can replay it. Once the recovery has ended, the holds are left alone, because their clients may have used them
+// since. The caller holds the operation lock.
 func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, conflictMin, downgradeTo events.HoldMode) error {
 	srv := cc.server
 	if !srv.window.isOpen.Load() {
@@ -246,10 +254,13 @@ func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Positio
 	return nil
 }
 
-// checkHoldReplay refuses to replay a hold if the image's ID may belong to another image by now, or if the image has
-// had another writer since. On a shared image another writer only costs the lease: it lowers n.Mode to Writing. A
-// permanently lost operation on the image is no reason to refuse, unless the image itself was created in the lost part
-// of the history.
+// checkHoldReplay checks a request to open an image or to get the right to write it, which a client replays after the
+// journal has lost it. e.Version is the request's original position, and n is the hold to journal. The replay is
+// refused if the image's ID may belong to another image by now. The right to write is also refused if the image has
+// been written since. On a shared image, such a write only costs the client its lease, and n.Mode is lowered to
+// Writing.
+//
+// An operation on the image that is lost for good is no reason to refuse, unless the lost operation created the image.
 func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e events.Entry) error {
 	srv := cc.server
 	image, name, err := ops.FindSubject(cc.server.cfg.Copy, clienttable.Subject{Image: n.Image})

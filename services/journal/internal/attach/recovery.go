@@ -46,8 +46,10 @@ func ThisBoot() string {
 // BootMarkPath returns the path of the file that detects a power loss; see [bootMark].
 func (srv *Server) BootMarkPath() string { return filepath.Join(srv.cfg.Dir.Folder(), bootMark) }
 
-// markBoot writes the boot mark, if one is needed, before anything is acknowledged to a client. The caller holds the
-// operation lock.
+// markBoot writes the boot mark, a file with the ID of this boot of the machine, before anything is acknowledged to a
+// client. If the next opening finds another boot's ID there, it knows that a power loss may have destroyed acknowledged
+// writes, and lets the clients replay them. No mark is needed if logged entries survive a power loss (Durable), unless
+// the journal was too full to record that a recovery began. The caller holds the operation lock.
 func (srv *Server) markBoot() error {
 	boot := srv.cfg.Boot
 	switch {
@@ -68,7 +70,8 @@ func (srv *Server) markBoot() error {
 	return err
 }
 
-// restoreBootMark writes the boot mark again, which may have been deleted with the copy's folder.
+// restoreBootMark writes the boot mark again after the copy's folder may have been deleted. The boot mark is the file
+// by which the next opening detects a power loss. Nothing is written if this opening has no mark.
 func (srv *Server) restoreBootMark() {
 	srv.marking.Lock()
 	defer srv.marking.Unlock()
@@ -80,8 +83,9 @@ func (srv *Server) restoreBootMark() {
 	}
 }
 
-// UnmarkBoot removes the boot mark, once all acknowledged writes are safe. A leftover mark only costs an unnecessary
-// recovery window. It does nothing on a nil Server.
+// UnmarkBoot removes the boot mark, the file by which the next opening detects a power loss. It is called once all
+// acknowledged writes are durable. A failure is ignored, because a leftover mark only causes an unnecessary recovery.
+// The mark stays if it is the only record that a recovery has begun. UnmarkBoot does nothing on a nil Server.
 func (srv *Server) UnmarkBoot() {
 	if srv != nil && srv.bootMarked && !srv.recoveryUnlogged {
 		srv.marking.Lock()
@@ -91,7 +95,11 @@ func (srv *Server) UnmarkBoot() {
 	}
 }
 
-// BeginRecovery opens the recovery window if the journal may lack acknowledged requests.
+// BeginRecovery starts a recovery, the period in which the directory serves only clients that replay requests which the
+// journal has lost. It does so if there are clients to wait for, and the journal may lack acknowledged requests: after
+// a power loss, a forced promotion or a recorded loss. It also does so if an earlier opening has left a recovery
+// unfinished. A power loss is detected by the boot mark, a file with the ID of the boot in which writes were last
+// acknowledged.
 func (srv *Server) BeginRecovery(ctx context.Context) error {
 	cfg := &srv.cfg
 	fsys := cfg.Dir.Service.FS
@@ -123,7 +131,10 @@ func (srv *Server) awaitedClients() (ids []events.ClientID) {
 	return ids
 }
 
-// openWindow begins a recovery, unless this opening has had one. The caller holds the operation lock.
+// openWindow begins a recovery, the period in which the directory serves only clients that replay lost requests, unless
+// this opening has already had one. It records the start in the journal. If the journal is full, that entry is
+// deferred, and an empty boot mark (see [bootMark]) makes the next opening recover instead. The caller holds the
+// operation lock.
 func (srv *Server) openWindow() error {
 	if wait.Fired(srv.window.opened) {
 		return nil
@@ -152,8 +163,9 @@ func (srv *Server) openWindow() error {
 	return err
 }
 
-// suspectLoss opens the window because a client has seen lost entries after a position. It does so only if the loss
-// precedes this opening's claim, and other clients may still be reconnecting. The caller holds the operation lock.
+// suspectLoss begins a recovery because a client has seen entries, later than the position after, that the journal
+// lacks. It does so only if the loss is right before this opening's claim, and the opening is so recent that other
+// clients may still be reconnecting. The caller holds the operation lock.
 func (srv *Server) suspectLoss(after events.Position) error {
 	if after != srv.cfg.Claim().Predecessor.Position || time.Since(srv.started) > srv.table.Policy().Window {
 		return nil
@@ -161,8 +173,9 @@ func (srv *Server) suspectLoss(after events.Position) error {
 	return errors.Join(srv.openWindow(), srv.markBoot()) // an unlogged window needs another boot mark
 }
 
-// finishRecovery blocks until a recovery window opens, which may be never, or ctx ends. It then waits for the clients'
-// replays, records the missing clients and the end in the journal, and closes the window even if that append fails.
+// finishRecovery waits until a recovery begins, which may be never, or until ctx ends. It then waits for the clients to
+// replay their lost requests. It journals which clients did not finish in time, and that the recovery has ended. The
+// recovery ends even if those entries cannot be appended.
 func (srv *Server) finishRecovery(ctx context.Context) {
 	if !wait.Receive(ctx, srv.window.opened) {
 		return
@@ -192,9 +205,10 @@ func (srv *Server) finishRecovery(ctx context.Context) {
 // tagsMissedMax bounds how far a client's report can advance the tag: about 4,096 openings of the lost primary.
 const tagsMissedMax = 1 << 24
 
-// claimAbove claims a tag above lost, a tag from the lost part of the history, unless the current tag is above it
-// already. Replayed versions must precede their new positions, and a site may have missed more tags than [ForcedLead].
-// The caller holds the operation lock.
+// claimAbove makes sure, during a recovery, that the current tag is higher than lost, a tag that a client has seen in
+// the lost part of the history. If necessary, it claims a new tag. A replayed request keeps its original position as
+// its version, and that version must be lower than the request's new position. A forced promotion skips [ForcedLead]
+// tags for this purpose, but the lost primary may have claimed more. The caller holds the operation lock.
 func (srv *Server) claimAbove(lost events.Tag) error {
 	cfg := &srv.cfg
 	current := cfg.Claim().Tag
@@ -207,9 +221,10 @@ func (srv *Server) claimAbove(lost events.Tag) error {
 	return cfg.Applier.Drain(cfg.Ops.Context())
 }
 
-// checkReplayVersion keeps versions increasing. A replayed request's version must be after the versions that it builds
-// on, and before this opening's claim. Once the window has closed, a version of an unknown tag must also
-// precede the current term.
+// checkReplayVersion refuses the replay of a lost request if it would make versions go backwards. The request's
+// version, its original position, must be later than the versions that it builds on (e.Before), and earlier than this
+// opening's claim. Once the recovery has ended, a version whose tag never arrived here must also be earlier than the
+// latest claim that brought the directory to this site or recorded a loss.
 func (srv *Server) checkReplayVersion(e events.Entry) error {
 	claim := srv.cfg.Claim().Mark.Position
 	overtaken := !srv.window.isOpen.Load() && srv.history().ancestry(e.Version) < e.Version
@@ -264,7 +279,11 @@ func (cc *clientConn) endReplay(ctx context.Context, report clientproto.Recovery
 	return result, nil
 }
 
-// concludeRecovery decides and journals which holds a client keeps. The caller holds the operation lock.
+// concludeRecovery decides which holds a client keeps after it has reconnected and replayed its requests, journals the
+// decision, and returns it for the client. report says what the client has open and what it has read. The client loses
+// an image if one of its writes was refused, or if it has read data that is now lost (unless the policy is lenient). It
+// also loses an image that was handed over, unless it can yield to another writer (report.Yields). The caller holds the
+// operation lock.
 func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
 	if ctx.Err() != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
@@ -320,8 +339,9 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 	return result, err
 }
 
-// closeWhenSpace closes the connection as soon as the log has space again, after the end of a hold could not be
-// journaled. The recovery of the next connection journals it.
+// closeWhenSpace closes the client's connection as soon as the journal has space again. It is used when the journal was
+// too full to record that the client has closed an image. The client then reconnects and reports what it has open, and
+// the end of the hold is journaled at that point.
 func (cc *clientConn) closeWhenSpace() {
 	tick := time.NewTicker(spacePollInterval)
 	defer tick.Stop()
@@ -337,9 +357,11 @@ func (cc *clientConn) closeWhenSpace() {
 	}
 }
 
-// recoveryNotices returns the notices that conclude a client's replay. open is what the client still uses, and stale
-// has the reason for each image that it must stop using. The client is evicted from each image where something went
-// wrong, and from all images if an operation was refused.
+// recoveryNotices returns the changes of the client table to journal after the client c has reconnected and replayed
+// its requests. open lists the images and snapshots that the client still uses, and its other holds end. stale maps
+// each image that the client must stop using to the reason. The client is evicted from those images, and from each
+// image to which one of its writes was refused (Hold.Spoiled). If one of its operations was refused (c.Spoiled), it is
+// evicted from all images.
 func recoveryNotices(c *clienttable.Client, open []clienttable.Subject, stale map[events.ImageID]string) (notices []events.Notice) {
 	evict := func(image events.ImageID, why string) {
 		notices = append(notices, events.Notice{What: events.ClientEvicted, Client: c.ID, Image: image, Text: why})
@@ -370,7 +392,8 @@ func recoveryNotices(c *clienttable.Client, open []clienttable.Subject, stale ma
 	return notices
 }
 
-// readIsLost reports whether a version that a client has read is lost, and was not replayed.
+// readIsLost reports whether a client has read a version of an object that the journal has lost, and that no client has
+// replayed since. seen names the object and the version, and here is the directory's history.
 func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 	version := events.Position(seen.Version)
 	h := cc.handle(clienttable.Subject{Image: seen.Image})
@@ -402,7 +425,9 @@ type replayOrder struct {
 	passed events.Position
 }
 
-// due reports whether a client's next request is the earliest of all that can still arrive.
+// due reports whether it is a client's turn to replay its next request. That is so if no other client's next request
+// has an earlier original position, and no disconnected client is still awaited. A client whose next request has not
+// arrived has the version zero in o.next, so it holds up all others.
 func (o *replayOrder) due(id events.ClientID) bool {
 	mine, replays := o.next[id]
 	for _, version := range o.next {
@@ -413,8 +438,9 @@ func (o *replayOrder) due(id events.ClientID) bool {
 	return replays && len(o.awaited) == 0
 }
 
-// offer records a client's next request. If a later version was already replayed, the client drops out of the order,
-// and its request waits for the window's end.
+// offer records the version, that is, the original position, of the next request that a client wants to replay. If a
+// request with a later version has already been replayed, the order cannot be kept. The client is then dropped from the
+// order, and its request waits until the recovery ends.
 func (o *replayOrder) offer(id events.ClientID, version events.Position) {
 	if _, replays := o.next[id]; replays && version >= o.passed {
 		o.next[id] = version
@@ -423,7 +449,8 @@ func (o *replayOrder) offer(id events.ClientID, version events.Position) {
 	}
 }
 
-// pass records that a client's request may proceed. No other request does until this client's next one is known.
+// pass records that a client's next request may now be replayed. It resets the client's next version to zero, so that
+// no other client proceeds until this client has sent another request or has finished.
 func (o *replayOrder) pass(id events.ClientID) {
 	if o.next[id] != unplaced {
 		o.passed = o.next[id]
@@ -505,7 +532,9 @@ func (w *recoveryWindow) finish(id events.ClientID) {
 	})
 }
 
-// awaitOrder returns when a client may replay a request. version is zero for a request that never had one.
+// awaitOrder waits until it is a client's turn to replay a request, so that a recovery replays the requests of all
+// clients in their original order. version is the request's original position, or zero if it never had one, and such
+// requests come last. awaitOrder returns at once if no recovery is running, and at the latest when the recovery ends.
 func (w *recoveryWindow) awaitOrder(ctx context.Context, id events.ClientID, version events.Position) error {
 	if !w.isOpen.Load() {
 		return nil
@@ -543,7 +572,9 @@ func (w *recoveryWindow) await(ctx context.Context) error {
 	return nil
 }
 
-// awaitReplays returns when every client has replayed or timed out, or when ctx ends.
+// awaitReplays waits until every expected client has replayed its lost requests, or until ctx ends. At the soft
+// deadline, it stops waiting for clients that are not connected. At the hard deadline, it also stops waiting for those
+// that are still replaying.
 func (w *recoveryWindow) awaitReplays(ctx context.Context) {
 	soft := time.After(time.Until(w.softDeadline))
 	hard := time.After(time.Until(w.hardDeadline))

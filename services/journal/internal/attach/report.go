@@ -39,8 +39,9 @@ func (cc *clientConn) lastReport() api.SiteReport {
 	return *cc.report.Load()
 }
 
-// unclearedImages returns the names of the images whose loss no operator has accepted. A gateway learns of a clear only
-// when the image is opened again.
+// unclearedImages returns the names of the images for which a gateway has reported a loss, and which no operator has
+// cleared since. To clear an image is to accept its losses. A gateway may still report a loss that is cleared, because
+// it learns of the clearing only when it opens the image again.
 func (srv *Server) unclearedImages(losses []api.ReportedLoss) (names []string) {
 	for _, l := range losses {
 		if image, ok := srv.cfg.Store.Image(l.Image); ok && srv.table.Cleared(l.Image) <= l.At {
@@ -50,9 +51,9 @@ func (srv *Server) unclearedImages(losses []api.ReportedLoss) (names []string) {
 	return names
 }
 
-// supersededImages returns the names of the images that a client was evicted from or has an uncleared loss of, and that
-// have another writer by now; see [api.KnownClient].Superseded. Shared images do not count, because their other writers
-// are other guests.
+// supersededImages returns the names of the images that the client c has lost and that have another writer by now; see
+// [api.KnownClient].Superseded. An image is lost if the client was evicted from it, or has reported a loss that no
+// operator has accepted. Shared images do not count, because their other writers are other guests.
 func (srv *Server) supersededImages(c *clienttable.Client, losses []api.ReportedLoss) (names []string) {
 	ids := slices.Collect(maps.Keys(c.EvictedFrom))
 	for _, l := range losses {
@@ -70,8 +71,9 @@ func (srv *Server) supersededImages(c *clienttable.Client, losses []api.Reported
 	return slices.Compact(names)
 }
 
-// evictionIsAccepted reports whether an operator has cleared all that a connected client was evicted from. The client stays
-// evicted until it opens an image again, which it never does if its guests have moved.
+// evictionIsAccepted reports whether an evicted client is connected, and an operator has since accepted the losses of
+// all images that it was evicted from. The status then need not report the eviction. The client's state alone does not
+// show this: it stays evicted until the client opens an image again, which it never does if its guests have moved.
 func (srv *Server) evictionIsAccepted(c api.KnownClient) bool {
 	hasUncleared := len(c.EvictedFrom) > 0 || len(c.Losses) > 0
 	if c.State != api.ClientEvicted || c.SecondsAway > 0 || hasUncleared {

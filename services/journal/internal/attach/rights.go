@@ -89,7 +89,9 @@ func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) e
 		hints.Command("image", "feature", "enable", name, events.FeatureShared))
 }
 
-// conflict returns why a client cannot write to an image now, or nil. The caller holds mu.
+// conflict returns an error if another writer keeps the client id from writing to an image now. The ID directClient
+// stands for all sessions of this node's NBD server. Those sessions are also kept out while the right to write the
+// image is being granted to a client. The caller holds mu.
 func (r *rights) conflict(image *store.Image, id events.ClientID) error {
 	rivals := r.otherWriters(image, id)
 	beingGranted := id == directClient && r.granting == image.ID()
@@ -100,9 +102,10 @@ func (r *rights) conflict(image *store.Image, id events.ClientID) error {
 	return nil
 }
 
-// beginGrant returns the mode in which a client gets the right to write, or why it cannot. Until [rights.endGrant],
-// which must follow even after an error, no session of the node can begin to write. The caller holds the operation
-// lock.
+// beginGrant begins to grant a client the right to write an image. It returns the mode that the client gets, or an
+// error if another writer has the image. The mode is the requested one, but without a lease if the image is shared and
+// others have it open. Until [rights.endGrant], which must follow even after an error, no session of this node's NBD
+// server can begin to write the image. The caller holds the operation lock.
 func (r *rights) beginGrant(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -153,9 +156,10 @@ func (r *rights) activityOf(image events.ImageID) *activity {
 	return r.activity[image]
 }
 
-// awaitWritable waits until no other writer blocks the client id. It evicts writers that have been away for
-// awayTimeout, and ends leases on a shared image. It returns the conflict after awayTimeout if only connected writers
-// remain, and in any case after three times that.
+// awaitWritable waits until no other writer keeps the client id from writing to an image. It evicts a writer that has
+// been disconnected for awayTimeout. On a shared image, only a lease keeps others out, so awaitWritable ends that
+// lease. If only connected writers remain, it gives up after awayTimeout, and returns an error that names one. In any
+// case, it gives up after three times that duration.
 func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id events.ClientID) error {
 	began := time.Now()
 	for {
@@ -252,8 +256,9 @@ func (r *rights) leases(match func(clienttable.ClientHold) bool) []clienttable.C
 	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return !match(h) })
 }
 
-// recallLeases returns when the journal has every write that clients have cached under the selected leases. Until
-// release is called, no client caches writes.
+// recallLeases makes clients deliver the writes that they have cached under the leases that match selects, and returns
+// when the journal has them all. Until release is called, no client caches writes. It fails if a client has been
+// disconnected for awayTimeout, or has not confirmed within twice that time.
 func (r *rights) recallLeases(ctx context.Context, match func(clienttable.ClientHold) bool) (release func(), err error) {
 	recall := r.changeRecalls(1)
 	release = func() { r.changeRecalls(-1) }
@@ -281,7 +286,9 @@ func (r *rights) recallLeases(ctx context.Context, match func(clienttable.Client
 	}
 }
 
-// changeRecalls begins (by = 1) or ends (-1) a recall, resends the leases, and returns the latest recall's number.
+// changeRecalls begins (by = 1) or ends (by = -1) a recall, during which clients must deliver their cached writes and
+// cache no more. It sends each client with a lease its current list of leases, which is empty while any recall is in
+// force. It returns the number of the latest recall, which clients acknowledge.
 func (r *rights) changeRecalls(by int) (recall uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -306,7 +313,8 @@ func (r *rights) sendLeases(cc *clientConn) {
 	r.sendLeasesLocked(cc)
 }
 
-// sendLeasesLocked is [rights.sendLeases] for a caller that holds mu. During a recall the list is empty.
+// sendLeasesLocked sends a client the list of images whose writes it may cache under a lease. While leases are
+// recalled, the list is empty. The caller holds mu.
 func (r *rights) sendLeasesLocked(cc *clientConn) {
 	if !cc.serving.Load() { // it gets them after its recovery
 		return
@@ -324,8 +332,9 @@ func (r *rights) sendLeasesLocked(cc *clientConn) {
 	cc.conn.Send(true, leases.Append)
 }
 
-// BeforeOperation implements [ops.Hooks].Before. It waits until no recovery is running, and recalls the leases that op
-// selects until after is called.
+// BeforeOperation implements [ops.Hooks].Before. It waits until no recovery is running. It then makes clients deliver
+// their cached writes to the images that op.Recalls selects, and clients cache no more until the returned function is
+// called. An operation that may run during a recovery (op.Recovers) skips both steps.
 func (srv *Server) BeforeOperation(ctx context.Context, op ops.Operation) (after func(), err error) {
 	if op.Recovers {
 		return func() {}, nil
@@ -358,7 +367,8 @@ type DirectRight struct {
 	handedOverAt atomic.Uint64
 }
 
-// whenFree calls f under mu, once no gateway or program blocks the node's sessions.
+// whenFree waits until no gateway or program keeps the sessions of this node's NBD server from writing to an image, and
+// then calls f while it holds mu. It fails if the other writer remains.
 func (r *rights) whenFree(ctx context.Context, image *store.Image, f func()) error {
 	try := func() error {
 		r.mu.Lock()
@@ -378,8 +388,9 @@ func (r *rights) whenFree(ctx context.Context, image *store.Image, f func()) err
 	return try()
 }
 
-// acquireDirect gives a session a share of the right that the node's sessions have to an image. If they have none in
-// force, it installs a new one.
+// acquireDirect gives a session of this node's NBD server the right to write an image, once no gateway or program
+// blocks it. All such sessions share one right for each image. A new right is created if there is none, or if the
+// existing one has been handed over to another writer.
 func (r *rights) acquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
 	d := &DirectRight{rights: r, image: image, activity: r.activityOf(image.ID())}
 	err := r.whenFree(ctx, image, func() {
@@ -418,7 +429,8 @@ func (d *DirectRight) Release() {
 	}
 }
 
-// BeginChange ensures that the right is in force, and blocks a hand-over until [DirectRight.EndChange].
+// BeginChange must precede each change by an NBD session. If the right to write has been handed over, BeginChange takes
+// it back, which fails if another client has written since. It then blocks any hand-over until [DirectRight.EndChange].
 func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
 	d.placing.RLock()
 	for d.handedOverAt.Load() != 0 {
@@ -432,7 +444,9 @@ func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
 	return nil
 }
 
-// handOver gives the right up, once all its changes are safe. It calls record before another writer can have the right.
+// handOver gives up the right of this node's NBD sessions to write an image, once all their changes are durable. It
+// calls record with the image's ID before another writer can get the right. It fails while changes are held back for
+// lack of a quorum, because those are not in the journal yet.
 func (d *DirectRight) handOver(ctx context.Context, record func(events.ImageID)) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()
@@ -571,8 +585,8 @@ func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yi
 }
 
 // ClearImage records in the journal that an operator accepts the losses of an image, and disconnects the clients that
-// hold it. Gateways and soft masters receive the record when they open the image, so it also reaches those that are
-// away now.
+// hold the image. Gateways and soft masters receive the record when they next open the image, so it also reaches those
+// that are disconnected now.
 func (srv *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.Nothing, error) {
 	return api.Nothing{}, srv.withLock(ctx, func(openCtx context.Context) error {
 		image, err := ops.FindImage(srv.cfg.Store, req.Image)

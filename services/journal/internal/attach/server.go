@@ -132,7 +132,8 @@ func (srv *Server) Listen(ctx context.Context) (run func() error, err error) {
 	}, nil
 }
 
-// withLock is [ops.Runner.WithLock] with a bound on the waiting clients.
+// withLock calls f under the directory's operation lock. At most lockWaitersMax callers queue for that lock at a time,
+// and the others wait here, so that reconnecting clients cannot fill the queue of operations.
 func (srv *Server) withLock(ctx context.Context, f func(context.Context) error) error {
 	select {
 	case srv.lockSlots <- struct{}{}:
@@ -187,8 +188,8 @@ func (srv *Server) away(id events.ClientID) (_ time.Duration, isAway bool) {
 	return 0, false
 }
 
-// disconnect ends a client's connection. Afterwards none of its requests is placed any more, and the table shows all
-// that were. The caller holds the operation lock.
+// disconnect ends a client's connection. When it returns, no further request of that connection can enter the journal,
+// and the client table reflects all requests that have entered it. The caller holds the operation lock.
 func (srv *Server) disconnect(ctx context.Context, id events.ClientID) error {
 	cc := srv.connOf(id)
 	if cc == nil {
@@ -218,7 +219,9 @@ func checkAttach(req api.AttachRequest) error {
 	return nil
 }
 
-// attach answers [api.ClientAttach]: it takes a report, answers a probe, or admits the client under the operation lock.
+// attach answers [api.ClientAttach], which has three uses. A connected client sends a report about its sites and
+// losses. A client that is choosing among sites probes the directory's history. Or a client asks to be admitted, and is
+// offered a connection.
 func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Report != nil {
 		return api.AttachReply{}, srv.takeReport(*req.Report)
@@ -230,8 +233,11 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 	return reply, err
 }
 
-// mayBeReplaced reports whether an owner must withhold its answer to a request, which ended with err. Without a lease it
-// cannot tell a diverged history from that of its successor. It still admits other clients, which may read snapshots.
+// mayBeReplaced reports whether the owner must withhold its answer to a request to attach, because another node may own
+// the directory by now. err is the result of the request, and leased says whether the owner's lease is valid. Without a
+// lease, the owner must not report a split brain, because the client may simply have seen the entries of a newer owner.
+// Nor may it answer a probe that asks for an owner with a lease. It still admits other clients, which may read
+// snapshots.
 func mayBeReplaced(req api.AttachRequest, err error, leased bool) bool {
 	probeNeedsLease := req.Probe && req.NeedsLease
 	diverged := fault.CodeOf(err) == fault.SplitBrain
@@ -312,9 +318,9 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	return reply, nil
 }
 
-// connUnderSameEviction returns a client's last connection if the owner has reported an eviction on it, and the client
-// has opened nothing since, whether or not it was cleared. Otherwise it returns nil. The caller holds the operation
-// lock.
+// connUnderSameEviction returns a client's previous connection if the client was already told of its current eviction
+// on that connection, and has opened nothing since. That also applies if the client has since been removed from the
+// client table. Otherwise it returns nil. The caller holds the operation lock.
 func (srv *Server) connUnderSameEviction(req api.AttachRequest) *clientConn {
 	dismissed, _ := srv.table.Dismissed(req.Client, req.State.Line)
 	evictedAt := dismissed.EvictedAt
@@ -329,10 +335,11 @@ func (srv *Server) connUnderSameEviction(req api.AttachRequest) *clientConn {
 	return nil
 }
 
-// idInUse reports whether another process is connected under a client's ID. There is one exception: a connection that
-// is still replaying may be blocked by the replay order, and then cannot detect that its process has died. A process
-// with the same client log may replace it. An older copy of that log may not, and is recognized by not having recorded
-// the admission.
+// idInUse reports whether another process is connected under the client ID in req, so that req must be refused. There
+// is one exception. During a recovery, a connection may be blocked while it waits for its turn to replay, and then
+// cannot detect that its process has died. A new process that has the same log of requests may replace such a
+// connection. A process with an older copy of that log may not. An older copy is recognized because it has not recorded
+// the position at which the connection was admitted.
 func (srv *Server) idInUse(req api.AttachRequest) bool {
 	cc := srv.connOf(req.Client)
 	c := srv.table.Get(req.Client)
@@ -347,8 +354,10 @@ func (srv *Server) idInUse(req api.AttachRequest) bool {
 	return !hasSameLog
 }
 
-// register returns a client's record, and creates one if the client or its epoch is new. It evicts a client whose
-// requests cannot all be accounted for. The caller holds the operation lock.
+// register returns a client's record in the client table. It creates the record if the client is new, or has begun a
+// new sequence of request numbers (its epoch, in the field Line). It evicts a client if some of its requests are
+// neither in the journal nor in the client's own log, which has only those after req.Floor. The caller holds the
+// operation lock.
 func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.Client, error) {
 	c := srv.table.Get(req.Client)
 	var notices []events.Notice
@@ -370,8 +379,11 @@ func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.C
 	return srv.table.Get(req.Client), nil
 }
 
-// joinNotices returns the notices that admit a client whose epoch the table lacks. A dismissed client continues after
-// its last request in the journal, so that none is executed or refused twice. The caller holds the operation lock.
+// joinNotices returns the changes of the client table that admit a client whose sequence of request numbers (its epoch,
+// in the field Line) is not in the table. A client that was removed from the table earlier continues after its last
+// request in the journal, so that no request is executed or refused twice. The result also evicts the client if it has
+// lost its holds without knowing it, or cannot replay all requests that the journal lacks. The caller holds the
+// operation lock.
 func (srv *Server) joinNotices(req api.AttachRequest, here history) []events.Notice {
 	joined := events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.State.Line, Text: printable(req.Name)}
 	why := "it was cleared while it was away"

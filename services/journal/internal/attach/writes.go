@@ -42,7 +42,9 @@ type placement struct {
 	unplaced error           // why it was not placed
 }
 
-// change submits a change of data. If the change is refused, it may be saved in a conflict image.
+// change submits a client's write, discard or zeroing. If the change is refused, it may be saved in a conflict image, a
+// separate image that keeps refused writes for an operator. That happens if the client has lost its right to write, or
+// has already acknowledged the change to its guest, as it has for a replay or under a lease.
 func (cc *clientConn) change(ctx context.Context, e events.Entry) {
 	replayed := e.Version != 0
 	underLease := len(e.Before) > 0
@@ -53,9 +55,10 @@ func (cc *clientConn) change(ctx context.Context, e events.Entry) {
 	cc.handleUnplaced(ctx, e, err, replayed || underLease)
 }
 
-// handleUnplaced handles err, the reason why a change was not placed; nil does nothing. A refused change goes to a
-// conflict image if the client has lost its right, or has already acknowledged the change to its guest (answered). Any
-// other error is sent to the client.
+// handleUnplaced handles a client's change that could not be given a position in the journal. err is the reason, and
+// nil does nothing. The change is saved in a conflict image, a separate image that keeps refused writes, in two cases:
+// the client has lost its right to write, or the change is refused although the client has already acknowledged it to
+// its guest (answered). Any other error is sent to the client.
 func (cc *clientConn) handleUnplaced(ctx context.Context, e events.Entry, err error, answered bool) {
 	if errors.Is(err, errNoRight) || (answered && isRefusal(err)) {
 		err = cc.saveRefused(ctx, e, err)
@@ -75,9 +78,11 @@ func isRefusal(err error) bool {
 	}
 }
 
-// writableImage returns the image of a change if the client has the right to make it, and counts a new change as
-// activity. Under an unbroken lease every object has a version from before the lease or from the client's own requests,
-// so the request need only name the lease.
+// writableImage returns the image that a client's change is for, or an error if the client has no right to make the
+// change. A change that is not a replay also marks the image's writer as active.
+//
+// A change that was cached under a lease names the start of that lease in e.Before[0], and need not name the versions
+// of its objects. While the lease lasts, no other client can have changed them.
 func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	id, _, _, _ := events.Range(e.Event)
 	h := cc.handle(clienttable.Subject{Image: id})
@@ -98,7 +103,9 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	return h.image, nil
 }
 
-// submit places a change, or returns why it could not. If exact is set, its objects must have the versions e.Before.
+// submit passes a client's change to the writer, which gives it a position in the journal, and returns an error if it
+// gets none. Once the change has a position, the client is answered asynchronously. If exact is set, the change is
+// refused unless its objects have the versions in e.Before.
 func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: cc, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
@@ -149,8 +156,10 @@ func checkRange(c *writer.Change) error {
 	return fault.New(fault.Usage, "%d bytes at %d are not a valid range for one entry", c.Length, c.Offset)
 }
 
-// Admit implements [writer.Guard]. With commit on sharing, it returns errUnsafe for a change on top of another client's
-// unsafe one.
+// Admit implements [writer.Guard]: it decides whether a client's change may take the given position. versions are the
+// current versions of the objects that it changes. If p.exact is set, they must be the versions that the request
+// expects. Otherwise, under the policy CommitOnSharing, Admit returns errUnsafe if another client's change of one of
+// the objects is not durable yet.
 func (p *placement) Admit(position events.Position, versions []events.Position) error {
 	cc := p.from
 	o := &p.outcome
@@ -192,7 +201,8 @@ func mismatch(first uint64, want, have []events.Position) error {
 	return fault.New(fault.VersionMismatch, "it names %d versions for %d objects", len(want), len(have))
 }
 
-// done is the completion of the change. It answers the client, unless the change was never placed.
+// done is called by the writer when a client's change has been logged or has failed, and answers the client. If the
+// change never got a position, done only stores the error for the submitting function.
 func (p *placement) done(err error) {
 	if p.position == 0 { // still in the submitting goroutine
 		p.unplaced = err
@@ -207,7 +217,8 @@ func (p *placement) done(err error) {
 	cc.sendDone(p.outcome, p.position, idle)
 }
 
-// newestForeign returns the newest of the versions that is neither safe nor the client's own, or zero.
+// newestForeign returns the newest of the given object versions that another client has written and that is not durable
+// yet. It returns zero if there is none.
 func (cc *clientConn) newestForeign(versions []events.Position) (newest events.Position) {
 	safe := cc.server.cfg.Applier.Marks().Safe.Position
 	cc.mu.Lock()
@@ -239,8 +250,10 @@ type softWrites struct {
 	}
 }
 
-// resolve replaces references to the client's earlier requests in e.Before by their versions. A reference is a position
-// with tag 0, whose entry number says how many requests to go back.
+// resolve completes the versions that a soft master's write expects, in e.Before. A soft master does not know the
+// versions of its own undelivered writes, so it refers to them by a position with tag 0, whose entry number says how
+// many requests to go back. resolve replaces each such reference by the version that the earlier write received. It
+// fails if that write was refused.
 func (s *softWrites) resolve(e events.Entry) error {
 	for i, named := range e.Before {
 		if named == 0 || named.Tag() != 0 {
@@ -292,7 +305,9 @@ func (cc *clientConn) softWrite(ctx context.Context, body []byte) error {
 	return nil
 }
 
-// placeSoft places a soft master's write in the log, or returns why it could not.
+// placeSoft submits a soft master's write to the image id, or returns why the write cannot enter the journal. A soft
+// master has no hold, so the image is opened for this write alone. The write is refused if the image has another
+// writer, or if its objects no longer have the versions that the soft master saw.
 func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write clientproto.Soft, e events.Entry) error {
 	srv := cc.server
 	if err := cc.soft.resolve(e); err != nil {
@@ -396,8 +411,9 @@ func (cc *clientConn) canSaveIn(conflict *store.Image, end uint64) bool {
 	return !conflict.ReadOnly() && end <= conflict.Size()
 }
 
-// prepareConflictImage returns the image for the refused writes to target, with metadata that name target and the
-// client. That is the image that an earlier connection has begun, or else a new one like target.
+// prepareConflictImage returns the conflict image that keeps a client's refused writes to the image id, which target
+// describes. It reuses the conflict image that an earlier connection of the client has created, or else creates one
+// with the size of target. It sets metadata on the conflict image that name the target and the client.
 func (cc *clientConn) prepareConflictImage(ctx context.Context, id events.ImageID, target clientproto.Description) (*store.Image, error) {
 	cfg := &cc.server.cfg
 	run := func(intend func() (events.Event, error)) error {

@@ -73,8 +73,9 @@ func New(cfg Config) *Copier {
 	return &Copier{cfg: cfg, reads: make(chan struct{}, piecesMax), removalDue: make(chan struct{}, 1), running: map[string]*clone{}}
 }
 
-// Copy answers [api.ImageCopy]. A repeated request gets the job that is running, or the image that it has made. A
-// request without a source only asks for those. Any other request starts a job.
+// Copy answers [api.ImageCopy]: it starts a job that creates an image as a copy of a snapshot. A repetition of an
+// earlier request starts no job, but gets the job that is running, or the image that the job has made. A request
+// without a source only asks for such a job or image, and gets an empty reply if there is neither.
 func (c *Copier) Copy(ctx context.Context, r api.ImageCopyRequest) (api.ClonedImage, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,7 +137,9 @@ func (c *Copier) start(r api.ImageCopyRequest) (api.Job, error) {
 	return run.Describe(), nil
 }
 
-// run is the work of a job. A cancel ends ctx, and open lasts as long as the directory is open.
+// run is the work of a job that copies a snapshot into a new image. If the job fails, run removes the unfinished image,
+// or leaves that to [Copier.RemoveLeftovers]. ctx ends when the job is cancelled. The context open lasts as long as the
+// directory is open, so that the removal can follow a cancellation.
 func (c *Copier) run(ctx, open context.Context, one *clone, m *job.Meter) error {
 	err := c.build(ctx, open, one, m)
 	c.mu.Lock()
@@ -210,8 +213,9 @@ func (c *Copier) removeUnfinished(ctx context.Context) error {
 	return err
 }
 
-// leftovers returns the names of the images that have only their temporary names, and no job. It returns names rather
-// than IDs, so that an image that is renamed afterwards is not removed.
+// leftovers returns the names of the unfinished clones that no running job is filling. An unfinished clone is an image
+// that has only its temporary name. The result has names rather than IDs, so that the caller does not remove an image
+// that a user renames in the meantime.
 func (c *Copier) leftovers(ctx context.Context) (names []string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -41,7 +41,8 @@ func (s source) eachPiece(ctx context.Context, f func(api.ByteRange) error) erro
 	return s.Content.EachRead(s.Name, gapBytesMax, ask, f)
 }
 
-// copyTo writes the snapshot's data to an empty device, without its zeroes. Each piece under way takes one of slots.
+// copyTo writes the snapshot's data to an empty device, and skips zeroes. It copies several pieces at once. The channel
+// slots is a semaphore that limits their number, and m limits the bandwidth and counts the progress.
 func (s source) copyTo(ctx context.Context, device nbd.Device, m *job.Meter, slots chan struct{}) error {
 	group, ctx := errgroup.WithContext(ctx)
 	err := s.eachPiece(ctx, func(piece api.ByteRange) error {

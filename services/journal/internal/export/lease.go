@@ -23,8 +23,9 @@ func UnderLease(l *lease.Lease, device nbd.Device) nbd.Device {
 	return leased{Device: device, lease: l}
 }
 
-// confirm returns err, the result of a read, if it is not nil. Otherwise it waits until the lease proves the read
-// current.
+// confirm checks that a read which has just ended returned current data, by waiting until the owner's lease is valid.
+// Without a lease, another node may own the directory and have newer data. err is the result of the read, and is
+// returned at once if it is not nil.
 func (e leased) confirm(ctx context.Context, err error) error {
 	if err != nil {
 		return err

@@ -110,7 +110,8 @@ func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return s.checkIntact()
 }
 
-// Extents implements [nbd.Device]. Like a read, it must not call a range zero in which a write may still appear.
+// Extents implements [nbd.Device]. Like a read, it first waits until the outcome of earlier writes to the range is
+// known, so that it does not report a range as zero in which such a write may still appear.
 func (s *Session) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
 	if err := s.writer.AwaitDecided(ctx, s.access(s.image.Shown(), off, length)); err != nil {
 		return nil, err
@@ -118,7 +119,9 @@ func (s *Session) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent
 	return s.View.Extents(ctx, off, length)
 }
 
-// acquireRight returns when the session may write. Only the goroutine that submits the session's changes calls it.
+// acquireRight waits until no recovery of clients is running and the session has the right to write its image. It
+// returns at once for a session that does not compete for that right (see [Session.Arbitrate]). Only the goroutine that
+// submits the session's changes calls it.
 func (s *Session) acquireRight(ctx context.Context) error {
 	if s.clients == nil {
 		return nil
@@ -247,7 +250,8 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 	s.writer.WhenFlushed(s.sync.Hold(ctx, done))
 }
 
-// Close implements [nbd.Device]. Afterwards every change acknowledged to the session is safe.
+// Close implements [nbd.Device]. When it returns, every change that was acknowledged to the session is durable. If the
+// session has written and the directory is mirrored synchronously, another site has also confirmed the changes.
 func (s *Session) Close(ctx context.Context) error {
 	s.release(nbd.Disconnected(ctx)) // first: the client has gone, and its script's next command may need the image closed
 	if s.wrote.Load() {
@@ -272,7 +276,9 @@ func (s *Session) toClient(done func(error)) func(error) {
 	}
 }
 
-// trackChange records that the session has written, and makes a FUA change wait for another site.
+// trackChange records that the session has written, and returns the completion callback for the change. For a FUA
+// (force unit access) change under synchronous mirroring, that callback delays done until another site has confirmed
+// the change.
 func (s *Session) trackChange(ctx context.Context, fua bool, done func(error)) func(error) {
 	s.wrote.Store(true)
 	if fua {
@@ -320,8 +326,9 @@ func (s *Session) DiscardAll(ctx context.Context) error {
 	})
 }
 
-// eachAllocated calls f for each allocated range of the session's image, and waits for the changes that f has
-// submitted. Unwritten objects cost nothing.
+// eachAllocated calls f for each allocated range of the session's image. f adds the changes that it submits to the
+// given group, and eachAllocated waits for them before it returns. It stops early once one has failed. Objects that
+// were never written are skipped without any work.
 func (s *Session) eachAllocated(ctx context.Context, f func(offset, end uint64, changes *writer.Group) error) (err error) {
 	if err := s.copy.Applier.Drain(ctx); err != nil { // staged writes are in no object yet
 		return err

@@ -92,8 +92,10 @@ func (c *Coordinator) Begin(ctx context.Context, r api.SnapRequest) (_ *Freeze, 
 
 func errCannotFreeze(err error) error { return fault.New(fault.Busy, "cannot freeze: %w", err) }
 
-// plan checks that a snapshot would be allowed, counts the writers of its images, and returns their hosts. The caller
-// holds the operation lock: without it, a gateway that is opening an image could be counted, and yet have no hold.
+// plan prepares a frozen snapshot. It checks that the snapshot would be allowed, records each image's count of writers
+// so that a new writer can be detected later, and returns the hosts that must be frozen. The caller holds the operation
+// lock. Without that lock, a gateway that is just opening an image could be counted as a writer, but have no hold yet,
+// and so not be frozen.
 func (f *Freeze) plan(ctx context.Context, r api.SnapRequest) ([]Host, error) {
 	if err := f.cfg.Ops.AwaitSettled(ctx); err != nil {
 		return nil, err
@@ -118,7 +120,8 @@ func (f *Freeze) plan(ctx context.Context, r api.SnapRequest) ([]Host, error) {
 	return hosts, nil
 }
 
-// withoutRecord leaves out a guest's record, which is whole after each write, and for which no hook could vouch.
+// withoutRecord returns the images without the one that stores a guest's record ([api.GuestImage]). That image needs no
+// freeze, because it is consistent after each write, and no freeze hook is responsible for it.
 func (c *Coordinator) withoutRecord(images []events.ImageID) []events.ImageID {
 	record, found := c.cfg.Copy.Store.Lookup(api.GuestImage)
 	return slices.DeleteFunc(slices.Clone(images), func(id events.ImageID) bool { return found && id == record.ID() })
@@ -134,7 +137,9 @@ func (f *Freeze) Cancel() {
 	<-f.turn
 }
 
-// End thaws the hosts, and records that the snapshots that were taken meanwhile are frozen, or returns why they are not.
+// End thaws the hosts after the snapshots in taken were created. If every host stayed frozen throughout, and no new
+// writer has opened one of the images, End journals that the snapshots are frozen. Otherwise it returns why they are
+// not.
 func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
 	writersErr := f.checkWriters(f.withoutRecord(taken.Images)) // before the thaw, after which new writers are harmless
 	thawErr := f.hosts.end()
@@ -154,7 +159,8 @@ func (f *Freeze) End(ctx context.Context, taken events.SnapshotsCreated) error {
 	return nil
 }
 
-// checkWriters returns an error if one of some images may have had a writer that was not frozen.
+// checkWriters returns an error if one of the images may have had a writer that was not frozen. That is so if the image
+// was created, or was opened for writing, after the freeze began.
 func (f *Freeze) checkWriters(images []events.ImageID) error {
 	for _, image := range images {
 		before, known := f.writers[image]
@@ -165,8 +171,9 @@ func (f *Freeze) checkWriters(images []events.ImageID) error {
 	return nil
 }
 
-// Create serves [api.SnapCreate] with a freeze. If that does not hold, it removes the snapshot, so that the request can
-// be repeated.
+// Create serves [api.SnapCreate] with a freeze: it freezes the hosts that write to the images, takes the snapshot, and
+// thaws the hosts. If the hosts did not stay frozen throughout, it removes the snapshot and fails, so that the request
+// can be repeated.
 func (c *Coordinator) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
 	f, err := c.Begin(ctx, r)
 	if err != nil {
@@ -186,7 +193,8 @@ func (c *Coordinator) Create(ctx context.Context, r api.SnapRequest) ([]api.Snap
 	return made, nil
 }
 
-// withdraw removes snapshots that are not frozen, and returns cause with what has become of them.
+// withdraw removes all snapshots in taken, after the freeze around them has failed with the error cause. It always
+// returns an error, which wraps cause and says whether the removal has succeeded.
 func (c *Coordinator) withdraw(ctx context.Context, taken events.SnapshotsCreated, cause error) error {
 	for i, image := range taken.Images {
 		intend := func() (events.Event, error) {

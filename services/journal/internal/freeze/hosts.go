@@ -61,7 +61,8 @@ func freezeAll(ctx context.Context, hosts []Host, timeouts Timeouts) (*group, er
 	return g, nil
 }
 
-// run freezes one host. If that fails, the others need not stay frozen.
+// run freezes one host, and returns when that host has thawed. If the host fails or thaws before it is told to, run
+// records the failure and has all other hosts thawed, because their freeze is then useless.
 func (g *group) run(ctx context.Context, h Host, frozen func()) {
 	err := h.Freeze(ctx, frozen, g.thaw)
 	if !wait.Fired(g.thaw) {
@@ -72,7 +73,8 @@ func (g *group) run(ctx context.Context, h Host, frozen func()) {
 	}
 }
 
-// beginThaw has all hosts thawed, and records a failure unless that is nil.
+// beginThaw tells all hosts to thaw, and does not wait for them. failure is the reason, or nil for a normal end. Only
+// the first failure is recorded.
 func (g *group) beginThaw(failure error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
