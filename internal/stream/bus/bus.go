@@ -179,7 +179,7 @@ func options(cfg Config) ([]nats.Option, error) {
 		nats.Name(cfg.Name),
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(reconnectDelay),
-		nats.ReconnectBufSize(-1), // nothing is sent again blindly
+		nats.ReconnectBufSize(-1), // no buffer: a publish fails while disconnected, instead of being sent later
 		nats.PingInterval(ping),
 		nats.MaxPingsOutstanding(pingsLost),
 		Reporting(cfg.Log),
@@ -209,7 +209,8 @@ func connectOptions(cfg Config) ([]nats.Option, error) {
 		}
 		opts = append(opts, keys.Trusting(trust))
 	} else if cfg.Creds != "" {
-		// TLS is required even on loopback, where another user could hold the port and pass the key's signature on.
+		// Without a CA, trust the site's certificate next to the credentials file. TLS is required even on loopback:
+		// another local user could listen on the port, and relay our signed login to the real server.
 		trust, err := certificate.Beside(cfg.Creds)
 		if err != nil {
 			return nil, err
@@ -226,8 +227,8 @@ func Reporting(log *slog.Logger) nats.Option {
 	return nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) { Report(log, sub, err) })
 }
 
-// Report logs an asynchronous error of a connection. It is the only sign of a forbidden publish, whose sender just
-// times out.
+// Report logs an asynchronous error of a connection. If the server forbids a publish, the sender just times out, so
+// this log line is the only sign of the cause. sub is the subscription that the error concerns, or nil.
 func Report(log *slog.Logger, sub *nats.Subscription, err error) {
 	subject := ""
 	if sub != nil {
@@ -272,6 +273,8 @@ func (b *Bus) EnsureStreams(ctx context.Context, streams []events.Stream) error 
 	return nil
 }
 
+// streamConfig returns the JetStream configuration of a stream with one replica. A full stream refuses new messages,
+// unless it is a rolling stream, which drops its oldest messages instead.
 func streamConfig(s events.Stream) jetstream.StreamConfig {
 	cfg := jetstream.StreamConfig{
 		Name:        s.Name,

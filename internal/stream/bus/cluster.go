@@ -13,9 +13,10 @@ import (
 	"tidemark/events"
 )
 
-// clustered reports whether the site is known to replicate its streams: its servers are an embedded cluster, or this
-// bus creates replicated streams, or it has seen one. An external cluster with streams of one replica is treated as a
-// single server, which needs fewer permissions.
+// clustered reports whether the site is known to replicate its streams. That is the case if the servers are a cluster
+// embedded in Tidemark, if this bus creates replicated streams in another cluster, or if the bus has seen a replicated
+// stream. An external cluster whose streams have one replica is treated as a single server, because the bus then needs
+// fewer permissions.
 func (b *Bus) clustered() bool {
 	if !b.knownClustered.Load() {
 		name := b.nc.ConnectedClusterName() // empty while the connection is lost
@@ -26,8 +27,8 @@ func (b *Bus) clustered() bool {
 	return b.knownClustered.Load()
 }
 
-// ProbeLeader returns nil if a leader of the site's streams that has a majority answers through a connection. Every
-// service may send that request.
+// ProbeLeader returns nil if a stream leader that is in contact with a majority of the servers answers through nc. It
+// asks for the info of the stream of pools, because every service is allowed to send that request.
 func ProbeLeader(ctx context.Context, nc *nats.Conn) error {
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -55,8 +56,9 @@ type term struct {
 	end context.CancelFunc
 }
 
-// term returns a context that ends when a stream has a new leader or is deleted, or when such an event may have been
-// missed.
+// term returns a context that lasts for the term of a stream's current leader. The context ends when the stream gets a
+// new leader or is deleted, which the server announces in advisory messages. It also ends at a reconnect, because an
+// advisory may have been missed.
 func (b *Bus) term(stream string) context.Context {
 	e := &b.elections
 	e.listen.Do(func() {
@@ -84,8 +86,9 @@ func (b *Bus) term(stream string) context.Context {
 	return t.ctx
 }
 
-// endOnReconnect ends all terms at each reconnect, until the connection is closed: a server that stops disconnects its
-// clients, which then miss the advisories about the new leaders.
+// endOnReconnect cancels the terms of all streams at each reconnect, until the connection is closed. A term is the
+// context that tells requests that a stream still has the same leader. A server that stops disconnects its clients,
+// which then miss the announcements of the new leaders. So after a reconnect, any stream may have a new leader.
 func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
 	for !nc.IsClosed() {
 		<-changes
@@ -98,7 +101,9 @@ func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
 	}
 }
 
-// onAdvisory ends the term of the stream that an advisory of an election or a deletion names in its subject.
+// onAdvisory handles the server's announcement that a stream has elected a leader or was deleted. It cancels the
+// stream's term, the context on which requests and readers wait for a change of leader. The stream's name is the last
+// token of the subject.
 func (e *elections) onAdvisory(m *nats.Msg) {
 	stream := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
 	if m.Subject == events.DeletedSubject(stream) {
@@ -116,7 +121,7 @@ func (e *elections) onAdvisory(m *nats.Msg) {
 func withReplicas(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
 	cfg.Replicas = replicas
 	cfg.Placement = nil
-	// Only facts are published in batches, and they go to the site's own streams.
+	// Only facts are published in atomic batches, so only the site's control streams need to allow such batches.
 	hasName := func(s events.Stream) bool { return s.Name == cfg.Name }
 	cfg.AllowAtomicPublish = replicas > 1 && slices.ContainsFunc(events.SiteStreams(), hasName)
 	return cfg

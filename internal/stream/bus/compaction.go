@@ -21,7 +21,9 @@ const PurgeSlack = 8 << 20
 // messageOverhead is how many bytes the server stores for each message, at least, besides its subject and data.
 const messageOverhead = 30
 
-// PurgePoint returns the highest sequence that lies [PurgeSlack] before another one, or zero if there is none.
+// PurgePoint returns the highest sequence below which a stream may be purged so that at least [PurgeSlack] bytes of
+// messages remain ahead of the sequence before. It returns zero if the stream does not hold that many bytes ahead of
+// that sequence.
 func (b *Bus) PurgePoint(ctx context.Context, stream string, before uint64) (uint64, error) {
 	state, err := b.State(ctx, stream)
 	if err != nil || state.Bytes <= PurgeSlack {
@@ -48,8 +50,9 @@ func (b *Bus) PurgePoint(ctx context.Context, stream string, before uint64) (uin
 // Sync returns when every message that a stream acknowledged before the call is safe.
 func (b *Bus) Sync(ctx context.Context, stream string) error { return b.syncer.Sync(ctx, stream) }
 
-// Purge durably drops a stream's messages below a sequence: those of one subject, or all if that is empty. Below 2 it
-// drops nothing, and so only tests the permission.
+// Purge durably drops a stream's messages whose sequences are less than below. It drops only the messages of subject,
+// or those of all subjects if subject is empty. If below is less than 2, Purge drops nothing, and so only tests whether
+// the user may purge.
 func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -77,8 +80,9 @@ func (b *Bus) Purge(ctx context.Context, stream, subject string, below uint64) e
 	return b.Sync(ctx, stream) // the server records a purge at the stream's end
 }
 
-// purgeOptions selects the messages below a sequence: those of one subject, or all if that is empty. The server takes a
-// sequence of 0 for no limit, and older servers also 1. So a request to drop nothing names a subject without messages.
+// purgeOptions returns the options of a purge that drops the messages whose sequences are less than below. An empty
+// subject selects all subjects. The server takes a sequence of 0 to mean "drop everything", and older servers take 1 to
+// mean the same. So a request that should drop nothing names a subject that has no messages.
 func purgeOptions(subject string, below uint64) []jetstream.StreamPurgeOpt {
 	if below < 2 {
 		subject = "tidemark.none"
@@ -90,8 +94,9 @@ func purgeOptions(subject string, below uint64) []jetstream.StreamPurgeOpt {
 	return options
 }
 
-// explainSilence returns an error with the code "denied" if the server has refused a request to JetStream. It reports
-// that only to the connection, and the request times out.
+// explainSilence replaces the error of a JetStream request with an error of the code "denied" if the user lacks the
+// permission for that request. Otherwise it returns err. The server reports a missing permission only as an error of
+// the connection, while the request itself just times out. request is the request's subject without the API prefix.
 func (b *Bus) explainSilence(err error, request string) error {
 	refusal := b.nc.LastError()
 	if errors.Is(refusal, nats.ErrPermissionViolation) && strings.Contains(refusal.Error(), jetstream.DefaultAPIPrefix+request) {
@@ -106,7 +111,8 @@ const raisedKey = "tidemark_raised"
 // raiseMax is how many bytes beyond its own limit a stream may take while it cannot be compacted.
 const raiseMax = 4 << 30
 
-// ownLimit returns the limit that a stream had before [Bus.MakeRoom] raised it. An operator's later change counts.
+// ownLimit returns the byte limit that a stream had before [Bus.MakeRoom] raised it. If the limit was never raised, or
+// an operator has changed it since the raise, ownLimit returns the current limit.
 func ownLimit(cfg jetstream.StreamConfig) int64 {
 	var own, raised int64
 	if _, err := fmt.Sscan(cfg.Metadata[raisedKey], &own, &raised); err != nil || raised != cfg.MaxBytes {
@@ -115,8 +121,9 @@ func ownLimit(cfg jetstream.StreamConfig) int64 {
 	return own
 }
 
-// limitFor returns the limit that leaves room for needed bytes, and for the facts that arrive meanwhile. own is the
-// stream's limit before any raise, and current is its limit now.
+// limitFor returns the byte limit that a stream needs to hold needed bytes, with a margin for the facts that arrive
+// meanwhile. own is the stream's configured limit before any raise, and current is its limit now. A raise never exceeds
+// own by more than raiseMax.
 func limitFor(own, current, needed int64) int64 {
 	switch {
 	case own <= 0, needed <= own/2: // the stream has no limit, or needs no raise
@@ -127,8 +134,9 @@ func limitFor(own, current, needed int64) int64 {
 	return max(current, min(needed+own/4, own+raiseMax))
 }
 
-// MakeRoom raises the limit of a nearly full stream so that it takes more bytes, and restores the limit once the stream
-// has shrunk. It returns the stream's state with its own limit.
+// MakeRoom raises the byte limit of a nearly full stream, so that the stream has room for the number of additional
+// bytes given in more. Once the stream has shrunk, a later call restores the original limit. In the returned state,
+// MaxBytes is always the original limit.
 func (b *Bus) MakeRoom(ctx context.Context, stream string, more uint64) (State, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {

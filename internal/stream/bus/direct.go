@@ -61,8 +61,10 @@ type direct struct {
 	idleTimer  *time.Timer // closes an idle connection
 }
 
-// chooseForAppend reports whether an append of n bytes should use the dedicated connection. It records the time, by
-// which the next call detects a busy log. An open connection takes every append, because only appends read its PINGs.
+// chooseForAppend reports whether an append of n bytes should use the log's dedicated connection instead of the client
+// library's shared connection. A dedicated connection is opened only for a busy log, whose appends follow each other
+// within directGap. While the connection is open, every append of an ordinary size uses it, because only appends read
+// and answer the server's PINGs.
 func (d *direct) chooseForAppend(n int) bool {
 	if d.dial == nil {
 		return false
@@ -77,8 +79,9 @@ func (d *direct) chooseForAppend(n int) bool {
 	return useful && n <= events.MessageBytesMax
 }
 
-// append stores a message after sequence last. After any error but a [jetstream.APIError] from the server, the message
-// may or may not be stored.
+// append stores a message over the log's dedicated connection, on the condition that the stream ends at the sequence
+// last. It opens the connection if necessary. A [jetstream.APIError] is the server's refusal. After any other error,
+// the message may or may not be stored.
 func (d *direct) append(ctx context.Context, subject string, data []byte, last uint64) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -109,7 +112,8 @@ func (d *direct) append(ctx context.Context, subject string, data []byte, last u
 	return err
 }
 
-// exchange sends a message and reads the reply.
+// exchange publishes a message on the condition that the stream ends at the sequence last, and reads the server's
+// reply. It returns nil if the message was stored at last+1.
 func (d *direct) exchange(subject string, data []byte, last uint64) error {
 	// The protocol line is "HPUB subject inbox headerBytes totalBytes". The header names the expected stream and sequence.
 	b := append(d.out[:0], "HPUB "...)
@@ -141,8 +145,9 @@ func (d *direct) exchange(subject string, data []byte, last uint64) error {
 // readBytes is how much the server reads at a time once it has seen long messages.
 const readBytes = 64 << 10
 
-// send writes d.out, data and the message terminator. The middle of a long message is not copied. The pieces fill the
-// server's reads, because it would otherwise shrink them.
+// send writes one message to the server: the protocol line and header that are prepared in d.out, then data, then the
+// terminator. The middle of a long message is written straight from data, to save a copy. Every piece but the last is a
+// multiple of the server's read size, because the server shrinks its read buffer when reads do not fill it.
 func (d *direct) send(data []byte) error {
 	if len(data) >= 3*readBytes {
 		head := readBytes - len(d.out)

@@ -66,9 +66,9 @@ func (b *Bus) OpenDurable(ctx context.Context, stream string, cfg DurableConfig)
 	return &Durable{consumer, stream, b}, nil
 }
 
-// resetAckWait restarts the server's redelivery timer for the outstanding message. The server uses the wall clock: if
-// that was set back, a dead receiver would keep the message for that much longer. A running receiver reports progress
-// all the time, and so keeps it.
+// resetAckWait restarts the server's redelivery timer for the consumer's unacknowledged message, if there is one. The
+// timer uses the wall clock. If the clock was set back, a message whose receiver has died would be redelivered that
+// much later. The restart takes no message away from a running receiver, which reports progress all the time.
 func (b *Bus) resetAckWait(stream string, info *jetstream.ConsumerInfo) error {
 	if info == nil || info.NumAckPending == 0 {
 		return nil
@@ -97,9 +97,11 @@ func (d *Durable) Next(ctx context.Context) (Delivery, error) {
 	}, nil
 }
 
-// pull uses a new iterator for each message. A reused iterator sends no request while its goroutine has not returned
-// from sending the last, and then waits in vain until it misses two heartbeats (nats.go 1.55 and 1.56). Unlike a fetch,
-// an iterator repeats its request after a reconnect.
+// pull waits for the consumer's next message until ctx ends.
+//
+// It uses a new iterator for each message, to avoid a flaw of nats.go 1.55 and 1.56: a reused iterator skips its pull
+// request if its goroutine is still sending the previous request, and then waits in vain until it has missed two
+// heartbeats. A plain fetch would not do either, because only an iterator repeats its request after a reconnect.
 func (d *Durable) pull(ctx context.Context) (jetstream.Msg, error) {
 	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessages(1)}
 	if d.bus.clustered() { // a request is lost with the consumer's leader, and repeated when its heartbeats stop
@@ -121,7 +123,8 @@ func (d *Durable) pull(ctx context.Context) (jetstream.Msg, error) {
 	return it.Next(jetstream.NextContext(ctx))
 }
 
-// Pending returns how many messages are not done.
+// Pending returns how many messages are not done: those that wait for delivery, and those that are delivered but not
+// acknowledged.
 func (d *Durable) Pending(ctx context.Context) (uint64, error) {
 	info, err := retried(ctx, d.bus, d.stream, d.consumer.Info)
 	if err != nil {

@@ -99,8 +99,9 @@ func (b *Bus) publishError(err error) error {
 	return err
 }
 
-// limitError adds a remedy to the error of creating or resizing a stream; what is the verb of the message. An external
-// server reserves the limits of all its streams, and refuses to reserve more than it has.
+// limitError wraps the error of creating or resizing a stream, and adds a remedy if the servers lack room. what is the
+// verb for the error text, such as "create". Room can be lacking even for an empty stream: an external server reserves
+// the byte limits of all its streams, and refuses to reserve more than it has.
 func (b *Bus) limitError(what string, s events.Stream, err error) error {
 	if full := b.publishError(err); errors.Is(full, ErrFull) {
 		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: "+

@@ -28,7 +28,8 @@ type faults struct {
 	due     []events.Stream          // not checked yet in this turn
 }
 
-// Faults returns what the last checks have found.
+// Faults returns the problems that the latest checks have found in the settings of the NATS servers and of their
+// streams.
 func (b *Bus) Faults() []api.NATSFault {
 	f := &b.faults
 	f.mu.Lock()
@@ -40,15 +41,17 @@ func (b *Bus) Faults() []api.NATSFault {
 	return all
 }
 
-// SetServerFaults records the result of a check of the servers, whose settings no connection shows.
+// SetServerFaults records the problems that the caller has found in the settings of the NATS servers. The bus cannot
+// check those settings itself, because a client connection does not show them.
 func (b *Bus) SetServerFaults(found []api.NATSFault) {
 	b.faults.mu.Lock()
 	defer b.faults.mu.Unlock()
 	b.faults.servers = found
 }
 
-// CheckStreams checks the settings of the next few streams, among the site's own and the logs that this bus has opened
-// for writing. A stream that does not answer within timeout keeps its last result.
+// CheckStreams checks the next few streams for settings that could lose messages, and records the results for
+// [Bus.Faults]. Successive calls cycle through the site's control streams and the journals that this bus has opened for
+// writing. A stream that does not answer within timeout keeps its previous result.
 func (b *Bus) CheckStreams(ctx context.Context, timeout time.Duration) {
 	for _, s := range b.faults.nextStreams() {
 		within, cancel := context.WithTimeout(ctx, timeout)
@@ -62,7 +65,9 @@ func (b *Bus) CheckStreams(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// unsafeSettings describes the settings with which a stream can lose messages that it has acknowledged.
+// unsafeSettings returns a phrase for each setting with which a stream can lose messages that it has acknowledged. have
+// is the stream's actual configuration, want is Tidemark's definition of the stream, and replicas is the number of
+// replicas that it should have.
 func unsafeSettings(have jetstream.StreamConfig, want events.Stream, replicas int) (found []string) {
 	note := func(unsafe bool, format string, args ...any) {
 		if unsafe {

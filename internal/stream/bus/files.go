@@ -19,8 +19,9 @@ type Files struct {
 	first  uint64 // the sequence that begins the block in which reading began
 }
 
-// Files returns a reader from a sequence on, which the caller must close. It returns nil if this process has no server,
-// or if the server's files have no message up to the sequence.
+// Files returns a reader of the log's messages that reads the files of the in-process NATS server directly, beginning
+// at the sequence from. The caller must close the reader. Files returns nil if this process has no server, or if the
+// server's files have no message at or before that sequence.
 func (l *Log) Files(from uint64) *Files {
 	server, ok := l.bus.syncer.(fileServer)
 	if !ok {
@@ -47,8 +48,9 @@ func (f *Files) Read(sequence uint64) (events.JournalMessage, []byte, bool) {
 	return m, data, err == nil
 }
 
-// FirstOfBlock returns the sequence and the end of the first message in the block file that holds a sequence. A trim
-// below that message only deletes files, while any other makes the server read a block, and often rewrite it. ok is
+// FirstOfBlock finds the server's block file that holds a sequence. It returns the sequence of the first message in
+// that file, and the journal mark at which that message ends. That message is a cheap place to trim: the server then
+// only deletes whole files. A trim at any other message makes the server read a block file, and often rewrite it. ok is
 // false unless the log is stored by a single server in this process.
 func (l *Log) FirstOfBlock(sequence uint64) (first uint64, ends events.Mark, ok bool) {
 	if l.bus.clustered() {

@@ -190,7 +190,8 @@ func (f *Fold) Update(change func()) {
 	f.signal(AnyStream)
 }
 
-// advance moves the fold to a sequence of a source. fact is nil where there is none to add.
+// advance adds the fact at sequence seq of a source stream to the state, records that the stream is folded up to seq,
+// and wakes the waiters. A nil fact only moves the sequence.
 func (f *Fold) advance(source Source, seq uint64, fact events.Fact) {
 	f.Update(func() {
 		if fact != nil {
@@ -201,7 +202,7 @@ func (f *Fold) advance(source Source, seq uint64, fact events.Fact) {
 	})
 }
 
-// nextChange is [Fold.Changed] for a caller that holds the lock, which signal requires too.
+// nextChange returns a channel that is closed when the stream next changes the state. The caller holds the lock.
 func (f *Fold) nextChange(stream string) <-chan struct{} {
 	if f.changed[stream] == nil {
 		f.changed[stream] = make(chan struct{})
@@ -209,6 +210,7 @@ func (f *Fold) nextChange(stream string) <-chan struct{} {
 	return f.changed[stream]
 }
 
+// signal wakes the goroutines that wait for a change from a stream. The caller holds the lock.
 func (f *Fold) signal(stream string) {
 	if changed := f.changed[stream]; changed != nil {
 		close(changed)
@@ -225,7 +227,8 @@ type foldReader struct {
 	caughtUp func()
 }
 
-// run reads until ctx ends or a failure is final, and returns that error.
+// run folds the source stream, and restarts the reader after a pause if it fails. It returns when ctx ends, or with an
+// error after which the fold's [Recovery] does not restart the reader.
 func (r *foldReader) run(ctx context.Context) error {
 	for {
 		err := r.read(ctx)
@@ -244,10 +247,10 @@ func (r *foldReader) recovers(err error) bool {
 	if recovery := r.fold.cfg.Recovery; recovery != Resume {
 		return recovery == Skip
 	}
-	if r.source.Newest != "" {
+	if r.source.Newest != "" { // such a reader needs only the newest fact of each subject, so it can always start over
 		return true
 	}
-	startKnown := r.next > 0
+	startKnown := r.next > 0 // zero: the reader failed while it looked up where the stream starts
 	return startKnown && !errors.Is(err, ErrGap)
 }
 
@@ -268,7 +271,9 @@ func (r *foldReader) read(ctx context.Context) error {
 	return r.follow(ctx)
 }
 
-// seek advances the reader and the fold to the source's start, unless they are past it.
+// seek moves the reader and the fold to where the source is configured to start: at the sequence From, at the last Tail
+// messages, or else at the stream's newest snapshot or first message. A reader that is already past that point stays
+// where it is.
 func (r *foldReader) seek(ctx context.Context) error {
 	from := r.source.From
 	if from == 0 {
@@ -288,7 +293,8 @@ func (r *foldReader) seek(ctx context.Context) error {
 	return r.advance(max(from, r.next)-1, nil)
 }
 
-// evolve folds the fact at a sequence, and reports when the reader has reached the end that the stream had at its start.
+// evolve adds the fact at sequence seq to the fold's state. It reports that the reader has caught up once seq reaches
+// r.end, which was the stream's last sequence when reading began.
 func (r *foldReader) evolve(seq uint64, fact events.Fact) error {
 	r.fold.advance(r.source, seq, fact)
 	if seq >= r.end {
@@ -338,7 +344,9 @@ func (f *Fold) Reconcile(ctx context.Context, stream string, decide func() event
 	}
 }
 
-// commit is [Fold.Commit] for a caller that has called beginCommit.
+// commit publishes the fact that decide derives from the state, waits until the fact is folded, and returns its
+// sequence. If another writer has published first, commit folds that writer's fact and calls decide again. It returns 0
+// if decide returns no fact. The caller has called beginCommit.
 func (f *Fold) commit(ctx context.Context, stream string, decide func() (events.Fact, error)) (uint64, error) {
 	for {
 		f.mu.Lock()
@@ -413,6 +421,8 @@ func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) er
 	return nil
 }
 
+// beginCommit waits until no other commit of this fold is in progress. If it returns nil, the caller must call
+// endCommit.
 func (f *Fold) beginCommit(ctx context.Context) error {
 	select {
 	case f.committing <- struct{}{}:
@@ -424,8 +434,12 @@ func (f *Fold) beginCommit(ctx context.Context) error {
 
 func (f *Fold) endCommit() { <-f.committing }
 
-// readBack waits until the fold reaches a sequence that the reply to a publish implies. A stream that was rolled back
-// refuses a publish like a stream that is ahead: only reading its end distinguishes them.
+// readBack waits, after a publish, until the fold has read a stream up to seq. seq is the published message, or the
+// message of a faster writer if the publish was refused.
+//
+// A stream that has lost messages refuses a publish with the same error as a stream to which another writer has added,
+// and then seq may never arrive. Only the stream's end tells the two cases apart. So a fold that must abort on such a
+// loss calls CatchUp, which reads the end.
 func (f *Fold) readBack(ctx context.Context, stream string, seq uint64) error {
 	if f.cfg.Recovery == Abort {
 		return f.CatchUp(ctx, stream)

@@ -43,7 +43,8 @@ type readSpec struct {
 	ahead   int       // bytes requested at a time; zero: the connection's default
 }
 
-// follow is [Bus.Follow] for a readSpec. It restarts the reader whenever it is interrupted or falls silent.
+// follow calls f with every message of the stream r from the sequence from on, until ctx ends or an error is final. It
+// restarts the reader if the reader is interrupted, or if a message that the stream holds does not arrive.
 func (b *Bus) follow(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
 	next := from
 	for restarted := false; ; restarted = true {
@@ -73,9 +74,10 @@ func (e *brokenError) Error() string { return e.cause.Error() }
 // readRetryDelay is the wait before an interrupted reader restarts.
 const readRetryDelay = 250 * time.Millisecond
 
-// awaitStream returns nil as soon as the stream of an interrupted reader can be read again. The client library would
-// wait by itself, but indefinitely, ignoring cancellation, and even for a deleted stream. A stream that was deleted and
-// created again is another stream, with other sequences.
+// awaitStream waits until the stream of an interrupted reader can be read again, and then returns nil. cause is the
+// error that interrupted the reader. It returns [ErrNotFound] if the stream was deleted, even if it was created again,
+// because the new stream has other sequences. The client library would wait by itself, but it ignores cancellation and
+// waits forever for a deleted stream.
 func (b *Bus) awaitStream(ctx context.Context, r readSpec, cause error) error {
 	stream := r.stream
 	for {
@@ -136,9 +138,12 @@ func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error 
 	return nil
 }
 
-// read calls f with the messages from *next on, and advances *next. It returns errSilent when a message up to r.last
-// does not arrive, errWindowUsed when it should be called again, and a *brokenError when the reader was interrupted. A
-// failure to start is a *brokenError only if restarted is set.
+// read starts one reader, calls f with the messages from the sequence *next on, and advances *next.
+//
+// Three errors ask the caller to start another reader. errSilent means that a message that the stream is known to hold
+// did not arrive. errWindowUsed means that the reader has used up its flow control window. A *brokenError means that
+// the server or the link interrupted the reader. A failure to start counts as an interruption only if restarted says
+// that an earlier reader has run.
 func (b *Bus) read(ctx context.Context, r readSpec, next *uint64, restarted bool, f func(Message) error) error {
 	stream := r.stream
 	in, stop, err := b.startReader(ctx, r, *next)
@@ -182,8 +187,8 @@ const (
 	inProcessConsumerRetention = time.Hour
 )
 
-// consume starts an ordered pull consumer, and returns its iterator and the number of messages already waiting. stop
-// ends it and deletes the consumer.
+// consume starts an ordered pull consumer, and returns its iterator and the number of messages already waiting. ahead
+// is how many bytes to request at a time; zero is the bus's default. stop ends the iterator and deletes the consumer.
 func (b *Bus) consume(
 	ctx context.Context, stream string, ahead int, cfg jetstream.OrderedConsumerConfig,
 ) (it jetstream.MessagesContext, pending uint64, stop func(), err error) {
@@ -225,9 +230,10 @@ func (b *Bus) deleteConsumer(ctx context.Context, stream string, info *jetstream
 // exist and does not arrive, and [ErrNotFound] if the stream was deleted or recreated.
 func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence uint64) (delivered, error) {
 	stored := sequence <= r.last
-	_, notified := in.(*roaming) // a roaming reader is notified when its stream is deleted
+	_, notified := in.(*roaming) // the kind of reader that is used in a cluster is notified when its stream is deleted
 	mayBeReplacedUnnoticed := !r.created.IsZero() && !notified
-	// In both cases silence may mean a fault, so the reader waits in steps of silenceTimeout, and checks in between.
+	// Silence may mean a fault if the message is known to be stored, or if the stream could be recreated unnoticed. The
+	// reader then waits in steps of silenceTimeout, and checks in between.
 	for stored || mayBeReplacedUnnoticed {
 		bounded, cancel := context.WithTimeout(ctx, silenceTimeout)
 		msg, err := in.next(bounded)
@@ -267,6 +273,7 @@ func (b *Bus) ReadTo(ctx context.Context, stream string, from, to uint64, f func
 	return b.readTo(ctx, readSpec{stream: stream, last: to}, from, f)
 }
 
+// readTo calls f with every message from the sequence from to the sequence r.last, inclusive.
 func (b *Bus) readTo(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
 	if from > r.last {
 		return nil
@@ -317,8 +324,8 @@ func stateOf(info *jetstream.StreamInfo) State {
 	return state
 }
 
-// Last returns the last message of a subject, [ErrNotFound] if there is none. Like [Bus.Watch], it does not look into
-// snapshots, so the facts of a compacted stream are read with [Bus.ReadFacts].
+// Last returns the last message of a subject, or [ErrNotFound] if there is none. It does not find a fact that
+// compaction has moved into a snapshot, so use [Bus.ReadFacts] for a compacted stream. The same holds for [Bus.Watch].
 func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -331,8 +338,8 @@ func (b *Bus) Last(ctx context.Context, stream, subject string) (Message, error)
 	return Message{m.Sequence, m.Subject, m.Data}, nil
 }
 
-// Matching returns a stream's messages up to a sequence whose subjects match any of the filters, in order. It takes a
-// request for each, so it is for few messages among many.
+// Matching returns, in order, those messages of a stream up to the sequence to whose subjects match any of the filters.
+// It sends one request for each matching message, so it suits only filters that match few messages.
 func (b *Bus) Matching(ctx context.Context, stream string, to uint64, filters ...string) ([]Message, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -381,7 +388,7 @@ func streamError(err error) error {
 
 // Newest calls f with the newest fact of each subject that matches filter, and returns.
 func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.Fact)) error {
-	if b.clustered() { // a watch would wait indefinitely for a quorum
+	if b.clustered() { // without a quorum the watch would wait indefinitely, whereas this request fails
 		if _, err := b.State(ctx, stream); err != nil {
 			return err
 		}

@@ -38,14 +38,17 @@ func grantedIn(cfg jetstream.StreamConfig) uint64 {
 	return granted
 }
 
-// Kept returns how many bytes at the start of the log are kept only as history. From the opening until [Log.Keep] that
-// is an upper estimate: the whole grant.
+// Kept returns how many bytes at the start of the log are history: old messages that would otherwise have been trimmed.
+// Between the opening of the log and the first call of [Log.Keep], Kept is an upper estimate, which assumes that
+// history fills all the space granted to it.
 func (l *Log) Kept() uint64 { return min(l.kept.Load(), l.held.Load()) }
 
-// KeptBelow returns the sequence of the first message that is not [Log.Kept]; zero if that is not known.
+// KeptBelow returns the sequence of the first message after the log's history (see [Log.Kept]), or zero if that
+// sequence is not known.
 func (l *Log) KeptBelow() uint64 { return l.keptBelow.Load() }
 
-// Crowded reports whether the log keeps more history than its disk or its server has space for.
+// Crowded reports whether the log keeps more history than its disk or its NATS server has space for. History is the old
+// messages that would otherwise have been trimmed.
 func (l *Log) Crowded() bool {
 	kept := l.Kept()
 	if kept == 0 {
@@ -54,7 +57,7 @@ func (l *Log) Crowded() bool {
 	if l.excessHistory() > 0 { // the disk lacks space
 		return true
 	}
-	return l.limit.Load() > 0 && kept > l.granted.Load()
+	return l.limit.Load() > 0 && kept > l.granted.Load() // the server has granted less space than the history takes
 }
 
 // excessHistory returns how many bytes must be freed on a log disk before it has space for history; zero if it has.
@@ -66,8 +69,9 @@ func (l *Log) excessHistory() uint64 {
 	return full.Reserved - min(full.Reserved, full.Free-full.InFlight)
 }
 
-// Grant reserves space for history: the log holds has bytes of it, and would like to keep wants. It returns how many
-// bytes the log may keep: fewer if the disk or the server cannot spare them.
+// Grant reserves space, on top of the log's limit, for history: old messages that would otherwise be trimmed. has is
+// how many bytes of history the log holds now, and wants is how many the caller would like to keep. Grant returns how
+// many bytes may be kept, which is less than wants if the disk or the server cannot spare them.
 func (l *Log) Grant(ctx context.Context, has, wants uint64) (uint64, error) {
 	if excess := l.excessHistory(); excess > 0 {
 		leftAfterTrim := has - min(has, excess+trimExtra)
@@ -85,8 +89,10 @@ func (l *Log) Grant(ctx context.Context, has, wants uint64) (uint64, error) {
 	return min(wants, l.granted.Load()), nil
 }
 
-// Keep records that the messages before the sequence below, of the given total size, are kept only as history. It
-// shrinks a grant that is far larger. Calls must not be concurrent, as with [Log.Trim].
+// Keep records how much of the log is history, that is, old messages that would otherwise have been trimmed. The
+// history consists of the messages before the sequence below, and bytes is their total size. If the space that
+// [Log.Grant] has reserved for history is far larger than needed, Keep shrinks it. Calls must not be concurrent, as
+// with [Log.Trim].
 func (l *Log) Keep(ctx context.Context, below, bytes uint64) error {
 	l.kept.Store(bytes)
 	l.keptBelow.Store(below)
@@ -100,7 +106,8 @@ func (l *Log) Keep(ctx context.Context, below, bytes uint64) error {
 	return l.regrant(ctx, enough)
 }
 
-// regrant changes the space granted to history, and leaves the limit as it is.
+// regrant sets how many bytes the stream may hold for history (old messages that would otherwise be trimmed) on top of
+// the journal's own limit. The journal's limit does not change.
 func (l *Log) regrant(ctx context.Context, granted uint64) error {
 	l.resizing.Lock()
 	err := l.setBounds(ctx, l.bounds(l.limit.Load(), granted, l.stretched.Load()))
@@ -113,17 +120,19 @@ func (l *Log) regrant(ctx context.Context, granted uint64) error {
 
 // bounds are the components of the server's byte limit for a stream.
 type bounds struct {
-	limit, granted uint64
+	limit, granted uint64 // the journal's own limit (zero: none), and the extra space for history
 	least          uint64 // lower bound of their sum
-	stretched      bool
+	stretched      bool   // the stream may exceed the sum by stretchBytes
 }
 
-// bounds returns bounds that leave space for a claim, however much the log holds.
+// bounds returns the components of the stream's byte limit at the server. Their total always exceeds what the log holds
+// now by a reserve, so that even an overfull log accepts a claim.
 func (l *Log) bounds(limit, granted uint64, stretched bool) bounds {
 	return bounds{limit: limit, granted: granted, least: l.held.Load() + diskspace.JournalReserve(limit), stretched: stretched}
 }
 
-// total returns the server's limit; zero is none.
+// total returns the byte limit to set at the server: the journal's limit plus the space granted to history, but at
+// least b.least, plus stretchBytes if the log may exceed its limit for now. Zero means no limit.
 func (b bounds) total() uint64 {
 	if b.limit == 0 {
 		return 0
@@ -135,8 +144,9 @@ func (b bounds) total() uint64 {
 	return total
 }
 
-// setBoundsOrShrinkGrant is setBounds, but takes from the history grant if the server has no more space. The log is
-// then [Log.Crowded].
+// setBoundsOrShrinkGrant sets the stream's byte limit at the server to the total of b. If the server has no space for
+// that total, the journal's own limit takes priority: the space granted to history (old messages that would otherwise
+// be trimmed) shrinks to what is left. The log may then be [Log.Crowded].
 func (l *Log) setBoundsOrShrinkGrant(ctx context.Context, b bounds) error {
 	err := l.setBounds(ctx, b)
 	l.sizing.Lock()
@@ -178,7 +188,9 @@ func (l *Log) setBounds(ctx context.Context, b bounds) error {
 	cfg.Metadata = metadata
 
 	l.sizing.Lock()
-	l.limitVersion += 1 + l.limitVersion%2 // the next odd number: the outcome is not known yet
+	// An odd version tells concurrent requests for the stream's state that the limit is changing, so that they do not
+	// cache the limit that they read.
+	l.limitVersion += 1 + l.limitVersion%2 // the next odd number
 	l.sizing.Unlock()
 	_, err := l.bus.js.UpdateStream(ctx, cfg)
 
@@ -201,8 +213,9 @@ func (l *Log) limitTooHigh(err error) bool {
 	return errors.Is(l.bus.publishError(err), ErrFull) || codeOf(err) == codeStreamTooLarge
 }
 
-// Widen lets the stream accept a little more than it holds, regardless of its limit. It is for writes that the front
-// log has already answered, which must not be dropped.
+// Widen raises the stream's limit at the server, if necessary, so that the stream accepts at least one more message,
+// however full it is. It is for writes that the front log (the node's local file ahead of the stream) has already
+// acknowledged to clients. Those writes must reach the stream.
 func (l *Log) Widen(ctx context.Context) error {
 	if _, err := l.State(ctx); err != nil {
 		return err

@@ -28,7 +28,8 @@ func (k *knownStreams) add(stream string) {
 	k.missingSince[stream] = time.Time{}
 }
 
-// confirm ends the doubt about a stream that has answered.
+// confirm records that a stream has answered a request, so that earlier "not found" replies no longer count towards
+// missingStreamTimeout.
 func (k *knownStreams) confirm(stream string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -43,14 +44,16 @@ func (k *knownStreams) forget(stream string) {
 	delete(k.missingSince, stream)
 }
 
-// doubt records that a stream was reported as not found, and reports whether to ask again.
+// doubt records that a server has reported a stream as not found, and reports whether the caller should ask again. A
+// server that has just replaced its store gives that reply for streams that exist. So if this bus has found the stream
+// before, the reply is believed only after it has persisted for missingStreamTimeout.
 func (k *knownStreams) doubt(stream string, now time.Time) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch since, known := k.missingSince[stream]; {
 	case !known:
 		return false
-	case since.IsZero():
+	case since.IsZero(): // this is the first such reply since the stream was last found
 		k.missingSince[stream] = now
 	case now.Sub(since) > missingStreamTimeout:
 		delete(k.missingSince, stream)

@@ -67,8 +67,9 @@ type Log struct {
 // append, not counting the stream's name.
 const storedBytes = 30 + 74
 
-// Size returns the stream's cached size and limit, without the bytes that are [Log.Kept]. It makes no request, and is
-// off by little more than what other writers have appended since [Log.State]. Zero is no limit.
+// Size returns the stream's cached size and its limit; a limit of zero means no limit. The size leaves out the history
+// ([Log.Kept]), which does not count towards the limit. Size makes no request, so it misses what other writers have
+// appended since the last call of [Log.State].
 func (l *Log) Size() (bytes, limit uint64) {
 	held := l.held.Load()
 	return held - min(held, l.kept.Load()), l.limit.Load()
@@ -77,7 +78,9 @@ func (l *Log) Size() (bytes, limit uint64) {
 // Since returns when the stream's first message was stored, from the cache; zero if the stream is empty.
 func (l *Log) Since() events.Instant { return events.Instant(l.since.Load()) }
 
-// cacheState records a state that was requested when limitVersion had the given value. It is called under sizing.
+// cacheState copies a state that the server has reported into the log's cached size, limit and age. version is the
+// value that l.limitVersion had when the state was requested. The reported limit is adopted only if this process was
+// not changing the limit meanwhile, because it could otherwise be out of date. The caller holds l.sizing.
 func (l *Log) cacheState(s State, version uint64) {
 	l.held.Store(s.Bytes)
 	limitSettled := version == l.limitVersion && version%2 == 0             // no change of the limit overlapped the request
@@ -95,8 +98,9 @@ func (l *Log) cacheState(s State, version uint64) {
 	}
 }
 
-// OpenLog opens a journal stream, and creates it if it is missing. An existing stream gets the byte limit of s, plus
-// its previous grant for history. It is refused if it has too few replicas.
+// OpenLog opens a journal stream for writing, and creates the stream if it is missing. An existing stream gets the byte
+// limit of s, plus the space that it was granted earlier for history. OpenLog returns an error if the stream has fewer
+// replicas than the bus is configured for.
 func (b *Bus) OpenLog(ctx context.Context, s events.Stream) (*Log, error) {
 	if err := b.closeFront(ctx, s.Name); err != nil {
 		return nil, err
@@ -159,14 +163,15 @@ func (b *Bus) RemoveLog(ctx context.Context, name string) error {
 	return b.RemoveLogWhile(ctx, name, func(context.Context) error { return nil })
 }
 
-// RemoveLogWhile is RemoveLog unless allowed returns an error. JetStream has no conditional delete, so allowed is
-// called just before each request: in a cluster a request may be resent much later.
+// RemoveLogWhile deletes a journal stream as long as allowed returns nil, and otherwise returns the error of allowed. A
+// missing stream is no error. JetStream has no conditional delete, and in a cluster a request may be resent much later.
+// So allowed is called again just before each request.
 func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(context.Context) error) error {
 	if err := b.closeFront(ctx, name); err != nil {
 		return err
 	}
-	// No stream is named for the retry: the notice of its deletion comes just before the reply, and would cancel the
-	// request.
+	// Given the stream's name, retry would cancel the request at the announcement of the deletion, which arrives just
+	// before the reply. So it gets no name.
 	err := b.retry(ctx, "", func(ctx context.Context) error {
 		if err := allowed(ctx); err != nil {
 			return err
@@ -183,7 +188,7 @@ func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(cont
 // Name returns the stream's name.
 func (l *Log) Name() string { return l.name }
 
-// Held is [Log.Size] with the bytes that are [Log.Kept].
+// Held returns the stream's cached size. Unlike [Log.Size], it includes the history ([Log.Kept]).
 func (l *Log) Held() uint64 { return l.held.Load() }
 
 // CheckSpace returns [ErrFull] if a disk or the log itself is too full for an append of kind u. inFlight is how many
@@ -193,6 +198,7 @@ func (l *Log) CheckSpace(u diskspace.Use, inFlight int) error {
 		return fmt.Errorf("append to %s: %w", l.name, err)
 	}
 	held, limit := l.Size()
+	// An append that was admitted earlier or that recovery needs is exempt from the log's limit. Zero is no limit.
 	if u == diskspace.Admitted || u == diskspace.Recovery || limit == 0 {
 		return nil // only the server's limit applies
 	}
@@ -210,8 +216,10 @@ func (l *Log) CheckSpace(u diskspace.Use, inFlight int) error {
 // whether to wait for a lagging copy.
 const stretchBytes = 4 << 30
 
-// Stretch allows or stops growth beyond the log's limit, and drops nothing. If the server has no space for that, the
-// limit stays as it is. Only the goroutine that calls [Log.Limit] may call it.
+// Stretch lets the log grow by up to stretchBytes beyond its limit if on is true, and ends that allowance if on is
+// false. It drops no messages. If the server has no space for the higher limit, Stretch returns nil and changes
+// nothing, and does not ask again until [Log.Limit] has succeeded. Only the goroutine that calls [Log.Limit] may call
+// Stretch.
 func (l *Log) Stretch(ctx context.Context, on bool) error {
 	limit := l.limit.Load()
 	if on == l.stretched.Load() || limit == 0 {
@@ -228,9 +236,10 @@ func (l *Log) Stretch(ctx context.Context, on bool) error {
 	return err
 }
 
-// Limit sets the log's byte limit; zero is none. A log that holds more drops nothing. It is full until it is trimmed,
-// and accepts only the uses that [Log.CheckSpace] always admits, such as claims. After [ErrFull] the server has no
-// space for the limit, which is unchanged.
+// Limit sets the log's byte limit; zero means no limit. It also ends any allowance of [Log.Stretch]. A log that holds
+// more than the new limit drops nothing. Such a log is full until it is trimmed, and accepts only the appends that
+// [Log.CheckSpace] always admits, such as claims. [ErrFull] means that the server has no space for the new limit, and
+// the old limit still applies.
 func (l *Log) Limit(ctx context.Context, limit uint64) error {
 	err := l.resize(ctx, limit, false) // a caller that still needs more calls Stretch again
 	if err == nil {
@@ -239,6 +248,7 @@ func (l *Log) Limit(ctx context.Context, limit uint64) error {
 	return err
 }
 
+// resize sets the log's byte limit at the server. If stretched is set, the log may exceed that limit by stretchBytes.
 func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
 	l.resizing.Lock()
 	defer l.resizing.Unlock()
@@ -248,9 +258,11 @@ func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
 	return nil
 }
 
-// Frozen returns [ErrFull] while the server leaves an append unanswered, and a lookup shows that it is not stored.
-// JetStream does that after its disk was full, until it restarts. In a cluster Frozen returns [ErrNoQuorum] while an
-// append is pending for longer than an election takes. Otherwise it returns nil.
+// Frozen returns an error if an append is stuck, and otherwise nil.
+//
+// On a single server the error is [ErrFull]: the server has left an append unanswered, and a lookup shows that the
+// message is not stored. JetStream behaves like that from the moment its disk is full until it restarts. In a cluster
+// the error is [ErrNoQuorum]: an append has been pending for longer than a leader election takes.
 func (l *Log) Frozen() error {
 	if since := l.pendingSince.Load(); since != nil && time.Since(*since) > electionTimeout {
 		return fmt.Errorf("append to %s: %w", l.name, ErrNoQuorum)
@@ -344,8 +356,9 @@ func (l *Log) countAppended(subject string, data []byte) {
 	}
 }
 
-// undecided returns the error of an append that has timed out. For a frozen log that is not [ErrFull], because the
-// message may still be stored.
+// undecided returns the [ErrUndecided] of an append that has timed out. If the server has stopped storing messages
+// ([Log.Frozen]), the error describes that, but only as text. It must not match [ErrFull], which promises that nothing
+// was stored, because the message may still be stored.
 func (l *Log) undecided(err error) error {
 	if frozen := l.Frozen(); frozen != nil {
 		err = errors.New(diskspace.FullDisk(frozen))
@@ -353,8 +366,9 @@ func (l *Log) undecided(err error) error {
 	return fmt.Errorf("append to %s: %w: %w", l.name, ErrUndecided, err)
 }
 
-// whyOvertaken distinguishes a log that has lost acknowledged messages, and ends before last, from a log that another
-// writer has continued.
+// whyOvertaken finds out why the server has refused an append after the sequence last. It returns [ErrRolledBack] if
+// the log ends before last, and so has lost acknowledged messages. Otherwise another writer has continued the log, and
+// it returns [ErrOvertaken], together with [ErrUnverified] if the log's end could not be read.
 func (l *Log) whyOvertaken(ctx context.Context, last uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -467,10 +481,11 @@ func (l *Log) Sync(ctx context.Context) error { return l.bus.syncer.Sync(ctx, l.
 // rewrite the block in which a trim ends without syncing it, so a recovery must need nothing in that block.
 const TrimSlack = 16 << 20
 
-// Trim drops all messages below a sequence. The caller has checked that no consumer needs them, and that they lie
-// [TrimSlack] before its own checkpoint.
+// Trim drops all messages before the sequence below. The caller has checked that no consumer needs them, and that they
+// lie at least [TrimSlack] bytes before its own checkpoint.
 //
-// On a full disk it returns [ErrFull] and drops nothing, unless the sequence begins a block: that trim only deletes files.
+// A trim in the middle of one of the server's block files needs disk space to rewrite that file. So on a full disk,
+// Trim returns [ErrFull] and drops nothing, unless below is the first message of a block file.
 func (l *Log) Trim(ctx context.Context, below uint64) error {
 	if err := l.bus.checkPurgeSpace(); err != nil {
 		if first, _, _ := l.FirstOfBlock(below); first != below {
@@ -491,7 +506,7 @@ func (l *Log) Trim(ctx context.Context, below uint64) error {
 		return err
 	}
 
-	// The trim took the oldest messages, so the bytes that it freed come out of the history first.
+	// l.kept counts the oldest messages, which are kept only as history. The trim has dropped those first.
 	left, err := l.State(ctx)
 	if err != nil {
 		return err

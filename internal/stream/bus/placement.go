@@ -30,7 +30,9 @@ func (b *Bus) otherServers(ctx context.Context, stream string) ([]*jetstream.Pee
 	return nil, nil
 }
 
-// LacksServer reports whether a site with the given number of running nodes is known to be unable to create streams. It
+// LacksServer reports whether the site's cluster is known to be unable to create streams. running is how many of the
+// site's nodes run. The cluster can place a new stream on a server that is down only if its leader has seen that server
+// run. So LacksServer is true if a node is down and the cluster lists an offline server that it has never seen. It
 // changes nothing.
 func (b *Bus) LacksServer(ctx context.Context, running int) (bool, error) {
 	others, err := b.otherServers(ctx, events.StreamPools)
@@ -40,7 +42,9 @@ func (b *Bus) LacksServer(ctx context.Context, running int) (bool, error) {
 	return someNodeDown && slices.ContainsFunc(others, unseen), err
 }
 
-// CheckReplaceable returns an error if a directory's journal could not be created again after its deletion.
+// CheckReplaceable returns an error if a directory's journal could not be created again after its deletion. That can
+// happen while a server of the cluster is down: deleting a stream needs only a majority, but creating one needs enough
+// servers that the cluster's leader has seen run.
 func (b *Bus) CheckReplaceable(ctx context.Context, name events.DirectoryName, id events.DirectoryID) error {
 	if b.Replicas() == 1 {
 		return nil

@@ -42,7 +42,8 @@ func (b *Bus) publish(ctx context.Context, stream string, f events.Fact, c *cond
 	if err != nil {
 		return 0, err
 	}
-	// If other servers store the fact too, a node with a full disk must be able to report that.
+	// A full local disk blocks the publish only if there are no replicas. Otherwise the other servers store the fact,
+	// and this node must be able to publish that its disk is full.
 	if err := b.checkLogSpace(); err != nil && b.Replicas() == 1 {
 		return 0, fmt.Errorf("publish %s: %w", f.Kind(), err)
 	}
@@ -98,8 +99,9 @@ func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts 
 	return stored, err
 }
 
-// publishChained is [Bus.PublishAll] on a single server, without the sync. [Bus.publishBatches] explains why a cluster
-// cannot use it.
+// publishChained stores facts consecutively on a single server, after the sequence last, without syncing them. It
+// returns how many leading facts are stored; err belongs to the next fact. Each message names the id of its
+// predecessor, which a cluster cannot handle (see [Bus.publishBatches]).
 func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	answers, err := b.sendChained(stream, last, facts)
 	for i, answer := range answers {
@@ -110,10 +112,12 @@ func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, fa
 	return len(answers), err
 }
 
-// sendChained sends facts without waiting for acknowledgements. The error belongs to the first fact that was not sent.
+// sendChained sends facts to be stored consecutively after the sequence last, and returns their pending
+// acknowledgements without waiting for them. The error belongs to the first fact that was not sent.
 //
-// An expected sequence on each fact is not enough: if another writer gets one message in first, the second fact finds
-// the sequence that it expects. So each fact also has a unique id, and names the id of its predecessor.
+// Each fact names the sequence that it expects to follow, but that alone is not enough. If another writer stores
+// exactly one message first, the first fact is refused, yet the second fact finds the sequence that it expects. So each
+// fact also has a unique id, and names the id of its predecessor.
 func (b *Bus) sendChained(stream string, last uint64, facts []events.Fact) ([]jetstream.PubAckFuture, error) {
 	answers := make([]jetstream.PubAckFuture, 0, len(facts))
 	previousID := ""

@@ -94,7 +94,9 @@ func newPushed(nc *nats.Conn, sub subscription, to string, ahead int) *pushed {
 	return &pushed{nc: nc, sub: sub, to: to, window: windowInitial, ahead: ahead, lastSeen: time.Now()}
 }
 
-// next implements [incoming]. It handles control messages on the way, and returns errMissed if a message was lost.
+// next waits for the next message of the push consumer, and handles the server's heartbeats and flow control requests
+// on the way. It returns errMissed if a message was lost, and errWindowUsed if the server will send no more on this
+// consumer. In both cases the caller must start a new consumer.
 func (p *pushed) next(ctx context.Context) (delivered, error) {
 	for {
 		if p.received > p.window {
@@ -147,7 +149,9 @@ func (p *pushed) wait(ctx context.Context) (*nats.Msg, error) {
 	}
 }
 
-// awaitInFlight implements [incoming]. On a dead link it returns when the connection is closed, or ctx ends.
+// awaitInFlight waits until all that the server has sent so far has arrived, and reports whether any message is waiting
+// to be read. It makes a round trip to the server, whose reply arrives after the earlier messages. On a dead link it
+// returns only when the connection is closed or ctx ends.
 func (p *pushed) awaitInFlight(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Hour) // nats.go requires a deadline
 	defer cancel()
@@ -161,8 +165,12 @@ func (p *pushed) awaitInFlight(ctx context.Context) (bool, error) {
 	return waiting > 0, err
 }
 
-// control answers a flow control request, unless that would double the window beyond p.ahead. For a heartbeat it checks
-// that all sent messages have arrived, and that the delivery is not stalled.
+// control handles a flow control request or a heartbeat of the push consumer.
+//
+// Each reply to a flow control request makes the server double its window, the number of bytes that it sends
+// unanswered. A large window would overload a slow link, so control stops replying before the window exceeds p.ahead.
+// For a heartbeat, control returns errMissed if a message that the server has sent did not arrive, and errWindowUsed if
+// the server is stalled waiting for a reply.
 func (p *pushed) control(msg *nats.Msg) error {
 	if msg.Reply != "" { // a flow control request
 		if p.window*2 > p.ahead {
@@ -220,8 +228,9 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 	}, nil
 }
 
-// startReader starts reading a stream at a sequence, with the kind of consumer that suits the server and the user; stop
-// ends it.
+// startReader starts reading a stream at the sequence from; stop ends the reader. In a cluster the reader follows the
+// stream's leader. A user from another site gets a push consumer, because it is not allowed to pull. Any other user
+// gets a pull consumer.
 func (b *Bus) startReader(ctx context.Context, r readSpec, from uint64) (in incoming, stop func(), err error) {
 	if b.clustered() {
 		in, err := b.roam(ctx, r, "", from)

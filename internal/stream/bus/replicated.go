@@ -25,7 +25,9 @@ import (
 // electionTimeout is how long a leader election may leave an append unanswered.
 const electionTimeout = 4 * time.Second
 
-// appendReplicated is [Log.Append] in a cluster.
+// appendReplicated stores a message after the sequence last in a replicated stream. It resends the message until the
+// message is known to be stored or refused. The expected sequence keeps a resent message from being stored twice. If
+// ctx ends or the connection is closed first, it returns [ErrUndecided].
 func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte, last uint64) error {
 	defer l.pendingSince.Store(nil)
 	began := time.Now()
@@ -53,7 +55,9 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 	return err
 }
 
-// explainNoResponders returns [ErrNotFound] for a deleted stream, and an [unsettled] error for one between two leaders.
+// explainNoResponders finds out why no server was listening for a publish to a stream. It returns [ErrNotFound] if the
+// stream was deleted. If the stream exists, it was only between two leaders, and the result is an error that makes the
+// caller retry (see [unsettled]).
 func (b *Bus) explainNoResponders(ctx context.Context, stream string) error {
 	if _, err := b.State(ctx, stream); err != nil {
 		return err
@@ -61,8 +65,9 @@ func (b *Bus) explainNoResponders(ctx context.Context, stream string) error {
 	return errUnsettled
 }
 
-// checkRefusal returns nil if an append after last was refused because an earlier attempt at it is stored, and
-// [ErrOvertaken] if another message is there. Other errors are those of [Bus.messageAfter].
+// checkRefusal examines an append of data after the sequence last that the stream has refused. It returns nil if the
+// message after last is data itself, which an earlier attempt has stored. It returns [ErrOvertaken] if another message
+// is there. Other errors are those of [Bus.messageAfter].
 func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error {
 	m, err := l.bus.messageAfter(ctx, l.name, last)
 	if err == nil && !bytes.Equal(m.Data, data) {
@@ -71,8 +76,9 @@ func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error 
 	return err
 }
 
-// messageAfter returns the message that made a stream refuse an append after last. It returns errUnsettled if that
-// message is not there yet, [ErrOvertaken] if it is gone, and [ErrRolledBack] if even last is missing.
+// messageAfter returns the message at the sequence last+1, which is the reason why the stream has refused an append
+// after last. It returns errUnsettled, which asks for a retry, if that message is not committed yet. It returns
+// [ErrOvertaken] if the message has been removed since, and [ErrRolledBack] if the stream ends even before last.
 func (b *Bus) messageAfter(ctx context.Context, stream string, last uint64) (*jetstream.RawStreamMsg, error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -102,7 +108,8 @@ func streamMsg(stream, subject string, data []byte) *nats.Msg {
 	return &nats.Msg{Subject: subject, Data: data, Header: nats.Header{jetstream.ExpectedStreamHeader: {stream}}}
 }
 
-// message is streamMsg with the headers of the condition, which may be nil.
+// message returns a message that the stream stores only if the condition holds. With a nil condition, the message is
+// stored unconditionally.
 func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
 	m := streamMsg(stream, subject, data)
 	switch {
@@ -118,7 +125,10 @@ func (c *condition) message(stream, subject string, data []byte) *nats.Msg {
 	return m
 }
 
-// conflictingMessage returns the message that violates a condition, with the errors of [Bus.messageAfter].
+// conflictingMessage returns the message because of which a stream has refused a conditional publish. It returns
+// errUnsettled, which asks for a retry, if no such message is committed yet, and [ErrOvertaken] if the message has been
+// removed since. For a condition on the whole stream, it returns [ErrRolledBack] if the stream ends before the expected
+// sequence.
 func (b *Bus) conflictingMessage(ctx context.Context, stream string, cond *condition) (*jetstream.RawStreamMsg, error) {
 	if cond.subject == "" {
 		return b.messageAfter(ctx, stream, cond.last)
@@ -139,8 +149,9 @@ func (b *Bus) conflictingMessage(ctx context.Context, stream string, cond *condi
 	return m, streamError(err)
 }
 
-// storeReplicated stores messages in a cluster, atomically and once, and returns the sequence of the first, which
-// carries the condition. That message gets an id, by which the stream detects a duplicate however many messages have
+// storeReplicated stores messages in a replicated stream, all or none of them, and returns the sequence of the first
+// message. cond is the condition that the first message carries in its headers, or nil. The messages may have to be
+// resent. So the first message gets a unique id, by which the stream detects a duplicate even if other messages have
 // followed.
 func (b *Bus) storeReplicated(ctx context.Context, stream string, cond *condition, messages ...*nats.Msg) (seq uint64, err error) {
 	id := nuid.Next()
@@ -205,9 +216,12 @@ func (b *Bus) sendAtomic(ctx context.Context, messages []*nats.Msg) (*jetstream.
 // batchMax is how many messages go into one atomic batch. The server accepts a thousand.
 const batchMax = 500
 
-// publishBatches is [Bus.PublishAll] in a cluster. There no message may name the id of its predecessor: a replicated
-// stream that has once refused such a message never replies again. So the facts go in atomic batches, or one by one if
-// the stream does not allow batches.
+// publishBatches stores facts consecutively in a replicated stream, after the sequence last, without syncing them. It
+// returns how many leading facts are stored; err belongs to the next fact.
+//
+// On a single server, each message names the id of its predecessor to keep the order. That is not possible here: a
+// replicated stream that has once refused such a message never replies again. So the facts go in atomic batches, or one
+// by one if the stream does not allow batches.
 func (b *Bus) publishBatches(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	var cfg jetstream.StreamConfig
 	if len(facts) > 1 {
@@ -231,8 +245,11 @@ func (b *Bus) publishBatches(ctx context.Context, stream string, last uint64, fa
 	return stored, nil
 }
 
-// batchOf returns the messages of as many leading facts as can go in one batch. A fact that the stream might not accept
-// goes alone, because a batch with a missing part looks like a batch that an election interrupted.
+// batchOf returns the messages for as many leading facts as can go in one atomic batch, and always at least one. The
+// first message carries the condition after.
+//
+// A fact whose subject might not belong to the stream goes alone. Inside a batch it would just be missing, and the
+// server would report the same error as for a batch that an election has interrupted, which is retried.
 func batchOf(stream string, cfg jetstream.StreamConfig, after *condition, facts []events.Fact) ([]*nats.Msg, error) {
 	data, err := events.Marshal(facts[0])
 	if err != nil {

@@ -36,7 +36,8 @@ const (
 // that a majority may never hold.
 var errUnsettled = errors.New("the reply does not come from a current leader")
 
-// unsettled reports whether a retry in a cluster may have another result.
+// unsettled reports whether an error leaves the outcome of a request to a cluster open, so that a retry may have
+// another result. Examples are a timeout, a lost connection and a stream without a leader.
 func unsettled(err error) bool {
 	switch codeOf(err) {
 	case codeNoLeader, codeNotLeader, codeStreamOffline, codeWrongLastSequenceBusy, codeSameIDBusy, codeBatchIncomplete, codeBatchesBusy:
@@ -54,9 +55,12 @@ func noResponders(err error) bool {
 	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, jetstream.ErrNoStreamResponse)
 }
 
-// retryUntilSettled repeats try until the outcome is settled or ctx ends, immediately when the stream has a new leader.
-// try must be idempotent. Timeouts and pauses grow with the elapsed time, so that retries do not keep slow servers
-// overloaded.
+// retryUntilSettled repeats try, a request about a stream in a cluster, until it succeeds or fails with an error that a
+// retry cannot change. If ctx ends first, the error is [ErrNoQuorum], unless ctx was cancelled during the first
+// attempt. try must be idempotent.
+//
+// When the stream gets a new leader, the next attempt comes at once. Otherwise timeouts and pauses grow with the
+// elapsed time, so that retries do not keep slow servers overloaded.
 func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(context.Context) error) error {
 	began := time.Now()
 	timeout := attemptTimeout
@@ -65,7 +69,7 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 		term := b.term(stream)
 		duringTerm, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(term, cancel)
-		if b.peerUser { // its link may be slow
+		if b.peerUser { // the server is at another site, and the link may be slow
 			timeout = max(time.Since(began), requestTimeout)
 		}
 		attempt, endAttempt := context.WithTimeout(duringTerm, timeout)
@@ -78,7 +82,7 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 		case unsettled(err):
 			again = true
 		case errors.Is(err, jetstream.ErrStreamNotFound):
-			again = b.elections.known.doubt(stream, time.Now())
+			again = b.elections.known.doubt(stream, time.Now()) // a server with a new store may be wrong about that
 		}
 		if again && attempt.Err() == nil {
 			pause := min(max(time.Since(began)/2, pauseMin), pauseMax)
@@ -107,7 +111,8 @@ func (b *Bus) retryUntilSettled(ctx context.Context, stream string, try func(con
 	}
 }
 
-// retryBounded is retryUntilSettled for at most [quorumTimeout], unless ctx has a deadline.
+// retryBounded repeats try until it has a definite outcome, as retryUntilSettled does. If ctx has no deadline, it gives
+// up after [quorumTimeout].
 func (b *Bus) retryBounded(ctx context.Context, stream string, try func(context.Context) error) error {
 	if _, bounded := ctx.Deadline(); !bounded {
 		var cancel context.CancelFunc
@@ -135,9 +140,11 @@ func (b *Bus) awaitState(ctx context.Context, stream string) (state State, err e
 	return state, err
 }
 
-// fromCurrentLeader reports whether a stream's state comes from a leader that a majority follows. A member without a
-// leader replies too, as does a follower while its group is new, and a leader that is cut off claims to lead for up to
-// 20 s.
+// fromCurrentLeader reports whether a stream's info comes from a leader that has recently had contact with a majority
+// of the stream's servers. It is true for a stream outside a cluster.
+//
+// Other servers reply too, and their info may be stale: a member of a group without a leader, a follower in a group
+// that is new, and a leader that is cut off, which claims to lead for up to 20 s.
 func fromCurrentLeader(info *jetstream.StreamInfo) bool {
 	group := info.Cluster
 	if group == nil {
@@ -163,9 +170,11 @@ const (
 	responderDelay   = 10 * time.Millisecond
 )
 
-// retried sends a request about a stream until it finds a responder: a request without one changed nothing, and may be
-// resent. In a cluster the request is resent until there is a reply, so it must be idempotent. If a stream is named, a
-// new leader of that stream makes the next attempt come at once.
+// retried sends a JetStream request, resends it if necessary, and returns its answer.
+//
+// On a single server the request is resent only if no subscriber received it, which is safe because such a request
+// changed nothing. In a cluster the request is resent until there is a definite reply, so it must be idempotent. A new
+// leader of stream makes the next attempt come at once; stream may be empty.
 func retried[T any](ctx context.Context, b *Bus, stream string, request func(context.Context) (T, error)) (answer T, err error) {
 	if b.clustered() {
 		err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
@@ -196,7 +205,8 @@ type retryingJS struct {
 	bus *Bus
 }
 
-// Stream implements [jetstream.JetStream]. In a cluster the stream's cached state has passed [fromCurrentLeader].
+// Stream looks up a stream, with retries. In a cluster it accepts only a reply from a leader that is in contact with a
+// majority, so that the stream's cached info is current.
 func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
 	clustered := r.bus.clustered()
 	s, err := retried(ctx, r.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
@@ -214,7 +224,9 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 		r.bus.knownClustered.Store(true)
 		return r.Stream(ctx, name)
 	}
-	if clustered && !r.bus.peerUser { // a peer hears of no deletion
+	// Remember the stream, so that a later "not found" is doubted unless its deletion was announced. A user from another
+	// site receives no such announcements.
+	if clustered && !r.bus.peerUser {
 		r.bus.elections.known.add(name)
 	}
 	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
@@ -231,7 +243,7 @@ const rejoinTimeout = 3 * time.Second
 func (r retryingJS) CreateStream(ctx context.Context, cfg jetstream.StreamConfig) (jetstream.Stream, error) {
 	create := func(ctx context.Context) (jetstream.Stream, error) { return r.JetStream.CreateStream(ctx, cfg) }
 	for began := time.Now(); ; {
-		// No stream is named for the retry: the stream's first election comes just before the reply, and is no reason to retry.
+		// Given the stream's name, retried would resend at the stream's first election, which comes just before the reply.
 		s, err := retried(ctx, r.bus, "", create)
 		offline := codeOf(err) == codeNoPlacement && strings.Contains(err.Error(), "peer offline")
 		if !offline || time.Since(began) > rejoinTimeout || !wait.Sleep(ctx, rejoinTimeout/10) {
@@ -274,8 +286,9 @@ type retryingStream struct {
 	name string
 }
 
-// GetMsg implements [jetstream.Stream]. A message is the same on every server that has it. Its absence counts only if
-// it is reported after a check for [fromCurrentLeader].
+// GetMsg returns the message at a sequence, with retries. A message is the same on every server that has it, so any
+// server's copy is accepted. But a server that lags may wrongly reply "not found". So in a cluster, GetMsg then waits
+// until the stream has a current leader, and asks once more.
 func (r retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
 	get := func(ctx context.Context) (*jetstream.RawStreamMsg, error) { return r.Stream.GetMsg(ctx, seq, opts...) }
 	m, err := retried(ctx, r.bus, r.name, get)
@@ -288,15 +301,17 @@ func (r retryingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstrea
 	return retried(ctx, r.bus, r.name, get)
 }
 
-// GetLastMsgForSubject implements [jetstream.Stream]. It is as new as the state that came with the stream, or newer.
+// GetLastMsgForSubject returns the last message of a subject, with retries. The answer is at least as recent as the
+// stream's cached info.
 func (r retryingStream) GetLastMsgForSubject(ctx context.Context, subject string) (*jetstream.RawStreamMsg, error) {
 	return retried(ctx, r.bus, r.name, func(ctx context.Context) (*jetstream.RawStreamMsg, error) {
 		return r.Stream.GetLastMsgForSubject(ctx, subject)
 	})
 }
 
-// Purge implements [jetstream.Stream]. In a cluster it may be sent long after it was decided, so it checks that the
-// stream was not recreated, with other sequences.
+// Purge drops messages of the stream, with retries. In a cluster a retry may come much later. If the stream has been
+// recreated meanwhile, the same sequences would name other messages, so each attempt first checks that the stream is
+// still the same.
 func (r retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
 	return r.bus.retry(ctx, r.name, func(ctx context.Context) error {
 		if r.bus.clustered() {

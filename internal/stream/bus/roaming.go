@@ -39,7 +39,9 @@ type roaming struct {
 	elected  *nats.Subscription // only for a peer user
 }
 
-// roam starts a reader, and waits for a quorum to do so. The caller must stop the reader.
+// roam starts a reader in a cluster, which moves to the stream's new leader after each election. It waits until the
+// stream has a leader. An empty filter selects all subjects. from is the first sequence to read; zero starts with the
+// newest message of each subject. The caller must stop the reader.
 func (b *Bus) roam(ctx context.Context, stream readSpec, filter string, from uint64) (r *roaming, err error) {
 	r = &roaming{bus: b, spec: stream, filter: filter, from: from}
 	if b.peerUser {
@@ -69,7 +71,9 @@ func (r *roaming) close() {
 	r.inbox = nil
 }
 
-// open begins a delivery. It returns [ErrNotFound] if the stream was deleted or recreated.
+// open creates a consumer on the stream's current leader, which delivers the messages from r.from on, and abandons any
+// previous consumer. It retries until there is a leader or ctx ends. It returns [ErrNotFound] if the stream was deleted
+// or recreated.
 func (r *roaming) open(ctx context.Context) error {
 	b, name := r.bus, r.spec.stream
 	return b.retryUntilSettled(ctx, name, func(ctx context.Context) error {
@@ -91,7 +95,8 @@ func (r *roaming) open(ctx context.Context) error {
 		if r.from == 0 && r.pending == 0 { // no subject has a message, so a later delivery begins after the stream's current end
 			r.from = info.State.LastSeq + 1
 		}
-		ahead := min(cmp.Or(r.spec.ahead, b.pullBytes), windowMax) // a route's pings queue after this data
+		// Bound the bytes in flight: the pings between the cluster's servers queue after this data.
+		ahead := min(cmp.Or(r.spec.ahead, b.pullBytes), windowMax)
 		if b.peerUser {
 			ahead = windowMax
 		}
@@ -100,8 +105,9 @@ func (r *roaming) open(ctx context.Context) error {
 	})
 }
 
-// createConsumer has the leader deliver to a subject, and returns how many messages are pending. The client library
-// does not support direct consumers.
+// createConsumer asks the stream's leader for a push consumer that delivers to the subject to, and returns how many
+// messages are waiting for it. The consumer is a "direct" one, which exists only on the leader. The client library does
+// not support that kind, so the request is built by hand.
 func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64, err error) {
 	type direct struct {
 		jetstream.ConsumerConfig
@@ -137,8 +143,9 @@ func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64
 	return answer.Pending, nil
 }
 
-// step returns the next message. ok is false, even without an error, if it began another delivery or skipped a message
-// that precedes r.from.
+// step tries once to read the next message, and ok reports whether m is that message. If ok is false without an error,
+// the caller should call step again: step has either replaced a consumer that failed, or skipped a message before
+// r.from, the next sequence that the reader wants.
 func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
 	if r.delivery == nil {
 		return m, false, r.open(ctx)
@@ -176,7 +183,9 @@ func (r *roaming) awaitInFlight(ctx context.Context) (bool, error) {
 	return r.delivery.awaitInFlight(ctx)
 }
 
-// watchRoaming is [Bus.Watch] in a cluster.
+// watchRoaming implements [Bus.Watch] in a cluster. It calls f with the newest message of each subject that matches
+// filter, and then with every new message, until ctx ends or f fails. It calls caughtUp once, when f has seen the
+// messages that were there at the start.
 func (b *Bus) watchRoaming(ctx context.Context, stream, filter string, caughtUp func(), f func(delivered) error) error {
 	r, err := b.roam(ctx, readSpec{stream: stream}, filter, 0)
 	if err != nil {
@@ -210,7 +219,8 @@ type inbox struct {
 	closed    chan struct{}
 }
 
-// listen subscribes to the subject of a delivery. The caller must close the inbox.
+// listen subscribes to the subject to which a push consumer delivers. The returned inbox stops receiving when termEnded
+// is closed, which means that the stream may have a new leader. The caller must close the inbox.
 func listen(nc *nats.Conn, subject string, termEnded <-chan struct{}) (*inbox, error) {
 	in := &inbox{messages: make(chan *nats.Msg), termEnded: termEnded, closed: make(chan struct{})}
 	sub, err := nc.Subscribe(subject, func(m *nats.Msg) {

@@ -13,9 +13,9 @@ import (
 	"tidemark/events"
 )
 
-// Readable calls f with every readable message of a stream from a sequence on, in order, and reports whether others are
-// damaged: the server skips those silently. The stream must have no writer meanwhile, or a replaced message may count
-// as damaged.
+// Readable calls f with every readable message of a stream from the sequence from on, in order. It reports whether any
+// message in that range is damaged. The server skips damaged messages silently, so Readable detects them by counting.
+// The stream must have no writer meanwhile, or a replaced message may count as damaged.
 func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(Message) error) (damaged bool, err error) {
 	s, err := b.js.Stream(ctx, stream)
 	if err != nil {
@@ -66,8 +66,8 @@ func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(M
 	}
 }
 
-// noneReadable reports whether the server confirms that a stream has no readable message between two sequences,
-// inclusive. Without that confirmation one may still be in flight.
+// noneReadable reports whether the server confirms that a stream has no readable message between the sequences from and
+// to, inclusive. It returns false if the request fails, because a message may then still be on its way to the reader.
 func (b *Bus) noneReadable(ctx context.Context, s jetstream.Stream, from, to uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -90,8 +90,8 @@ func (b *Bus) Subjects(ctx context.Context, stream string) ([]string, error) {
 	return slices.Sorted(maps.Keys(info.State.Subjects)), nil
 }
 
-// Refill creates a missing stream and stores messages in it, at consecutive sequences from first on. They are safe when
-// it returns.
+// Refill creates a stream that is missing, and stores messages in it at consecutive sequences from first on. The
+// messages are durable when Refill returns.
 func (b *Bus) Refill(ctx context.Context, s events.Stream, first uint64, messages []Message) error {
 	cfg := withReplicas(streamConfig(s), b.Replicas())
 	cfg.FirstSeq = first
@@ -166,8 +166,8 @@ func (b *Bus) awaitStored(ctx context.Context, ack jetstream.PubAckFuture) error
 	}
 }
 
-// Drop deletes the messages of a subject, and the whole stream if no readable message remains: damaged messages cannot
-// be deleted on their own.
+// Drop deletes the messages of a subject. If no readable message remains, it also deletes the whole stream, because
+// that is the only way to delete damaged messages.
 func (b *Bus) Drop(ctx context.Context, stream, subject string) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err == nil {

@@ -18,7 +18,9 @@ type Snapshot struct {
 	Messages []Message
 }
 
-// restored returns the snapshot as a reader receives it. decode returns nil for a message to be skipped.
+// restored converts a snapshot of a control stream into the single fact that readers receive. That fact holds the facts
+// that compaction has kept, followed by the facts that were published while the snapshot was being written. decode
+// returns nil for a message that should be skipped.
 func (s Snapshot) restored(decode func(Message) events.Fact) *events.StreamSnapshot {
 	out := &events.StreamSnapshot{Stream: s.End.Stream, Begun: s.End.Begun, Facts: make([]events.SequencedFact, 0, len(s.Kept))}
 	add := func(m Message) {
@@ -54,8 +56,9 @@ func isUnreadable(err error) bool {
 	return errors.Is(err, events.ErrCorrupt) || errors.Is(err, events.ErrFormat)
 }
 
-// NewestSnapshot returns a stream's newest complete snapshot. It returns an error, instead of none, if the stream was
-// purged and its snapshots are damaged.
+// NewestSnapshot returns the newest complete snapshot of a control stream, or the zero Snapshot if the stream has none.
+// If all snapshots are damaged and older messages have been purged, the stream's state cannot be rebuilt, and
+// NewestSnapshot returns an error.
 func (b *Bus) NewestSnapshot(ctx context.Context, stream string) (Snapshot, error) {
 	if !slices.Contains(events.CompactedStreams(), stream) {
 		return Snapshot{}, nil
@@ -78,8 +81,10 @@ func (b *Bus) NewestSnapshot(ctx context.Context, stream string) (Snapshot, erro
 	}
 }
 
-// searchSnapshot is [Bus.NewestSnapshot] for a stream whose last end message completes no snapshot. It tries the earlier
-// ones, newest first, because a user with the right to publish must not be able to stop a service permanently.
+// searchSnapshot scans a whole control stream for its newest readable snapshot. It is the fallback for a stream whose
+// last "snapshot ended" message does not complete a valid snapshot. Any user with the right to publish could send such
+// a message, and must not be able to stop a service permanently that way. Without a readable snapshot, it returns the
+// zero Snapshot if the stream was never purged, and otherwise [ErrGap].
 func (b *Bus) searchSnapshot(ctx context.Context, stream string) (Snapshot, error) {
 	state, err := b.State(ctx, stream)
 	if err != nil {
@@ -108,7 +113,8 @@ func (b *Bus) searchSnapshot(ctx context.Context, stream string) (Snapshot, erro
 	return Snapshot{}, fmt.Errorf("stream %s has no readable snapshot: %w", stream, errors.Join(ErrGap, err))
 }
 
-// scan is [Bus.ReadTo] for a stream that may lack messages.
+// scan calls f with the messages of a stream between the sequences from and to, inclusive. Unlike [Bus.ReadTo], it
+// skips missing messages instead of failing.
 func (b *Bus) scan(ctx context.Context, stream string, from, to uint64, f func(Message)) error {
 	for {
 		err := b.ReadTo(ctx, stream, from, to, func(m Message) error { f(m); return nil })
@@ -120,7 +126,8 @@ func (b *Bus) scan(ctx context.Context, stream string, from, to uint64, f func(M
 	}
 }
 
-// readSnapshot reads the snapshot that a message ends.
+// readSnapshot reads a snapshot of a control stream, given last, the message that ends the snapshot. That message names
+// the sequence at which the snapshot began. The snapshot's parts lie in between, mixed with ordinary facts.
 func (b *Bus) readSnapshot(ctx context.Context, stream string, last Message) (Snapshot, error) {
 	fact, err := events.Unmarshal(last.Data)
 	if err != nil {
@@ -172,20 +179,22 @@ type factReader struct {
 	end  uint64 // the stream's last sequence when the start was looked up
 }
 
-// start moves the reader to the stream's newest snapshot or, without one, to its first message. The caller requests state
-// before the call: if state shows a purge, the snapshot that allowed the purge is then certain to be found.
+// start moves the reader to the stream's newest snapshot, or to the stream's first message if there is no snapshot. The
+// caller must have requested state before the call. A purge always follows the snapshot that allows it, so if state
+// shows a purge, the later lookup here is certain to find that snapshot.
 func (r *factReader) start(ctx context.Context, state State) error {
 	r.end = state.Last
 	s, err := r.newestSnapshot(ctx)
 	switch {
 	case err != nil:
 		return err
-	case s.Sequence == 0:
+	case s.Sequence == 0: // there is no snapshot
 		return r.advance(state.First-1, nil)
 	}
 	return r.advance(s.Sequence, s.restored(r.decode))
 }
 
+// newestSnapshot returns the stream's newest snapshot. It waits indefinitely for a quorum.
 func (r *factReader) newestSnapshot(ctx context.Context) (s Snapshot, err error) {
 	err = retryWithoutQuorum(ctx, func() error {
 		s, err = r.bus.NewestSnapshot(ctx, r.stream)
@@ -199,7 +208,8 @@ func (r *factReader) advance(seq uint64, fact events.Fact) error {
 	return r.apply(seq, fact)
 }
 
-// follow reads on until ctx ends, with the errors of [Bus.Follow].
+// follow passes the stream's facts to r.apply, from the sequence r.next on, until ctx ends. At the end of each snapshot
+// it passes the whole snapshot as one fact. Its errors are those of [Bus.Follow].
 func (r *factReader) follow(ctx context.Context) error {
 	ended := endedSubject(r.stream)
 	for {
@@ -207,7 +217,8 @@ func (r *factReader) follow(ctx context.Context) error {
 			if m.Subject != ended {
 				return r.advance(m.Sequence, r.decode(m))
 			}
-			// The reader has all that the snapshot has. It takes the snapshot anyway, to drop what no longer exists.
+			// This message ends a snapshot. The reader has seen all its facts, but applies the snapshot anyway, so that
+			// the state forgets what the snapshot has left out.
 			s, err := r.bus.readSnapshot(ctx, r.stream, m)
 			switch {
 			case isUnreadable(err):
@@ -263,7 +274,9 @@ func (b *Bus) ReadFacts(ctx context.Context, stream string, f func(seq uint64, f
 	return err
 }
 
-// followFacts is [Bus.FollowFacts] for a stream in the given state. An error of caughtUp ends it.
+// followFacts calls f with the facts of a stream, beginning with its newest snapshot, until ctx ends or f fails. state
+// is the stream's state, requested just before. caughtUp is called once, when f has seen all facts up to state.Last. If
+// caughtUp returns an error, followFacts ends with that error.
 func (b *Bus) followFacts(
 	ctx context.Context, stream string, state State, caughtUp func() error, f func(uint64, events.Fact) error,
 ) error {

@@ -71,7 +71,8 @@ func asErrFull(err error) error {
 	return nil
 }
 
-// checkLogSpace returns [ErrFull] while a log's disk has no space at all. It keeps a full disk from freezing streams.
+// checkLogSpace returns [ErrFull] while a log's disk has no space even for recovery. Callers check it before they
+// write, because JetStream stops storing messages after a write to a full disk, until it restarts.
 func (b *Bus) checkLogSpace() error { return b.space.CheckLog(diskspace.Recovery) }
 
 // checkPurgeSpace returns [ErrFull] if a single server in this process has no space for a purge. The server writes a
@@ -81,7 +82,7 @@ func (b *Bus) checkPurgeSpace() error {
 	if _, embedded := b.syncer.(pinner); !embedded || b.clustered() {
 		return nil
 	}
-	b.space.Freed() // measures again
+	b.space.Freed() // makes the check below measure the free space again
 	return b.checkLogSpace()
 }
 
@@ -94,9 +95,9 @@ const (
 	spaceDeniedDelay = 10 * time.Minute
 )
 
-// WatchStore adds the storage of a server in another process to disks. A Tidemark process reports its disk's free
-// space. Any other server reports only the account's limit: its disk, or a limit for all accounts, is unknown until it
-// refuses a write.
+// WatchStore makes disks also track the free space of a NATS server that runs in another process. If a Tidemark process
+// embeds that server, it reports the free space of its disk. Any other server reports only the limit of our account. A
+// full disk there, or a limit shared by all accounts, shows only when the server refuses a write.
 func (b *Bus) WatchStore(disks *diskspace.Disks) {
 	s := &serverSpace{bus: b}
 	disks.AddLog(b.storeName(), s.poll)
@@ -116,8 +117,9 @@ type serverSpace struct {
 	next     time.Time // earliest time of the next request
 }
 
-// poll returns the server's limits, from the cache if the request fails or a retry is not due. It never fails: if a
-// server does not report that it is full, an append detects it.
+// poll returns the NATS server's storage limits and free space. If the request fails, poll returns the last known
+// values, and keeps doing so until the next attempt is due. It never returns an error: if the server is full without
+// having reported that, an append will detect it.
 func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 	if now := time.Now(); !now.Before(s.next) {
 		ctx, cancel := context.WithTimeout(context.Background(), spaceQueryTimeout)
@@ -129,7 +131,7 @@ func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 			s.answered = true
 		case s.answered || !errors.Is(err, context.DeadlineExceeded):
 			s.next = now.Add(spaceRetryDelay)
-		default:
+		default: // the server has never replied, so this user may lack the permission to ask
 			s.next = now.Add(spaceDeniedDelay)
 		}
 	}
@@ -155,9 +157,11 @@ func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 	return []diskspace.Limit{{Unit: diskspace.Bytes, Free: free, Total: total}}, nil
 }
 
-// accountSpace returns how much an account may store in streams with the given number of replicas; total is zero if
-// there is no limit. Its usage counts every replica, and so does its limit, unless it has a limit for each number of
-// replicas (a tier).
+// accountSpace returns the free and total bytes that a JetStream account has for streams with the given number of
+// replicas, counted per replica. If there is no limit, total is zero and free is huge.
+//
+// The server counts every replica in the account's usage and in its general limit, so both are divided by the number of
+// replicas. An account may instead have a tier, a separate limit for each number of replicas, which is not divided.
 func accountSpace(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
 	used := account.Store
 	limit := account.Limits.MaxStore / int64(replicas)

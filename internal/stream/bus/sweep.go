@@ -12,8 +12,9 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// Sweep drops the messages that match a filter below a sequence, which is above 1. It is for records that do no harm if
-// a power cut brings them back, so it syncs nothing. The server rewrites no block for it.
+// Sweep drops the messages whose subjects match filter and whose sequences are less than below, which must be greater
+// than 1. It syncs nothing, so it is only for records that do no harm if a power cut brings them back. The server does
+// not rewrite a block file for such a purge.
 func (b *Bus) Sweep(ctx context.Context, stream, filter string, below uint64) error {
 	if err := b.checkPurgeSpace(); err != nil {
 		return fmt.Errorf("purge %s: %w", filter, err)
@@ -36,8 +37,10 @@ type catchUp struct {
 	stop func() // ends the background work, and waits for it
 }
 
-// newCatchUp returns a catchUp that calls caughtUp once: at done, or when the stream has no further message for the
-// watch. The watch stores in next the sequence after each message that it has processed.
+// newCatchUp helps a watch to detect that it has seen all messages that existed at its start, and calls caughtUp once
+// when it has. Normally the watch counts its messages and calls done. But if a message is purged before its delivery,
+// the count is never reached. So a goroutine also asks the server periodically whether any matching message is left.
+// For that, the watch must store in next the sequence after each message that it has processed.
 func (b *Bus) newCatchUp(ctx context.Context, stream, filter string, caughtUp func()) *catchUp {
 	ctx, cancel := context.WithCancel(ctx)
 	var looking sync.WaitGroup

@@ -71,7 +71,9 @@ const (
 	remoteReplyTimeout = 10 * time.Second
 )
 
-// Sync implements [Syncer].
+// Sync asks the process that embeds the NATS server to make a stream's acknowledged messages durable. For a journal, it
+// returns [ErrRestarted] if the server has restarted since the last sync, because the restart may have lost messages
+// that were not synced.
 func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
 	if err := r.request(ctx, api.LogSyncRequest{Stream: stream}); err != nil {
 		return err
@@ -82,14 +84,15 @@ func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
 	return nil
 }
 
-// recordServer records the current server as that of the stream's last sync, and reports whether it has changed.
+// recordServer notes the id of the connected NATS server for a stream that was just synced. It reports whether the
+// server has restarted since the stream's previous sync: a server gets a new id at each start.
 func (r *RemoteSyncer) recordServer(stream string) bool {
 	now := r.nc.ConnectedServerId()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before, known := r.server[stream]
 	if !known {
-		before = r.server[""]
+		before = r.server[""] // the id when the syncer was created
 	}
 	r.server[stream] = now
 	return before != now
@@ -100,8 +103,9 @@ func (r *RemoteSyncer) Trimmed(ctx context.Context, stream string) error {
 	return r.request(ctx, api.LogSyncRequest{Stream: stream, Trimmed: true})
 }
 
-// request retries while there is no reply or the receiver is stopping. It returns the error of a sync that ran and
-// failed, because such a sync must not be repeated.
+// request sends a sync request to the process that embeds the NATS server. It retries for up to remoteSyncTimeout while
+// there is no reply or that process is stopping. A sync that ran and failed is not retried, because a second fsync
+// could report success although the data was lost.
 func (r *RemoteSyncer) request(ctx context.Context, request api.LogSyncRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, remoteSyncTimeout)
 	defer cancel()
@@ -134,6 +138,8 @@ type Fronted interface {
 	CloseFront(ctx context.Context, stream string) error
 }
 
+// closeFront closes a journal's front log, the local file from which writes may be acknowledged before they are in the
+// stream. It waits until the stream has all those writes. It does nothing if the syncer knows no front logs.
 func (b *Bus) closeFront(ctx context.Context, stream string) error {
 	f, ok := b.syncer.(Fronted)
 	if !ok {
@@ -160,7 +166,8 @@ type RelaxedSyncer struct {
 	Conn *nats.Conn
 }
 
-// CloseFront implements [Fronted].
+// CloseFront asks the Tidemark process that embeds the NATS server to close a stream's front log; see [Fronted]. If no
+// such process listens, the server is an external one without front logs, and CloseFront returns nil.
 func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
 	err := api.LogSync.Do(ctx, api.ToSite(c.Conn), api.LogSyncRequest{Stream: stream, CloseFront: true})
 	if rpc.IsNoResponder(err) {

@@ -31,7 +31,8 @@ type tailKey struct {
 	sequence uint64
 }
 
-// add stores a message, and drops the oldest ones beyond a number of bytes.
+// add caches a message of the log l. It then drops the oldest messages, of any log, until the cache takes no more than
+// most bytes.
 func (t *tails) add(l *Log, m Message, most int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,7 +70,8 @@ type tail struct {
 	grown    wait.Signal
 }
 
-// addToTail keeps a copy of a message that the stream has stored, if a reader may want it.
+// addToTail copies a message that the stream has just stored into the in-memory cache of recent messages, and wakes the
+// readers of that cache. It does nothing unless [Log.FollowBurst] has been called on the log.
 func (l *Log) addToTail(sequence uint64, subject string, data []byte) {
 	if !l.tail.followed.Load() {
 		return
@@ -82,9 +84,13 @@ func (l *Log) addToTail(sequence uint64, subject string, data []byte) {
 
 var errInTail = errors.New("the next message is in the tail")
 
-// FollowBurst is [Log.FollowBy] for a caller that knows that message from exists, does not change the messages, and ends
-// ctx when none has come for a while. It may take recent messages from memory, and then waits only for those that are
-// appended through l.
+// FollowBurst calls f with the log's messages from the sequence from on, as [Log.FollowBy] does with a read-ahead of
+// ahead bytes. Under a memory limit with an in-process server, it takes recent messages from the tail, a cache of what
+// was appended through l. That saves memory, because the server retains each block that is read for 10 s.
+//
+// While it reads from the tail, FollowBurst does not notice appends by other writers. So the caller must know that the
+// message at from exists, and must end ctx when no message has come for a while. f must not change the messages, which
+// are shared.
 func (l *Log) FollowBurst(ctx context.Context, from uint64, ahead int, f func(Message) error) error {
 	if l.Memory() == nil || l.bus.dial == nil || l.bus.clustered() {
 		return l.FollowBy(ctx, from, ahead, f)
@@ -116,7 +122,9 @@ func (l *Log) FollowBurst(ctx context.Context, from uint64, ahead int, f func(Me
 	}
 }
 
-// followToTail reads the stream until the tail has the next message, or is about to. It returns that message's sequence.
+// followToTail calls f with the messages from the sequence next on, reading them from the server. It stops when the
+// reader can continue from the tail, the in-memory cache of recent appends: either the tail has the next message, or
+// that message has not been appended yet. It returns the sequence of the next message.
 func (l *Log) followToTail(ctx context.Context, next uint64, ahead int, f func(Message) error) (uint64, error) {
 	err := l.FollowBy(ctx, next, ahead, func(m Message) error {
 		if err := f(m); err != nil {

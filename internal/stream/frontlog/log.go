@@ -84,9 +84,12 @@ func (l *Log) Counts() (_ Counts, inUse bool) {
 	return l.counts, l.state == open
 }
 
-// Append is [Journal.Append] for a message with the given number of entries, all of them changes by clients. It may
-// return when only the ring has the message. Calls must not be concurrent. A caller that appends to the journal
-// directly must call [Log.Drain] first.
+// Append stores a journal message after the sequence last, and returns its sequence. The message holds the given number
+// of entries, all of which are changes by clients. Append may return as soon as the message is in the ring, the front
+// log's local file, and leave the append to the journal to the background.
+//
+// Calls must not be concurrent. To keep the order of messages, a caller that appends to the journal directly must call
+// [Log.Drain] first.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64, entries int) (uint64, error) {
 	m := message{subject, data, last + 1}
 	route := l.chooseRoute(len(data), entries)
@@ -110,15 +113,16 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	return sequence, err
 }
 
-// ExpectMore is called before a write whose client has already sent another one. The next messages are not answered
-// early, so that the writes which arrive during an append share a message.
+// ExpectMore is called before a write whose client has already sent another write. The next few messages are then
+// answered only once they are in the journal. Meanwhile the client's further writes accumulate and share one message.
 func (l *Log) ExpectMore() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.demand.countQueued()
 }
 
-// AnswersAtOnce reports whether [Log.Answer] is likely to take a message of one entry and the given size.
+// AnswersAtOnce reports whether [Log.Answer] is likely to accept a message of one entry and the given size, so that the
+// write can be acknowledged without waiting for the journal. It changes nothing.
 func (l *Log) AnswersAtOnce(bytes int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -129,19 +133,23 @@ func (l *Log) AnswersAtOnce(bytes int) bool {
 	return demand.advance(l.cfg.Site.mode, bytes, 1) == frameFirst
 }
 
-// Answer is Append without waiting for the journal. If that is not possible, it stores nothing and returns false.
-// Callers check [Log.AnswersAtOnce] first.
+// Answer writes a message into the ring, the front log's local file, and queues it for the journal, without waiting.
+// The message follows the sequence last. If the message cannot take that route now, Answer stores nothing and returns
+// false. Callers check [Log.AnswersAtOnce] first.
 func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (stored bool) {
 	return l.chooseRoute(len(data), entries) == frameFirst && l.frameAndQueue(message{subject, data, last + 1})
 }
 
-// frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it, and reports
-// whether it did.
+// frameAndQueue writes a message into the ring and queues it for the journal, and reports whether it did. The message
+// will be acknowledged before the journal has it, so the journal must have space for a full queue of such messages.
 func (l *Log) frameAndQueue(m message) bool {
 	return l.cfg.Journal.CheckSpace(diskspace.Data, queueBytesMax+frameMax) == nil && l.writeFrame(m, true)
 }
 
-// chooseRoute returns the route of a message, and starts to create a ring when enough messages would have used one.
+// chooseRoute decides whether a message is written to the ring (the front log's local file) before the journal, after
+// the journal, or not at all. Without an open ring the result is bypass. The ring is created only on demand:
+// chooseRoute counts the messages that would have used a ring, and starts to create one when there are enough within a
+// time window.
 func (l *Log) chooseRoute(bytes, entries int) route {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -163,15 +171,15 @@ func (l *Log) chooseRoute(bytes, entries int) route {
 	return route
 }
 
-// writeFrame writes a message into the ring, and reports whether it succeeded. If early is set, the journal does not
-// have the message yet, so it is also queued for the append.
+// writeFrame writes a message into the ring, the front log's local file, and reports whether it succeeded. early means
+// that the journal does not have the message yet, so the message is also queued for the append to the journal.
 func (l *Log) writeFrame(m message, early bool) bool {
 	l.framing.Lock()
 	defer l.framing.Unlock()
 	l.mu.Lock()
 	r := l.ring
 	cover := l.cover
-	usable := l.state == open && l.stuck == nil
+	usable := l.state == open && l.stuck == nil // stuck: the append of a queued message to the journal is failing
 	l.mu.Unlock()
 	if !usable {
 		return false
@@ -192,8 +200,8 @@ func (l *Log) writeFrame(m message, early bool) bool {
 	if early {
 		l.counts.Early++
 		l.queue = append(l.queue, m)
-		// Leave the wake-up of the ring's goroutine to an imminent flush, so that the append overlaps the ring's sync. If no
-		// flush comes, the journal's sync wakes it.
+		// Wake the goroutine that appends the queue to the journal, unless a flush is about to arrive. That flush wakes it
+		// instead, so that the append overlaps the ring's sync. If no flush comes, the journal's next sync wakes it.
 		if !l.demand.flushesEach() || len(l.queue) > 1 {
 			wait.Wake(l.wake)
 		}
@@ -201,8 +209,8 @@ func (l *Log) writeFrame(m message, early bool) bool {
 	return true
 }
 
-// Sync waits until every message up to a sequence is in the journal, and safe there. Their frames may then be
-// overwritten.
+// Sync waits until every message up to a sequence is in the journal, and then syncs the journal. After that, the copies
+// of those messages in the ring (the front log's local file) may be overwritten.
 func (l *Log) Sync(ctx context.Context, sequence uint64) error {
 	if err := l.awaitLogged(ctx, sequence); err != nil {
 		return err
@@ -216,8 +224,9 @@ func (l *Log) Sync(ctx context.Context, sequence uint64) error {
 	return nil
 }
 
-// await waits until done, which is called under the lock, returns true or an error. It wakes the ring's goroutine each
-// time it waits.
+// await waits until done returns true or an error, or until ctx ends. done is called under the lock, again after each
+// change of the log's state or queue. Before each wait, await wakes the background goroutine that appends queued
+// messages to the journal.
 func (l *Log) await(ctx context.Context, done func() (bool, error)) error {
 	for {
 		l.mu.Lock()
@@ -273,8 +282,8 @@ func (l *Log) queueTakes(bytes int) bool {
 	return len(l.queue) < queueMax && bytes <= queueBytesMax
 }
 
-// awaitLogged returns when no message up to a sequence is queued. It has a timeout, because clients' requests wait for
-// it.
+// awaitLogged waits until the journal has every message up to a sequence that was acknowledged from the front log. It
+// gives up after stuckTimeout, because clients' requests wait for it.
 func (l *Log) awaitLogged(ctx context.Context, sequence uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, stuckTimeout)
 	defer cancel()
@@ -289,14 +298,15 @@ func (l *Log) awaitLogged(ctx context.Context, sequence uint64) error {
 	return err
 }
 
-// Drain returns when the journal has every message that was answered. Its errors are those of an append that has
-// stored nothing.
+// Drain waits until the journal has every message that the front log has acknowledged. A caller that was about to
+// append can treat an error like that of an append that has stored nothing.
 func (l *Log) Drain(ctx context.Context) error {
 	return l.awaitQueue(ctx, func() bool { return len(l.queue) == 0 })
 }
 
-// awaitQueue waits until the queue is short enough. It does not wait for a full journal: the writer has its own timeout
-// for that.
+// awaitQueue waits until short, which is called under the lock, reports that the queue of acknowledged messages on
+// their way to the journal is short enough. If the queue is stuck because the journal is full, it returns that error at
+// once, because the writer has its own timeout for a full journal.
 func (l *Log) awaitQueue(ctx context.Context, short func() bool) error {
 	err := l.await(ctx, func() (bool, error) {
 		if l.failure != nil || short() {
@@ -313,8 +323,9 @@ func (l *Log) awaitQueue(ctx context.Context, short func() bool) error {
 	return nil
 }
 
-// appendQueued appends the queued messages to the journal until the queue is empty. It retries for as long as the
-// journal might accept a message: an error means that it never will, or that ctx has ended.
+// appendQueued appends to the journal the messages that the front log has already acknowledged, until their queue is
+// empty. Such a message must not be dropped, so the append is retried for as long as it might succeed. An error means
+// that the journal will never accept the message, or that ctx has ended.
 func (l *Log) appendQueued(ctx context.Context) error {
 	for {
 		l.mu.Lock()
@@ -336,17 +347,18 @@ func (l *Log) appendQueued(ctx context.Context) error {
 			continue
 		}
 
-		if refusalOf(err) != "" || !wait.Sleep(ctx, retryDelay) {
+		if refusalOf(err) != "" || !wait.Sleep(ctx, retryDelay) { // a refusal is permanent
 			return err
 		}
 		if errors.Is(err, bus.ErrBound) {
-			_ = l.cfg.Journal.Widen(ctx) // the next append shows whether it helped
+			_ = l.cfg.Journal.Widen(ctx) // raises the journal's size limit; the next append shows whether that worked
 		}
 	}
 }
 
-// WhenFlushed calls done once everything up to a sequence survives power loss. It syncs the ring if that has all the
-// messages that are not safe, and otherwise the journal.
+// WhenFlushed serves a client's flush: it calls done once all messages up to a sequence survive power loss. If the
+// ring, the front log's local file, holds all those messages that the journal has not synced, it syncs only the ring,
+// which is faster. Otherwise it waits for a sync of the journal.
 func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	l.mu.Lock()
 	l.demand.countFlush()
@@ -370,8 +382,9 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	}
 }
 
-// ExpectFlush is called after a write is answered. If the client flushes after each write, it starts writeback while
-// that flush is in transit.
+// ExpectFlush is called after a write is answered. If the client has been flushing after each write, ExpectFlush starts
+// to write the ring (the front log's local file) back to disk. The writeback then runs while the client's flush is
+// still in transit.
 func (l *Log) ExpectFlush() {
 	l.mu.Lock()
 	r := l.ring
@@ -386,8 +399,9 @@ func (l *Log) ExpectFlush() {
 	}
 }
 
-// flush syncs the ring while there are waiters. One sync serves all that arrived before it. No sync follows a failed
-// one: it would not report the pages that the kernel has dropped.
+// flush syncs the ring, the front log's local file, and answers the clients' flushes that wait for that, until none is
+// left. One sync serves all flushes that arrived before it. After a failed sync it never syncs the ring again, because
+// the kernel may have dropped the unwritten pages, and a second sync would report success.
 func (l *Log) flush() {
 	var err error
 	for {
@@ -402,7 +416,7 @@ func (l *Log) flush() {
 			return
 		}
 
-		if err == nil && cover.flushed < cover.covered {
+		if err == nil && cover.flushed < cover.covered { // a sync would make further messages durable
 			if err = r.Sync(); err != nil {
 				l.fail(err)
 			}

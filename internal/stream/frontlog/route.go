@@ -50,9 +50,12 @@ func (d *demand) countFlush() {
 	d.flushed = flushReach
 }
 
-// flushesEach reports whether the last message was the first after a flush, as was the one before.
+// flushesEach reports whether the client seems to flush after every message: the last message directly followed a
+// flush, and at most one message lay between the last two flushes.
 func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1 }
 
+// countQueued records that a client has several writes in flight, so that the next queuedReach messages are not
+// answered early.
 func (d *demand) countQueued() { d.deep = max(d.deep, queuedReach) }
 
 // needsRing reports whether enough messages have qualified for a frame to justify a ring.
@@ -68,8 +71,14 @@ func (d *demand) window() time.Duration {
 	return demandWindow
 }
 
-// advance counts a message, and returns the route that it would take if there were a ring.
+// advance counts a message with the given size and number of entries, and returns the route that it should take if a
+// ring (the front log's local file) is open.
+//
+// A large message bypasses the ring. In the mode [Answers], a message goes to the ring first and is answered from
+// there, unless the clients keep many writes in flight and so do not wait for single answers. Otherwise, a message is
+// copied to the ring after the journal if a flush is expected, so that the flush need only sync the ring.
 func (d *demand) advance(mode Mode, bytes, entries int) route {
+	// d.flushed and d.deep count down the messages for which a recent flush, or a deep client queue, still matters.
 	flushExpected := d.flushed > 0
 	deep := d.deep > 0 || entries > shallowMax
 	d.flushed = max(d.flushed-1, 0)
@@ -100,14 +109,19 @@ type coverage struct {
 
 func (c coverage) durable() uint64 { return max(c.safe, c.flushed) }
 
-// add records a frame that was written when the journal was synced up to safe. Messages that have become safe since do
-// not count: the frame does not record them, and a recovery that misses them would treat the frame as not flushed.
+// add records that the message with the given sequence was written to the ring. A sync of the ring makes everything up
+// to that message durable only if each earlier message is in the ring too, or is synced in the journal.
+//
+// safe is the sequence up to which the journal was synced, as stored in the message's frame. A later sync of the
+// journal must not count here: recovery sees only the value in the frame, and if it missed the messages after that
+// value, it would treat this message as never flushed.
 func (c *coverage) add(sequence, safe uint64) {
 	if sequence != c.last+1 {
 		c.first = sequence
 	}
 	c.last = sequence
-	if c.first <= safe+1 { // all messages before the run are safe in the journal
+	// The ring holds c.first to c.last without a hole. Check that the journal has synced all earlier messages.
+	if c.first <= safe+1 {
 		c.covered = sequence
 	}
 }

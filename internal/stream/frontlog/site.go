@@ -101,7 +101,8 @@ func (s *Site) release() {
 	s.running.Done()
 }
 
-// takeSpace reports whether a ring needs only a small part of the space left for data, and counts it as written if so.
+// takeSpace reports whether the disk can easily spare the space for a new ring file, which may take at most a sixteenth
+// of the space left for data. If so, it counts the file as written.
 func (s *Site) takeSpace() bool {
 	const timesOver = 16
 	if s.disks.Fits(timesOver*ring.Bytes) != nil {

@@ -40,8 +40,9 @@ const (
 	closeRetryDelay = time.Second
 )
 
-// enter changes the state if transitions allows it, and reports whether it did. A clean close also unregisters the log
-// from the folder of rings. The caller holds l.mu.
+// enter moves the front log to the state to, if the table of transitions allows that, and reports whether it did. When
+// the log closes without an error, enter also unregisters it as the user of the stream's ring file, so that another
+// writer can take over. The caller holds l.mu.
 func (l *Log) enter(to state) bool {
 	if !slices.Contains(transitions[l.state], to) {
 		return false
@@ -61,8 +62,11 @@ func (l *Log) lockAndEnter(to state) bool {
 	return l.enter(to)
 }
 
-// Begin allows the front log to have a ring. It is called before each attempt at the writer's first claim: a node that
-// closes the front log from then on either finds that claim in the journal, or claims first and so makes it fail.
+// Begin allows the front log to create a ring file and acknowledge writes from it. The writer calls Begin before each
+// attempt at its first claim.
+//
+// That order protects against another node that takes over the journal, which closes the front log before it claims.
+// Such a node either finds this writer's claim in the journal, or claims first and so makes this writer's claim fail.
 func (l *Log) Begin() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,7 +75,8 @@ func (l *Log) Begin() {
 	}
 }
 
-// Close implements [ring.User]. The closing continues after ctx ends.
+// Close stops the front log from accepting messages, and waits until all its messages are in the journal and synced. If
+// ctx ends first, the closing continues in the background. It implements [ring.User].
 func (l *Log) Close(ctx context.Context) error {
 	l.mu.Lock()
 	if l.state == idle {
@@ -88,7 +93,9 @@ func (l *Log) fail(err error) {
 	l.lockAndEnter(closing)
 }
 
-// runRing creates, serves and closes one ring.
+// runRing is the goroutine of one ring, the front log's local file: it creates the ring, serves it, and closes it.
+// Afterwards the log is idle if the ring was only given back, so that another ring may follow. Otherwise the log is
+// closed.
 func (l *Log) runRing() {
 	site := l.cfg.Site
 	defer site.release()
@@ -107,8 +114,9 @@ func (l *Log) runRing() {
 	}
 }
 
-// makeRing creates a ring and records it in the store. On failure it enters releasing or closing, and returns nil
-// unless the ring exists and must be closed.
+// makeRing creates the front log's ring file, and records its number in the store's metadata. If the disk lacks space,
+// it returns nil and enters the state releasing, which allows a later attempt. After any other failure it enters
+// closing. It then still returns the ring if the file was created, because the caller must close it.
 func (l *Log) makeRing() *ring.Ring {
 	site, journal := l.cfg.Site, l.cfg.Journal
 	if !site.takeSpace() {
@@ -126,7 +134,9 @@ func (l *Log) makeRing() *ring.Ring {
 	return r
 }
 
-// serve accepts frames while the state is open. It returns when the journal has them all, or with the error that
+// serve opens the ring, the front log's local file, for writers, and appends to the journal the messages that were
+// acknowledged from the ring. It stops when the log is closed, an append fails permanently, ctx ends, or the ring has
+// seen too little use for idleTimeout. It returns nil once the journal has all messages, and otherwise the error that
 // prevents that.
 func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.mu.Lock()
@@ -175,8 +185,9 @@ func (l *Log) awaitFrame() {
 	defer l.framing.Unlock()
 }
 
-// closeRing closes a ring whose queue has drained, or failed. It retries until ctx ends, and then returns why the ring
-// is left to the next start.
+// closeRing closes a ring file that accepts no more messages, and disposes of it. failure is why some of the ring's
+// messages could not be appended to the journal, or nil if the journal has them all. closeRing retries until it
+// succeeds or ctx ends. If it returns an error, the file stays for the next start to recover.
 func (l *Log) closeRing(ctx context.Context, r *ring.Ring, failure error) error {
 	l.flushing.Wait()
 	if failure != nil {
@@ -196,8 +207,12 @@ func (l *Log) closeRing(ctx context.Context, r *ring.Ring, failure error) error 
 	}
 }
 
-// dispose is one attempt of closeRing; err is why the queue failed, if it did. It syncs the journal and removes the
-// ring. It keeps a ring that the journal refuses, and leaves a receipt if the store still records the ring.
+// dispose makes one attempt to get rid of a closed ring file. err is why some of the ring's messages could not be
+// appended to the journal, or nil.
+//
+// Normally dispose syncs the journal, clears the ring's number in the store's metadata, and removes the file. If the
+// journal refuses the messages permanently, the file is kept for an operator. If the number cannot be cleared, the file
+// becomes a receipt, which proves to the store's next opening that the journal has all messages.
 func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 	if err == nil {
 		err = l.cfg.Journal.Sync(ctx)

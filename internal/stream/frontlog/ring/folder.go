@@ -59,8 +59,9 @@ func (f *Folder) path(name string) string { return filepath.Join(f.dir, frontFol
 // Pays reports whether a ring syncs faster than a journal here. On a copy-on-write file system it does not.
 func (f *Folder) Pays() bool { return !vfs.CopiesOnWrite(f.dir) }
 
-// Make makes the ring of a stream, durably. All its blocks are written, so that no sync of a frame has to wait for
-// the file system's own journal.
+// Make durably creates the ring file of a stream. created is the stream's creation time, which tells it from other
+// streams of the same name. Make fills the whole file, so that later writes allocate no blocks, and their syncs need
+// not wait for the file system's own journal.
 func (f *Folder) Make(stream string, created time.Time) (*Ring, error) {
 	h := Header{Number: newNumber(), Stream: stream, Created: events.InstantOf(created)}
 	file, err := f.replace(h, Bytes)
@@ -77,7 +78,9 @@ func newNumber() uint64 {
 	return order.Uint64(random[:]) | 1
 }
 
-// leaveReceipt marks the header of a ring closed in place, which works on a full disk too, and then truncates the file.
+// leaveReceipt turns a ring file into a receipt, the proof that the journal has all the ring's messages. A receipt is
+// just the ring's header, marked as closed. The header is overwritten in place, which works on a full disk too, and
+// then the rest of the file is cut off.
 func (f *Folder) leaveReceipt(h Header) error {
 	file, err := f.fs.Open(f.path(h.Stream))
 	if err != nil {
@@ -149,7 +152,7 @@ func (f *Folder) read(stream string, bytes int) ([]byte, error) {
 	return content[:n], errors.Join(err, file.Close())
 }
 
-// Read returns the result of [Decode] for a stream's file, and changes nothing.
+// Read returns the header of a stream's ring file and its intact frames, sorted by sequence. It changes nothing.
 func (f *Folder) Read(stream string) (Header, []Frame, error) {
 	file, err := f.read(stream, Bytes+1)
 	if err != nil {
@@ -166,8 +169,9 @@ func (f *Folder) header(stream string) (Header, error) {
 	return decodeHeader(page)
 }
 
-// Settled returns nil if the ring with the given number has left a receipt, so all its frames are in the journal. It
-// returns [ErrLost] if the file is missing, damaged, another ring, or not replayed.
+// Settled returns nil if all messages of the stream's ring with the given number are known to be in the journal. The
+// proof is a receipt: the ring's file, with its header marked as closed. Settled returns [ErrLost] if the file is
+// missing, is damaged, belongs to another ring, or has not been replayed into the journal.
 func (f *Folder) Settled(stream string, number uint64) error {
 	switch h, err := f.header(stream); {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, ErrDamaged):
@@ -182,7 +186,8 @@ func (f *Folder) Settled(stream string, number uint64) error {
 	return nil
 }
 
-// DropReceipt removes a stream's receipt once it is no longer needed.
+// DropReceipt removes a stream's receipt, the closed header that remains of a ring whose messages are all in the
+// journal. The caller no longer needs that proof. A file that is not a receipt stays.
 func (f *Folder) DropReceipt(stream string) error {
 	if h, err := f.header(stream); err != nil || !h.Closed {
 		return nil //nolint:nilerr // what is no receipt stays
@@ -190,8 +195,9 @@ func (f *Folder) DropReceipt(stream string) error {
 	return f.remove(stream)
 }
 
-// refuse moves a ring whose frames are not applied to the refused folder, and logs an error. After Overtaken it leaves
-// a receipt, so that the directory can still be opened.
+// refuse moves a ring file whose messages cannot be applied to the journal into the folder of refused rings, for an
+// operator, and logs an error. If the reason is Overtaken, the journal is intact. refuse then leaves a receipt (the
+// ring's header, marked as closed) in the ring's place, because the directory would not open without one.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	name := fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())) // a damaged header has no number
 	kept := filepath.Join(f.dir, refusedFolder, name)
@@ -227,8 +233,9 @@ func (f *Folder) Refused() []string {
 	return names
 }
 
-// Unsettled returns the streams whose ring was not closed. It removes unfinished files, and the receipts of deleted
-// streams. The folder must not be in use yet.
+// Unsettled returns the streams whose ring file was not closed, and so may hold messages that their journal lacks. It
+// also removes half-created ring files, and the receipts (the headers that closed rings leave) of streams for which
+// exists is false. The folder must not be in use yet.
 func (f *Folder) Unsettled(exists func(stream string) bool) (streams []string, err error) {
 	names, err := f.fs.ReadDir(f.path(""))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -281,7 +288,9 @@ func (f *Folder) Close(ctx context.Context, stream string) error {
 	return nil
 }
 
-// Block prevents any use of a stream whose ring could not be recovered: a claim would take the place of its frames.
+// Block makes every later [Folder.Close] of a stream fail with why, so that the stream cannot be opened for writing. It
+// is for a stream whose ring could not be recovered: a new writer's claim would take the sequences that the ring's
+// messages need.
 func (f *Folder) Block(stream string, why error) {
 	f.Use(stream, &blocked{fmt.Errorf("%w; repair that and restart, or move %s away to give its writes up", why, f.path(stream))})
 }

@@ -37,8 +37,9 @@ type State struct {
 	First, Last uint64
 }
 
-// Recover replays the ring of a stream into its journal and leaves a receipt, or refuses the ring. It may be repeated
-// after a crash at any point.
+// Recover appends to a stream's journal the messages that only its ring file holds. It then reduces the file to a
+// receipt, a closed header that proves the replay. If the ring is damaged or does not match the journal, Recover moves
+// it to the folder of refused rings instead, which is not an error. Recover may be repeated after a crash at any point.
 func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	h, frames, err := f.Read(stream)
 	if errors.Is(err, ErrDamaged) {
@@ -75,9 +76,12 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	return f.leaveReceipt(h)
 }
 
-// divide splits sorted frames into those up to the journal's last sequence, and those that continue it without a hole.
-// Frames after a hole are dropped, because they were never flushed. gap is set if one of them records the missing
-// message as durable.
+// divide splits a ring's frames, which are sorted by sequence, for a journal that ends at the sequence last. held are
+// the frames up to last, and missing are the frames that continue the journal without a hole.
+//
+// Frames after a hole are dropped. Normally that is harmless, because a power cut leaves holes only among messages that
+// were never flushed. gap is true if a dropped frame records that the message in the hole had been flushed, so that
+// flushed data is lost.
 func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	begin := 0
 	for begin < len(frames) && frames[begin].Sequence <= last {
@@ -92,8 +96,10 @@ func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	return frames[:begin], frames[begin:end], gap
 }
 
-// inDoubt returns the frames to compare with a journal that begins at first: all that are not known to be safe. Trimmed
-// messages were committed.
+// inDoubt selects, from the frames whose sequences the journal has reached, those that must be compared with the
+// journal's messages. It leaves out the frames that were already synced in the journal, according to the newest frame.
+// It also leaves out the frames before first, the journal's first sequence, because only committed messages are
+// trimmed.
 func inDoubt(held []Frame, first uint64) []Frame {
 	if len(held) == 0 {
 		return nil
@@ -102,8 +108,9 @@ func inDoubt(held []Frame, first uint64) []Frame {
 	return slices.DeleteFunc(slices.Clone(held), func(f Frame) bool { return f.Sequence <= safe || f.Sequence < first })
 }
 
-// compare returns why a journal does not match the frames that it should hold, or those that should continue it; empty
-// if it matches.
+// compare checks a ring's frames against the journal, and returns the reason to refuse the ring, or "" if they match.
+// The journal must hold the same message as each frame in held. The first frame in missing must continue the chain of
+// the journal's last message.
 func compare(ctx context.Context, j Journal, held, missing []Frame) (Refusal, error) {
 	for _, f := range held {
 		switch stored, err := j.Message(ctx, f.Sequence); {

@@ -34,7 +34,9 @@ type frameOffset struct{ sequence, at uint64 }
 // Number returns the ring's unique number.
 func (r *Ring) Number() uint64 { return r.header.Number }
 
-// Put writes a frame: it survives the death of the process. After any error but [ErrFull] it may be there or not.
+// Put writes a frame, which holds one journal message, into the ring file without syncing it. The frame then survives
+// the death of the process, but not yet a power loss. Put returns [ErrFull] if it would overwrite a message that is not
+// synced in the journal. After any other error, the frame may or may not be in the file.
 func (r *Ring) Put(f Frame) error {
 	// The frames whose messages are safe in the journal may be overwritten.
 	free := slices.IndexFunc(r.needed, func(p frameOffset) bool { return p.sequence > f.Safe })
@@ -178,7 +180,8 @@ func decodeHeader(file []byte) (Header, error) {
 	}, nil
 }
 
-// encode returns the pages of a frame in b's memory.
+// encode returns the frame as it is stored, padded to whole pages. ring is the number of the ring. The result reuses
+// b's memory.
 func (f Frame) encode(b []byte, ring uint64) []byte {
 	b = order.AppendUint64(b[:0], ring)
 	b = order.AppendUint64(b, f.Sequence)
@@ -189,8 +192,8 @@ func (f Frame) encode(b []byte, ring uint64) []byte {
 	return sealPages(append(append(b, f.Subject...), f.Message...))
 }
 
-// decodeFrame returns the frame at the start of pages, and its size in bytes; zero if no intact frame of this ring is
-// there.
+// decodeFrame returns the frame at the start of pages, and its padded size in bytes. The size is zero if pages do not
+// begin with an intact frame that carries the ring number given in ring.
 func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	if len(pages) < frameBytes || order.Uint64(pages) != ring {
 		return Frame{}, 0
@@ -210,8 +213,9 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	return f, wholePages(int(end) + record.TrailerBytes)
 }
 
-// Decode scans a whole file: there is no pointer to the frames, so none can be stale. It returns the frames of all
-// laps, sorted by sequence. They alias file.
+// Decode returns the header of a ring file and all its intact frames, sorted by sequence. That includes old frames that
+// have not been overwritten yet. The frames share memory with file. Decode scans every page, because the format
+// deliberately has no pointer to the newest frame, which could be stale after a crash.
 func Decode(file []byte) (Header, []Frame, error) {
 	h, err := decodeHeader(file)
 	if err != nil || h.Closed {
