@@ -25,7 +25,9 @@ type request struct {
 	Data   string   `json:"data"` // the caller's data folder
 }
 
-// check refuses what a hook could take for a flag, a path outside a folder, or several lines.
+// check refuses a request without images, or with a relative data folder. It also accepts only plain names of images,
+// because they become arguments of the hooks, which could take other text for a flag, for a path outside a folder, or
+// for several lines.
 func (r request) check() error {
 	if len(r.Images) == 0 || !filepath.IsAbs(r.Data) {
 		return errors.New("a request names images, and a data folder by its absolute path")

@@ -49,7 +49,8 @@ func createFreeze(cfg *Config, r request) (f *freeze, err error) {
 	return f, nil
 }
 
-// loadFreeze reads the folder of a freeze.
+// loadFreeze reads the folder in which an earlier server has recorded a freeze: its request, and the hooks that were
+// started and so need a thaw.
 func loadFreeze(cfg *Config, folder string) (*freeze, error) {
 	f := &freeze{cfg: cfg, folder: folder}
 	started, err := os.ReadDir(f.path(hooksFolder))
@@ -84,7 +85,8 @@ func (f *freeze) hook(name string) *hook {
 	}
 }
 
-// freeze runs the hooks until one fails or ctx ends. Whatever it returns, the caller must thaw.
+// freeze runs each hook with the argument "freeze", until one fails or ctx ends. It also fails if some requested image
+// was frozen by no hook. The caller must thaw afterwards, even after an error.
 func (f *freeze) freeze(ctx context.Context) error {
 	names, err := listHooks(f.cfg.Hooks)
 	if err != nil {
@@ -113,7 +115,8 @@ func (f *freeze) freeze(ctx context.Context) error {
 		missing = without(missing, h.frozen)
 	}
 
-	// What still has the lock now was left running on purpose, to be ended by the thaw.
+	// The hooks' processes have inherited the lock on this file, and the thaw is repeated while one of them has it. All
+	// hooks have succeeded, so a process that remains was left running on purpose, for the thaw to end.
 	if err := os.Remove(f.path(freezingFile)); err != nil {
 		return err
 	}
@@ -128,7 +131,8 @@ func without(images, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(images), func(image string) bool { return slices.Contains(others, image) })
 }
 
-// stillFreezing reports whether a process of a hook may yet freeze something.
+// stillFreezing reports whether a process of a failed or killed hook is still alive, and so may yet freeze something.
+// Such processes inherit the lock on a file, which is removed once all hooks have succeeded.
 func (f *freeze) stillFreezing() bool {
 	if _, err := os.Stat(f.path(freezingFile)); errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -140,8 +144,9 @@ func (f *freeze) stillFreezing() bool {
 	return lock.Close() != nil
 }
 
-// thaw runs the thaw of each hook that needs one, in reverse order. done is set if no further one is needed. The error
-// says why the freeze does not count as held.
+// thaw runs the thaw of each hook that still needs one, in the reverse order of the freeze. done is false if thaw must
+// be called again, because a hook's thaw has failed or a freezing process may still be alive. err is set if the images
+// cannot be trusted to have stayed frozen until now: a thaw has failed, or a hook has not confirmed its images.
 func (f *freeze) thaw() (done bool, err error) {
 	// Only a thaw that begins after the last freezing process has ended is final, so this is asked first.
 	mayStillFreeze := f.stillFreezing()

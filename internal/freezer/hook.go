@@ -88,7 +88,9 @@ type hook struct {
 
 func (h *hook) name() string { return filepath.Base(h.program) }
 
-// thaw runs the hook's thaw. Removing the hook is the way to give up one that always fails.
+// thaw runs the hook with the argument "thaw", and returns the images that the hook reports as having been still
+// frozen. A hook whose program was removed counts as thawed, so an operator can give up a thaw that always fails by
+// removing the program.
 func (h *hook) thaw(ctx context.Context) (held []string, err error) {
 	if _, err := os.Lstat(h.program); errors.Is(err, fs.ErrNotExist) {
 		h.log.Error("a hook was removed before its thaw", "hook", h.name(), "images", h.images)
@@ -97,10 +99,11 @@ func (h *hook) thaw(ctx context.Context) (held []string, err error) {
 	return h.run(ctx, "thaw")
 }
 
-// run runs the hook, and returns those of the images that it has printed.
+// run runs the hook with a verb, "freeze" or "thaw", and the images as its arguments. It returns the images whose names
+// the hook has printed. The hook's process gets the open files in inherited.
 //
-// Its output goes to files without a name. A pipe would make this wait for the hook's children, and would kill a hook
-// in the middle of its thaw if this process died.
+// The output goes to unlinked files instead of pipes. With a pipe, run would have to wait for the hook's children, and
+// the death of this process would kill a hook in the middle of its thaw.
 func (h *hook) run(ctx context.Context, verb string, inherited ...*os.File) (printed []string, err error) {
 	var output [2]*os.File
 	for i := range output {
@@ -139,8 +142,9 @@ func (h *hook) run(ctx context.Context, verb string, inherited ...*os.File) (pri
 	return printed, nil
 }
 
-// runGroup runs a command in a process group of its own, which it kills if the command fails or ctx ends. It does not
-// wait for what it has killed, because a freeze or a thaw inside the kernel ignores that.
+// runGroup runs a command in a new process group, and kills the group if the command fails or ctx ends. It does not
+// wait for the killed processes, because a process that is freezing or thawing a file system inside the kernel ignores
+// the signal. It refuses a program that other users could have changed.
 func runGroup(ctx context.Context, cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	err := cmp.Or(context.Cause(ctx), checkOwner(filepath.Dir(cmd.Path)), checkOwner(cmd.Path))

@@ -114,8 +114,8 @@ func Open(cfg Config) (_ *Server, err error) {
 	return s, err
 }
 
-// Serve thaws what an earlier server has left, and answers requests until ctx ends. It then thaws everything once more.
-// A thaw that fails then is left to the next server.
+// Serve first thaws the freezes that an earlier server has left, and answers requests until ctx ends. It then thaws the
+// freezes that are still held. A thaw that fails at that point is left to the next server.
 func (s *Server) Serve(ctx context.Context, l net.Listener) (err error) {
 	defer func() { err = errors.Join(err, s.lock.Close()) }()
 	defer s.running.Wait()
@@ -163,7 +163,9 @@ func (s *Server) thawLeft(ctx context.Context) error {
 	return err
 }
 
-// serve does the freeze of one connection.
+// serve handles one connection, which is one freeze. It reads the request, runs the freeze hooks, and replies that the
+// images are frozen. It thaws them when the caller closes its side, the time limit is reached, or the server stops. The
+// last reply says whether the freeze has held until the caller ended it.
 func (s *Server) serve(ctx context.Context, conn net.Conn) {
 	defer func() { _ = conn.Close() }()                           // the caller notices a lost reply
 	send := func(r reply) { _ = json.NewEncoder(conn).Encode(r) } // a caller that is gone has ended its freeze
@@ -212,7 +214,8 @@ func (s *Server) serve(ctx context.Context, conn net.Conn) {
 	})
 }
 
-// begin validates a request, takes its images, and records it.
+// begin validates a request, reserves its images against other freezes, and records the freeze in the state folder. If
+// an earlier freeze still has one of the images, it waits a short while for that thaw.
 func (s *Server) begin(ctx context.Context, r request) (*freeze, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -235,7 +238,8 @@ func (s *Server) begin(ctx context.Context, r request) (*freeze, error) {
 	return f, err
 }
 
-// tryTake takes images, unless another freeze has one of them.
+// tryTake reserves images for a freeze, and returns true. If another freeze has reserved any of them, it reserves none
+// and returns false.
 func (s *Server) tryTake(images []string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -31,7 +31,9 @@ func (s *starter) label() Label {
 	}
 }
 
-// build returns the guest's definition for this host, and changes nothing.
+// build returns the guest's libvirt XML for this host, and changes nothing. It filters the definition in the guest's
+// record, which is not trusted, and adds the host's disks, firmware and networks. With s.lenient, which is set for a
+// draft that the operator will edit, the checks do not stop it.
 func (s *starter) build(ctx context.Context) (string, error) {
 	stored, err := definition.Parse(withPolicy(s.stored.Definition, ""))
 	if err != nil {
@@ -91,8 +93,9 @@ func (s *starter) build(ctx context.Context) (string, error) {
 	return withPolicy(built.XML, s.permits.policy(s.label())), err
 }
 
-// buildStored builds the stored definition. If a draft cannot be built with the UEFI variables, it takes them out of o
-// and tries again.
+// buildStored builds the host's XML from the stored definition. If that fails for a draft (s.lenient), which the
+// operator will edit anyway, it removes the guest's UEFI variables from o and tries again, so that the host's firmware
+// need not fit them.
 func (s *starter) buildStored(stored *definition.Definition, o *definition.Options) (definition.Domain, error) {
 	built, err := stored.Build(*o)
 	if err == nil || !s.lenient || len(o.Variables) == 0 {
@@ -103,8 +106,10 @@ func (s *starter) buildStored(stored *definition.Definition, o *definition.Optio
 	return stored.Build(*o)
 }
 
-// keepLocalParts applies to the host's earlier definition only what has changed elsewhere. The rest, with all that the
-// allow-list would strip, is the work of this host's administrator.
+// keepLocalParts returns the XML for a guest that this host has defined before. built is the XML from the guest's
+// record, and o describes the host's earlier definition. That definition is filtered and built in the same way, so the
+// two results differ only in what has changed at other hosts. Only those changes are applied to the earlier definition.
+// The rest stays, even what the filter would remove, because it is the work of this host's administrator.
 func (s *starter) keepLocalParts(ctx context.Context, built string, o definition.Options) (string, error) {
 	text, err := s.local.handle.XML(ctx, hypervisor.Inactive|hypervisor.Secure)
 	if err != nil {
@@ -150,8 +155,9 @@ func (s *starter) loaders(
 	return s.host.Conn.Files().Sizes(ctx, files)
 }
 
-// checkStateIsStored fails a check or a drill of a guest that would lack its TPM's state or its UEFI variables. A real
-// start only warns, because the guest may well run without them.
+// checkStateIsStored handles a guest whose TPM state or UEFI variables are of a kind that its record cannot hold, so
+// that the guest would lack them at this host. A dry run or a drill then fails. A real start only warns, because the
+// guest may well run without that state.
 func (s *starter) checkStateIsStored(stored *definition.Definition) error {
 	if stored.Unstored == "" {
 		return nil
@@ -167,8 +173,9 @@ func (s *starter) checkStateIsStored(stored *definition.Definition) error {
 	return nil
 }
 
-// checkFirmwareIsFree keeps a stored name from selecting the NVRAM of another domain, which keeps its file when it is
-// renamed.
+// checkFirmwareIsFree fails if another domain of the host uses the file of UEFI variables (NVRAM) that the guest would
+// get. The file is named after the domain, and a renamed domain keeps its file. So a name that is free can still select
+// another domain's file.
 func (s *starter) checkFirmwareIsFree(ctx context.Context, stored *definition.Definition) error {
 	if !stored.UEFI {
 		return nil
@@ -183,8 +190,9 @@ func (s *starter) checkFirmwareIsFree(ctx context.Context, stored *definition.De
 	return err
 }
 
-// sources returns how each disk with an image is attached, by target: as a mapped device if the definition in like had
-// such devices, and else over NBD. A drill is too short to need mapped devices.
+// sources returns how each disk that has an image is attached at this host, by the disk's target, such as vda. like is
+// the XML of an earlier definition. If it used mapped block devices, the disks get such devices again, and otherwise
+// they use NBD. A guest on a backup always uses NBD, and so does a drill, which is too short to need mapped devices.
 func (s *starter) sources(disks []record.Disk, like string, l Label, version hypervisor.Version) map[string]definition.Source {
 	sources := map[string]definition.Source{}
 	was, err := parseDomain(like)
@@ -204,6 +212,9 @@ func (s *starter) sources(disks []record.Disk, like string, l Label, version hyp
 	return sources
 }
 
+// capabilities returns what the host's libvirt offers for the definition's architecture and machine type, and fails if
+// the host cannot run them. A draft (s.lenient) does not fail: it gets the capabilities of a similar machine type, or
+// nil.
 func (s *starter) capabilities(ctx context.Context, d *definition.Definition) (*libvirtxml.DomainCaps, error) {
 	caps, err := s.host.Conn.DomainCapabilities(ctx, hypervisor.Platform{Type: d.Type, Arch: d.Arch, Machine: d.Machine})
 	if err != nil && s.lenient {
@@ -215,7 +226,9 @@ func (s *starter) capabilities(ctx context.Context, d *definition.Definition) (*
 	return caps, nil
 }
 
-// networks chooses a virtual network or a bridge of the host for each network that the definition names.
+// networks chooses a virtual network or a bridge of the host for each network that the definition names. The result's
+// keys are the names in the definition. A network that the host lacks or has not started is an error, except in a draft
+// (s.lenient), which the operator will edit.
 func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[string]definition.Network, error) {
 	virtual, err := s.host.Conn.Networks(ctx)
 	if err != nil {
@@ -254,8 +267,8 @@ func (s *starter) networks(ctx context.Context, d *definition.Definition) (map[s
 	return chosen, nil
 }
 
-// withOwnMACs returns the XML of a copy with new MAC addresses. It derives them from the copy's UUID, so that a repeated
-// start chooses the same ones.
+// withOwnMACs returns the XML of a cloned guest, with new MAC addresses for its network cards. It derives the addresses
+// from the clone's UUID, so that a repeated start chooses the same addresses.
 func withOwnMACs(built definition.Domain, cards []definition.Interface) string {
 	var pairs []string
 	for _, card := range cards {

@@ -16,7 +16,8 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// check is the dry run of a start.
+// check is the dry run of a start: it fails if the host could not start the guest, and changes nothing. It also looks
+// whether the host has Tidemark's libvirt hook.
 func (s *starter) check(ctx context.Context) error {
 	if err := s.identify(ctx); err != nil {
 		return err
@@ -77,7 +78,8 @@ func (n needs) hasFilters() bool {
 	return slices.ContainsFunc(n.Devices.All, func(d neededDevice) bool { return d.Filter.Name != "" })
 }
 
-// needsOf returns what a definition needs of the host, without the parts that the hook or a drill will provide.
+// needsOf returns the parts of a domain's XML that name files, devices or networks that the host must have. It leaves
+// out what Tidemark's hook or a drill will provide before the guest starts.
 func (s *starter) needsOf(text string) (n needs, err error) {
 	err = xml.Unmarshal([]byte(text), &n)
 	if len(s.stored.Firmware.NVRAM) > 0 { // the hook writes the file, so libvirt copies no template
@@ -91,7 +93,8 @@ func (s *starter) needsOf(text string) (n needs, err error) {
 	return n, err
 }
 
-// checkPortGroups is the only part of the check that a real start repeats. libvirt refuses all else by itself, but
+// checkPortGroups fails if a network card in the domain's XML names a port group that the host's network lacks. It is
+// the only check of a dry run that a real start repeats. libvirt refuses everything else that is missing, but it
 // ignores an unknown port group, which puts the guest into another VLAN.
 func (s *starter) checkPortGroups(ctx context.Context, text string) error {
 	n, err := s.needsOf(text)
@@ -120,8 +123,9 @@ func (s *starter) supplies(ctx context.Context, withFilters bool) (supplies, err
 	})
 }
 
-// supplies returns what the host has for guests. It reads the network filters only on demand, because a host need not
-// run their daemon. The result's lacks calls unknown for each file that it cannot look for.
+// supplies returns what the host offers to guests: its libvirt version, its networks, and a function that reports
+// whether a file is missing. That function calls unknown for each file that it cannot look for. The network filters are
+// read only if withFilters is set, because a host need not run their daemon.
 func (h Host) supplies(ctx context.Context, withFilters bool, unknown func(file string, _ error)) (has supplies, err error) {
 	has.lacks = func(file string) bool {
 		lacks, err := h.Conn.Lacks(ctx, file)
@@ -171,7 +175,9 @@ func (h Host) checkCPU(ctx context.Context, d *definition.Definition) error {
 	return fmt.Errorf("the model %q is unknown there", cpu.Model.Value)
 }
 
-// withoutHook decides about a host that lacks the hook. It refuses a guest with stored firmware state, and else warns.
+// withoutHook handles a start at a host that lacks Tidemark's libvirt hook. It fails if the guest's record has UEFI
+// variables or TPM state, because only the hook installs them. Otherwise it warns that nothing keeps this host from
+// starting the guest while the guest runs elsewhere.
 func (s *starter) withoutHook() error {
 	const remedy = "install it as " + HookFile + ", and restart libvirt's daemon"
 	if f := s.stored.Firmware; len(f.NVRAM)+len(f.TPM) > 0 {

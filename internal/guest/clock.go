@@ -42,7 +42,8 @@ func setsClocks(settings string) bool {
 	return !slices.Contains([]string{"no", "off", "false", "0"}, strings.ToLower(setting(settings, clockSetting)))
 }
 
-// hasAgent reports whether the domain has a channel for an agent, unless libvirt knows that none listens there.
+// hasAgent reports whether the domain has a channel for qemu's guest agent. It returns false if libvirt knows that no
+// agent is connected to that channel.
 func (d domain) hasAgent() bool {
 	var parsed struct {
 		Channels []struct {
@@ -59,7 +60,9 @@ func (d domain) hasAgent() bool {
 	return false
 }
 
-// setClock makes a few attempts. It leaves a guest that does not run to its next resume.
+// setClock sets a running guest's clock through the guest's agent, in up to [clockAttemptsMax] attempts. A slow attempt
+// counts as failed, because the time that it has delivered may be outdated. If the guest is not running, setClock gives
+// up without an error, and the clock is set after the guest's next resume.
 func setClock(ctx context.Context, g clocked) error {
 	for attempt := 1; ; attempt++ {
 		if state, err := g.State(ctx); state != hypervisor.Running {
@@ -93,7 +96,9 @@ type guestClock struct {
 	ended  chan struct{}      // closed after those
 }
 
-// afterResume sets a guest's clock in the background. Calls for one guest must not overlap.
+// afterResume sets the clock of a guest that was just resumed, in the background, if the guest has an agent. It first
+// cancels and awaits the attempts that followed the previous resume, which clock remembers. Calls for one guest must
+// not overlap.
 func (s clockSetter) afterResume(ctx context.Context, clock *guestClock, g clocked, d domain) {
 	if !d.hasAgent() {
 		return

@@ -17,7 +17,8 @@ func isFromHook(err error) bool { return strings.Contains(err.Error(), HookFile)
 // RefusedByHook reports whether the hook has refused to start a domain with this label.
 func (l Label) RefusedByHook(err error) bool { return strings.Contains(err.Error(), l.Directory) }
 
-// startFailure returns why a start has failed, in one line. A report has no room for what libvirt puts before the hook's words.
+// startFailure returns why a guest's start has failed, in one line. If Tidemark's hook has refused the start, the
+// result is only the hook's message, because a report to a site has no room for the text that libvirt puts before it.
 func startFailure(err error) string {
 	text := strings.Join(strings.Fields(err.Error()), " ")
 	_, call, _ := strings.Cut(text, HookFile)

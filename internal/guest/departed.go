@@ -26,7 +26,8 @@ func (h Host) byUUID(ctx context.Context, uuid string) (d defined, _ error) {
 	return d, err
 }
 
-// departure says how a domain for which the host has a permit has left protection, if it has. d is zero if it is gone.
+// departure returns how a guest whose permit the host has left protection: its domain was undefined (d is then zero),
+// or was redefined without Tidemark's label. It returns "" if the domain is still protected.
 func (d domain) departure() api.Departure {
 	switch {
 	case d.UUID == "":
@@ -43,8 +44,9 @@ func DepartureAdvice(domain, directory string, how api.Departure) string {
 		domain, how, hints.Command("guest", "start", directory), hints.Command("guest", "retire", directory))
 }
 
-// syncDeparted tells the site of the guests that have a permit among names, but no label. Only their records say which
-// directories they had.
+// syncDeparted tells the site about guests that have left protection: the host has a permit for them, but no domain
+// with Tidemark's label. names are the files in the host's [permitFolder]. Without a label, only a guest's record says
+// which directory the guest had, so all guests of the site are listed. The result has a failure for each such guest.
 func syncDeparted(ctx context.Context, site Site, host Host, names []string, domains []defined) (all []Synced) {
 	held := latestPermits(names)
 	for _, d := range domains {
@@ -71,7 +73,9 @@ func syncDeparted(ctx context.Context, site Site, host Host, names []string, dom
 	return all
 }
 
-// noteDeparture returns an error if the guest of a directory has left protection at this host.
+// noteDeparture checks whether a directory's guest has left protection at this host: the host has the valid permit, but
+// the domain is gone or has lost Tidemark's label. If so, it tells the site and returns an error with advice for the
+// operator. It writes nothing to a primary that may have been replaced, and returns nil at a replica.
 func noteDeparture(ctx context.Context, site Site, host Host, name events.DirectoryName) error {
 	dir, err := site.find(ctx, name)
 	if err != nil {
@@ -108,8 +112,9 @@ func noteDeparture(ctx context.Context, site Site, host Host, name events.Direct
 	return errors.New(DepartureAdvice(r.Name, name.String(), d.departure()))
 }
 
-// redefined returns the guest's domain if it has lost its label while the host has the permit. The permit proves that
-// the record is this domain's own.
+// redefined returns the guest's domain among the host's domains, if that domain was redefined without Tidemark's label
+// while the host has the guest's permit. The permit proves that the record belongs to this domain, so the start may
+// replace its definition. In any other case the result is zero. It fails if the domain is running without protection.
 func (s *starter) redefined(ctx context.Context, domains []defined) (defined, error) {
 	i := slices.IndexFunc(domains, func(d defined) bool { return d.UUID == s.result.UUID && !d.protected() })
 	if i < 0 {
@@ -131,8 +136,9 @@ func (s *starter) redefined(ctx context.Context, domains []defined) (defined, er
 	return d, err
 }
 
-// Retire ends the protection of a guest whose domain no longer uses its directory. The images stay. Without force, only
-// the host with the permit may do that. After that, it removes what any host has noted of the guest.
+// Retire ends the protection of a guest whose domain no longer uses the disks in its directory. The images stay.
+// Without force, only the host with the permit may retire the guest. Once the record is marked as released, Retire may
+// be run at any host, and removes the files that this host keeps about the guest.
 func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName, force bool) error {
 	dir, err := site.find(ctx, name)
 	if err != nil {
@@ -183,8 +189,9 @@ func Retire(ctx context.Context, site Site, host Host, name events.DirectoryName
 	return host.forget(ctx, r.UUID)
 }
 
-// removeLabel removes a domain's label. It first takes Tidemark's error policy from the disks, which are all outside the
-// directory by now.
+// removeLabel removes the label that marks a domain as protected. It first removes Tidemark's error policy from the
+// disks. Applying the policy has that effect here, because only disks in the guest's directory get it, and no disk is
+// there any more.
 func (h Host) removeLabel(ctx context.Context, handle *hypervisor.Domain) error {
 	if err := h.applyPolicy(ctx, handle); err != nil {
 		return err

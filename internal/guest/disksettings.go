@@ -11,7 +11,8 @@ import (
 // diskDriver is a disk's <driver>. An image needs other settings than a file, so the label notes the disk's own.
 type diskDriver libvirtxml.DomainDiskDriver
 
-// note returns the settings that an attachment to an image changes, as NAME:VALUE with commas between them.
+// note returns those of the disk's driver settings that change when the disk moves onto a Tidemark image, so that they
+// can be restored later. The format is NAME:VALUE, with commas between the settings.
 func (d diskDriver) note() string {
 	var cacheBytes string
 	if d.MetadataCache != nil && d.MetadataCache.MaxSize != nil { // libvirt always writes bytes
@@ -33,7 +34,9 @@ func (d diskDriver) note() string {
 	return strings.Join(set, ",")
 }
 
-// restore brings back the settings of a note, except those that the user has changed since.
+// restore returns the driver with the settings that the disk had before it moved onto a Tidemark image. note lists
+// those settings as NAME:VALUE, with commas between them. A setting that no longer has Tidemark's value was changed by
+// the user, and stays.
 func (d diskDriver) restore(note string) diskDriver {
 	own := map[string]string{}
 	for setting := range strings.SplitSeq(note, ",") {
@@ -54,8 +57,9 @@ func (d diskDriver) restore(note string) diskDriver {
 	return d
 }
 
-// OwnDriver returns the <driver> of a protected domain's disk on a qcow2 file, without what Tidemark has set. known is
-// false if the label does not say what the disk had before. Then only the error policy is taken back.
+// OwnDriver returns the <driver> that a protected disk should have when it moves back to a qcow2 file: the settings
+// from before Tidemark changed them. text is the domain's XML, and target names the disk. known is false if the
+// domain's label has not recorded those settings. In that case, only Tidemark's error policy is removed.
 func OwnDriver(text, target string) (_ libvirtxml.DomainDiskDriver, known bool, _ error) {
 	d, err := parseDomain(withPolicy(text, ""))
 	k, _ := d.disk(target)
@@ -67,8 +71,9 @@ func OwnDriver(text, target string) (_ libvirtxml.DomainDiskDriver, known bool, 
 	return libvirtxml.DomainDiskDriver(k.Driver), known, err
 }
 
-// Amended returns the XML that libvirt should use in place of the call's, or "". A guest that was protected while it
-// ran keeps discard_no_unref in its saved or migrating state, and libvirt refuses that setting for a raw disk.
+// Amended returns the XML that libvirt should use for a restore or a migration, or "" if the call's XML needs no
+// change. It removes discard_no_unref from the disks on Tidemark's images. A guest that was protected while it ran
+// keeps that setting in its saved or migrating state, and libvirt refuses the setting for a raw disk.
 func (c HookCall) Amended() string {
 	d, err := parseDomain(c.XML)
 	if err != nil || (c.Operation != "restore" && c.Operation != "migrate") {

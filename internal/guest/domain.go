@@ -166,7 +166,8 @@ func parseDomain(text string) (domain, error) {
 	return d, nil
 }
 
-// label returns the domain's label without its notes on disks, so that labels are equal if they name the same disks.
+// label returns Tidemark's label from the domain's metadata, without the fields that describe single disks. Two results
+// are therefore equal if they lead to the same directory in the same way.
 func (d domain) label() Label {
 	l := d.Metadata.Label
 	l.Policies = ""
@@ -178,13 +179,15 @@ func (d domain) label() Label {
 // protected reports whether the domain has a label of its own, and not one that was copied from another domain.
 func (d domain) protected() bool { return d.label().Directory != "" && d.label().UUID == d.UUID }
 
-// sharesDisks reports whether the domain is a copy of a protected one, and still names that one's disks.
+// sharesDisks reports whether the domain is a copy of a protected domain, as from virt-clone, and still uses the images
+// of the original.
 func (d domain) sharesDisks() bool {
 	return !d.protected() && slices.ContainsFunc(d.disks(d.label()), hasImage)
 }
 
-// disks lists the domain's disks, with the images of those that are in the label's directory. A CD from elsewhere has
-// none of the guest's data, and is left out, as is a skipped disk.
+// disks lists the domain's disks. A disk that is an image in l's directory has that image's name, and any other disk
+// has an empty Image. Two kinds of those other disks are left out: CDs and floppies, which have none of the guest's
+// data, and disks that the operator has excluded from protection.
 func (d domain) disks(l Label) (all []record.Disk) {
 	for _, disk := range d.Disks {
 		image := disk.Source.imageIn(l)
@@ -196,7 +199,8 @@ func (d domain) disks(l Label) (all []record.Disk) {
 	return all
 }
 
-// export returns the image that a source would be, if a gateway serves it.
+// export parses a disk's source as the name of a Tidemark image, from an NBD export or from the path of a mapped
+// device. found is false for any other source, and for a snapshot. It does not check that the NBD server is a gateway.
 func (s source) export() (_ events.ImageName, found bool) {
 	text, found := strings.CutPrefix(s.Dev, device.LinksDefault+"/")
 	if s.Protocol == "nbd" {
@@ -221,8 +225,9 @@ func (s source) imageIn(l Label) string {
 	return name.Image
 }
 
-// nvramFile returns the file of the UEFI variables, or "". If libvirt chooses the firmware, it may name the file only
-// after the hook has run.
+// nvramFile returns the file of the guest's UEFI variables, or "" if the guest has no UEFI. If libvirt chooses the
+// firmware, it may put the file's name into the XML only after the hook has run. So without a name, the result is
+// libvirt's default path.
 func (d domain) nvramFile() string {
 	if d.OS.Firmware != "efi" && d.OS.Loader.Type != "pflash" {
 		return ""

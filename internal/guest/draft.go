@@ -10,8 +10,9 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// dryRun checks a start. For [StartOptions.Draft] it then builds the definition that a refusal has prevented. That is
-// filtered like any other, because the operator will hand it back as trusted.
+// dryRun checks whether the host could start the guest. With [StartOptions.Draft], a failed check is only a warning,
+// and the result still gets a definition for the operator to edit. That draft passes through the same filter as any
+// stored definition, because it is trusted when the operator hands it back.
 func (s *starter) dryRun(ctx context.Context) error {
 	refusal := s.check(ctx)
 	if refusal == nil || !s.options.Draft {
@@ -30,8 +31,9 @@ func (s *starter) dryRun(ctx context.Context) error {
 	return nil
 }
 
-// nearestCapabilities returns the capabilities of the host's newest machine type of the same family, whose emulator and
-// firmware will suit the type that the operator chooses. It returns nil if the host has no such type.
+// nearestCapabilities is for a draft of a definition whose machine type the host lacks. It returns the capabilities of
+// the host's newest machine type of the same family, such as q35. Their emulator and firmware will suit the type that
+// the operator then writes into the draft. It returns nil if the host has no type of that family.
 func (s *starter) nearestCapabilities(ctx context.Context, d *definition.Definition) *libvirtxml.DomainCaps {
 	family, _, _ := strings.Cut(d.Machine, "-")
 	if strings.Contains(d.Machine, "q35") {

@@ -10,8 +10,9 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Enter stores a domain in a directory that exists, with a phase. The first call also gives the host a permit and the
-// domain a label, and [record.Released] takes both away. After a failure it may be repeated.
+// Enter stores a domain's definition in the guest's record in an existing directory, and sets the record's phase of
+// protection. The first call also gives the host a permit, and labels the domain as protected. The phase
+// [record.Released] removes the permit and the label again. After a failure, the call may be repeated.
 func Enter(ctx context.Context, site Site, host Host, domainName string, name events.DirectoryName, phase record.Phase) error {
 	d, err := host.domain(ctx, domainName)
 	if err != nil {
@@ -57,7 +58,8 @@ func Enter(ctx context.Context, site Site, host Host, domainName string, name ev
 	return host.forget(ctx, d.UUID)
 }
 
-// enroll gives a domain its first record, and only then its label, with which the hook demands that record.
+// enroll writes a domain's first record into the directory, and then labels the domain as protected. The order matters,
+// because libvirt's hook refuses to start a labelled domain that has no record.
 func enroll(ctx context.Context, dir directory, host Host, d defined) error {
 	d.Metadata.Label = d.notedLabel(Label{Directory: dir.name.String(), Gateway: host.gateway(d.label()), UUID: d.UUID})
 	err := api.ImageCreate.Do(ctx, dir, api.ImageCreateRequest{Image: record.ImageName, Size: record.ImageBytes})
@@ -70,7 +72,9 @@ func enroll(ctx context.Context, dir directory, host Host, d defined) error {
 	return setLabel(ctx, d.handle, d.Metadata.Label)
 }
 
-// storeFirst writes a record, unless the directory has one of this domain at this host.
+// storeFirst writes a guest's first record into image, which the caller has locked, and gives the host the first
+// permit. If the directory already has a guest that is not released, it writes nothing. It then succeeds only if that
+// guest is this domain and the host has its permit.
 func storeFirst(ctx context.Context, dir directory, image record.Device, host Host, d defined) error {
 	old, err := record.Read(ctx, image)
 	if fault.Ignore(fault.NotFound, err) != nil {

@@ -26,12 +26,15 @@ func (k domainDisk) failsAtRestart() bool {
 	return !waits && !k.alwaysPauses()
 }
 
-// failsAtRestart reports whether a restart of the gateway gives the guest I/O errors, and a restart of the site must not.
+// failsAtRestart reports whether a restart of the gateway would give the guest I/O errors on one of its protected
+// disks. Such a gateway must not run inside its site's process, or a restart of the site would cause the errors too.
+// The result is false for the guest of a drill or on a backup.
 func (d domain) failsAtRestart() bool {
 	return d.label().resumable() && slices.ContainsFunc(d.ownDisks(), domainDisk.failsAtRestart)
 }
 
-// exposed reports whether a running guest fails at a restart of its gateway, although the user has not chosen that.
+// exposed reports whether a restart of the gateway would give a running guest I/O errors, on a disk for which the user
+// has not chosen an error policy with that effect. It is false for the guest of a drill or on a backup.
 func (d domain) exposed() bool {
 	if !d.lasting() {
 		return false

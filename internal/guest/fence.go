@@ -11,12 +11,13 @@ import (
 // keyStartedAt is the key, in a disk's metadata, that names the host for which the disk was last fenced.
 const keyStartedAt = "tidemark.guest.started-at"
 
-// fence keeps the clients of the guest's earlier runs from its disks. The site saves what they deliver later in conflict
-// images.
+// fence keeps the clients of the guest's earlier runs from writing to its disks. The site saves the writes that they
+// deliver later in conflict images. A clone or a guest on a backup has new disks, and needs no fence.
 //
-// A client needs a hold to write. If a fail-over has lost the hold, the client replays it, which the site refuses once
-// the image has a later version. Setting metadata gives it one, whatever the value. From then on the site knows all
-// earlier holds that count, and evictions end them.
+// A client needs a hold on an image to write it. If a fail-over has lost the hold, the site does not know of the client
+// until the client replays the hold. The site refuses that replay once the image has a later version. So fence first
+// sets metadata on each disk, which gives the disk a new version whatever the value is. From then on, the only valid
+// holds are those that the site knows, and fence evicts the clients that could write with them.
 func (s *starter) fence(ctx context.Context) error {
 	if s.hasOwnDisks() {
 		return nil

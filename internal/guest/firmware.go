@@ -27,8 +27,9 @@ const (
 
 func nvramStem(domain string) string { return definition.VariablesStem(domain) }
 
-// checkLeftovers keeps a stored name or UUID from selecting the firmware files of a domain that was undefined, which the
-// guest would read, or the hook replace. Only the files of the guest's earlier definition at the host are its own.
+// checkLeftovers fails if the host has files of UEFI variables or TPM state under the name or UUID that the guest is
+// started with (in as). Such files were left by an undefined domain, and the guest would read them, or the hook would
+// overwrite them. Files that belong to earlier, the host's previous definition of the same guest, are allowed.
 func checkLeftovers(ctx context.Context, at files, stored *definition.Definition, as Started, earlier domain) error {
 	var stems []string // how the paths of the guest's firmware files begin
 	if stem := nvramStem(as.Name); stored.UEFI && !strings.HasPrefix(earlier.nvramFile(), stem) {
@@ -51,8 +52,10 @@ func checkLeftovers(ctx context.Context, at files, stored *definition.Definition
 	return nil
 }
 
-// newestFirmware returns the state that the record should have: the host's, unless that is stale. ran is set if the
-// guest runs at the host, or has until now.
+// newestFirmware returns the UEFI variables and TPM state that the guest's record should have. It reads the host's
+// files if they are current, and otherwise returns the record's state. The files are current if they descend from the
+// record's state, or if the guest has run on them under the present permit. ran is set if the guest runs at this host,
+// or has just stopped here.
 func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, ran bool) (f record.Firmware, err error) {
 	current := p.basedOn(r) || (ran && p.used(r.Permit))
 	if !current {
@@ -65,8 +68,9 @@ func newestFirmware(ctx context.Context, p *permits, d domain, r record.Record, 
 	return f, err
 }
 
-// readSteady returns a content that a file has had twice in a row, because qemu writes in place. A file that is
-// missing or empty never replaces what is stored.
+// readSteady returns the content of a firmware file. qemu changes the file in place, so one read may be torn. The file
+// is therefore read until two reads agree, or the first equals stored, the content in the guest's record. If the file
+// is missing or empty, the result is stored.
 func readSteady(ctx context.Context, from files, file string, stored []byte) ([]byte, error) {
 	if file == "" {
 		return stored, nil

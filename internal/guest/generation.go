@@ -64,7 +64,9 @@ func (d domain) generationDisks() []domainDisk {
 	return d.ownDisks()
 }
 
-// noteTimelines notes the present timelines, and returns an image that the guest has also used on another.
+// noteTimelines asks the gateway for the present timeline of each of the guest's disks, and notes at the host that the
+// guest uses it. changed names an image that the guest has also used on another timeline, so that it may have gone back
+// in time. changed is empty if there is no such image, or if the guest has no generation ID.
 func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
 	for _, k := range h.domain.generationDisks() {
 		req := deviceproto.Request{Verb: deviceproto.Inspect, Image: k.image()}
@@ -85,7 +87,8 @@ func (h *hook) noteTimelines(ctx context.Context) (changed string, _ error) {
 	return changed, nil
 }
 
-// checkGeneration fails if the guest needs a new generation ID. The hook cannot change the definition of a start.
+// checkGeneration fails if the guest needs a new generation ID, because one of its disks may have gone back in time.
+// The hook cannot change the definition of a starting domain, so it refuses the start and points to `guest start`.
 func (h *hook) checkGeneration(ctx context.Context) error {
 	changed, err := h.noteTimelines(ctx)
 	if changed == "" {
@@ -96,7 +99,8 @@ func (h *hook) checkGeneration(ctx context.Context) error {
 		h.domain.Name, changed, hints.Command("guest", "start", h.domain.label().Directory))
 }
 
-// adoptTimelines replaces the notes of an earlier stay, for a guest that arrives while it runs.
+// adoptTimelines is for a running guest that migrates to this host. It forgets the timelines that the host noted when
+// the guest last ran here, and notes the present timelines of the disks.
 func (h *hook) adoptTimelines(ctx context.Context) error {
 	if err := h.permits.forgetTimelines(ctx); err != nil {
 		return err
@@ -110,8 +114,9 @@ func (d directory) timeline(of domain, k domainDisk) string {
 	return image.Timeline
 }
 
-// noteFirstTimelines notes the present timeline of each disk that has no such note. A guest has got those disks without
-// the hook: by `guest protect`, or before an upgrade.
+// noteFirstTimelines notes, at the host, the present timeline of each disk that has no noted timeline yet. The notes
+// show later whether the guest needs a new generation ID. The hook writes them at a start, so they are missing for
+// disks that a running guest got from `guest protect`, or before an upgrade.
 func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain) error {
 	if of.GenerationID == nil {
 		return nil
@@ -131,7 +136,9 @@ func (d directory) noteFirstTimelines(ctx context.Context, host Host, of domain)
 	return nil
 }
 
-// renews reports whether a start renews the generation ID. It does unless the guest is known not to have gone back.
+// renews reports whether this start gives the guest a new generation ID. The ID stays only if the guest is known not to
+// have gone back in time: this host has its permit and its current definition, and the guest is either active or has
+// used each disk only on the disk's present timeline.
 func (s *starter) renews() bool {
 	if !s.atHome() {
 		return true
@@ -144,7 +151,8 @@ func (s *starter) renews() bool {
 	})
 }
 
-// withGeneration empties an ID that is to be renewed. libvirt then makes one when it defines the domain.
+// withGeneration returns the domain's XML with an empty <genid> if this start must renew the guest's generation ID.
+// libvirt then makes a new ID when it defines the domain.
 func (s *starter) withGeneration(text string) string {
 	if !s.renews() {
 		return text

@@ -75,8 +75,9 @@ func Hook(ctx context.Context, call HookCall) error {
 	return localHook().run(ctx, call)
 }
 
-// run takes the step that belongs to the call's operation. For a domain without protection, it only checks at "prepare"
-// that the domain is neither a copy nor an old definition of a protected guest.
+// run handles one call of libvirt's hook, and an error makes libvirt refuse the operation. For a domain without
+// protection, it only checks before a start ("prepare") that the domain is neither a copy nor an old definition of a
+// protected guest.
 func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 	steps := map[string]func(context.Context) error{
 		"migrate": func(context.Context) error { return h.enter(announced) },
@@ -118,8 +119,9 @@ func (h *hook) run(ctx context.Context, call HookCall) (err error) {
 
 func (h *hook) stageFile() string { return path.Join(runFolder, h.domain.UUID) }
 
-// stage returns the stage that the hook's last call has left. A file that cannot be read counts as a plain start, and so
-// does an announcement that has expired.
+// stage returns how far the domain's start or migration has got, as the hook's previous call has noted in a file.
+// Without that file, no start is under way. An unreadable file counts as a plain start, and so does the announcement of
+// a migration that has expired.
 func (h *hook) stage() stage {
 	file := h.files.path(h.stageFile())
 	info, err := os.Stat(file)
@@ -153,7 +155,9 @@ func (h *hook) checkPermit(ctx context.Context, r record.Record) error {
 	return nil
 }
 
-// admit is [hook.withRecord] if this host may run the guest.
+// admit reads the guest's record through the gateway, and calls f with the record and its open image if this host has
+// the valid permit. timeout bounds the wait for the primary. A host without any permit for the guest is refused without
+// that wait.
 func (h *hook) admit(ctx context.Context, timeout time.Duration, f func(context.Context, record.Device, record.Record) error) error {
 	if len(h.permits.names) == 0 {
 		return notPermitted(h.domain, record.Record{})
@@ -166,7 +170,9 @@ func (h *hook) admit(ctx context.Context, timeout time.Duration, f func(context.
 	})
 }
 
-// admitStart calls f if this host may run the guest, and need not wait for other sites.
+// admitStart calls f with the guest's record if this host has the valid permit. A site that was down may first have to
+// hear from its peers, because one of them may have taken the guest over. admitStart waits for that until the start's
+// timeout, and then checks the permit again.
 func (h *hook) admitStart(ctx context.Context, f func(context.Context, record.Record) error) error {
 	timeout := h.startTimeout()
 	waiting, cancel := context.WithTimeout(ctx, timeout)
@@ -186,6 +192,8 @@ func (h *hook) admitStart(ctx context.Context, f func(context.Context, record.Re
 	})
 }
 
+// restore runs before libvirt restores a guest's saved memory. It fails unless this host may run the guest, and the
+// memory still matches the guest's disks and firmware state.
 func (h *hook) restore(ctx context.Context) error {
 	if err := h.enter(restoring); err != nil {
 		return err
@@ -217,7 +225,9 @@ func (h *hook) prepare(ctx context.Context) error {
 	})
 }
 
-// prepareStart prepares a guest that this host may run. boots is false if the guest gets its saved memory back.
+// prepareStart makes the last checks for a guest whose permit this host has, and installs the guest's firmware files.
+// It refuses to boot a definition that has other disks in place of the record's images. boots is false if the guest
+// gets its saved memory back.
 func (h *hook) prepareStart(ctx context.Context, r record.Record, boots bool) error {
 	var notRunning domain
 	replaced := h.domain.withoutOverlays(r, notRunning).replacements(r, notRunning)
@@ -225,6 +235,9 @@ func (h *hook) prepareStart(ctx context.Context, r record.Record, boots bool) er
 		return err
 	}
 
+	// The gateway may remember that writes of an earlier run were lost, and would give the guest I/O errors for that.
+	// The loss is accepted at the first start under a permit. It is also accepted at a boot that an operator has
+	// commanded, or that follows the watcher's refusal to resume the guest.
 	firstUnderPermit := !h.permits.used(r.Permit)
 	if firstUnderPermit || ((h.givenUp() || h.commanded()) && boots) {
 		if err := h.acceptLosses(ctx); err != nil {
@@ -238,7 +251,8 @@ func (h *hook) prepareStart(ctx context.Context, r record.Record, boots bool) er
 	return h.adoptFirmware(ctx, r)
 }
 
-// prepareArrival prepares a guest whose migration was announced. At the host with the permit, it is a plain start.
+// prepareArrival prepares this host for a guest whose migration to it libvirt has announced. If the host already has
+// the valid permit and the record shows no migration, the call is treated as a plain start.
 func (h *hook) prepareArrival(ctx context.Context, r record.Record) error {
 	if h.permits.holds(r.Permit) && r.Incoming.Token == "" {
 		return errors.Join(h.enter(starting), h.checkGeneration(ctx), h.adoptFirmware(ctx, r))
@@ -253,7 +267,9 @@ func (h *hook) prepareArrival(ctx context.Context, r record.Record) error {
 	return h.adoptTimelines(ctx)
 }
 
-// adoptFirmware makes the stored state the base of the host's files.
+// adoptFirmware gives the host the UEFI variables and TPM state from the guest's record. If the host's files descend
+// from that state, they are at least as new, and only missing files are created. Otherwise the files are replaced, and
+// the host notes the record's state as their base, the state from which they descend.
 func (h *hook) adoptFirmware(ctx context.Context, r record.Record) error {
 	if h.permits.basedOn(r) {
 		return h.install(r.Firmware, false)
@@ -327,7 +343,9 @@ func (h *hook) beginMigration(ctx context.Context, r record.Record) (record.Reco
 	return r, h.permits.addBase(ctx, r.Incoming, r.Firmware)
 }
 
-// release stores the firmware state of a guest that has stopped, and ends a migration.
+// release runs after the guest's qemu has ended, for the reason that libvirt gives ("-" before libvirt 10.5). It stores
+// the guest's firmware state in its record, and records the outcome of a migration that was under way. If the host
+// keeps the permit, it also notes the state of the disks for the next start. It stores nothing after a failed start.
 func (h *hook) release(ctx context.Context, reason string) error {
 	ran := h.stage() == settled
 	if err := h.enter(settled); err != nil {

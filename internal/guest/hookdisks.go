@@ -15,8 +15,9 @@ import (
 // MoveHelperPrefix and a stopped guest's UUID name the domain that is copying one of its disks.
 const MoveHelperPrefix = "tidemark-move-"
 
-// Mapper returns what maps a guest's devices at this machine. It prefers tidemark-devices.service, because systemd
-// ends the processes of a login session before it shuts guests down.
+// Mapper returns the mapper that makes a guest's images block devices of this machine. It prefers
+// tidemark-devices.service to mapping them from the calling process. That process may belong to a login session, and at
+// a shutdown systemd ends the processes of login sessions before it stops the guests.
 func Mapper(gateway string) device.Mapper {
 	if _, err := os.Stat(device.SocketDefault); err == nil && gateway == device.GatewayDefault {
 		return device.Remote{Socket: device.SocketDefault}
@@ -35,7 +36,9 @@ func (d domain) devices() (images []string) {
 	return images
 }
 
-// prepareWithDisks is prepare, and then makes the disks ready for qemu.
+// prepareWithDisks runs before libvirt starts qemu. It decides whether the guest may start, and then makes the disks
+// ready: it maps those that are block devices. If a restart of the gateway would give the guest I/O errors, it also
+// keeps the gateway out of the site's process.
 func (h *hook) prepareWithDisks(ctx context.Context) error {
 	if err := h.prepare(ctx); err != nil {
 		return err
@@ -83,7 +86,8 @@ func mapWorking(ctx context.Context, m device.Mapper, image string) error {
 	return err
 }
 
-// unmapDisks gives up a stopped guest's right to write, which another host needs to start it.
+// unmapDisks removes the mapped block devices of a stopped guest. That gives up the right to write their images, which
+// another host needs to start the guest.
 func (h *hook) unmapDisks(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, max(h.timeout, briefTimeout))
 	defer cancel()

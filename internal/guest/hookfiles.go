@@ -22,7 +22,8 @@ func (root localFiles) List(_ context.Context, folder string) ([]string, error) 
 	return vfs.OS().ReadDir(root.path(folder))
 }
 
-// Read follows no link, because the folders of firmware state belong to the users of qemu and swtpm.
+// Read returns up to most bytes of a file. It refuses a symbolic link, because the folders of firmware state belong to
+// the users of qemu and swtpm, which could point a link at any file.
 func (root localFiles) Read(_ context.Context, file string, most int64) ([]byte, error) {
 	f, err := os.OpenFile(root.path(file), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
@@ -41,7 +42,8 @@ func (root localFiles) Remove(_ context.Context, file string) error {
 	return vfs.OS().SyncDir(filepath.Dir(root.path(file)))
 }
 
-// write replaces a file durably. libvirt hands firmware files to their users when it starts the guest.
+// write replaces a file atomically and durably, and creates its folder if needed. Only the caller's user may read the
+// file. That suffices for firmware files, because libvirt changes their owner when it starts the guest.
 func (root localFiles) write(file string, data []byte) error {
 	folder := filepath.Dir(root.path(file))
 	if err := os.MkdirAll(folder, 0o711); err != nil {

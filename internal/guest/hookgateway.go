@@ -30,7 +30,8 @@ type export interface {
 	Close(ctx context.Context) error
 }
 
-// dialGateway waits for a gateway and its site, until ctx ends.
+// dialGateway opens an image of the label's directory over NBD, at the label's socket. While the gateway or its site is
+// unavailable, it tries again until ctx ends. Any other refusal by the gateway is final.
 func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 	name, err := events.ParseDirectory(l.Directory)
 	if err != nil {
@@ -49,8 +50,8 @@ func dialGateway(ctx context.Context, l Label, image string) (export, error) {
 	}
 }
 
-// withRecord calls f with the guest's record at the primary that the guest's disks would use. timeout bounds the wait
-// for that primary.
+// withRecord reads the guest's record, and calls f with the record and its open image. It reads through the guest's
+// gateway, and so from the primary that the guest's disks would use. timeout bounds the wait for that primary.
 func (h *hook) withRecord(ctx context.Context, timeout time.Duration, f func(context.Context, record.Device, record.Record) error) error {
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -73,7 +74,8 @@ func (h *hook) withRecord(ctx context.Context, timeout time.Duration, f func(con
 	return f(ctx, image, r)
 }
 
-// read returns the record, which must be that of the hook's domain. A failure of the connection counts as unserved.
+// read returns the record in image, and fails if the record belongs to another domain than the hook's. A failure of the
+// connection is reported as a gateway that serves no primary, which waiting may cure.
 func (h *hook) read(ctx context.Context, image record.Device) (record.Record, error) {
 	r, err := record.Read(ctx, image)
 	if err == nil {
@@ -85,7 +87,8 @@ func (h *hook) read(ctx context.Context, image record.Device) (record.Record, er
 	return r, h.unserved(err)
 }
 
-// unserved explains a failure to reach an image. Waiting may end it, unless the image is known not to exist.
+// unserved words the error for an image that the hook cannot reach through the gateway. The code is [fault.NotReady],
+// which means that waiting may help, or [fault.NotFound] if the server says that the image does not exist.
 func (h *hook) unserved(cause error) error {
 	l := h.domain.label()
 	code := fault.NotReady
@@ -101,9 +104,10 @@ func (h *hook) unserved(cause error) error {
 	return fault.New(code, "the gateway at %s serves no primary of %s (%v)", l.Gateway, l.Directory, cause)
 }
 
-// acceptLosses ends the losses that this host's gateway remembers of the guest's earlier run, as after a forced
-// fail-over. The guest now boots after a [Start], or arrives from another host, so it expects none of those writes.
-// The I/O error that ends a loss was meant to alert a person, so the hook leaves a note, which [Start] reports.
+// acceptLosses clears the losses that this host's gateway remembers for the guest's disks. A loss means that writes of
+// an earlier run are gone, as after a forced fail-over, and it gives the disk's next client I/O errors. The guest now
+// boots after a [Start], or arrives from another host, so it expects none of those writes. The errors were meant to
+// alert a person, so the hook leaves a note, which [Start] turns into a warning.
 func (h *hook) acceptLosses(ctx context.Context) error {
 	for _, disk := range h.domain.disks(h.domain.label()) {
 		if disk.Image == "" {
@@ -123,8 +127,10 @@ func (h *hook) acceptLosses(ctx context.Context) error {
 	return nil
 }
 
-// open connects to an image, and ends its losses: a loss ends when a client has got EIO and disconnects. An error that
-// remains is the image's own, and its next reader gets it.
+// open connects to an image at the gateway, and clears the image's losses. A loss is the gateway's memory of lost
+// writes, and makes requests fail until a client has got EIO and has disconnected. So open reads one sector, and
+// reconnects if the read fails. hadLoss reports whether reconnecting has cured a failure. An error that persists is no
+// loss: the image is then returned all the same, and its next reader gets the error.
 func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _ error) {
 	const lossesMax = 3 // lost writes and a lost right to write are a loss each
 	for losses := 0; ; losses++ {
@@ -143,7 +149,8 @@ func (h *hook) open(ctx context.Context, name string) (_ export, hadLoss bool, _
 	}
 }
 
-// rewrite changes the record under its lock.
+// rewrite locks the guest's record in image, reads the record and the host's permits again, and stores what change
+// makes of the record. It writes no record if change alters nothing.
 func (h *hook) rewrite(
 	ctx context.Context, image record.Device, change func(context.Context, record.Record) (record.Record, error),
 ) error {

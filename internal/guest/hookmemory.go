@@ -12,8 +12,9 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// noteDisks notes the versions of the disks of a guest that may have been saved. Its memory has their file systems'
-// caches, and would corrupt any other content.
+// noteDisks stores the version of each disk in a file at the host, if the guest's memory may have been saved. reason is
+// libvirt's reason for the stop. Saved memory contains the caches of the guest's file systems, and would corrupt disks
+// that have changed since. So a restore compares the versions first.
 func (h *hook) noteDisks(ctx context.Context, reason string) error {
 	l := h.domain.label()
 	file := h.permits.noteFile(disksNote)
@@ -72,7 +73,8 @@ func (h *hook) checkMemory(ctx context.Context, r record.Record) error {
 	return nil
 }
 
-// settle lets the guest run, which outdates the notes of its disks and of a reload.
+// settle ends the hook's work on a start, once the guest may run. It removes the host's notes about the stopped guest,
+// which are outdated now: the versions of its disks, and the mark of an unfinished `guest reload`.
 func (h *hook) settle(ctx context.Context) error {
 	if err := h.permits.dropNote(ctx, disksNote); err != nil {
 		return err

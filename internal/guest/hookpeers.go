@@ -38,7 +38,9 @@ func setting(settings, name string) (value string) {
 	return value
 }
 
-// peerWait returns why a directory's guest waits for other sites, or "" if it does not.
+// peerWait returns why the start of a directory's guest must wait for other sites, which may have taken the guest over.
+// awaited names the sites that the guest's site has not heard from, and for how long. settings is the text of
+// [SettingsFile], which can limit the wait or exempt the directory. The result is "" if the guest need not wait.
 func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 	bound := peerWaitDefault
 	remark := ""
@@ -62,13 +64,16 @@ func peerWait(awaited deviceproto.Awaited, settings, directory string) string {
 		strings.Join(awaited.Sites, " or "), minutesLeft, remark)
 }
 
-// cannotTell reports whether a server does not know the question: a gateway of release 0.4.0, or a site's own NBD socket.
+// cannotTell reports whether err means that the NBD server does not support a request that is meant for gateways. That
+// server is a gateway of release 0.4.0, or a site's own NBD socket.
 func cannotTell(err error) bool {
 	refusal, refused := errors.AsType[*nbdclient.RefusedError](err)
 	return fault.CodeOf(err) == fault.Usage || (refused && refusal.Reply == wire.RepErrUnsup)
 }
 
-// awaitPeers waits, until ctx ends, while the guest's site should hear from others first. It keeps h.peerWait current.
+// awaitPeers waits while the guest's site has yet to hear from other sites that may have taken the guest over. It fails
+// if ctx ends first. h.peerWait has the reason for as long as the wait lasts. A start by `guest start` does not wait,
+// because an operator has decided on it.
 func (h *hook) awaitPeers(ctx context.Context) error {
 	l := h.domain.label()
 	if l.Backup != "" {

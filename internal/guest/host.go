@@ -29,7 +29,8 @@ func (h Host) permits(ctx context.Context, uuid string) (*permits, error) {
 	return loadPermits(ctx, h.Conn.Files(), uuid)
 }
 
-// dropPermits removes all permits, bases and notes that the host has for a guest.
+// dropPermits removes the host's permits for a guest, together with the files that note the origin of its firmware
+// state and other facts about it.
 func (h Host) dropPermits(ctx context.Context, uuid string) error {
 	p, err := h.permits(ctx, uuid)
 	if err != nil {
@@ -57,6 +58,7 @@ func describe(ctx context.Context, handle *hypervisor.Domain, view hypervisor.Vi
 	return parseDomain(text)
 }
 
+// inspect asks libvirt for a domain's state, and for the definition that its next start would use.
 func inspect(ctx context.Context, handle *hypervisor.Domain) (d defined, err error) {
 	d.handle = handle
 	if d.domain, err = describe(ctx, handle, hypervisor.Inactive); err != nil {

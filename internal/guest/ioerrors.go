@@ -47,7 +47,9 @@ func baselineName(uuid, target string, count uint64) string {
 	return fmt.Sprintf("%s%s.%d", baselinePrefix(uuid), target, count)
 }
 
-// baselinesIn returns a disk's baselines among the names in [runFolder]. It has several until the watcher has read its count.
+// baselinesIn returns a disk's baselines: the counts of failed requests that need no new report. Each is part of a
+// file's name, and names lists the files in [runFolder]. A disk can have several baselines until the watcher has next
+// read qemu's count.
 func baselinesIn(names []string, uuid, target string) (all []uint64) {
 	for _, name := range names {
 		text, found := strings.CutPrefix(name, baselinePrefix(uuid)+target+".")
@@ -87,7 +89,8 @@ func (h Host) IgnoreEarlierErrors(ctx context.Context, handle *hypervisor.Domain
 	return nil
 }
 
-// noteError leaves the note of a guest's errors, unless it has one.
+// noteError writes the file that says that I/O errors have reached a guest. text names the disk. An existing file
+// stays, so that it names the first disk that has failed.
 func (root localFiles) noteError(uuid, text string) error {
 	if root.exists(errorsFile(uuid)) {
 		return nil
@@ -95,7 +98,9 @@ func (root localFiles) noteError(uuid, text string) error {
 	return root.write(errorsFile(uuid), []byte(text))
 }
 
-// noteCounts notes the errors among qemu's counts that are new, and then makes those counts the baselines.
+// noteCounts notes that I/O errors have reached a guest, if a disk has new failures. failed has qemu's count of failed
+// requests, by the disk's alias. A count is new unless it is zero or equals a baseline of the disk, which is a stored
+// count that needs no report. The present count then becomes the disk's only baseline.
 func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[string]uint64) error {
 	names, err := root.List(ctx, runFolder)
 	if err = vfs.IgnoreMissing(err); err != nil {
@@ -121,7 +126,8 @@ func (root localFiles) noteCounts(ctx context.Context, d domain, failed map[stri
 	return nil
 }
 
-// replaceBaselines makes count a disk's only baseline. It creates the new file before it removes the old ones.
+// replaceBaselines makes count a disk's only baseline, the number of failed requests that needs no new report. Each
+// baseline is an empty file, and the new file is created before those of old are removed.
 func (root localFiles) replaceBaselines(ctx context.Context, uuid, target string, old []uint64, count uint64) error {
 	file := func(count uint64) string { return path.Join(runFolder, baselineName(uuid, target, count)) }
 	if err := root.Touch(ctx, file(count)); err != nil {
@@ -138,6 +144,7 @@ func (root localFiles) replaceBaselines(ctx context.Context, uuid, target string
 	return nil
 }
 
+// dropBaselines removes the files that hold the known counts of failed requests for a guest's disks.
 func dropBaselines(ctx context.Context, at files, uuid string) error {
 	names, err := at.List(ctx, runFolder)
 	if err != nil {
@@ -163,7 +170,9 @@ func (h *hook) keepErrors() error {
 	return h.files.write(keptErrorsFile(h.domain.UUID), text)
 }
 
-// resetErrors gives a new qemu process its baselines. Only a guest with saved memory keeps the note of its errors.
+// resetErrors prepares the reporting of I/O errors for a guest's new qemu process. It resets each disk's known count of
+// failed requests to zero. It also removes the note that errors have reached the guest, unless the guest gets its saved
+// memory back and so has not booted since.
 func (h *hook) resetErrors(ctx context.Context) error {
 	uuid := h.domain.UUID
 	if err := dropBaselines(ctx, h.files, uuid); err != nil {
@@ -222,13 +231,16 @@ func (w *errorWatch) round(ctx context.Context, host Host, domains []watched) (a
 	return all
 }
 
-// mayRun is false for a guest that has moved, and so has booted at another host.
+// mayRun reports whether the host has any permit for the guest, or cannot tell. A guest without one has moved and
+// booted at another host, so its earlier errors no longer matter.
 func (w *errorWatch) mayRun(ctx context.Context, uuid string) bool {
 	p, err := loadPermits(ctx, w.files, uuid)
 	return err != nil || len(p.names) > 0
 }
 
-// subscribe listens to a new connection's events. Only then are the counts read again, so that no error falls in between.
+// subscribe listens for the I/O errors that libvirt reports on conn, unless it does so already. Errors may have been
+// missed before, so it then clears the counters, which makes the watcher read qemu's counts again. In this order, no
+// error falls between the reading and the subscription.
 func (w *errorWatch) subscribe(ctx context.Context, conn *hypervisor.Conn) error {
 	if w.subscribed == conn {
 		return nil
@@ -264,7 +276,8 @@ func (w *errorWatch) counter(uuid string) *errorCounter {
 	return c
 }
 
-// count reads a guest's counts in the background if they may have changed unseen.
+// count reads qemu's counts of a guest's failed requests in the background, and notes any new errors. It asks qemu only
+// if the counts were not read yet, or if an error event or a change of the domain's XML has come since.
 func (w *errorWatch) count(ctx context.Context, d watched) {
 	c := w.counter(d.UUID)
 	if !c.busy.TryLock() {

@@ -20,7 +20,9 @@ func markerFile(uuid string) string { return permitFolder + "/" + markerPrefix +
 // lasting reports whether the domain is a real guest of a site: not that of a drill, and not on a backup.
 func (d domain) lasting() bool { return d.protected() && !d.label().Drill && d.label().Backup == "" }
 
-// setMarker gives a protected domain its marker, unless names, which are those in [permitFolder], have it.
+// setMarker creates a protected domain's marker, the file that makes the hook refuse the domain if it loses Tidemark's
+// label. names lists the files in [permitFolder], and nothing is done if the marker is among them. The guest of a drill
+// or on a backup gets no marker.
 func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	if !d.lasting() || slices.Contains(names, markerPrefix+d.UUID) {
 		return nil
@@ -46,7 +48,8 @@ func setMarker(ctx context.Context, at files, names []string, d defined) error {
 	return dropMarkers(ctx, at, d.UUID)
 }
 
-// dropMarkers removes a guest's own marker, and those of its old disks.
+// dropMarkers removes the files by which the hook recognizes an unlabelled definition of a protected guest: the marker
+// of the guest's UUID, and the markers of the disks that it had before its protection.
 func dropMarkers(ctx context.Context, at files, uuid string) error {
 	names, err := at.List(ctx, permitFolder)
 	if err != nil {
@@ -63,7 +66,8 @@ func dropMarkers(ctx context.Context, at files, uuid string) error {
 	return nil
 }
 
-// forget removes the markers, the tethers and the permits of a guest whose protection has ended.
+// forget removes the files that the host keeps about a guest whose protection has ended: the markers by which the hook
+// recognizes it, the notes of its tethers and I/O errors, and its permits.
 func (h Host) forget(ctx context.Context, uuid string) error {
 	if err := dropMarkers(ctx, h.Conn.Files(), uuid); err != nil {
 		return err

@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// merge applies the difference between base and changed to local. Its unit is a device, or another child of <domain> or
-// <metadata>. Each comes whole from one side, so that stored text never alters the meaning of a host's path. It also
-// returns the parts of local that it has replaced or removed.
+// merge is a three-way merge of a domain's XML: it applies the difference between base and changed to local. It
+// compares whole parts: each device, and each other child of <domain> or <metadata>. A part is taken whole from either
+// local or changed, so that untrusted text from a record never alters the meaning of a path in the host's part.
+// replaced names the parts of local that were replaced or removed.
 func merge(local, base, changed string) (_ string, replaced []string, _ error) {
 	ours, errOurs := split(local)
 	was, errWas := split(base)
@@ -65,6 +66,7 @@ type child struct {
 	} `xml:"target"`
 }
 
+// key returns the name by which the same element is found in two versions of a domain's XML, such as "disk vda".
 func (c child) key() string {
 	which := cmp.Or(c.MAC.Address, c.Target.Dev, c.Target.Name, c.Target.Port, c.XMLName.Space)
 	if c.XMLName.Local == "controller" {

@@ -26,12 +26,15 @@ func oldMarker(uuid, domain, trait string) string {
 	return path.Join(permitFolder, oldPrefix+uuid+oldSuffix(domain, trait))
 }
 
-// MarkOldDisk notes that a guest has left the disk at a location.
+// MarkOldDisk notes at the host that a guest no longer uses the disk at a location, such as a file. The hook can then
+// refuse the guest's old XML, even if it is defined again under a new UUID.
 func (h Host) MarkOldDisk(ctx context.Context, d *hypervisor.Domain, location string) error {
 	return h.Conn.Files().Touch(ctx, oldMarker(d.UUID(), d.Name(), location))
 }
 
-// checkNamesake refuses an unprotected domain that has the name and a trait of a guest with another UUID.
+// checkNamesake fails if an unprotected domain is a protected guest's old XML, defined again under a new UUID. That
+// domain would run on outdated disks. Marker files reveal it: each stands for a guest's name together with a trait,
+// which is the location of a disk from before the protection, or a MAC address.
 func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
 	names, _ := root.List(ctx, permitFolder) // no failure of Tidemark's may stop another domain
 	var markers []string
@@ -61,8 +64,8 @@ func (root localFiles) checkNamesake(ctx context.Context, d domain) error {
 		d.Name, hints.Command("guest", "list"), hints.Words("virsh", "undefine", "--nvram", d.Name), remove)
 }
 
-// writtenAfter reports whether a regular file has changed since a marker was made. Such a file is a new guest's, although
-// it has the path of an old disk.
+// writtenAfter reports whether file is a regular file that was modified after the file marker. The marker was made when
+// a protected guest left a disk at that path. So a file that is newer counts as the disk of a new guest.
 func (root localFiles) writtenAfter(file, marker string) bool {
 	disk, errDisk := os.Stat(root.path(file))
 	marked, errMarker := os.Stat(root.path(marker))

@@ -102,7 +102,7 @@ func (has supplies) missing(n needs) (all []string) {
 	return slices.DeleteFunc(slices.Compact(all), func(s string) bool { return s == "" })
 }
 
-// file returns what must exist before the device starts, or "".
+// file returns the path that must exist at the host before a domain with this device can start, or "" if there is none.
 func (d neededDevice) file() string {
 	number := func(text string) uint64 {
 		n, _ := strconv.ParseUint(text, 0, 32) // libvirt has validated it, and takes a missing one for 0
@@ -167,8 +167,9 @@ func (has supplies) missingNetwork(card neededDevice) string {
 	return ""
 }
 
-// missingBridge names what the host lacks of a bridge, or returns "". It tells the bridges of Linux from those of Open
-// vSwitch, because libvirt does not.
+// missingBridge describes what the host lacks to attach a network card to the named bridge, or returns "" if it lacks
+// nothing. It looks in sysfs to tell a Linux bridge from an Open vSwitch bridge, because libvirt does not distinguish
+// them.
 func (has supplies) missingBridge(name string, needsOpenVSwitch, needsVLAN bool) string {
 	isLinuxBridge := !has.lacks(linksFolder + name + "/bridge/bridge_id")
 	switch {

@@ -12,7 +12,8 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// permitted reports whether the host may run the guest already.
+// permitted reports whether the host already has the guest's valid permit, with no migration under way. It is false for
+// a clone, and for the first start from a backup, because their records name the permit for the original's disks.
 func (s *starter) permitted() bool {
 	if s.isCopy {
 		return false
@@ -21,7 +22,8 @@ func (s *starter) permitted() bool {
 	return hasPermit && !s.untouchedBackup(s.stored)
 }
 
-// atHome reports whether the host's definition is the guest's current one, of which the record has only a copy.
+// atHome reports whether this host's libvirt has the guest's current definition, so that the record has only a copy of
+// it. That requires the valid permit, and a protected domain in which no other disk has replaced an image.
 func (s *starter) atHome() bool {
 	if !s.local.protected() || s.permits == nil {
 		return false
@@ -55,7 +57,9 @@ func (s *starter) nextDefinition(ctx context.Context) (text string, err error) {
 	return text, nil
 }
 
-// keepsDefinition reports whether the host's definition has the right disks and networks, and needs no filter.
+// keepsDefinition reports whether a start uses the host's existing definition instead of building a new one. That
+// definition must be the guest's current one. Unless the guest is active, the start must also ask for no other
+// networks, and for no other label, such as one with another gateway.
 func (s *starter) keepsDefinition() bool {
 	if !s.atHome() {
 		return false
@@ -63,7 +67,8 @@ func (s *starter) keepsDefinition() bool {
 	return s.active() || (len(s.options.Networks) == 0 && s.label() == s.local.label())
 }
 
-// newest returns the record with the guest's current definition.
+// newest returns the guest's record. If this host's libvirt has the guest's current definition, the result has that
+// definition and its disks in place of the stored ones.
 func (s *starter) newest() record.Record {
 	r := s.stored
 	if s.atHome() {
@@ -74,8 +79,9 @@ func (s *starter) newest() record.Record {
 	return r
 }
 
-// fromNewest calls build while s.stored has the current definition, with the plan's replacements of hardware. It then
-// restores s.stored, because a start that loses a race writes that record back.
+// fromNewest returns the XML that build makes from the guest's current definition, with the CPU and machine type that
+// the fail-over plan substitutes. build reads s.stored, so that record is changed during the call. It is restored
+// afterwards, because a start that loses a race against another host writes s.stored back.
 func (s *starter) fromNewest(ctx context.Context, build func(context.Context) (string, error)) (string, error) {
 	original := s.stored
 	defer func() { s.stored = original }()
@@ -103,7 +109,9 @@ var (
 	errMachineType = errors.New("machine type")
 )
 
-// withWayPast adds to the refusal of a definition how to start the guest all the same.
+// withWayPast adds advice to an error that refuses a guest's definition. The advice says how to start the guest all the
+// same: with edited XML, or with another CPU or machine type in a plan. Errors that the advice would not help are
+// returned unchanged.
 func (s *starter) withWayPast(err error) error {
 	code := fault.CodeOf(err)
 	if err == nil || code == fault.Exists || code == fault.Timeout { // no other definition would help

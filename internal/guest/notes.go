@@ -38,7 +38,9 @@ func setLabel(ctx context.Context, handle *hypervisor.Domain, l Label) error {
 	return handle.SetMetadata(ctx, Namespace, "tidemark", "<guest "+l.attributes()+"/>")
 }
 
-// notedLabel returns l with what the domain's label notes of its disks, and with the settings of those that may move in.
+// notedLabel returns the label l with the domain's facts about single disks filled in: the disks that are excluded from
+// protection, the error policies that Tidemark has set, and the original driver settings. For each disk that is not yet
+// in l's directory, it records the present driver settings, so that a release can restore them.
 func (d domain) notedLabel(l Label) Label {
 	settings := notes{}
 	if d.protected() { // a copy of a domain has the notes of the original
@@ -58,8 +60,9 @@ func (d domain) notedLabel(l Label) Label {
 	return l
 }
 
-// withNotes gives the label of a new definition the notes that came with the guest. The host's own fill the gaps,
-// because a host of release 0.4.0 passes none on.
+// withNotes returns a new definition's XML, whose label now lists the disks that are excluded from protection, and the
+// disks' original driver settings. Both come from the guest's record. The host's earlier definition fills any gaps,
+// because a host of release 0.4.0 does not pass these facts on.
 func (s *starter) withNotes(text string) string {
 	d, err := parseDomain(text)
 	if err != nil { // libvirt will say why

@@ -10,8 +10,10 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// withoutOverlays puts the record's images in place of the overlays on them, as from an external snapshot. At the
-// permitted host such an overlay has the latest writes, so it is no replacement, unless the guest runs without it.
+// withoutOverlays returns the domain with each overlay on one of the record's images, as from an external snapshot,
+// shown as that image. At the host with the permit, such an overlay has the guest's latest writes, so it must not be
+// mistaken for an outdated disk that has replaced the image. An overlay stays if live, the running domain, uses the
+// image directly.
 func (d domain) withoutOverlays(r record.Record, live domain) domain {
 	d.Disks = slices.Clone(d.Disks)
 	for i, k := range d.Disks {
@@ -27,8 +29,9 @@ func (d domain) withoutOverlays(r record.Record, live domain) domain {
 	return d
 }
 
-// CheckOverlays fails if a protected domain has an overlay on an image. It would still need that image after its
-// protection has ended, when the operator may remove it.
+// CheckOverlays fails if a disk of a protected domain is an overlay whose backing chain includes one of the guest's
+// images. The domain would still need that image after the protection has ended, when the operator may remove the
+// image.
 func CheckOverlays(ctx context.Context, handle *hypervisor.Domain) error {
 	d, err := inspect(ctx, handle)
 	if err != nil {

@@ -110,8 +110,10 @@ func (s *starter) labelOwn() (domain, error) {
 	return parseDomain(withPolicy(text, s.permits.policy(s.label())))
 }
 
-// checkOwnDisks refuses a file from before `guest protect`, or that of a clone's original. The guest would run on disks
-// that are outdated, or that its permit does not cover.
+// checkOwnDisks checks the disks of d, the XML that the operator has given to a start. It refuses XML that has other
+// disks in place of the guest's images, as from before `guest protect`, because those disks are outdated. For a clone,
+// it refuses the images of the original, which the clone's permit does not cover. It warns of disks that are left out
+// or unprotected.
 func (s *starter) checkOwnDisks(d domain) error {
 	const remedy = "take the <disk> elements from the output of --print-xml"
 	next := record.Record{Disks: d.disks(d.label())}
@@ -142,7 +144,8 @@ func (s *starter) checkOwnDisks(d domain) error {
 	return s.dir.checkDisks(next)
 }
 
-// checkOwnFirmware keeps the hook from replacing the firmware state of another domain.
+// checkOwnFirmware fails if d, the XML that the operator has given to a start, would use the firmware files of another
+// domain, existing or undefined. The hook would overwrite those files with the guest's state.
 func (s *starter) checkOwnFirmware(ctx context.Context, d domain) error {
 	domains, err := s.host.domains(ctx)
 	if err != nil {

@@ -69,6 +69,7 @@ func (p *permits) baseName(of record.Permit, f record.Firmware) string {
 	return p.name(of) + "." + f.Digest()
 }
 
+// epochOf returns the epoch in the name of a permit's file, which begins with UUID.EPOCH.TOKEN.
 func epochOf(name string) uint32 {
 	epoch, _ := strconv.ParseUint(strings.Split(name, ".")[1], 10, 32) // any other file counts as the oldest
 	return uint32(epoch)
@@ -81,18 +82,20 @@ func (p *permits) basedOn(r record.Record) bool {
 	return slices.Contains(p.names, p.baseName(r.Permit, r.Firmware))
 }
 
-// used reports whether the host has had the guest's true firmware files at any time under a permit.
+// used reports whether the host has had the guest's true firmware files at any time under a permit. The proof is a
+// base: a file next to the permit that names the stored state from which the host's files descend.
 func (p *permits) used(permit record.Permit) bool {
 	return slices.ContainsFunc(p.names, func(name string) bool { return strings.HasPrefix(name, p.name(permit)+".") })
 }
 
-// anyUsed is [permits.used] for any permit.
+// anyUsed reports whether the host has had the guest's true firmware files under any of its permits.
 func (p *permits) anyUsed() bool {
 	isBase := func(name string) bool { return strings.Count(name, ".") > 2 } // UUID.EPOCH.TOKEN.DIGEST
 	return slices.ContainsFunc(p.names, isBase)
 }
 
-// issue creates a permit that is later than all known ones. It counts once the record names it.
+// issue creates the file of a new permit for the named host. Its epoch is higher than any in the record r or at the
+// host. The permit becomes valid only when the caller stores it in the record.
 func (p *permits) issue(ctx context.Context, r record.Record, host string) (record.Permit, error) {
 	last := max(r.Permit.Epoch, r.Incoming.Epoch)
 	for _, name := range p.names {
@@ -102,6 +105,7 @@ func (p *permits) issue(ctx context.Context, r record.Record, host string) (reco
 	return permit, p.add(ctx, p.name(permit))
 }
 
+// addBase notes that, under a permit, the host's firmware files descend from the state f.
 func (p *permits) addBase(ctx context.Context, permit record.Permit, f record.Firmware) error {
 	return p.add(ctx, p.baseName(permit, f))
 }
@@ -123,7 +127,8 @@ func (p *permits) dropBases(ctx context.Context, of record.Permit) error {
 	return p.drop(ctx, func(name string) bool { return strings.HasPrefix(name, p.name(of)+".") })
 }
 
-// dropOthers removes all permits and bases that the record does not name. The caller has just written the record.
+// dropOthers removes the host's permits that the record does not name, and its notes of other firmware states than the
+// record's. The caller has just written the record.
 func (p *permits) dropOthers(ctx context.Context, r record.Record) error {
 	named := []string{p.name(r.Permit), p.baseName(r.Permit, r.Firmware), p.name(r.Incoming), p.baseName(r.Incoming, r.Firmware)}
 	return p.drop(ctx, func(name string) bool { return !slices.Contains(named, name) })
@@ -142,8 +147,10 @@ func (p *permits) drop(ctx context.Context, match func(name string) bool) error 
 	return nil
 }
 
-// store writes the record next in place of old. Until that write is certain, the host's firmware files have both states
-// as their base.
+// store writes the guest's record next in place of old, and removes the host's permits that next does not name. It also
+// maintains the base, the file that names the stored firmware state from which the host's firmware files descend. The
+// new base is created before the write, and the old base is removed after it. So the host's files count as current
+// whether or not the write takes effect.
 func (p *permits) store(ctx context.Context, to record.Device, old, next record.Record) error {
 	if p.holds(next.Permit) && old.Firmware.Digest() != next.Firmware.Digest() {
 		if err := p.addBase(ctx, next.Permit, next.Firmware); err != nil {

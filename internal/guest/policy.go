@@ -24,11 +24,13 @@ const noPolicies = "none"
 // watcherFile, among a host's permits, says that the host has a watcher.
 const watcherFile = "watcher"
 
-// resumable reports whether a watcher looks after the pauses of a domain. A drill should fail rather than wait, and
-// `backup serve` cannot vouch for a disk.
+// resumable reports whether the host's watcher resumes a domain with this label after a disk error has paused it. It
+// does not for a drill, which should fail rather than wait. Nor does it for a guest on a backup, because `backup serve`
+// cannot confirm that a disk is as the guest left it.
 func (l Label) resumable() bool { return !l.Drill && l.Backup == "" }
 
-// policy returns the error policy for a guest at this host. Only a guest that something would resume may pause.
+// policy returns the error policy for the disks of a guest at this host. The guest pauses at an error only if the host
+// has a watcher that would resume it. Otherwise errors are reported to the guest.
 func (p *permits) policy(l Label) string {
 	if p.watched && l.resumable() {
 		return policyStop
@@ -57,8 +59,9 @@ func OwnsPolicy(text, target string) bool {
 	return err == nil && slices.ContainsFunc(d.ownPolicies(), func(own string) bool { return strings.HasPrefix(own, target+"=") })
 }
 
-// withPolicy gives an error policy to the protected disks of a definition that have none of the user's, and notes that in
-// the label. An empty policy removes Tidemark's. All other text stays as it is, and so does a text that cannot be read.
+// withPolicy returns a domain's XML in which each protected disk has the given error policy, unless the user has chosen
+// a policy for that disk. The domain's label lists the policies that were set, which tells them from the user's. An
+// empty policy removes those that Tidemark has set. All other text stays, and unreadable XML is returned unchanged.
 func withPolicy(text, policy string) string {
 	d, err := parseDomain(text)
 	if err != nil {
@@ -90,7 +93,8 @@ func withPolicy(text, policy string) string {
 	})
 }
 
-// portable returns the definition for a record. The host that starts it may have no watcher, and chooses its own policy.
+// portable returns the domain's XML as the guest's record stores it: without the error policies that Tidemark has set.
+// Another host that starts the guest may have no watcher to resume it, so each host chooses the policy itself.
 func (d domain) portable() string {
 	if d.Metadata.Label.Policies == "" { // an upgrade alone changes no record
 		return d.text
@@ -98,7 +102,8 @@ func (d domain) portable() string {
 	return withPolicy(d.text, "")
 }
 
-// editDisks returns the domain's text with the start tag of one child of each disk replaced.
+// editDisks returns the domain's XML after edit has rewritten one start tag in each <disk>: that of the child element
+// with the given name, such as "driver".
 func (d domain) editDisks(child string, edit func(k domainDisk, tag string) string) string {
 	disk := -1
 	return editTags(d.text, func(path, tag string) string {
@@ -171,7 +176,8 @@ func withAttribute(tag, name, value string) string {
 	return tag[:begin] + value + tag[end:]
 }
 
-// applyPolicy gives a domain this host's error policy, from its next start.
+// applyPolicy gives a protected domain's disks the error policy that suits this host. The change takes effect at the
+// domain's next start. It leaves a transient domain alone, and also a domain whose disk is being moved.
 func (h Host) applyPolicy(ctx context.Context, handle *hypervisor.Domain) error {
 	p, err := h.permits(ctx, handle.UUID())
 	if err != nil {

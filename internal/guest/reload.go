@@ -82,7 +82,9 @@ type reloadState struct {
 	unreadable error // why that memory cannot be restored
 }
 
-// needsReload reports whether a guest that no reload has saved must be reloaded. It fails for one that must be left alone.
+// needsReload reports whether a guest must be saved and restored to get the error policy that pauses it. That is so if
+// it runs and is exposed: a restart of its gateway would give it I/O errors. It fails for a guest that must be left
+// alone, such as one that is paused or that another command has saved. It is not for a guest that a reload has saved.
 func (s reloadState) needsReload() (bool, error) {
 	switch {
 	case s.state == hypervisor.Paused && s.saved:
@@ -99,7 +101,8 @@ func (s reloadState) needsReload() (bool, error) {
 	return false, fault.New(fault.Busy, "%s is %s, and is left alone: repeat the command when it runs", s.Name, s.state)
 }
 
-// checkRestorable fails if the start of a stopped guest would boot it.
+// checkRestorable fails unless a stopped guest has saved memory that libvirt can read. Without that memory, a start
+// would boot the guest, which a reload must never do.
 func (s reloadState) checkRestorable() error {
 	switch {
 	case !s.saved:
@@ -126,7 +129,9 @@ type reloader struct {
 	result ReloadResult
 }
 
-// run reloads the guest if it needs that, or finishes an earlier reload. It sets the outcome, unless it refuses the guest.
+// run reloads the guest if its disks lack the error policy that pauses it: it saves the guest's memory, and restores it
+// with that policy. If an earlier reload was interrupted, run finishes that one. When run refuses the guest, it leaves
+// r.result.Outcome as the caller has set it.
 func (r *reloader) run(ctx context.Context) error {
 	continuing := r.noted && !r.options.DryRun // this call takes over from an interrupted reload
 	s, err := r.look(ctx, continuing)
@@ -185,6 +190,8 @@ func (r *reloader) announce() bool {
 	return !r.options.DryRun
 }
 
+// finishInterrupted restores a guest that an interrupted reload has saved, or that libvirt is still saving or
+// restoring.
 func (r *reloader) finishInterrupted(ctx context.Context, s reloadState) error {
 	r.result.Interrupted = true
 	if s.state == hypervisor.Stopped {
@@ -198,7 +205,8 @@ func (r *reloader) finishInterrupted(ctx context.Context, s reloadState) error {
 	return r.restore(context.WithoutCancel(ctx), nil)
 }
 
-// giveUp ends a reload as failed. It keeps the note for as long as the guest has saved memory.
+// giveUp ends a reload as failed, and returns the cause. It removes the host's note of the unfinished reload, unless
+// the guest has saved memory: a later reload restores that memory only if it finds the note.
 func (r *reloader) giveUp(ctx context.Context, s reloadState, cause error) error {
 	r.result.Outcome = Failed
 	if s.saved || r.options.DryRun {
@@ -207,7 +215,9 @@ func (r *reloader) giveUp(ctx context.Context, s reloadState, cause error) error
 	return errors.Join(cause, r.guest.setNote(ctx, false))
 }
 
-// reload checks a running guest, leaves the note, and then saves and restores the guest.
+// reload saves a running guest's memory, and restores it with the error policy that pauses the guest. Before the save,
+// it checks that both steps can work, and leaves a note at the host by which a later call can finish an interrupted
+// reload.
 func (r *reloader) reload(ctx context.Context, live domain) (err error) {
 	if r.result.ReloadCost, err = r.guest.check(ctx, live); err != nil {
 		return err
@@ -239,8 +249,10 @@ func (r *reloader) reload(ctx context.Context, live domain) (err error) {
 	return err
 }
 
-// restore brings a saved guest back. The state decides each step, because a call that has failed may have taken effect,
-// and the watcher repeats a start that the hook refuses for now. failure is why the guest may stay exposed.
+// restore gives a saved guest the error policy that pauses it, and starts it from its saved memory. It asks libvirt for
+// the guest's state before each step, because a failed call may have taken effect, and because the host's watcher may
+// start the guest too. failure is an earlier error, such as that of the save, or nil. It is reported if the guest ends
+// up without the policy.
 func (r *reloader) restore(ctx context.Context, failure error) error {
 	r.result.Outcome = Failed
 	var refusal error // of the last start
@@ -274,7 +286,8 @@ func (r *reloader) restore(ctx context.Context, failure error) error {
 
 func (r *reloader) command() string { return hints.Reload(r.result.Domain).String() }
 
-// conclude ends the reload of a guest that has a qemu.
+// conclude ends the reload of a guest that is running or paused again. It fails if a restart of the gateway would still
+// give the guest I/O errors. failure is the reason for that, if one is known.
 func (r *reloader) conclude(ctx context.Context, s reloadState, failure error) error {
 	if err := r.guest.setNote(ctx, false); err != nil {
 		r.result.Warnings = append(r.result.Warnings, fmt.Sprintf("the note of the reload of %s remains: %v", s.Name, err))
@@ -287,8 +300,8 @@ func (r *reloader) conclude(ctx context.Context, s reloadState, failure error) e
 	return nil
 }
 
-// reloadedXML returns a saved domain's XML with Tidemark's error policy. libvirt validates it, so it also needs what the
-// hook changes at a restore.
+// reloadedXML returns a saved domain's XML with the error policy that pauses the guest. libvirt validates the new XML
+// before the hook runs. So the result also has the correction that the hook would otherwise make at the restore.
 func reloadedXML(saved string) string {
 	text := withPolicy(saved, policyStop)
 	return cmp.Or(HookCall{Operation: "restore", XML: text}.Amended(), text)

@@ -128,7 +128,8 @@ func unsavablePart(d libvirtxml.Domain) string {
 	return ""
 }
 
-// checkAtSite fails if the site knows of a loss, or of a reason for which the hook would refuse the restore.
+// checkAtSite asks the site whether a running guest can be saved and restored, and returns the guest's directory. It
+// fails if writes to one of the disks were lost, or if libvirt's hook would refuse the restore.
 func (g *hostedGuest) checkAtSite(ctx context.Context, live domain) (directory, error) {
 	name, err := admin.ParseDirectory(live.label().Directory)
 	if err != nil {
@@ -152,7 +153,8 @@ func (g *hostedGuest) checkAtSite(ctx context.Context, live domain) (directory, 
 	return dir, cmp.Or(dir.refuseRestore(live, r, g.permits), dir.refuseLosses(live, clients))
 }
 
-// refuseRestore foresees the hook's decision about the restore of a guest that runs now.
+// refuseRestore fails if libvirt's hook would refuse to restore a running guest after a save, so that the caller does
+// not save the guest. r is the guest's record, and p has the host's permits.
 func (d directory) refuseRestore(live domain, r record.Record, p *permits) error {
 	if err := cmp.Or(checkIdentity(live, r), d.checkDisks(r)); err != nil {
 		return err
@@ -176,8 +178,9 @@ func (d directory) refuseRestore(live domain, r record.Record, p *permits) error
 	return nil
 }
 
-// refuseLosses fails if a client has lost writes to a disk that no other client has taken over. A save would end that
-// loss, and the guest would go on with caches that do not match its disk.
+// refuseLosses fails if a client has lost writes to one of the guest's disks, or was evicted from it, unless another
+// client has taken that disk over since. Saving the guest closes its disks, which clears the loss and the I/O errors
+// that it causes. The restored guest would then go on with caches that do not match the disk.
 func (d directory) refuseLosses(live domain, clients []api.KnownClient) error {
 	for _, k := range live.ownDisks() {
 		image, _ := d.image(k.Source.imageIn(live.label()))
@@ -200,7 +203,8 @@ func (d domain) refuseLoss(why string) error {
 	return fault.New(fault.Busy, "the memory of %s may not match its disks (%s): %s", d.Name, why, shutDownInstead)
 }
 
-// checkAtGateway fails if the guest's host or gateway knows of a loss, or of a reason to refuse the restore.
+// checkAtGateway fails if the host's files or its gateway show that a running guest's memory may not match its disks,
+// or that libvirt's hook would refuse to restore the guest after a save.
 func (g *hostedGuest) checkAtGateway(ctx context.Context, live domain) error {
 	noted, err := g.readOptional(ctx, tethersFile(live.UUID))
 	if err != nil {
@@ -258,6 +262,8 @@ func refuseAtGateway(live domain, tethered tethers, settings string, ask func(de
 	return nil
 }
 
+// checkErrorsNoted fails if the guest has got I/O errors that the host's watcher has not yet noted. A save would lose
+// qemu's counts of them.
 func (g *hostedGuest) checkErrorsNoted(ctx context.Context, live domain) error {
 	failed, err := g.FailedRequests(ctx)
 	if err != nil {
@@ -270,8 +276,9 @@ func (g *hostedGuest) checkErrorsNoted(ctx context.Context, live domain) error {
 	return refuseUnnotedErrors(live, failed, names)
 }
 
-// refuseUnnotedErrors fails if only qemu knows of some errors, because its counts end with the save. names are those in
-// [runFolder].
+// refuseUnnotedErrors fails if the guest has got I/O errors that only qemu knows of. Saving the guest ends qemu, so
+// those errors would never be reported. failed has qemu's count of failed requests, by the disk's alias. names lists
+// the files in [runFolder], where the watcher notes the errors and counts that it has seen.
 func refuseUnnotedErrors(live domain, failed map[string]uint64, names []string) error {
 	if slices.Contains(names, path.Base(errorsFile(live.UUID))) {
 		return nil
@@ -314,9 +321,10 @@ func (g *hostedGuest) checkRoom(ctx context.Context, dir directory, memory uint6
 	return nil
 }
 
-// roomToSave returns how much of a file system saved memory may take. A site may share it, so this leaves the site's
-// reserve, and a second one for what guests write meanwhile. node is the site's disk, or nil. If both have the same size,
-// they count as one file system, and the node's free space applies: libvirt's includes the blocks that only root may use.
+// roomToSave returns how many bytes a guest's saved memory may take in the file system that folder describes. A site
+// may share that file system. So the result leaves the site's reserve of free space, and as much again for what guests
+// write meanwhile. node is the site's disk, or nil. If it has the same total size, it counts as the same file system,
+// and the smaller free space applies, because libvirt's figure includes blocks that only root may use.
 func roomToSave(folder hypervisor.Space, node *api.Disk) uint64 {
 	free := folder.Free
 	if node != nil && node.TotalBytes == folder.Total {

@@ -18,7 +18,8 @@ const (
 	smallFileBytesMax = 1 << 20
 )
 
-// ToReload returns the names of the host's exposed guests, after those whose reload was interrupted.
+// ToReload returns the names of the host's guests that need [Reload]. The guests whose reload was interrupted come
+// first. Then come the exposed guests, to which a restart of the gateway would give I/O errors.
 func (h Host) ToReload(ctx context.Context) (names []string, _ error) {
 	notes, err := h.Conn.Files().List(ctx, permitFolder)
 	if vfs.IgnoreMissing(err) != nil {
@@ -38,8 +39,9 @@ func (h Host) ToReload(ctx context.Context) (names []string, _ error) {
 	return append(names, exposed...), err
 }
 
-// Reload saves and restores an exposed guest, so that Tidemark's error policy applies. After a failure or a kill it may
-// be repeated. It never boots a guest. The result is valid also with an error.
+// Reload saves and restores an exposed guest, which is one that would get I/O errors from a restart of its gateway. The
+// restored guest has the error policy that pauses it instead. Reload never boots a guest, and may be repeated after a
+// failure or a kill. The result is valid even with an error.
 func Reload(ctx context.Context, site Site, host Host, name string, o ReloadOptions) (ReloadResult, error) {
 	r := &reloader{options: o, result: ReloadResult{Domain: name, Outcome: Refused}}
 	g, err := host.findReloadable(ctx, site, name)

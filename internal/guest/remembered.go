@@ -47,13 +47,15 @@ func startFile(domain string) string { return path.Join(runFolder, domain+startS
 // commandFile exists while [Start] starts a domain. An operator has then decided, so no peer is awaited.
 func commandFile(uuid string) string { return path.Join(runFolder, uuid+".command") }
 
-// commanded reports whether [Start] is starting the domain. It ignores an old file, which a killed command has left.
+// commanded reports whether the present start comes from [Start], and so from an operator. Start keeps a file in place
+// while it starts the domain. An old file is ignored, because a killed command has left it.
 func (h *hook) commanded() bool {
 	info, err := os.Stat(h.files.path(commandFile(h.domain.UUID)))
 	return err == nil && time.Since(info.ModTime()) < 2*launchTimeout
 }
 
-// rememberedStarts returns the starts in the order of their first refusal.
+// rememberedStarts returns the guests' starts that the hook has refused and stored for the watcher, in the order of
+// their first refusal.
 func (root localFiles) rememberedStarts() (all []rememberedStart) {
 	entries, _ := os.ReadDir(root.path(runFolder)) // it is missing until the hook has run
 	for _, entry := range entries {
@@ -70,7 +72,8 @@ func (root localFiles) rememberedStarts() (all []rememberedStart) {
 	return all
 }
 
-// remember stores a start after all others, unless its domain has a place among them.
+// remember stores a refused start for the watcher, which repeats such starts in order. The start goes to the end of
+// that order. If the domain already has a stored start, the new start replaces it and keeps its place.
 func (root localFiles) remember(s rememberedStart) error {
 	for _, other := range root.rememberedStarts() {
 		s.Order = other.Order + 1
@@ -92,8 +95,9 @@ func passing(err error) bool {
 	return fault.CodeOf(err) == fault.NotReady || fault.CodeOf(err) == fault.Timeout
 }
 
-// repeatable reports whether a plain start of the domain would do what was asked. libvirt forgets a transient domain,
-// and does not tell the hook which file `virsh restore` reads.
+// repeatable reports whether the watcher could later repeat the present start with a plain `virsh start`. It could not
+// for a transient domain, which libvirt forgets, or for `virsh restore`, whose file libvirt does not name to the hook.
+// The start of a drill is never repeated.
 func (h *hook) repeatable() bool {
 	d, stage := h.domain, h.stage()
 	if d.label().Drill {
@@ -109,7 +113,9 @@ func (h *hook) repeatable() bool {
 	return stage == starting
 }
 
-// startTimeout returns how long a start waits for the gateway, the site and its peers.
+// startTimeout returns how long the hook lets a start wait for the gateway, the site and its peers. The wait is
+// shortened for a possible autostart if another guest's start has just given up. libvirt autostarts its domains one by
+// one and answers no client meanwhile, so full waits would add up.
 func (h *hook) startTimeout() time.Duration {
 	last, err := os.Stat(h.files.path(gaveUpFile))
 	switch {
@@ -123,8 +129,9 @@ func (h *hook) startTimeout() time.Duration {
 	return min(h.timeout, hurriedTimeout)
 }
 
-// conclude returns the hook's answer for a step that has ended with err. It remembers a start that has failed only for
-// now, or at an obstacle. Any other outcome removes the domain's remembered start.
+// conclude returns the hook's answer to libvirt for an operation that has ended with err. If waiting may cure err, it
+// stores the start, so that the host's watcher repeats it. If the start needs an operator (h.obstacle), it is stored as
+// failed, so that the watcher reports it. Any other outcome removes the domain's stored start.
 func (h *hook) conclude(ctx context.Context, operation string, err error) error {
 	d := h.domain
 	if operation == "restore" {

@@ -13,8 +13,8 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// Remove removes all that a host has of a drill's guest. The domain goes last, because it is how the next drill finds what
-// a killed removal has left.
+// Remove removes a drill's guest from a host, with all its files. It undefines the domain last: if the removal is
+// killed, the next drill finds the leftovers by that domain.
 func Remove(ctx context.Context, host Host, uuid string) error {
 	handle, err := host.Conn.DomainByUUID(ctx, uuid)
 	if errors.Is(err, hypervisor.ErrNotFound) {
@@ -29,7 +29,7 @@ func Remove(ctx context.Context, host Host, uuid string) error {
 	if !d.protected() || !d.label().Drill {
 		return fault.New(fault.Busy, "domain %s does not belong to a drill", d.Name)
 	}
-	// Without its permit the hook stores nothing.
+	// The permit goes first, so that libvirt's hook does not update the guest's record when qemu ends.
 	if err := errors.Join(host.dropPermits(ctx, d.UUID), handle.Destroy(ctx)); err != nil {
 		return err
 	}

@@ -37,7 +37,9 @@ type queuedStart struct {
 	ready, begun time.Time          // when that attempt found the guest free to start, and asked libvirt
 }
 
-// holdsUp reports whether a later start, which became ready at laterReady, must still leave the turn to this one.
+// holdsUp reports whether a start that is later in the queue must still wait for s. The later guest has been free to
+// start since laterReady. It waits for up to [orderGrace] for s to become free too, and for up to [slowStart] once
+// libvirt was asked to start s.
 func (s *queuedStart) holdsUp(laterReady, now time.Time) bool {
 	switch {
 	case s.Failed:
@@ -58,7 +60,9 @@ type repeater struct {
 	queue []*queuedStart
 }
 
-// round is a [duty]. It reports each remembered start, and begins an attempt for each that has none and has not failed.
+// round is the watcher's periodic step for the starts that the hook has refused and stored. It returns a trouble for
+// each such start. It also begins an attempt to repeat the start in the background, unless an attempt is running or the
+// start has failed for good.
 func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubles []Trouble) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,7 +98,8 @@ func (r *repeater) round(ctx context.Context, _ Host, domains []watched) (troubl
 	return troubles
 }
 
-// refresh makes the queue agree with the files. The caller holds mu.
+// refresh rebuilds the queue from the files in which the hook has stored refused starts. It cancels a start if the host
+// no longer has any of the permits that it had at the refusal. The caller holds mu.
 func (r *repeater) refresh() {
 	hostHas := func(permit string) bool { return r.hook.files.exists(permitFolder + "/" + permit) }
 	var next []*queuedStart
@@ -133,7 +138,9 @@ func (r *repeater) forget(domain, why string) {
 	r.log.Info("a remembered start is cancelled", "domain", domain, "why", why)
 }
 
-// attempt waits for a while until the guest may start, and starts it.
+// attempt repeats a start that the hook has refused. It waits for up to [attemptTimeout] until the hook's checks would
+// pass, and then starts the guest. After a failure that waiting may cure, the start stays queued for another attempt.
+// If the host has lost the permit, the start is cancelled. Any other failure is stored as final.
 func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle startable) {
 	h := r.hook
 	h.domain = d
@@ -171,7 +178,8 @@ func (r *repeater) attempt(ctx context.Context, s *queuedStart, d domain, handle
 	r.refresh()
 }
 
-// start starts a guest in its turn. libvirt restores any memory that it has saved.
+// start waits until the earlier starts in the queue have had their turn, and then asks libvirt to start the guest.
+// libvirt restores any memory that it has saved. The error is [fault.NotReady] if another attempt may succeed.
 func (r *repeater) start(ctx context.Context, s *queuedStart, handle startable) error {
 	for !r.takeTurn(s, time.Now()) {
 		if !wait.Sleep(ctx, statePollInterval) {
@@ -194,7 +202,8 @@ func (r *repeater) start(ctx context.Context, s *queuedStart, handle startable) 
 	}
 }
 
-// takeTurn marks a start as ready, and reports whether it may begin now, because no earlier one holds it up.
+// takeTurn notes that a queued guest is free to start, and reports whether it may start now, because it need not wait
+// for any earlier start in the queue. If so, it also marks the start as begun.
 func (r *repeater) takeTurn(s *queuedStart, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

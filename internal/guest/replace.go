@@ -37,7 +37,8 @@ func (h hardware) cpu() string {
 	return strings.TrimSpace(h.CPU.Model)
 }
 
-// apply returns a definition with the replacements, and names each that it has made.
+// apply returns a domain's XML with its machine type and CPU replaced as r says. changes describes each replacement for
+// the user.
 func (r Replacements) apply(text string) (_ string, changes []string) {
 	var had hardware
 	if xml.Unmarshal([]byte(text), &had) != nil { // the filter says what is wrong with it

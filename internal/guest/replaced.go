@@ -12,9 +12,10 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// replacements returns the targets at which a definition has other disks in place of the record's images, most likely
-// the files from before the protection. A disk that was only added is none. Nor is one that the guest runs on already,
-// because that has its latest writes: live is the running domain, or zero.
+// replacements returns the targets, such as vda, at which a definition has other disks in place of the images in the
+// guest's record. Those disks are most likely the outdated files from before the protection. A disk that was only added
+// does not count. Neither does a disk that the guest is already running on, because that disk has the latest writes.
+// live is the running domain, or zero.
 func (d domain) replacements(r record.Record, live domain) (targets []string) {
 	if !d.lasting() || r.Phase != record.Protected || d.Metadata.Move.Stage != "" {
 		return nil
@@ -55,13 +56,15 @@ func (d defined) running(ctx context.Context) (domain, error) {
 	return describe(ctx, d.handle, hypervisor.Live)
 }
 
-// replaced is [domain.replacements] for the domain as it is now, at the permitted host.
+// replaced returns the targets at which the domain has other disks in place of the images in the record r. It is for
+// the host with the permit, where an overlay on an image has the latest writes, and so counts as that image.
 func (d defined) replaced(ctx context.Context, r record.Record) ([]string, error) {
 	live, err := d.running(ctx)
 	return d.withoutOverlays(r, live).replacements(r, live), err
 }
 
-// refuseReplacements fails unless targets is empty.
+// refuseReplacements returns the error for a domain that has other disks in place of its images at the given targets,
+// with advice for the operator. It returns nil if targets is empty.
 func (d domain) refuseReplacements(targets []string) error {
 	if len(targets) == 0 {
 		return nil
@@ -112,7 +115,8 @@ func (s *starter) findReplacements(ctx context.Context) error {
 	return err
 }
 
-// reportDetached names the disks outside the directory that the host's earlier definition has, and the next one lacks.
+// reportDetached warns of each unprotected disk that the host's earlier definition of the guest has, and that text, the
+// new definition, lacks.
 func (s *starter) reportDetached(text string) {
 	next, _ := parseDomain(text) // libvirt refuses what cannot be read
 	for _, k := range s.local.Disks {
@@ -126,7 +130,9 @@ func (s *starter) reportDetached(text string) {
 	}
 }
 
-// withoutFiles removes the disks at some targets from a definition, unless they are images. The guest could boot from them.
+// withoutFiles returns a domain's XML without the disks at the given targets, except those that are images in the
+// guest's directory. The removed disks had replaced images and may be outdated, so the guest must not be able to boot
+// from them.
 func withoutFiles(text string, targets []string) (string, error) {
 	d, _ := parseDomain(text) // libvirt refuses what cannot be read
 	var disks strings.Builder

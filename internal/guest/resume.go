@@ -73,7 +73,8 @@ type guestRun struct {
 	clock      guestClock
 }
 
-// settle forgets the last pause of a guest that has stayed free of errors.
+// settle forgets the last pause of a guest that no disk error has paused since its resume. The reported trouble ends
+// after [steadyAfter], and the count of resumes is reset after [relapseWindow].
 func (run *guestRun) settle() {
 	since := time.Since(run.tries.resumed)
 	if since > steadyAfter {
@@ -91,7 +92,9 @@ type tries struct {
 	resumed time.Time
 }
 
-// next returns the tries after one more resume, and whether that is worth making.
+// next counts one more resume of a guest that an error on disk has paused, and returns the new count. worthwhile is
+// false if the guest was already resumed too often in vain for the same cause. The cause is the disk together with the
+// gateway's reply about it.
 func (t tries) next(disk string, gateway deviceproto.Reply, now time.Time) (_ tries, worthwhile bool) {
 	cause := fmt.Sprint(disk, gateway.Detached, gateway.Setbacks)
 	most := triesMax
@@ -109,7 +112,8 @@ func newResumer(log *slog.Logger) *resumer {
 	return &resumer{log: log, ask: askGateway, dial: dialGateway, devices: devices, clocks: newClockSetter(log, "")}
 }
 
-// round is a [duty]. It reports what earlier looks have found, and looks at each guest again in the background.
+// round is the watcher's periodic step for resuming guests that a disk error has paused. It checks each active guest in
+// the background, and returns the troubles that the checks of earlier rounds have found.
 func (r *resumer) round(ctx context.Context, _ Host, domains []watched) (all []Trouble) {
 	if err := r.announce(ctx); err != nil {
 		r.log.Warn("cannot note that this host resumes its guests", "error", err)
@@ -146,7 +150,8 @@ func (r *resumer) announce(ctx context.Context) error {
 	return nil
 }
 
-// maintain takes one look at a guest, and logs a failure that is new. The caller holds run.busy.
+// maintain checks one guest: it resumes a paused guest if that is safe, and looks after the tethers of a running guest.
+// It logs a failure only if it differs from the last one. The caller holds run.busy.
 func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {
 	var err error
 	if d.state == hypervisor.Paused {
@@ -160,7 +165,9 @@ func (r *resumer) maintain(ctx context.Context, run *guestRun, d watched) {
 	}
 }
 
-// maintainRunning completes the tethers of a guest, and notes if it would not be resumed.
+// maintainRunning tethers those disks of a running guest that have no tether yet. A paused guest is resumed only if its
+// tethers have lasted. So if a tether is missing or has ended, maintainRunning stores a trouble in run, which warns the
+// operator before any pause.
 func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pausable, d domain) error {
 	run.settle()
 	if run.checked == d.text && time.Now().Before(run.nextTether) {
@@ -186,7 +193,9 @@ func (r *resumer) maintainRunning(ctx context.Context, run *guestRun, handle pau
 	return failure
 }
 
-// checkTethers fails with [deviceproto.Ended] if a running guest would never be resumed. Any other error decides nothing.
+// checkTethers checks whether a running guest could be resumed if a disk error paused it. It fails with
+// [deviceproto.Ended] if not, as when a disk's tether is missing or has ended. Any other error means that the gateway
+// gave no answer, so the question stays open.
 func (r *resumer) checkTethers(ctx context.Context, d domain, tethered tethers) (undecided error) {
 	if !slices.ContainsFunc(d.ownDisks(), domainDisk.mayPause) {
 		return nil
@@ -219,7 +228,8 @@ func (k domainDisk) mayPause() bool {
 	return k.Driver.ErrorPolicy != policyReport && k.Driver.ErrorPolicy != "ignore"
 }
 
-// tetherMissing tethers the disks that the hook has not: those of a guest that has migrated here, or got them as it ran.
+// tetherMissing tethers the disks that the hook did not tether at the guest's start, because the guest has migrated
+// here or has got the disks while it ran. It stores the new tethers only if the guest is still running afterwards.
 func (r *resumer) tetherMissing(ctx context.Context, handle pausable, d domain, tethered tethers) error {
 	before := maps.Clone(tethered.Disks)
 	failure := tethered.tetherAll(ctx, r.ask, d)
@@ -233,7 +243,9 @@ func (r *resumer) tetherMissing(ctx context.Context, handle pausable, d domain, 
 	return errors.Join(failure, r.files.storeTethers(d.UUID, tethered))
 }
 
-// maintainPaused resumes a guest, or notes why it does not.
+// maintainPaused resumes a guest that an error on a protected disk has paused. It does so only if all disks are as the
+// guest left them, the host still has the permit, and earlier resumes were not all in vain. Otherwise it stores the
+// reason in run, for the report to the sites.
 func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle pausable) error {
 	target, err := handle.FailedDisk(ctx)
 	if target == "" { // no disk's error has paused it
@@ -294,7 +306,8 @@ func (r *resumer) maintainPaused(ctx context.Context, run *guestRun, handle paus
 // never returns the error of a guest that must stay paused for good. Any other error is a reason to wait.
 func never(format string, args ...any) error { return fault.New(deviceproto.Ended, format, args...) }
 
-// checkDisks succeeds if all disks are served, and are as the guest has left them. It returns the reply for the failed one.
+// checkDisks succeeds if the gateway serves all protected disks of a paused guest, and each is as the guest left it.
+// failed is the disk whose error has paused the guest, and ofFailed is the gateway's reply about that disk.
 func (r *resumer) checkDisks(ctx context.Context, d domain, tethered tethers, failed domainDisk) (ofFailed deviceproto.Reply, _ error) {
 	if d.Metadata.Move.Stage == "switching" { // the guest must not write until its definition is durable
 		return ofFailed, errors.New("a move of one of its disks has not finished")
@@ -336,8 +349,8 @@ func (r *resumer) checkDisk(ctx context.Context, d domain, tethered tethers, k d
 	return r.ask(ctx, d.label().Gateway, req)
 }
 
-// checkDevice succeeds if the device of an image is connected. That is enough, because a device fails for good rather
-// than continue on other content.
+// checkDevice succeeds if the mapped block device of an image is connected to its gateway. That proves that the disk is
+// as the guest left it, because a device fails for good rather than reconnect to an image whose content has changed.
 func (r *resumer) checkDevice(ctx context.Context, gateway, image string) error {
 	all, err := r.devices(ctx, gateway)
 	if err != nil {
@@ -354,7 +367,8 @@ func (r *resumer) checkDevice(ctx context.Context, gateway, image string) error 
 	}
 }
 
-// checkPeers fails while a start would wait for other sites, one of which may run the guest by now.
+// checkPeers fails while the guest's site has yet to hear from other sites, one of which may have taken the guest over.
+// A resume waits for those sites as long as a start would.
 func (r *resumer) checkPeers(ctx context.Context, l Label) error {
 	reply, err := r.ask(ctx, l.Gateway, deviceproto.Request{Verb: deviceproto.Peers, Image: l.Directory + "/" + record.ImageName})
 	if err != nil || reply.Awaited == nil {

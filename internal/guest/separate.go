@@ -21,14 +21,17 @@ import (
 	"tidemark/internal/proto/deviceproto"
 )
 
-// SeparateGateway keeps the gateway at a socket out of its site's process, for a guest to which a restart of the gateway
-// gives I/O errors. Otherwise a restart of the site would do so too. The guest must not have connected yet. The result
-// reports whether the gateway is set up to run there.
+// SeparateGateway tells the gateway at a socket to stay in its own process, and not to run inside its site's process.
+// It is for a guest that gets I/O errors when its gateway restarts: with a shared process, each restart of the site
+// would cause those errors too. The guest must not have connected yet. The result is true if the gateway is set up to
+// run inside the site's process and has agreed to stay out, and false if the server refuses the request.
 func SeparateGateway(ctx context.Context, socket, domain string) (bool, error) {
 	return separateGateway(ctx, device.Ask, socket, domain)
 }
 
-// separateGateway is [SeparateGateway]. It repeats the request while the gateway answers that it is not ready.
+// separateGateway asks the gateway at a socket to stay out of its site's process, for the sake of the named guest. It
+// repeats the request while the gateway answers that it is not ready. The result is true if the gateway has agreed, and
+// false with no error if the server refuses the request.
 func separateGateway(ctx context.Context, ask askFunc, socket, domain string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
 	defer cancel()
@@ -58,7 +61,8 @@ type Vulnerable struct {
 	Exposed bool   `json:"-"` // otherwise the user has chosen its error policy
 }
 
-// VulnerableIn reads some of [StatusFiles], one after the other.
+// VulnerableIn returns the running guests to which a restart of their gateway would give I/O errors. files has the
+// content of libvirt's status files ([StatusFiles]), one after the other.
 func VulnerableIn(files io.Reader) (all []Vulnerable, _ error) {
 	decoder := xml.NewDecoder(files)
 	for {
@@ -77,8 +81,9 @@ func VulnerableIn(files io.Reader) (all []Vulnerable, _ error) {
 	}
 }
 
-// separateNeeds returns the vulnerable guests from libvirt's files. It cannot ask libvirt, which at a boot waits for the
-// gateway.
+// separateNeeds returns the running guests to which a restart of their gateway would give I/O errors. It reads
+// libvirt's status files instead of asking libvirt, because a starting gateway calls it, and at a boot libvirt waits
+// for that gateway.
 func (root localFiles) separateNeeds() (all []Vulnerable, _ error) {
 	names, err := vfs.OS().ReadDir(root.path(liveFolder))
 	if err != nil {
@@ -98,9 +103,12 @@ func (root localFiles) separateNeeds() (all []Vulnerable, _ error) {
 	return all, nil
 }
 
-// PrepareGateway notes for [GuestsNeedingSeparation] what only root can read.
+// PrepareGateway runs as root before a gateway starts. It stores the list that [GuestsNeedingSeparation] needs in a
+// file that the gateway's user may read, because only root may read libvirt's files.
 func PrepareGateway() error { return localFiles("").noteSeparateNeeds() }
 
+// noteSeparateNeeds writes the running guests that a restart of their gateway would give I/O errors to [separateFile],
+// which all users may read. If there is no such guest, it removes the file.
 func (root localFiles) noteSeparateNeeds() error {
 	all, err := root.separateNeeds()
 	if err != nil {
@@ -116,7 +124,9 @@ func (root localFiles) noteSeparateNeeds() error {
 	return os.Chmod(root.path(separateFile), 0o644)
 }
 
-// GuestsNeedingSeparation names the running guests that keep a starting gateway with these sockets out of its site's process.
+// GuestsNeedingSeparation names the running guests that use a gateway at one of the sockets, and would get I/O errors
+// from a restart of that gateway. If there are any, the starting gateway must stay out of its site's process, so that a
+// restart of the site does not affect them.
 func GuestsNeedingSeparation(sockets []string) []string {
 	all, err := localFiles("").separateNeeds()
 	if err != nil {

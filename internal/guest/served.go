@@ -13,8 +13,9 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// startFromBackup is [Start] with the socket of `backup serve` in place of a gateway's, and no site. The record and its
-// new permit are in the scratch folder, so the hook works as ever.
+// startFromBackup starts a guest directly from a backup, without a site. The guest uses the socket of `backup serve` in
+// place of a gateway's. That server keeps all writes in its scratch folder, including the guest's record with the new
+// permit. So libvirt's hook can check the permit as usual.
 func startFromBackup(ctx context.Context, timeout time.Duration, host Host, name events.DirectoryName, o StartOptions) (Started, error) {
 	s := &starter{dir: directory{name: name}, host: host, options: o, result: Started{Directory: name.String()}}
 	s.dir.Name = name.String()
@@ -64,8 +65,9 @@ func (s *starter) openServed(ctx context.Context, image string) (*nbdclient.Conn
 	return conn, nil
 }
 
-// findServedDisks adds the record's disks to the directory's images. It opens each disk, because a list of exports would
-// need the repository, which may be away.
+// findServedDisks checks that `backup serve` has each disk that the guest's record names, and adds the disks to
+// s.dir.images. It opens each disk instead of listing the server's exports, because a list needs the backup repository,
+// which may be unreachable.
 func (s *starter) findServedDisks(ctx context.Context) error {
 	for _, disk := range s.stored.Disks {
 		if disk.Image == "" {
@@ -83,21 +85,24 @@ func (s *starter) findServedDisks(ctx context.Context) error {
 	return nil
 }
 
-// untouchedBackup reports whether a record is a backup's, as its site had stored it. Its permit is for that site's disks,
-// even if this host has it. A start from the backup stores no directory's id.
+// untouchedBackup reports whether this start is from a backup whose record r is still as the site had stored it. The
+// permit in such a record is for the site's disks, so it does not count even if this host has it. A start from the
+// backup rewrites the record without a directory ID, which tells the two cases apart.
 func (s *starter) untouchedBackup(r record.Record) bool {
 	return s.options.Backup != "" && r.DirectoryID != ""
 }
 
-// checkScratch decides about a start at a host that lacks the permit. Unless it is forced, the guest may neither return
-// to a scratch folder that it has left, nor abandon the writes that it has in one.
+// checkScratch protects the writes of a guest that runs, or has run, directly from a backup. Those writes are only in
+// the scratch folder of `backup serve`. It is called for a start at a host that lacks the permit. Unless the start is
+// forced, it fails if the guest would return to a scratch folder that it has left, or would abandon its writes in one.
 func (s *starter) checkScratch(r record.Record) error {
 	had := s.local.label()
 	switch {
 	case s.options.Force:
 	case s.options.Backup != "" && !s.untouchedBackup(r):
 		return fault.New(fault.Busy, "%s has left this scratch folder, which lacks its later writes: start it without --backup, or add --force", r.Name)
-	case had == s.label() && (s.permits.holds(r.Permit) || !s.permits.anyUsed()): // a start was killed before its permit
+	case had == s.label() && (s.permits.holds(r.Permit) || !s.permits.anyUsed()):
+		// An earlier start defined the domain in the same way, and was killed before it had stored its permit.
 	case had.Backup != "":
 		return fault.New(fault.Busy, "this host has %s on a backup at %s, and would now give it other disks: `%s` keeps what it has written there, and --force gives that up",
 			s.local.Name, had.Gateway, hints.Words("virsh", "start", s.local.Name))

@@ -9,8 +9,9 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// AwaitResumes returns once no guest of this machine has waited for the watcher during [steadyAfter]. A guest whose
-// gateway has just restarted pauses only at its next request, so one look is not enough.
+// AwaitResumes waits until the watcher has resumed the guests of this machine that a disk error has paused, because a
+// paused guest cannot shut down. It returns once no guest has awaited a resume for [steadyAfter]. One look is not
+// enough, because a guest whose gateway has just restarted pauses only at its next request.
 func (h Host) AwaitResumes(ctx context.Context) error {
 	var last []watched
 	calmSince := time.Now()
@@ -39,7 +40,8 @@ func (h Host) AwaitResumes(ctx context.Context) error {
 	}
 }
 
-// awaitsResume reports whether a disk's error may have paused the guest, and the watcher has not given it up.
+// awaitsResume reports whether a disk's error may have paused the guest, and the watcher has not decided to leave it
+// paused for good.
 func (d watched) awaitsResume(ctx context.Context) bool {
 	if d.state != hypervisor.Paused || localFiles("").lastTethers(d.UUID).Never != "" {
 		return false

@@ -82,7 +82,8 @@ func (d directory) read(ctx context.Context) (record.Record, error) {
 	return r, nil
 }
 
-// ReadAt implements [record.Reader] with requests that leave no trace in the journal.
+// ReadAt reads from the image that holds the guest's record, and so implements [record.Reader]. It does not open the
+// image as a client, so it leaves no trace in the journal.
 func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	limited, cancel := context.WithTimeout(ctx, d.site.Timeout)
 	defer cancel()
@@ -105,8 +106,9 @@ func (d directory) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return nil
 }
 
-// checkPrimary fails unless the directory takes writes. replaceable is set if it has taken none since its site started,
-// and lacks the answer of a peer, so that it may yet learn of a fail-over.
+// checkPrimary fails unless the directory is a primary that no other site is known to have replaced. replaceable is
+// true if it may yet learn of a fail-over: it has taken no write since its site started, and a peer has not answered. A
+// write could then cause a split brain.
 func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error) {
 	if d.Role != events.Master {
 		return false, fault.New(fault.NotPrimary, "%s is a replica at this site, and a guest runs only on a primary: use the primary's site, or see `%s`",
@@ -122,7 +124,8 @@ func (d directory) checkPrimary(ctx context.Context) (replaceable bool, _ error)
 
 func (d directory) isDrill() bool { return d.ClonedFrom.DrillPlan() != "" }
 
-// checkLasting keeps real guests out of a drill's clone.
+// checkLasting fails if the directory is a drill's clone. A real guest must not use one, because the next drill removes
+// it.
 func (d directory) checkLasting() error {
 	if d.isDrill() {
 		return fault.New(fault.Busy, "%s belongs to a drill, and the next one removes it with all that a guest has written: use a `clone` of %s", d.name, d.ClonedFrom.Name)
@@ -140,8 +143,9 @@ func (d directory) checkDisks(r record.Record) error {
 	return nil
 }
 
-// noteGuest tells the sites which host has the guest, and what is not protected, so that they can raise conditions without
-// reading records. It writes only what has changed.
+// noteGuest stores, in the metadata of the record's image, which host has the guest and which disks are not protected.
+// The sites can then raise conditions without reading the record. left says how the guest has left protection, and is
+// empty if it has not. Only values that have changed are written.
 func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Departure) error {
 	if d.isDrill() {
 		return nil
@@ -175,7 +179,9 @@ func (d directory) noteGuest(ctx context.Context, r record.Record, left api.Depa
 	return set(api.KeyUnprotectedDisks, strings.Join(disks, ", "))
 }
 
-// locked calls f while this process alone may write the record.
+// locked calls f with the image of the guest's record, while this process alone may write it. The lock is the right to
+// write that image, which a temporary client takes. If another client has the right, locked waits for it until a
+// timeout.
 func (d directory) locked(ctx context.Context, f func(record.Device) error) (err error) {
 	if d.isDrill() { // only its drill uses it, whose key cannot attach
 		return f(d.site.Client.GuestImage(d.Directory))
@@ -228,8 +234,9 @@ func (d directory) close(ctx context.Context, end func(context.Context) error) {
 	_ = end(ctx) // each write was durable when it returned
 }
 
-// dismissKilled removes the clients of killed commands, whose holds would prevent a restore. The next writer tries
-// again, and not every key may clear a client, so failures do not count.
+// dismissKilled removes the disconnected clients that killed commands have left while they had the guest's record open.
+// Their holds would prevent a restore of the directory. Failures are ignored, because not every key may remove a
+// client, and the next command that writes the record tries again.
 func (d directory) dismissKilled(ctx context.Context) {
 	clients, _ := api.ClientList.Call(ctx, d, api.Nothing{})
 	for _, c := range clients {

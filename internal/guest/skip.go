@@ -23,13 +23,15 @@ func (d domain) disk(target string) (domainDisk, bool) {
 	return lists.Find(d.Disks, func(k domainDisk) bool { return k.Target.Dev == target })
 }
 
-// skips reports whether a disk is left out on purpose. Another disk at the same target is not.
+// skips reports whether the operator has excluded the disk k from protection. The exclusion names a target and a
+// source, so it does not cover another disk that was later attached at the same target.
 func (d domain) skips(k domainDisk) bool {
 	source, found := parseNotes(d.Metadata.Label.Skipped)[k.Target.Dev]
 	return found && source == k.Source.location() && k.Source.imageIn(d.label()) == ""
 }
 
-// skipped lists the skips, also those of disks that have stayed at another host.
+// skipped lists the disks that the operator has excluded from protection, as the domain's label records them. It
+// includes excluded disks that the domain lacks here, because they have stayed at another host.
 func (d domain) skipped() (all []record.Skip) {
 	noted := parseNotes(d.Metadata.Label.Skipped)
 	for _, target := range slices.Sorted(maps.Keys(noted)) {
@@ -40,7 +42,8 @@ func (d domain) skipped() (all []record.Skip) {
 	return all
 }
 
-// Skips returns all skips that a domain has after the choice, if it is protected as l says. It changes nothing.
+// Skips returns the disks that would be excluded from a domain's protection after the operator's choice, including
+// those that were excluded before. l is the label that the domain has or will get. Skips changes nothing.
 func (c Choice) Skips(ctx context.Context, handle *hypervisor.Domain, l Label) ([]record.Skip, error) {
 	next, err := describe(ctx, handle, hypervisor.Inactive)
 	if err != nil {
@@ -53,7 +56,9 @@ func (c Choice) Skips(ctx context.Context, handle *hypervisor.Domain, l Label) (
 	return c.apply(next, live, l)
 }
 
-// apply is [Choice.Skips] for a domain's definition, next, and for the domain as it runs, live.
+// apply returns the disks that are excluded from protection after the operator's choice, or fails if the choice is
+// invalid. next is the domain's definition for its next start, live is the domain as it runs, and l is the label that
+// the domain has or will get.
 func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 	next.Metadata.Label = next.notedLabel(l)
 	next.Disks = slices.Concat(next.Disks, live.Disks)
@@ -89,7 +94,8 @@ func (c Choice) apply(next, live domain, l Label) ([]record.Skip, error) {
 	return all, nil
 }
 
-// SetSkips replaces the skips of a protected domain: first in its label, and then in its record.
+// SetSkips replaces the list of disks that are excluded from a domain's protection: first in the domain's label, and
+// then in the guest's record.
 func SetSkips(ctx context.Context, site Site, host Host, handle *hypervisor.Domain, name events.DirectoryName, all []record.Skip) error {
 	d, err := describe(ctx, handle, hypervisor.Inactive)
 	if err != nil {
@@ -122,7 +128,8 @@ func skipNotes(all []record.Skip) notes {
 	return n
 }
 
-// reportSkips names the skipped disks of the definition with which a guest starts.
+// reportSkips warns of each disk that the operator has excluded from protection, and lists those disks in the start's
+// result. text is the XML with which the guest starts.
 func (s *starter) reportSkips(text string) {
 	d, _ := parseDomain(text) // libvirt refuses what cannot be read
 	s.result.Skipped = d.skipped()
@@ -135,8 +142,9 @@ func (s *starter) reportSkips(text string) {
 	}
 }
 
-// withFreeSlots lets libvirt choose another PCI address for a skipped disk, if a device that was added at another host
-// has taken its own.
+// withFreeSlots returns a domain's XML without the PCI address of an unprotected (skipped) disk, if another device has
+// the same address. libvirt then chooses a free address. The clash arises because the disk stays at this host, so a
+// device that is added at another host can take its address.
 func withFreeSlots(text string) string {
 	d, err := parseDomain(text)
 	var all struct {

@@ -170,7 +170,8 @@ func (s *starter) run(ctx context.Context, image record.Device) (err error) {
 	return s.boot(ctx)
 }
 
-// identify chooses the domain's name and UUID, and finds what the host has under them.
+// identify chooses the domain's name and UUID. It then loads what the host already has of the guest into s: an earlier
+// definition, the permits, and any other disks that have replaced the guest's images in that definition.
 func (s *starter) identify(ctx context.Context) (err error) {
 	if err := s.chooseIdentity(); err != nil {
 		return err
@@ -202,8 +203,9 @@ func (s *starter) identify(ctx context.Context) (err error) {
 	return s.findReplacements(ctx)
 }
 
-// chooseIdentity decides whether the directory is a copy, and chooses the domain's name and UUID. It fails for a directory
-// whose guest must not start.
+// chooseIdentity chooses the domain's name and UUID. A directory whose name differs from the name in its record is a
+// copy, such as a clone, and by default its guest gets a name and a UUID of its own. chooseIdentity fails for a drill's
+// directory outside a drill. Unless the start is forced, it also fails if the guest is not fully protected.
 func (s *starter) chooseIdentity() error {
 	r := s.stored
 	o := s.options
@@ -248,8 +250,9 @@ func checkPhase(r record.Record, name events.DirectoryName) error {
 		name, r.Name, reason, r.Permit.Host)
 }
 
-// earlierDefinition finds the guest among a host's domains. The name and the UUID come from a record, so they must
-// never select another domain.
+// earlierDefinition returns the host's domain that has the UUID id and is protected in dir, or zero if the host has no
+// such domain. It fails if an unrelated domain has the guest's UUID or name. Both come from a record, which is not
+// trusted, so they must never make a start replace another domain.
 func earlierDefinition(domains []defined, dir events.DirectoryName, name, id string) (defined, error) {
 	if i := slices.IndexFunc(domains, func(d defined) bool { return d.UUID == id }); i >= 0 {
 		if !domains[i].belongsTo(dir) {
@@ -266,7 +269,8 @@ func earlierDefinition(domains []defined, dir events.DirectoryName, name, id str
 
 func (s *starter) active() bool { return s.local.handle != nil && s.local.state.Active() }
 
-// checkUnused fails if the host that r permits may be running the guest.
+// checkUnused fails if the guest may be running: at this host, or at the host that the record r permits. The sign of
+// the latter is a client that has the guest's disks open.
 func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 	if s.active() {
 		return fault.New(fault.Busy, "%s is migrating, or runs at this host without a permit and perhaps on outdated disks: shut it down, and repeat the command", s.local.Name)
@@ -284,8 +288,9 @@ func (s *starter) checkUnused(ctx context.Context, r record.Record) error {
 // hasOwnDisks reports whether the disks are other images than those of the guest's earlier runs.
 func (s *starter) hasOwnDisks() bool { return s.isCopy || s.options.Backup != "" }
 
-// checkUsers fails if a client may still run the guest, unless the start is forced. It warns if the guest was not seen to
-// stop.
+// checkUsers fails if one of u, the clients that have the guest's disks open, may still be running the guest, unless
+// the start is forced. It only warns in a forced start, or if the clients are disconnected and last used a primary that
+// a fail-over has replaced.
 func (s *starter) checkUsers(r record.Record, u users) error {
 	if r.Permit.Token == "" && r.Incoming.Token == "" { // no host may run the guest
 		return nil
@@ -301,8 +306,9 @@ func (s *starter) checkUsers(r record.Record, u users) error {
 	return nil
 }
 
-// define gives libvirt the guest's next definition. It precedes the permit, so a permitted host never has an outdated
-// definition or outdated saved memory.
+// define gives libvirt the definition for the guest's start, and discards saved memory that may no longer match the
+// disks. It runs before the host gets the permit, so a host with the permit never has an outdated definition or
+// outdated saved memory.
 func (s *starter) define(ctx context.Context) error {
 	text, err := s.nextDefinition(ctx)
 	if err != nil {
@@ -336,8 +342,9 @@ func (s *starter) define(ctx context.Context) error {
 	return d.RemoveManagedSave(ctx)
 }
 
-// takeOver gives the host a permit without a base, so that the hook installs the stored firmware state. The fence
-// comes first, because with the permit anything may start the guest.
+// takeOver gives this host a new permit, and stores it in the guest's record in image. It does not mark the host's
+// firmware files as current, so the hook replaces them with the record's state. The clients of earlier runs are cut off
+// from the disks first, because anything may start the guest once the host has the permit.
 func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	if err := s.fence(ctx); err != nil {
 		return err
@@ -373,8 +380,9 @@ func (s *starter) takeOver(ctx context.Context, image record.Device) error {
 	return nil
 }
 
-// boot starts the guest paused, and lets its CPUs run only after it has looked for the base that the hook leaves. Without
-// that base, the host has no hook.
+// boot starts the guest paused, and lets its CPUs run only after checking that Tidemark's libvirt hook has run. The
+// hook leaves a file next to the permit when it installs the firmware state. If that file is missing, the host has no
+// hook, and a guest that needs stored firmware state is powered off again.
 func (s *starter) boot(ctx context.Context) error {
 	d := s.result.Domain
 	s.result.AlreadyRunning = s.local.state == hypervisor.Running
@@ -420,8 +428,9 @@ func (s *starter) boot(ctx context.Context) error {
 	return p.dropNote(ctx, lossNote)
 }
 
-// launch starts the domain paused, unless the watcher starts it first. The hook must not hold libvirt up, so the wait for
-// a gateway that has yet to find a new primary is here.
+// launch starts the domain paused, unless the host's watcher starts it first. While the hook refuses the start only for
+// now, as when the gateway has yet to find a new primary, launch tries again for up to [launchTimeout]. The hook cannot
+// wait that long itself, because it would block libvirt.
 func (s *starter) launch(ctx context.Context) error {
 	d, files := s.result.Domain, s.host.Conn.Files()
 	_ = files.Remove(ctx, commandFile(d.UUID())) // Touch would keep the time of one that a killed command has left

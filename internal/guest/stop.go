@@ -33,14 +33,14 @@ type StopOptions struct {
 	Abandon bool
 }
 
-// Stop stops the guest of a directory at a host, stores it, and gives up the host's permit. Only [Start] starts it
-// again. It succeeds if the host does not have the guest, and may be repeated.
+// Stop stops the guest of a directory at a host, updates the guest's record, and gives up the host's permit. After
+// that, only [Start] can start the guest again. Stop succeeds if the host does not have the guest, and may be repeated.
 func Stop(ctx context.Context, site Site, host Host, name events.DirectoryName, o StopOptions) error {
 	domains, err := host.domains(ctx)
 	for _, d := range domains {
 		switch {
 		case !d.belongsTo(name):
-		case o.Abandon: // without its permit the hook stores nothing
+		case o.Abandon: // the permit goes first, so that libvirt's hook writes nothing to the site when qemu ends
 			err = errors.Join(err, host.dropPermits(ctx, d.UUID), d.handle.DestroyHung(ctx))
 		default:
 			err = errors.Join(err, stop(ctx, site, host, name, d, o))
@@ -49,7 +49,8 @@ func Stop(ctx context.Context, site Site, host Host, name events.DirectoryName, 
 	return err
 }
 
-// stop is [Stop] for one domain, with the site's help.
+// stop powers a guest off, revokes the permit in the guest's record at the site, and removes the host's permits. It
+// skips the record if the guest now belongs to another site or host, or if the domain has vanished with its qemu.
 func stop(ctx context.Context, site Site, host Host, name events.DirectoryName, d defined, o StopOptions) error {
 	dir, err := site.find(ctx, name)
 	if err != nil {

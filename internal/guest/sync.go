@@ -88,8 +88,9 @@ func syncDomain(ctx context.Context, site Site, host Host, d defined, mayDefer b
 	return result, err
 }
 
-// syncRecord stores a domain in its record if it has changed: at the site if that has the primary, and else through the
-// guest's gateway. With mayDefer it writes nothing to a primary that may have been replaced.
+// syncRecord updates a guest's record if the domain has changed. It writes at the given site if that site has the
+// primary, and otherwise through the guest's gateway. With mayDefer, it writes nothing to a primary that another site
+// may have replaced, because that write would cause a split brain.
 func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer bool) (Synced, error) {
 	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Elsewhere}
 	name, err := admin.ParseDirectory(result.Directory)
@@ -136,13 +137,14 @@ func syncRecord(ctx context.Context, site Site, host Host, d defined, mayDefer b
 		err = dir.update(ctx, host, d.handle, func(*record.Record) {})
 	}
 
-	if err == nil && d.state.Active() { // a guest that is off may have gone back already
+	if err == nil && d.state.Active() { // the disks of a guest that is off may have gone back in time already
 		err = dir.noteFirstTimelines(ctx, host, d.domain)
 	}
 	return result, cmp.Or(err, d.refuseReplacements(u.replaced), dir.checkDisks(u.next))
 }
 
-// hasStayed reports whether a guest has stayed at its host while the primary has left the site that the host syncs to.
+// hasStayed reports whether a guest still belongs to this host, although dir, at the site that the host syncs to, is no
+// longer the primary. That is so if the guest is active, or if the replica's record names this host's permit.
 func hasStayed(ctx context.Context, dir directory, host Host, d defined) bool {
 	if d.state.Active() {
 		return true
@@ -155,7 +157,8 @@ func hasStayed(ctx context.Context, dir directory, host Host, d defined) bool {
 	return err == nil
 }
 
-// syncAtGateway stores a guest as the hook does: its gateway follows the primary. atSite is why the site cannot.
+// syncAtGateway updates a guest's record through the guest's gateway, which finds the primary at any of its sites. It
+// is the fallback when the command's own site cannot store the record, and atSite is the error that says why.
 func syncAtGateway(ctx context.Context, dir directory, host Host, d defined, atSite error) (Synced, error) {
 	u, err := updateAtGateway(ctx, dir, host, d)
 	result := Synced{Domain: d.Name, Directory: d.label().Directory, Outcome: Unchanged, Unprotected: u.next.Unprotected()}
@@ -193,7 +196,7 @@ func updateAtGateway(ctx context.Context, dir directory, host Host, d defined) (
 		u.next.DirectoryID = u.old.DirectoryID // a gateway does not tell the primary's
 		return u, err
 	}
-	if u, err = prepare(); err != nil || !u.changes() { // even the lock is a write
+	if u, err = prepare(); err != nil || !u.changes() { // taking the lock is a write, so it needs a change too
 		return u, err
 	}
 	if err := record.Lock(ctx, image); err != nil {
@@ -212,7 +215,8 @@ type update struct {
 	replaced  []string // see [domain.replacements]
 }
 
-// departure says whether the host that may run the guest has given it other disks.
+// departure returns [api.Redefined] if the host with the permit has given a protected guest other disks in place of its
+// images, and otherwise "".
 func (u update) departure() api.Departure {
 	if len(u.replaced) > 0 && u.next.Phase == record.Protected && u.next.Permit.Token != "" {
 		return api.Redefined
@@ -222,8 +226,9 @@ func (u update) departure() api.Departure {
 
 func (u update) changes() bool { return !reflect.DeepEqual(u.old, u.next) }
 
-// update stores a domain, with a further change. It looks at the host under the lock, because the hook may have stored
-// a newer state since any earlier look.
+// update stores the domain's present definition and firmware state in the guest's record, after change has edited the
+// new record. It reads the host's state only once the record is locked, because anything read earlier could overwrite a
+// newer state that libvirt's hook has stored since.
 func (d directory) update(ctx context.Context, host Host, handle *hypervisor.Domain, change func(*record.Record)) error {
 	return d.locked(ctx, func(image record.Device) error {
 		u, err := prepareUpdate(ctx, d, image, host, handle)
@@ -259,7 +264,8 @@ func prepareUpdate(ctx context.Context, dir directory, from record.Reader, host 
 
 	next := u.old
 	if next.Incoming.Token != "" && d.state == hypervisor.Running {
-		// The hook at the other end has not ended the migration. Without a job, it has ended here.
+		// The record shows a migration. If libvirt has no job for the running guest, the migration is over, and the hook
+		// at the other host has not recorded that.
 		if busy, err := handle.HasJob(ctx); err == nil && !busy {
 			next = endMigration(next, u.permits.holds(next.Incoming))
 		}
@@ -293,7 +299,8 @@ func endMigration(r record.Record, arrived bool) record.Record {
 	return r
 }
 
-// capture returns r with the domain as it is now.
+// capture returns the record r, updated with the domain's present definition, disks, autostart setting and firmware
+// state.
 func capture(ctx context.Context, dir directory, p *permits, d defined, r record.Record) (record.Record, error) {
 	live, err := describe(ctx, d.handle, hypervisor.Live)
 	if err != nil {
@@ -313,8 +320,9 @@ func capture(ctx context.Context, dir directory, p *permits, d defined, r record
 	return r, err
 }
 
-// protectedDisks joins the disks of a definition with those of the running domain. A disk is protected only if the
-// guest writes to its image now, and would get it at its next start.
+// protectedDisks joins next, the disks of a domain's definition, with live, the disks of the running domain. A disk is
+// protected only if the guest writes to its image now, and would get the same image at its next start. A running disk
+// that differs from the definition is therefore listed with an empty Image.
 func protectedDisks(next, live []record.Disk) []record.Disk {
 	for _, disk := range live {
 		switch i := slices.IndexFunc(next, func(d record.Disk) bool { return d.Target == disk.Target }); {

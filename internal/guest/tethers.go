@@ -42,7 +42,8 @@ type tethers struct {
 
 func tethersFile(uuid string) string { return path.Join(runFolder, uuid+".claims") }
 
-// key differs for a disk that was detached and attached again.
+// key identifies a disk within one qemu process. It includes libvirt's index of the source, so a disk that was detached
+// and attached again gets another key.
 func (k domainDisk) key() string { return k.Target.Dev + " " + k.Source.Index }
 
 func (k domainDisk) image() string {
@@ -90,13 +91,15 @@ func (root localFiles) storeTethers(uuid string, c tethers) error {
 	return root.write(tethersFile(uuid), text)
 }
 
-// lacks reports whether a disk needs a tether. A device has its mapping instead.
+// lacks reports whether a disk still needs a tether. A disk for which only a version is noted does, because its gateway
+// was too old to tether it. A mapped block device needs none, because its mapping serves the same purpose.
 func (c tethers) lacks(k domainDisk) bool {
 	version, noted := c.Disks[k.key()]
 	return k.Source.Dev == "" && (!noted || version != "")
 }
 
-// tether asks the gateway to tether a disk, and notes the outcome in c.Disks.
+// tether asks the gateway to tether a disk, and notes the outcome in c.Disks. An empty value there means that the disk
+// is tethered. The disk's entry is removed if the gateway answers that the tether has ended.
 func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk) error {
 	req := deviceproto.Request{Verb: deviceproto.Tether, ID: d.UUID, Image: k.image(), Process: c.Process, Found: c.Disks[k.key()]}
 	_, err := ask(ctx, d.label().Gateway, req)
@@ -117,7 +120,8 @@ func (c tethers) tether(ctx context.Context, ask askFunc, d domain, k domainDisk
 	return err
 }
 
-// tetherAll adds the disks that c lacks, and goes on after a failure.
+// tetherAll tethers each protected disk of the domain that has no tether yet, and notes it in c. It goes on after a
+// failure.
 func (c tethers) tetherAll(ctx context.Context, ask askFunc, d domain) (failures error) {
 	for _, k := range d.ownDisks() {
 		if !c.lacks(k) {
@@ -144,7 +148,8 @@ func (h *hook) tetherDisks(ctx context.Context) {
 	}
 }
 
-// announceArrival lets a guest that migrates here write, even if its source has tethered the disks at the same gateway.
+// announceArrival tells the gateway that the guest is migrating to this host. The new qemu may then write the disks,
+// even if the source's qemu has them tethered at the same gateway.
 func (h *hook) announceArrival(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -154,10 +159,12 @@ func (h *hook) announceArrival(ctx context.Context) {
 	}
 }
 
-// givenUp reports whether the watcher has refused to resume the domain's last process, and has said so.
+// givenUp reports whether the watcher has decided, and reported, that the guest's last qemu process must never be
+// resumed after its pause.
 func (h *hook) givenUp() bool { return h.files.lastTethers(h.domain.UUID).Never != "" }
 
-// forgetRun removes the notes about a domain's last process.
+// forgetRun removes what the host has noted about the domain's previous qemu process: its tethers and its counts of I/O
+// errors.
 func (h *hook) forgetRun(ctx context.Context) error {
 	if err := vfs.IgnoreMissing(os.Remove(h.files.path(tethersFile(h.domain.UUID)))); err != nil {
 		return err

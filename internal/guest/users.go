@@ -35,7 +35,9 @@ func (d directory) users(ctx context.Context, r record.Record) (users, error) {
 	return d.usersOf(r, site.Number, clients, sessions), err
 }
 
-// usersOf sorts a directory's clients and sessions by how they use the record's disks. site is this site's number.
+// usersOf finds the clients and sessions that have the disks of the guest's record open. It sorts them into current
+// users, which may be running the guest, and former users, which are disconnected and last wrote at another site. It
+// also lists the clients that may write. site is this site's number.
 func (d directory) usersOf(r record.Record, site uint16, clients []api.KnownClient, sessions []api.Session) (u users) {
 	isDisk := func(name string) bool {
 		image, _ := d.image(name) // the site may show it under another of its names

@@ -46,7 +46,7 @@ type watched struct {
 type glance struct {
 	run     int32
 	paused  bool
-	written [2]int64 // when libvirt's files were
+	written [2]int64 // when libvirt's files of the definition and of the running domain were last modified
 }
 
 func (d watched) trouble(kind condition.Name, detail string) Trouble {
@@ -66,7 +66,8 @@ type WatchOptions struct {
 	Sites func() ([]admin.Config, error)
 }
 
-// duties are made once, so what they remember outlasts a restart of libvirt.
+// duties returns the jobs that the watcher runs in each round. It is called only once, so what the jobs remember
+// outlasts a restart of libvirt.
 func (o WatchOptions) duties() []duty {
 	return []duty{
 		(&repeater{hook: *localHook(), log: o.Log}).round,
@@ -111,7 +112,8 @@ func (w *watcher) allTroubles() []Trouble {
 	return slices.Concat(w.troubles...)
 }
 
-// follow makes rounds until its connection to libvirt fails.
+// follow connects to libvirt, and then lists the host's domains every [roundInterval] and hands them to each of the
+// watcher's jobs (duties). It returns when the connection fails or ctx ends.
 func (w *watcher) follow(ctx context.Context) error {
 	conn, err := hypervisor.Connect(ctx, w.URI)
 	if err != nil {
@@ -150,7 +152,8 @@ func (w *watcher) follow(ctx context.Context) error {
 	}
 }
 
-// note replaces the troubles of one duty, and logs those that are new.
+// note stores the problems that one of the watcher's jobs has just found, in place of that job's earlier findings, and
+// logs the problems that are new. duty is the job's index.
 func (w *watcher) note(duty int, found []Trouble) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -163,8 +166,9 @@ func (w *watcher) note(duty int, found []Trouble) {
 	w.troubles[duty] = found
 }
 
-// survey returns the host's domains, by name. It takes those that look unchanged from last, the previous result, so
-// while nothing changes it costs two calls of libvirt.
+// survey returns the host's domains, in the order of their names. last is the previous result. A domain is read again
+// only after [rereadInterval], or if its qemu process, its paused state or one of libvirt's files about it has changed.
+// So while nothing changes, a survey costs two calls of libvirt.
 func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ error) {
 	handles, err := h.Conn.Domains(ctx)
 	if err != nil {
@@ -198,6 +202,8 @@ func (h Host) survey(ctx context.Context, last []watched) (all []watched, _ erro
 	return all, nil
 }
 
+// readWatched reads a domain's state and definition, and its live XML if it is active. mark is kept in the result, so
+// that the watcher can later tell cheaply whether the domain has changed.
 func readWatched(ctx context.Context, handle *hypervisor.Domain, mark glance) (d watched, err error) {
 	if d.defined, err = inspect(ctx, handle); err != nil {
 		return d, err

@@ -42,8 +42,10 @@ type census struct {
 	running map[string]time.Time // since when
 }
 
-// take returns a sighting for each guest that the host should report. It also gives guests their markers and notes. If
-// that fails, as on a full disk, the sightings are still complete.
+// take returns a report for each protected guest of the host, including a guest whose permit is here although its
+// domain is gone or has lost Tidemark's label. So that such guests can be recognized later, it also writes two files
+// for each protected domain: a marker for the hook, and a note of the guest's directory. If those writes fail, as on a
+// full disk, the reports are still complete.
 func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble, now time.Time) ([]sighting, error) {
 	names, err := c.files.List(ctx, permitFolder)
 	if err = vfs.IgnoreMissing(err); err != nil {
@@ -103,6 +105,8 @@ func (c *census) take(ctx context.Context, domains []watched, troubles []Trouble
 
 func homeFile(uuid string) string { return (&permits{uuid: uuid}).noteFile(homeNote) }
 
+// homeOf returns the directory and domain name of the guest with a UUID, from memory or from the host's note. The
+// result is zero if neither has them.
 func (c *census) homeOf(ctx context.Context, uuid string) home {
 	h, known := c.homes[uuid]
 	if !known { // without a note, only `guest sync` finds the directory
@@ -112,7 +116,8 @@ func (c *census) homeOf(ctx context.Context, uuid string) home {
 	return h
 }
 
-// sight describes a domain, which is zero if it is gone.
+// sight builds the report about one guest for the sites. d is its domain, or zero if the domain is gone. h names its
+// directory and domain, and selects the guest's entries among troubles.
 func sight(d watched, h home, troubles []Trouble) sighting {
 	s := sighting{directory: h.Directory, socket: d.live.label().Gateway}
 	s.Stopped = d.state == hypervisor.Stopped

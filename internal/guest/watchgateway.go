@@ -22,7 +22,9 @@ type locator struct {
 	places map[string]api.GatewayPlace // by socket
 }
 
-// round is a [duty]. It leaves the gateway of stopped guests alone, because systemd would start it for a question.
+// round asks the gateway of each active guest, every [locateInterval], whether it runs inside its site's process. It
+// stores the answers for the reports, and finds no troubles. It does not ask a gateway that only stopped guests use,
+// because systemd would start that gateway for the request.
 func (l *locator) round(ctx context.Context, _ Host, domains []watched) []Trouble {
 	if time.Now().Before(l.next) {
 		return nil

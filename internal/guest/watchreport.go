@@ -60,7 +60,8 @@ func (last *lastFailure) isNew(err error) bool {
 	return err != nil && *last != was
 }
 
-// observe is a [duty]. It takes the census, and leaves the result for the goroutines that report to the sites.
+// observe builds the reports about the host's guests in each round of the watcher, and leaves them for the goroutines
+// that send them to the sites. It finds no troubles itself.
 func (r *reporter) observe(ctx context.Context, _ Host, domains []watched) []Trouble {
 	now := time.Now()
 	all, err := r.census.take(ctx, domains, r.troubles(), now)
@@ -114,7 +115,8 @@ func (r *reporter) run(ctx context.Context, find func() ([]admin.Config, error))
 	group.Wait()
 }
 
-// reportTo reports until its connection ends.
+// reportTo connects to one site, and keeps sending it the latest reports about the host's guests. It returns when ctx
+// ends or the connection is interrupted, and passes failures to warn.
 func (r *reporter) reportTo(ctx context.Context, site admin.Config, warn func(error)) {
 	var denied atomic.Bool
 	noteDenial := func(_ *nats.Conn, _ *nats.Subscription, err error) {
@@ -154,7 +156,8 @@ type delivery struct {
 	resolved time.Time
 }
 
-// isDue reports whether a sighting must be sent: its time has come, or it differs in more than how long the guest has run.
+// isDue reports whether s, the present report about a guest, must be sent to the site. It must if the time for the next
+// report has come, or if it differs from the last one in more than how long the guest has run.
 func (d delivery) isDue(s sighting, now time.Time) bool {
 	if s.RunningSeconds > 0 && d.what.RunningSeconds > 0 {
 		s.RunningSeconds = d.what.RunningSeconds
@@ -162,7 +165,8 @@ func (d delivery) isDue(s sighting, now time.Time) bool {
 	return !now.Before(d.next) || !reflect.DeepEqual(s, d.what)
 }
 
-// send sends the reports that are due. The deliveries are by UUID and directory.
+// send sends one site those of the round's reports about guests that are due. last has the previous attempt for each
+// guest, by UUID and directory. The result takes its place in the next call.
 func (r *round) send(ctx context.Context, nc *nats.Conn, last map[string]*delivery) map[string]*delivery {
 	ctx, cancel := context.WithDeadline(ctx, r.at.Add(reportTimeout))
 	defer cancel()

@@ -76,7 +76,8 @@ func parseRule(names string, fields []string) *rule {
 	return r
 }
 
-// find returns the first rule for a child whose required attributes the child has.
+// find returns the rule of the allow-list for a child of r's element, or nil if the child is not allowed. It is the
+// first of r's child rules that names the element and accepts its required attributes.
 func (r *rule) find(child *element) *rule {
 	for _, c := range r.children {
 		if slices.Contains(c.names, child.name) && c.selects(child) {
@@ -101,8 +102,9 @@ func (r *rule) selects(e *element) bool {
 	return true
 }
 
-// accepts reports whether a rule's values allow a value. They are the name of a pattern, or alternatives with "|" between
-// them. If they are empty, they allow one word.
+// accepts reports whether the allow-list permits value for an attribute or an element's text. values is the rule's
+// entry for that field: the name of a pattern, or alternatives with "|" between them. An empty entry permits a single
+// word.
 func accepts(values, value string) bool {
 	switch values {
 	case "":
@@ -124,8 +126,9 @@ func accepts(values, value string) bool {
 	}
 }
 
-// filter removes from e all that r does not allow. Path names e for the user. It reports whether e has lost all that it
-// held: libvirt refuses many an empty element.
+// filter removes from the XML element e all attributes, text and children that the allow-list's rule r does not permit,
+// and names them in omitted. path is e's name in those messages. emptied reports that the removals have left e empty.
+// The caller then removes e too, because libvirt refuses many elements when they are empty.
 func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool) {
 	lost := false
 	// keep returns the value of a field if the rule allows it, and else "".
@@ -173,7 +176,7 @@ func (r *rule) filter(e *element, path string, omitted *omissions) (emptied bool
 	return lost && isEmpty
 }
 
-// complete reports whether the children that an element needs are allowed.
+// complete reports whether e has each child that the rule demands with "+NAME", in a form that the allow-list permits.
 func (r *rule) complete(e *element) bool {
 	for field := range r.fields {
 		name, needed := strings.CutPrefix(field, "+")
@@ -221,7 +224,8 @@ func (o *omissions) drop(e *element, path, why string, names ...string) {
 	}
 }
 
-// compare names those attributes of the element at path that it no longer has as they were.
+// compare tells the user of attributes that building the domain has changed or removed. was and is are the element at
+// path before and after. Only the named attributes are compared.
 func (o *omissions) compare(was, is *element, path string, names ...string) {
 	for _, name := range names {
 		if value := was.get(name); value != "" && value != is.get(name) {
@@ -230,7 +234,8 @@ func (o *omissions) compare(was, is *element, path string, names ...string) {
 	}
 }
 
-// add names one thing, as short and printable text. From [omissionsMax] things on, it only adds "and more".
+// add appends the description of one part that was left out of a definition, shortened and made printable, unless it is
+// listed already. Once the list has [omissionsMax] entries, it only gets a final "and more".
 func (o *omissions) add(what string) {
 	what = fmt.Sprintf("%.200s", strings.TrimSpace(what))
 	if strings.ContainsFunc(what, func(r rune) bool { return !unicode.IsPrint(r) }) {

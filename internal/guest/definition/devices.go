@@ -68,8 +68,9 @@ func (s Source) attach(disk *element) {
 	disk.add(source)
 }
 
-// detach cuts a device off from its old host, so that the guest keeps hardware which the list would otherwise refuse.
-// It runs before the filter, and safety does not depend on it.
+// detach removes a stored device's references to its old host, such as the file of a serial port. The allow-list would
+// otherwise remove the whole device, and the guest would lose that hardware. detach runs before the allow-list is
+// applied, so safety does not depend on it.
 func detach(e *element, omitted *omissions) {
 	source := e.child("source")
 	// replace gives the device the harmless type, unless it has that or another allowed one.
@@ -113,7 +114,9 @@ func storedDisk(e *element) Disk {
 	return Disk{Target: e.child("target").get("dev"), Removable: kind == "cdrom" || kind == "floppy"}
 }
 
-// attachDisks gives each disk its source. A removable drive without one stays, empty. Any other such disk is removed.
+// attachDisks gives each disk among the devices its source from sources, by target. A CD or floppy drive without a
+// source stays as an empty drive, unless it is on USB. Any other disk without a source is removed. omitted gets what
+// was removed or changed.
 func attachDisks(devices *element, sources map[string]Source, omitted *omissions) {
 	devices.children = slices.DeleteFunc(devices.children, func(e *element) bool {
 		if e.name != "disk" {

@@ -91,7 +91,7 @@ func qualified(name xml.Name) string {
 	return "{" + name.Space + "}" + name.Local
 }
 
-// split undoes qualified.
+// split returns the two parts of the element's name, which has the form NAME or {NAMESPACE}NAME.
 func (e *element) split() (namespace, local string) {
 	end := strings.LastIndexByte(e.name, '}')
 	return strings.Trim(e.name[:end+1], "{}"), e.name[end+1:]

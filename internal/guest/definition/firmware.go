@@ -76,7 +76,9 @@ func storedFirmware(root *element) firmware {
 	return f
 }
 
-// unstoredState returns [Definition.Unstored]. A record has a file of variables, and swtpm's file in libvirt's folder.
+// unstoredState returns why a guest's record cannot hold the domain's TPM state or UEFI variables, with a remedy, or ""
+// if it can. A record holds only two files: a separate file of UEFI variables, and the unencrypted state of an emulated
+// TPM in libvirt's own folder.
 func unstoredState(root *element) string {
 	for _, tpm := range root.child("devices").all("tpm") {
 		switch backend := tpm.child("backend"); {
@@ -98,7 +100,8 @@ func unstoredState(root *element) string {
 	return ""
 }
 
-// install gives a UEFI guest a firmware of the host: one that fits its stored variables, or else one that libvirt chooses.
+// install writes a UEFI firmware of the host into the domain's XML. If the guest has stored UEFI variables, it picks a
+// firmware file that fits them. Otherwise it lets libvirt choose. omitted gets what differs from the stored definition.
 func (f firmware) install(root *element, o Options, omitted *omissions) error {
 	if !f.uefi {
 		return nil
@@ -164,7 +167,8 @@ func CheckVariables(file []byte) error {
 	return err
 }
 
-// inspectVariables returns the size that the guest sees, and the file's format.
+// inspectVariables returns the format of a file of UEFI variables, raw or qcow2, and the size that the guest sees. It
+// refuses a qcow2 file that refers to another file, because qemu would open that file at the host.
 func inspectVariables(file []byte) (size uint64, format string, err error) {
 	const headerBytes = 104
 	const externalDataFile = 1 << 2 // a bit of the incompatible features
@@ -201,20 +205,24 @@ func Loaders(host *libvirtxml.DomainCaps) []string {
 // Loader returns the file of the firmware, if the definition names one. Open it only if the definition is the host's own.
 func (d *Definition) Loader() string { return d.firmware.loader }
 
-// Fits reports whether a definition of the host's can use the stored variables as it stands.
+// Fits reports whether this definition, which must be the host's own, can use the UEFI variables in o without a change:
+// they have the same format, and a size that suits the definition's firmware file.
 func (d *Definition) Fits(o Options) bool {
 	size, format, err := inspectVariables(o.Variables)
 	loader := cmp.Or(d.Loader(), cmp.Or(listedLoaders(o.Capabilities)...)) // libvirt prefers the first
 	return err == nil && format == d.firmware.format && d.firmware.fits(o.Loaders[loader], size)
 }
 
-// fits reports whether a loader that exists suits variables of a size. It tells OVMF's layouts apart: code and variables
-// together fill a flash chip of 2 or 4 MiB. With the variables of the other layout, a guest hangs at a black screen.
+// fits reports whether a firmware file of loaderBytes suits UEFI variables of variablesBytes. A loaderBytes of zero
+// means that the host lacks the file. On x86, OVMF's code and variables together fill a flash chip of 2 or 4 MiB, so
+// the sum must be a whole number of MiB. With the variables of the other layout, a guest hangs at a black screen.
 func (f firmware) fits(loaderBytes, variablesBytes uint64) bool {
 	return loaderBytes > 0 && (!f.x86 || (loaderBytes+variablesBytes)%(1<<20) == 0)
 }
 
-// choose picks one of the host's loaders. For their features, it relies on how distributions name them.
+// choose returns the path of a UEFI firmware file (a loader) of the host that suits the guest's stored variables, which
+// have the given size and format. It prefers the file that the stored definition names. It infers a file's features,
+// such as secure boot, from how distributions name the files.
 func (f firmware) choose(o Options, size uint64, format string) (string, error) {
 	inOrder := slices.Concat(Loaders(o.Capabilities), slices.Sorted(maps.Keys(o.Loaders)))
 	fitting := slices.DeleteFunc(inOrder, func(loader string) bool {

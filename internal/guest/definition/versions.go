@@ -51,7 +51,8 @@ func leaveOutAdditions(root *element, o Options, omitted *omissions) {
 	}
 }
 
-// leaveOut removes the addition from the elements at a path below parent.
+// leaveOut removes a, an XML element or attribute that the host's libvirt is too old for, from the elements at a path
+// below parent. It names each removal in omitted.
 func (a addition) leaveOut(parent *element, path string, omitted *omissions) {
 	name, rest, _ := strings.Cut(path, "/")
 	why := fmt.Sprintf(" (it needs libvirt %d.%d)", a.since/1_000_000, a.since/1000%1000)
@@ -75,7 +76,7 @@ func (a addition) leaveOut(parent *element, path string, omitted *omissions) {
 	})
 }
 
-// Libvirt returns the latest version of libvirt, up to most, that can have written the definition.
+// Libvirt returns the latest version of libvirt that can have written the definition, but no later version than most.
 func (d *Definition) Libvirt(most uint64) uint64 {
 	// From version 9.1 on, libvirt gives each q35 domain this watchdog.
 	implicit := func(e *element) bool { return e.get("model") == "itco" }

@@ -72,7 +72,8 @@ func (d *Domain) Pivot(ctx context.Context, target string) error {
 	return d.conn.do(ctx, func() error { return d.conn.rpc.DomainBlockJobAbort(d.ref, target, libvirt.DomainBlockJobAbortPivot) })
 }
 
-// blockStats asks qemu itself, for what libvirt's statistics lack. libvirt logs the domain as tainted by a custom monitor command.
+// blockStats returns qemu's own statistics of its disks, as JSON. They have details that libvirt's statistics lack. As
+// a side effect, libvirt logs the domain as tainted by a custom monitor command.
 func (d *Domain) blockStats(ctx context.Context) (string, error) {
 	return call(ctx, d.conn, func() (string, error) {
 		return d.conn.rpc.QEMUDomainMonitorCommand(d.ref, `{"execute":"query-blockstats"}`, 0)

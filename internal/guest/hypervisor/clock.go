@@ -8,12 +8,12 @@ import (
 	"github.com/digitalocean/go-libvirt"
 )
 
-// SetClock gives the guest this machine's time, through its agent.
+// SetClock gives the guest this machine's time, through the guest's agent.
 //
-// By default libvirt waits for an agent's answer for ever, and a guest can pause before it answers. Enough such calls
-// would take all of libvirt's workers, so that nothing could resume a guest. So the domain's limit for its agent is short
-// during the call, and has its default afterwards. The call has a connection of its own, because libvirt serves only five
-// calls of a connection at a time.
+// By default, libvirt waits for an agent's answer for ever, and a guest can pause before its agent answers. Enough such
+// calls would occupy all of libvirt's workers, so that nothing could resume a guest. SetClock therefore shortens the
+// domain's timeout for its agent during the call, and restores the default afterwards. It opens a separate connection,
+// because libvirt serves only five calls of a connection at a time.
 func (d *Domain) SetClock(ctx context.Context) error {
 	own, err := d.conn.timeouts.Connect(ctx, d.conn.uri.String())
 	if err != nil {

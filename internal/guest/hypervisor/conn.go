@@ -171,8 +171,9 @@ func begin[T any](f func() (T, error)) <-chan result[T] {
 	return done
 }
 
-// call runs f, which uses c.rpc, within the time limits. f can outlast call, so it must not assign to its caller's
-// variables.
+// call runs f, which makes requests with c.rpc, and returns its result. It stops waiting if ctx ends, the host no
+// longer answers pings, or the timeout for a call has passed. f cannot be cancelled and may go on after call has
+// returned, so f must not assign to its caller's variables.
 func call[T any](ctx context.Context, c *Conn, f func() (T, error)) (T, error) {
 	var zero T
 	if ctx.Err() != nil {

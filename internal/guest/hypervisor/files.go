@@ -81,8 +81,9 @@ func (f Files) Remove(ctx context.Context, file string) error {
 	return err
 }
 
-// inPool calls use with a storage pool on a folder, and ends the pool if it is one of this package's. It tries again
-// after a failure, because another command may use the same pool. A missing file or folder gives [fs.ErrNotExist].
+// inPool calls use with a libvirt storage pool whose volumes are the files in a folder of the host. Afterwards it stops
+// the pool, if this package has created it. A folder can have only one pool, which another command may be using or
+// stopping, so inPool tries again after a failure. A missing file or folder gives [fs.ErrNotExist].
 func inPool[T any](
 	ctx context.Context, c *Conn, folder string, flags libvirt.StoragePoolCreateFlags, use func(libvirt.StoragePool) (T, error),
 ) (T, error) {
@@ -114,9 +115,9 @@ func sleepBeforeRetry(ctx context.Context, attempt int) bool {
 	return wait.Sleep(ctx, wait.Jitter(time.Duration(attempt)*poolRetryInterval))
 }
 
-// isMissingFolder reports whether err says that a folder does not exist. It relies on no wording, because libvirt
-// translates its messages. libvirt opens the folder as root, so a system error that names the folder itself, and no file
-// in it, has no other likely cause.
+// isMissingFolder reports whether libvirt's error means that a folder does not exist. It cannot rely on the wording,
+// because libvirt translates its messages. Instead it accepts any system error that names the folder itself, and no
+// file in it. libvirt opens the folder as root, so such an error has no other likely cause.
 func isMissingFolder(err error, folder string) bool {
 	if !hasCode(err, libvirt.ErrSystemError) {
 		return false
@@ -124,8 +125,9 @@ func isMissingFolder(err error, folder string) bool {
 	return strings.Contains(err.Error(), folder) && !strings.Contains(err.Error(), folder+"/")
 }
 
-// openPool creates a transient pool on a folder. If that fails, it takes the pool that the folder has already:
-// virt-manager, for one, makes a pool of the NVRAM's folder.
+// openPool creates a transient libvirt storage pool on a folder. A folder can have only one pool, so if the creation
+// fails, it refreshes and returns the folder's existing pool. For example, virt-manager makes a pool of the folder of
+// UEFI variables.
 func (c *Conn) openPool(folder string, flags libvirt.StoragePoolCreateFlags) (libvirt.StoragePool, error) {
 	digest := sha256.Sum256([]byte(folder))
 	description := &libvirtxml.StoragePool{

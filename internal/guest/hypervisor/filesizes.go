@@ -10,7 +10,8 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Sizes returns the sizes of those of the files that exist. That of a qcow2 file is the size of its content.
+// Sizes returns the size of each of the files, by path, and leaves out files that do not exist. For a qcow2 file, it
+// returns the virtual size.
 func (f Files) Sizes(ctx context.Context, files []string) (map[string]uint64, error) {
 	folders := map[string][]string{}
 	sizes := map[string]uint64{}

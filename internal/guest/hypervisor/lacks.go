@@ -14,8 +14,8 @@ import (
 // absentFile exists at no host.
 const absentFile = "/proc/tidemark-absent"
 
-// LacksSocket reports whether the host is known to have no server at a Unix socket. Of another machine it can tell only
-// whether the file exists.
+// LacksSocket reports whether the host is known to have no server at a Unix socket. If the host may be another machine,
+// it can only check whether the socket's file exists.
 func (c *Conn) LacksSocket(ctx context.Context, file string) bool {
 	if !c.Local() || c.uri.Query().Has("socket") {
 		lacks, _ := c.Lacks(ctx, file) // after an error, the socket is not known to be missing
@@ -30,8 +30,9 @@ func (c *Conn) LacksSocket(ctx context.Context, file string) bool {
 
 // Lacks reports whether the host has no file of any kind at a path. It fails if libvirt does not say.
 //
-// A storage pool lists no sockets, and one on /dev would open every device. But libvirt says why it cannot open a path as
-// a folder. It translates that reason, so the one for a missing file is learnt from the host.
+// Listing the parent folder as a storage pool would not work: a pool lists no sockets, and a pool on /dev would open
+// every device. So Lacks asks libvirt to open the path itself as a folder, and looks at the error. libvirt translates
+// its errors, so the message is compared with the host's message for a path that is known not to exist.
 func (c *Conn) Lacks(ctx context.Context, file string) (bool, error) {
 	why, err := c.whyNoFolder(ctx, path.Clean(file))
 	if why == "" {
@@ -41,7 +42,8 @@ func (c *Conn) Lacks(ctx context.Context, file string) (bool, error) {
 	return why == absent, err
 }
 
-// whyNoFolder returns libvirt's message without the path, or "" if it is a folder.
+// whyNoFolder asks libvirt to open a path as a storage pool. It returns libvirt's error message with the path removed,
+// so that the messages for two paths can be compared. It returns "" if the path is a folder.
 func (c *Conn) whyNoFolder(ctx context.Context, file string) (string, error) {
 	return call(ctx, c, func() (string, error) {
 		c.pools.Lock()

@@ -53,7 +53,8 @@ func (c *orderedConn) Read(to []byte) (int, error) {
 	return c.ready.Read(to)
 }
 
-// accept passes a packet on to the reader, or holds it back if it belongs to a stream whose reply has not come yet.
+// accept queues a packet from libvirtd for the reader. A busy libvirtd may send a call's stream of data before the
+// call's reply, which go-libvirt cannot handle. So a stream's packets are held back until the reply has been queued.
 func (c *orderedConn) accept(p packet) {
 	switch {
 	case p.Procedure != procedureDownload && p.Procedure != procedureScreenshot: // the call has no stream

@@ -16,8 +16,9 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// dialSSH connects through the ssh program, as virsh does, and kills that when ctx ends. go-libvirt's own client reads
-// no ssh_config, refuses a host of which it knows only some keys, and does not find the modular daemons.
+// dialSSH connects to a host's libvirt through the ssh program, as virsh does, and kills that program when ctx ends.
+// go-libvirt's built-in ssh client does not serve: it reads no ssh_config, refuses a host if only some of its keys are
+// known, and does not find libvirt's modular daemons.
 func dialSSH(ctx context.Context, u *url.URL) (*libvirt.Libvirt, error) {
 	ctx, kill := context.WithCancel(ctx)
 	ours, theirs := net.Pipe()

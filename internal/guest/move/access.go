@@ -57,7 +57,8 @@ func (m *mover) examineDenial(ctx context.Context) denial {
 	return d
 }
 
-// advice names each cause that is not ruled out.
+// advice returns what an operator can do about a qemu that may not open the gateway's socket. It names each cause that
+// d does not rule out: SELinux, the socket's owner, and AppArmor.
 func (d denial) advice() string {
 	const module = "qemu may open the socket only with Tidemark's policy module, which tidemark-kvm-setup loads " +
 		"(see docs/reference/hypervisors.md#selinux)"

@@ -22,7 +22,8 @@ const (
 	switchTimeout = 2 * time.Minute
 )
 
-// moveAll moves the disks with these targets, beginning with the one whose job a killed command has left.
+// moveAll moves the domain's disks with these targets to the destination, one at a time. If a killed command has left
+// qemu copying a disk, it finishes the move of that disk first.
 func (m *mover) moveAll(ctx context.Context, v view, targets []string, to destination) error {
 	i, found, err := v.intent()
 	if err != nil {
@@ -43,7 +44,9 @@ func (m *mover) moveAll(ctx context.Context, v view, targets []string, to destin
 	return nil
 }
 
-// move moves one disk. It saves the intent before the copy exists, and from then on ends in [mover.finish].
+// move copies one disk to the destination, and switches the guest to the copy. Before the copy exists, it notes the
+// move in the domain's metadata, so that a later command can clean up after a kill. Once that note is saved, every
+// outcome passes through [mover.finish], which completes or undoes the move.
 func (m *mover) move(ctx context.Context, target string, to destination) error {
 	v, err := m.look(ctx)
 	if err != nil {
@@ -78,7 +81,8 @@ func (m *mover) move(ctx context.Context, target string, to destination) error {
 	return m.finish(ctx, i, err)
 }
 
-// finish settles a move, also after a failure or an interrupt.
+// finish completes or undoes the move of a disk that i describes, even if ctx has ended. failure is the error of the
+// steps so far, or nil. finish returns nil only if the guest has switched to the copy.
 func (m *mover) finish(ctx context.Context, i *intent, failure error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), switchTimeout)
 	defer cancel()
@@ -98,7 +102,9 @@ func (m *mover) jobEnded() error {
 		hints.Command("status"))
 }
 
-// startCopy has a domain, the guest or its helper, copy its disk.
+// startCopy prepares the copy at the destination, and starts the qemu job that fills it from the disk at target. by is
+// the domain whose qemu copies: the guest if it runs, and otherwise a temporary helper domain that has the guest's disk
+// attached.
 func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target string, i *intent, to destination) error {
 	size, err := by.DiskSize(ctx, target)
 	if err != nil {
@@ -112,7 +118,8 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 		return err
 	}
 	if by != m.domain { // a helper copies
-		// The guest must stay off from here on, and the hook heeds only a domain with a label.
+		// The guest must stay off from here on. libvirt's hook refuses its start while the helper exists, but only if
+		// the domain is labelled as protected, so announce gives a new guest its label now.
 		if err := to.announce(ctx, copying); err != nil {
 			return err
 		}
@@ -124,9 +131,11 @@ func (m *mover) startCopy(ctx context.Context, by *hypervisor.Domain, target str
 	return m.explainAccess(ctx, err)
 }
 
-// awaitCopy returns when a job has flushed a whole copy, and has little left of the guest's later writes.
+// awaitCopy waits until qemu's job has copied and flushed the whole disk, and at most [backlogMax] bytes of the guest's
+// later writes are left to copy. by is the domain whose qemu copies. It fails if the job ends, or the destination runs
+// out of room.
 func (m *mover) awaitCopy(ctx context.Context, by *hypervisor.Domain, target string, to destination) error {
-	measured := time.Now() // when the destination's room last was
+	measured := time.Now() // when the destination's free space was last checked
 	for {
 		job, err := by.BlockJob(ctx, target)
 		if err != nil {
@@ -158,7 +167,8 @@ func (m *mover) awaitCopy(ctx context.Context, by *hypervisor.Domain, target str
 	}
 }
 
-// complete waits for a copy, and then prepares the record for the switch.
+// complete waits until the copy of a disk is ready for the guest to switch to it. In between, it lifts the job's
+// bandwidth limit, and updates the guest's record for the coming switch. by is the domain whose qemu copies.
 func (m *mover) complete(ctx context.Context, by *hypervisor.Domain, target string, i *intent, to destination) error {
 	m.Progress.Begin(fmt.Sprintf("copying %s to %s", i.target(), i.Copy))
 	if err := m.awaitCopy(ctx, by, target, to); err != nil {
@@ -173,7 +183,9 @@ func (m *mover) complete(ctx context.Context, by *hypervisor.Domain, target stri
 	return m.awaitCopy(ctx, by, target, to) // the announcement took time
 }
 
-// switchRunning waits for the guest's job, pauses the guest, and pivots. [mover.settle] does the rest.
+// switchRunning waits until qemu has copied a running guest's disk, pauses the guest, and tells qemu to use the copy
+// from now on (a pivot). The guest stays paused. The caller must then call [mover.settle], which makes the new
+// definition durable and resumes the guest.
 func (m *mover) switchRunning(ctx context.Context, i *intent, to destination) error {
 	if err := to.announce(ctx, copying); err != nil {
 		return err
@@ -206,7 +218,9 @@ func (m *mover) switchRunning(ctx context.Context, i *intent, to destination) er
 	return m.domain.Pivot(ctx, i.target())
 }
 
-// copyStopped copies a disk through a helper, and changes the definition while that still keeps the guest off.
+// copyStopped copies a stopped guest's disk, and then points the guest's definition to the copy. A temporary helper
+// domain does the copying. The helper still exists when the definition changes, and libvirt's hook refuses to start the
+// guest for as long as it does.
 func (m *mover) copyStopped(ctx context.Context, old disk, i *intent, to destination) error {
 	helper, err := m.startHelper(ctx, old)
 	if err != nil {

@@ -69,8 +69,8 @@ func (d directory) ensure(ctx context.Context) error {
 	return err
 }
 
-// createFirstPool creates a pool at a site that has none. It creates no second one: that name is more likely mistyped,
-// and nothing would mirror it.
+// createFirstPool creates a pool at a site that has no pool yet. If the site has only other pools, it fails instead:
+// the name is then more likely mistyped, and nothing would mirror a new pool.
 func createFirstPool(ctx context.Context, site api.Target, pool string) error {
 	pools, err := api.PoolList.Call(ctx, site, api.Nothing{})
 	names := lists.Map(pools, func(p api.Pool) string { return p.Pool })
@@ -93,7 +93,8 @@ func (d directory) lacksReplica(ctx context.Context) bool {
 	return err == nil && !slices.ContainsFunc(status.Followers, func(f api.Follower) bool { return f.Role == events.Slave })
 }
 
-// room returns what a copy may take of the owner's disk. It leaves a second reserve to the guests that already run.
+// room returns how many bytes the copy of a guest's disk may take at the node that owns the directory. It subtracts the
+// node's reserve of free space twice, to leave as much again for the guests that already run.
 func (d directory) room(ctx context.Context) (uint64, error) {
 	status, err := api.DirectoryStatus.Call(ctx, d.host(), api.Nothing{})
 	if err != nil || status.FullDisk != "" {
@@ -107,7 +108,8 @@ func (d directory) room(ctx context.Context) (uint64, error) {
 	return free - min(free, reserved), nil
 }
 
-// keepHistory turns on a history, unless there is one.
+// keepHistory makes the directory retain its past states for the duration keep. It does nothing if the directory
+// already keeps a history, or if keep is zero.
 func (d directory) keepHistory(ctx context.Context, keep time.Duration) error {
 	history, err := api.PastInfo.Call(ctx, d.host(), api.Nothing{})
 	if err != nil || history.KeepSeconds > 0 || keep == 0 {
@@ -116,7 +118,8 @@ func (d directory) keepHistory(ctx context.Context, keep time.Duration) error {
 	return api.PastSet.Do(ctx, d.host(), api.PastSetRequest{Keep: &keep})
 }
 
-// awaitFollowers waits a while for the other copies to have all that is written now, and returns how many lack it.
+// awaitFollowers waits, for up to the site's timeout, until the directory's replicas have all that has been written so
+// far. It returns the number of replicas that still lag.
 func (d directory) awaitFollowers(ctx context.Context) (lagging int, _ error) {
 	var end events.Position // the journal's end at the first look
 	deadline := time.Now().Add(d.site.Timeout)
@@ -135,7 +138,8 @@ func (d directory) awaitFollowers(ctx context.Context) (lagging int, _ error) {
 	}
 }
 
-// discardImage removes the intent's image, if the name still means that one and no guest was stored with it.
+// discardImage removes the image that an abandoned move has created as a disk's copy. It keeps the image if the name
+// now belongs to another image, or if the guest's record lists it as a disk.
 func (m *mover) discardImage(ctx context.Context, i *intent) error {
 	name, err := events.ParseImage(i.Copy)
 	if err != nil {
@@ -168,7 +172,9 @@ func (m *mover) discardImage(ctx context.Context, i *intent) error {
 	}
 }
 
-// made reports whether an image is the intent's unused copy. An intent can return with an old dump of the definition.
+// made reports whether an image was created by the move that i describes, and is not a disk in the guest's record, so
+// that it may be removed. The check is needed because i may be outdated: it is stored in the domain's XML, and returns
+// if an old dump of that XML is defined again.
 func (i *intent) made(image api.Image, stored record.Record) bool {
 	inUse := slices.ContainsFunc(stored.Disks, func(d record.Disk) bool { return d.Image == image.Image })
 	// A command that was killed before it had saved the image's UUID has not written to that image either.

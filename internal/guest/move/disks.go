@@ -25,7 +25,7 @@ type view struct {
 	live  *libvirtxml.Domain // the same while the domain is stopped
 }
 
-// diskOf returns the disk with a target, or one without a source.
+// diskOf returns the domain's disk with a target such as vda, or the zero disk if there is none.
 func diskOf(d *libvirtxml.Domain, target string) disk {
 	found, _ := lists.Find(d.Devices.Disks, func(k disk) bool { return k.Target.Dev == target })
 	return found
@@ -51,8 +51,8 @@ func location(s *libvirtxml.DomainDiskSource) string {
 	return ""
 }
 
-// imageOf returns the image that a disk reaches through a gateway's socket or a mapped device, and which of these.
-// For any other disk the attachment is empty.
+// imageOf returns the Tidemark image that a disk uses, and how it is attached: over NBD at the gateway's socket, or as
+// a mapped device. For any other disk, both results are empty.
 func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
 	export, mapped := strings.CutPrefix(location(d.Source), device.LinksDefault+"/")
 	attachment := Device
@@ -73,7 +73,8 @@ func imageOf(d disk, gateway string) (events.ImageName, Attachment) {
 	return name, attachment
 }
 
-// pending returns the targets of the disks that are to move, or an error that names each one that cannot.
+// pending returns the targets of the domain's disks for which moves returns true. If some of those disks cannot be
+// moved, it returns an error that gives the reason for each.
 func (v view) pending(moves func(disk) bool) (targets []string, _ error) {
 	var problems []string
 	for _, live := range v.live.Devices.Disks {
@@ -127,7 +128,9 @@ func mismatch(live, next disk) string {
 	return ""
 }
 
-// leftOut names the storage of a domain that is no disk, and stays at its host.
+// leftOut returns warnings about storage that a domain uses and that is not protected: media in its CD and floppy
+// drives, and folders and devices of its host. inside reports whether a drive's medium is in the guest's directory, and
+// so needs no warning.
 func leftOut(d *libvirtxml.Domain, inside func(disk) bool) (notes []string) {
 	for _, k := range d.Devices.Disks {
 		if removable(k) && location(k.Source) != "" && !inside(k) {

@@ -23,13 +23,16 @@ const (
 
 func barePrefixes() []string { return []string{guest.MoveHelperPrefix, probePrefix} }
 
-// bareUUID returns the UUID of the guest's helper or probe. It is the same in each command, so that one finds the files
-// that another has left.
+// bareUUID returns the UUID of one of the temporary domains that a move starts for this guest. prefix says which: the
+// helper that copies a stopped guest's disk, or the probe that tests the host. The UUID is the same in every command,
+// so that a command finds the files that an earlier command has left.
 func (m *mover) bareUUID(prefix string) string {
 	return uuid.NewSHA1(uuid.NameSpaceURL, []byte(guest.Namespace+prefix+m.domain.UUID())).String()
 }
 
-// startBare starts a paused domain like the guest, with nothing but some disks. It ends with the connection.
+// startBare starts a paused, temporary domain that has the guest's emulator and security labels, but no hardware
+// besides the given disks. Its name begins with prefix. A label that is not zero marks it as protected. libvirt
+// destroys the domain when the connection ends.
 func (m *mover) startBare(ctx context.Context, prefix string, label guest.Label, disks ...disk) (*hypervisor.Domain, error) {
 	like, err := m.domain.Describe(ctx, hypervisor.Inactive)
 	if err != nil {
@@ -63,7 +66,8 @@ func bareDisk() disk {
 	return disk{Device: "disk", Target: &libvirtxml.DomainDiskTarget{Dev: helperTarget, Bus: "virtio"}}
 }
 
-// startHelper opens a stopped guest's disk as the guest would, so that qemu's locks keep other writers out.
+// startHelper starts a paused, temporary domain whose qemu will copy the disk of a stopped guest. It opens the disk as
+// the guest would, so that qemu's locks keep other writers out.
 func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain, err error) {
 	d := bareDisk()
 	d.Source = of.Source
@@ -85,7 +89,8 @@ func (m *mover) startHelper(ctx context.Context, of disk) (_ *hypervisor.Domain,
 	return m.startBare(ctx, guest.MoveHelperPrefix, guest.Label{}, d)
 }
 
-// stopHelper ends the guest's helper and probe. A libvirtd that was restarted has forgotten to do so.
+// stopHelper destroys any temporary domain that a move has started for this guest, to copy a disk or to test the host.
+// libvirt normally destroys them when their connection ends, but a restarted libvirtd has forgotten to.
 func (m *mover) stopHelper(ctx context.Context) error {
 	for _, prefix := range barePrefixes() {
 		d, err := m.Host.Conn.Domain(ctx, prefix+m.domain.UUID())
@@ -109,8 +114,9 @@ func (m *mover) removeHelperFiles(ctx context.Context) {
 	}
 }
 
-// checkHook starts a domain that the hook must refuse. The hook's file proves nothing, because libvirt looks for hooks
-// only when it starts.
+// checkHook fails unless libvirt calls Tidemark's hook. It tries to start a temporary domain that is labelled as
+// protected but has no permit, which the hook must refuse. Looking for the hook's file would prove nothing, because
+// libvirt's daemon looks for hooks only when it starts.
 func (m *mover) checkHook(ctx context.Context) error {
 	label := guest.Label{Directory: "probe/of-the-hook", Gateway: m.Host.Gateway, UUID: m.bareUUID(probePrefix)}
 	probe, err := m.startBare(ctx, probePrefix, label)
@@ -125,7 +131,8 @@ func (m *mover) checkHook(ctx context.Context) error {
 	return nil
 }
 
-// checkExport has a qemu at the guest's host open an export of the gateway.
+// checkExport fails unless a qemu at the guest's host can open an NBD export of the gateway. It tries that with a
+// temporary domain.
 func (m *mover) checkExport(ctx context.Context, export string) error {
 	d := bareDisk()
 	d.ReadOnly = new(libvirtxml.DomainDiskReadOnly)

@@ -42,7 +42,7 @@ func (i *intent) hasJob(v view) bool {
 	return mirror != nil && i.isCopy(disk{Source: mirror.Source})
 }
 
-// intent returns the domain's unfinished move, if it has one.
+// intent returns the unfinished move of a disk that is noted in the domain's metadata. found is false if there is none.
 func (v view) intent() (_ *intent, found bool, _ error) {
 	var d struct {
 		Metadata struct {
@@ -75,8 +75,9 @@ const (
 	unnoticed outcome = "unnoticed"
 )
 
-// outcome returns what has become of the intent, once its job has ended. qemuHasLeft is set if qemu does not use the
-// source that libvirt names.
+// outcome returns how the move of a disk has ended, once qemu's copy job is gone. The guest has switched to the copy
+// (switched), has done so without libvirt's knowledge (unnoticed), may have used the copy (doubtful), or has never used
+// it (abandoned). qemuHasLeft is set if qemu no longer uses the source that libvirt names for the disk.
 func (i *intent) outcome(v view, qemuHasLeft bool) outcome {
 	switch live := diskOf(v.live, i.target()); {
 	case i.isCopy(live):

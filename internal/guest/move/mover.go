@@ -77,7 +77,9 @@ type mover struct {
 	result Result
 }
 
-// run calls f while no other command of this machine moves the domain.
+// run looks up the domain whose disks are to move, and calls f with a mover for it. On Linux, a lock keeps other
+// commands of this machine from moving the same domain's disks meanwhile. The result says what f has done, even if f
+// fails.
 func (o Options) run(ctx context.Context, f func(*mover) error) (Result, error) {
 	domain, err := o.Host.Conn.Domain(ctx, o.Domain)
 	if errors.Is(err, hypervisor.ErrNotFound) {
@@ -124,6 +126,7 @@ func (m *mover) warnf(format string, args ...any) {
 	m.result.Warnings = append(m.result.Warnings, fmt.Sprintf(format, args...))
 }
 
+// look asks libvirt for the domain's state, its live description, and its definition for the next start.
 func (m *mover) look(ctx context.Context) (v view, err error) {
 	if v.state, err = m.domain.State(ctx); err != nil {
 		return v, err
@@ -138,7 +141,8 @@ func (m *mover) look(ctx context.Context) (v view, err error) {
 	return v, v.next.Unmarshal(v.text)
 }
 
-// save stores an intent, for which libvirt writes and syncs the whole definition.
+// save stores i, the note of a disk's unfinished move, in the domain's metadata. That makes libvirt write and sync the
+// file of the whole definition.
 func (m *mover) save(ctx context.Context, i *intent) error {
 	text, err := xml.Marshal(i)
 	if err != nil {
@@ -147,7 +151,9 @@ func (m *mover) save(ctx context.Context, i *intent) error {
 	return m.domain.SetMetadata(ctx, intentNamespace, "tidemark-move", string(text))
 }
 
-// saveDurably saves twice, because a power cut can undo libvirt's last change of a definition.
+// saveDurably stores the note of a disk's unfinished move so that it survives a power cut. libvirt renames a new
+// definition into place without syncing the folder, so a power cut can undo the last change. Saving a second time makes
+// the first rename durable.
 func (m *mover) saveDurably(ctx context.Context, i *intent) error {
 	if err := m.save(ctx, i); err != nil {
 		return err
@@ -160,7 +166,8 @@ func (m *mover) forget(ctx context.Context) error {
 	return m.domain.SetMetadata(ctx, intentNamespace, "", "")
 }
 
-// define gives a disk of the definition the source and the driver of another.
+// define changes the domain's definition, so that the disk with the same target as the given disk gets that disk's
+// source and driver.
 func (m *mover) define(ctx context.Context, on disk) error {
 	v, err := m.look(ctx)
 	if err != nil {
@@ -182,7 +189,9 @@ func (m *mover) define(ctx context.Context, on disk) error {
 	return err
 }
 
-// recoverEarlier settles what a killed command has left, except a job that is still copying to the destination.
+// recoverEarlier completes or undoes the move of a disk that a killed command has left unfinished, and returns the
+// domain's state afterwards. If qemu is still copying that disk to this command's destination, the job is left running,
+// so that the caller can continue it.
 func (m *mover) recoverEarlier(ctx context.Context, to destination) (view, error) {
 	if err := m.stopHelper(ctx); err != nil {
 		return view{}, err
@@ -231,7 +240,8 @@ func (m *mover) checkDomain(ctx context.Context) error {
 	return nil
 }
 
-// checkRoom compares what disks take now with the room at the destination.
+// checkRoom fails if the destination lacks the room for the space that the disks take now, unless the operator has
+// chosen to ignore that. It warns if there is too little room for the disks to grow to their full size.
 func (m *mover) checkRoom(ctx context.Context, to destination, need hypervisor.DiskSize) error {
 	switch room, err := to.room(ctx); {
 	case err != nil:

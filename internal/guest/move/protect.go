@@ -126,7 +126,9 @@ func (p *protector) protect(ctx context.Context) error {
 	return nil
 }
 
-// separateGateway protects a running guest, which keeps its error policy, from restarts of the site.
+// separateGateway asks the gateway to stay out of its site's process, so that a restart of the site does not restart
+// the gateway. A running guest cannot get the error policy that would pause it, so a restart of the gateway gives it
+// I/O errors. A failure is only a warning.
 func (p *protector) separateGateway(ctx context.Context) {
 	const risk = "if the gateway runs in its site's process, a restart of the site is also one of the gateway"
 	if !p.Host.Conn.Local() {
@@ -170,7 +172,8 @@ func (p *protector) wants(d disk) bool {
 
 func (p *protector) lacks(d disk) bool { return p.wants(d) && !p.holds(d) }
 
-// checkHost checks what needs no site, and chooses the attachment.
+// checkHost checks all that `guest protect` needs of the domain and its host, without asking the site. It also sets
+// p.Attach, which says whether the disks will be attached over NBD or as mapped devices.
 func (p *protector) checkHost(ctx context.Context, v view) (err error) {
 	if !slices.ContainsFunc(v.next.Devices.Disks, p.wants) {
 		return fault.New(fault.Usage, "%s has no disk to protect", p.Domain)
@@ -208,7 +211,9 @@ func (p *protector) checkHost(ctx context.Context, v view) (err error) {
 	return p.checkHook(ctx)
 }
 
-// checkDirectory makes sure that there is a directory for this guest alone.
+// checkDirectory fails unless the directory can hold this guest alone, and creates the directory for a new guest. If
+// the directory already has this guest's record and the guest is not released, it also checks that this host has the
+// permit, and updates the record.
 func (p *protector) checkDirectory(ctx context.Context, v view) error {
 	unlabelled := p.label.Directory == ""
 	if unlabelled {
@@ -238,7 +243,8 @@ func (p *protector) checkDirectory(ctx context.Context, v view) error {
 	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, stored.Phase) // only the permitted host gets further
 }
 
-// checkImages accepts a directory without a record if the domain uses all its images, as one does that was set up by hand.
+// checkImages checks a directory that has no guest's record yet. It fails if the directory has images that are not
+// disks of the domain. It accepts images that the domain uses, as after a set-up by hand.
 func (p *protector) checkImages(ctx context.Context, v view) error {
 	images, err := p.dir.images(ctx)
 	if err != nil {
@@ -302,7 +308,8 @@ func (p *protector) source(image string, attachment Attachment) definition.Sourc
 	return definition.Source{Export: image, Socket: p.Host.Gateway, Reconnect: p.version.ReconnectsNBD()}
 }
 
-// choose implements [destination]. The image is named after the disk's target.
+// choose returns an unused name for the image that a disk will be copied to, based on the disk's target. It also
+// returns the disk as it will be when it is attached to that image. It implements [destination].
 func (p *protector) choose(ctx context.Context, d disk, running bool) (string, disk, error) {
 	images, err := p.dir.images(ctx)
 	if err != nil {
@@ -320,7 +327,8 @@ func (p *protector) choose(ctx context.Context, d disk, running bool) (string, d
 	return image, d, err
 }
 
-// create implements [destination]. It creates the image, checks that qemu reaches it, and maps it if the disk is a device.
+// create creates the image that a disk will be copied to, checks that qemu reaches it, and maps it if the disk will be
+// a mapped device. The bool reports whether the image exists. It implements [destination].
 func (p *protector) create(ctx context.Context, i *intent, size uint64) (bool, error) {
 	image, err := api.ImageCreate.Call(ctx, p.dir.host(), api.ImageCreateRequest{Image: path.Base(i.Copy), Size: size})
 	if err != nil {
@@ -341,7 +349,8 @@ func (p *protector) create(ctx context.Context, i *intent, size uint64) (bool, e
 	return true, mapDevice(ctx, p.Host.Gateway, i.Copy)
 }
 
-// announce implements [destination]. At any stage, it gives a guest that has none its label and its first record.
+// announce stores the guest's first record in the directory and labels the domain as protected, unless that is done
+// already. It implements [destination], and acts the same at every stage of a move.
 func (p *protector) announce(ctx context.Context, _ stage) error {
 	if p.entered {
 		return nil
@@ -350,7 +359,9 @@ func (p *protector) announce(ctx context.Context, _ stage) error {
 	return guest.Enter(ctx, p.Site, p.Host, p.Domain, p.Directory, record.Protecting)
 }
 
-// reattach gives the definition's disks the chosen attachment, and says what the guest cannot do.
+// reattach changes the definition so that all protected disks are attached in the chosen way: as mapped devices, or
+// over NBD, with reconnection if libvirt supports that. It also adds warnings about storage that stays unprotected, and
+// about the limits of that attachment.
 func (p *protector) reattach(ctx context.Context) error {
 	if err := p.announce(ctx, switching); err != nil { // the hook maps devices only for a domain with a label
 		return err
@@ -397,8 +408,9 @@ func (a Attachment) limits() []string {
 	return []string{"the guest sees a grown disk only after it is shut down and started; --attach device avoids that"}
 }
 
-// unpaused says when the errors of protected disks would reach the guest. waits is set if its requests outlast a restart
-// of the gateway.
+// unpaused returns warnings for the protected disks whose I/O errors would reach the guest instead of pausing it. Each
+// says when that happens, and what to do. waits is set if the guest's requests wait through a restart of the gateway,
+// so that only a long outage causes errors.
 func (v view) unpaused(protected func(disk) bool, waits bool) (notes []string) {
 	risk := "a restart of the gateway or a long outage gives the guest I/O errors"
 	if waits {

@@ -93,7 +93,8 @@ func (v view) driverDiffers(target string) bool {
 	return live != nil && next != nil && (live.Cache != next.Cache || live.ErrorPolicy != next.ErrorPolicy)
 }
 
-// checkReleased lets a repeated command succeed, but not for a domain that still depends on an image.
+// checkReleased handles the release of a domain that is not protected. It succeeds, so that a release may be repeated,
+// unless the domain still uses a Tidemark image.
 func (r *releaser) checkReleased(v view) error {
 	for _, d := range v.live.Devices.Disks {
 		if image, attachment := imageOf(d, r.Host.Gateway); attachment != "" {
@@ -138,7 +139,9 @@ func (r *releaser) room(ctx context.Context) (uint64, error) {
 	return free - min(free, folderReserve), err
 }
 
-// choose implements [destination]. The file is named after the domain and the disk's target.
+// choose returns an unused path for the qcow2 file that a disk will be copied to, based on the domain's name and the
+// disk's target. It also returns the disk as it will be on that file, with its driver settings from before the
+// protection. It implements [destination].
 func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, error) {
 	text, err := r.domain.XML(ctx, hypervisor.Inactive)
 	if err != nil {
@@ -164,7 +167,9 @@ func (r *releaser) choose(ctx context.Context, d disk, _ bool) (string, disk, er
 // create leaves the file to libvirt, which gives it the owner and the label that qemu needs.
 func (*releaser) create(context.Context, *intent, uint64) (bool, error) { return false, nil }
 
-// announce leaves the guest protected during the first copy. Then it tells the replicas, before their images go stale.
+// announce marks the guest's record as releasing, just before the guest switches its first disk to a file. Until then,
+// the images have all writes, and the guest stays protected. It then waits a while for the replicas to get that record,
+// because a fail-over to a replica without it would start the guest on outdated images.
 func (r *releaser) announce(ctx context.Context, s stage) error {
 	if s != switching || r.announced {
 		return nil
@@ -180,8 +185,9 @@ func (r *releaser) announce(ctx context.Context, s stage) error {
 	return err
 }
 
-// discardFile removes the intent's file, unless the record says that the disk has moved out. An intent can return
-// with an old dump of the definition.
+// discardFile removes the file that an abandoned move has created as a disk's copy, unless the guest's record says that
+// the disk has moved out of the directory. The check is needed because i may be outdated: it is stored in the domain's
+// XML, and returns if an old dump of that XML is defined again.
 func (m *mover) discardFile(ctx context.Context, i *intent) error {
 	name, err := events.ParseDirectory(m.label.Directory)
 	if err != nil {

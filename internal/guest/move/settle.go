@@ -13,7 +13,10 @@ import (
 	"tidemark/internal/guest/hypervisor"
 )
 
-// settle ends a move wherever it has stopped, and may be repeated. The package's comment has the table.
+// settle ends the move of a disk that i describes, wherever the move has stopped, and may be repeated. If the guest has
+// switched to the copy, settle makes that durable in the definition. If the guest has never used the copy, settle
+// removes the copy. In doubt, it keeps the copy and warns. In each case, the guest may run again afterwards. The
+// package's comment has a table of the cases.
 func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 	result, err := m.conclude(ctx, i)
 	if err != nil {
@@ -55,7 +58,8 @@ func (m *mover) settle(ctx context.Context, i *intent) (outcome, error) {
 	return result, m.forget(ctx)
 }
 
-// markOld lets the hook know the disk that a guest has left for an image. qemu has closed it by now.
+// markOld notes at the host that the guest has moved from its old disk to an image. libvirt's hook can then refuse an
+// old definition that would start the guest on that outdated disk. qemu has closed the old disk by now.
 func (m *mover) markOld(ctx context.Context, i *intent) {
 	movedOut := path.IsAbs(i.Copy)
 	if movedOut || i.disk.ReadOnly != nil { // a disk that the guest cannot change does not go stale
@@ -66,7 +70,8 @@ func (m *mover) markOld(ctx context.Context, i *intent) {
 	}
 }
 
-// conclude ends the intent's job, and finds out which disk the guest has.
+// conclude ends qemu's copy job for the move that i describes, if the job still runs. It then finds out whether the
+// guest is on its old disk or on the copy.
 func (m *mover) conclude(ctx context.Context, i *intent) (outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchTimeout)
 	defer cancel()
@@ -105,7 +110,9 @@ func (m *mover) endJob(ctx context.Context, target string) error {
 	}
 }
 
-// unblock lets the guest run or start again.
+// unblock lets the guest run or start again after the move of a disk. If the move may have paused the guest (i.Resume),
+// it resumes the guest. Otherwise it destroys the temporary helper domain, whose existence keeps a stopped guest from
+// starting.
 func (m *mover) unblock(ctx context.Context, i *intent) error {
 	if !i.Resume {
 		return m.stopHelper(ctx)

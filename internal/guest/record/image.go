@@ -76,8 +76,9 @@ func damaged(cause error) error {
 	return fault.New(fault.Corrupt, "the guest's record in the image %s is damaged: %w", ImageName, cause)
 }
 
-// Read returns the record, or [fault.NotFound] if none is stored yet. It never falls back on the one before, which may
-// permit another host.
+// Read returns the guest's record from its image, or [fault.NotFound] if none is stored yet. The image has two slots,
+// which successive records use in turn. If the latest record is damaged, Read never falls back on the previous record,
+// because that record may permit another host to run the guest.
 func Read(ctx context.Context, from Reader) (Record, error) {
 	// A writer may reuse the slot during the read, and has then changed the header. So a wrong checksum means damage only if
 	// the header has stayed the same.
@@ -122,7 +123,9 @@ func Write(ctx context.Context, d Device, r Record) error {
 	return commit(ctx, d, body)
 }
 
-// commit fills the slot that is not in use. The write of the header commits the change.
+// commit stores an encoded record. The image has two slots for records, and a header that points to the current one.
+// commit first fills the other slot, and then writes the header, so an interrupted write leaves the previous record
+// valid.
 func commit(ctx context.Context, d Device, body []byte) error {
 	if len(body) > slotBytes {
 		return fault.New(fault.Usage, "the guest's definition, NVRAM and TPM state compress to %d bytes, and at most %d fit", len(body), slotBytes)

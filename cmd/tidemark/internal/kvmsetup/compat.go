@@ -7,7 +7,8 @@ import (
 	"tidemark/internal/proto/hints"
 )
 
-// earlierStep runs the steps that only the scripts of releases 0.4.0 and 0.5.0 ask for.
+// earlierStep runs a step of the set-up that only another host of release 0.4.0 or 0.5.0 asks for. In those releases
+// the set-up is a shell script, which calls such steps by name over ssh.
 func (s setup) earlierStep(ctx context.Context, name string, args []string) error {
 	here := s.here()
 	switch {

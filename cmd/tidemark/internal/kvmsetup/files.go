@@ -33,7 +33,8 @@ func (s setup) read(name string) (string, error) {
 	return string(text), err
 }
 
-// write replaces a file of the set-up's own, which is no secret. A full disk or a power cut leaves the earlier one.
+// write atomically replaces a file that belongs to the set-up, and lets all users read it, so it must hold no secret.
+// After a full disk or a power cut, the earlier content remains.
 func (s setup) write(name, text string) error {
 	path := s.path(name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -54,7 +55,8 @@ func (s setup) addLine(name, line string) error {
 	return s.appendLine(name, line)
 }
 
-// appendLine appends a line in place. That keeps the file's owner, mode and links, because it may be an operator's.
+// appendLine appends a line to a file, which it creates if needed. The file may be an operator's, so it is changed in
+// place, which keeps its owner, mode and links.
 func (s setup) appendLine(name, line string) error {
 	text, err := s.read(name)
 	if err != nil {

@@ -34,7 +34,8 @@ func (h host) isActive(ctx context.Context, unit string) bool {
 	return h.do(ctx, "systemctl", "--quiet", "is-active", unit) == nil
 }
 
-// chooseGateway is the command gateway.
+// chooseGateway implements `tidemark-kvm-setup gateway`. It sets whether this host's gateway runs inside its site's
+// process (in-site) or in its own (apart), from the next restart on.
 func (s setup) chooseGateway(ctx context.Context, place string) error {
 	if place != inSite && place != apart {
 		return fmt.Errorf("write in-site or apart, not '%s'", place)
@@ -54,8 +55,8 @@ func (s setup) chooseGateway(ctx context.Context, place string) error {
 	return nil
 }
 
-// placeGateway writes or removes the drop-ins that run the gateway in its site's process. They use variables, which an
-// earlier release ignores.
+// placeGateway writes the systemd drop-ins that run the gateway inside its site's process, or removes them if place is
+// apart. The drop-ins configure that with environment variables, which an earlier release of Tidemark ignores.
 func (s setup) placeGateway(ctx context.Context, place, siteName string) error {
 	dropIns := []struct{ unit, text string }{
 		{siteUnit(siteName), "[Service]\nStateDirectory=tidemark-gateway\nEnvironment=TIDEMARK_HOST_GATEWAY=" + gatewayData + "\n"},
@@ -74,8 +75,9 @@ func (s setup) placeGateway(ctx context.Context, place, siteName string) error {
 	return s.here().do(ctx, "systemctl", "daemon-reload")
 }
 
-// startGateway sets up and starts this host's gateway, watcher and timer. It never restarts a gateway, because that would
-// disconnect its clients. contexts has commas between its names.
+// startGateway sets up and starts this host's gateway, the watcher of its guests, and the timer for `guest sync`.
+// contexts names the stored logins of the gateway's sites, with commas between them. It never restarts a running
+// gateway, because that would disconnect the gateway's clients.
 func (s setup) startGateway(ctx context.Context, contexts string) error {
 	here := s.here()
 	named, err := s.variable(gatewaySettings, contextVariable)
@@ -105,7 +107,8 @@ func (s setup) startGateway(ctx context.Context, contexts string) error {
 	return here.do(ctx, "systemctl", "restart", watcherUnit) // it reads the contexts only when it starts
 }
 
-// admitQEMU makes qemu's user the socket's owner, because running guests would not get a new group.
+// admitQEMU lets qemu connect to the gateway's socket. It makes qemu's user the socket's owner, and allows the access
+// in SELinux and AppArmor. Adding that user to a group would not do, because a running qemu gets no new groups.
 func (s setup) admitQEMU(ctx context.Context) error {
 	here := s.here()
 	capabilities := here.run(ctx, "", "virsh", "--connect", "qemu:///system", "capabilities")
@@ -156,7 +159,8 @@ func qemuUserID(capabilities string) (string, error) {
 
 var guestProfile = regexp.MustCompile(`(?m)^libvirt-[0-9a-f-]{36}`)
 
-// allowInAppArmor adds the socket to libvirt's rules, if the host has them, and to the profiles of running guests.
+// allowInAppArmor adds the gateway's socket to libvirt's AppArmor rules for qemu, if the host has such rules. It then
+// reloads the profiles of running guests, so that they get the rule too.
 func (s setup) allowInAppArmor(ctx context.Context) error {
 	const shipped = "/etc/apparmor.d/abstractions/libvirt-qemu"
 	if !s.exists(shipped) {

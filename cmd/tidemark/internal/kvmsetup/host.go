@@ -27,7 +27,8 @@ type host struct {
 	messages io.Writer
 }
 
-// here returns this host.
+// here returns this machine as a host. Its steps of the set-up run inside this process, and their output is captured as
+// if they had run over ssh.
 func (s setup) here() host {
 	runStep := func(ctx context.Context, input string, args ...string) result {
 		var out, messages strings.Builder
@@ -41,8 +42,8 @@ func (s setup) here() host {
 	return host{label: s.hostname, run: s.machine.run, runStep: runStep, messages: s.messages}
 }
 
-// there returns the host of an ssh login. One connection serves all calls, so ssh asks for a password once. Which host
-// keys it accepts is left to root's configuration of ssh.
+// there returns the other host, which runs commands through an ssh login such as root@HOST. One connection serves all
+// commands, so ssh asks for a password only once. Root's configuration of ssh decides which host keys are accepted.
 func (s setup) there(text string) (host, error) {
 	login, err := sshsigner.ParseLogin(text)
 	if err != nil {
@@ -78,8 +79,8 @@ func (h host) failure(r result) error {
 	return fmt.Errorf("at %s: %s", h.label, text)
 }
 
-// do runs a program. It shows the output only if the program fails, because its advice names steps that the set-up takes
-// by itself.
+// do runs a program at the host. The output is shown only in the error of a failure. After a success, it would advise
+// steps that the set-up takes by itself.
 func (h host) do(ctx context.Context, args ...string) error {
 	return h.failure(h.run(ctx, "", args...))
 }
@@ -89,7 +90,8 @@ func (h host) step(ctx context.Context, input string, args ...string) error {
 	return h.finish(h.runStep(ctx, input, args...))
 }
 
-// finish shows the messages of a step, which include the cause if it has failed.
+// finish prints the messages of a step that the host has run, and fails if the step has failed. If there were messages,
+// they already give the cause, so the error carries only an exit code.
 func (h host) finish(r result) error {
 	if r.messages == "" {
 		return h.failure(r)

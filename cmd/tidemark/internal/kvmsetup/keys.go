@@ -57,7 +57,9 @@ func (st store) find(ctx context.Context, name string) (storedContext, error) {
 	return found, err
 }
 
-// logIn makes a request with a context. Every role may list directories, and the context's authority admits only its site.
+// logIn checks that the stored context with this name can log in at its site. It lists directories, because every role
+// may do that. A success also proves that the right site has answered, because the context's authority admits no other
+// site.
 func (st store) logIn(ctx context.Context, name string) error {
 	return st.query(ctx, new(any), st.command("--context", name, "dir", "list")...)
 }
@@ -86,13 +88,15 @@ func (g grant) newKeyName() string {
 	return fmt.Sprintf("%s-%s-%d", g.holder, time.Now().Format(time.DateOnly), binary.BigEndian.Uint16(number[:]))
 }
 
-// isKeyName reports whether the set-up of any release could have given a key that name.
+// isKeyName reports whether name has the form HOLDER-DATE-NUMBER, which the set-up of every release gives to the keys
+// of this grant's holder.
 func (g grant) isKeyName(name string) bool {
 	return regexp.MustCompile(`^` + regexp.QuoteMeta(g.holder) + `-\d{4}-\d\d-\d\d-\d+$`).MatchString(name)
 }
 
-// ensure leaves the store with a key that logs in at the grant's site. It replaces one that is damaged, revoked, or of
-// another site. The token is never in a file or an argument.
+// ensure makes sure that the host has a stored context whose key logs in at the site that g names. If the context is
+// missing, damaged, revoked or for another site, it asks that site for an invitation with g's role, and stores a new
+// context. The invitation's token is passed on standard input, so it is never in a file or an argument.
 func (st store) ensure(ctx context.Context, g grant) error {
 	has, err := st.find(ctx, g.context)
 	if err != nil {

@@ -19,8 +19,9 @@ const (
 func urlFile(siteName, setting string) string { return settingsFolder + "/" + siteName + "." + setting }
 func urlVariable(setting string) string       { return "TIDEMARK_" + strings.ToUpper(setting) }
 
-// notify is the command notify. other is empty, or the other host's login and heartbeat. No site is restarted until both
-// have accepted their URLs.
+// notify implements `tidemark-kvm-setup notify`. It makes this host's site send its messages to receiver and call the
+// URL heartbeat, and then sends a test message. other is empty, or has the ssh login and the heartbeat of a second host
+// to set up likewise. The sites must restart for this, but neither does until both have accepted their URLs.
 func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []string) error {
 	hosts := []host{s.here()}
 	heartbeats := []string{heartbeat}
@@ -79,8 +80,8 @@ func (s setup) notify(ctx context.Context, receiver, heartbeat string, other []s
 	return err
 }
 
-// notifiedHost returns the host of a login. Its error does not repeat a login that is a URL in the wrong place, because
-// that may be a secret.
+// notifiedHost returns the host of the ssh login that was given to the command notify. If the user has put a URL or
+// @FILE in the login's place, the error does not quote it, because a URL may be a secret.
 func (s setup) notifiedHost(login string) (host, error) {
 	isURL := strings.Contains(login, "://") && !strings.HasPrefix(login, "ssh://")
 	if isURL || strings.HasPrefix(login, "@") {
@@ -103,7 +104,8 @@ func urlsOf(given string) (string, error) {
 	return readInput(file)
 }
 
-// stage has the site's host run [setup.stageURLs].
+// stage has the site's host check the URLs for a setting, notify or heartbeat, and store them for a later step that
+// puts them to use.
 func (s site) stage(ctx context.Context, setting, urls string) error {
 	r := s.runStep(ctx, urls, stepStageURLs, s.Name, setting)
 	if r.code == exitUnknown {
@@ -112,7 +114,8 @@ func (s site) stage(ctx context.Context, setting, urls string) error {
 	return s.finish(r)
 }
 
-// stageURLs stores the URLs of the input beside the file that the site reads, if the site would accept them.
+// stageURLs reads the URLs for a site's setting, notify or heartbeat, from standard input. If the site would accept
+// them, it leaves them in a ".new" file next to the file that the site reads. [setup.useURLs] later puts them to use.
 func (s setup) stageURLs(ctx context.Context, siteName, setting string) error {
 	urls, err := readInput(s.in)
 	if err != nil {
@@ -143,7 +146,8 @@ func (s setup) stageURLs(ctx context.Context, siteName, setting string) error {
 	return nil
 }
 
-// useURLs restarts the site with the staged URLs.
+// useURLs puts the files of notification and heartbeat URLs that [setup.stageURLs] has prepared in place, and restarts
+// the site so that it reads them.
 func (s setup) useURLs(ctx context.Context, siteName string) error {
 	s.nameExposed(ctx)
 	for _, setting := range []string{settingNotify, settingHeartbeat} {

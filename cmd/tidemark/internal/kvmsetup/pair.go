@@ -18,7 +18,9 @@ import (
 
 const plansFolder = settingsFolder + "/plans"
 
-// pair is the command pair, without --replace.
+// pair implements `tidemark-kvm-setup pair` without --replace. It makes this host's site follow a pool of the host at
+// an ssh login, and starts both hosts' gateways with keys for both sites. It also gives root here a key for drills, and
+// a context for the other site.
 func (s setup) pair(ctx context.Context, pool, login string) error {
 	here, there, err := s.meet(ctx, pool, login)
 	if err != nil {
@@ -45,7 +47,8 @@ func (s setup) pair(ctx context.Context, pool, login string) error {
 	return s.reach(ctx, here, there, login, false)
 }
 
-// meet returns the sites of this host and of a login.
+// meet validates the pool's name, and reads the status of two sites: this host's, and that of the host at an ssh login.
+// It fails unless both run, under different names.
 func (s setup) meet(ctx context.Context, pool, login string) (here, there site, _ error) {
 	if err := events.CheckName(pool); err != nil {
 		return here, there, fmt.Errorf("pool: %w", err)
@@ -131,8 +134,8 @@ func (s site) askPeer(ctx context.Context, pool, name string) (silence string, _
 	return silent.Error, err
 }
 
-// resyncByDefault turns automatic resyncs on for a pool, unless its defaults have that setting already: a repetition must
-// not undo what an operator has chosen since.
+// resyncByDefault turns automatic resyncs on for a pool's replicas. It does nothing if the pool's defaults already have
+// a value for that setting, so that repeating the set-up does not undo what an operator has chosen since.
 func (h host) resyncByDefault(ctx context.Context, pool string) error {
 	var defaults []map[string]json.RawMessage
 	_ = h.query(ctx, &defaults, atSite("mirror", "defaults", "list", pool)...) // the next command fails too, and says why
@@ -144,7 +147,7 @@ func (h host) resyncByDefault(ctx context.Context, pool string) error {
 
 const gatewayKnowsBoth = "the gateway at %s knows both sites"
 
-// equipGateway leaves a host with a running gateway, whose keys log in at the sites.
+// equipGateway gives the gateway at one host a working key for each of the sites, and makes sure that the gateway runs.
 func equipGateway(ctx context.Context, at site, sites ...site) error {
 	for _, of := range sites {
 		if err := at.gatewayStore().ensure(ctx, gatewayGrant(of, at)); err != nil {
@@ -178,9 +181,10 @@ func (s setup) equipForDrills(ctx context.Context, at site) error {
 	return nil
 }
 
-// reach gives root at one host a context for the other, with an ssh login. An existing context stays, unless renew is set
-// and it is the lost site's. A context that does not work is only a warning: the guests are protected without it, and a
-// login that needs a password cannot have one.
+// reach gives root at the host from a context, a stored login, that reaches the site to over ssh. An existing context
+// of that name stays, unless renew is set and the context is for an earlier site of the same name. If the context does
+// not work, reach only warns: the guests are protected without it, and it cannot work with an ssh login that needs a
+// password.
 func (s setup) reach(ctx context.Context, from, to site, login string, renew bool) error {
 	root, err := from.rootStore(ctx)
 	if err != nil {

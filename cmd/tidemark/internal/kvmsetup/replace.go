@@ -26,7 +26,8 @@ type replacement struct {
 	URLs []string `json:"urls"`
 }
 
-// lostSite returns what a site knows of an earlier site with the other's name, or nil.
+// lostSite returns what the site s knows of a lost site: an earlier site that had other's name but another UUID, as
+// before a reinstallation of that host. It returns nil if s knows of none, and has no unfinished replacement of one.
 func (s site) lostSite(ctx context.Context, other identity) (*replacement, error) {
 	var begun *replacement                                    // by an interrupted run
 	if s.do(ctx, "test", "!", "-e", replacementFile) != nil { // the file may exist
@@ -42,8 +43,9 @@ func (s site) lostSite(ctx context.Context, other identity) (*replacement, error
 	return findLost(other, s.peers, key, begun), err
 }
 
-// findLost compares a site's identity with the peers and the gateway's context that have its name. It returns the
-// replacement that is needed or has begun, or nil.
+// findLost looks for traces of a lost site, which had other's name but another UUID. It checks a site's peers, and key,
+// the context of that name at the site's gateway. begun is the replacement that an interrupted run has recorded, or
+// nil. The result describes the lost site, and is nil if there is nothing to replace.
 func findLost(other identity, peers []peer, key storedContext, begun *replacement) *replacement {
 	lost := replacement{Site: other.Name, URLs: key.URLs}
 	resumed := begun != nil && begun.Site == other.Name
@@ -70,8 +72,9 @@ type succession struct {
 	lost                replacement
 }
 
-// findSuccession finds out which of two sites has outlived an earlier one of the other's name. It returns nil if neither
-// has.
+// findSuccession finds out whether one of two hosts was reinstalled. The other site, the survivor, then still knows an
+// earlier site that had the reinstalled site's name. The result says which site is which, and is nil if neither knows
+// such a site.
 func findSuccession(ctx context.Context, here, there site) (found *succession, _ error) {
 	for _, sides := range [][2]site{{here, there}, {there, here}} {
 		survivor, successor := sides[0], sides[1]
@@ -89,7 +92,8 @@ func findSuccession(ctx context.Context, here, there site) (found *succession, _
 	return found, nil
 }
 
-// refuseLostSite keeps the command pair from taking a reinstalled host for the one that it knows.
+// refuseLostSite fails if one of two sites was paired with an earlier site of the other's name, as before a
+// reinstallation. A plain `pair` must not mistake the new site for the old, so the error points to `pair --replace`.
 func refuseLostSite(ctx context.Context, pool string, here, there site) error {
 	found, err := findSuccession(ctx, here, there)
 	if found == nil {
@@ -99,7 +103,9 @@ func refuseLostSite(ctx context.Context, pool string, here, there site) error {
 		found.survivor.Name, found.successor.Name, hints.Words(program, "pair", "--replace", pool, there.login))
 }
 
-// replace is the command pair --replace.
+// replace implements `tidemark-kvm-setup pair --replace`. One of this host and the host at an ssh login was
+// reinstalled, and its new site takes the place of the lost site of the same name. If the two are paired already,
+// replace only repeats the checks.
 func (s setup) replace(ctx context.Context, pool, login string) error {
 	here, there, err := s.meet(ctx, pool, login)
 	if err != nil {
@@ -138,7 +144,9 @@ func (s setup) confirmPair(ctx context.Context, pool string, here, there site) e
 	return nil
 }
 
-// renewContexts gives root here a context for the other host. Root there keeps its own login, if it has a context.
+// renewContexts makes root's stored context at each host lead to the other host's present site, after one host was
+// reinstalled. Root here gets a context with the ssh login of this command. At the other host, only an existing context
+// over ssh is renewed, with the login that it already has.
 func (s setup) renewContexts(ctx context.Context, here, there site) error {
 	if err := s.reach(ctx, here, there, there.login, true); err != nil {
 		return err
@@ -160,7 +168,10 @@ func (s setup) renewContexts(ctx context.Context, here, there site) error {
 	return nil
 }
 
-// succeed puts the successor in the place of the lost site. It removes no directory and no replica.
+// succeed pairs the surviving site with the successor, the reinstalled site that has the lost site's name. It checks
+// that the lost site is silent, and that the survivor has taken over its directories. It then removes the lost site's
+// peers and keys, makes the successor follow the pools, and sets up both gateways. It removes no directory and no
+// replica.
 func (s setup) succeed(ctx context.Context, pool string, r succession) error {
 	if !slices.Contains(r.lost.Pools, pool) {
 		if err := r.survivor.do(ctx, atSite("mirror", "peer", "list", pool)...); err != nil { // a misspelt pool must not be recorded
@@ -212,8 +223,8 @@ func (r succession) lostPeers() []peer {
 	return slices.DeleteFunc(slices.Clone(r.survivor.peers), func(p peer) bool { return !p.isEarlier(r.successor.identity) })
 }
 
-// checkSilent fails if the lost site answers the survivor. The successor cannot answer for it, even at its address,
-// because it has another authority.
+// checkSilent fails if the site that is supposed to be lost still answers the surviving site. The reinstalled site
+// cannot be mistaken for it, even at the same address, because it has another authority.
 func (r succession) checkSilent(ctx context.Context) error {
 	for _, p := range r.lostPeers() {
 		silence, err := r.survivor.askPeer(ctx, p.Pool, p.Name)
@@ -237,7 +248,8 @@ type directory struct {
 	Ended        *events.DirectoryEnd `json:"ended"`
 }
 
-// orphans returns the replicas whose primary was the lost site, or may have been.
+// orphans returns the names of the replicas whose primary was at the site named lost, or is unknown. It leaves out
+// ended replicas, and divides the rest by whether they can be promoted.
 func orphans(all []directory, lost string) (promotable, others []string) {
 	for _, d := range all {
 		ofOtherPrimary := d.Primary != "" && d.Primary != lost
@@ -252,7 +264,8 @@ func orphans(all []directory, lost string) (promotable, others []string) {
 	return promotable, others
 }
 
-// checkReplicas fails if the survivor has not taken over what it could. It returns the replicas that it cannot promote.
+// checkReplicas fails if the surviving site still has replicas of the lost site's directories that it could promote.
+// The error names the fail-over to run first. kept lists the replicas that cannot be promoted, and so stay as they are.
 func (r succession) checkReplicas(ctx context.Context) (kept []string, _ error) {
 	var waiting, commands []string
 	for _, pool := range r.lost.Pools {
@@ -277,7 +290,8 @@ func (r succession) checkReplicas(ctx context.Context) (kept []string, _ error) 
 	return kept, nil
 }
 
-// failover returns the forced fail-over of a pool, with the guide's plan if the survivor has that.
+// failover returns the command line for a forced fail-over of a pool, as advice. It uses the plan that the KVM guide
+// has the operator write, if the surviving host has that file.
 func (r succession) failover(ctx context.Context, pool string) string {
 	if plan := plansFolder + "/" + pool + ".toml"; r.survivor.do(ctx, "test", "-e", plan) == nil {
 		return hints.Command("failover", "--force", "--plan", plan)
@@ -285,7 +299,9 @@ func (r succession) failover(ctx context.Context, pool string) string {
 	return hints.Command("failover", "--force", pool)
 }
 
-// record stores the replacement at the survivor, with programs that every release's host has.
+// record durably stores what is known of the lost site in [replacementFile] at the surviving host, so that a second run
+// can finish an interrupted replacement. It uses only dd, mv and sync, because that host may run any release of
+// Tidemark.
 func (r succession) record(ctx context.Context) error {
 	const draft = replacementFile + ".new"
 	text, _ := json.Marshal(r.lost) // strings always encode
@@ -299,8 +315,9 @@ func (r succession) record(ctx context.Context) error {
 	return r.survivor.do(ctx, "sync", settingsFolder)
 }
 
-// giveUpLost removes the lost site's peers and its gateway's keys at the survivor. The successor's have the same names, so
-// peers go by UUID, and keys by their public half.
+// giveUpLost makes the surviving site remove the lost site as a peer, and revoke the keys of the lost site's gateway.
+// The reinstalled site has the same name, and an earlier run may have added it already. So peers are told apart by
+// UUID, and keys by their public half.
 func (r succession) giveUpLost(ctx context.Context) error {
 	for _, p := range r.lostPeers() {
 		if err := r.survivor.do(ctx, atSite("mirror", "peer", "remove", p.Pool, p.UUID)...); err != nil {
@@ -327,7 +344,8 @@ func (r succession) giveUpLost(ctx context.Context) error {
 	return nil
 }
 
-// successorKey returns the public key with which the successor's gateway logs in at the survivor, or "".
+// successorKey returns the public key with which the reinstalled host's gateway logs in at the surviving site, or "" if
+// it has none yet.
 func (r succession) successorKey(ctx context.Context) (string, error) {
 	has, err := r.successor.gatewayStore().find(ctx, r.survivor.Name)
 	if err != nil || has.Creds == "" {
@@ -338,8 +356,8 @@ func (r succession) successorKey(ctx context.Context) (string, error) {
 	return strings.Join(lists.Map(keys, func(k api.AccessKey) string { return k.Key }), ""), err
 }
 
-// renewGateway gives the successor's key to the survivor's gateway and watcher. A running gateway reads a new key by itself,
-// and needs a restart only for a new address.
+// renewGateway gives the surviving host's gateway and watcher a key for the reinstalled site. A running gateway reads a
+// new key by itself, so it is restarted only if the site's address has changed.
 func (s setup) renewGateway(ctx context.Context, r succession) error {
 	if err := equipGateway(ctx, r.survivor, r.survivor, r.successor); err != nil {
 		return err

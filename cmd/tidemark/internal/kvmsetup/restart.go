@@ -16,8 +16,8 @@ const gatewayData = "/var/lib/tidemark-gateway"
 // printRunningDomains needs nothing of Tidemark, so a host of an earlier release can run it too.
 const printRunningDomains = `for file in ` + guest.StatusFiles + `; do [ ! -e "$file" ] || cat "$file"; done`
 
-// restartRisk says which guests a restart of the host's gateway would give I/O errors, and how to end that. It returns nil
-// if there certainly are none.
+// restartRisk returns an error that names the guests to which a restart of the host's gateway would give I/O errors,
+// and says how to remove that risk. It returns nil only if there is certainly no such guest.
 func (h host) restartRisk(ctx context.Context) error {
 	r := h.run(ctx, "", "sh", "-c", printRunningDomains)
 	guests, err := guest.VulnerableIn(strings.NewReader(r.out))
@@ -57,8 +57,9 @@ func (s setup) nameExposed(ctx context.Context) {
 	}
 }
 
-// checkSiteRestart fails if a restart of the host's site would be one of its gateway too, and give a guest I/O errors.
-// A gateway that stays in its own process has removed its socket for the site.
+// checkSiteRestart fails if a restart of the host's site could give a guest I/O errors, because the gateway runs inside
+// the site's process and would restart too. The sign of that is a socket in the gateway's data folder, which a gateway
+// removes if it stays in its own process.
 func (h host) checkSiteRestart(ctx context.Context) error {
 	if h.do(ctx, "test", "!", "-e", insite.Socket(gatewayData)) == nil {
 		return nil

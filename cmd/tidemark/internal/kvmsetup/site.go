@@ -22,7 +22,8 @@ var (
 func siteUnit(name string) string     { return "tidemark-site@" + name + ".service" }
 func siteSettings(name string) string { return settingsFolder + "/" + name + ".env" }
 
-// startSite is the command site.
+// startSite implements `tidemark-kvm-setup site`. It enables and starts the named site at this host, and checks that
+// the site listens at address. For a new site, it also sets the gateway up to run inside the site's process.
 func (s setup) startSite(ctx context.Context, name, address string) error {
 	if !validSiteName.MatchString(name) {
 		return fmt.Errorf("write the site's name with a-z, 0-9 and -, such as east, not '%s'", name)
@@ -62,7 +63,8 @@ func (s setup) startSite(ctx context.Context, name, address string) error {
 	return nil
 }
 
-// checkAddress returns an address as HOST:PORT, if it is this host's. The unit would try for ever to listen at any other.
+// checkAddress returns an address as HOST:PORT, and fails unless it belongs to this host. With any other address, the
+// site's systemd unit would keep trying to listen for ever.
 func (s setup) checkAddress(ctx context.Context, address string) (string, error) {
 	name, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -82,7 +84,8 @@ func (s setup) checkAddress(ctx context.Context, address string) (string, error)
 	return net.JoinHostPort(name, port), nil
 }
 
-// checkRunningSite fails if a site runs that the set-up would have to stop.
+// checkRunningSite fails if this host already runs a site that the set-up would have to stop: a site with another name,
+// or the named site without a configured address to listen at.
 func (s setup) checkRunningSite(ctx context.Context, name string) error {
 	running, err := s.here().site(ctx)
 	if err != nil {

@@ -19,7 +19,8 @@ const (
 	stepUseURLs      = "use_urls"      // SITE
 )
 
-// step runs what the set-up at either host asks of this one. The names and arguments never change.
+// step runs one named step of the set-up at this host. The caller may be the set-up of another release at the other
+// host, so the names and arguments of steps must never change.
 func (s setup) step(ctx context.Context, name string, args []string) error {
 	switch {
 	case name == stepStartGateway && len(args) == 1:
