@@ -26,8 +26,8 @@ func (h Host) byUUID(ctx context.Context, uuid string) (d defined, _ error) {
 	return d, err
 }
 
-// departure returns how a guest whose permit the host has left protection: its domain was undefined (d is then zero),
-// or was redefined without Tidemark's label. It returns "" if the domain is still protected.
+// departure returns how a guest has left protection, although the host still has its permit: its domain was undefined
+// (d is then zero), or was redefined without Tidemark's label. It returns "" if the domain is still protected.
 func (d domain) departure() api.Departure {
 	switch {
 	case d.UUID == "":

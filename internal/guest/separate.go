@@ -107,8 +107,8 @@ func (root localFiles) separateNeeds() (all []Vulnerable, _ error) {
 // file that the gateway's user may read, because only root may read libvirt's files.
 func PrepareGateway() error { return localFiles("").noteSeparateNeeds() }
 
-// noteSeparateNeeds writes the running guests that a restart of their gateway would give I/O errors to [separateFile],
-// which all users may read. If there is no such guest, it removes the file.
+// noteSeparateNeeds lists the running guests to which a restart of their gateway would give I/O errors. It writes the
+// list to [separateFile], which all users may read. If there is no such guest, it removes the file.
 func (root localFiles) noteSeparateNeeds() error {
 	all, err := root.separateNeeds()
 	if err != nil {

@@ -117,7 +117,8 @@ var (
 	tokenPattern = regexp.MustCompile(`^[A-Z0-9]{0,64}$`)
 )
 
-// validate checks all that becomes a part of a path, an export's name or a message.
+// validate checks the sizes of a record's parts, and each field that becomes part of a path, an export's name or a
+// message. A record may come from another site or a backup, and so is not trusted.
 func (r Record) validate() error {
 	switch {
 	case !slices.Contains([]Phase{Protecting, Protected, Releasing, Released}, r.Phase):

@@ -181,10 +181,10 @@ func (s setup) equipForDrills(ctx context.Context, at site) error {
 	return nil
 }
 
-// reach gives root at the host from a context, a stored login, that reaches the site to over ssh. An existing context
-// of that name stays, unless renew is set and the context is for an earlier site of the same name. If the context does
-// not work, reach only warns: the guests are protected without it, and it cannot work with an ssh login that needs a
-// password.
+// reach gives root at one host (from) a stored context that reaches the other site (to) through an ssh login. An
+// existing context of that name stays, unless renew is set and the context is for an earlier site of the same name. If
+// the context does not work, reach only warns: the guests are protected without it, and it cannot work with an ssh
+// login that needs a password.
 func (s setup) reach(ctx context.Context, from, to site, login string, renew bool) error {
 	root, err := from.rootStore(ctx)
 	if err != nil {
