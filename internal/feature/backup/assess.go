@@ -41,8 +41,9 @@ func (l listing) update(repo string, calendar schedule.Calendar, all []repo.Back
 	return next
 }
 
-// assess describes the protection that a series gives. last is its last backup, and lost reports whether a backup is
-// damaged or gone. It needs the runner's lock.
+// assess returns the status of a schedule's backups: the newest backup that can be restored, whether a backup is
+// overdue, and why. last is the schedule's last backup, and lost reports whether a backup is damaged or gone. The
+// caller holds the runner's lock.
 func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.Time) api.LastBackup {
 	var listed listing
 	if s.listed.repo == p.repo() {
@@ -96,8 +97,12 @@ func (s *series) assess(p Plan, last good, lost func(id string) bool, now time.T
 	return out
 }
 
-// tooOld compares the clock with the newest backup that can be restored, or else with the time since which there has been
-// none. It must not ask what is due or has failed: a mistake there would stop the backups, and the warning too.
+// tooOld reports whether a schedule's next backup is overdue. It counts from newest, the newest backup that can be
+// restored. Without such a backup, it counts from noneSince, the time since which the directory has had images but no
+// backup. If the time is unknown or far in the future, it counts from the first reading of the repository.
+//
+// It deliberately ignores what the scheduler considers due or failed. Otherwise one mistake in the scheduler could both
+// stop the backups and silence the warning.
 func (l listing) tooOld(p Plan, newest good, noneSince events.Instant, now time.Time) bool {
 	from := newest.Time.Time()
 	least := lateTimeout
@@ -131,8 +136,10 @@ func (s *series) trouble(now time.Time) (overdue bool, why error) {
 
 var errReturned = errors.New("its repository was away, and is back: it catches up by itself")
 
-// upToDate returns what to say about a failure now. A failure stays until the next attempt ends, which can take hours, and
-// must not call a repository missing meanwhile.
+// upToDate returns the error that a status should show for an earlier failure. If the failure was that the repository
+// could not be opened, and the repository has been opened since, the result says that the repository is back. A failure
+// stays recorded until the next attempt ends, which can take hours, and the status must not call the repository missing
+// for all that time.
 func upToDate(failure error) error {
 	openFailure, failedToOpen := errors.AsType[openError](failure)
 	if !failedToOpen || openFailure.stillAway.Load() {
@@ -144,12 +151,14 @@ func upToDate(failure error) error {
 	return errReturned
 }
 
-// omitted names the images that the next backup omits, and those that the last should have had.
+// omitted returns the names of the images that a schedule's backups do not cover: local images, quarantined images, and
+// images that an earlier backup had but the newest backup lacks. v has the directory's present images, and l describes
+// the backups.
 func (v inventory) omitted(l listing) (c api.BackupCoverage) {
 	for _, image := range v.local {
 		c.OmittedLocal = append(c.OmittedLocal, image.Names[0])
 	}
-	// A replica does not know of its primary's quarantines. An earlier backup tells such an image from a new one.
+	// A replica sees an image that its primary has quarantined only as absent. Unlike a new image, it is in an earlier backup.
 	for _, image := range v.included {
 		if l.omitted[image.Names[0]] == api.OmittedAbsent && l.held[image.UUID] {
 			c.OmittedAbsent = append(c.OmittedAbsent, image.Names[0])

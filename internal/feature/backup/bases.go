@@ -22,7 +22,9 @@ func (s *shipper) history() lineage.History {
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
-// ownsBase reports whether a plan continues, verifies and removes a base. A primary also owns what its site made as a replica.
+// ownsBase reports whether a base, the whole backup with which a continuous backup starts, belongs to the schedule p. A
+// schedule continues, verifies and removes only its own bases. They include the bases that this site made under the
+// same schedule name while it was a replica.
 func (r *Runner) ownsBase(o *opening, p Plan, base repo.Backup) bool {
 	series := base.Continuous.Series
 	return series == r.seriesOf(o, p) || series == r.seriesOf(o, Plan{Name: p.Name, BackupOnly: true})
@@ -30,7 +32,8 @@ func (r *Runner) ownsBase(o *opening, p Plan, base repo.Backup) bool {
 
 func (s *shipper) owns(base repo.Backup) bool { return s.ownsBase(s.opened, s.plan, base) }
 
-// source returns what [repo.Continuous].Source would be now.
+// source returns the value that a new base records in [repo.Continuous].Source to say where its data were read. The
+// value differs between copies, and changes when this copy is resynced or corrected by a repair.
 func (s *shipper) source() string {
 	st := s.opened.Store
 	return fmt.Sprintf("%s/%s/%d/%d", s.cfg.Writer, s.cfg.Node, st.Resynced(), int64(st.Integrity().Corrected()))
@@ -41,8 +44,9 @@ func (s *shipper) repairedSince(base repo.Backup) bool {
 	return s.opened.Store.Integrity().Corrected() > base.Started && base.Continuous.Source != s.source()
 }
 
-// listBases returns the complete bases that this copy's history passes through, oldest first. It also returns a sequence
-// that exceeds those of all backups of the directory.
+// listBases returns the directory's complete bases (the whole backups that continuous backups start from), oldest
+// first. It omits the bases that show a state which is not in this copy's history. sequence is higher than the sequence
+// number of every backup of the directory.
 func (s *shipper) listBases(ctx context.Context, to destination) (bases []repo.Backup, sequence uint64, _ error) {
 	if err := to.listing.Acquire(ctx, 1); err != nil {
 		return nil, 0, err
@@ -67,7 +71,10 @@ func (s *shipper) listBases(ctx context.Context, to destination) (bases []repo.B
 	return bases, sequence, to.repo.ReadFindings(ctx)
 }
 
-// resume continues from the newest moment of this history, if the journal tells what has changed since.
+// resume tries to continue a continuous backup from what the repository has, so that no new base (whole backup) is
+// needed. It finds the newest restorable moment that is in this copy's history, and learns from the journal which
+// blocks have changed since. On success it sets s.branch to that moment and those changes. If the backup cannot be
+// continued, resume returns nil and sets no branch, and the shipper then makes a new base.
 func (s *shipper) resume(ctx context.Context, to destination) error {
 	s.previous = repo.Backup{}
 	s.update((*progress).forgetMoment)
@@ -115,7 +122,9 @@ func (s *shipper) resume(ctx context.Context, to destination) error {
 	return nil
 }
 
-// trackSince returns a tracker that has all changes since a moment.
+// trackSince returns a tracker that knows which blocks have changed since a backed-up moment, and that goes on
+// recording changes. It learns the past changes from the journal. It fails if the journal cannot be read from that
+// moment on, or has an operation whose effect the tracker cannot reconstruct.
 func (s *shipper) trackSince(ctx context.Context, moment repo.Backup) (*store.Tracker, error) {
 	st := s.opened.Store
 	var known []events.ImageID
@@ -140,14 +149,16 @@ func (s *shipper) trackSince(ctx context.Context, moment repo.Backup) (*store.Tr
 	return tracker, err
 }
 
-// startBase starts a base, unless one is under way or has just failed.
+// startBase starts to make a new base, the whole backup to which later changes are appended, in the background. The
+// result arrives on s.basing. startBase does nothing while a base is under way, or during the delay after a failed
+// base.
 func (s *shipper) startBase(ctx context.Context, now time.Time) {
 	if s.basing != nil || now.Before(s.nextBase) {
 		return
 	}
 
 	// The new base reuses no chunks of the previous one if those may have wrong bytes: after a repair, or if they were read
-	// from another copy. Another copy's base is trusted only while no branch can be shipped, and then passes on its source.
+	// from another copy. Another copy's base is reused only while no changes can be uploaded. Its Source is then inherited.
 	to, previous := s.to, s.previous
 	if s.repairedSince(previous) || (s.branch != nil && previous.Continuous.Source != s.source()) {
 		previous = repo.Backup{}
@@ -170,7 +181,9 @@ func (s *shipper) startBase(ctx context.Context, now time.Time) {
 	})
 }
 
-// storeBase backs up the first cut of a new branch. previous may be zero.
+// storeBase makes a base: a whole backup of the images as they are now. It takes their state as a cut, which is a
+// consistent view from b's change tracker that needs no snapshot. previous is an earlier base whose chunks are reused
+// for unchanged data, or zero to read everything.
 func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup) (repo.Backup, error) {
 	source := cmp.Or(previous.Continuous.Source, s.source())
 	spool := s.newSpool()
@@ -205,7 +218,8 @@ func (s *shipper) storeBase(ctx context.Context, b *branch, previous repo.Backup
 	return head, err
 }
 
-// finishBase changes to the branch of a new base, and reports whether there is one.
+// finishBase handles the result of [shipper.startBase]. It reports whether the shipper has switched to the new base, so
+// that later changes are appended to that base. After a failure, it sets the time of the next attempt.
 func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	b := made.value
 	s.basing = nil
@@ -228,12 +242,15 @@ func (s *shipper) finishBase(ctx context.Context, made outcome[*branch]) bool {
 	case s.branch == nil: // a running branch would have a newer moment than this base
 		s.reached(b, b.tip.Position)
 	default:
+		// The old base may have a later moment than the new base. Then force an upload, so that the new base has the
+		// latest.
 		b.inDoubt = s.branch.inDoubt || s.branch.tip.Position > b.tip.Position
 	}
 	s.follow(b)
 	s.baseWait.Reset()
 	s.previous = b.tip.Base
 	s.baseFailures = 0
+	// Make an audit due at once, so that expired bases are removed.
 	s.audited = time.Time{}
 	return true
 }
@@ -244,11 +261,14 @@ type audit struct {
 	loss error // why its tip cannot be restored
 }
 
-// startAudit checks that the repository still has the branch, and then removes what has expired.
+// startAudit starts an audit of a continuous backup in the background. The audit checks that the repository can still
+// restore the newest shipped moment (the tip), and if so removes the schedule's expired bases. The result arrives on
+// s.auditing.
 func (s *shipper) startAudit(ctx context.Context, now time.Time) {
 	to := s.to
 	found := audit{of: s.branch}
 	tip := repo.Tip{}
+	// If the previous audit has failed, it may have removed backups without deleting their chunks.
 	unpruned := s.progress.removing != nil
 	if s.branch != nil {
 		tip = s.branch.tip
@@ -272,7 +292,9 @@ func (s *shipper) startAudit(ctx context.Context, now time.Time) {
 	})
 }
 
-// finishAudit records the outcome of an audit, and abandons the current branch if the audit has found its tip lost.
+// finishAudit records the outcome of an audit, the periodic check and clean-up of a continuous backup, and schedules a
+// retry if the audit has failed. If the newest shipped moment cannot be restored, the shipper stops appending to that
+// moment, and so will make a new base.
 func (s *shipper) finishAudit(ctx context.Context, found outcome[audit]) {
 	s.auditing = nil
 	s.report(ctx, &s.progress.removing, found.err)
@@ -287,8 +309,9 @@ func (s *shipper) finishAudit(ctx context.Context, found outcome[audit]) {
 	}
 }
 
-// checkTip returns as loss why the repository cannot restore a tip, or nil if it can. The second error means that the
-// check itself has failed.
+// checkTip checks whether the repository can restore tip, the newest moment of a continuous backup. bases are the whole
+// backups that the repository lists, and the tip needs one of them. loss says why the tip cannot be restored, and is
+// nil if it can. The second error means that the check itself has failed.
 func checkTip(ctx context.Context, to destination, bases []repo.Backup, tip repo.Tip) (loss, _ error) {
 	if !slices.ContainsFunc(bases, func(b repo.Backup) bool { return b.ID == tip.Base.ID }) {
 		return baseLost(tip.Base.ID), nil
@@ -303,8 +326,10 @@ func checkTip(ctx context.Context, to destination, bases []repo.Backup, tip repo
 	return cmp.Or(tree.Gap(), fmt.Errorf("the segment of moment %s is missing", tip.ID)), nil
 }
 
-// tidy removes the failed tries before the newest of some bases, and those bases that have expired. Then it prunes, if it
-// has removed anything or if unpruned says that an earlier removal may have left chunks.
+// tidy cleans up after a continuous backup. bases are the schedule's whole backups, oldest first. tidy removes the
+// unfinished backups that failed attempts have left before the newest base, and the bases that have expired. Then it
+// prunes, which deletes the chunks that no backup needs. It skips the prune if it has removed nothing, unless unpruned
+// says that an earlier removal may have left chunks.
 func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup, unpruned bool) error {
 	if len(bases) == 0 {
 		return nil
@@ -330,15 +355,17 @@ func (s *shipper) tidy(ctx context.Context, to destination, bases []repo.Backup,
 	return to.pruneOnce(ctx, to.repo)
 }
 
-// isOld reports whether the retention is over for a moment of this history, by its position and a time that it is stamped with.
+// isOld reports whether a backed-up moment is older than the time for which the schedule keeps moments, plus one
+// interval. The age is derived from both the moment's timestamp and its journal position, because a clock may be wrong.
 func (s *shipper) isOld(at events.Position, stamp events.Instant) bool {
 	age := ages.Of(stamp, events.InstantOf(time.Now()), s.opened.Ages.Since(at))
 	return age > s.plan.keep()+s.plan.interval()
 }
 
-// removeIfExpired removes a base with its segments, and reports whether it did. It spares a base with a recent moment. It
-// also spares one with a moment that this history lacks: such a moment is another primary's, or has the only copy of writes
-// which a fail-over has lost.
+// removeIfExpired removes a base (a whole backup) with the segments of changes that were appended to it, and reports
+// whether it did. It spares a base that is being restored, or that has a moment within the retention. It also spares a
+// base with a moment that this copy's history lacks: such a moment is another primary's, or has the only copy of writes
+// that a fail-over has lost.
 func (s *shipper) removeIfExpired(ctx context.Context, to destination, base repo.Backup) (bool, error) {
 	tree, err := to.repo.ListTree(ctx, base)
 	if err != nil {

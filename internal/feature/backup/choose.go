@@ -20,7 +20,8 @@ import (
 // staleInterval is how much older than the others a directory's backup may be without a warning.
 const staleInterval = 48 * time.Hour
 
-// choose serves [api.RepoChoose].
+// choose serves [api.RepoChoose]. It selects the backup from which to restore each requested directory. It also returns
+// the schedules that those backups have recorded, the directories that have no usable backup, and warnings.
 func (r *Repository) choose(ctx context.Context, request api.BackupChooseRequest) (out api.BackupsChosen, _ error) {
 	opened, err := r.open(ctx)
 	if err != nil {
@@ -77,7 +78,9 @@ func (s *selection) covers(directory string) bool {
 	return directory == scope || (s.Tree && strings.HasPrefix(directory, strings.TrimSuffix(scope, "/")+"/"))
 }
 
-// damageOf returns why a backup or a moment cannot be restored whole. A lost segment only ends the moments of its base.
+// damageOf returns why a backup, or a moment of a continuous backup, cannot be restored whole, or "" if no damage is
+// known. A lost segment (one upload of changes) does not count as damage here, because the moments before that segment
+// can still be restored.
 func (s *selection) damageOf(b repo.Backup) string {
 	id := cmp.Or(b.Continuous.Base, b.ID) // the damage of a moment is recorded for its base
 	if cause := s.damage[id]; repo.LostSegment(cause) == "" {
@@ -156,7 +159,8 @@ func (s *selection) leaveOut(directory string, q choice.Query) {
 	s.warnf("%s is left out: %s", directory, out.Reason)
 }
 
-// review warns of what a user may not expect of a chosen backup.
+// review adds warnings about a backup that was chosen for a restore, for everything that may surprise the user: for
+// example, that a later backup exists, or that the chosen backup is old, incomplete or damaged.
 func (s *selection) review(b repo.Backup) {
 	warnOfLast := func(format string, match func(repo.Backup) bool) {
 		for _, l := range slices.Backward(s.all) {
@@ -167,7 +171,7 @@ func (s *selection) review(b repo.Backup) {
 			}
 		}
 	}
-	// Such a backup is damaged, of another branch, or of a site at which the pool has another name.
+	// An unused later backup is damaged, is of a diverged history, or is of a site at which the pool has another name.
 	warnOfLast("%s has a backup at a later position, which is not used: %s", func(other repo.Backup) bool {
 		return other.Position > b.Position && choice.SameDirectory(other, b)
 	})
@@ -216,8 +220,9 @@ func schedulesOf(backups []repo.Backup) (all []api.Schedule) {
 	return slices.CompactFunc(all, func(a, b api.Schedule) bool { return order(a, b) == 0 })
 }
 
-// withAllMoments returns some whole backups together with the moments of those that are bases. It notes in damage, by ID,
-// the moments that are after a gap.
+// withAllMoments extends a listing of whole backups by the moments of continuous backups, and sorts the result by time.
+// A moment is a restorable state that builds on a whole backup, its base. For each moment that follows a missing upload
+// (a gap), withAllMoments adds an explanation to damage, under the moment's ID.
 func withAllMoments(ctx context.Context, opened *repo.Repository, whole []repo.Listed, damage map[string]string) ([]repo.Listed, error) {
 	all := slices.Clone(whole)
 	for _, l := range whole {

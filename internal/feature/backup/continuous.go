@@ -38,8 +38,10 @@ func (p Plan) keep() time.Duration {
 	return time.Duration(p.Settings.Backup.ContinuousKeepSeconds) * time.Second
 }
 
-// outgrown reports whether a new base should follow a tip, because its base has too many segments or ranges, or is too
-// old. Segments expire only together with their base, so a base that is dated far in the future counts as old too.
+// outgrown reports whether a continuous backup should start over with a new base (whole backup). t is its newest
+// moment. A new base is due if too many segments or ranges of changes build on the present base, or if that base is too
+// old. A base that is dated far in the future counts as old too: segments expire only together with their base, so they
+// would otherwise pile up.
 func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
 	if t.Segments() >= baseSegmentsMax || t.Ranges >= baseRangesMax {
 		return true
@@ -48,20 +50,26 @@ func (p Plan) outgrown(t repo.Tip, now time.Time) bool {
 	return baseAge >= min(p.keep(), baseInterval)
 }
 
-// auditDue reports whether an audit should follow the one at last. An active shipper audits more often than an idle one.
+// auditDue reports whether a continuous backup should be audited (checked in the repository and cleaned up) again. last
+// is the time of the previous audit. Audits are more frequent if active is set, which means that the directory is
+// changing.
 func (p Plan) auditDue(last, now time.Time, active bool) bool {
 	elapsed := now.Sub(last)
 	return elapsed >= idleInterval || (active && elapsed >= min(p.keep(), auditInterval))
 }
 
-// headCheckDue reports whether to read the base's head again, which was done at last. See [headIntervals].
+// headCheckDue reports whether a shipper should check again that the repository still has the head (the describing
+// object) of its base. last is the time of the previous check. For long intervals the answer is always no; see
+// [headIntervals].
 func (p Plan) headCheckDue(last, now time.Time) bool {
 	interval := p.interval()
 	return interval <= headIntervalMax && now.Sub(last).Round(interval) >= headIntervals*interval
 }
 
-// superseded returns the bases that precede the newest base which is both old and not lost. bases is sorted oldest first.
-// A base from before a quarantine is never superseded, because later ones omit the quarantined image.
+// superseded returns the bases (whole backups) that a continuous backup no longer needs. bases is sorted oldest first.
+// The newest base that is older than the retention, and not lost, is still needed to restore the start of the retention
+// period. All bases before that one are superseded. The exception is a base that may hold an image which is now
+// quarantined, because later bases omit that image.
 func superseded(
 	bases []repo.Backup, old func(events.Position, events.Instant) bool, lost func(id string) bool, quarantined []repo.Image,
 ) []repo.Backup {
@@ -79,7 +87,8 @@ func superseded(
 // reaches reports whether a position is part of a history.
 func reaches(h lineage.History, at events.Position) bool { return at <= h.End.Position && !h.Lacks(at) }
 
-// passesThrough reports whether a copy's history has the moment of a backup. Two histories may have used one tag.
+// passesThrough reports whether a backup shows a state that is in the copy's history h. The position alone does not
+// prove that, because two histories may have used the same tag number. So the chains of the tag's claim must agree too.
 func passesThrough(h lineage.History, b repo.Backup) bool {
 	if b.History != h.ID || !reaches(h, b.Position) || len(b.Claims) == 0 {
 		return false
@@ -103,7 +112,9 @@ type progress struct {
 	current time.Time
 	lag     float64 // of a replica at that time, in seconds
 
-	makesBase, awaitsRestore         bool
+	// makesBase is set while a base is being made, and awaitsRestore while a restore suspends the uploads.
+	makesBase, awaitsRestore bool
+	// loss says why the newest moment cannot be restored. The others are the errors of the last upload, base and audit.
 	loss, shipping, basing, removing error
 }
 
@@ -114,15 +125,19 @@ func (p *progress) forgetMoment() {
 	p.current = time.Time{}
 }
 
-// duringRestore keeps the newest moment current while a restore runs, if that moment lacks only the two entries which began
-// the restore's job. No guest writes meanwhile.
+// duringRestore keeps a continuous backup from counting as late while a restore into the directory suspends it. job is
+// the position at which the restore began. If the backup lacks only the two journal entries that began the restore, it
+// counts as up to date now, because no guest writes during the restore.
 func (p *progress) duringRestore(job events.Position, now time.Time) {
 	if !p.current.IsZero() && p.covered+2 >= job {
 		p.current = now
 	}
 }
 
-// assess compares the newest moment with the copy and the clock. Failures only explain an age: a shipper that hangs has none.
+// assess returns the status of a continuous backup: its newest restorable moment, the age of that moment, and whether
+// the backup is late. end is the position that the backup should reach, and lost reports whether a backup is damaged or
+// gone. Lateness follows from the age and not from recorded failures, because an upload that hangs records no failure.
+// The failures only supply the explanation.
 func (p progress) assess(interval time.Duration, end events.Position, lost func(id string) bool, now time.Time) *api.ContinuousBackup {
 	p.shipping = upToDate(p.shipping)
 	p.basing = upToDate(p.basing)

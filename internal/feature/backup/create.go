@@ -77,7 +77,8 @@ func (r *Runner) create(request api.BackupRequest, scheduled repo.Scheduled) (*t
 // basePrefix begins the names of the snapshots that backups take. The repository's name, a dash and the backup's ID follow.
 const basePrefix = "backup-"
 
-// IsBase reports whether a snapshot is one that a backup has taken for itself, and that only spares the next one reading.
+// IsBase reports whether a snapshot is one that a backup has taken for itself. Such a snapshot is kept only so that the
+// next backup can skip the data that have not changed since.
 func IsBase(s store.SnapshotInfo) bool {
 	// A repository's name may have dashes too, so cut at one dash after the other until the rest is an ID.
 	rest, ok := strings.CutPrefix(s.Name, basePrefix)
@@ -92,7 +93,8 @@ func (r *Runner) noSnapshotError() error {
 		"there is no snapshot of the whole directory to back up: take one at the primary, with `snap create %s@NAME`", r.cfg.Directory)
 }
 
-// snapshotAndBackUp takes a snapshot for a backup. That stays as the base of the next backup, in place of earlier ones.
+// snapshotAndBackUp takes a snapshot of the whole directory, and backs it up. After a success the snapshot stays, so
+// that the next backup reads only what has changed since.
 func (r *Runner) snapshotAndBackUp(ctx context.Context, o *opening, j *task, head repo.Backup) error {
 	prefix := basePrefix + j.repository.name + "-"
 	own := prefix + head.ID
@@ -129,7 +131,9 @@ func (p *Primary) takeSnapshot(ctx context.Context, name string, freeze bool) (e
 	return err
 }
 
-// backUp backs up a snapshot, which must be frozen if head says so.
+// backUp stores a snapshot of the whole directory in the job's repository, and then cleans up after earlier failed
+// backups. snapshot is a name or a UUID, or empty for the newest snapshot. head is the description of the new backup,
+// which backUp completes. If head.Frozen is set, the snapshot must have been taken with frozen filesystems.
 func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Backup, snapshot string) error {
 	if o.Primary != nil {
 		if err := o.Primary.Settled(o.ctx); err != nil {
@@ -187,6 +191,7 @@ func (r *Runner) backUp(ctx context.Context, o *opening, j *task, head repo.Back
 	// The backup is complete, so a failure to clean up is only logged.
 	removed, err := opened.DiscardEarlier(ctx, head)
 	if removed && series != nil {
+		// The schedule's next clean-up must delete the chunks of the discarded backups.
 		series.unpruned = true
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
@@ -212,9 +217,10 @@ func ancestryOf(st *store.Store, at events.Position) repo.Ancestry {
 	return repo.Ancestry{History: st.Identity().History, Claims: newest, RestoredFrom: restoredFrom(targetsIn(st))}
 }
 
-// recordedSchedules returns the schedules that protect a restored directory as this one is protected. The restored
-// directory will be a primary. So a plan that only backs up is merged into the schedule of the same name, or else becomes a
-// schedule that keeps at least one snapshot of its own.
+// recordedSchedules returns the schedules that a backup records, so that a directory that is restored from it gets the
+// same protection. The restored directory will be a primary, which has to take its own snapshots. So a schedule that
+// only backs up existing snapshots is merged into the snapshot schedule of the same name. If there is no such schedule,
+// it becomes a schedule that takes snapshots and keeps at least one.
 func (o *opening) recordedSchedules() (all []repo.Schedule) {
 	for _, s := range o.Store.Schedules().Schedules {
 		all = append(all, repo.Schedule{Name: s.Name, Tree: s.Tree, Settings: s.Settings})
@@ -230,7 +236,9 @@ func (o *opening) recordedSchedules() (all []repo.Schedule) {
 	return all
 }
 
-// whyOmitted returns the reason for each omitted image of a directory. A local one would be omitted in any state.
+// whyOmitted returns, by image name, why a backup omits each of the named images: the image is local, is quarantined,
+// or else was absent from the snapshot. Being local takes precedence, because a local image is omitted even when it is
+// healthy.
 func whyOmitted(omitted []string, images []store.ImageInfo) map[string]string {
 	why := map[string]string{}
 	for _, name := range omitted {

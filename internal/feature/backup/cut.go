@@ -27,8 +27,9 @@ func restoreAround(st *store.Store, at events.Position) (store.Job, bool) {
 	})
 }
 
-// cut takes the changes of a branch, unless the copy is inside a restore. It checks for a restore after the cut, because
-// one may begin at any time.
+// cut returns a consistent view of the images, with the blocks that have changed since b's last upload. The spool keeps
+// the old content of blocks that guests overwrite while the view is open. cut fails with [errRestoring] if the view
+// shows a half-finished restore. It checks that after taking the view, because a restore may begin at any time.
 func (s *shipper) cut(b *branch, spool *spool) (*store.Cut, error) {
 	cut, err := b.tracker.Cut(spool)
 	if err != nil {
@@ -41,7 +42,9 @@ func (s *shipper) cut(b *branch, spool *spool) (*store.Cut, error) {
 	return cut, nil
 }
 
-// headOf describes a cut. A shipper is a writer of its own, or other backups would discard its unfinished base.
+// headOf returns the description of a backup of a cut, which is a consistent view of the directory's images. The
+// schedule's name is appended to Writer. A finished backup discards the unfinished backups of the same writer, so
+// without that suffix an ordinary backup would discard a base that is still being uploaded.
 func (s *shipper) headOf(cut *store.Cut) repo.Backup {
 	st := s.opened.Store
 	head := repo.Backup{
@@ -61,6 +64,8 @@ func (s *shipper) headOf(cut *store.Cut) repo.Backup {
 	return head
 }
 
+// changesOf returns, for each image of a cut (a consistent view of the images), the changed ranges and a function that
+// reads them.
 func (s *shipper) changesOf(cut *store.Cut) []repo.Change {
 	return lists.Map(cut.Images, func(image *store.CutImage) repo.Change {
 		content := cutContent{image: image, repairs: s.opened.Repairs}
@@ -95,7 +100,8 @@ func (c cutContent) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	return c.repairs.Read(ctx, func() error { return c.image.ReadAt(p, offset) })
 }
 
-// spool implements [store.Spool] by a file without a name, which the first write creates. It stops where background work does.
+// spool implements [store.Spool] by a file without a name, which the first write creates. It keeps the old content of
+// the blocks that guests overwrite during an upload.
 type spool struct {
 	*os.File // not of package vfs, which may close a file, and open it again by name
 	folder   string
@@ -104,6 +110,8 @@ type spool struct {
 
 func (r *Runner) newSpool() *spool { return &spool{folder: r.cfg.Folder, disks: r.cfg.Disks} }
 
+// WriteAt saves blocks in the spool's temporary file, which it creates at the first call. It fails if the disk has no
+// room for background work.
 func (s *spool) WriteAt(p []byte, offset int64) (int, error) {
 	err := s.disks.FitsBackground(uint64(len(p)))
 	if err == nil && s.File == nil {

@@ -53,7 +53,8 @@ func (all *Repositories) AddTo(s *host.Service) {
 	s.Reports = append(s.Reports, all.Report)
 }
 
-// serveLater adds handlers to a running service. If NATS is away, it goes on trying in the background.
+// serveLater adds handlers to a running service, and serves them until ctx ends. If they cannot be registered, as when
+// NATS is unreachable, it retries every second in the background.
 func serveLater(ctx context.Context, s *host.Service, running *sync.WaitGroup, handlers []rpc.Handler) {
 	stop, err := rpc.Serve(ctx, s.Bus.Conn(), s.Log, handlers...)
 	running.Go(func() {
@@ -77,8 +78,9 @@ func (all *Repositories) NewRunner(d *host.Directory) *Runner {
 	})
 }
 
-// Feature lets backups and restores run on the owner's copy. primary is nil at a replica. For lag and site, see
-// [Copy].
+// Feature returns the host feature that runs backups and restores on the owner's copy. primary is nil at a replica. lag
+// returns a replica's lag in seconds, and is nil at a primary. site returns, by name, the site's schedules that only
+// back up the directory.
 func (r *Runner) Feature(
 	c *host.Copy, primary *Primary, lag func() float64, site func() map[string]events.TreeScheduleSet,
 ) host.Feature {
@@ -109,8 +111,9 @@ func (r *Runner) addStatus(s *api.Status) {
 	s.Backups = last
 }
 
-// replicaHandlers returns a replica's handlers of [api.ScheduleCreate] and [api.ScheduleRun]. They serve only the
-// schedules that take no snapshots, and which policy stores.
+// replicaHandlers returns a replica's handlers of [api.ScheduleCreate] and [api.ScheduleRun]. A replica cannot take
+// snapshots, so the handlers serve only schedules that back up existing snapshots. Policy stores such schedules, so the
+// replica answers only the dry run of their creation.
 func (r *Runner) replicaHandlers(d *host.Directory) []rpc.Handler {
 	return []rpc.Handler{
 		api.ScheduleCreate.Handle(d.ID, func(ctx context.Context, request api.ScheduleCreateRequest) (api.ScheduleResult, error) {

@@ -28,8 +28,9 @@ type Plan struct {
 
 func (p Plan) repo() string { return p.Settings.Backup.Repo }
 
-// plans returns the plans of a copy, sorted by name. If the site and the primary's journal have a schedule of the same
-// name, the journal's applies, unless the node lacks its repository, as it may after a promotion.
+// plans returns the schedules that back up this copy, sorted by name. They come from the site's settings and, at a
+// primary, from the directory's journal. If both have a schedule of the same name, the journal's schedule applies,
+// unless this node lacks its repository, as may happen after a promotion.
 func (o *opening) plans() []Plan {
 	byName := map[string]Plan{}
 	for name, s := range o.SiteSchedules() {
@@ -63,13 +64,16 @@ type moment struct {
 	Due      events.Instant  `json:"due,omitempty"`
 }
 
-// newerThan reports whether a snapshot is newer than that of a backup. A new primary may have a lower tag than one that
-// was lost, and a clock may be wrong, so across tags it is enough if either says so.
+// newerThan reports whether the snapshot m is newer than the snapshot old. Within one tag, the position decides. Across
+// tags, either a higher position or a later time suffices, because neither is reliable: a new primary may have a lower
+// tag than a primary that was lost, and a clock may be wrong.
 func (m moment) newerThan(old moment) bool {
 	return m.Position > old.Position || (m.Position.Tag() != old.Position.Tag() && m.Time > old.Time)
 }
 
-// newest returns the newest snapshot that a plan can back up. It is zero if there is none.
+// newest returns the newest snapshot that the schedule p can back up, and its position and times. A schedule that takes
+// snapshots backs up only its own, and any other schedule takes the newest snapshot of the whole directory. Both
+// results are zero if there is no such snapshot.
 func (c Copy) newest(p Plan) (moment, store.SnapshotInfo) {
 	if p.BackupOnly {
 		s, _ := findSnapshot(c.Store, "")
@@ -88,9 +92,10 @@ func (c Copy) newest(p Plan) (moment, store.SnapshotInfo) {
 	return moment{}, store.SnapshotInfo{}
 }
 
-// awaitsSnapshot reports whether a plan that only backs up should still wait at its time due: one of the primary's
-// schedules was to take a snapshot by then, which has not arrived. Without the wait, a plan with the same times would
-// always find the snapshot of the period before. The wait ends well before the plan's next time.
+// awaitsSnapshot reports whether a backup that was due at the time due should still wait for a snapshot. It waits if
+// one of the primary's schedules should have taken a snapshot by then, and that snapshot has not arrived. Without the
+// wait, a backup schedule with the same times as the primary's would always back up the snapshot of the previous
+// period. The wait ends well before next, the time of the following backup.
 func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
 	longestWait := min(next.Sub(due)/2, arrivalTimeout)
 	if now.Sub(due) >= longestWait {
@@ -102,9 +107,11 @@ func awaitsSnapshot(primary []store.Schedule, due, next, now time.Time) bool {
 	})
 }
 
-// firstSnapshotDeadline returns the time by which a plan that only backs up should have a first snapshot of images that
-// arrived at since. That is when the earliest of the primary's schedules should have delivered one, or else the plan's own
-// next time. A tree's plan is older than a new directory, which needs no backup for the times before it existed.
+// firstSnapshotDeadline returns how long a schedule that takes no snapshots itself waits for the first snapshot of a
+// directory. since is when the directory got its images. The deadline is the earliest time by which one of the
+// primary's schedules should have delivered a snapshot. If the primary has no schedule, it is the next time in own, the
+// waiting schedule's calendar. The wait is needed because a schedule for a tree of directories can be due for times
+// before a new directory existed.
 func firstSnapshotDeadline(primary []store.Schedule, own schedule.Calendar, since time.Time) time.Time {
 	var arrivals []time.Time
 	for _, s := range primary {
@@ -126,8 +133,9 @@ func claimOf(tags []events.TagClaimed, at events.Position) events.Mark {
 	return claim.Mark
 }
 
-// ofOtherClaim reports whether a backup's position only looks like one of this history. A tag's number is used twice if a
-// site is restored from an archive, or if two sites claim it without contact.
+// ofOtherClaim reports whether a backup was made under another claim than the one that this copy knows for the backup's
+// tag. Its position then only seems to be in this copy's history. A tag's number is used twice if a site is restored
+// from an archive, or if two sites claim it without contact.
 func ofOtherClaim(b repo.Backup, tags []events.TagClaimed) bool {
 	claim := claimOf(tags, b.Position)
 	if b.Scheduled.Claim == 0 { // of release 0.3.0, so only the clock can tell

@@ -36,7 +36,8 @@ func NewRepositories(some ...*Repository) *Repositories {
 	return all
 }
 
-// Add adds a repository with a new name. When it returns, the running services answer requests about that.
+// Add adds a repository, whose name must be new. When Add returns, the running services answer requests about the
+// repository.
 func (all *Repositories) Add(r *Repository) {
 	all.adding.Lock()
 	defer all.adding.Unlock()
@@ -107,7 +108,8 @@ func (all *Repositories) sorted() []*Repository {
 	return slices.SortedFunc(maps.Values(all.byName), func(a, b *Repository) int { return cmp.Compare(a.name, b.name) })
 }
 
-// watchReadable returns a channel that is closed when work that has failed at a repository is worth another try.
+// watchReadable returns a channel that is closed when failed work on the named repository is worth another try: when
+// the repository is added to the node, has reappeared, or has been verified by a command.
 func (all *Repositories) watchReadable(name string) <-chan struct{} {
 	if all == nil {
 		return nil

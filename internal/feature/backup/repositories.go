@@ -113,7 +113,8 @@ type openError struct {
 
 func (e openError) Unwrap() error { return e.error }
 
-// open returns the repository, and records whether it is there.
+// open returns the opened repository. It also records whether the attempt has failed (away), and whether the storage
+// holds no repository at all (gone). When a repository that was gone is back, open wakes the work that waits to retry.
 func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	opened, err := r.openCurrent(ctx)
 	if err != nil && ctx.Err() != nil { // that says nothing about the repository
@@ -130,7 +131,8 @@ func (r *Repository) open(ctx context.Context) (*repo.Repository, error) {
 	return opened, nil
 }
 
-// openCurrent returns the last opening if its access and its key are still current, and else opens the repository again.
+// openCurrent returns the opened repository. It reuses the result of the previous call if neither the node's settings
+// for the repository nor the repository's key have changed. Otherwise it opens the repository again.
 func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) {
 	access, err := r.readAccess()
 	if err != nil {
@@ -163,7 +165,8 @@ func (r *Repository) openCurrent(ctx context.Context) (*repo.Repository, error) 
 	}
 }
 
-// isOpenAs reports, without a request, whether an opening is the newest, and the repository's file is unchanged since.
+// isOpenAs reports whether the handle opened may still be used: it is the most recent handle, the node's settings for
+// the repository are unchanged, and the repository was not found missing. It sends no request to the storage.
 func (r *Repository) isOpenAs(opened *repo.Repository) bool {
 	access, err := r.readAccess()
 	r.mu.Lock()
@@ -174,6 +177,8 @@ func (r *Repository) isOpenAs(opened *repo.Repository) bool {
 	return r.opened == opened && r.access == access && !r.gone.Load()
 }
 
+// reopen opens the repository with the given storage and password, and caches the handle. If the password is refused,
+// it tries the old password, because a change of the password may not have reached the repository yet.
 func (r *Repository) reopen(ctx context.Context, access *Access) (*repo.Repository, error) {
 	opened, err := repo.Open(ctx, access.Storage, access.Password)
 	if fault.CodeOf(err) == fault.Denied && access.OldPassword != "" { // the change is yet to be made
@@ -239,7 +244,8 @@ func (r *Repository) create(ctx context.Context, request api.RepoInitRequest) (a
 	return api.Repo{Repo: r.name, ChunkBytes: uint64(settings.ChunkBytes), Versioned: versioned}, err
 }
 
-// keepsVersions reports whether deleting is known to free nothing.
+// keepsVersions reports whether the repository is known to be in a versioned bucket, where deleting an object frees no
+// space.
 func (r *Repository) keepsVersions(ctx context.Context) bool {
 	access, err := r.readAccess()
 	if err != nil {
@@ -297,7 +303,8 @@ func get(ctx context.Context, from *repo.Repository, id string, salvage bool) (r
 	return from.Get(ctx, id)
 }
 
-// listSeries returns the complete backups of a series, in the order of their making.
+// listSeries returns the complete backups that one schedule has made of a directory, in the order of their making.
+// series identifies the schedule. Backups at positions that history lacks are left out.
 func (r *Repository) listSeries(ctx context.Context, directory, series string, history lineage.History) ([]repo.Backup, error) {
 	opened, err := r.open(ctx) // before the wait for a turn, so that all callers learn at once of a repository that is gone
 	if err != nil {
@@ -314,8 +321,9 @@ func (r *Repository) listSeries(ctx context.Context, directory, series string, h
 	return ofSeries(all, series, history), r.explain(err)
 }
 
-// ofSeries returns the complete backups of a series, in the order of their making. It leaves out those of a history that
-// has diverged from this one: they are another primary's, or have the only copy of writes that a fail-over has lost.
+// ofSeries selects the complete backups that one schedule has made, in the order of their making. series identifies the
+// schedule. Backups at positions that history lacks are left out, so that the retention does not remove them: they are
+// another primary's, or have the only copy of writes that a fail-over has lost.
 func ofSeries(all []repo.Listed, series string, history lineage.History) (found []repo.Backup) {
 	for _, l := range all {
 		if l.State == repo.Complete && l.Scheduled.Series == series && !history.Lacks(l.Position) {
@@ -326,8 +334,9 @@ func ofSeries(all []repo.Listed, series string, history lineage.History) (found 
 	return found
 }
 
-// pruneOnce returns after a prune that has begun after the call. A prune reads the lists of all directories, so the
-// callers that wait together share one.
+// pruneOnce deletes the chunks that no backup needs. It returns after a prune that began after the call. A prune is
+// expensive, because it reads the chunk lists of all directories, so callers that wait at the same time share one
+// prune.
 func (r *Repository) pruneOnce(ctx context.Context, opened *repo.Repository) error {
 	request := r.pruneRequests.Add(1)
 	if err := r.pruning.Acquire(ctx, 1); err != nil {
@@ -345,8 +354,9 @@ func (r *Repository) pruneOnce(ctx context.Context, opened *repo.Repository) err
 	return err
 }
 
-// giveBack frees the space of a backup that has found the repository full, and of its writer's earlier tries. Discarding
-// those takes a little room, so a prune goes first.
+// giveBack frees the space of a backup that has failed because the repository is full, and of the same writer's earlier
+// unfinished backups. Discarding a backup itself needs a little room. So giveBack first prunes (deletes unused chunks),
+// then discards the backups, and then prunes their chunks.
 func (r *Repository) giveBack(ctx context.Context, opened *repo.Repository, failed repo.Backup) error {
 	unpruned := r.pruneOnce(ctx, opened)
 	removed, err := opened.DiscardEarlier(ctx, failed)
@@ -364,6 +374,8 @@ func (r *Repository) describe(b repo.Backup, state repo.State) *api.Backup {
 	}
 }
 
+// describeWithImages converts a listed backup to its API form, with its images and its known damage. damage has the
+// causes by backup ID.
 func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string) api.Backup {
 	b := r.describe(l.Backup, l.State)
 	b.Damage = damage[l.ID]
@@ -377,7 +389,8 @@ func (r *Repository) describeWithImages(l repo.Listed, damage map[string]string)
 	return *b
 }
 
-// Remove removes backups until one fails, and then deletes what no backup needs.
+// Remove removes the requested backups, and then deletes the chunks that no remaining backup needs. At the first
+// failure it stops, and deletes no chunks.
 func (r *Repository) Remove(ctx context.Context, request api.BackupRemoveRequest) (result api.BackupsRemoved, err error) {
 	opened, err := r.open(ctx)
 	if err != nil {
@@ -436,7 +449,8 @@ func (r *Repository) verify(
 	return result, err
 }
 
-// yieldingWhile returns the rule for work on a repository. With a nil busy it never yields.
+// yieldingWhile returns the pacing rule for work on a repository. The rule limits the bandwidth while busy reports that
+// guests use the node. If busy is nil, the work never slows down for guests.
 func yieldingWhile(busy func() bool) job.Rule {
 	// yieldBandwidth is how many bytes a backup reads per second and core while guests use the node. Hashing, compressing
 	// and encrypting that takes about a tenth of a core.

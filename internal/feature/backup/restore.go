@@ -85,7 +85,9 @@ func (r *Runner) restore(ctx context.Context, request api.BackupRestoreRequest, 
 	return j.awaitBegin(ctx), nil
 }
 
-// runRestoration makes the images, in place of those that an interrupted restore of the backup has left.
+// runRestoration creates and fills the images of a restore. It first removes the drafts (images with temporary names)
+// that an interrupted restore has left. If a salvage has completed but could not read everything, the error describes
+// the losses.
 func (r *Runner) runRestoration(ctx context.Context, o *opening, work *restoration) error {
 	for _, draft := range work.obsolete {
 		if err := work.Filler.Remove(ctx, draft); err != nil {
@@ -126,7 +128,9 @@ func temporaryName(id string, image repo.Image) string {
 	return events.DeriveName(image.Names[0], repo.DraftSuffix(id))
 }
 
-// plan selects all images, or the one that has a name, and checks that the directory can take them.
+// plan selects the images of b to restore, and checks that the directory can take them. The last parameter is the name
+// of a single image to restore, or is empty for all images. plan also lists, for removal, the drafts (images with
+// temporary names) that an earlier attempt may have left.
 func (r *restoration) plan(ctx context.Context, b repo.Backup, only string) error {
 	if r.resumable {
 		return r.planRemainder(ctx, b)

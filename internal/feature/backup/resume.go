@@ -40,7 +40,8 @@ func (t target) isFinished() bool { return t.restoredFrom != "" && t.hasFinalNam
 // hasFinalName reports whether the image has a name other than the temporary one of a restore.
 func (t target) hasFinalName() bool { return !t.isDraft() || len(t.names) > 1 }
 
-// targetsIn returns the images of a store, each with the backup that its receipt names.
+// targetsIn returns the images of a store. For an image that a resumable restore has written, it includes the ID of the
+// backup, from the receipt that the restore has put in the image's metadata.
 func targetsIn(st *store.Store) []target {
 	return lists.Map(st.Images(), func(info store.ImageInfo) target {
 		t := target{uuid: st.Identity().ImageUUID(info.ID), names: info.Names, features: info.Features}
@@ -60,8 +61,10 @@ func restoredFrom(present []target) string {
 	return t.restoredFrom
 }
 
-// checkTarget reports whether a directory is restored already, and fails if it must be left alone. ownBackup says that
-// the backup was made of this very directory, as by a schedule after an earlier run.
+// checkTarget checks whether the backup id may be restored into a directory that has the images present. done means
+// that the directory is restored already, and an error means that the directory must be left alone. ownBackup says that
+// the backup was made of this very directory, for example by a schedule after an earlier restore. The directory then
+// counts as restored, although it came from another backup.
 func checkTarget(present []target, id string, ownBackup bool) (done bool, _ error) {
 	const remedy = "it is left as it is; name another pool to restore beside it"
 	from := restoredFrom(present)
@@ -80,7 +83,8 @@ func checkTarget(present []target, id string, ownBackup bool) (done bool, _ erro
 	return false, nil
 }
 
-// Resume serves [api.BackupResume].
+// Resume serves [api.BackupResume]. It starts a restore that continues where earlier jobs have stopped. If such a job
+// is running, it returns that job, and if the directory is restored already, it reports Done.
 func (r *Runner) Resume(ctx context.Context, request api.BackupResumeRequest) (out api.BackupResumed, err error) {
 	for _, j := range r.Jobs.Open() { // a running job comes first, because it may end at any time
 		if j.Type == events.JobBackupRestore && j.Backup.ID == request.ID && j.Backup.Resumable {
@@ -116,7 +120,9 @@ type remainder struct {
 	obsolete []string          // the names or UUIDs of the drafts to remove
 }
 
-// remainderOf compares a backup with a directory. known are the IDs of the backups whose drafts may be replaced.
+// remainderOf returns what is left to do to restore b into a directory that has the images present. A restore first
+// writes all images as drafts, under temporary names, and then gives them their final names. Complete drafts of b are
+// kept. Other drafts are listed for removal if their backup's ID is in known, and are an error otherwise.
 func remainderOf(b repo.Backup, present []target, known []string) (remainder, error) {
 	rest := remainder{whole: map[string]target{}}
 	if done, err := checkTarget(present, b.ID, false); done || err != nil {
@@ -163,7 +169,8 @@ func (r *restoration) findRemainder(ctx context.Context, b repo.Backup) (err err
 	return err
 }
 
-// planRemainder is [restoration.plan] for a resumable restore.
+// planRemainder finds what earlier jobs have left to do of a resumable restore, and tells the progress meter the size
+// of the images that are still to be written.
 func (r *restoration) planRemainder(ctx context.Context, b repo.Backup) error {
 	err := r.findRemainder(ctx, b)
 	for _, image := range r.images {
@@ -174,7 +181,9 @@ func (r *restoration) planRemainder(ctx context.Context, b repo.Backup) error {
 	return err
 }
 
-// withReceipt makes an image get a receipt, and skip what an earlier job has done.
+// withReceipt adapts the description of an image to a resumable restore. The image gets a receipt: metadata that tells
+// a later job that the image's data are complete. The data, features and names that an earlier job has given the image
+// are skipped.
 func (r *restoration) withReceipt(image fill.Image) fill.Image {
 	without := func(all, some []string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(one string) bool { return slices.Contains(some, one) })

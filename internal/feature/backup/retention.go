@@ -31,9 +31,11 @@ func (c Copy) inventory() (v inventory) {
 
 func (v inventory) all() []repo.Image { return slices.Concat(v.included, v.local, v.quarantined) }
 
+// needsBackup reports whether the directory has any image that is not local.
 func (v inventory) needsBackup() bool { return len(v.included)+len(v.quarantined) > 0 }
 
-// holds reports whether a backup has an image. Names decide only for release 0.3.0, which has recorded no UUIDs.
+// holds reports whether a backup contains an image. It compares UUIDs, and falls back to names for the backups of
+// release 0.3.0, which recorded no UUIDs.
 func holds(b repo.Backup, image repo.Image) bool {
 	return slices.ContainsFunc(b.Images, func(other repo.Image) bool {
 		if image.UUID != "" && other.UUID != "" {
@@ -87,7 +89,8 @@ func expired(
 	return ids, nil
 }
 
-// lastBackupOf returns, by ID, the images whose last backup in a series goes if those of ids are removed in their order.
+// lastBackupOf finds the images that lose their last backup if the backups ids are removed from series in that order.
+// It returns the full names of those images, by the ID of that last backup.
 func lastBackupOf(directory events.DirectoryName, series []repo.Backup, ids []string) map[string][]string {
 	images := map[string][]string{}
 	left := slices.Clone(series)

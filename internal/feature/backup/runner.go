@@ -195,7 +195,8 @@ func (r *Runner) Attach(ctx context.Context, c Copy) (detach func()) {
 	}
 }
 
-// load reads the record once, and ends the jobs that an earlier process has left.
+// load reads the runner's file of jobs and last backups, at the first call only. Jobs that an earlier process has left
+// unfinished are recorded as ended.
 func (r *Runner) load() {
 	if r.loaded { // only Attach uses it
 		return
@@ -222,7 +223,8 @@ func (r *Runner) load() {
 	r.Jobs.Recover(slices.DeleteFunc(stored.Jobs, isOther))
 }
 
-// save stores the record. Jobs do not depend on it, so a failure is only logged.
+// save writes the jobs and the last backups to the runner's file. Running jobs do not depend on the file, so a failure
+// is only logged.
 func (r *Runner) save() {
 	r.saving.Lock()
 	defer r.saving.Unlock()
@@ -253,7 +255,8 @@ func (r *Runner) repository(name string) (*Repository, error) {
 
 var errUnknownRepository = errors.New("has no repository")
 
-// knownRepository is [Runner.repository] without the look at the node's files, because a status must wait for no file.
+// knownRepository returns the named repository if the node has loaded it, and else an error with a remedy. Unlike
+// [Runner.repository], it does not reread the node's files, because a status must not wait for a file.
 func (r *Runner) knownRepository(name string) (*Repository, error) {
 	if found := r.cfg.Repositories.get(name); found != nil {
 		return found, nil
@@ -263,7 +266,8 @@ func (r *Runner) knownRepository(name string) (*Repository, error) {
 		r.cfg.Node, r.cfg.Directory, errUnknownRepository, name, remedy)
 }
 
-// start starts a job that yields while busy, which may be nil, reports true.
+// start starts a backup or restore job that runs do. It fails if the repository is unknown, the copy is closed, or a
+// conflicting job runs. The job slows down while busy reports that guests use the node. busy may be nil.
 func (r *Runner) start(described api.Job, busy func() bool, do work) (*task, error) {
 	repository, err := r.repository(described.Backup.Repo)
 	if err != nil {
@@ -308,8 +312,8 @@ func (j *task) awaitBegin(ctx context.Context) api.Job {
 	return j.Describe()
 }
 
-// conflicting returns an error if one of some jobs keeps a new one from running. Of backups and restores, only backups to
-// different repositories may run side by side.
+// conflicting returns an error if an unfinished job among jobs prevents a new job of the given kind on the repository
+// repo. Among backups and restores, only backups to different repositories may run side by side.
 func conflicting(jobs []api.Job, kind events.JobType, repo string) error {
 	for _, other := range jobs {
 		if other.Ending != "" || other.Backup == nil {

@@ -23,7 +23,8 @@ type losses struct {
 	open    api.LostRange // the last, which may still grow
 }
 
-// add takes the ranges of an image in ascending order, and joins those that touch.
+// add records that a range of an image could not be read, and joins the range to the previous one if they touch. The
+// ranges of an image must be added in ascending order.
 func (l *losses) add(image string, offset, length uint64) {
 	if l.open.Image != image || l.open.Offset+l.open.Length != offset {
 		l.flush()
@@ -59,7 +60,8 @@ func (l *losses) err() error {
 		l.bytes, l.cause)
 }
 
-// read passes an image to write. A salvage adds what is lost to the losses, and does not fail for it.
+// read reads an image from the backup, and passes its data to write. In a salvage, which restores whatever is readable,
+// lost data are no error: their ranges and the first cause are recorded in r.lost.
 func (r *restoration) read(ctx context.Context, image repo.Image, write repo.WriteFunc) error {
 	if !r.salvage {
 		return r.from.Read(ctx, r.id, image, r.meter, write)
@@ -76,8 +78,9 @@ func (r *restoration) read(ctx context.Context, image repo.Image, write repo.Wri
 	return nil
 }
 
-// reportLoss makes known the loss that a restore has met, also for the backups that share it, and returns the job's
-// error. known says that the backup had a finding before, and so has had its event.
+// reportLoss handles a restore that has found data of its backup lost. It emits an event, adds the lost ranges to the
+// job, and checks which other backups share the damage. It returns the job's error, which is loss with advice. known
+// says that the backup's damage was recorded before, so the event is not repeated.
 func (r *Runner) reportLoss(ctx context.Context, j *task, work *restoration, known bool, loss error) error {
 	name := j.repository.name
 	verify := hints.Command("backup", "verify", "--repo", name)

@@ -18,8 +18,8 @@ import (
 // previewTimeout is how long a dry run waits for a repository. It leaves the command time to say why it has given up.
 const previewTimeout = 8 * time.Second
 
-// Describe returns the schedules that only make backups, and the last good backup of each schedule and of the commands
-// for each repository.
+// Describe returns the schedules that make backups but take no snapshots. In last, it returns the last good backup of
+// every schedule that makes backups, and the last good manual backup in each repository.
 func (r *Runner) Describe() (schedules []api.Schedule, last []api.LastBackup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,8 +106,9 @@ func (r *Runner) describePlan(o *opening, p Plan) api.Schedule {
 	}
 }
 
-// Needs returns an error with the code [fault.Busy] if a backup is reading the snapshots at a position, or if the next
-// backup of a schedule would have to read all data without them.
+// Needs returns an error with the code [fault.Busy] if backups need the snapshots at a position. That is so while a
+// backup reads them, and if they are the base of a schedule's next backup. The base is the snapshot of the last backup,
+// without which the next backup would have to read all data.
 func (r *Runner) Needs(position events.Position) error {
 	if err := r.Reads(position); err != nil { // first, because a job records its backup before it ends
 		return err
@@ -118,6 +119,7 @@ func (r *Runner) Needs(position events.Position) error {
 		return nil
 	}
 	for name, s := range r.opening.series {
+		// Until the schedule has read its repository, any snapshot up to s.unsure may be the base.
 		mayBeBase := position <= s.unsure
 		isBase := r.last[origin{Schedule: name}].Position == position
 		if mayBeBase || isBase {
@@ -146,8 +148,9 @@ func (r *Runner) CheckPlan(settings events.ScheduleSettings) error {
 	return err
 }
 
-// Preview returns the IDs of the backups that a plan would remove, after a further one for the time next unless that is
-// zero. For lastOf, see [api.ScheduleResult].LastBackupOf.
+// Preview returns the IDs of the backups that the retention of the schedule p would remove. If next is not zero, it
+// assumes one more backup, which is due at that time. lastOf names, by backup ID, the images whose last backup would be
+// removed.
 func (r *Runner) Preview(ctx context.Context, p Plan, next events.Instant) (ids []string, lastOf map[string][]string, _ error) {
 	if p.repo() == "" {
 		return nil, nil, nil
@@ -204,7 +207,9 @@ func (r *Runner) HasBackupOnly(name string) bool {
 	return slices.ContainsFunc(all, func(s api.Schedule) bool { return s.Name == name })
 }
 
-// RunBackupOnly serves [api.ScheduleRun] for a schedule that only makes backups. The backup follows the reply.
+// RunBackupOnly serves [api.ScheduleRun] for a schedule that makes backups but takes no snapshots. If there is a newer
+// snapshot than the last backup's, it asks the schedule to back that snapshot up. It replies without waiting for the
+// backup.
 func (r *Runner) RunBackupOnly(ctx context.Context, request api.ScheduleRequest) (out api.ScheduleResult, err error) {
 	o, err := r.current()
 	if err != nil {

@@ -70,7 +70,8 @@ type goal struct {
 	moment
 }
 
-// Wake makes the runner look at its schedules. Call it after they have changed, or have taken a snapshot.
+// Wake makes the runner look at its schedules again, and starts the goroutines of each new schedule that makes backups.
+// Call it after the schedules have changed, or have taken a snapshot.
 func (r *Runner) Wake() {
 	defer r.replanned.Notify()
 	r.mu.Lock()
@@ -95,7 +96,9 @@ func (r *Runner) Wake() {
 	}
 }
 
-// run pursues the goals of the series until ctx ends or its plan is gone.
+// run is the loop of one schedule, until ctx ends or the schedule is removed. It makes an attempt whenever the goal
+// changes, which consists of the schedule's settings and the snapshot to back up. It repeats a failed attempt after a
+// delay, or as soon as the repository is back. It does not repeat an attempt that a user has cancelled.
 func (s *series) run(ctx context.Context) {
 	var tried goal
 	var retry <-chan time.Time
@@ -152,7 +155,8 @@ func (s *series) run(ctx context.Context) {
 	}
 }
 
-// planOrRetire returns the plan. If that is gone, the next [Runner.Wake] starts another series for its name.
+// planOrRetire returns the current settings of the schedule. If the schedule is gone, it returns false, and removes the
+// schedule's state from the runner. [Runner.Wake] then starts a new series if the name is used again.
 func (s *series) planOrRetire() (Plan, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,7 +190,8 @@ func (s *series) useCalendar(p Plan) error {
 	return err
 }
 
-// upcoming returns the time for which a plan with its own times backs up next.
+// upcoming returns and records when the next backup is due, for a schedule that takes no snapshots. A pending manual
+// run takes precedence over the calendar. The result is zero if there is no manual run and the calendar is invalid.
 func (s *series) upcoming(p Plan) events.Instant {
 	err := s.useCalendar(p)
 	s.mu.Lock()
@@ -200,7 +205,9 @@ func (s *series) upcoming(p Plan) events.Instant {
 	return s.next
 }
 
-// tick returns a channel that fires when time alone may have changed the goal, and whether a time of the plan is due.
+// tick returns a timer for the schedule's next look at the clock, and whether a backup time has already come. tried is
+// the goal (the settings and the snapshot) of the last attempt. A schedule that takes its own snapshots is woken by
+// those, so it gets a nil channel.
 func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	if !p.BackupOnly {
 		return nil, false
@@ -215,8 +222,8 @@ func (s *series) tick(p Plan, tried goal) (_ <-chan time.Time, due bool) {
 	return time.After(clockInterval), true
 }
 
-// awaits reports whether the backup for a time that has come should still wait for a snapshot from the primary. Neither a
-// manual run nor the repetition of a failed one waits.
+// awaits reports whether the backup that was due at the time due should still wait for a snapshot from the primary. A
+// manual run does not wait, and neither does the retry of a failed backup.
 func (s *series) awaits(p Plan, due events.Instant) bool {
 	s.mu.Lock()
 	urgent := s.requested != 0 || s.overdue
@@ -243,7 +250,9 @@ func (s *series) takeInventory(p Plan) inventory {
 	return images
 }
 
-// setImages keeps the images for the status, and records since when they have had no backup.
+// setImages stores the directory's images for the schedule's status. It also maintains s.unprotected, the time since
+// which the directory has had images but no backup by this schedule. That time is saved, so that a restart does not
+// delay the warning.
 func (s *series) setImages(p Plan, images inventory, now time.Time) {
 	s.mu.Lock()
 	s.images = images
@@ -260,8 +269,9 @@ func (s *series) setImages(p Plan, images inventory, now time.Time) {
 	}
 }
 
-// goalOf returns what is to be done now. A time stays due until there is a newer snapshot: a second backup of the same
-// one would displace another from the retention.
+// goalOf returns the snapshot that the schedule p should back up now, and the time for which that backup is due. A goal
+// with only the plan means that there is nothing to back up. A due backup waits until there is a newer snapshot than
+// the last backup's, because a second backup of the same snapshot would push another backup out of the retention.
 func (s *series) goalOf(p Plan) goal {
 	var due events.Instant
 	if p.BackupOnly {
@@ -289,7 +299,9 @@ func (s *series) goalOf(p Plan) goal {
 // errRemoval is matched by an error that has left the backups as recent as they should be.
 var errRemoval = errors.New("remove expired backups")
 
-// attempt reads the series, makes the backup that is due, and removes the expired ones. It returns the goal that it had.
+// attempt does one round of a schedule's work: it lists the schedule's backups, makes the backup that is due, and
+// removes the expired backups. It returns the goal that it has worked on: the settings, and the snapshot if a backup
+// was due.
 func (s *series) attempt(ctx context.Context, p Plan) (goal, error) {
 	repository, missing := s.repository(p.repo())
 	var all []repo.Backup
@@ -337,8 +349,9 @@ func (s *series) setLate() {
 	s.late = s.calendar.Deadline(time.Now(), lateTimeout)
 }
 
-// seriesOf identifies the backups of a plan. A directory's history is the same at all sites, and differs from that of
-// any other directory of its name.
+// seriesOf returns the ID that marks the backups of the schedule p in a repository. The ID uses the directory's history
+// ID, which is the same at all sites but differs between namesakes. A schedule that takes no snapshots belongs to one
+// site, so its ID includes the site.
 func (r *Runner) seriesOf(o *opening, p Plan) string {
 	id := o.Store.Identity().History + "/" + p.Name
 	if p.BackupOnly {
@@ -354,7 +367,8 @@ func (r *Runner) list(ctx context.Context, o *opening, repository *Repository, p
 	return slices.DeleteFunc(all, func(b repo.Backup) bool { return ofOtherClaim(b, tags) }), err
 }
 
-// read returns the backups of the series, and takes the newest as the last good one.
+// read lists the schedule's backups in the repository, oldest first. It updates the status from them, and records the
+// newest as the last good backup.
 func (s *series) read(ctx context.Context, repository *Repository, p Plan) ([]repo.Backup, error) {
 	began := time.Now()
 	all, err := s.list(ctx, s.opened, repository, p)
@@ -390,7 +404,9 @@ func (s *series) backUpInTurn(ctx context.Context, repository *Repository, p Pla
 	}
 }
 
-// tryBackUp waits for a turn at the repository, makes the backup that is due by then, if any, and returns its goal.
+// tryBackUp makes the schedule's due backup, if there is one, and waits for its end. It first waits for a turn, because
+// only a few schedules may use a repository at once. all are the schedule's earlier backups, oldest first. The returned
+// goal says which snapshot was due after the wait.
 func (s *series) tryBackUp(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) (goal, error) {
 	if err := repository.scheduled.Acquire(ctx, 1); err != nil {
 		return goal{plan: p}, err
@@ -427,8 +443,9 @@ type jobError struct{ error }
 
 func (e jobError) Unwrap() error { return e.error }
 
-// removeExpired removes those of the series' backups that the plan no longer keeps, and prunes. It spares a backup that is
-// being restored, and removes nothing if the plan has changed meanwhile.
+// removeExpired removes the backups that the schedule p no longer keeps, and deletes their unused chunks. all are the
+// schedule's backups. It spares a backup that is being restored, and removes nothing if the schedule's settings have
+// changed meanwhile.
 func (s *series) removeExpired(ctx context.Context, repository *Repository, p Plan, all []repo.Backup) error {
 	present := s.takeInventory(p).all()
 	ids, err := expired(all, p.Settings, present, repository.damaged())
@@ -445,7 +462,7 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	}
 	s.unpruned = true
 	lastOf := lastBackupOf(s.cfg.Directory, all, ids)
-	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) }) // some keys learn that only from a delete
+	versioned := sync.OnceValue(func() bool { return repository.keepsVersions(ctx) }) // some S3 credentials learn that only from a delete
 	for _, id := range ids {
 		if err := opened.Remove(ctx, id); err != nil {
 			if fault.CodeOf(err) == fault.NotFound { // it is gone already
@@ -468,8 +485,9 @@ func (s *series) removeExpired(ctx context.Context, repository *Repository, p Pl
 	return err
 }
 
-// record records the outcome of an attempt at a goal. first says that the goal is new. A failure is an event, unless it only
-// repeats one.
+// record stores the outcome of an attempt for the schedule's status. g says which backup the attempt was to make, and
+// first says that g differs from the previous attempt's goal. A failure is logged and emitted as an event, unless the
+// same goal has just failed before, or the backup's job has emitted the event itself.
 func (s *series) record(g goal, err error, first bool) {
 	s.mu.Lock()
 	isNews := first || s.failure == nil

@@ -80,7 +80,8 @@ func inBackground[T any](work func() (T, error)) <-chan outcome[T] {
 	return done
 }
 
-// wakeShippers gives each continuous plan a shipper, and a changed one a new one. It needs the runner's lock.
+// wakeShippers starts a shipper, the goroutine that uploads changes, for each schedule with continuous backups. It
+// replaces the shipper of a changed schedule, and stops that of a removed schedule. The caller holds the runner's lock.
 func (r *Runner) wakeShippers(o *opening) {
 	earlier := o.shippers
 	o.shippers = map[string]*shipper{}
@@ -108,10 +109,13 @@ func (r *Runner) wakeShippers(o *opening) {
 	}
 }
 
-// run makes a round each interval, and at once after a base. Bases and audits run beside that, because they take long.
+// run is the loop of a continuous backup. It uploads the directory's changes once per interval, and also right after a
+// new base (whole backup) is complete. Bases and audits (checks and clean-ups of the repository) take long, so they run
+// in the background, and the loop receives their results.
 func (s *shipper) run(ctx context.Context) {
 	defer s.close()
-	s.opened.Journal.Hold(s.plan.Name, 0) // until the repository has said what it has
+	// Keep the whole journal from being trimmed.
+	s.opened.Journal.Hold(s.plan.Name, 0) // until the newest backed-up moment is known
 	ticker := time.NewTicker(s.plan.interval())
 	defer ticker.Stop()
 	verified := s.cfg.Repositories.watchReadable(s.plan.repo())
@@ -134,7 +138,9 @@ func (s *shipper) run(ctx context.Context) {
 	}
 }
 
-// close waits for the work in the background, and stops all trackers.
+// close ends a continuous backup's goroutine. It waits for the base and the audit that run in the background, and stops
+// tracking changes. Unless the copy is being closed, it releases the journal entries that it has kept from being
+// trimmed.
 func (s *shipper) close() {
 	defer close(s.ended)
 	if s.basing != nil {
@@ -150,7 +156,8 @@ func (s *shipper) close() {
 	}
 }
 
-// follow replaces the branch by another, or by none.
+// follow makes b the branch: the backed-up moment to which the shipper appends, with the tracker of the changes since.
+// It stops the previous branch's tracker. If b is nil, nothing is appended until there is a new branch.
 func (s *shipper) follow(b *branch) {
 	if s.branch != nil {
 		s.branch.tracker.Stop()
@@ -162,14 +169,17 @@ func (s *shipper) follow(b *branch) {
 	}
 }
 
-// abandon drops a branch whose newest moment cannot be restored.
+// abandon stops appending to the newest moment of a continuous backup, and reports why that moment cannot be restored.
+// A later round then starts a new base (whole backup).
 func (s *shipper) abandon(ctx context.Context, why error) {
 	s.follow(nil)
 	s.report(ctx, &s.progress.loss, why)
 	s.update((*progress).forgetMoment)
 }
 
-// round advances the backup, and records the outcome. It repeats a spoiled cut once.
+// round uploads the changes of one interval, and records the outcome for the status. If a concurrent operation has
+// spoiled the cut, which is the consistent view being uploaded, round tries once more. Waiting for a restore is no
+// failure.
 func (s *shipper) round(ctx context.Context) {
 	err := s.advance(ctx)
 	if errors.Is(err, store.ErrCutSpoiled) {
@@ -184,7 +194,9 @@ func (s *shipper) round(ctx context.Context) {
 	s.report(ctx, &s.progress.shipping, err)
 }
 
-// advance ships what has changed, and starts the work that is due. If nothing has changed, it sends no request.
+// advance does one step of a continuous backup. It uploads what has changed since the last step. When due, it also
+// starts a new base (whole backup) and an audit (a check and clean-up of the repository). A step that finds no change
+// and nothing due sends no request to the repository.
 func (s *shipper) advance(ctx context.Context) (err error) {
 	if err := s.connect(ctx); err != nil {
 		return err
@@ -214,7 +226,7 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 		return nil
 	}
 
-	// Each of these steps may drop the branch.
+	// s.branch is the moment to append to. Each of the next steps may set it to nil.
 	if b := s.branch; b != nil && s.to.lost()(b.tip.Base.ID) {
 		s.abandon(ctx, baseLost(b.tip.Base.ID))
 	}
@@ -238,7 +250,9 @@ func (s *shipper) advance(ctx context.Context) (err error) {
 	return s.to.explain(err)
 }
 
-// needsBase reports whether a new base should be made. shipped says that this round has stored a segment.
+// needsBase reports whether a continuous backup should make a new base (whole backup). It should if it has no moment to
+// append to, if the last base has failed, if a repair may have corrected backed-up data, or if the present base is too
+// old or carries too many changes. The last reason counts only if shipped says that this round has uploaded changes.
 func (s *shipper) needsBase(shipped bool, now time.Time) bool {
 	b := s.branch
 	if b == nil || s.baseFailures > 0 {
@@ -247,8 +261,9 @@ func (s *shipper) needsBase(shipped bool, now time.Time) bool {
 	return s.repairedSince(b.tip.Base) || (shipped && s.plan.outgrown(b.tip, now))
 }
 
-// takeAudit reports whether an audit should start: one was requested, is due, or has failed and may be repeated. It clears
-// the request.
+// takeAudit reports whether an audit (a check and clean-up of the continuous backup) should start. It should if an
+// audit was requested, is due, or has failed and may be retried. takeAudit clears the request. active says that the
+// directory is changing, which makes audits more frequent.
 func (s *shipper) takeAudit(active bool, now time.Time) bool {
 	if s.auditWanted.Swap(false) || s.plan.auditDue(s.audited, now, active) {
 		return true
@@ -256,7 +271,9 @@ func (s *shipper) takeAudit(active bool, now time.Time) bool {
 	return !s.auditRetry.IsZero() && now.After(s.auditRetry)
 }
 
-// checkHead drops the branch if its base has lost its head. The storage would go on taking its segments.
+// checkHead checks that the repository still has the head (the describing object) of the base to which changes are
+// appended. If the head is lost, the shipper abandons that base. Uploads would not reveal the loss: the storage would
+// go on accepting changes that cannot be restored.
 func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 	s.headChecked = now
 	base := s.branch.tip.Base.ID
@@ -273,7 +290,8 @@ func (s *shipper) checkHead(ctx context.Context, now time.Time) error {
 	return err
 }
 
-// connect opens the repository. It asks the storage only at first, after a failure, and when the repository's file changes.
+// connect makes s.to the opened repository of the schedule. It contacts the storage only at the first call, after a
+// failure, and when the node's settings for the repository have changed.
 func (s *shipper) connect(ctx context.Context) error {
 	repository, err := s.repository(s.plan.repo())
 	if err != nil {
@@ -297,7 +315,9 @@ func (s *shipper) connect(ctx context.Context) error {
 	return nil
 }
 
-// ship appends a segment to the branch, unless nothing has changed. It drops the branch if too much has.
+// ship uploads the changes since b's newest moment (its tip) as one segment, and makes the result the new tip. It
+// reports whether there was anything to upload. If the changes are too large for a segment, it drops b instead, so that
+// a new base (whole backup) follows.
 func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed bool, err error) {
 	spool := s.newSpool()
 	defer spool.close()
@@ -315,6 +335,7 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 	head := s.headOf(cut)
 	changes := s.changesOf(cut)
 	head.Sequence = b.sequence
+	// inDoubt means that the repository may have a later moment than the tip, which a new segment must supersede.
 	changed = b.inDoubt || !b.tip.Shows(head, changes)
 	if changed {
 		meter, release := s.meter(ctx, b.to)
@@ -333,13 +354,14 @@ func (s *shipper) ship(ctx context.Context, b *branch, now time.Time) (changed b
 	return changed, nil
 }
 
-// reached records that the tip of a branch shows the copy as it was at a position.
+// reached records for the status that the newest backed-up moment, b.tip, shows the copy as it was at the position
+// covered. It also lets the journal trim the entries before that moment.
 func (s *shipper) reached(b *branch, covered events.Position) {
-	// The hold includes the message that ends at the tip, because that message proves the chain.
+	// The message that ends at the tip is kept too. After a restart, its chain proves that the journal continues the tip.
 	s.opened.Journal.Hold(s.plan.Name, b.tip.Position-1)
 	s.update(func(p *progress) {
 		if series := s.opened.series[s.plan.Name]; series != nil && p.base == "" {
-			series.relisted.Notify() // it has something to verify
+			series.relisted.Notify() // the first base gives the schedule something to verify
 		}
 		p.moment = repo.Moment{ID: b.tip.ID, Position: b.tip.Position}
 		p.base = b.tip.Base.ID
@@ -362,7 +384,8 @@ func (s *shipper) update(change func(*progress)) {
 	change(&s.progress)
 }
 
-// report sets one of the failures of the progress to err, which may be nil. Only the first failure in a row is an event.
+// report sets *failure, which is one of the error fields of s.progress, to err. A nil err clears the field. Only the
+// first of several failures in a row is logged and emitted as an event.
 func (s *shipper) report(ctx context.Context, failure *error, err error) {
 	if err != nil && *failure == nil && ctx.Err() == nil {
 		s.cfg.Log.Warn("a continuous backup has failed, and is tried again", "schedule", s.plan.Name, "error", err)

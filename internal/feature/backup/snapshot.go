@@ -42,8 +42,10 @@ func groupSnapshots(st *store.Store) iter.Seq[store.SnapshotInfo] {
 	}
 }
 
-// collect adds to a head the images that have a snapshot of the whole directory, and returns their contents. A
-// snapshot records no names and no metadata, so those are the current ones. name tells the copy from all others.
+// collect prepares the backup of a snapshot of the whole directory. The last parameter describes that snapshot. collect
+// adds to head each image that has the snapshot, and returns their contents in the same order. The other images are
+// listed as omitted. A snapshot records no names and no metadata, so the backup gets the current ones. name identifies
+// this copy among all copies.
 func collect(head *repo.Backup, st *store.Store, repairs *repair.Repairer, name string, of store.SnapshotInfo) ([]repo.Content, error) {
 	head.Snapshot = of.Name
 	head.Position = of.Position
@@ -105,7 +107,8 @@ type content struct {
 	repairs    *repair.Repairer
 }
 
-// NextData skips the objects that were never written without looking at them, so a huge, sparse image costs little.
+// NextData returns the first offset, at or after offset, at which the snapshot has data, or else the snapshot's size.
+// It skips the objects that were never written without looking at them, so a huge, sparse image costs little.
 func (c *content) NextData(offset uint64) (uint64, error) {
 	size := c.snapshot.Size()
 	for offset < size {

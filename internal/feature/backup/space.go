@@ -35,8 +35,10 @@ type spaceGuard struct {
 	inFlight int64
 }
 
-// withinSpace puts a [spaceGuard] around a meter if the repository is a folder. It looks at the folder only for the first
-// chunk. release gives back the space of the chunks that have failed; none may be under way then.
+// withinSpace returns a meter that also keeps a backup from filling a disk with the node's images or journals. If the
+// repository is not a local folder, it returns m unchanged. The folder's disk is looked up when the first chunk is
+// admitted. release frees the space that is still reserved for failed chunks, and must not be called while a chunk is
+// being stored.
 func (r *Repository) withinSpace(ctx context.Context, disks *diskspace.Disks, m repo.Meter) (_ repo.Meter, release func()) {
 	var folder folderStorage
 	if access, err := r.readAccess(); err == nil {
@@ -53,7 +55,8 @@ func (r *Repository) withinSpace(ctx context.Context, disks *diskspace.Disks, m 
 	return g, func() { g.account.Set(0) }
 }
 
-// Admit also waits until a chunk fits, and counts it as in flight until [spaceGuard.Done].
+// Admit waits until the wrapped meter admits a chunk. If the repository shares a disk with images or journals, Admit
+// also reserves the chunk's space until [spaceGuard.Done]. It fails if the chunk does not fit within [spaceTimeout].
 func (g *spaceGuard) Admit(ctx context.Context, bytes uint64) error {
 	if err := g.Meter.Admit(ctx, bytes); err != nil {
 		return err
@@ -88,7 +91,8 @@ func (g *spaceGuard) tryReserve(check func(diskspace.Use) error, bytes int64) er
 	return err
 }
 
-// Done also counts a chunk as written, if it was counted as in flight.
+// Done reports a finished chunk to the wrapped meter, and turns the space that was reserved for the chunk, if any, into
+// written space.
 func (g *spaceGuard) Done(bytes uint64) {
 	g.Meter.Done(bytes)
 	g.mu.Lock()

@@ -45,7 +45,9 @@ func (v verification) left(p Plan, now time.Time) time.Duration {
 	return v.Ended.Time().Add(p.verifyInterval()).Sub(now)
 }
 
-// trouble says what a schedule cannot do about verifying, or returns "".
+// trouble returns what is wrong with the verification of a schedule's backups, or "" if nothing is. The text names the
+// action that fails, such as "verify its backups: ...". A verification may have failed, have found a backup without its
+// describing object, or be long overdue.
 func (v verification) trouble(p Plan, now time.Time) string {
 	from := v.began
 	if v.Ended != 0 {
@@ -118,7 +120,8 @@ func (s *series) setVerified(v verification) {
 	s.verified = v
 }
 
-// verifyOnce makes a verification, and returns the state that follows v. Damage is a result, and no failure.
+// verifyOnce verifies the schedule's backups, emits events about damage and failure, and returns the updated state v. A
+// verification that finds damage counts as successful.
 func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verification {
 	v.began = time.Now()
 	s.setVerified(v)
@@ -143,7 +146,9 @@ func (s *series) verifyOnce(ctx context.Context, p Plan, v verification) verific
 	return v
 }
 
-// recheckLostBases drops from v the bases that are no longer lost, so that their warning ends before the next verification.
+// recheckLostBases checks again the bases (whole backups) that the last verification found missing, and returns v
+// without those that no longer count as lost. So their warning ends before the next verification. It checks at most
+// once per [watchInterval], and ignores errors.
 func (s *series) recheckLostBases(ctx context.Context, v verification) verification {
 	if len(v.LostBases) == 0 || time.Since(v.rechecked) < watchInterval {
 		return v
@@ -166,7 +171,8 @@ func (s *series) recheckLostBases(ctx context.Context, v verification) verificat
 	return v
 }
 
-// verify reads all backups of the series, and those of the directory whose heads no longer tell their series.
+// verify reads all backups of the schedule p to check them. It includes the directory's backups whose head (the
+// describing object) is unreadable or lost, because they may belong to this schedule too.
 func (s *series) verify(ctx context.Context, p Plan) (none repo.Verified, _ error) {
 	repository, err := s.repository(p.repo())
 	if err != nil {

@@ -21,7 +21,8 @@ const (
 	idleInterval = 6 * time.Hour
 )
 
-// watch keeps current what the process knows of the repository, until ctx ends. Each service of a process calls it.
+// watch periodically rereads which backups the repository has and which are damaged, until ctx ends. It does so more
+// often while damage is known, so that the warning ends soon after a repair. Each service of a process calls it.
 func (r *Repository) watch(ctx context.Context) {
 	for wait.Sleep(ctx, damageInterval) {
 		if r.present.takeRefresh(time.Now()) || len(r.unrestorable()) > 0 {
@@ -41,13 +42,14 @@ func (all *Repositories) Report(report *api.Report) {
 	}
 }
 
-// unrestorable returns the IDs of the backups that are known to be damaged, or to have lost their heads.
+// unrestorable returns the IDs of the backups that are known to be damaged, or to have lost their head, the object that
+// describes a backup.
 func (r *Repository) unrestorable() []string {
 	return slices.AppendSeq(r.table.LostBases(), maps.Keys(r.causes()))
 }
 
-// refresh reads which backups exist, and which are damaged. After an error, what was known stays: the next backup
-// reports a repository that is out of reach.
+// refresh rereads which backups the repository has, and which of them are damaged. It ignores errors and then keeps
+// what was known, because the next backup will report an unreachable repository.
 func (r *Repository) refresh(ctx context.Context) {
 	began := time.Now()
 	opened, err := r.open(ctx)
@@ -102,12 +104,13 @@ func (p *presence) noteShipped(at time.Time) {
 	p.shipped = at
 }
 
-// takeRefresh reports whether a refresh is due, to one caller only.
+// takeRefresh reports whether the repository's list of backups should be read again. If so, it records now as the time
+// of that reading, so that only one of several callers gets true.
 func (p *presence) takeRefresh(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	due := now.Sub(p.asked) >= watchInterval
-	if p.shippers > 0 { // time then counts only up to the last segment, so idle shippers cause few requests
+	if p.shippers > 0 { // with continuous backups, time counts only up to their last upload, so idle ones cause few requests
 		due = p.shipped.Sub(p.asked) >= watchInterval || now.Sub(p.asked) >= idleInterval
 	}
 	if due {
@@ -125,7 +128,8 @@ func (p *presence) add(at time.Time, some ...repo.Backup) {
 	}
 }
 
-// replace records that only these backups have existed at a time.
+// replace records the result of a complete listing that began at the given time: only the backups with these IDs
+// existed then. Backups that were seen later are kept.
 func (p *presence) replace(at time.Time, ids []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -138,7 +142,8 @@ func (p *presence) replace(at time.Time, ids []string) {
 	}
 }
 
-// see notes that a backup has existed at a time, unless a later listing of all backups knows better. It needs the lock.
+// see records that a backup existed at a time. It ignores a sighting that is older than the last complete listing,
+// because the backup may have been removed in between. The caller holds p.mu.
 func (p *presence) see(at time.Time, id string) {
 	if p.seen == nil {
 		p.seen = map[string]time.Time{}

@@ -45,8 +45,9 @@ func (q Query) admits(b repo.Backup) bool {
 // ErrCompeting is matched by the error for a directory whose backups at two sites do not continue each other.
 var ErrCompeting = errors.New("has backups of several sites, and none continues the others")
 
-// Latest returns the latest backup of a directory. It fails with [fault.NotFound] if there is none, and with
-// [fault.Corrupt] if an unreadable one may be later.
+// Latest returns the latest complete backup of a directory among those that q admits. It fails with [fault.NotFound] if
+// there is no such backup, and with [fault.Corrupt] if an unreadable backup may be later. It fails with [ErrCompeting]
+// if several sites have backups and none continues the others.
 func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 	var candidates backups
 	for _, l := range all {
@@ -82,14 +83,15 @@ func Latest(all []repo.Listed, directory string, q Query) (repo.Backup, error) {
 	return ends[0], nil
 }
 
-// Chooser returns [Latest] for [repo.Repository.WithMoments]. skips may be nil.
+// Chooser returns a chooser for [repo.Repository.WithMoments] that picks a directory's backup as [Latest] does. It
+// ignores the backups for which skips reports true. skips may be nil.
 func (q Query) Chooser(skips func(repo.Listed) bool) repo.Chooser {
 	return repo.Chooser{Reaches: q.reaches, Choose: func(all []repo.Listed) string {
 		directory := all[0].Directory
 		if skips != nil {
 			all = slices.DeleteFunc(slices.Clone(all), skips)
 		}
-		b, _ := Latest(all, directory, q) // the caller asks again
+		b, _ := Latest(all, directory, q) // the caller calls Latest again, and gets the error then
 		return b.ID
 	}}
 }
@@ -144,7 +146,8 @@ func OnlyDrafts(b repo.Backup) bool {
 // backups are complete, and of one name.
 type backups []repo.Backup
 
-// ends returns the last backup of each site that no other site has continued.
+// ends returns the candidates for a directory's latest backup: the last backup of each site, unless a backup of another
+// site continues it. More than one result means that the sites' histories compete.
 func (all backups) ends() backups {
 	bySite := map[string]backups{}
 	for _, b := range all {
@@ -159,12 +162,14 @@ func (all backups) ends() backups {
 	if ends := slices.DeleteFunc(slices.Clone(last), all.continuedElsewhere); len(ends) > 0 {
 		return ends
 	}
-	return last // each has gone back to a history that another had continued
+	return last // every site's last backup is continued by another site, so none is preferred
 }
 
-// ranking returns a function that ranks backups in the order in which they were made, by their sequences. A whole backup
-// takes its sequence without reading segments, so the sequence of a moment can be too high in comparison. Such a moment
-// ranks just after the last whole backup of its own directory. The sequences are doubled to make room for that rank.
+// ranking returns a function that ranks backups in the order in which they were made. The rank comes from a backup's
+// sequence number. A whole backup chooses its number without looking at the moments of continuous backups, so a
+// moment's number can exceed that of a whole backup which was made later. Therefore a moment whose number exceeds that
+// of its history's last whole backup ranks just after that backup. The numbers are doubled to leave room for such
+// ranks.
 func (all backups) ranking() func(repo.Backup) uint64 {
 	lastWhole := map[string]uint64{}
 	for _, b := range all {
@@ -180,7 +185,8 @@ func (all backups) ranking() func(repo.Backup) uint64 {
 	}
 }
 
-// last returns the backup that stands for a site, given all of that site in any order.
+// last returns the latest of one site's backups, and reorders all. That is the backup that was made last according to
+// rank, unless another backup continues it to a later position.
 func (all backups) last(rank func(repo.Backup) uint64) repo.Backup {
 	// Sort the backups, the last made first. Their ranks count only if every one has recorded a sequence.
 	allRanked := !slices.ContainsFunc(all, func(b repo.Backup) bool { return b.Sequence == 0 })
@@ -188,7 +194,7 @@ func (all backups) last(rank func(repo.Backup) uint64) repo.Backup {
 		if allRanked && rank(a) != rank(b) {
 			return cmp.Compare(rank(b), rank(a))
 		}
-		// Two bases may have a moment at one position, and only the later has what a repair has replaced.
+		// Two continuous backups may have a moment at one position. The later base wins: only it has a repair's corrections.
 		return cmp.Or(cmp.Compare(b.Started, a.Started), cmp.Compare(b.Continuous.Base, a.Continuous.Base), cmp.Compare(b.ID, a.ID))
 	})
 
@@ -202,8 +208,8 @@ func (all backups) last(rank func(repo.Backup) uint64) repo.Backup {
 	return last
 }
 
-// continuedElsewhere reports whether another site has a backup that continues old: a later one of the same history, or
-// one of a directory that was restored from old or from a continuation of it.
+// continuedElsewhere reports whether another site has a backup that continues old. That is either a later backup of the
+// same history, or a backup of a directory that was restored from old or from a continuation of old.
 func (all backups) continuedElsewhere(old repo.Backup) bool {
 	covering := map[string]bool{old.ID: true} // old, and the backups whose history passes through it
 	for _, b := range all {
@@ -243,8 +249,8 @@ func chainOf(b repo.Backup, tag events.Tag) events.Chain {
 	return claim.Chain
 }
 
-// options lists, for each backup, the --from that selects it. A site that was built again may have its old name, so a name
-// that occurs twice is replaced by the site's UUID.
+// options returns, for an error message, the --from option that selects each backup's site. A site that was rebuilt may
+// have its old name, so a name that occurs twice is replaced by the site's UUID.
 func (all backups) options() string {
 	return strings.Join(lists.Map(all, func(b repo.Backup) string {
 		site := b.Site

@@ -8,8 +8,9 @@ import (
 	"tidemark/internal/feature/backup/repo"
 )
 
-// SameDirectory reports whether two backups are known to be of one directory, at whichever sites. Release 0.3.0 has
-// recorded its identity only in the series of a schedule.
+// SameDirectory reports whether two backups are known to be of the same directory, even if different sites have made
+// them. It compares their history IDs. Release 0.3.0 recorded that ID only in scheduled backups, as the first part of
+// Series. If either ID is unknown, the backups must have the same writer.
 func SameDirectory(a, b repo.Backup) bool {
 	history := func(b repo.Backup) string {
 		ofSeries, _, _ := strings.Cut(b.Scheduled.Series, "/")
@@ -21,8 +22,11 @@ func SameDirectory(a, b repo.Backup) bool {
 	return history(a) == history(b)
 }
 
-// continuesWithoutClaims is [backups.continues] for a backup of release 0.3.0. A new primary numbers its series on from
-// the last backup that its history has, so a number that it uses again shows a branch.
+// continuesWithoutClaims reports whether the history of b passes through the position of old, for a backup b of release
+// 0.3.0, which recorded no claims. If the writer or the tag is the same, the times decide. Otherwise both backups must
+// be of the same schedule, and the schedule's numbering decides. A new primary continues the numbering from the last
+// backup in its own history. So if a backup at a later position has old's number or a lower one, the new primary's
+// history lacks old.
 func (all backups) continuesWithoutClaims(b, old repo.Backup) bool {
 	if b.Writer == old.Writer || b.Position.Tag() == old.Position.Tag() {
 		return b.Time >= old.Time // or a site has gone back to an archive, and used the position again

@@ -23,7 +23,8 @@ type Change struct {
 	Read func(ctx context.Context, p []byte, offset uint64) error
 }
 
-// description returns a head without what each moment has of its own, and without what only its base has.
+// description returns only those fields of b that describe the directory and its images. It omits the fields that
+// differ for every moment of a continuous backup, such as the ID and the position, and the lists of chunks.
 func description(b Backup) Backup {
 	return Backup{
 		Directory: b.Directory, Site: b.Site, Writer: b.Writer, Label: b.Label, Ancestry: b.Ancestry, Schedules: b.Schedules,
@@ -40,8 +41,9 @@ func sameDescription(a, b Backup) bool {
 	return bytes.Equal(textA, textB)
 }
 
-// Shows reports whether the tip already restores what a segment with head and changes would. A new tag alone is no change:
-// a replaced primary that only starts again must not make a branch.
+// Shows reports whether t, the newest moment of a continuous backup, already restores the state that head and changes
+// describe. No segment needs to be uploaded then. Differences in the tags, the site and the writer do not count.
+// Otherwise a replaced primary that merely restarts would append a segment, and so fork the backup.
 func (t Tip) Shows(head Backup, changes []Change) bool {
 	for i, c := range changes {
 		if c.Kept < head.Images[i].Size || !isEmpty(c.Data) || !isEmpty(c.Holes) {
@@ -75,14 +77,18 @@ func rangesOf(all iter.Seq2[uint64, uint64]) (out ranges) {
 	return out
 }
 
-// Append stores a segment after a tip, with a change for each image of head, and returns the new tip. It only puts: one
-// pack for each chunk's worth of data, and then the index, which commits. After an error the index may still arrive. The
-// caller appends to the same tip again, and both segments are then valid moments.
+// Append uploads a segment, which holds the changes since the moment tip of a continuous backup, and returns the new
+// moment. head describes the directory, and changes has one element for each image of head.
+//
+// Append reads nothing from the storage. It stores the changed data in packs, which are objects of a chunk's size, and
+// then an index that commits the segment. After an error, the index may still reach the storage. The caller may append
+// to the same tip again, and both segments are then valid moments.
 func (r *Repository) Append(ctx context.Context, tip Tip, head Backup, changes []Change, meter Meter) (Tip, error) {
 	next := segment{
 		run: tip.at.run, number: tip.at.number + 1, position: head.Position, time: head.Time, parent: tip.at.hash, token: randomHex(6),
 	}
 	x := index{Chain: head.Continuous.Chain, HeadIn: tip.headIn, Ranges: tip.Ranges}
+	// A changed description is stored in this segment and again in the next one, in case either is lost.
 	if same := sameDescription(head, tip.Backup); !same || tip.newHead {
 		x.Head = new(description(head))
 		x.HeadIn = next.number
@@ -124,7 +130,8 @@ type packer struct {
 	count  int
 }
 
-// fit returns the text of an index, which it moves into packs if it is larger than a chunk.
+// fit encodes a segment's index so that it is no larger than a chunk. An index that is too large is uploaded in packs
+// (data objects), and fit returns a small index that only names those packs.
 func (p *packer) fit(ctx context.Context, x index) ([]byte, error) {
 	text, err := json.Marshal(x)
 	if err != nil || len(text) <= p.key.ChunkBytes {
@@ -141,7 +148,9 @@ func (p *packer) fit(ctx context.Context, x index) ([]byte, error) {
 	return p.fit(ctx, index{Moved: moved})
 }
 
-// store reads packs one after the other, and uploads them side by side. It returns the ends of their names.
+// store uploads the packs (data objects) of a segment. packs yields the pieces of each pack, and read fills in the data
+// of one piece. The packs are read one after the other, and uploaded concurrently. store returns their names without
+// p.prefix.
 func (p *packer) store(outer context.Context, packs iter.Seq[[]piece], read func(context.Context, piece, []byte) error) ([]string, error) {
 	var names []string
 	var err error

@@ -31,10 +31,12 @@ var (
 // IsID reports whether a text has the form of a backup's ID.
 func IsID(text string) bool { return idPattern.MatchString(text) }
 
-// runOf returns the end of an ID, which marks the objects that the backup stores.
+// runOf returns the end of a backup's ID, which is called the backup's run. The names of the objects that the backup
+// stores contain it.
 func runOf(id string) string { return id[len(timeLayout)+1:] }
 
-// ownerOf returns the run that has stored a chunk or a part, or its temporary file, and "" for any other object.
+// ownerOf returns which backup has stored an object, as the end of that backup's ID (see [runOf]). The object is a
+// chunk, a part of a list of chunks, or the temporary file of either. For any other name, the result is "".
 func ownerOf(name string) string {
 	if found := ownedPattern.FindStringSubmatch(path.Base(name)); found != nil {
 		return found[1]
@@ -75,7 +77,8 @@ type pass struct{ number, of int }
 
 func (p pass) covers(shard int) bool { return shard%p.of == p.number }
 
-// passes divides the shards into so many passes that each has a bounded share of a number of chunks.
+// passes splits work on the given number of chunks into passes, so that the chunks of one pass fit in memory. Each pass
+// covers some of the shards, the 256 folders into which chunks are sorted by their hash.
 func (r *Repository) passes(chunks int) []pass {
 	all := make([]pass, min(chunks/r.limits.passChunks+1, shards))
 	for i := range all {
@@ -84,8 +87,9 @@ func (r *Repository) passes(chunks int) []pass {
 	return all
 }
 
-// passesOverAll is [Repository.passes] for all chunks of the repository. Hashes are uniform, so one shard tells how many
-// there are.
+// passesOverAll splits work on all chunks of the repository into passes that each fit in memory. It estimates the
+// number of chunks by listing one shard (the chunks whose hash begins with one byte value), because hashes are spread
+// evenly.
 func (r *Repository) passesOverAll(ctx context.Context) ([]pass, error) {
 	count := 0
 	err := r.listChunks(ctx, shardPrefix(0), func(chunkName, bool) { count++ })
@@ -137,7 +141,8 @@ func (r *Repository) hash(content []byte) string {
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
-// withChunk is [Repository.withBuffer] for a chunk. It waits until few enough are in flight.
+// withChunk calls f with an empty buffer that has room for one chunk. To bound memory, it first waits until few enough
+// such calls are running.
 func (r *Repository) withChunk(ctx context.Context, f func(buffer []byte) error) error {
 	select {
 	case r.slots <- struct{}{}:
@@ -160,8 +165,9 @@ func (r *Repository) getChecked(ctx context.Context, c chunkName, buffer []byte)
 	return content, err
 }
 
-// getChunk reads and checks a chunk. If its object is lost, it tries the others with that hash. onDamage is called for
-// each that is damaged.
+// getChunk returns the verified content of a chunk. If the chunk's object is missing, damaged or archived, getChunk
+// tries the other objects with the same content hash. It calls onDamage for each object that later backups should not
+// reuse.
 func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, onDamage func(chunkName)) ([]byte, error) {
 	get := func(c chunkName) ([]byte, error) {
 		content, err := r.getChecked(ctx, c, buffer)
@@ -193,7 +199,7 @@ func (r *Repository) getChunk(ctx context.Context, c chunkName, buffer []byte, o
 
 // A record is an object with one name of a chunk on each line: an announcement, or a record of damage.
 
-// putRecord stores a record under a random name in a folder, and returns that name.
+// putRecord stores a list of chunk names under a random name in a folder, and returns that name.
 func (r *Repository) putRecord(ctx context.Context, folder string, chunks []chunkName) (name string, err error) {
 	var text []byte
 	for _, c := range chunks {
@@ -204,8 +210,8 @@ func (r *Repository) putRecord(ctx context.Context, folder string, chunks []chun
 	return name, err
 }
 
-// eachRecord calls each with the records of a folder, or with the error of one that is damaged. It skips those that are
-// deleted meanwhile.
+// eachRecord calls each for every record in a folder. A record is an object that lists chunk names. For an unreadable
+// record, each gets no chunks, and the reason as damage. Records that are deleted during the call are skipped.
 func (r *Repository) eachRecord(
 	ctx context.Context, folder string, each func(name string, chunks []chunkName, damage error) error,
 ) error {

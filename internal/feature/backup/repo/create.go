@@ -44,8 +44,8 @@ type creation struct {
 	read, stored atomic.Uint64
 }
 
-// Create makes a backup, and returns its head once it is committed. b describes it, with an ID of [NewID] that no
-// other call has had, and contents has the content of each of its images.
+// Create makes a backup, and returns its final description once the backup is committed. b is the initial description,
+// whose ID must be a fresh result of [NewID]. contents has the content of each of b's images, in the same order.
 func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, meter Meter) (Backup, error) {
 	b.Images = slices.Clone(b.Images)
 	c := &creation{Repository: r, head: b, contents: contents, meter: meter}
@@ -53,7 +53,7 @@ func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, m
 	if err == nil {
 		err = c.commit(ctx)
 		if fault.CodeOf(err) == fault.NoSpace {
-			_ = c.Remove(ctx, b.ID) // for the reason below
+			_ = c.Remove(ctx, b.ID) // a backup that has filled the storage must go, as explained below
 		}
 		return c.head, err
 	}
@@ -67,13 +67,14 @@ func (r *Repository) Create(ctx context.Context, b Backup, contents []Content, m
 	return b, err
 }
 
-// withdraw removes a backup that has sent no commit. Unlike [Repository.Remove] it stores nothing, so it works on full
-// storage, and leaves nothing.
+// withdraw removes a failed backup that has not tried to commit. It deletes the backup's heads (its descriptions) and
+// its lists of chunks, and leaves the chunks to a prune. Unlike [Repository.Remove], it normally stores no marker, so
+// it works on full storage.
 func (c *creation) withdraw(ctx context.Context) error {
-	if c.listInDoubt { // if that head arrived after its parts have gone, it would stop all prunes
+	if c.listInDoubt { // a failed put of a head may still arrive, and a head with missing lists would stop all prunes
 		return c.Remove(ctx, c.head.ID)
 	}
-	// The heads go first, because a prune accepts a missing part only from a backup that has none.
+	// The heads go first, because a prune fails if it finds a head whose list is missing.
 	for _, prefix := range []string{pendingFolder + c.head.ID + ".", listsFolder + runOf(c.head.ID) + "-"} {
 		own, err := names(ctx, c.storage, prefix)
 		if err != nil {
@@ -86,7 +87,8 @@ func (c *creation) withdraw(ctx context.Context) error {
 	return nil
 }
 
-// storeAll stores all of the backup but its commit.
+// storeAll uploads everything of a backup except the final object that commits it: the chunks of each image, the lists
+// of those chunks, and a pending description that protects them from prunes.
 func (c *creation) storeAll(ctx context.Context) error {
 	c.found = &inspection{Repository: c.Repository, known: keys{}}
 	earlier, err := c.List(ctx, c.head.Directory)
@@ -126,9 +128,10 @@ func (c *creation) storeAll(ctx context.Context) error {
 	return c.settle(ctx)
 }
 
-// baseOf returns the newest image in a complete backup that was read from a snapshot which content knows. It returns
-// an empty image if there is none. It does so too if the snapshot's checksums are unknown or have changed: the earlier
-// backup may then have read wrong bytes, or a copy that differs.
+// baseOf returns the image of an earlier backup whose chunks a new backup may reuse for unchanged ranges. It takes the
+// newest complete backup of a snapshot that the parameter content still knows, and so can be compared with. If there is
+// no such backup, the result is empty, and everything is read. The result is also empty if that snapshot's checksums
+// are unknown or have changed. The earlier backup may then have read wrong bytes, or another copy that differs.
 func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
 	for _, l := range slices.Backward(earlier) {
 		for _, image := range l.Images {
@@ -144,7 +147,8 @@ func baseOf(ctx context.Context, content Content, earlier []Listed) Image {
 	return Image{}
 }
 
-// eachChunk calls each with the chunks of an image that may have data, and whether they may differ from the base's.
+// eachChunk calls each with the offset of every chunk of image number i that may have data. changed says whether the
+// chunk may differ from base, which is the same image in an earlier backup, or empty.
 func (c *creation) eachChunk(i int, base Image, each func(offset uint64, changed bool) error) error {
 	content := c.contents[i]
 	size := c.head.Images[i].Size
@@ -173,7 +177,9 @@ func (c *creation) expect(i int, base Image) error {
 	})
 }
 
-// storeImage stores the changed chunks of an image, and its list.
+// storeImage uploads the changed chunks of image number i, and the list of all its chunks. The list is stored in parts
+// of bounded size. Unchanged chunks are taken from the list of base, which is the same image in an earlier backup, or
+// empty.
 func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 	image := &c.head.Images[i]
 	image.Lists = []string{}
@@ -215,8 +221,9 @@ func (c *creation) storeImage(ctx context.Context, i int, base Image) error {
 	return flush()
 }
 
-// storePart reads and stores the chunks of the entries that have none, and then stores the entries as a part. It
-// returns the part's name, which is empty if all chunks are zeroes, and the sum of their lengths.
+// storePart stores one part of the list of chunks of image number i. For each entry that names no chunk yet, it first
+// reads the data from the image and stores the chunk. Chunks that are all zeroes are left out. It returns the name of
+// the part's object, or "" if no entry is left, and the total length of the listed chunks.
 func (c *creation) storePart(ctx context.Context, i int, entries []entry) (name string, bytes uint64, err error) {
 	var unread []*entry
 	for j := range entries {
@@ -249,7 +256,8 @@ func (c *creation) newSuffix() string {
 	return fmt.Sprintf("%s-%d", runOf(c.head.ID), c.objects.Add(1))
 }
 
-// storeChunk reads a chunk, and returns an object that has its content, or "" if it is all zeroes.
+// storeChunk reads the chunk at an offset of image number i, and uploads it unless the repository has the same content.
+// It returns the name of the object with that content, or "" if the chunk is all zeroes.
 func (c *creation) storeChunk(ctx context.Context, i int, offset uint64) (name chunkName, err error) {
 	length := c.chunkLength(c.head.Images[i].Size, offset)
 	if err := c.meter.Admit(ctx, length); err != nil {
@@ -302,7 +310,8 @@ type cursor struct {
 	err        error
 }
 
-// seek returns the chunk at an offset, or "" if the list has none. Offsets must ascend. The first error sticks.
+// seek returns the name of the image's chunk at an offset, or "" if the list has no chunk there. It loads the list's
+// parts as needed, so the offsets of successive calls must ascend. After an error, all later calls return that error.
 func (c *cursor) seek(ctx context.Context, offset uint64) (chunkName, error) {
 	for c.err == nil {
 		switch {

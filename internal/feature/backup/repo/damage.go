@@ -10,11 +10,13 @@ import (
 	"sync"
 )
 
-// UseDamageTable replaces the table of a repository that has not been used yet, by one that outlasts it.
+// UseDamageTable makes the repository record damage in t, so that the knowledge survives when the repository is opened
+// again. Call it before any other method.
 func (r *Repository) UseDamageTable(t *DamageTable) { r.table = t }
 
-// ReadFindings brings the table up to date with what others have found, healed and removed. It changes nothing in the
-// repository, and sends one request if there is no damage.
+// ReadFindings updates this process's table of damage from the findings in the repository. A finding is a stored note
+// that a backup cannot be restored whole, and other processes add and delete such notes. ReadFindings changes nothing
+// in the repository, and sends only one request if there is no damage.
 func (r *Repository) ReadFindings(ctx context.Context) error {
 	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
 		return err
@@ -64,8 +66,12 @@ func (r *Repository) ReadFindings(ctx context.Context) error {
 	return nil
 }
 
-// storeDamageTable stores the changes that only the table has. The chunks go first, because a survey that lacked them would
-// refute the findings. Obsolete findings go last, so that a damaged backup always has one.
+// storeDamageTable writes to the repository the damage that so far only this process knows, and deletes obsolete
+// findings. A finding is a note that a backup cannot be restored whole.
+//
+// The names of damaged chunks are stored first. Otherwise another process could recheck a finding, trust those chunks
+// because they are listed, and delete the finding. Obsolete findings are deleted last, after their replacements are
+// stored, so that a damaged backup always has a finding.
 func (r *Repository) storeDamageTable(ctx context.Context) error {
 	if err := r.table.syncing.Acquire(ctx, 1); err != nil {
 		return err
@@ -108,7 +114,8 @@ func (r *Repository) storeDamageTable(ctx context.Context) error {
 	return nil
 }
 
-// damagedChunks returns the chunks that are known to be damaged, by name.
+// damagedChunks returns the set of chunks that this process or the repository's records know to be damaged. The keys
+// are those of [chunkName.nameKey].
 func (r *Repository) damagedChunks(ctx context.Context) (keys, error) {
 	known := keys{}
 	add := func(chunks []chunkName) {
@@ -135,7 +142,8 @@ type inspection struct {
 	fresh []chunkName // those that the table lacks
 }
 
-// inspect begins an inspection. The inspection is usable even with an error, but may then record known damage again.
+// inspect loads the known damage, and returns an inspection, which records the further damage that a reader of backups
+// meets. The inspection is usable even with an error, but may then record known damage again.
 func (r *Repository) inspect(ctx context.Context) (_ *inspection, err error) {
 	unread := r.ReadFindings(ctx)
 	in := &inspection{Repository: r, earlier: r.table.current()}
@@ -143,8 +151,8 @@ func (r *Repository) inspect(ctx context.Context) (_ *inspection, err error) {
 	return in, cmp.Or(unread, err)
 }
 
-// onDamage notes a damaged chunk, and may be called concurrently. Missing chunks need no record, because each backup looks
-// for those.
+// onDamage notes a damaged chunk, so that later backups do not reuse it. It may be called concurrently. Missing chunks
+// need no such note, because every backup checks that its chunks exist.
 func (in *inspection) onDamage(c chunkName) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -154,8 +162,8 @@ func (in *inspection) onDamage(c chunkName) {
 	}
 }
 
-// record moves the newly found damaged chunks to the table, which takes a bounded number. Then it stores the table,
-// unless the storage has refused that before.
+// record adds the newly found damaged chunks to this process's table of damage, unless the table is full. Then it
+// writes the table's changes to the repository, unless an earlier write of this inspection has failed.
 func (in *inspection) record(ctx context.Context) {
 	if len(in.fresh) > 0 {
 		in.table.change(func(s *tableState) {

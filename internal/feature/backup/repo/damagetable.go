@@ -48,8 +48,9 @@ type tableEntry struct {
 // NewDamageTable returns a table that knows of no damage.
 func NewDamageTable() *DamageTable { return &DamageTable{syncing: semaphore.NewWeighted(1)} }
 
-// Persist makes an unused table continue from what an earlier one has saved, if anything. From then on it calls save
-// after each change, which reports whether it has succeeded.
+// Persist makes the table survive restarts. It loads saved, which an earlier table has passed to its save function, or
+// which is empty. From then on, the table calls save with its encoded state after each change, and save reports whether
+// it has succeeded. Call Persist before the table is used.
 func (t *DamageTable) Persist(saved []byte, save func([]byte) bool) (err error) {
 	t.change(func(s *tableState) {
 		if len(saved) > 0 {
@@ -76,7 +77,8 @@ func (t *DamageTable) current() tableState {
 	return s
 }
 
-// change lets f change a copy of the state, publishes that, and saves it if it differs from what was last saved.
+// change calls f with a copy of the table's state, and makes the changed copy the current state. If the table is
+// persistent and the state differs from the last saved one, change saves it.
 func (t *DamageTable) change(f func(*tableState)) {
 	t.saving.Lock()
 	defer t.saving.Unlock()
@@ -109,7 +111,7 @@ func (t *DamageTable) Findings() (all []Finding) {
 // LostBases returns the IDs of the bases that are noted as lost.
 func (t *DamageTable) LostBases() []string { return t.current().LostBases }
 
-// NoteBase records whether a base has lost its head.
+// NoteBase records whether a base, the whole backup of a continuous backup, has lost the object that describes it.
 func (t *DamageTable) NoteBase(id string, lost bool) {
 	t.change(func(s *tableState) {
 		s.LostBases = slices.DeleteFunc(s.LostBases, func(other string) bool { return other == id })
@@ -119,8 +121,9 @@ func (t *DamageTable) NoteBase(id string, lost bool) {
 	})
 }
 
-// setResult replaces the earlier findings about a backup by those of a reading. earlier must be the state from before that
-// reading, because a finding that has come since may be about newer damage.
+// setResult records the result of checking the backup id. It replaces the old findings (notes of damage) about that
+// backup by found, which is empty if the backup is sound. earlier must be the table's state from before the check. Only
+// the findings in earlier are replaced, because a finding that was added since may be about newer damage.
 func (t *DamageTable) setResult(id string, earlier tableState, found ...Finding) {
 	t.change(func(s *tableState) {
 		for name, e := range s.Findings {

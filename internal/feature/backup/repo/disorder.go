@@ -12,7 +12,9 @@ import (
 // clockSkewMax is how far two clocks may differ, and still count as agreeing.
 const clockSkewMax = 5 * time.Second
 
-// momentsAround returns the backups and moments of b's directory by position, without the branches that b has left.
+// momentsAround returns the restorable states of b's directory, sorted by position: the complete backups in whole, and
+// the moments of the continuous backups in trees. It omits the states that b's history has discarded, as at a fail-over
+// that lost writes.
 func momentsAround(b Backup, whole []Listed, trees []*Tree) (all []Moment) {
 	if b.History == "" { // release 0.3.0: its positions may be those of a namesake
 		return nil
@@ -35,7 +37,10 @@ func momentsAround(b Backup, whole []Listed, trees []*Tree) (all []Moment) {
 	})
 }
 
-// disorder says why the choice of a position by time is in doubt, or returns "". all are ordered by position.
+// disorder checks whether wrong clocks may have misled the choice of a backup by time. It returns an explanation for
+// the user, or "" if the timestamps give no reason for doubt. all are the directory's restorable moments, sorted by
+// position, and chosen is the position of the chosen one. reaches reports whether a timestamp is not after the time
+// that the user has asked for.
 func disorder(all []Moment, chosen events.Position, reaches func(events.Instant) bool, now events.Instant) string {
 	i := slices.IndexFunc(all, func(m Moment) bool { return !reaches(m.Time) })
 	if i < 0 {

@@ -10,9 +10,11 @@ import (
 	"tidemark/events"
 )
 
-// gapAfter looks for a gap that may cut off a moment which is later than b, and whose time reaches accepts. It returns the
-// gap's cause, and the ID of the last such moment that is listed. A missing segment has no known time, so it may be such a
-// moment if reaches accepts the segment before it.
+// gapAfter checks whether a continuous backup would have a better moment to restore than b, if a segment (an upload of
+// changes) were not lost. A better moment is later than b, and has a time that reaches accepts. cause describes the
+// loss, and is empty if no such moment can exist. later is the ID of the last such moment, if one is listed. The time
+// of a missing segment is unknown, so that segment counts as a better moment if reaches accepts the time of the segment
+// before it.
 func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause, later string) {
 	var last events.Position
 	for _, t := range trees {
@@ -35,9 +37,10 @@ func gapAfter(b Backup, trees []*Tree, reaches func(events.Instant) bool) (cause
 	return cause, later
 }
 
-// before returns the parent of a segment or, if that is missing, the nearest ancestor. Only the missing parent has named
-// its own parent, so numbers and positions decide. Of two candidates with one number, the later is a second try or the branch
-// of a newer primary.
+// before returns the segment (an upload of changes) on which s builds: its parent or, if the parent is missing, its
+// nearest listed ancestor. Only the missing parent named its own parent, so the ancestor is inferred from numbers and
+// positions. Of two candidates with the same number, the one at the later position wins, because it is a second attempt
+// or comes from a newer primary.
 func (t *Tree) before(s segment) segment {
 	if parent, ok := t.parentOf(s); ok {
 		return parent
@@ -58,7 +61,9 @@ func (r *Repository) GetToSalvage(ctx context.Context, id string) (Backup, error
 	return r.getWith(ctx, id, (*Tree).openAcrossGaps)
 }
 
-// openAcrossGaps is [Tree.open], but leaves out the segments that are missing or whose indexes are lost.
+// openAcrossGaps returns the moment at the segment last as a readable backup, for a salvage. It lays the segments
+// (uploads of changes) up to last over their base. It skips each segment that is missing or whose index is unreadable,
+// and the result's Skipped field says which writes are lost that way.
 func (t *Tree) openAcrossGaps(ctx context.Context, last segment) (Backup, error) {
 	var path []segment
 	for s := last; s.number > 0; s = t.before(s) {
@@ -110,6 +115,7 @@ func (k *skipped) add(after, upTo segment, cause error) {
 	k.cause = cmp.Or(k.cause, cause)
 }
 
+// err returns an error that tells the user which period of writes a salvage has lost, or nil if no segment was skipped.
 func (k *skipped) err() error {
 	if k.cause == nil {
 		return nil

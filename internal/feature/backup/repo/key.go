@@ -70,7 +70,8 @@ type key struct {
 	sealed []byte
 }
 
-// seal returns the object of a key: an identity file of age, with the settings in a comment, under a password.
+// seal encrypts the repository's key with a password, and returns the bytes to store. The plain text is an identity
+// file of the tool age, with the repository's settings in a comment.
 func (k key) seal(password string) ([]byte, error) {
 	to, err := age.NewScryptRecipient(password)
 	if err != nil {
@@ -87,17 +88,19 @@ func (k key) seal(password string) ([]byte, error) {
 // hangs delays no other repository.
 var scrypting sync.Mutex //nolint:gochecknoglobals // it bounds the memory of the process, whatever its repositories
 
-// releaseScrypt returns scrypt's memory, which would otherwise set the heap's next goal, and unlocks scrypting.
+// releaseScrypt unlocks scrypting after a run of scrypt. If that run may have used much memory, it first forces a
+// garbage collection. Otherwise the collector would size the heap for that memory.
 func (k *key) releaseScrypt() {
 	defer scrypting.Unlock()
-	if k.WorkFactor == 0 || k.WorkFactor >= workFactorDefault { // a wrong password leaves it unknown
+	if k.WorkFactor == 0 || k.WorkFactor >= workFactorDefault { // 0 is unknown, as after a wrong password
 		debug.FreeOSMemory()
 	}
 }
 
 var errPassword = errors.New("the password is wrong, or the repository's key is damaged")
 
-// readKey reads and opens the key in an object. It returns errPassword if the password does not open that.
+// readKey reads the repository's key from the named object, and decrypts it with the password. It returns errPassword
+// if the password does not fit, or if the object is gone.
 func readKey(ctx context.Context, s Storage, name, password string) (k key, err error) {
 	with, err := age.NewScryptIdentity(password)
 	if err != nil {
@@ -154,7 +157,8 @@ func keyNames(ctx context.Context, s Storage) (found []string, err error) {
 	return found, err
 }
 
-// Init creates a repository, and its folder or bucket if that is missing. It fails with [fault.Exists] if there is one.
+// Init creates a repository, and its folder or bucket if that is missing. It returns the settings with the defaults
+// filled in. It fails with [fault.Exists] if the storage has a repository already.
 func Init(ctx context.Context, s Storage, password string, settings Settings) (Settings, error) {
 	k := key{Settings: Settings{
 		Format:     format,
@@ -189,7 +193,8 @@ func Init(ctx context.Context, s Storage, password string, settings Settings) (S
 
 func errExists() error { return fault.New(fault.Exists, "it exists already") }
 
-// checkUnused fails if the storage has a repository, or the rest of one. Its folder or bucket may be missing.
+// checkUnused fails if the storage has a repository's key, or backups whose key is lost. A folder or bucket that does
+// not exist counts as unused.
 func checkUnused(ctx context.Context, s Storage) error {
 	for _, folder := range []string{keysFolder, backupsFolder} {
 		switch found, err := names(ctx, s, folder); {
@@ -212,7 +217,7 @@ const savedKeyName = keysFolder + "20000101T000000Z-0000000000000000"
 const keyRemedy = "put a copy of keys/ back, or encrypt the saved key with the repository's password " +
 	"(`age -p -o key.age key.txt`), and store the result there as " + savedKeyName
 
-// checkKeyLost fails with a code if the storage has backups, but no key.
+// checkKeyLost returns an error with the given code if the storage has backups, but no key to read them.
 func checkKeyLost(ctx context.Context, s Storage, code fault.Code) error {
 	if found, err := keyNames(ctx, s); err != nil || len(found) > 0 {
 		return err
@@ -252,8 +257,8 @@ func Open(ctx context.Context, s Storage, password string) (*Repository, error) 
 	return nil, fault.New(fault.Denied, "%w; if the password is right, %s", errPassword, keyRemedy)
 }
 
-// Current reports whether the storage still has the key with which the repository was opened. If it has not, the
-// password was changed, the key is damaged, or the repository is gone or another.
+// Current reports whether the storage still has the key with which the repository was opened. If not, the password was
+// changed, the key is damaged, or the repository was deleted or replaced.
 func (r *Repository) Current(ctx context.Context) (bool, error) {
 	sealed, err := r.storage.Get(ctx, r.key.name, keyBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -262,10 +267,11 @@ func (r *Repository) Current(ctx context.Context) (bool, error) {
 	return err == nil && bytes.Equal(sealed, r.key.sealed), err
 }
 
-// ChangePassword stores the repository's key under a new password, and then deletes it under the old one. It completes
-// a change that was interrupted, and does nothing after one that was not.
+// ChangePassword stores the repository's key under a new password, and then deletes the key's earlier copies. A
+// repeated call completes an interrupted change, and does nothing after a completed change.
 //
-// It deletes only copies of that key which are older than its own. So the newest stays, whatever changes run at once.
+// It deletes only the copies that existed before it stored the new copy. So the newest copy survives even if several
+// changes run at once.
 func ChangePassword(ctx context.Context, s Storage, old, password string) error {
 	if old == password {
 		return fault.New(fault.Usage, "the new password is the old one")

@@ -16,7 +16,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Backup is the head of a backup, as it is stored.
+// Backup describes a backup. This description is stored as one object, which is called the backup's head.
 type Backup struct {
 	ID        string `json:"id"`
 	Directory string `json:"directory"`
@@ -107,7 +107,8 @@ func NewID(directory string, now time.Time) string {
 
 const directoryTagDigits = 4
 
-// directoryTag spares reading the heads of most other directories' backups.
+// directoryTag returns a short hash of a directory's name. The IDs of the directory's backups contain it, so a listing
+// can skip most backups of other directories without reading them.
 func directoryTag(directory string) string {
 	sum := sha256.Sum256([]byte(directory))
 	return fmt.Sprintf("%x", sum[:directoryTagDigits/2])
@@ -139,8 +140,9 @@ type heads struct {
 	discarded []string // the heads that no longer count
 }
 
-// listHeads lists the heads whose IDs begin with prefix. It lists the pending ones first, so it misses no backup that
-// commits meanwhile.
+// listHeads lists the heads (the objects that describe backups) of the backups whose IDs begin with prefix. A backup
+// has pending heads while it is being made, and a committed head once it is complete. The pending heads are listed
+// first, so that a backup which commits during the call is not missed.
 func (r *Repository) listHeads(ctx context.Context, prefix string) (heads, error) {
 	h := heads{pending: map[string][]string{}, committed: map[string]bool{}}
 	for _, folder := range []string{pendingFolder, backupsFolder, discardedFolder} {
@@ -193,7 +195,8 @@ func (r *Repository) putHead(ctx context.Context, name string, b Backup) error {
 	return err
 }
 
-// getHead reads the head in an object, and checks that it is a valid one of the backup with that ID.
+// getHead reads the head (the description) of the backup id from the named object. It reports damage if the object is
+// not a valid head of that backup.
 func (r *Repository) getHead(ctx context.Context, name, id string) (b Backup, err error) {
 	text, err := r.get(ctx, name, nil)
 	if err != nil {
@@ -202,7 +205,7 @@ func (r *Repository) getHead(ctx context.Context, name, id string) (b Backup, er
 	if json.Unmarshal(text, &b) != nil || b.ID != id || slices.ContainsFunc(b.Images, func(i Image) bool { return len(i.Names) == 0 }) {
 		return Backup{}, damaged(name, "it is not the head of that backup")
 	}
-	// The head of round 0 would restore as zeroes. An image that is all zeroes has lists that are empty, but not nil.
+	// A backup's first pending head has nil lists, and would restore as zeroes. A truly empty image has empty, non-nil lists.
 	if name == backupsFolder+id && slices.ContainsFunc(b.Images, func(i Image) bool { return i.Lists == nil }) {
 		return Backup{}, damaged(name, "it is the head of an unfinished backup")
 	}
@@ -214,7 +217,9 @@ func (r *Repository) List(ctx context.Context, directory string) ([]Listed, erro
 	return r.list(ctx, directory, requestsMax)
 }
 
-// list is [Repository.List], and reads up to so many heads at a time as requests says.
+// list returns the backups of a directory in any state, oldest first, or all backups if directory is empty. A backup
+// whose description is unreadable is included with only its ID and time. requests is the most descriptions that are
+// read at a time.
 func (r *Repository) list(ctx context.Context, directory string, requests int) ([]Listed, error) {
 	h, err := r.listHeads(ctx, "")
 	if err != nil {
@@ -258,7 +263,8 @@ func (r *Repository) CommittedIDs(ctx context.Context) ([]string, error) {
 	return slices.DeleteFunc(h.ids(), func(id string) bool { return !h.committed[id] }), err
 }
 
-// headsOf lists the heads of one backup. It fails with [fault.NotFound] if there is none.
+// headsOf lists the heads (the stored descriptions, pending or committed) of one backup. It fails with [fault.NotFound]
+// if there is no such backup.
 func (r *Repository) headsOf(ctx context.Context, id string) (heads, error) {
 	if !IsID(id) {
 		return heads{}, noBackup(id)
@@ -313,7 +319,8 @@ func encodePart(entries []entry) (text []byte) {
 	return text
 }
 
-// getPart reads a part of a list. Its first line is its own name, so that no other part can take its place.
+// getPart reads one part of an image's list of chunks. A part's first line is its own name, which getPart checks to
+// detect an object that was swapped for another part.
 func (r *Repository) getPart(ctx context.Context, name string) (entries []entry, err error) {
 	text, err := r.get(ctx, name, nil)
 	if err != nil {
@@ -334,7 +341,8 @@ func (r *Repository) getPart(ctx context.Context, name string) (entries []entry,
 	return entries, nil
 }
 
-// eachPart calls each with the parts of the lists of some images.
+// eachPart reads the lists of chunks of some images, one stored part at a time, and calls each with the entries of
+// every part.
 func (r *Repository) eachPart(ctx context.Context, images []Image, each func(image Image, entries []entry) error) error {
 	for _, image := range images {
 		for _, name := range image.Lists {

@@ -11,8 +11,9 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// lostBases are those that have segments but no head, and were not removed. It has the time of each one's first segment,
-// by run.
+// lostBases is a set of lost bases. A base is the whole backup on which the segments of a continuous backup build. It
+// is lost if its segments exist, but its head is missing although it was not removed. The key is the end of the base's
+// ID (see [runOf]), and the value is the time of its first segment.
 type lostBases map[string]events.Instant
 
 // id returns what stands for the ID of a lost base. Only its end is that of the true ID.
@@ -30,8 +31,13 @@ func lostHead(run string) error {
 	return fault.New(fault.Corrupt, "a continuous backup has segments, but the head of their base, %s, is %w", HeadPattern(run), errMissing)
 }
 
-// findLostBases returns the lost bases whose runs begin with prefix. A head is stored before its segments, and the record
-// of a removal before the head is deleted. So it lists segments, heads and records in that order.
+// findLostBases finds the continuous backups whose segments (uploads of changes) exist, but whose base (whole backup)
+// has vanished without a record of its removal. It considers only the bases whose run, the end of their ID, begins with
+// prefix.
+//
+// A base is committed before its segments are stored, and its removal is recorded before it is deleted. So
+// findLostBases lists segments, bases and removals in that order, and a base that is created or removed meanwhile never
+// seems lost.
 func (r *Repository) findLostBases(ctx context.Context, prefix string) (lostBases, error) {
 	lost := lostBases{}
 	err := r.storage.List(ctx, segmentsFolder+prefix, func(name string) {
@@ -67,7 +73,8 @@ func (l Listed) IsLostBase() bool { return l.State == Unreadable && l.Gap != "" 
 // WhyUnreadable returns the cause of the state [Unreadable].
 func (l Listed) WhyUnreadable() string { return cmp.Or(l.Gap, "its head is unreadable") }
 
-// IsStillLost reports whether a lost base has been neither put back nor removed. It lists its segments.
+// IsStillLost reports whether the base (whole backup) of a continuous backup is still missing: it has been neither put
+// back nor removed on purpose.
 func (r *Repository) IsStillLost(ctx context.Context, id string) (bool, error) {
 	if !IsID(id) {
 		return false, nil
@@ -81,6 +88,9 @@ func (r *Repository) ListWithLost(ctx context.Context, directory string) ([]List
 	return r.listWithLost(ctx, directory, requestsMax)
 }
 
+// listWithLost returns the backups of a directory, or all if directory is empty, oldest first. It adds an unreadable
+// entry for each lost base: a whole backup that has vanished, although segments of changes still build on it. requests
+// is the most backups that are read at a time.
 func (r *Repository) listWithLost(ctx context.Context, directory string, requests int) ([]Listed, error) {
 	all, err := r.list(ctx, directory, requests)
 	if err != nil {
@@ -98,7 +108,9 @@ func (r *Repository) listWithLost(ctx context.Context, directory string, request
 	return ByTime(all), err
 }
 
-// withoutBase is the result of [Repository.Get] for an ID whose base has that run, and no head.
+// withoutBase returns the result of [Repository.Get] for an ID whose whole backup (its base) is not in the repository.
+// run is the end of that base's ID. If the base is lost, which means that segments still build on it, the error says so
+// and the result names the base. Otherwise the error says that there is no such backup.
 func (r *Repository) withoutBase(ctx context.Context, id, run string) (Backup, error) {
 	lost, err := r.findLostBases(ctx, run)
 	if !lost.has(run) {

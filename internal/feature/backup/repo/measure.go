@@ -11,8 +11,9 @@ type Sizer interface {
 	ListSizes(ctx context.Context, prefix string, match func(name string) bool, each func(name string, bytes uint64)) error
 }
 
-// Measure sets StoredBytes of the backups that are not complete, whose heads are older than their uploads. If there are
-// any, it lists all chunks.
+// Measure sets StoredBytes for those of the listed backups that are not complete. The stored description of such a
+// backup predates some of its uploads, so Measure adds up the sizes of the backup's chunks instead. That takes a
+// listing of all chunks. It does nothing if the storage cannot tell sizes.
 func (r *Repository) Measure(ctx context.Context, all []Listed) error {
 	sums := map[string]*atomic.Uint64{} // by run
 	for _, l := range all {

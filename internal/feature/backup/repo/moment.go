@@ -25,7 +25,8 @@ func (r *Repository) eachIndex(ctx context.Context, all []segment, each func(seg
 	})
 }
 
-// tryIndexes is eachIndex, but passes the error of an unreadable index to each, which decides whether to go on.
+// tryIndexes reads the index (the table of changed ranges) of each segment, several at a time, and calls each with them
+// in order. If an index cannot be read, each gets the error, and decides whether to go on.
 func (r *Repository) tryIndexes(ctx context.Context, all []segment, each func(segment, index, error) error) error {
 	for batch := range slices.Chunk(all, indexesMax) {
 		indexes := make([]index, len(batch))
@@ -44,7 +45,8 @@ func (r *Repository) tryIndexes(ctx context.Context, all []segment, each func(se
 	return nil
 }
 
-// open reads all indexes up to a segment, and returns its moment as a backup that can be read.
+// open returns the moment at the segment last as a readable backup. It reads the index of every segment (upload of
+// changes) up to last, and lays their changes over the base.
 func (t *Tree) open(ctx context.Context, last segment) (Backup, error) {
 	path, err := t.pathTo(last)
 	if err != nil {
@@ -73,7 +75,9 @@ func (t *Tree) newAssembly() *assembly {
 	return a
 }
 
-// add lays a segment, whose index is x, over those that were added before. It changes nothing if it fails.
+// add applies the next segment (upload of changes) of a continuous backup to the moment that is being assembled. x is
+// the segment's index, which lists the changed ranges and the packs, the objects that hold their data. If add fails, it
+// changes nothing.
 func (a *assembly) add(s segment, x index) error {
 	described := a.head
 	if x.Head != nil {
@@ -119,7 +123,8 @@ func (a *assembly) finish() Backup {
 	return a.head
 }
 
-// Get returns a complete backup, or a moment of a continuous backup. A moment may lack data, like a damaged backup.
+// Get returns a complete backup, or a moment of a continuous backup. Success does not prove that all data of the result
+// can be read.
 func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 	return r.getWith(ctx, id, (*Tree).open)
 }
@@ -127,7 +132,8 @@ func (r *Repository) Get(ctx context.Context, id string) (Backup, error) {
 // opener makes the moment of a segment readable.
 type opener func(*Tree, context.Context, segment) (Backup, error)
 
-// getWith returns the complete backup with an ID, or else the moment with that ID, which open makes readable.
+// getWith returns the complete backup with an ID, or else the moment of a continuous backup with that ID. A moment is a
+// whole backup (its base) plus segments of changes, and open assembles those into a readable backup.
 func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backup, error) {
 	b, err := r.getWhole(ctx, id)
 	if !errors.Is(err, errNoBackup) || !IsID(id) {
@@ -161,6 +167,8 @@ func (r *Repository) getWith(ctx context.Context, id string, open opener) (Backu
 	return b, err
 }
 
+// openMoment reads the whole backup with the ID base, lists the segments of changes that build on it, and lets open
+// assemble the moment at the segment s.
 func (r *Repository) openMoment(ctx context.Context, base string, s segment, open opener) (Backup, error) {
 	b, err := r.getHead(ctx, backupsFolder+base, base)
 	if err != nil {
@@ -184,8 +192,9 @@ type Chooser struct {
 	Reads bool
 }
 
-// WithMoments adds to some whole backups those moments that may be the latest, and sorts all by time. For the one that c
-// chooses in each directory, it reads all indexes, and sets [Backup].Gap, AfterGap and Disorder.
+// WithMoments extends a listing of whole backups by those moments of continuous backups that may be the latest one to
+// restore, and sorts the result by time. In each directory, it lets c choose one backup or moment. It checks that a
+// chosen moment can be assembled, and sets [Backup].Gap, AfterGap and Disorder of the choice.
 func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	byDirectory := map[string][]Listed{}
 	for _, l := range whole {
@@ -210,7 +219,9 @@ func (r *Repository) WithMoments(ctx context.Context, whole []Listed, c Chooser)
 	return ByTime(all), nil
 }
 
-// dateByLastMoment gives an unreadable backup, which may be a base, the time of the last moment that is lost with it.
+// dateByLastMoment corrects the time of an unreadable backup. If segments of a continuous backup build on that backup,
+// their moments are lost with it. So l gets the time of the last such moment that reaches accepts, and a choice by time
+// then notices the loss.
 func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches func(events.Instant) bool) error {
 	return r.storage.List(ctx, segmentsFolder+runOf(l.ID), func(name string) {
 		s, ok := parseSegment(name)
@@ -223,7 +234,8 @@ func (r *Repository) dateByLastMoment(ctx context.Context, l *Listed, reaches fu
 	})
 }
 
-// withMomentsOfOne is [Repository.WithMoments] for the backups of one directory.
+// withMomentsOfOne extends the whole backups of one directory by those moments of its continuous backups that c may
+// choose. If the chosen moment turns out to be damaged, c chooses again without it.
 func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Chooser) ([]Listed, error) {
 	// The time of a base says nothing about those of its segments: the clock may have been set back.
 	bases := slices.DeleteFunc(slices.Clone(whole), func(l Listed) bool { return l.State != Complete || !l.IsBase() })
@@ -245,8 +257,10 @@ func (r *Repository) withMomentsOfOne(ctx context.Context, whole []Listed, c Cho
 	}
 }
 
-// withEnds adds the ends of the trees (see [Tree.Ends]) to some whole backups. It opens the one that c chooses, and notes
-// the gaps and the disorder around that.
+// withEnds returns the whole backups of a directory together with the last moments of its continuous backups that c
+// accepts (see [Tree.Ends]). trees has one element for each continuous backup. withEnds lets c choose among the
+// results, and assembles the choice if it is a moment. It notes in the choice whether later moments are cut off by a
+// lost segment (Gap), and whether the clocks disagreed (Disorder).
 func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]Listed, error) {
 	all := slices.Clone(whole)
 	openers := map[string]func() (Backup, error){}
@@ -289,7 +303,8 @@ func withEnds(ctx context.Context, whole []Listed, trees []*Tree, c Chooser) ([]
 	return all, nil
 }
 
-// RestorableIDs is [Repository.CommittedIDs] with the moments that may be of a directory. It reads no object.
+// RestorableIDs returns the IDs of all committed backups, and of the moments of continuous backups that may be of a
+// directory. It only lists names, and reads no object.
 func (r *Repository) RestorableIDs(ctx context.Context, directory string) ([]string, error) {
 	ids, err := r.CommittedIDs(ctx)
 	if err == nil {

@@ -56,7 +56,7 @@ func (all *Extents) UnmarshalText(text []byte) error {
 	return err
 }
 
-// flatten returns what shows of some layers, of which the last is on top.
+// flatten merges layers of extents into one sorted layer. Where extents overlap, the later layer wins.
 func flatten(layers []Extents) Extents {
 	switch len(layers) {
 	case 0:
@@ -97,7 +97,8 @@ type stack struct {
 	layers []Extents // their packs are numbered across all images
 }
 
-// add adds a change of the image without its data: the new size, the cleared end and the holes.
+// add applies to an image the parts of a segment's change that carry no data: the new size, the range at the end that
+// was cleared, and the holes. The cleared range and the holes become layers of zeroes.
 func (s *stack) add(size uint64, x imageIndex) {
 	kept := size - min(size, x.Cleared)
 	if kept == 0 {
@@ -119,7 +120,9 @@ func (s *stack) push(layer Extents) {
 	}
 }
 
-// fill makes a described image readable, by giving it the lists of its base and an overlay.
+// fill completes the description of an image at a moment of a continuous backup, so that the image can be read. It
+// gives the image the lists of chunks from the whole backup with the ID base, and an overlay of the ranges that have
+// changed since. packs names the data objects of all images, to which the extents refer by number.
 func (s *stack) fill(image *Image, base string, packs []string) {
 	o := &Overlay{Base: base, BaseSize: s.base.Size, Extents: flatten(s.layers)}
 	image.Overlay = o

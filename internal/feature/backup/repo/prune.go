@@ -18,7 +18,7 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 		base := moment.Continuous.Base
 		switch {
 		case base == "": // the ID is of nothing, as err says
-		case runOf(base) == runOf(id): // a lost base
+		case runOf(base) == runOf(id): // the ID names a base whose head has vanished
 			return r.recordRemoval(ctx, id)
 		default:
 			return fault.New(fault.Usage, "%s is a moment of a continuous backup: all of those go together, with their base %s", id, base)
@@ -43,7 +43,8 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 	return nil
 }
 
-// putEmpty stores an object of which only the name is ever read.
+// putEmpty stores a marker, an object whose content is never read. If the storage has no room for an encrypted object,
+// putEmpty tries an object of zero bytes.
 func (r *Repository) putEmpty(ctx context.Context, name string) error {
 	_, err := r.put(ctx, name, nil)
 	if fault.CodeOf(err) == fault.NoSpace { // an object without bytes may still fit
@@ -60,8 +61,9 @@ func explainFull(err error) error {
 	return fmt.Errorf("%w; a few KiB must be stored before anything is deleted: raise the quota, or delete some other file", err)
 }
 
-// DiscardEarlier removes the unfinished backups that the writer of an ended backup had begun before it. It reports
-// whether it has removed any, also with an error. Their space is freed by the next [Repository.Prune].
+// DiscardEarlier removes the unfinished backups that b's writer began no later than b. b itself must have ended. A
+// writer makes one backup at a time, so those backups have failed. DiscardEarlier reports whether it has removed any,
+// even if it returns an error. Their space is freed by the next [Repository.Prune].
 func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool, err error) {
 	h, err := r.listHeads(ctx, "")
 	if err != nil {
@@ -88,7 +90,9 @@ func (r *Repository) DiscardEarlier(ctx context.Context, b Backup) (removed bool
 	return removed, nil
 }
 
-// Prune deletes the objects that no backup needs, and returns how many chunks those were. It keeps all of a lost base.
+// Prune deletes the objects that no backup needs, and returns the number of deleted chunks. It keeps the objects of a
+// lost base: a whole backup whose description has vanished while segments still build on it. That backup is usable
+// again if its description is put back.
 func (r *Repository) Prune(ctx context.Context) (deleted int, err error) {
 	lost, err := r.findLostBases(ctx, "")
 	if err != nil {
@@ -134,7 +138,8 @@ func (n *needed) add(entries []entry) {
 	}
 }
 
-// readNeeded adds the lists that are new since its last call.
+// readNeeded adds to n the chunks that any backup, finished or not, refers to. Repeated calls read only the lists of
+// chunks that are new. It fails if a list is unreadable, because a prune could then delete chunks that are in use.
 func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 	h, err := r.listHeads(ctx, "")
 	if err != nil {
@@ -165,8 +170,9 @@ func (r *Repository) readNeeded(ctx context.Context, n *needed) error {
 	return nil
 }
 
-// readList adds the list of one head, unless the head is gone. A listing must confirm that it is gone, because the prune
-// would delete its chunks.
+// readList adds to n the chunks that one head (a stored description of the backup id) refers to. name is the head's
+// object. A head that is gone adds nothing. A listing must confirm that the head is gone, because after a false "not
+// found" the prune would delete the backup's chunks.
 func (r *Repository) readList(ctx context.Context, n *needed, name, id string) error {
 	if n.read[name] {
 		return nil
@@ -188,7 +194,9 @@ func (r *Repository) readList(ctx context.Context, n *needed, name, id string) e
 	})
 }
 
-// prunePass deletes the unused chunks in the shards of one pass, and returns how many those were.
+// prunePass deletes the chunks that no backup needs, and returns their number. It handles only the shards (groups of
+// chunks, by hash) that p covers, which bounds its memory. It keeps the chunks of the backups in lost, whose
+// descriptions may yet be put back.
 func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (deleted int, err error) {
 	n := &needed{pass: p, hashes: keys{}, pending: map[string]bool{}, read: map[string]bool{}}
 	if err := r.readNeeded(ctx, n); err != nil {
@@ -226,8 +234,9 @@ func (r *Repository) prunePass(ctx context.Context, p pass, lost lostBases) (del
 	return deleted, nil
 }
 
-// deleteUnused deletes the chunks that are still unused once they are announced. The package comment explains the
-// order.
+// deleteUnused deletes those of the given chunks that are still unused, and returns their number. It first stores an
+// announcement that names the chunks, and then rereads into n which chunks the backups need. So a concurrent backup
+// either sees the announcement and avoids the chunks, or has stored its list in time to protect them.
 func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunkName) (int, error) {
 	announcement, err := r.putRecord(ctx, pruningFolder, chunks)
 	half := len(chunks) / 2
@@ -258,8 +267,10 @@ func (r *Repository) deleteUnused(ctx context.Context, n *needed, chunks []chunk
 	return len(unused), r.storage.Delete(ctx, announcement)
 }
 
-// pruneLists deletes the parts, findings and temporary files of backups that have no head, and discarded heads. A backup
-// stores a head before anything else, so it lists the heads last.
+// pruneLists deletes what removed backups have left, other than chunks: their lists of chunks, their temporary files,
+// the findings of damage about them, and their discarded heads. A backup exists as long as it has a head, the object
+// that describes it. A backup stores a head before anything else, so pruneLists lists the heads last, and cannot
+// mistake a new backup for a removed one. It keeps the objects of the backups in lost, whose heads may yet be put back.
 func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 	parts, err := names(ctx, r.storage, listsFolder)
 	if err != nil {
@@ -293,7 +304,9 @@ func (r *Repository) pruneLists(ctx context.Context, lost lostBases) error {
 	return r.deleteAll(ctx, slices.Concat(unused, findings, h.discarded))
 }
 
-// pruneRecords deletes the announcements and the records of damage whose chunks are all gone.
+// pruneRecords deletes the records whose chunks are all gone. A record is a list of chunks: either a prune's
+// announcement of what it will delete, or a list of damaged chunks. It keeps an unreadable announcement and any
+// archived record, because their chunks are unknown.
 func (r *Repository) pruneRecords(ctx context.Context) error {
 	for _, folder := range []string{pruningFolder, damagedFolder} {
 		err := r.eachRecord(ctx, folder, func(name string, chunks []chunkName, damage error) error {
@@ -323,8 +336,10 @@ func (r *Repository) pruneRecords(ctx context.Context) error {
 	return nil
 }
 
-// pruneSegments deletes the indexes and packs whose base has no head, unless that is lost. A base is committed before its
-// first segment, so it is enough to list the heads last.
+// pruneSegments deletes the segments (uploads of changes) of continuous backups whose base, the whole backup that they
+// build on, has been removed. It keeps the segments of the bases in lost, which have vanished without a removal. A base
+// is committed before its first segment is stored. So pruneSegments lists the backups after the segments, and cannot
+// miss the base of a listed segment.
 func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 	for _, folder := range []string{segmentsFolder, blocksFolder, TempFolder} {
 		runs := map[string]bool{}
@@ -361,8 +376,9 @@ func (r *Repository) pruneSegments(ctx context.Context, lost lostBases) error {
 	return nil
 }
 
-// recordRemoval notes that a base is about to be removed, so that it does not count as lost afterwards. It does nothing for
-// another backup. The record stays, as a segment may still arrive.
+// recordRemoval stores a marker that the backup id is being removed on purpose, if that backup is the base of a
+// continuous backup. Without the marker, its remaining segments would suggest that the base was lost by accident. The
+// marker is never deleted, because a delayed upload of a segment may still arrive.
 func (r *Repository) recordRemoval(ctx context.Context, id string) error {
 	b, err := r.getHead(ctx, backupsFolder+id, id)
 	isBase := b.IsBase()
@@ -375,7 +391,8 @@ func (r *Repository) recordRemoval(ctx context.Context, id string) error {
 	return r.putEmpty(ctx, removedFolder+runOf(id))
 }
 
-// needLost adds the chunks of lost bases, so that one is whole again if its head is put back.
+// needLost marks as needed the chunks of the backups in lost, whose heads (describing objects) have vanished. A prune
+// then keeps those chunks, so such a backup is whole again if its head is put back.
 func (r *Repository) needLost(ctx context.Context, n *needed, lost lostBases) error {
 	if len(lost) == 0 {
 		return nil

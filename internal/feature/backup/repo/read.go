@@ -16,8 +16,10 @@ func (r *Repository) Read(ctx context.Context, id string, image Image, meter Met
 	return r.Salvage(ctx, id, image, meter, write, nil)
 }
 
-// Salvage is like [Repository.Read], but goes on after a loss, and calls lose with the lost ranges in ascending order
-// (at a moment, first those of its base). If [IsLost] matches its error, it has written all else.
+// Salvage calls write with the chunks of an image of the backup id, and continues past data that are lost. It calls
+// lose with the lost ranges in ascending order. For a moment of a continuous backup, the ranges of the base come first,
+// and then those of the later changes. If [IsLost] matches the error, everything else has been written, and the damage
+// is recorded. If lose is nil, the first loss ends the reading.
 func (r *Repository) Salvage(
 	ctx context.Context, id string, image Image, meter Meter, write WriteFunc, lose func(offset, length uint64),
 ) error {
@@ -52,8 +54,9 @@ type reading struct {
 // endsWith reports whether an error ends the reading. Only a salvage goes on, and only after a loss.
 func (r reading) endsWith(err error) bool { return err != nil && (r.lose == nil || !IsLost(err)) }
 
-// run reads the image, and returns the error that has ended it, or else the first loss. If a part of the list is lost, so
-// is the whole range between the neighbouring parts, since nothing else tells where the image had data.
+// run reads the image's chunks, following its list of chunks one stored part at a time. It returns the error that has
+// ended the reading, or else the first loss that a salvage has passed over. If a part of the list is lost, the whole
+// range between the neighbouring parts counts as lost, because nothing else tells where the image had data.
 func (r reading) run(ctx context.Context) (loss error) {
 	end := uint64(0) // of the last part that could be read
 	inGap := false   // a part after that one is lost
@@ -81,7 +84,8 @@ func (r reading) run(ctx context.Context) (loss error) {
 	return loss
 }
 
-// readPart writes the chunks of a part. It returns the error that ends the reading, or else the first loss.
+// readPart reads the chunks that the entries name, and passes them to r.write. A salvage reports lost chunks to r.lose,
+// and goes on. readPart returns the error that ends the reading, or else the first loss.
 func (r reading) readPart(ctx context.Context, entries []entry) error {
 	defer r.record(ctx)
 	losses := make([]error, len(entries))
@@ -103,7 +107,8 @@ func (r reading) readPart(ctx context.Context, entries []entry) error {
 	return cmp.Or(losses...)
 }
 
-// readEntry is [inspection.useEntry] at the pace of a meter.
+// readEntry reads and checks one chunk of an image, and calls use with its content. It waits until the meter admits the
+// chunk, and counts it as done afterwards.
 func (in *inspection) readEntry(ctx context.Context, image Image, e entry, meter Meter, use func([]byte) error) error {
 	length := in.chunkLength(image.Size, e.offset)
 	if err := meter.Admit(ctx, length); err != nil {
@@ -124,8 +129,10 @@ func (in *inspection) useEntry(ctx context.Context, e entry, use func([]byte) er
 	})
 }
 
-// runOverlaid is run for an image at a moment. It writes the base with zeroes where that has changed, and then the
-// changes. So it fetches each pack once, and a writer may skip zeroes.
+// runOverlaid reads an image at a moment of a continuous backup, and passes its data to r.write. The image consists of
+// a base (a whole backup) and an overlay of later changes, whose data are in objects called packs. runOverlaid first
+// writes the base, with zeroes in the changed ranges, and then the changes. So it fetches each pack only once, and the
+// writer may skip zeroes. It returns the error that has ended the reading, or else the first loss.
 func (r reading) runOverlaid(ctx context.Context) error {
 	overlay := r.image.Overlay
 	base := r
@@ -172,7 +179,8 @@ func (r reading) runOverlaid(ctx context.Context) error {
 	return cmp.Or(loss, cmp.Or(losses...))
 }
 
-// readPack fetches a pack, and writes the extents that it has.
+// readPack fetches a pack, an object with changed data of a continuous backup, and passes the data of the given extents
+// to r.write.
 func (r reading) readPack(ctx context.Context, name string, extents Extents) error {
 	length := uint64(0)
 	for _, e := range extents {

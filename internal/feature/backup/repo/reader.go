@@ -26,14 +26,15 @@ func (r *Reader) Fingerprint() string { return r.r.hash([]byte("fingerprint"))[:
 // ChunkBytes returns the size of the repository's chunks.
 func (r *Reader) ChunkBytes() uint64 { return r.r.ChunkBytes() }
 
-// List is [Repository.ListWithLost] and [Repository.WithMoments].
+// List returns the backups of a directory, including the lost ones, and those moments of its continuous backups that c
+// may choose. See [Repository.ListWithLost] and [Repository.WithMoments].
 func (r *Reader) List(ctx context.Context, directory string, c Chooser) ([]Listed, error) {
 	whole, err := r.r.listWithLost(ctx, directory, readerHeadsMax)
 	if err != nil {
 		return nil, err
 	}
 	if slices.ContainsFunc(whole, Listed.IsBase) {
-		_ = r.r.ReadFindings(ctx) // they only add gaps
+		_ = r.r.ReadFindings(ctx) // known damage only rules out some moments, so the listing works without it
 	}
 	return r.r.WithMoments(ctx, whole, c)
 }
@@ -47,7 +48,8 @@ type Chunk struct {
 	Name   string `json:"name"`
 }
 
-// ReadList returns one of [Image].Lists, which is never empty.
+// ReadList returns the chunks in one part of an image's list. name is an element of [Image].Lists. A part without
+// chunks counts as damaged.
 func (r *Reader) ReadList(ctx context.Context, name string) ([]Chunk, error) {
 	entries, err := r.r.getPart(ctx, name)
 	if err == nil && len(entries) == 0 {

@@ -14,7 +14,7 @@ const (
 	ageTagBytes   = 16
 )
 
-// sealedBytes returns the size of the object for some compressed bytes.
+// sealedBytes returns the size that the given number of compressed bytes have after encryption.
 func sealedBytes(packed int) uint64 {
 	pieces := (packed + agePieceBytes - 1) / agePieceBytes
 	return uint64(ageHeadBytes + packed + pieces*ageTagBytes)
@@ -30,7 +30,8 @@ type listedChunk struct {
 // tooSmall reports whether the object cannot have any content.
 func (l listedChunk) tooSmall() bool { return l.sized && l.bytes < sealedBytes(1) }
 
-// listSized returns the wanted chunks whose names begin with prefix. In a folder, the size of each costs a call.
+// listSized lists the chunks whose names begin with prefix and that wanted accepts, with their sizes if the storage
+// tells them. In a folder, each size costs a system call, so the filter is applied first.
 func (r *Repository) listSized(ctx context.Context, prefix string, wanted func(chunkName) bool) (found []listedChunk, err error) {
 	match := func(name string) bool { return chunkPattern.MatchString(name) && wanted(chunkName(name)) }
 	add := func(l listedChunk) {
@@ -53,8 +54,9 @@ func (r *Repository) listSized(ctx context.Context, prefix string, wanted func(c
 	return found, err
 }
 
-// findReusable returns an object that has some content, or "". It passes over archived objects: those may be readable for
-// some days, which serves a restore, but not a new backup.
+// findReusable returns the name of a stored chunk that has the given content, or "" if the content must be uploaded. It
+// skips the chunks that are damaged or about to be pruned. It also skips archived chunks: they may be readable for a
+// few days, which is enough for a restore, but not for a new backup.
 func (c *creation) findReusable(ctx context.Context, hash string, content []byte) (chunkName, error) {
 	found, err := c.listSized(ctx, hashPrefix(hash), func(name chunkName) bool { return !c.avoid.has(name.nameKey()) })
 	if err != nil {
@@ -74,9 +76,10 @@ func (c *creation) findReusable(ctx context.Context, hash string, content []byte
 	return "", nil
 }
 
-// checkReusable reads an object back and checks it in two cases: if a full backup would take it from another backup, or if an
-// upload of the content would have another size.
-// The size alone proves no damage, because releases may compress differently.
+// checkReusable returns an error if the stored chunk l must not be reused for content. It normally trusts the listing.
+// It downloads and checks the chunk in two cases: if a full backup would take the chunk from another backup, and if the
+// chunk's size differs from that of a new upload. The size alone proves no damage, because releases may compress
+// differently.
 func (c *creation) checkReusable(ctx context.Context, l listedChunk, content []byte) error {
 	return c.withBuffer(func(buffer []byte) ([]byte, error) {
 		inDoubt := c.head.Full && ownerOf(string(l.name)) != runOf(c.head.ID)

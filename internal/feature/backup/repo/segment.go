@@ -52,6 +52,7 @@ type segment struct {
 	hash     string // of the rest of the name, and of the content
 }
 
+// parseSegment decodes the name of a segment's index object. It reports false for any other name.
 func parseSegment(name string) (segment, bool) {
 	f := segmentPattern.FindStringSubmatch(name)
 	if f == nil {
@@ -95,7 +96,8 @@ func (r *Repository) rootOf(base Backup) segment {
 
 func (r *Repository) shortHash(content []byte) string { return r.hash(content)[:shortDigits] }
 
-// baseRunOf returns the run of the base of an index or a pack, or of its temporary file, and "" for any other object.
+// baseRunOf tells to which continuous backup an object belongs. For an index or a pack of a segment, or the temporary
+// file of either, it returns the end of the base's ID (see [runOf]). For any other object it returns "".
 func baseRunOf(name string) string {
 	if file, ok := strings.CutPrefix(name, TempFolder); ok {
 		file, _, _ = strings.Cut(file, ".")
@@ -108,8 +110,8 @@ func baseRunOf(name string) string {
 	return s.run
 }
 
-// LostSegment returns the index or the pack that the cause of a [Finding] is about, or "". With one, the base itself and
-// the moments before that can be restored.
+// LostSegment returns the name of the segment's object (an index or a pack) that the cause of a [Finding] mentions, or
+// "". If there is such a name, the base and the moments before that segment can still be restored.
 func LostSegment(cause string) string { return mentionPattern.FindString(cause) }
 
 // index is the content of a segment's object.
@@ -153,7 +155,8 @@ func (r ranges) all(yield func(offset, length uint64) bool) {
 	}
 }
 
-// getIndex reads and checks the index of a segment. If the index was moved into packs, it reads those.
+// getIndex reads and checks the index of a segment, which lists the segment's changed ranges. A large index is stored
+// in separate data objects (packs), which getIndex then reads too.
 func (r *Repository) getIndex(ctx context.Context, s segment) (index, error) {
 	text, err := r.get(ctx, s.name(), nil)
 	if err != nil {
@@ -195,7 +198,9 @@ type piece struct {
 	offset, length, at uint64 // at: in the pack
 }
 
-// pieces yields the pieces of each pack. They begin at multiples of 4 KiB, also after the short end of an image.
+// pieces lays out a segment's changed data in packs, the objects of at most chunkBytes that hold the data. For each
+// pack, it yields the pieces of the images' ranges that the pack contains. Within a pack, every piece begins at a
+// multiple of 4 KiB, even if the previous piece was the short end of an image.
 func (x index) pieces(chunkBytes uint64) iter.Seq[[]piece] {
 	return func(yield func([]piece) bool) {
 		var pack []piece

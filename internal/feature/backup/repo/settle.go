@@ -19,7 +19,8 @@ func (c *creation) storePending(ctx context.Context, round int) error {
 	return c.putHead(ctx, fmt.Sprintf("%s%s.%d", pendingFolder, c.head.ID, round), c.head)
 }
 
-// readAvoided reads which chunks are announced or damaged.
+// readAvoided sets c.avoid to the chunks that the backup must not use: those that are known to be damaged, and those
+// that a prune has announced it will delete.
 func (c *creation) readAvoided(ctx context.Context) (err error) {
 	if c.avoid, err = c.damagedChunks(ctx); err != nil {
 		return err
@@ -35,8 +36,10 @@ func (c *creation) readAvoided(ctx context.Context) (err error) {
 	})
 }
 
-// settle returns when a pending list is stored whose chunks exist, and which no prune will delete. The package comment
-// explains the order.
+// settle makes sure that all chunks of a new backup exist, and that no concurrent prune will delete them. It stores the
+// backup's description as pending, which protects the chunks from prunes that announce their deletes later. Then it
+// reads the existing announcements, and checks the chunks. It uploads again those that are missing or announced, and
+// repeats all this until a round finds none. The package comment explains why this order is safe.
 func (c *creation) settle(ctx context.Context) error {
 	for round := 1; round <= roundsMax; round++ {
 		if err := c.storePending(ctx, round); err != nil {
@@ -65,7 +68,8 @@ func (c *creation) settle(ctx context.Context) error {
 	return c.unlessDiscarded(ctx, err)
 }
 
-// lacking returns the chunks of the list, by name, that are missing, too small, archived or to be avoided.
+// lacking returns the chunks that the new backup refers to but cannot use: those that are missing, truncated, archived,
+// damaged, or about to be pruned. It checks only the shards (groups of chunks, by hash) that p covers.
 func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
 	wanted := make([]keys, shards)
 	err := c.eachPart(ctx, c.head.Images, func(_ Image, entries []entry) error {
@@ -91,7 +95,8 @@ func (c *creation) lacking(ctx context.Context, p pass) (keys, error) {
 	return lacking, err
 }
 
-// dropPresent deletes from the wanted chunks of a shard those that the backup may use.
+// dropPresent lists one shard (a group of chunks, by hash), and deletes from the set wanted each chunk that is present
+// and usable. The chunks that remain in wanted must be uploaded again.
 func (c *creation) dropPresent(ctx context.Context, shard int, wanted keys) error {
 	if len(wanted) == 0 {
 		return nil
@@ -108,7 +113,8 @@ func (c *creation) dropPresent(ctx context.Context, shard int, wanted keys) erro
 	return err
 }
 
-// replace reads some chunks again, and replaces the parts that name them.
+// replace reads the data of the lacking chunks from the images again, and stores them. It rewrites each part of an
+// image's list of chunks that named such a chunk.
 func (c *creation) replace(ctx context.Context, lacking keys) error {
 	for i, image := range c.head.Images {
 		for j, name := range image.Lists {
@@ -135,7 +141,8 @@ func (c *creation) replace(ctx context.Context, lacking keys) error {
 	return nil
 }
 
-// commit makes the backup complete. The put of its head is the step that commits.
+// commit makes the backup complete by storing its final head, the object that describes it. It then lists the backup's
+// heads, to confirm that the backup was not removed while it was being made.
 func (c *creation) commit(ctx context.Context) error {
 	if err := c.putHead(ctx, backupsFolder+c.head.ID, c.head); err != nil {
 		return err
@@ -153,7 +160,8 @@ func (c *creation) commit(ctx context.Context) error {
 	return nil
 }
 
-// unlessDiscarded explains the loss of the backup's own objects if it has been discarded.
+// unlessDiscarded returns err, unless the backup has been removed while it was being made. That explains why its
+// objects are missing, so the result then reports the removal instead.
 func (c *creation) unlessDiscarded(ctx context.Context, err error) error {
 	if _, gone := c.headsOf(ctx, c.head.ID); errors.Is(gone, errNoBackup) {
 		return errDiscarded()

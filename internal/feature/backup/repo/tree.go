@@ -26,7 +26,8 @@ type Tip struct {
 // TipOf returns the tip that is a base itself.
 func (r *Repository) TipOf(base Backup) Tip { return Tip{Backup: base, Base: base, at: r.rootOf(base)} }
 
-// newTip returns the tip at a segment with the index x. head describes the directory at that moment.
+// newTip returns the moment of a continuous backup that ends with the segment s, whose index is x. base is the whole
+// backup that the segments build on, and head describes the directory at that moment.
 func newTip(base Backup, s segment, x index, head Backup) Tip {
 	head.ID = s.id()
 	head.Position = s.position
@@ -50,7 +51,8 @@ type Tree struct {
 	lost     map[string]error   // by hash: why a segment's own objects cannot be read
 }
 
-// ListTree lists the segments of a base. It reads no object, but knows the damage that was found.
+// ListTree lists the segments (uploads of changes) that build on base, the whole backup of a continuous backup. It
+// reads no object, but marks as lost the segments that earlier readers have found damaged.
 func (r *Repository) ListTree(ctx context.Context, base Backup) (*Tree, error) {
 	t, err := r.listTree(ctx, base)
 	if err != nil {
@@ -74,6 +76,8 @@ func (r *Repository) listTree(ctx context.Context, base Backup) (*Tree, error) {
 	return t, err
 }
 
+// listTreeOnce lists the segments (uploads of changes) that build on the whole backup base. It marks a segment as lost
+// if its parent segment is missing, or if some of its packs, the objects with its data, are missing.
 func (r *Repository) listTreeOnce(ctx context.Context, base Backup) (*Tree, error) {
 	root := r.rootOf(base)
 	t := &Tree{r: r, base: base, segments: []segment{root}, byHash: map[string]segment{root.hash: root}, lost: map[string]error{}}
@@ -115,7 +119,8 @@ func (t *Tree) parentOf(s segment) (segment, bool) {
 	return parent, ok && parent.number+1 == s.number
 }
 
-// mentionedIn returns the segment whose index or pack a text names.
+// mentionedIn returns the segment to which the object named in an error's text belongs. It reports false if the text
+// names no object of a segment of this tree.
 func (t *Tree) mentionedIn(text string) (segment, bool) {
 	if name := LostSegment(text); name != "" {
 		for _, s := range t.segments[1:] {
@@ -127,7 +132,8 @@ func (t *Tree) mentionedIn(text string) (segment, bool) {
 	return segment{}, false
 }
 
-// lose records the loss of a segment's object that err names. It reports whether err is such a loss, and a new one.
+// lose marks a segment as lost if err says that one of the segment's objects is missing, damaged or archived. It
+// reports whether it has marked a segment that was not marked before.
 func (t *Tree) lose(err error) bool {
 	if !IsLost(err) {
 		return false
@@ -150,7 +156,8 @@ func (t *Tree) Gap() error {
 	return nil
 }
 
-// split returns the root and the segments before any gap, and the others.
+// split divides the segments of a continuous backup by whether their moments can be restored. sound begins with the
+// entry that stands for the base. cutOff has the lost segments, and all that build on a lost segment.
 func (t *Tree) split() (sound, cutOff []segment) {
 	reached := map[string]bool{"": true} // by hash; "" is the parent of the root
 	for _, s := range t.segments {
@@ -185,8 +192,10 @@ func (t *Tree) AfterGap() []Moment {
 
 func (s segment) moment() Moment { return Moment{s.id(), s.position, s.time} }
 
-// Ends returns the last admitted moment of each branch and of each tag, by position. One may be the base. Any other
-// admitted moment is continued by one of these, of the same site.
+// Ends returns the last restorable moments of a continuous backup among those that admits accepts, sorted by position.
+// There can be several: the backup forks where two segments were appended to the same moment, and each tag has its own
+// last moment too. One of the results may be the base itself. Every other accepted moment is continued by one of the
+// results, within the same tag and so at the same site.
 func (t *Tree) Ends(ctx context.Context, admits func(events.Position, events.Instant) bool) ([]Tip, error) {
 	sound, _ := t.split()
 	sound = slices.DeleteFunc(sound, func(s segment) bool { return !admits(s.position, s.time) })
@@ -211,7 +220,9 @@ func (t *Tree) Ends(ctx context.Context, admits func(events.Position, events.Ins
 	return tips, err
 }
 
-// tipAt returns the tip at a segment. It reads the segment's index and, if that has no head, the index that has it.
+// tipAt returns the description of the moment that ends with the segment s. The directory's description (the head) is
+// stored only in some segments. So tipAt reads the index of s and, if that has no head, the index of the earlier
+// segment that has it.
 func (t *Tree) tipAt(ctx context.Context, s segment) (Tip, error) {
 	path, err := t.pathTo(s)
 	if err != nil || len(path) == 0 {
@@ -226,7 +237,7 @@ func (t *Tree) tipAt(ctx context.Context, s segment) (Tip, error) {
 	return newTip(t.base, s, x, description(*head)), err
 }
 
-// pathTo returns the segments from the first up to s.
+// pathTo returns the segments that lead from the base to s, oldest first and including s. It fails if one is missing.
 func (t *Tree) pathTo(s segment) (path []segment, _ error) {
 	for s.number > 0 {
 		parent, ok := t.parentOf(s)

@@ -27,7 +27,8 @@ type Verified struct {
 	Unrecorded error
 }
 
-// verification is the state of a verification or a survey.
+// verification is the state of a check of backups. A full verification reads every chunk. A survey is a cheaper check,
+// which trusts each chunk that is listed and not known to be damaged.
 type verification struct {
 	*inspection
 	meter   Meter // nil in a survey
@@ -67,10 +68,11 @@ func (r *Repository) Verify(ctx context.Context, ids []string, meter Meter) (Ver
 }
 
 // Survey records a [Finding] for every backup that needs a chunk which is missing, archived or known to be damaged. It
-// reads all lists, like a prune, but no chunk that is above suspicion.
+// reads every backup's list of chunks, but downloads only the chunks that are suspect.
 func (r *Repository) Survey(ctx context.Context) error { return new(verification).run(ctx, r, nil) }
 
-// Reconsider surveys the backups that have findings, and ends those which later uploads have healed.
+// Reconsider checks again the backups that are recorded as damaged, and clears the record of each backup that is whole
+// again. A later backup heals an earlier one if it uploads the content of the lost chunks again.
 func (r *Repository) Reconsider(ctx context.Context) error {
 	if err := r.ReadFindings(ctx); err != nil {
 		return err
@@ -126,7 +128,8 @@ func (v *verification) run(ctx context.Context, r *Repository, ids []string) (er
 	return nil
 }
 
-// selectBackups reads the heads of the given backups, or else of all committed ones. A lost head counts as damage.
+// selectBackups reads the descriptions of the backups with the given IDs, or of all committed backups if ids is empty.
+// A backup whose description is lost is recorded as damaged, and not returned.
 func (v *verification) selectBackups(ctx context.Context, ids []string) (backups []Backup, err error) {
 	if len(ids) == 0 {
 		h, err := v.listHeads(ctx, "")
@@ -150,13 +153,15 @@ func (v *verification) selectBackups(ctx context.Context, ids []string) (backups
 	return backups, nil
 }
 
-// runPass checks the chunks that some backups have in the shards of one pass.
+// runPass checks the chunks of some backups, and records the backups that have lost any. To bound memory, it handles
+// only the shards (groups of chunks, by hash) that p covers.
 func (v *verification) runPass(ctx context.Context, backups []Backup, p pass) error {
 	v.seen = keys{}
 	v.lost = map[uint64]bool{}
 	v.trusted = keys{}
 	check := v.check
 	if v.meter == nil {
+		// Without a meter this is a survey, which trusts the listed chunks that are not known to be damaged.
 		check = v.survey
 		err := v.listShards(ctx, p.covers, func(c chunkName, archived bool) {
 			if !archived && !v.known.has(c.nameKey()) {
@@ -176,7 +181,8 @@ func (v *verification) runPass(ctx context.Context, backups []Backup, p pass) er
 	return nil
 }
 
-// classify adds a lost object of a backup to the result, and returns any other error.
+// classify handles an error from checking the backup b. If the error means that an object is lost, classify records b
+// as damaged and returns nil. It returns any other error.
 func (v *verification) classify(ctx context.Context, b Backup, err error) error {
 	if !IsLost(err) {
 		return err
@@ -189,6 +195,7 @@ func (v *verification) classify(ctx context.Context, b Backup, err error) error 
 	case v.result.Damaged[b.ID] == "": // only the first cause is kept
 		v.result.Damaged[b.ID] = err.Error()
 		v.result.Archived = v.result.Archived || errors.Is(err, ErrArchived)
+		// When known damage is being rechecked (healing), the backup has its record already.
 		if !v.healing {
 			v.condemn(ctx, b, err)
 		}
@@ -196,8 +203,9 @@ func (v *verification) classify(ctx context.Context, b Backup, err error) error 
 	return nil
 }
 
-// survey returns the error of a backup's first lost object in one pass. Only a read proves a loss, because an object
-// may have been put back.
+// survey checks cheaply whether a backup has all its chunks in the shards that p covers, and returns the error of the
+// first lost object. It skips the chunks in v.trusted, which are listed and not known to be damaged. It reads the other
+// chunks before it calls them lost, because an object may have been put back.
 func (v *verification) survey(ctx context.Context, b Backup, p pass) error {
 	return v.eachPart(ctx, b.Images, func(image Image, entries []entry) error {
 		for _, e := range entries {
@@ -213,8 +221,8 @@ func (v *verification) survey(ctx context.Context, b Backup, p pass) error {
 	})
 }
 
-// check reads a backup's chunks in one pass, except those that were read for another backup. If objects are lost, it
-// returns the error of the first.
+// check reads a backup's chunks in the shards (groups of chunks, by hash) that p covers. It skips the chunks that were
+// read for another backup. It goes on after a lost object, and then returns the error of the first.
 func (v *verification) check(ctx context.Context, b Backup, p pass) (loss error) {
 	for _, image := range b.Images {
 		for _, name := range image.Lists {
@@ -228,7 +236,9 @@ func (v *verification) check(ctx context.Context, b Backup, p pass) (loss error)
 	return loss
 }
 
-// checkPart is [verification.check] for one part of an image's list.
+// checkPart reads and checks the chunks that one part of an image's list names, as far as the pass p covers them. A
+// chunk that an earlier call has read is not read again. If any of the part's chunks is lost, checkPart returns an
+// error about the first.
 func (v *verification) checkPart(ctx context.Context, image Image, name string, p pass) error {
 	entries, err := v.getPart(ctx, name)
 	if err != nil {
@@ -276,7 +286,9 @@ func (v *verification) checkEntry(ctx context.Context, image Image, e entry) err
 	return nil
 }
 
-// checkSegments returns the first loss among the segments of a base. A survey reads only those that were found lost.
+// checkSegments checks the segments (uploads of changes) that build on the whole backup base, and returns the first
+// loss, or any other error. A full verification reads every segment that can be reached. The cheaper survey, which has
+// no meter, rereads only the segments that were found lost before.
 func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 	t, err := v.listTree(ctx, base)
 	if err != nil {
@@ -309,7 +321,8 @@ func (v *verification) checkSegments(ctx context.Context, base Backup) error {
 	return cmp.Or(err, cmp.Or(losses...), lostIndex, t.Gap())
 }
 
-// checkPack reads a pack. The meter learns of the bytes only afterwards, because their number is not known before.
+// checkPack reads and checks a pack, an object with the data of a segment. It charges the bytes to the meter only
+// afterwards, because the pack's length is not known before.
 func (v *verification) checkPack(ctx context.Context, name string) error {
 	var length uint64
 	err := v.withChunk(ctx, func(buffer []byte) error {
@@ -328,8 +341,9 @@ func (v *verification) checkPack(ctx context.Context, name string) error {
 	return v.meter.Admit(ctx, length)
 }
 
-// addLostBases adds to the result the lost bases among some IDs, or all lost bases if there are no IDs. They need no
-// finding, because a listing shows them.
+// addLostBases adds to the result the lost bases: whole backups that have vanished, although segments of changes still
+// build on them. If ids is not empty, it adds only the bases in ids. No finding of damage is stored for them, because
+// any listing reveals the loss.
 func (v *verification) addLostBases(ctx context.Context, ids []string) error {
 	lost, err := v.findLostBases(ctx, "")
 	for run := range lost {

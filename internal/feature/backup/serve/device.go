@@ -34,7 +34,7 @@ func (d *device) Bitmaps(context.Context) []nbd.Bitmap { return nil }
 func (d *device) Ended() <-chan struct{}               { return nil }
 func (d *device) Abandon()                             { d.abandon() }
 
-// do runs a request, and gives its error a number.
+// do runs an NBD request, and adds to its error the error number for the client: ENOSPC for a full disk, and else EIO.
 func (d *device) do(ctx context.Context, request func() error) error {
 	defer context.AfterFunc(ctx, d.abandon)() // the server cancels a request only to end the session
 	err := request()
@@ -66,6 +66,7 @@ func (d *device) withContent(ctx context.Context, request func(content) error) e
 	return d.withOverlay(ctx, func(o *overlay) error { return request(o) })
 }
 
+// ReadAt implements [nbd.Device]. For sequential reads, it also starts to fetch the following chunks in the background.
 func (d *device) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	return d.withContent(ctx, func(c content) error {
 		chunk := d.moment.images[d.index].chunkBytes
@@ -108,6 +109,8 @@ func (d *device) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) 
 
 func (d *device) Flush(ctx context.Context, done func(error)) { done(d.flush(ctx)) }
 
+// flush makes the client's writes durable. A backup that is not pinned has no files for writes yet, so there is nothing
+// to flush.
 func (d *device) flush(ctx context.Context) error {
 	if !d.moment.isPinned() {
 		return nil

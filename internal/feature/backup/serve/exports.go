@@ -89,7 +89,9 @@ func Open(ctx context.Context, cfg Config) (_ *Exports, err error) {
 	return e, nil
 }
 
-// start learns which repository is served, and opens the moments that the scratch folder has pinned.
+// start connects to the repository, and reopens the backups that the scratch folder has pins for. A pin is a file that
+// ties a directory's saved writes to one backup of one repository. If there are pins, an unreachable repository is no
+// error, because the scratch folder may have all data that guests need. A different repository is always an error.
 func (e *Exports) start(ctx context.Context) (err error) {
 	var pins []pin
 	if e.objects.scratch != nil {
@@ -145,7 +147,8 @@ func (e *Exports) Close() (err error) {
 	return err
 }
 
-// List implements [nbd.Exports]. It names each directory's pinned backup, or else its latest.
+// List implements [nbd.Exports]. It returns the exports of one backup per directory. That is the backup to which the
+// directory's writes in the scratch folder belong (its pinned backup), or else the latest backup.
 func (e *Exports) List(ctx context.Context) (names []string, _ error) {
 	from, err := e.connect(ctx)
 	if err != nil {
@@ -194,12 +197,14 @@ func exportsOf(b repo.Backup, selector string) (names []string) {
 func (e *Exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 	d, err := e.openDevice(ctx, export)
 	if err != nil {
-		e.cfg.Log.Warn("an export was refused", "export", export, "error", err) // libnbd does not show the reason
+		e.cfg.Log.Warn("an export was refused", "export", export, "error", err) // libnbd does not show the reason to its user
 		return nil, err
 	}
 	return d, nil
 }
 
+// openDevice opens the export POOL/DIR/IMAGE@SELECTOR for one NBD session. The selector is "latest", a backup's ID, or
+// a time. The device is writable only if the server has a scratch folder.
 func (e *Exports) openDevice(ctx context.Context, export string) (*device, error) {
 	path, selector, _ := strings.Cut(export, "@")
 	name, err := events.ParseImage(path)
@@ -232,7 +237,9 @@ func (e *Exports) openDevice(ctx context.Context, export string) (*device, error
 	return d, nil
 }
 
-// acquire returns the moment that a selector means. With a scratch folder, a directory has only one.
+// acquire returns the open backup of a directory that a selector names, and counts one more session on it until release
+// is called. The selector is the text after the @ of an export: "latest", an ID or a time. With a scratch folder for
+// writes, only one backup of a directory can be open.
 func (e *Exports) acquire(ctx context.Context, directory, selector string) (_ *moment, release func(), _ error) {
 	key := directory
 	if e.objects.scratch == nil {
@@ -265,7 +272,9 @@ func (e *Exports) acquire(ctx context.Context, directory, selector string) (_ *m
 	return m.moment, release, nil
 }
 
-// admit makes the moment under a key answer to a selector that was resolved to p. It needs the lock.
+// admit makes sure that e.open[key] serves a selector, the text after the @ of an export. p describes the backup that
+// the selector was resolved to. admit opens that backup if nothing is open under the key, and fails if a different
+// backup is open there. The caller holds e.mu.
 func (e *Exports) admit(key, selector string, p pin) error {
 	switch m := e.open[key]; {
 	case m == nil:
@@ -281,7 +290,9 @@ func (e *Exports) admit(key, selector string, p pin) error {
 	return nil
 }
 
-// resolve finds in the repository what a selector means now.
+// resolve finds the backup of a directory that a selector means now. The selector is "latest", a backup's ID, or a
+// time. The result has everything that is needed to serve that backup. resolve fails if a lost segment of a continuous
+// backup may hide a later match.
 func (e *Exports) resolve(ctx context.Context, directory, selector string) (pin, error) {
 	from, err := e.connect(ctx)
 	if err != nil {

@@ -31,7 +31,9 @@ type fetcher struct {
 	turn    *semaphore.Weighted // of one
 }
 
-// run returns when the scratch folder has all of a moment, or when ctx ends.
+// run copies all objects of the backup m into the local scratch folder, so that the guests that run on it survive its
+// removal from the repository. It retries after failures, and returns when the copy is complete or ctx ends. Only one
+// backup is copied at a time.
 func (f fetcher) run(ctx context.Context, m *moment) {
 	log := f.log.With("directory", m.backup.Directory, "backup", m.backup.ID)
 	log.Info("the scratch folder is pinned to a backup: no schedule or command may remove that until it is fetched",
@@ -50,8 +52,8 @@ func (f fetcher) run(ctx context.Context, m *moment) {
 	}
 }
 
-// fetch copies the objects of a moment that the scratch folder lacks. It goes on after a lost object, so that all others are
-// saved, and stops at any other error.
+// fetch copies those objects of the backup m that the local scratch folder lacks. It goes on after an object that is
+// missing or damaged, so that all other objects are saved. It stops at any other error.
 func (f fetcher) fetch(ctx context.Context, m *moment) (failed error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -77,7 +79,8 @@ func (f fetcher) fetch(ctx context.Context, m *moment) (failed error) {
 	return cmp.Or(context.Cause(ctx), failed, lost)
 }
 
-// keep copies an object into the scratch folder, unless that would take the space which is left to guests.
+// keep copies an object from the repository into the scratch folder. It fails with errNoRoom if that would use the disk
+// space that is reserved for guests' writes.
 func (f fetcher) keep(ctx context.Context, ref reference) error {
 	free, total, err := f.free(f.objects.scratch.folder)
 	if err != nil {

@@ -46,7 +46,8 @@ func (m *image) list(ctx context.Context, i int) ([]repo.Chunk, error) {
 	return o.list, nil
 }
 
-// boundsOf returns the range that list i covers. It reads the list only the first time.
+// boundsOf returns the range of the image that is covered by part i of its list of chunks. It reads that part only the
+// first time.
 func (m *image) boundsOf(ctx context.Context, i int) (span, error) {
 	if m.bounds[i].Load() == nil {
 		chunks, err := m.list(ctx, i)
@@ -58,7 +59,9 @@ func (m *image) boundsOf(ctx context.Context, i int) (span, error) {
 	return *m.bounds[i].Load(), nil
 }
 
-// locate returns the span at an offset.
+// locate returns the span that contains an offset: a range of the image that is either all zeroes, or stored in one
+// object. For a moment of a continuous backup, the changes in m.Overlay take precedence over the chunks of the whole
+// backup (the base).
 func (m *image) locate(ctx context.Context, offset uint64) (s span, err error) {
 	o := m.Overlay
 	if o == nil {
@@ -86,7 +89,9 @@ func (m *image) locate(ctx context.Context, offset uint64) (s span, err error) {
 	return s, err
 }
 
-// locateInLists returns the span at an offset, by bisecting the lists. With a lost list, all between its neighbours is lost.
+// locateInLists returns the span that contains an offset: a stored chunk, or a range of zeroes. It does a binary search
+// over the parts of the image's list of chunks, which are fetched on demand. If a part is lost, the search fails only
+// for offsets between that part's neighbours.
 func (m *image) locateInLists(ctx context.Context, offset uint64) (span, error) {
 	hole := span{from: offset, to: m.Size}
 	for low, high := 0, len(m.Lists); low < high; {
@@ -106,7 +111,9 @@ func (m *image) locateInLists(ctx context.Context, offset uint64) (span, error) 
 	return hole, nil
 }
 
-// middle returns the index and the bounds of the middle one of the lists from low up to high, or of another if that is lost.
+// middle picks the next probe of a binary search over m.Lists[low:high], the parts of the image's list of chunks. It
+// returns the index of the middle part, and the range of the image that the part covers. If that part is lost, it tries
+// the others in turn.
 func (m *image) middle(ctx context.Context, low, high int) (i int, covered span, err error) {
 	count := high - low
 	for tried := range count {
@@ -119,7 +126,8 @@ func (m *image) middle(ctx context.Context, low, high int) (i int, covered span,
 	return i, covered, err
 }
 
-// locateIn returns the span at an offset that a list covers: its chunk, or else the zeroes up to the next chunk.
+// locateIn looks up an offset in the part of the image's list of chunks that has the index list and covers the offset.
+// It returns the range of the chunk at that offset, or else the range of zeroes up to the next chunk.
 func (m *image) locateIn(ctx context.Context, list int, offset uint64) (span, error) {
 	chunks, err := m.list(ctx, list)
 	if err != nil {
@@ -136,7 +144,7 @@ func (m *image) locateIn(ctx context.Context, list int, offset uint64) (span, er
 	return span{from: offset, to: min(chunks[i].Offset, m.Size)}, nil
 }
 
-// ReadAt fetches the chunks of a large read side by side.
+// ReadAt fills p with the image's data at an offset. If the range spans several chunks, it fetches them concurrently.
 func (m *image) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	var others errgroup.Group
 	others.SetLimit(requestsMax)
@@ -156,7 +164,8 @@ func (m *image) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	}
 }
 
-// readIn fills p from an offset, all within one span.
+// readIn fills p with the image's data at an offset. The whole range must lie within s, which is either all zeroes or
+// stored in one object.
 func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) error {
 	if s.chunk == "" {
 		clear(p)
@@ -175,7 +184,8 @@ func (m *image) readIn(ctx context.Context, s span, p []byte, offset uint64) err
 	return nil
 }
 
-// Extents is that of [nbd.Device]. It reads no chunk.
+// Extents tells which parts of a range are data and which are holes, as [nbd.Device] does. It reads no chunk, and may
+// describe only the beginning of the range.
 func (m *image) Extents(ctx context.Context, offset, length uint64) (all []nbd.Extent, _ error) {
 	for end := offset + length; offset < end && len(all) < extentsMax; {
 		s, err := m.locate(ctx, offset)
@@ -195,7 +205,8 @@ func (m *image) Extents(ctx context.Context, offset, length uint64) (all []nbd.E
 	return all, nil
 }
 
-// eachObject calls each with all that the image consists of, as far as its lists can be read.
+// eachObject calls each with every repository object that the image needs: the parts of its list of chunks, the chunks,
+// and the packs of later changes. It goes on after a part that cannot be read, and returns the first such error.
 func (m *image) eachObject(ctx context.Context, each func(reference)) (failed error) {
 	for i := 0; i < len(m.Lists) && ctx.Err() == nil; i++ {
 		chunks, err := m.list(ctx, i)

@@ -15,7 +15,8 @@ import (
 // selectorsMax bounds [pin].Selectors.
 const selectorsMax = 256
 
-// moment is a backup that sessions have open, or that the scratch folder has pinned.
+// moment is a backup that is being served. It is pinned once the scratch folder has files for the writes to its images,
+// and a [pin] that ties those files to this backup.
 type moment struct {
 	backup   repo.Backup
 	images   []*image
@@ -46,7 +47,8 @@ func (m *moment) answersTo(selector string) bool {
 	return selector == m.backup.ID || slices.Contains(m.pin.Selectors, selector)
 }
 
-// addSelector makes a text mean this moment from now on.
+// addSelector makes a selector, the text after the @ of an export, mean this backup from now on. If the backup already
+// has files for writes in the scratch folder, the selector is saved there, so that it survives a restart.
 func (m *moment) addSelector(selector string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -68,8 +70,9 @@ func (m *moment) overlayName(i int) string {
 	return filepath.Join(m.scratch.folderOf(m.backup.Directory), strconv.Itoa(i))
 }
 
-// overlay returns the overlay of image i. The first call pins the moment. Opening an export does not, because listing the
-// exports opens them all.
+// overlay returns the overlay of image i: the files in the scratch folder that take the writes to that image. The first
+// call creates the overlays of all images, which ties the directory to this backup for good. That is not done when an
+// export is opened, because a client that lists the exports opens them all.
 func (m *moment) overlay(i int) (*overlay, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -81,7 +84,9 @@ func (m *moment) overlay(i int) (*overlay, error) {
 	return m.overlays[i], nil
 }
 
-// create pins the moment: it makes the overlays, and then stores the pin, which commits them.
+// create makes an empty overlay (the files for a guest's writes) for each image of the backup, and opens the overlays.
+// In between, it stores the pin, the file that says which backup the overlays belong to. The overlays count only once
+// the pin is stored.
 func (m *moment) create() error {
 	if err := m.scratch.fs.MkdirAll(m.scratch.folderOf(m.backup.Directory)); err != nil {
 		return err
@@ -97,7 +102,8 @@ func (m *moment) create() error {
 	return m.open()
 }
 
-// open opens the overlays of a moment whose pin is stored.
+// open opens the overlay (the files with a guest's writes) of each image of the backup, and then calls m.onPinned. The
+// overlays must exist, and so must the pin, the file that says which backup they belong to.
 func (m *moment) open() error {
 	for i, image := range m.images {
 		o, err := openOverlay(m.scratch.fs, m.overlayName(i), image, image.Size)

@@ -61,7 +61,8 @@ func (s *objects) get(ctx context.Context, ref reference) (*object, error) {
 	return o, err
 }
 
-// await returns an object, and tries again while the repository fails. It fails only if the object is lost, or when ctx ends.
+// await returns a chunk or a list from the memory cache, the scratch folder or the repository. It retries for as long
+// as the repository is unreachable. It fails only if the object is missing or damaged, or when ctx ends.
 func (s *objects) await(ctx context.Context, ref reference) (*object, error) {
 	backoff := wait.Backoff{First: retryDelayFirst, Max: retryDelayMax}
 	for ctx.Err() == nil {
@@ -116,6 +117,8 @@ func (s *objects) load(ctx context.Context, ref reference) (*object, error) {
 	return o, err
 }
 
+// download reads a chunk or a list from the repository into the given object. It first waits until few enough downloads
+// are in flight, to bound memory and requests.
 func (s *objects) download(ctx context.Context, ref reference, into *object) error {
 	from, err := s.connect(ctx)
 	if err != nil {
@@ -134,7 +137,8 @@ func (s *objects) download(ctx context.Context, ref reference, into *object) err
 	return err
 }
 
-// keep copies an object into the scratch folder. It displaces nothing that guests have in memory.
+// keep copies a chunk or a list into the scratch folder. It does not add the object to the memory cache, so it evicts
+// nothing that guests are using.
 func (s *objects) keep(ctx context.Context, ref reference) error {
 	o, err := s.await(ctx, ref)
 	if err != nil {

@@ -48,7 +48,9 @@ type overlay struct {
 
 func mapBytes(size uint64) uint64 { return size/sectorBytes/sectorsPerByte + 1 }
 
-// createOverlay makes the files of an overlay. It refuses those that have changes, which can only have lost their pin.
+// createOverlay creates the two sparse files that take the writes to an image of a backup: name.data, and name.map with
+// the state of each sector. It fails if the files exist and have writes. The file that says which backup those writes
+// belong to (the pin) must then have been lost.
 func createOverlay(fsys vfs.FS, name string, size uint64) error {
 	create := func(name string, size uint64, check func(vfs.File) error) error {
 		f, err := fsys.Create(name)
@@ -66,7 +68,8 @@ func createOverlay(fsys vfs.FS, name string, size uint64) error {
 	return create(name+".data", size, func(vfs.File) error { return nil })
 }
 
-// checkUnused fails if an overlay's map has a sector that is not unchanged.
+// checkUnused fails if states, the map of an overlay's sectors, marks any sector as written or zeroed. name is the
+// overlay's name, for the error.
 func checkUnused(states vfs.File, name string) error {
 	size, err := states.Size()
 	buffer := make([]byte, min(size, 1<<20))
@@ -120,7 +123,8 @@ func (w window) get(sector uint64) state {
 	return state(*b >> shift & stateMask)
 }
 
-// run returns the state at an offset, and the offset at which it or the window ends.
+// run returns the state (unchanged, written or zeroed) of the sector at an offset. It also returns the offset at which
+// the sectors with that state end, which is at most the end of the window.
 func (w window) run(offset uint64) (state, uint64) {
 	sector := offset / sectorBytes
 	if sector == w.first && bytes.Count(w.bytes, []byte{0}) == len(w.bytes) { // all is unchanged, as in most of a large image
@@ -133,7 +137,8 @@ func (w window) run(offset uint64) (state, uint64) {
 	return s, sector * sectorBytes
 }
 
-// setAll gives all sectors of the window a state, in memory, and reports whether any had another.
+// setAll sets the state of all sectors in the window to s, only in memory. It reports whether that has changed any
+// sector.
 func (w window) setAll(s state) (changed bool) {
 	for sector := w.first; sector < w.end; sector++ {
 		changed = changed || w.get(sector) != s
@@ -148,7 +153,8 @@ func (o *overlay) ReadAt(ctx context.Context, p []byte, offset uint64) error {
 	return o.read(p, offset, func(p []byte, offset uint64) error { return o.base.ReadAt(ctx, p, offset) })
 }
 
-// read fills p by the states of its sectors, and leaves the unchanged ones to readUnchanged.
+// read fills p with the image's data at an offset. Sectors that a guest has written or zeroed come from the overlay.
+// For each range that is still as in the backup, it calls readUnchanged.
 func (o *overlay) read(p []byte, offset uint64, readUnchanged func([]byte, uint64) error) error {
 	w, err := o.window(offset, uint64(len(p)))
 	for len(p) > 0 && err == nil {
@@ -170,7 +176,8 @@ func (o *overlay) read(p []byte, offset uint64, readUnchanged func([]byte, uint6
 	return err
 }
 
-// Extents implements [content].
+// Extents implements [content]. It describes only the first stretch of sectors that have the same state (unchanged,
+// written or zeroed), which may be shorter than length.
 func (o *overlay) Extents(ctx context.Context, offset, length uint64) ([]nbd.Extent, error) {
 	// Most runs are short, but clients ask for all the rest of an image each time. So a first look reads little of the map.
 	const firstLook = 8 << 20
@@ -194,7 +201,8 @@ func (o *overlay) Extents(ctx context.Context, offset, length uint64) ([]nbd.Ext
 	return []nbd.Extent{{Length: length, Hole: s == zeroed, Zero: s == zeroed}}, nil
 }
 
-// change stores p, or zeroes if p is nil. It stores whole sectors directly. Only a part of a sector needs to read the base.
+// change writes p to the overlay at an offset, or writes length zeroes if p is nil. Whole sectors are stored directly.
+// A partial sector is merged with its old content, which may have to be read from the backup.
 func (o *overlay) change(ctx context.Context, p []byte, offset, length uint64) (err error) {
 	for done := uint64(0); done < length && err == nil; {
 		at := offset + done
@@ -221,7 +229,8 @@ func (o *overlay) change(ctx context.Context, p []byte, offset, length uint64) (
 	return err
 }
 
-// patch changes a part of one sector.
+// patch writes p to a part of one sector, or zeroes that part if p is nil. It reads the sector's old content, and
+// stores the whole sector in the overlay.
 func (o *overlay) patch(ctx context.Context, p []byte, offset, length uint64) error {
 	from := offset - offset%sectorBytes
 	sector := make([]byte, min(sectorBytes, o.size-from))
@@ -240,7 +249,8 @@ func (o *overlay) patch(ctx context.Context, p []byte, offset, length uint64) er
 	return o.store(sector, from, uint64(len(sector)))
 }
 
-// store writes p to whole sectors, or zeroes them if p is nil. It needs the lock.
+// store writes p to whole sectors of the overlay, or zeroes them if p is nil, and records their new state in the
+// overlay's map. The caller holds o.mu.
 func (o *overlay) store(p []byte, offset, length uint64) error {
 	w, err := o.window(offset, length)
 	if err = cmp.Or(o.broken, err); err != nil {

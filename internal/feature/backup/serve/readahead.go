@@ -20,7 +20,9 @@ type readAhead struct {
 // stream has the index of the chunk that was read last, and the end of those that were requested.
 type stream struct{ last, window, end uint64 }
 
-// next takes the first and the last chunk of a read, and returns the range of chunks to request now.
+// next records a read of the chunks with the indexes first to last. It returns the chunks to fetch in advance, from the
+// index from up to but excluding to. That range is empty unless the read moves a sequential reader (a stream) on to a
+// new chunk. Each such step doubles the stream's read-ahead, up to r.most.
 func (r *readAhead) next(first, last uint64) (from, to uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -53,7 +53,8 @@ func openScratch(fsys vfs.FS, folder string) (*scratch, error) {
 	return &scratch{fs: fsys, folder: folder, lock: lock}, err
 }
 
-// fileName keeps the names in a repository from choosing paths.
+// fileName returns a hash of a name, for use as a file name. So a name from a repository cannot point outside the
+// scratch folder.
 func fileName(name string) string {
 	sum := sha256.Sum256([]byte(name))
 	return hex.EncodeToString(sum[:16])
@@ -63,7 +64,8 @@ func (s *scratch) folderOf(directory string) string {
 	return filepath.Join(s.folder, fileName(directory))
 }
 
-// pins reads the pins of all directories in the scratch folder.
+// pins reads the pin of each directory in the scratch folder. A pin is the file that says which backup the directory's
+// saved writes belong to.
 func (s *scratch) pins() (all []pin, _ error) {
 	names, err := s.fs.ReadDir(s.folder)
 	for _, name := range names {
@@ -89,6 +91,8 @@ func (s *scratch) pins() (all []pin, _ error) {
 	return all, err
 }
 
+// store durably writes a pin, the file that says which backup a directory's saved writes belong to. It first syncs the
+// folders, so that after a crash the pin never exists without the files for those writes.
 func (s *scratch) store(p pin) error {
 	text, err := json.Marshal(p)
 	if err != nil {
@@ -120,7 +124,8 @@ func (s *scratch) put(name string, content []byte) error {
 	return vfs.WriteWhole(s.fs, s.fetched(name), stored)
 }
 
-// get reports false for a copy that is missing or damaged.
+// get returns the scratch folder's copy of a repository object. It reports false if the copy is missing or fails its
+// checksum, and deletes a copy that fails.
 func (s *scratch) get(name string) ([]byte, bool) {
 	stored, err := vfs.ReadWhole(s.fs, s.fetched(name))
 	if err != nil {

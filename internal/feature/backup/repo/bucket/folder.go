@@ -39,7 +39,9 @@ func newFolder(root string, stall time.Duration) *folder {
 	return &folder{root: root, timeout: syncFactor * stall, calls: make(chan struct{}, callsMax)}
 }
 
-// call runs work in a goroutine, which it abandons if that hangs, as on a network mount whose server is gone.
+// call runs a filesystem operation in a goroutine, and returns its result. It stops waiting after f.timeout or when ctx
+// ends, because the operation may hang, as on a network mount whose server is gone. The slots of f.calls bound how many
+// operations can hang at once.
 func call[T any](ctx context.Context, f *folder, work func() (T, error)) (none T, _ error) {
 	if err := ctx.Err(); err != nil {
 		return none, err
@@ -87,8 +89,10 @@ func classify(err error) error {
 
 func (f *folder) path(name string) string { return filepath.Join(f.root, name) }
 
-// checkPresent is called when a name is missing, and fails if the whole repository is. The root does not tell, because
-// it may be a mount point. Keys may be missing: that is how their reader learns that there is no repository.
+// checkPresent returns an error if the whole repository is gone, as when its volume is not mounted. It is called when
+// the object name was not found. It looks for the folder of keys, because the root may exist as an empty mount point.
+// It skips the check if name is itself a key, because finding no keys is how a caller learns that there is no
+// repository yet.
 func (f *folder) checkPresent(name string) error {
 	if strings.HasPrefix(name, keysFolder) {
 		return nil
@@ -100,7 +104,8 @@ func (f *folder) checkPresent(name string) error {
 	return err
 }
 
-// Filesystem tells a node whether the folder takes space from its images or journals.
+// Filesystem returns the filesystem that the folder is on, so that a node can tell whether backups take space from its
+// images or journals.
 func (f *folder) Filesystem(ctx context.Context) (diskspace.Filesystem, error) {
 	return call(ctx, f, func() (diskspace.Filesystem, error) { return diskspace.FilesystemOf(f.root) })
 }
@@ -138,7 +143,8 @@ func (f *folder) inFolder(dir string, create func() error) error {
 	return create()
 }
 
-// Put implements [repo.Storage].
+// Put implements [repo.Storage]. It writes and syncs a temporary file, and then renames it, so that the object appears
+// whole or not at all.
 func (f *folder) Put(ctx context.Context, name string, data []byte) error {
 	dir, base := path.Split(name)
 	return f.do(ctx, func() error {
@@ -155,7 +161,7 @@ func (f *folder) Put(ctx context.Context, name string, data []byte) error {
 			err = f.inFolder(dir, func() error { return os.Rename(temp.Name(), f.path(name)) })
 		}
 		if err != nil {
-			_ = os.Remove(temp.Name()) // or a prune does
+			_ = os.Remove(temp.Name()) // if this fails, a prune deletes the file
 			return err
 		}
 		return vfs.OS().SyncDir(f.path(dir))
@@ -221,7 +227,8 @@ func (f *folder) List(ctx context.Context, prefix string, each func(string)) err
 	return err
 }
 
-// Delete implements [repo.Storage]. It is durable, so that a removed backup does not return without its chunks.
+// Delete implements [repo.Storage]. It syncs the deletion. Otherwise a power failure could bring back a removed backup
+// after its chunks have been pruned.
 func (f *folder) Delete(ctx context.Context, name string) error {
 	return f.do(ctx, func() error {
 		if err := os.Remove(f.path(name)); errors.Is(err, fs.ErrNotExist) {

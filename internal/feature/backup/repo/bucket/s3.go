@@ -46,7 +46,8 @@ type s3 struct {
 	marked atomic.Bool
 }
 
-// openS3 returns the storage at BUCKET or BUCKET/PREFIX.
+// openS3 checks the configuration, and returns the storage at place, which is BUCKET or BUCKET/PREFIX. It sends no
+// request.
 func openS3(c Config, place string) (*s3, error) {
 	s := &s3{timeouts: c.Timeouts, backoff: wait.Backoff{First: 50 * time.Millisecond, Max: 2 * time.Second}}
 	s.bucket, s.prefix, _ = strings.Cut(place, "/")
@@ -106,6 +107,10 @@ func isServerURL(u *url.URL) bool {
 	return isHTTP && u.Host != "" && !hasMore
 }
 
+// newTransport returns the HTTP transport for an S3 service. Its connections fail when they make no progress for
+// [Timeouts].Stall. If c.CA is set, it trusts only those certificate authorities. #onlyS3.RoundTrip sends a request. It
+// turns a status 404 or a listing into an error unless the body looks like a document of S3. A proxy whose service is
+// down can send such answers, and the S3 library would take them to mean that objects are missing.
 func newTransport(c Config) (*http.Transport, error) {
 	dialer := net.Dialer{Timeout: c.Timeouts.Stall}
 	t := &http.Transport{
@@ -172,6 +177,8 @@ type markerWatch struct {
 	marked *atomic.Bool
 }
 
+// RoundTrip sends a request. After a successful delete, it records whether the bucket has only hidden the object with a
+// delete marker, which shows that the bucket keeps old versions.
 func (t markerWatch) RoundTrip(request *http.Request) (*http.Response, error) {
 	answer, err := t.next.RoundTrip(request)
 	if err == nil && request.Method == http.MethodDelete && answer.StatusCode == http.StatusNoContent {
@@ -266,7 +273,8 @@ func (s *s3) explain(err error) (temporary bool, _ error) {
 	}
 }
 
-// Prepare implements [repo.Storage]. Keys that may not create buckets work with one that exists.
+// Prepare implements [repo.Storage]. It creates the bucket only if a listing shows that the bucket is missing. So
+// credentials that may not create buckets work with an existing bucket.
 func (s *s3) Prepare(ctx context.Context) error {
 	if err := s.List(ctx, keysFolder, func(string) {}); !errors.Is(err, errNoBucket) {
 		return err
@@ -280,7 +288,8 @@ func (s *s3) Prepare(ctx context.Context) error {
 	})
 }
 
-// Put implements [repo.Storage]. Buckets with Object Lock demand the MD5 sum. The signature covers the SHA-256 sum.
+// Put implements [repo.Storage]. It sends two checksums: buckets with Object Lock demand MD5, and the request's
+// signature covers SHA-256.
 func (s *s3) Put(ctx context.Context, name string, data []byte) error {
 	md5Sum := md5.Sum(data)
 	shaSum := sha256.Sum256(data)
@@ -291,9 +300,10 @@ func (s *s3) Put(ctx context.Context, name string, data []byte) error {
 	})
 }
 
-// onObject is [s3.retry] for a request about an object that may be missing. Ceph denies such a request if the keys may
-// list only a prefix. A denial proves nothing, so a listing decides. An object that is listed may have just arrived, so
-// the request is then sent once more.
+// onObject sends a request about one object, with retries, and returns [fs.ErrNotExist] if the object is missing. If
+// the credentials may list only a prefix, Ceph answers "access denied" for a missing object. So after a denial, a
+// listing decides whether the object exists. If it is listed, it may have just arrived, and the request is sent once
+// more.
 func (s *s3) onObject(ctx context.Context, name string, request func() error) (err error) {
 	for range 2 {
 		if err = s.retry(ctx, request); fault.CodeOf(err) != fault.Denied {
@@ -340,7 +350,8 @@ func (s *s3) ListArchived(ctx context.Context, prefix string, each func(string, 
 	})
 }
 
-// KeepsVersions implements [repo.Bucket]. Keys for a prefix may not ask for the setting, but they see delete markers.
+// KeepsVersions implements [repo.Bucket]. Credentials that are limited to a prefix may not read the bucket's versioning
+// setting. So it also counts as versioning if the last delete has left a delete marker.
 func (s *s3) KeepsVersions(ctx context.Context) bool {
 	if s.marked.Load() {
 		return true
@@ -349,8 +360,8 @@ func (s *s3) KeepsVersions(ctx context.Context) bool {
 	return err == nil && versioning.Enabled()
 }
 
-// list calls each with the objects under a prefix. After a failure it continues with the next name, since S3 lists names
-// in order.
+// list calls each with the objects under a prefix. After a temporary failure, it continues after the last name that it
+// has seen, because S3 lists names in order.
 func (s *s3) list(ctx context.Context, prefix string, each func(string, minio.ObjectInfo)) error {
 	options := minio.ListObjectsOptions{Prefix: s.prefix + prefix, FetchOwner: new(false)}
 	for {
@@ -373,7 +384,8 @@ func (s *s3) list(ctx context.Context, prefix string, each func(string, minio.Ob
 	}
 }
 
-// listOnce advances options.StartAfter with each name.
+// listOnce calls each with the objects of one listing, without retries. It sets options.StartAfter to each name, so
+// that a further call continues where this one has failed. #s3.ListSizes implements [repo.Sizer].
 func (s *s3) listOnce(ctx context.Context, options *minio.ListObjectsOptions, each func(string, minio.ObjectInfo)) error {
 	for object := range s.client.ListObjectsIter(ctx, s.bucket, *options) {
 		if object.Err != nil {

@@ -19,7 +19,7 @@ func (s *s3) ListSizes(ctx context.Context, prefix string, match func(string) bo
 	})
 }
 
-// ListSizes implements [backup.Sizer].
+// ListSizes implements [repo.Sizer]. A file whose size cannot be read because of an I/O error is reported as empty.
 func (f *folder) ListSizes(ctx context.Context, prefix string, match func(string) bool, each func(string, uint64)) error {
 	var names []string
 	err := f.List(ctx, prefix, func(name string) {
