@@ -96,8 +96,9 @@ func (st *Store) Stage(b *events.Batch) {
 	}
 }
 
-// Growth returns how many bytes zeroing and pattern entries may add to the images' files: a few bytes of log can fill a
-// disk. It is exact except that it ignores staged changes.
+// Growth returns how many bytes the zeroing and pattern entries among entries may add to the images' files. Such an
+// entry takes only a few bytes in the journal, but can fill a disk when it is applied. The result ignores staged
+// changes, which are logged but not yet applied.
 func (st *Store) Growth(entries ...events.Entry) int {
 	grows := uint64(0)
 	for _, e := range entries {
@@ -140,7 +141,10 @@ func (img *Image) allocatedBytes(index uint64) uint64 {
 	return 0
 }
 
-// applyMessages runs one step of [Store.ApplyRun]. core.applying is held throughout, also in the methods below.
+// applyMessages applies the messages of one call of [Store.ApplyRun], which is called a step. Changes of data are first
+// collected in st.plan, and are written to the files by the end of the step. If a message after the first is rejected,
+// the store fails permanently, because the earlier messages have already changed it. The caller holds core.applying
+// throughout, also for the methods below.
 func (st *Store) applyMessages(ms []events.JournalMessage) error {
 	defer func() { st.progress.processed = 0 }()
 	runLeft := 0 // number of upcoming entries that belong to a complete run
@@ -171,9 +175,13 @@ func (st *Store) applyMessages(ms []events.JournalMessage) error {
 	return st.executePlan()
 }
 
-// finishMessage records that a message was processed. betweenRuns is true if no run continues after it. It executes the
-// plan if catching up has just ended or, between runs, if the plan is large or there are waiters, which it then
-// notifies.
+// finishMessage records that the message which ends at end has been processed. betweenRuns is true if no run continues
+// in the next message.
+//
+// It also executes the plan, that is, it writes the collected changes of data to the files, in two cases. The first is
+// that replay has just caught up with the objects that a first sync has copied. The second is that no run is open, and
+// either the plan is large or there are waiters (callers that wait for an exact version or position). Between runs, it
+// then notifies those waiters.
 func (st *Store) finishMessage(end events.Mark, betweenRuns bool) error {
 	wasCatchingUp := st.progress.catchingUp()
 	st.progress.processed = end.Position
@@ -197,7 +205,9 @@ func (st *Store) finishMessage(end events.Mark, betweenRuns bool) error {
 	return nil
 }
 
-// checkCaughtUp fails the store if an object is still missing although replay has reached every installed object.
+// checkCaughtUp fails the store if a first sync has left out an object that is still needed. Replay flags an object as
+// missing if an entry expects content that the sync did not copy. That is legitimate only if a later entry drops the
+// object. So no object may be missing any more once replay has caught up with the newest copied object.
 func (st *Store) checkCaughtUp() error {
 	if st.layers.missing == 0 || st.progress.catchingUp() {
 		return nil
@@ -217,17 +227,20 @@ func (st *Store) checkCaughtUp() error {
 	return nil
 }
 
-// applyBatch applies a batch. Its first runLeft entries are known to belong to a complete run, and it returns the same
-// count for the next batch. untouched is true if the step has applied nothing yet. Any error fails the store, except a
-// rejection of the step's first entry.
+// applyBatch applies the entries of a batch. next holds the later messages of the same call of [Store.ApplyRun], in
+// which a run may end. The entries of an incomplete run are skipped.
+//
+// runLeft is how many of the batch's first entries are known to belong to a complete run, and the result is the same
+// count for the next batch. untouched is true if this call of ApplyRun has applied nothing yet. Any error fails the
+// store, except that the very first entry may be rejected, because nothing has changed by then.
 func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, runLeft int, untouched bool) (int, error) {
-	if err := st.closed.revoke(); err != nil {
+	if err := st.closed.revoke(); err != nil { // the marker of a clean shutdown must be gone before any file changes
 		return 0, st.core.fail(err)
 	}
 	for i := range b.Entries {
 		e := &b.Entries[i]
 		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time, bytes: b.End.Bytes}
-		if at.version == 0 {
+		if at.version == 0 { // an entry without an explicit version assigns its position
 			at.version = at.position
 		}
 
@@ -278,7 +291,8 @@ func runComplete(entries []events.Entry, next []events.JournalMessage) bool {
 	return true
 }
 
-// discardVoid unstages an entry of an incomplete run.
+// discardVoid removes from the view of readers the data that [Store.Stage] has made visible for an entry. It is for an
+// entry of an incomplete run, which will never be applied.
 func (st *Store) discardVoid(e *events.Entry, position events.Position) {
 	c, ok := changeOf(e.Event)
 	if !ok || !c.valid() {
@@ -289,8 +303,9 @@ func (st *Store) discardVoid(e *events.Entry, position events.Position) {
 	}
 }
 
-// applyEntry adds a data change to the plan. For any other entry it executes the plan first, and then applies the
-// entry.
+// applyEntry applies one entry. A change of data is only added to the plan, the list of changes that are written to the
+// files together later. Any other entry must follow all earlier writes, so the plan is executed before that entry is
+// applied. The watches and the vault, if there are any, learn of the entry before it takes effect.
 func (st *Store) applyEntry(e *events.Entry, at stamp) error {
 	for _, w := range st.watches {
 		w.record(e.Event)
@@ -334,7 +349,9 @@ type decision struct {
 	object int
 }
 
-// checkChange validates a change and leaves the action for each of its objects in st.decisions. No object is modified.
+// checkChange validates a change of data, and returns the image that it changes. before holds the version that the
+// entry expects for each object that the change touches. checkChange leaves in st.decisions whether to apply or to skip
+// the change in each of those objects. No object is modified.
 func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
 	img := st.catalogue.images[c.image]
 	if img == nil {
@@ -363,8 +380,9 @@ func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Im
 	return img, nil
 }
 
-// decide returns the action for one object of an entry, or a [*MismatchError]. It compares the object's planned version
-// with the version that the entry expects (want) and the one that the entry assigns.
+// decide returns whether to apply or to skip an entry in one of its objects. It compares the version that the object
+// has after the changes planned so far with want, the version that the entry expects, and with at.version, the version
+// that the entry assigns. It returns a [*MismatchError] if the entry does not fit the object.
 func (st *Store) decide(o *plannedObject, at stamp, want events.Position) (action, error) {
 	have := o.version
 	if have == at.version {
@@ -387,8 +405,9 @@ func (st *Store) decide(o *plannedObject, at stamp, want events.Position) (actio
 	return actionApply, nil
 }
 
-// planChange checks a change against the planned state and adds it to the plan. While there are waiters, it also
-// executes the plan.
+// planChange validates a change of data and adds it to the plan, the list of changes that are written to the files
+// together later. before holds the versions that the entry expects of its objects. A change to a quarantined image is
+// skipped. While any caller waits for an exact version of an object, the plan is executed at once.
 func (st *Store) planChange(c *change, at stamp, before []events.Position) error {
 	if st.catalogue.images[c.image].skipIfQuarantined(c, at) {
 		return nil
@@ -411,10 +430,12 @@ func (st *Store) planChange(c *change, at stamp, before []events.Position) error
 	return nil
 }
 
-// executePlan writes the planned changes. Readers see each block change once, from its staged or applied content to the
-// result of the plan's last change. If the changes were not staged (on a follower), a reader could see a later change
-// of one object before an earlier change of another. So all images are then locked, and the whole plan becomes visible
-// at once.
+// executePlan writes the collected changes of data (the plan) to the images' files, and empties the plan.
+//
+// At the owner, the changes were staged: readers already see them from memory, so the order of the writes is invisible.
+// At a replica or a standby they were not staged, so a reader could see a later change of one object before an earlier
+// change of another. In that case executePlan locks all images of the plan, so that the whole plan becomes visible at
+// once. Either way, readers see each block change at most once.
 func (st *Store) executePlan() error {
 	p := &st.plan
 	if len(p.spans) == 0 {
@@ -423,7 +444,7 @@ func (st *Store) executePlan() error {
 	}
 
 	p.sortByFile()
-	lockedAll := p.last > st.progress.stagedEnd()
+	lockedAll := p.last > st.progress.stagedEnd() // some of the changes were not staged
 	if lockedAll {
 		for img := range p.images {
 			img.lockAll()
@@ -477,8 +498,11 @@ func writerCount(images int, bytes uint64, processors int) int {
 	return max(1, min(images, processors, writersMax, int(bytes/writerBytes)))
 }
 
-// writeImages executes each image's work, in parallel if there is enough of it. locked is true if the caller holds all
-// stripes. Only one goroutine uses each active layer. Closed layers are shared, but change only under core.chain.
+// writeImages writes each image's part of the planned changes, in parallel if there are enough data, and leaves each
+// result in parts. locked is true if the caller holds all object locks (stripes) of these images.
+//
+// The goroutines do not conflict. Each image, and so each layer that is written, is handled by only one of them. The
+// layers below may be common to several images, but they change only under core.chain.
 func (st *Store) writeImages(parts []imageWork, locked bool) {
 	count := 1
 	if len(parts) > 1 {
@@ -506,9 +530,12 @@ func (st *Store) writeImages(parts []imageWork, locked bool) {
 	others.Wait()
 }
 
-// salvage handles an image whose file has rejected a planned change. It repeats the changes entry by entry, and
-// quarantines the image from the first entry that fails, so that the other images continue. It returns an error, which
-// must fail the store, if the cause may be transient.
+// salvage handles an image whose file has rejected a planned change with the error cause. It repeats the changes entry
+// by entry, and quarantines the image from the first entry that fails, so that the other images can continue. While
+// replay catches up after a first sync, it repeats nothing, and quarantines the image as having no content.
+//
+// objects are the image's planned objects, and locked is true if the caller holds all of the image's object locks. If
+// the failure may be transient, salvage returns an error, with which the caller must fail the store.
 func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
 	if !isPermanent(cause) {
 		return cause
@@ -536,10 +563,10 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 		defer img.unlockAll()
 	}
 	if img.quarantine != nil {
-		img.distrust(st.catalogue.snapshotted())
+		img.distrust(st.catalogue.snapshotted()) // the failed write may have left blocks without their checksums
 	}
 	if !st.Recovering() {
-		img.active.interrupted.Store(false)
+		img.active.interrupted.Store(false) // no replay will repeat the failed write
 	}
 	for i := range objects {
 		w.unstage(img, objects[i].index, p.last)

@@ -28,7 +28,8 @@ func (b *bitmap) blockSet() BlockSet {
 	return slices.Clone(b.words)
 }
 
-// bitmapOf returns those of a set's blocks that an object of the table can have.
+// bitmapOf converts a set of blocks to a new bitmap. It drops the blocks that lie beyond the end of an object of this
+// table.
 func (t *table) bitmapOf(s BlockSet) *bitmap {
 	b := t.full.clone()
 	for i := range b.words {

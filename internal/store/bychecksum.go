@@ -11,8 +11,9 @@ import (
 
 // This file identifies content by its checksums, which are the same in every layer, copy and clone.
 
-// Find returns the bytes of a block that fit a checksum, from any layer, or nil. number counts blocks from the start of
-// their image. It records the damage that it meets.
+// Find searches all layers for a block that has the given number and whose bytes fit the checksum sum. It returns those
+// bytes, or nil if no layer has them. number counts blocks from the start of the image. Bad blocks that Find meets are
+// recorded as damage.
 func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
 	var planned []*examination
 	err := in.locked(func() error {
@@ -41,10 +42,13 @@ func (in *Integrity) Find(number uint64, sum Checksum) ([]byte, error) {
 	return nil, err
 }
 
-// DigestChecksums returns a digest of the checksums of all blocks that a snapshot shows. It reads no data. Two calls, at
-// any copies, return the same digest only if reads get the same bytes, although a repair may change what a snapshot
-// reads as. Nothing identifies the bytes of a block without a checksum. So if there is one, the digest also covers name,
-// which must differ between copies, and the fills and repairs that may have replaced such a block.
+// DigestChecksums returns a digest of the checksums of all blocks that a snapshot shows. It reads no data. Two calls,
+// even at different copies, return the same digest only if reads of the snapshot get the same bytes. The snapshot's
+// identity alone does not guarantee that, because a repair may change its bytes.
+//
+// A block may lack a reliable checksum, and then nothing identifies its bytes. If the snapshot has such a block, the
+// digest also covers the parameter name, which must differ between copies. It then also covers the position of this
+// copy's first sync and the time of its last correcting repair, because either may have replaced the block.
 func (r *Reader) DigestChecksums(ctx context.Context, v View, name string) (string, error) {
 	digest := xxhash.New()
 	unchecked := false
@@ -78,8 +82,9 @@ func (r *Reader) DigestChecksums(ctx context.Context, v View, name string) (stri
 	return fmt.Sprintf("%016x", digest.Sum64()), nil
 }
 
-// appendChecksums appends an object's index and the checksums of its blocks as the layer shows them, unless all are holes.
-// unchecked is set if some block need not match its checksum. The object is locked.
+// appendChecksums appends to out an object's index, and the checksums of the blocks that a read of the layer returns
+// for that object. It appends nothing if all blocks are holes. unchecked is true if some block has its unproven bit,
+// which means that its bytes need not match its checksum. The caller has locked the object.
 func (l *layer) appendChecksums(out []byte, index uint64) (_ []byte, unchecked bool, _ error) {
 	parts := l.locate(index, l.objects.full.words)
 	if len(parts) == 0 {

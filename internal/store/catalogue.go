@@ -105,8 +105,8 @@ func (cat *catalogue) references() map[*layer]int {
 	return refs
 }
 
-// dropUnreferenced drops those of the layers that are unreferenced, and then any ancestors that this leaves
-// unreferenced. chain is held, so no reader can reach them.
+// dropUnreferenced drops each of the given layers if nothing references it any more, and then any ancestors that are
+// left without a reference. The caller holds core.chain, so no reader can reach these layers.
 func (cat *catalogue) dropUnreferenced(layers ...*layer) {
 	refs := cat.references()
 	for _, l := range layers {
@@ -118,8 +118,9 @@ func (cat *catalogue) dropUnreferenced(layers ...*layer) {
 	}
 }
 
-// checkReferences refuses what reads do not notice while the files are open: writes to a layer that should be closed, and
-// the deletion of one that is in use. A checkpoint would make either permanent. applying is held.
+// checkReferences returns an internal error if one of two invariants is broken: an image writes to a layer that a
+// snapshot or another layer is based on, or a layer that is to be deleted is still referenced. Reads would notice
+// neither mistake while the files are open, but a checkpoint would make it permanent. applying is held.
 func (cat *catalogue) checkReferences() error {
 	closed := cat.snapshotted()
 	for _, l := range cat.layers.byID {
@@ -182,8 +183,9 @@ func (cat *catalogue) snapshotted() map[*layer]bool {
 	return closed
 }
 
-// layerGroup returns l and the image's layers below it that would be merged into l if no restore point retained them.
-// The layer of a parcel counts too, until it is merged. Users see the group as one layer.
+// layerGroup returns the layers that users see as the one layer l, from the top down. These are l, and the image's
+// layers below l that remain separate only for internal reasons: a restore point retains the layer, or the layer came
+// from a parcel and is not merged yet. The group ends above the layer of a snapshot.
 func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 	all := []*layer{l}
 	for l = l.parent; l != nil && l.owner == img.id; l = l.parent {
@@ -200,8 +202,9 @@ func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 	return all
 }
 
-// usage returns how many objects of a layer group hold data, and how many bytes. For several layers these are upper
-// bounds.
+// usage returns how many objects hold data, and how many bytes, in the layer top and in the layers that users see as
+// part of it (see layerGroup). If those are several layers, the results are upper bounds, because the layers may have
+// the same blocks.
 func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
 	for _, l := range cat.layerGroup(img, top) {
 		objects += l.filled
@@ -233,8 +236,8 @@ func (cat *catalogue) records() (images []ImageRecord, snapshots []SnapshotRecor
 	return images, snapshots
 }
 
-// lockLayer blocks readers of a layer, and of the links between layers, until the returned function is called. applying
-// is held.
+// lockLayer blocks the readers of a layer, and of the links between layers, until the returned function is called. If
+// an image writes to the layer, that takes the image's object locks as well as core.chain. applying is held.
 func (cat *catalogue) lockLayer(l *layer) (unlock func()) {
 	img := cat.images[l.owner]
 	if img == nil || img.active != l {
@@ -265,7 +268,8 @@ func (cat *catalogue) lockObject(l *layer, index uint64) (unlock func()) {
 	}
 }
 
-// gatherRecords adds the changed and removed images and snapshots to a checkpoint, and marks all as recorded.
+// gatherRecords adds to the checkpoint c the images, snapshots and schedules that were changed or removed since the
+// last checkpoint. It marks all of them as saved, so the caller must commit c.
 func (cat *catalogue) gatherRecords(c *commit) {
 	for _, img := range cat.images {
 		if img.stale {
@@ -376,7 +380,9 @@ type Outline struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 }
 
-// outline is [Store.Outline] for a caller that holds applying.
+// outline returns the directory's state other than data, in a form that copies can compare. It clears the fields that
+// may differ between equal copies, such as the numbers of layers. unfinished are the operations that have started and
+// not finished. applying is held.
 func (cat *catalogue) outline(unfinished []Operation) Outline {
 	o := Outline{
 		History: cat.progress.currentIdentity().History, Mark: cat.progress.currentApplied(), Unfinished: slices.Clone(unfinished),

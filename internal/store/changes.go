@@ -24,7 +24,8 @@ type changes struct {
 	saved  *savedBlocks                     // of the open cut, or nil
 }
 
-// imageChanges turns an earlier content into the present one: cut that off after kept bytes, and replace these blocks.
+// imageChanges says how to turn an image's earlier content into its present content: truncate the earlier content to
+// kept bytes, and then replace the blocks that objects lists by object index.
 type imageChanges struct {
 	kept    uint64
 	objects map[uint64]*bitmap
@@ -51,7 +52,8 @@ func (c *imageChanges) add(index uint64, blocks *bitmap) {
 	}
 }
 
-// beforeWrite records a change of data that is not executed yet.
+// beforeWrite records which blocks a change of data is about to overwrite or discard. If a [Cut] (a view of the changed
+// blocks at an earlier position) is still being read, it first saves the old content of the blocks that the cut needs.
 func (t *changes) beforeWrite(img *Image, c *change) {
 	changed := t.images[img.id]
 	if changed == nil {
@@ -72,7 +74,8 @@ func (t *changes) beforeWrite(img *Image, c *change) {
 	}
 }
 
-// beforeShrink records that an image loses everything after its first size bytes.
+// beforeShrink records that an image is about to lose everything after its first size bytes. An open [Cut] that has not
+// finished reading the image fails.
 func (t *changes) beforeShrink(img *Image, size uint64) {
 	t.saved.spoil(img.id)
 	if of := t.images[img.id]; of != nil {
@@ -80,7 +83,8 @@ func (t *changes) beforeShrink(img *Image, size uint64) {
 	}
 }
 
-// beforeRebase records that an image gets another active layer, with another content.
+// beforeRebase records that an image's content is about to be replaced by that of the layer next, as in a rollback or a
+// restore. Every block that the old and the new content read from different places counts as changed.
 func (t *changes) beforeRebase(img *Image, next *layer) {
 	t.beforeShrink(img, next.size)
 	changed := t.images[img.id]
@@ -141,8 +145,12 @@ func (s *savedBlocks) spoil(image events.ImageID) {
 	}
 }
 
-// save copies to the spool those of the blocks [from, to) that the cut needs. No entry has touched an unsaved block since
-// the cut, so the layer still has the cut's content there, whatever is planned. core.applying is held.
+// save preserves the old content of blocks [from, to) of an object before an entry overwrites them. It copies to the
+// spool, a temporary file, those of the blocks that the open [Cut] still has to read and that are not saved yet. s is
+// nil if no cut is open. An error is stored in s.err, and fails only the cut.
+//
+// Every entry calls save before its change is planned. So no entry has touched an unsaved block since the cut was
+// taken, and the image still has the cut's content in that block. The caller holds core.applying.
 func (s *savedBlocks) save(img *Image, index, from, to uint64) {
 	if s == nil {
 		return

@@ -21,8 +21,8 @@ const (
 	MetadataMax = 256
 )
 
-// versions returns the versions that an entry must expect in order to apply an intent: zero for an image that does not
-// exist.
+// versions returns the versions that an entry must expect in order to apply an intent. There is one for each image that
+// the intent creates or changes: the image's current version, or zero if the image does not exist.
 func (cat *catalogue) versions(intent events.Event) []events.Position {
 	switch e := intent.(type) {
 	case events.ImageCreated:
@@ -113,7 +113,8 @@ func snapshotOfIntent(intent events.Event) (image events.ImageID, snapshot event
 	return 0, 0, false
 }
 
-// check is [Store.Check] without the versions. applying is held.
+// check returns an error unless an intent about images or snapshots can be applied to the present state. applying is
+// held.
 func (cat *catalogue) check(intent events.Event) error {
 	switch e := intent.(type) {
 	case events.ImageCreated:
@@ -390,7 +391,9 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 	return layers, nil
 }
 
-// checkImages requires each image to have an active layer of its own that matches it, and returns the images by number.
+// checkImages validates the records of the images, and returns them by number. Each image must have an active layer
+// (the layer that it writes to) that matches the image, and that is neither another image's active layer nor the parent
+// of a layer.
 func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.ImageID]*ImageRecord, error) {
 	images := make(map[events.ImageID]*ImageRecord, len(rs.images))
 	names := make(map[string]bool)
@@ -532,8 +535,8 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	return rs, layers, err
 }
 
-// checkKey returns an error for a record that is stored under the wrong key. It leaves undecodable records to the
-// function each.
+// checkKey returns an error if the record with the number id is stored under another key. If the record could not be
+// decoded, it returns nil, because the function [each], which iterates over the records, reports that.
 func checkKey(d *decoder, key []byte, id uint32) error {
 	if !d.Failed() && id != binary.BigEndian.Uint32(key) {
 		return corrupt("record %d in the metadata lies under %x", id, key)

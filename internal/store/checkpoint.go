@@ -24,7 +24,9 @@ func (st *Store) checkpoint() (events.Mark, error) {
 	return st.syncAndCommit()
 }
 
-// syncAndCommit takes a checkpoint without writing back first. checkpointing is held.
+// syncAndCommit takes a checkpoint, and returns its mark: it syncs the changed files, commits the metadata, and then
+// punches out the blocks that compaction has freed. Unlike checkpoint, it does not first write the dirty data to the
+// disk in small pieces. checkpointing is held.
 func (st *Store) syncAndCommit() (events.Mark, error) {
 	st.core.applying.Lock()
 	snap, err := st.gatherCheckpoint()
@@ -41,8 +43,9 @@ func (st *Store) syncAndCommit() (events.Mark, error) {
 	return mark, st.layers.punchFreed(snap.freed)
 }
 
-// commitCheckpoint syncs and commits gathered changes, removes the files of dropped layers, and returns the committed
-// mark. snap is nil if nothing has changed. An error fails the store. checkpointing is held.
+// commitCheckpoint makes the changes in snap durable: it syncs the files, commits the metadata, and removes the files
+// of dropped layers. It returns the committed mark. snap is the result of gatherCheckpoint, and is nil if nothing has
+// changed. An error fails the store. checkpointing is held.
 func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 	if snap == nil {
 		mark, _ := st.progress.currentCommitted()
@@ -76,8 +79,8 @@ func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 // the flush of the disk's cache.
 const syncsMax = 8
 
-// syncData syncs a checkpoint's data and checksums in parallel, and then their folder. It records a failure against its
-// layer.
+// syncData syncs the data files and checksum files of a checkpoint in parallel, and then their folder. If a sync fails,
+// it counts a failure for that layer's file. Too many failures in a row quarantine the layer's image.
 func (st *Store) syncData(snap *checkpointData) error {
 	errs := make([]error, 2*len(snap.files)) // for each layer, that of its data and that of its checksums
 	var syncs errgroup.Group
@@ -135,7 +138,9 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	return snap, nil
 }
 
-// checkCommittable refuses a checkpoint whose mark would not describe the files. applying is held.
+// checkCommittable returns an internal error if a checkpoint would store metadata that do not describe the files: some
+// applied changes are not written yet, the position has gone back without a reason, or the references to layers are
+// broken. applying is held.
 func (st *Store) checkCommittable() error {
 	applied, committed := st.progress.applied.Position, st.progress.committed.mark.Position
 	switch {
@@ -208,17 +213,21 @@ func writeLoad(bytes uint64) uint64 { return bytes + BlockSize }
 // neighbours.
 const sparsePart = 64
 
-// worthEarlyWriteback reports whether an object loses nothing by being written back before the checkpoint: it is either
-// fully or very sparsely written. In other objects, later writes are likely to adjoin the dirty blocks. Writing those
-// early would double the number of disk writes, which costs more than starting early gains.
+// worthEarlyWriteback reports whether an object's dirty data should be written to the disk before the next checkpoint.
+// load is roughly how many bytes were written to the object since its last writeback.
+//
+// That is worthwhile if the object is either fully or very sparsely written. In any other object, later writes are
+// likely to adjoin the dirty blocks, and could go to the disk together with them. An early writeback would then double
+// the number of disk writes, which costs more than the early start gains.
 func worthEarlyWriteback(load, objectSize uint64) bool {
 	return load >= objectSize || load <= objectSize/sparsePart
 }
 
 func everyObject(_, _ uint64) bool { return true }
 
-// writeBackMost writes back the dirty data, and repeats that for new writes until no more remains than would be in
-// flight anyway. checkpointing is held.
+// writeBackMost writes the dirty data to the disk in small pieces, so that the checkpoint's sync has little left to do
+// and does not delay other syncs. Entries are applied meanwhile, so it makes up to writebackPasses passes. It stops
+// after a pass that was so small that all of it could be in the disk's queue at once. checkpointing is held.
 func (st *Store) writeBackMost() error {
 	for range writebackPasses {
 		pieces := inPieces(st.takeUnwritten(everyObject), pieceLoad)
@@ -246,8 +255,10 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 	return load
 }
 
-// takeUnwritten returns the objects that have changed since their last writeback. It resets the load of those for which
-// wanted is true, and returns the others without their load.
+// takeUnwritten returns the file range of each object that has changed since it was last written to the disk. wanted
+// selects the objects to write back now by their load, which is roughly their dirty bytes. A selected object is
+// returned with its load, and counts as written from now on. Any other object is returned with a load of zero, which
+// tells inPieces to leave its range alone.
 func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
 	st.core.applying.Lock()
@@ -272,8 +283,10 @@ func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirt
 	return objects
 }
 
-// inPieces turns objects into pieces of about the given load, in file order. It joins small ones, including the gaps
-// between them, and splits large ones. An object with zero load must not be written back yet, so no piece spans it.
+// inPieces turns the dirty ranges of objects into pieces for writeback, in file order. Each piece has about the given
+// load, which is roughly its dirty bytes. Lightly written objects are joined into one piece, together with the clean
+// gaps between them, and heavily written objects are split. An object with a load of zero must not be written back yet,
+// so no piece includes it.
 func inPieces(objects []dirtyRange, load uint64) (pieces []dirtyRange) {
 	slices.SortFunc(objects, func(a, b dirtyRange) int {
 		return cmp.Or(cmp.Compare(a.layer.number, b.layer.number), cmp.Compare(a.from, b.from))
@@ -303,7 +316,9 @@ func inPieces(objects []dirtyRange, load uint64) (pieces []dirtyRange) {
 	return pieces
 }
 
-// writeBackPieces writes pieces back, and starts the next ones while it waits for the oldest. checkpointing is held.
+// writeBackPieces writes ranges of the layers' files from the page cache to the disk. While it waits for the oldest
+// piece, it keeps about writebackLoad bytes in flight, so that the disk stays busy. An error fails the store.
+// checkpointing is held.
 func (st *Store) writeBackPieces(pieces []dirtyRange) error {
 	if err := st.core.usable(); err != nil {
 		return err
@@ -349,9 +364,10 @@ func (st *Store) WriteBack() error {
 	return st.writeBackPieces(inPieces(objects, pieceLoad))
 }
 
-// SpreadWriteBack writes back all applied data, one small piece at a time, and after each calls rest with the time that
-// it took. The log's syncs then find the disk free. It finishes at full speed once rest returns false, or other work
-// waits for it. Otherwise it is like [Store.WriteBack].
+// SpreadWriteBack writes all applied data to the disk, one small piece at a time. After each piece it calls rest with
+// the time that the piece took, so that the caller can pause and the journal's syncs find the disk free. It writes the
+// remaining pieces at full speed once rest returns false, or once other work such as a checkpoint waits for it. In all
+// other respects it is like [Store.WriteBack].
 func (st *Store) SpreadWriteBack(rest func(busy time.Duration) bool) error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()

@@ -48,7 +48,8 @@ func (p *sparsePage) set(at uint64, sum Checksum) bool {
 	return true
 }
 
-// fill adds the checksums of a whole page, and reports whether there was room.
+// fill adds to the sparse page all checksums that are set in content, a whole page of a checksum file. It reports false
+// if there are more than a sparse page can hold.
 func (p *sparsePage) fill(content *[BlockSize]byte) bool {
 	const stride = 128 // bytes that are compared at a time
 	for off := 0; off < BlockSize; off += stride {
@@ -68,7 +69,8 @@ func checksumAt(content *[BlockSize]byte, at uint64) Checksum {
 	return Checksum(binary.LittleEndian.Uint32(content[at*checksumSize:]))
 }
 
-// decodeChecksums fills sums from a page, from its checksum first on.
+// decodeChecksums fills sums from a page of a checksum file. first is the index within the page of the first checksum
+// to decode.
 func decodeChecksums(sums []Checksum, content *[BlockSize]byte, first uint64) {
 	for i := range sums {
 		sums[i] = checksumAt(content, first+uint64(i))
@@ -84,7 +86,8 @@ func (s *cacheSlot) findSparse(key pageKey) *sparsePage {
 	return nil
 }
 
-// get fills sums from a page, from its checksum first on, and reports whether the slot has the page.
+// get fills sums with checksums of a cached page, beginning at the index first within the page. It reports whether the
+// slot has the page, either in full or in the sparse form that lists only the checksums that are set.
 func (s *cacheSlot) get(key pageKey, first uint64, sums []Checksum) bool {
 	if s.key == key {
 		decodeChecksums(sums, s.content, first)
@@ -103,7 +106,8 @@ func (s *cacheSlot) get(key pageKey, first uint64, sums []Checksum) bool {
 	return true
 }
 
-// put copies a page into the slot.
+// put caches a page of a checksum file. A page with only a few checksums is stored as a list of them (the sparse form),
+// and may displace the oldest such list. Any other page replaces the slot's one full page.
 func (s *cacheSlot) put(key pageKey, content *[BlockSize]byte) {
 	s.forget(key)
 	p := sparsePage{key: key}
@@ -121,7 +125,9 @@ func (s *cacheSlot) put(key pageKey, content *[BlockSize]byte) {
 	s.sparse = append(s.sparse, p)
 }
 
-// update changes checksums of a page, from first on, if the slot has it.
+// update changes checksums in a cached page, beginning at the index first within the page. It does nothing if the slot
+// lacks the page. A page that is cached as a short list of checksums (the sparse form) is dropped from the cache if the
+// list overflows.
 func (s *cacheSlot) update(key pageKey, first uint64, sums []Checksum) {
 	p := s.findSparse(key)
 	for i, sum := range sums {

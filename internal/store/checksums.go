@@ -32,7 +32,8 @@ func ChecksumOf(number uint64, data []byte) Checksum {
 	return placeCRC(number, record.Checksum(0, data))
 }
 
-// placeCRC turns the CRC-32C of a block into its checksum.
+// placeCRC turns the CRC-32C of a block into its checksum. It mixes in the block's number in the image, so that a block
+// at the wrong place fails its check. The two reserved values are replaced by 1.
 func placeCRC(number uint64, crc uint32) Checksum {
 	sum := Checksum(crc ^ uint32(number) ^ uint32(number>>32))
 	if sum == noChecksum || sum == badChecksum {
@@ -44,9 +45,11 @@ func placeCRC(number uint64, crc uint32) Checksum {
 // Valid reports whether c is the checksum of some bytes, and not a reserved value.
 func (c Checksum) Valid() bool { return c != noChecksum && c != badChecksum }
 
-// provisional returns the form in which a checksum is stored while it proves only that the bytes have not changed since
-// a scrub read them. The form is in the checksum itself, so that no crash, and no other store that shares the file, can
-// take it for a proof.
+// provisional returns the provisional form of a checksum. A scrub stores that form for a block whose bytes are not
+// known to be right. It proves only that the bytes have not changed since the scrub read them.
+//
+// The form is encoded in the checksum's value, not in a separate flag. So neither a crash nor another store that shares
+// the file can lose the distinction, and take the checksum for a proof that the bytes are right.
 func (c Checksum) provisional() Checksum {
 	const mask = 0x9e3779b9 // any value that no likely damage amounts to
 	switch {
@@ -72,7 +75,9 @@ const (
 	BlockHole // no file stores it
 )
 
-// stateOf returns the state of a block whose bytes have the checksum actual. unproven is its bit in the metadata.
+// stateOf classifies a block by its stored checksum and by actual, the checksum of its bytes. unproven is the block's
+// flag in the metadata that says that its stored checksum is unreliable. With that flag, a mismatch does not make the
+// block bad, unless the block is explicitly marked as bad.
 func stateOf(stored, actual Checksum, unproven bool) BlockState {
 	switch {
 	case stored == actual:
@@ -187,7 +192,9 @@ func (f *checksumFile) get(number uint64, sums []Checksum, from origin) error {
 	return nil
 }
 
-// getInPage fills sums from one page, from its checksum first on. It updates the cache with what it reads from the file.
+// getInPage fills sums with checksums from one page of the file, beginning at the index first within the page. With
+// fromCache it uses the cache if that has the page. With fromFile it always reads the file. It updates the cache with
+// what it reads.
 func (f *checksumFile) getInPage(page, first uint64, sums []Checksum, from origin) error {
 	s := f.slot(page)
 	key := pageKey{f.id, page}
@@ -228,7 +235,8 @@ func (f *checksumFile) readPage(page uint64, content *[BlockSize]byte) error {
 	return f.readPart(page, content, 0, BlockSize)
 }
 
-// readPart is readPage for bytes [begin, end) of the page.
+// readPart reads bytes [begin, end) of a page into the same place of content. Bytes beyond the file's end are zeroes.
+// It then overlays the page's pending checksums, which are set but not yet written. mu is held.
 func (f *checksumFile) readPart(page uint64, content *[BlockSize]byte, begin, end uint64) error {
 	part := content[begin:end]
 	n, err := f.file.ReadAt(part, int64(page*BlockSize+begin))
@@ -270,8 +278,9 @@ func (f *checksumFile) set(number uint64, sums []Checksum, when timing) error {
 	return nil
 }
 
-// setInPage makes checksums of one page pending, from its checksum first on. It writes the page's pending checksums at
-// once if the caller asks for that, if the file may lack the page, or if too many are pending.
+// setInPage sets checksums in one page of the file, beginning at the index first within the page. Normally they only
+// become pending: they stay in memory, and are written later. It writes the page's pending checksums at once if when is
+// writeNow, if the file may not have the page yet, or if too many checksums are pending.
 func (f *checksumFile) setInPage(page, first uint64, sums []Checksum, when timing) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -321,12 +330,14 @@ func pendingBytes(sums []pendingChecksum) int64 {
 	return pendingPageBytes + int64(len(sums))*pendingChecksumBytes
 }
 
-// writePending writes a page's pending checksums. mu is held.
+// writePending writes to the file the checksums of a page that so far are only in memory. mu is held.
 //
-// A single run of consecutive checksums is written exactly, so that two stores which share the file never undo each
-// other's changes. Several runs, which only entries leave, are merged into the page, which is then written whole. The
-// parameter whole asks for that in any case. If the page cannot be read, the runs are written one by one. If that fails
-// too, the page is a bad sector, which only a write of the whole page can replace.
+// If they belong to consecutive blocks, only their own bytes are written, so that two stores which share the file never
+// undo each other's changes. Scattered checksums come only from entries, which never change a shared file. For those,
+// and whenever the parameter whole is true, the page is read, updated and written in full.
+//
+// If the page cannot be read, each group of consecutive checksums is written by itself. If that fails too, the page is
+// on a bad sector, which only a write of the whole page can replace.
 func (f *checksumFile) writePending(page uint64, whole bool) error {
 	sums := f.pending[page]
 	content := borrowBlock()
@@ -371,7 +382,8 @@ func runLength(sums []pendingChecksum) int {
 	return len(sums)
 }
 
-// sync makes all checksums durable that were set before the call. Like data, many are written back in bounded pieces.
+// sync makes all checksums durable that were set before the call. If many pages have changed, it writes them to the
+// disk in pieces of writebackPages first, so that they do not fill the disk's queue all at once.
 func (f *checksumFile) sync() error {
 	f.mu.RLock()
 	pages := slices.Collect(maps.Keys(f.pending))
@@ -407,8 +419,9 @@ func (f *checksumFile) flush(page uint64) error {
 	return f.writePending(page, false)
 }
 
-// punch frees the pages that hold only checksums of blocks [from, to). Stale checksums may stay, here and in the cache:
-// that of an unallocated block is never used.
+// punch frees the pages of the file that hold only checksums of blocks [from, to), which are no longer allocated.
+// Outdated checksums may remain in the pages at both ends and in the cache. That is harmless, because the checksum of
+// an unallocated block is never used.
 func (f *checksumFile) punch(from, to uint64) error {
 	first := (from + checksumsPerPage - 1) / checksumsPerPage
 	end := to / checksumsPerPage

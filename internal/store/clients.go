@@ -72,7 +72,8 @@ func (cs *Clients) Policy() events.ClientPolicy {
 	return clienttable.Effective(cs.table.Policy)
 }
 
-// fold updates the table with an applied entry. applying is held.
+// fold updates the client table with an entry that was just applied. After an operation it also drops what the table
+// says about images that no longer exist. applying is held.
 func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	if !clienttable.Concerns(e) {
 		return
@@ -84,7 +85,7 @@ func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	}
 	cs.table.Fold(e, position)
 	cs.stale = true
-	if e.Version != 0 {
+	if e.Version != 0 { // only a replayed entry carries its version
 		cs.table.RecordReplay(position, cs.versionedBy(e)...)
 	}
 	if _, finish := e.Event.(events.OperationFinished); finish {
@@ -92,7 +93,9 @@ func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	}
 }
 
-// versionedBy returns the images to which a replayed entry has assigned its version.
+// versionedBy returns the images that a replayed entry has changed. Such an entry carries an explicit version,
+// e.Version, instead of using its position. For a change of data the result is the entry's image. For any other entry
+// it is the images that now have that version.
 func (cs *Clients) versionedBy(e *events.Entry) (images []events.ImageID) {
 	if image, _, _, changes := events.Range(e.Event); changes {
 		return []events.ImageID{image}

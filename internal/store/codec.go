@@ -197,7 +197,9 @@ const (
 	blocksFew = 3
 )
 
-// appendObject encodes an object. full is its table's full bitmap. If allowFew is set, it may use [blocksFew].
+// appendObject appends an object's record to b: its version, its missing flag, and its bitmaps of blocks. full is the
+// bitmap that all objects of the layer share when every block is set. If allowFew is true, the allocated and the hidden
+// blocks may be encoded as lists ([blocksFew]).
 func appendObject(b []byte, o *object, full *bitmap, allowFew bool) []byte {
 	b = binary.AppendUvarint(b, uint64(o.version))
 	b = binary.AppendUvarint(b, uint64(o.flags&missing))
@@ -210,7 +212,9 @@ func appendObject(b []byte, o *object, full *bitmap, allowFew bool) []byte {
 	return appendBlocks(b, o.provisional, full, true)
 }
 
-// appendBlocks encodes a bitmap in compact form (see table.compact) as one of the blocks* forms.
+// appendBlocks appends a bitmap of an object's blocks to b, as one of the blocks* constants followed by its data. The
+// bitmap must be nil if it is empty, and the very pointer full if all blocks are set. If allowFew is true, a bitmap
+// with few blocks is encoded as a list of the gaps between them, which is shorter.
 func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 	switch blocks {
 	case nil:
@@ -238,7 +242,9 @@ func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 	return b
 }
 
-// object reads an object's record into o.
+// object decodes into o a record that appendObject has written, and fails the decoder if its bitmaps contradict each
+// other. t is the table of the object's layer. A record from a release without checksums ends early, and all its
+// allocated blocks count as unproven, which means that they have no reliable checksum.
 func (d *decoder) object(o *object, t *table) {
 	o.version = events.Position(d.Uint())
 	o.flags = objectFlags(d.Uint())&missing | recorded
@@ -259,7 +265,8 @@ func (d *decoder) object(o *object, t *table) {
 	}
 }
 
-// blocks reads a bitmap that appendBlocks has written, in the compact form of the table t.
+// blocks decodes a bitmap that appendBlocks has written. It returns nil for an empty bitmap, and the shared t.full for
+// a full one. An invalid bitmap fails the decoder.
 func (d *decoder) blocks(t *table) *bitmap {
 	switch d.Uint() {
 	case blocksNone:
@@ -279,7 +286,8 @@ func (d *decoder) blocks(t *table) *bitmap {
 	return nil
 }
 
-// fewBlocks decodes the form [blocksFew]. It returns nil if a block is out of the range of full.
+// fewBlocks decodes a bitmap that is stored as a list ([blocksFew]): the number of blocks, and the gap before each.
+// full has all blocks of an object. The result is nil if a block lies beyond them.
 func (d *decoder) fewBlocks(full *bitmap) *bitmap {
 	b := &bitmap{words: make([]uint64, len(full.words))}
 	next := uint64(0)
@@ -416,6 +424,8 @@ func (d *decoder) snapshot() SnapshotRecord {
 	}
 }
 
+// appendLayer appends a layer's record to b. The layouts, which say how the data and the checksums are split over
+// several files, come last. Trailing layouts are omitted if they are zero, which means a single file.
 func appendLayer(b []byte, record layerRecord) []byte {
 	for _, v := range []uint64{
 		uint64(record.ID), uint64(record.number), uint64(record.Parent), uint64(record.Owner), record.ObjectSize,

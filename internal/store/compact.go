@@ -76,9 +76,14 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 // unsavedBytes is the most that a job copies between two checkpoints. Copying pauses during each checkpoint.
 const unsavedBytes = 1 << 30
 
-// advance takes one step of the work that next returns, normally after a checkpoint. If forJob is set, it skips that
-// checkpoint as long as it works on the same layers and the disk has spare space, and returns errors unfiltered. more
-// is as for [Compactor.Compact]. compacting is held.
+// advance takes one step of compaction. next chooses the work: two layers to merge, or a layer into which to copy its
+// ancestors' data (a pull). It returns the zero work if there is nothing to do. more reports whether another step can
+// follow at once.
+//
+// A checkpoint normally precedes the step. forJob is true if a user's job drives the work. The checkpoint is then
+// skipped as long as the job works on the same layers, has copied less than unsavedBytes since the last checkpoint, and
+// the disk has spare space. A job also gets every error, whereas background compaction tolerates some (see
+// handleStepError). compacting is held.
 func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBudget) (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
@@ -151,8 +156,10 @@ func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64
 	return left, err
 }
 
-// PullBytes is [Compactor.Pull] with a limit of about maxBytes, and also returns how many bytes it copied. It skips a
-// layer that is shared with another directory: compaction pulls that once it is no longer shared.
+// PullBytes takes one step of making a clone independent of its parent: it copies into the clone's own layers about
+// maxBytes of the data that the clone still reads from the parent. It returns how many bytes it has copied, and how
+// many objects remain to be examined. It does nothing if the receiving layer's file is shared with another directory.
+// Compaction copies the data later, once the file is no longer shared. Errors are those of [Compactor.Pull].
 func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, maxBytes uint64) (bytes, left uint64, err error) {
 	err = c.copyStep(ctx, func() (err error) {
 		img := c.catalogue.images[image]
@@ -169,8 +176,9 @@ func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, maxByte
 	return bytes, left, err
 }
 
-// copyStep takes a checkpoint if necessary, and calls step with compacting and applying held. step copies data into
-// unallocated blocks of a layer. It is not called while layers are pinned.
+// copyStep prepares for and calls step, which copies data into unallocated blocks of a layer. It takes a checkpoint
+// first if necessary, and holds core.compacting and core.applying during the call. It fails instead while the layers
+// must stay unchanged, as during a first sync or a recovery.
 func (c *Compactor) copyStep(ctx context.Context, step func() error) error {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -191,8 +199,11 @@ func (c *Compactor) copyStep(ctx context.Context, step func() error) error {
 	return step()
 }
 
-// checkpointBeforeCopy takes a checkpoint if objects were moved up since the last one, because the metadata still point
-// to their old blocks, which a pull would overwrite. It also takes one after unsavedBytes. compacting is held.
+// checkpointBeforeCopy takes a checkpoint if one is needed before data are copied into the free blocks of a layer.
+//
+// One is needed if a merge has moved objects to an upper layer since the last checkpoint. Their old blocks are free in
+// memory, but the stored metadata still point to them. So the copy could overwrite blocks that are read again after a
+// crash. A checkpoint is also taken once unsavedBytes have been copied. compacting is held.
 func (c *Compactor) checkpointBeforeCopy() error {
 	c.core.checkpointing.Lock() // wait for a running checkpoint, which has not committed yet
 	c.core.applying.Lock()
@@ -223,7 +234,8 @@ func (c *Compactor) PinLayers() (release func()) {
 	}
 }
 
-// pinned reports whether layers must stay unchanged.
+// pinned reports whether layers must stay unchanged: a caller of [Compactor.PinLayers] is copying them, this store's
+// own first sync has not caught up, or the store is recovering from a crash.
 func (c *Compactor) pinned() bool {
 	return c.pins > 0 || !c.progress.consistent() || c.core.recovering.Load()
 }
@@ -231,8 +243,12 @@ func (c *Compactor) pinned() bool {
 // work is a task of compaction: merging two layers or, if lower is nil, pulling its ancestors' visible data into upper.
 type work struct{ lower, upper *layer }
 
-// nextWork returns the lowest pair of layers to merge, or else a layer to detach from another image's layers, or else
-// zero. It considers only work that fits the budget, and may abandon a pull: see admitPull. applying is held.
+// nextWork chooses what background compaction does next. It prefers to merge two layers, and takes the pair with the
+// oldest lower layer. Failing that, it returns the lowest layer of a flattened clone that still reads from its former
+// parent, so that those data are copied in (a pull). It returns the zero work if there is nothing to do.
+//
+// It considers only work that fits the budget of disk space, and may abandon a pull that no longer fits: see admitPull.
+// applying is held.
 func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	if err := c.core.usable(); err != nil || c.pinned() {
 		return work{}, err
@@ -256,6 +272,7 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 
 	for _, img := range c.catalogue.images {
 		l := img.root()
+		// A grafted image was put on other images' layers by a commit or a restore, and stays on them.
 		hasNoParentImage := img.parent == nil && !img.grafted
 		detachable := hasNoParentImage && l.parent != nil && !l.stuck
 		lowestSoFar := found.upper == nil || l.id < found.upper.id
@@ -266,7 +283,8 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	return found, nil
 }
 
-// leftToJobs returns the layers that finalizing jobs merge at their own rate. applying is held.
+// leftToJobs returns the layers that background compaction must not merge, because a job in its final phase merges them
+// at the job's own rate. applying is held.
 func (c *Compactor) leftToJobs() layerSet {
 	left := layerSet{}
 	for _, j := range c.jobs.open() {
@@ -292,7 +310,8 @@ func (w work) movesNothing() bool {
 	return w.lower.used > 0 && !w.upper.objects.any()
 }
 
-// emptyMerges returns the lowest of the due merges that move nothing, from the bottom up. applying is held.
+// emptyMerges returns the pairs of layers that can be merged without copying data, because one of the two is empty. It
+// returns at most emptyMergesMax pairs, those with the oldest layers first. applying is held.
 func (c *Compactor) emptyMerges() (all []work) {
 	leftToJob := c.leftToJobs()
 	mergeable := c.mergeable()
@@ -306,9 +325,11 @@ func (c *Compactor) emptyMerges() (all []work) {
 	return all[:min(len(all), emptyMergesMax)]
 }
 
-// mergeEmpty does those of the planned merges that are still due and move nothing. They were planned before the last
-// checkpoint, so the metadata know that nothing references their lower layers, to which entries may write afterwards.
-// checkpointing and applying are held.
+// mergeEmpty carries out those of the planned merges that are still possible and still copy no data.
+//
+// The merges must have been planned before the last checkpoint. After a merge, entries may write to the lower layer's
+// file. So the stored metadata must already say that no snapshot or restore point references that layer, or a crash
+// would bring back a snapshot with changed content. checkpointing and applying are held.
 func (c *Compactor) mergeEmpty(planned []work) error {
 	for _, w := range c.emptyMerges() {
 		if !slices.Contains(planned, w) || w.upper.parent != w.lower { // the merge below it may have dropped its lower layer
@@ -324,9 +345,13 @@ func (c *Compactor) mergeEmpty(planned []work) error {
 // sharedSizeDivisor limits merges out of a shared layer: its data may be at most 1/sharedSizeDivisor of the upper's.
 const sharedSizeDivisor = 4
 
-// mergeable returns a function that reports whether a layer should be merged with its parent. Data are copied out of a
-// file shared with another directory only if it is by far the smaller one. Otherwise each merge would make the next
-// layer down the smaller one, and a clone that is only read would grow to the size of its source.
+// mergeable returns a function that reports whether a layer should be merged with its parent. That requires that no
+// snapshot, restore point or other layer uses the parent.
+//
+// A file that is shared with another directory cannot be written to, so it must not be the larger of the two, which
+// receives the data. Data are copied out of a shared parent only if that parent is by far the smaller layer. Without
+// this limit, each merge would enlarge the upper layer enough to absorb the next one down, and a cloned directory that
+// is only read would grow to the size of its source.
 func (c *Compactor) mergeable() func(upper *layer) bool {
 	kept := c.catalogue.snapshotted()
 	children := make(map[*layer]int, len(c.layers.byID))
@@ -335,7 +360,7 @@ func (c *Compactor) mergeable() func(upper *layer) bool {
 	}
 	return func(upper *layer) bool {
 		lower := upper.parent
-		if lower == nil || upper.stuck {
+		if lower == nil || upper.stuck { // stuck: an earlier step has failed with a permanent error
 			return false
 		}
 		referenced := kept[lower] || c.restorePoints.layerRefs[lower.id] > 0
@@ -361,10 +386,12 @@ func (img *Image) root() *layer {
 	return l
 }
 
-// handleStepError classifies the error of a compaction step, which has changed nothing. Compaction only frees space, so
-// a failing file is no reason to stop serving the others. After a permanent error the layers are left alone until the
-// store is reopened. After a lack of space or an unreadable block the step is retried later. The results are those of
-// [Compactor.Compact]. applying is held.
+// handleStepError turns the results of a compaction step on the work w into the results of [Compactor.Compact]. A
+// failed step has changed nothing, and compaction only frees space. So one failing file is no reason to stop serving
+// the other images, and three kinds of error are swallowed.
+//
+// After a permanent error, w's layers are left alone until the store is reopened, and other work may follow at once.
+// After a lack of space, or an unreadable block, the step is retried later. applying is held.
 func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) {
 	switch {
 	case err == nil || c.core.usable() != nil:
@@ -380,8 +407,9 @@ func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) 
 	return more, err
 }
 
-// Idle reports whether only another entry can create work for [Compactor.Compact]. It is false while anything else
-// blocks a merge, because such an obstacle, like a file shared with another directory, can disappear without notice.
+// Idle reports whether [Compactor.Compact] has nothing to do until another entry is applied. It is false while there is
+// work that is merely blocked, for example by a file that is shared with another directory. Such an obstacle can
+// disappear without any entry, so the caller must try again.
 func (c *Compactor) Idle() bool {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
@@ -430,11 +458,13 @@ func (c *Compactor) budget() spaceBudget {
 	return spaceBudget{spare: c.disk.SpareBackground(), merges: c.disk.Check(diskspace.Release) == nil}
 }
 
-// grows reports whether the work permanently adds the copied data to the disk. Nothing is freed in a file that is
-// shared, or that other images use.
+// grows reports whether the work takes additional disk space for good, because the source of the copied data cannot be
+// freed. That is so when data are copied from a parent image into a clone (lower is nil), and when a file is shared
+// with another directory.
 func (w work) grows() bool { return w.lower == nil || w.lower.shared() || w.upper.shared() }
 
-// fitsMerge reports whether a merge may take a step. A merge that grows must fit entirely, because it cannot be undone.
+// fitsMerge reports whether the disk has enough space for a step of the merge w. Most merges free what they copy. For a
+// merge that takes additional space for good, all data to be copied must fit, because a merge cannot be undone.
 func (b spaceBudget) fitsMerge(w work) bool {
 	if !b.merges {
 		return false
@@ -446,9 +476,10 @@ func (b spaceBudget) fitsMerge(w work) bool {
 	return toCopy <= b.spare
 }
 
-// admitPull reports whether compaction may pull a step into the lowest layer of a flattened image. The pull is not
-// urgent, so it begins only if all of it fits. If other writers use up the space meanwhile, admitPull abandons it, and
-// marks the copied data as surplus. applying is held.
+// admitPull reports whether the disk has space for another step of a pull, which copies into a flattened clone the data
+// that it still reads from its former parent. The pull is not urgent, so it begins only if all of it fits. If other
+// writers use up the spare space after it has begun, admitPull abandons the pull, and schedules the data copied so far
+// to be freed again. applying is held.
 func (c *Compactor) admitPull(img *Image, budget spaceBudget) bool {
 	l := img.root()
 	if !l.plan.measured { // only once, because it visits every object

@@ -23,8 +23,9 @@ type Commit struct {
 	Bytes uint64 // about how much is copied
 }
 
-// PlanCommit plans the merge of an image's layers from that of the snapshot base to that of top. Without a base it
-// starts at the lowest snapshot or, if shallow is set, at the one directly below top.
+// PlanCommit plans a commit job, which merges the layers of an image's snapshots from base up to top, and removes all
+// of those snapshots except top. If base is zero, the merge starts at the lowest snapshot or, if shallow is true, at
+// the snapshot directly below top.
 func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID, shallow bool) (Commit, error) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
@@ -76,7 +77,9 @@ func (img *Image) snapshotsBelow(l *layer) (below []*Snapshot) {
 	return below
 }
 
-// checkUnbranched rejects a commit of layers from which another chain branches off, because they cannot be merged.
+// checkUnbranched returns an error if an image or a snapshot is based on one of the layers below top that a commit job
+// would merge, without being based on top itself. Such layers cannot be merged. removed lists the snapshots that the
+// job removes, from the top down.
 func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
 	lowest := removed[len(removed)-1]
 	branchesOff := func(l *layer) bool { return l.isAtOrAbove(lowest.layer) && !l.isAtOrAbove(top) }
@@ -93,7 +96,12 @@ func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
 	return nil
 }
 
-// cost reports whether to merge the layers from top down to lowest by lifting, and how many bytes the merge copies.
+// cost chooses how to merge the layers from top down to lowest, and returns how many bytes that copies. If lifts is
+// true, the data that show through from the lower layers are copied up into top. Otherwise all other layers are merged
+// into the largest one.
+//
+// Lifting can be cancelled, so it is preferred up to liftedMax bytes even if it copies more. It is not used if top's
+// file is shared with another directory, or if a restore point retains one of the lower layers.
 func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	all, largest := top.used, top.used // blocks
 	canLift := !top.shared()
@@ -111,8 +119,9 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	return false, mergedDown
 }
 
-// Lift copies into a commit's top layer about maxBytes of the data that show through from the layers down to the base,
-// starting at object index. It returns the bytes copied, the index to continue at, and whether anything is left. It
+// Lift takes one step of a commit job, which merges the layers between two snapshots. It copies into the layer of the
+// top snapshot about maxBytes of the data that this snapshot reads from the layers down to the base snapshot, starting
+// at the object index. It returns the bytes copied, the index at which to continue, and whether anything is left. It
 // changes no content and no version. Errors are those of [Compactor.Pull].
 func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uint64) (bytes, next uint64, more bool, err error) {
 	next = index
@@ -164,8 +173,9 @@ func (c *Compactor) ToMerge(image events.ImageID) (bytes uint64) {
 	return bytes
 }
 
-// Merge is [Compactor.Compact] for the chain of one image, which Compact skips while a job is finalizing. It also
-// returns the bytes copied. It takes fewer checkpoints, so space is freed later.
+// Merge takes one bounded step of merging the layers of one image, for a job in its final phase. [Compactor.Compact]
+// leaves those layers to the job. Merge returns the bytes copied, and whether another step can follow at once. It takes
+// fewer checkpoints than Compact, so space is freed later.
 func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint64, more bool, err error) {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -186,8 +196,9 @@ func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint
 	return c.copied - before, more, err
 }
 
-// chainWork returns the pairs to merge in an image's chain, from the top down, so that lifted data are not copied
-// again. The pair with the active layer comes last, because continuous writes may prevent it from finishing.
+// chainWork returns the pairs of an image's layers that can be merged. They are ordered from the top down, so that data
+// which a commit job has already copied into an upper layer are not copied again. The pair with the layer that the
+// image writes to comes last, because continuous writes may keep that merge from finishing.
 func (c *Compactor) chainWork(image events.ImageID) (all []work) {
 	img := c.catalogue.images[image]
 	if img == nil {
@@ -205,8 +216,9 @@ func (c *Compactor) chainWork(image events.ImageID) (all []work) {
 	return all
 }
 
-// DivergedFrom reports whether an image has changes that its clone is not based on, or was rolled back to before the
-// clone's snapshot. It also estimates the size of those changes.
+// DivergedFrom reports whether the image differs from the snapshot that its clone is based on: it was written or
+// resized since, or was rolled back to before that snapshot. bytes estimates how much data the image has that the clone
+// is not based on.
 func (img *Image) DivergedFrom(clone *Image) (bytes uint64, differs bool) {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
@@ -245,12 +257,13 @@ func (c *Compactor) AbandonPull(image events.ImageID) {
 	c.jobs.addSurplus(surplus{Image: image})
 }
 
-// FreeSurplus takes one bounded step of freeing the data that cancelled and failed jobs have copied, and reports
-// whether more can be done at once. It changes no content and no version. [Compactor.Compact] calls it first, and so
-// resumes it once a first sync no longer pins the layers.
+// FreeSurplus takes one bounded step of freeing the surplus: the data that cancelled and failed jobs have copied into a
+// layer from the layers below it. It reports whether more can be done at once. It changes no content and no version. It
+// pauses while a first sync needs the layers unchanged, and resumes later because [Compactor.Compact] always calls it
+// first.
 //
-// Nothing records which blocks a job has copied and which a guest has written since. A block is freed if the layers
-// below show the same bytes. That is correct regardless of its writer, in any copy and after any crash.
+// Nothing records which blocks a job has copied and which a guest has written since. So a block is freed if the layers
+// below show the same bytes. That is correct regardless of what wrote the block, in any copy and after any crash.
 func (c *Compactor) FreeSurplus(ctx context.Context) (more bool, err error) {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -265,7 +278,10 @@ func (c *Compactor) FreeSurplus(ctx context.Context) (more bool, err error) {
 	return more && err == nil, err
 }
 
-// sweepStep frees some blocks. save is true if a checkpoint is due, which punches them. compacting is held.
+// sweepStep frees some of the blocks that an aborted job has needlessly copied into a layer. It works on the first
+// layer in the list jobs.surplus, and takes that layer off the list when it is done. more is true if another step may
+// have work. save is true if the caller should take a checkpoint, which returns the freed blocks to the filesystem.
+// compacting is held.
 func (c *Compactor) sweepStep() (more, save bool, err error) {
 	if !c.hasSurplus() {
 		return false, false, nil
@@ -310,7 +326,8 @@ func (c *Compactor) layerOf(s surplus) *layer {
 	return nil
 }
 
-// sweepObjects sweeps a layer for one step, and reports whether it reached the end.
+// sweepObjects frees blocks of l that have the same content in the layers below. It handles a bounded number of
+// objects, from c.swept.next on, and reports whether it has reached the last object that the layers below can show.
 func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
 	buffer := make([]byte, 2*checkedBlocks*BlockSize)
@@ -373,9 +390,13 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	return read, err
 }
 
-// markSame reads allocated blocks of an object, starting at first, into own, and the parent's blocks into below. It
-// sets the bits of the equal blocks in same, unless one of the two is bad or only the upper one is good. A bad block
-// below is no damage: an interrupted merge leaves those in covered blocks.
+// markSame finds the blocks of an object that the layer need not store, because its parent shows the same bytes. It
+// reads the layer's blocks from first on into the buffer own, and the parent's into the buffer below. It sets the bits
+// of the equal blocks in same.
+//
+// It omits a block if either side is bad, or if the parent's block has a less reliable checksum than the layer's. A bad
+// block in the parent is not recorded as damage, because an interrupted merge leaves such blocks where the upper layer
+// covers them.
 func (l *layer) markSame(index, first uint64, own, below []byte, same *bitmap) error {
 	var upper, lower [checkedBlocks]BlockCheck
 	n := uint64(len(own)) / BlockSize

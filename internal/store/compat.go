@@ -10,8 +10,9 @@ import (
 // releases is recordVersion.
 const frontLogFormat = 3
 
-// upgrade durably gives the metadata of an earlier release the current format. It must precede every change to the
-// store. The other records stay as they are: an object's record then means that all its blocks are unproven.
+// upgrade durably gives the metadata of an earlier release the current format number, so that earlier releases refuse
+// the store. It must precede every change to the store. It rewrites only the identity record. An old record of an
+// object is then read as saying that none of its blocks has a reliable checksum.
 func (m *metadata) upgrade() error {
 	var id Identity
 	current := false

@@ -16,7 +16,8 @@ type Tracker struct {
 	changes
 }
 
-// Track begins to record changes. The caller has the content of the known images; the first cut has all of any other.
+// Track begins to record which blocks the entries change. known lists the images whose present content the caller
+// already has. For any other image, the first [Cut] contains all of its data.
 func (st *Store) Track(known ...events.ImageID) *Tracker {
 	t := &Tracker{st, changes{images: map[events.ImageID]*imageChanges{}}}
 	for _, id := range known {
@@ -36,8 +37,9 @@ func (t *Tracker) Stop() {
 	cat.tracked = slices.DeleteFunc(cat.tracked, func(c *changes) bool { return c == &t.changes })
 }
 
-// Recall adds a message that may have been applied before the tracker began. Call it before the first cut, with all
-// messages after the position since. It reports false if the message does not tell which blocks it has changed.
+// Recall records the blocks that a message has changed, for a message that may have been applied before the tracker
+// began. Call it before the first [Tracker.Cut], with every message after the position since. It reports false if the
+// message may have changed blocks without saying which, as a rollback or a claim after lost entries does.
 func (t *Tracker) Recall(m events.JournalMessage, since events.Position) bool {
 	t.store.core.applying.Lock()
 	defer t.store.core.applying.Unlock()
@@ -61,7 +63,9 @@ func (t *Tracker) Recall(m events.JournalMessage, since events.Position) bool {
 	return true
 }
 
-// leavesContent reports whether an event is known to change no block of an image that exists before and after it.
+// leavesContent reports whether an event is known to change no block of an image that exists both before and after the
+// event. The caller checks all events after the position since. The finish of an operation does not say what the
+// operation does, so it passes only if the operation's start is among the checked events.
 func leavesContent(e events.Event, since events.Position) bool {
 	switch e := e.(type) {
 	case events.OperationStarted:
@@ -104,7 +108,9 @@ type CutImage struct {
 	replayed events.Position
 }
 
-// Cut takes the recorded changes, without reading data. The caller closes it before the next.
+// Cut returns a view of the blocks that entries have changed since the last cut, as they are now, and begins a new
+// recording. It reads no data. While the cut is open, blocks that it needs are saved in spool before entries overwrite
+// them. The caller must close the cut before taking the next one.
 func (t *Tracker) Cut(spool Spool) (*Cut, error) {
 	st := t.store
 	st.core.applying.Lock()
@@ -140,7 +146,9 @@ func (t *Tracker) Cut(spool Spool) (*Cut, error) {
 	return c, nil
 }
 
-// gather finds the changed objects, or all with data if changed is nil.
+// gather fills m.objects with the changed objects of the image whose uppermost layer is l. It divides their changed
+// blocks into data and holes. If changed is nil, the image counts as all new, and every object that was ever changed is
+// listed with all of its data.
 func (m *CutImage) gather(l *layer, changed *imageChanges) {
 	shown := func(index uint64) BlockSet { return l.visible(index, newObjectBitmap(l.objectSize).words).words }
 	if changed == nil {
@@ -163,7 +171,8 @@ func (m *CutImage) gather(l *layer, changed *imageChanges) {
 	}
 }
 
-// Close ends the cut. Unless the caller has stored its changes, the next cut has them again.
+// Close ends the cut. stored says whether the caller has stored the cut's changes. If not, they are merged back into
+// the tracker's record, so that the next cut has them again.
 func (c *Cut) Close(stored bool) {
 	t := c.tracker
 	t.store.core.applying.Lock()
@@ -207,7 +216,8 @@ func (m *CutImage) NextData(offset uint64) uint64 {
 	return m.Info.Size
 }
 
-// ranges yields the offset and the length of each run of the blocks that of selects, from m.objects[first] on.
+// ranges yields the offset in the image and the length of each group of consecutive blocks, in the objects from
+// m.objects[first] on. The function parameter selects which blocks of an object count.
 func (m *CutImage) ranges(first int, of func(*cutObject) BlockSet) iter.Seq2[uint64, uint64] {
 	return func(yield func(offset, length uint64) bool) {
 		for _, o := range m.objects[first:] {
@@ -235,7 +245,8 @@ func (m *CutImage) ChangedSince(p events.Position, offset, length uint64) bool {
 			return true
 		}
 	}
-	return m.replayed > p // a replayed write keeps its first version
+	// A replayed write keeps the version that it first had, so the objects' versions do not show it.
+	return m.replayed > p
 }
 
 // ReadAt fills p with the content at offset, which must be the beginning of a block. Everything outside
@@ -256,8 +267,11 @@ func (m *CutImage) ReadAt(p []byte, offset uint64) error {
 	return nil
 }
 
-// readObject reads a part of one object. It reads the image first and the spool second, because a block that had changed
-// by the time of the first read was saved in the spool before.
+// readObject fills p with the content that an object had when the cut was taken, from byte from of the object on.
+// Entries may have overwritten blocks since, but each such block was first saved in the spool, a temporary file.
+//
+// So it reads the live image first, and then replaces the saved blocks with those from the spool. The order matters:
+// any block that had been overwritten by the time of the first read is certain to be in the spool afterwards.
 func (m *CutImage) readObject(o *cutObject, from uint64, p []byte) error {
 	wanted := BlockRange(from/BlockSize, blockEnd(from+uint64(len(p)))/BlockSize).Intersect(o.data)
 	each := func(blocks BlockSet, read func(at uint64, p []byte) error) error {
@@ -287,7 +301,8 @@ func (m *CutImage) readObject(o *cutObject, from uint64, p []byte) error {
 	})
 }
 
-// Release promises that nothing before an offset is read any more, so that it need not be saved.
+// Release promises that the caller reads nothing before offset any more. The blocks of the objects that end by then are
+// no longer saved when entries overwrite them.
 func (m *CutImage) Release(offset uint64) {
 	m.saved.mu.Lock()
 	defer m.saved.mu.Unlock()

@@ -73,15 +73,17 @@ func (r *damageRecord) found(l *layer, index uint64, blocks *bitmap, cause error
 // errCarried is the cause of damage that came from another layer or copy, or that a partial write has met.
 var errCarried = errors.New("it was bad before it was moved or partly written")
 
-// carried records blocks that were just written, and are bad.
+// carried records blocks that are bad although they were just written, because they were copied from bad blocks or are
+// bad blocks that were overwritten in part.
 func (r *damageRecord) carried(l *layer, index uint64, blocks *bitmap) {
 	at := storedObject{l, index}
 	set := blocks.blockSet()
-	r.remove(at, set) // their version no longer holds
+	r.remove(at, set) // an old finding would say that the blocks are unchanged since an earlier version
 	r.add(at, set, errCarried)
 }
 
-// forget forgets blocks [from, to) of an object. Whatever changes a block must call it or carried.
+// forget removes blocks [from, to) of an object from the known damage. Any code that changes a block must call either
+// forget or [damageRecord.carried].
 func (r *damageRecord) forget(l *layer, index, from, to uint64) {
 	if r.any.Load() {
 		r.remove(storedObject{l, index}, BlockRange(from, to))
@@ -106,7 +108,8 @@ func (r *damageRecord) blocks(at storedObject) BlockSet {
 	return blocksOf(r.objects[at])
 }
 
-// add records bad blocks, and calls the listeners if some are new.
+// add records bad blocks of an object, with the error that has revealed them. If some of them were not known yet, it
+// calls the listeners, without holding the lock.
 func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 	r.mu.Lock()
 	found := r.objects[at]
@@ -126,8 +129,12 @@ func (r *damageRecord) add(at storedObject, blocks BlockSet, cause error) {
 	}
 }
 
-// withFinding adds a new finding to an object's. It joins the last one if that is alike and has no version yet, or if
-// there are too many.
+// withFinding returns an object's findings with the new finding f added. A finding is a set of bad blocks that were
+// found together. Its field since is a version of the object after which the blocks have not changed, and is zero until
+// it is filled in later.
+//
+// f is merged into the last finding if that finding's since is still zero and both agree on whether the disk reported
+// an I/O error. f is also merged if the object already has findingsMax findings. Otherwise f is appended.
 func withFinding(found []finding, f finding) []finding {
 	if len(found) == 0 {
 		return append(found, f)
@@ -150,7 +157,8 @@ func blocksOf(found []finding) (blocks BlockSet) {
 	return blocks
 }
 
-// remove forgets blocks of an object.
+// remove removes blocks of an object from the known damage, and drops any correct bytes that a failed repair has left
+// in memory for them.
 func (r *damageRecord) remove(at storedObject, blocks BlockSet) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -182,8 +190,9 @@ func (r *damageRecord) set(at storedObject, found []finding) {
 	r.any.Store(len(r.objects) > 0)
 }
 
-// findings returns an object's findings, each with a version. The object cannot change meanwhile: applying is held, or
-// its stripe and chain.
+// findings returns a copy of an object's findings, which are the sets of bad blocks that were found together. A finding
+// that has no version yet gets the object's current version. So the object must not change meanwhile: the caller holds
+// core.applying, or else both the object's lock and core.chain.
 func (r *damageRecord) findings(at storedObject) []finding {
 	if !r.any.Load() {
 		return nil
@@ -238,8 +247,9 @@ func (r *damageRecord) gather() func(*bbolt.Tx) error {
 	return func(tx *bbolt.Tx) error { return storeDamage(tx, changes) }
 }
 
-// encodeFindings returns an object's record, or nil if it has no findings. It omits the versions: the object's version
-// after a restart will do.
+// encodeFindings returns the metadata record for an object's known bad blocks, or nil if there are none. It merges all
+// findings into one, with the cause of the first. It omits the versions since which the blocks are unchanged, because
+// after a restart the object's current version serves that purpose.
 func encodeFindings(found []finding) []byte {
 	if len(found) == 0 {
 		return nil

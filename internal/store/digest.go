@@ -137,7 +137,9 @@ func (d *Digester) Forget(index uint64) {
 	maps.DeleteFunc(d.older, ofIndex)
 }
 
-// digest adds an object's version and digests as a layer shows them.
+// digest fills out with an object's version, and with the digest and the state of each block, as a read of the layer
+// top sees them. The blocks are handled in groups of 64, one word of a bitmap. A block is read from its file only if
+// the Digester does not remember its digest.
 func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 	out.Blocks = make([]Digest, top.objectSize/BlockSize)
 	if index >= top.objects.count {
@@ -170,7 +172,9 @@ func (d *Digester) digest(top *layer, index uint64, out *ObjectDigest) error {
 	return nil
 }
 
-// addGroup adds the wanted blocks of a group. A wanted block that the group lacks is bad.
+// addGroup adds to d the digests and states of some blocks from one group of 64. word is the group's number within the
+// object, and wanted has a bit for each block to add. A wanted block that the group lists as neither good nor unproven
+// is bad.
 func (d *ObjectDigest) addGroup(word, wanted uint64, group *groupDigests) {
 	bad := wanted &^ (group.good | group.unproven)
 	d.Good[word] |= wanted & group.good
@@ -193,7 +197,8 @@ func (d *Digester) recall(key groupKey) *groupDigests {
 	return cmp.Or(d.recent[key], d.older[key])
 }
 
-// remember stores a group's digests. When recent is full, it replaces older, whose groups are forgotten.
+// remember caches the digests of a group of blocks. The cache has two generations: when the map recent is full, it
+// becomes the map older, and the previous older one is forgotten.
 func (d *Digester) remember(key groupKey, group *groupDigests) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -210,7 +215,9 @@ type groupReader struct {
 	bytes  uint64 // read so far
 }
 
-// complete returns the digests of a group after it has read the wanted blocks that known lacks. known may be nil.
+// complete returns the digests of a group of 64 blocks in the layer l. word is the group's number within the object,
+// and wanted has a bit for each block that is needed. known holds the digests that were computed earlier, or is nil,
+// and is not modified. Only the wanted blocks that known lacks are read. Bad blocks are left out of the result.
 func (r *groupReader) complete(known *groupDigests, l *layer, word, wanted uint64) (*groupDigests, error) {
 	if known != nil {
 		wanted &^= known.good | known.unproven
@@ -245,9 +252,9 @@ func (r *groupReader) complete(known *groupDigests, l *layer, word, wanted uint6
 	return group, nil
 }
 
-// ObjectsOf yields, in ascending order and beginning at from, each index at which [Reader.NextObject] finds an object in
-// at least one of the views. With it come the positions in views of those that have the object. An unknown view has no
-// objects.
+// ObjectsOf yields, in ascending order and beginning at from, the index of each object that was ever changed in at
+// least one of the views. With each index it yields which views have that object, as indices into views. An unknown
+// view has no objects.
 func (r *Reader) ObjectsOf(views []View, from uint64) iter.Seq2[uint64, []int] {
 	find := func(v View, from uint64) uint64 {
 		if index, ok, err := r.NextObject(v, from); ok && err == nil {

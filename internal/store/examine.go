@@ -45,7 +45,9 @@ func (r examined) mismatches() bool { return errors.Is(r.cause, errChecksum) }
 
 func (r examined) unreadable() bool { return r.cause != nil && !r.mismatches() }
 
-// plan returns an examination that reads all of some stored blocks from the disk. applying is held.
+// plan prepares an examination, a check of the given blocks of a layer against their checksums, which will read all of
+// them from the disk. It records their present version and flags. The reading happens later without a lock, and these
+// values then show whether the blocks have changed meanwhile. applying is held.
 func (in *Integrity) plan(part storedBlocks) *examination {
 	o := part.layer.objects.get(part.index)
 	return &examination{
@@ -58,7 +60,8 @@ func (in *Integrity) plan(part storedBlocks) *examination {
 // notProven returns the blocks that may be unproven, with or without a checksum.
 func (e *examination) notProven() BlockSet { return e.unproven.Union(e.provisional) }
 
-// unchanged reports whether the blocks are still as they were planned. applying is held.
+// unchanged reports whether the examined blocks are still as they were when the examination was planned: their object
+// has the same version, they are all allocated, and their checksums have the same flags. applying is held.
 func (e *examination) unchanged() bool {
 	o := e.layer.objects.get(e.index)
 	if o == nil || o.version != e.version {
@@ -77,7 +80,8 @@ const (
 	gapBlocks = 8
 )
 
-// spans returns the ranges [from, to) in which to read blocks.
+// spans groups blocks into the ranges [from, to) in which to read them. A range includes gaps of up to gapBlocks, to
+// save reads, and has at most spanBlocks blocks.
 func spans(blocks BlockSet) (all [][2]uint64) {
 	for block := range blocks.All() {
 		if len(all) > 0 {
@@ -93,7 +97,8 @@ func spans(blocks BlockSet) (all [][2]uint64) {
 	return all
 }
 
-// run runs an examination. It fails only for errors that are no damage.
+// run reads the blocks of an examination, compares them with their checksums, and fills e.results. A bad or unreadable
+// block is a result, not an error. run fails only for errors that say nothing about the blocks, such as a closed file.
 func (in *Integrity) run(e *examination) error {
 	buffer, _ := in.buffers.Get().(*[]byte)
 	size := min(e.layer.objectSize, spanBlocks*BlockSize)
@@ -112,7 +117,10 @@ func (in *Integrity) run(e *examination) error {
 	return nil
 }
 
-// readChecksums starts the results with what is known without the data.
+// readChecksums creates the result for each examined block from its stored checksum, before any data are read. A block
+// is bad if its checksum is unreadable, or if it is already known as damaged. It is unproven if the metadata say that
+// its checksum is unreliable or provisional. Otherwise it is bad if its checksum is missing or is the mark for bad
+// blocks, and else it counts as good for now.
 func (e *examination) readChecksums() error {
 	e.results = make([]examined, 0, e.blocks.Count())
 	var page [checksumsPerPage]Checksum
@@ -146,7 +154,9 @@ func (e *examination) readChecksums() error {
 	return nil
 }
 
-// readSpan reads blocks [from, to), and completes the results of the wanted ones.
+// readSpan reads blocks [from, to) of the object into buffer with one call. It compares each block that is in e.wanted
+// with its checksum, and updates the block's result. If the disk cannot read the range, it tries each wanted block by
+// itself.
 func (e *examination) readSpan(from, to uint64, buffer []byte) error {
 	spanErr := e.read(from, buffer[:(to-from)*BlockSize])
 	if spanErr != nil && !isUnreadable(spanErr) {
@@ -178,7 +188,7 @@ func (e *examination) readSpan(from, to uint64, buffer []byte) error {
 	return nil
 }
 
-// compare completes a block's result with its bytes.
+// compare updates the result r of a block by comparing the checksum of its bytes, data, with its stored checksum.
 func (e *examination) compare(r *examined, data []byte) {
 	r.actual = ChecksumOf(e.layer.blockNumber(e.index, r.block), data)
 	if e.keepData {
@@ -221,9 +231,12 @@ func (e *examination) where(match func(examined) bool) (blocks BlockSet) {
 	return blocks
 }
 
-// settle records the results of an examination whose blocks have not changed since it was planned. Bad blocks join the
-// known damage. Blocks that the disk has returned sound leave the known damage, and are no longer unproven if they match
-// their checksums. applying is held.
+// settle records the results of an examination, a check of blocks against their checksums. The blocks must not have
+// changed since the examination was planned.
+//
+// Bad blocks are added to the known damage. Blocks that the disk has returned intact are removed from it. An unproven
+// block, which had no reliable checksum, becomes good if it matches its stored checksum. If e.protect is set, the
+// remaining unproven blocks get provisional checksums, which reveal later changes. applying is held.
 func (in *Integrity) settle(e *examination) error {
 	if err := in.adoptParentProofs(e); err != nil {
 		return err
@@ -252,8 +265,10 @@ func (in *Integrity) settle(e *examination) error {
 	return in.storeActual(e.storedObject, protected, e.layer.protect)
 }
 
-// mayStore reports whether an unproven block may get the checksum of its bytes. In a shared file, a checksum that the
-// bytes fail is never replaced: it may be stale, but the other store may also have written it before the block went bad.
+// mayStore reports whether the stored checksum of an unproven block may be replaced by the checksum of its bytes. That
+// is forbidden only if the file is shared with another store, and the bytes fail an existing checksum. That checksum
+// may merely be outdated. But the other store may also have written it before the block went bad, and replacing it
+// would hide the damage.
 func (e *examination) mayStore(r examined) bool {
 	return r.stored == noChecksum || r.stored.Fits(r.actual) || !e.layer.shared()
 }
@@ -263,7 +278,8 @@ func (in *Integrity) prove(at storedObject, blocks []examined) error {
 	return in.storeActual(at, blocks, at.layer.prove)
 }
 
-// storeActual calls save with the actual checksums of each run of blocks, while the object is locked. applying is held.
+// storeActual stores the checksums that were computed from the bytes of some blocks. It locks their object, and calls
+// save for each group of consecutive blocks. blocks must be in ascending order. applying is held.
 func (in *Integrity) storeActual(
 	at storedObject, blocks []examined, save func(o *object, index, first uint64, sums ...Checksum) error,
 ) error {
@@ -286,7 +302,8 @@ func (in *Integrity) storeActual(
 	return nil
 }
 
-// ready returns an error unless the files hold exactly what the versions say. applying is held.
+// ready returns an error unless blocks can be checked or repaired now. That requires that the files hold exactly what
+// the objects' versions say, which is not so during a first sync or the replay after a crash. applying is held.
 func (in *Integrity) ready() error {
 	switch err := in.core.usable(); {
 	case err != nil:

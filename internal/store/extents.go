@@ -40,7 +40,8 @@ func gatherExtents(offset, length, objectSize uint64, appendObject func(out []Ex
 	return out[:min(len(out), ExtentsMax)]
 }
 
-// objectExtents appends the extents of bytes [from, to) of an object.
+// objectExtents appends to out which parts of bytes [from, to) of an object are data and which are holes. It includes
+// the staged changes, which are logged but not yet applied.
 func (img *Image) objectExtents(out []Extent, index, from, to uint64) []Extent {
 	s := img.stripe(index)
 	s.mu.RLock()
@@ -80,7 +81,8 @@ func appendObjectExtents(out []Extent, blocks *bitmap, from, to uint64) []Extent
 	return out
 }
 
-// applyTo updates an object's allocation with the effect of the segments.
+// applyTo updates out, the bitmap of an object's allocated blocks, with the staged changes s. A discard clears the
+// blocks that it covers whole, and any other change sets all blocks that it touches.
 func (s segments) applyTo(out *bitmap) {
 	for i := range s {
 		from := uint64(s[i].from)
@@ -158,7 +160,8 @@ func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, maxRuns int) 
 	})
 }
 
-// gatherChanges returns the runs of a range. mark sets the changed blocks of one object.
+// gatherChanges divides a range of an image into at most maxRuns runs of bytes that have or have not changed relative
+// to the snapshot since. It calls mark for each object, to set the bits of the object's changed blocks.
 func gatherChanges(
 	since *Snapshot, offset, length uint64, maxRuns int, mark func(index uint64, changed *bitmap) error,
 ) ([]ChangeRun, error) {
@@ -199,8 +202,9 @@ func appendChangeRuns(out []ChangeRun, blocks *bitmap, from, to uint64) []Change
 	return out
 }
 
-// markDifferences sets the blocks of an object that two layers read from different places, unless both show a hole. It
-// searches for the common ancestor on each call, because a merge may replace that whenever chain is not held.
+// markDifferences sets in changed the blocks of an object that may differ between the layers a and b. These are the
+// blocks that the two read from different files, or that only one of them reads as a hole. It searches for their common
+// ancestor on each call, because a merge may replace that ancestor whenever core.chain is not held.
 func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	common := commonLayer(a, b)
 	var scratch [3][ObjectSizeMax / BlockSize / 64]uint64

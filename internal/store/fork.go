@@ -43,8 +43,10 @@ type Fork struct {
 	pendingBytes uint64 // estimated disk space that pending needs
 }
 
-// Fork starts a fork at the restore point from, to be replayed up to until. It is for the store in dir, which must be
-// on the same filesystem.
+// Fork begins to build a [Fork], a new store that shows this directory as it was at the position until. The fork starts
+// with the state of the restore point at the position from, and the caller replays the journal from there. The fork is
+// built next to the folder dir, which must be on the same filesystem as this store, because the two share files by hard
+// links.
 func (st *Store) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
 	fsys := st.files.FS
 	if err := DropFork(fsys, dir); err != nil {
@@ -60,8 +62,9 @@ func (st *Store) Fork(dir string, id Identity, from, until events.Position) (_ *
 	return f, nil
 }
 
-// begin gives the fork's store the source's state at the restore point, after a checkpoint of the source. No other
-// goroutine can reach the fork's store yet, so its locks are not taken.
+// begin fills the fork's empty store with the state that the source had at the restore point f.from. It shares the
+// files of that point's layers by hard links. No other goroutine can reach the fork's store yet, so its locks are not
+// taken.
 func (f *Fork) begin(source *Store) error {
 	source.core.compacting.Lock() // closed layers stay as they are
 	defer source.core.compacting.Unlock()
@@ -88,8 +91,8 @@ func (f *Fork) begin(source *Store) error {
 
 	f.firstOwnLayer = st.layers.next
 	f.bytes = point.Bytes
-	st.restorePoints.transient = true
-	st.restorePoints.used = true
+	st.restorePoints.transient = true // the replay sets no restore points
+	st.restorePoints.used = true      // records that the store shares files
 	st.operations.unfinished = slices.Clone(point.Unfinished)
 	st.catalogue.schedules.ignored = true
 	if err := f.arrange(point); err != nil {
@@ -98,8 +101,9 @@ func (f *Fork) begin(source *Store) error {
 	return st.jobs.adopt(point.Jobs)
 }
 
-// share links a layer of the source into the fork, and returns the number of its parent. Until arrange, the parent is a
-// placeholder with only that number.
+// share adds the source's layer id to the fork, with hard links to its files. It returns the number of the layer's
+// parent, or zero if it has none. Until [Fork.arrange] runs, the new layer's parent is a placeholder that has only that
+// number.
 func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	source.core.applying.Lock()
 	defer source.core.applying.Unlock()
@@ -109,7 +113,9 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	return f.store.layers.share(source.layers.byID[id])
 }
 
-// share adds a closed layer of another store, whose applying is held. The result is that of [Fork.share].
+// share adds a layer that has the content of another store's layer, from, and uses its files by hard links. It returns
+// the number of that layer's parent, or zero. The new layer's parent is a placeholder that has only that number.
+// Entries must no longer write to from, and the caller holds the other store's core.applying.
 func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 	record := from.record()
 	l := newLayerOf(record)
@@ -119,7 +125,9 @@ func (ls *layerStore) share(from *layer) (parent LayerID, err error) {
 	return record.Parent, ls.shareContent(l, from)
 }
 
-// arrange links the shared layers to their parents, and puts the restore point's images on top.
+// arrange completes a fork whose layers were just shared from its source. It replaces each layer's placeholder parent
+// by the real one. It then creates the images and snapshots of the restore point, each image with a new empty layer to
+// write to, so that the shared files stay unchanged.
 func (f *Fork) arrange(point *RestorePoint) error {
 	st := f.store
 	for _, l := range st.layers.byID {
@@ -145,8 +153,9 @@ func (f *Fork) arrange(point *RestorePoint) error {
 	return nil
 }
 
-// Replay takes the next message of the source's journal, starting with the one that holds the restore point. The caller
-// has checked that each continues the one before. Entries outside the fork's range are skipped.
+// Replay takes the next message of the source's journal, starting with the message that holds the restore point. The
+// caller has checked that each message continues the one before. Only the entries after the restore point and up to the
+// fork's position count. They are collected, and are applied once they amount to forkStepBytes and no run is open.
 func (f *Fork) Replay(m events.JournalMessage) error {
 	b, ok := m.(*events.Batch)
 	if !ok || b.End.Position <= f.from || b.Position(0) > f.until {
@@ -199,8 +208,12 @@ func (f *Fork) errRestoring() error {
 	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a point in time before or after that", f.until)
 }
 
-// FinishReplay ends the replay. A run that extends beyond the fork's position is not applied. Jobs and clients belong
-// to the source and are dropped: a parent whose reads a clone served becomes a copy of that clone.
+// FinishReplay applies the remaining messages, except for a run that extends beyond the fork's position. It fails if a
+// restore was in progress at that position.
+//
+// Jobs, unfinished operations and clients belong to the source directory, and are dropped. A job that commits a clone
+// into its parent may have been ready, so that the clone served the parent's reads. Such a job is stopped first, which
+// gives the parent the clone's content.
 func (f *Fork) FinishReplay() error {
 	if err := f.applyPending(); err != nil {
 		return err
@@ -226,8 +239,9 @@ func (f *Fork) FinishReplay() error {
 	return errors.Join(st.clients.adopt(clienttable.Table{}), st.CheckIntact())
 }
 
-// Spoilers returns the bad blocks of the source's layers that the replay has overwritten in part. That leaves bad blocks
-// in the fork's own layers, which no other copy can repair. So repair these at the source, and make the fork again.
+// Spoilers returns the bad blocks in the source's layers that the replay has overwritten in part. A partly overwritten
+// bad block stays bad, but now lies in a layer that only the fork has, so no other copy can repair it. The caller
+// should repair the returned blocks at the source, and then make the fork again.
 func (f *Fork) Spoilers() (shared []Damage) {
 	record := f.store.Integrity().damage
 	spoiled := map[uint64]BlockSet{}
@@ -248,9 +262,12 @@ func (f *Fork) ownDamage() []Damage {
 	return slices.DeleteFunc(f.store.Integrity().Damaged(), func(d Damage) bool { return d.Layer < f.firstOwnLayer })
 }
 
-// Install closes the fork and durably renames it to the folder that it was made for. Its history begins at the fork's
-// position, so the versions in shared layers precede all later ones. No journal leads there from an empty state, so a
-// node without these files cannot mistake the directory for an empty one. at is the time of its first mark.
+// Install closes the fork, and durably renames it to the folder that it was made for, where it is the store of a new
+// directory. at is the time of the new store's first mark.
+//
+// The new history begins at the fork's position, not at zero. So the versions that the fork has inherited precede those
+// of all later entries. It also means that no journal leads to this state from an empty one, so a node that lacks these
+// files cannot mistake the directory for an empty one.
 func (f *Fork) Install(ctx context.Context, at events.Instant) error {
 	st := f.store
 	st.progress.applied = events.Mark{Position: f.until, Chain: lineage.CloneChain(st.Identity().History), Time: at}
@@ -284,7 +301,9 @@ type ForkedImage struct {
 	Bytes    uint64 // estimated size of [Fork.Changes]
 }
 
-// Images returns the fork's images, by number.
+// Images returns the fork's images, by number. Each comes with the entry that begins its restore in the source
+// directory. That entry puts the image on the uppermost layer that the fork shares with the source, and says how many
+// bytes of that layer remain visible. [Fork.Changes] supplies the writes that follow.
 func (f *Fork) Images() []ForkedImage {
 	records, _ := f.store.catalogue.records()
 	all := make([]ForkedImage, len(records))
@@ -325,9 +344,9 @@ func (f *Fork) CheckChanges(image ImageRecord) error {
 	return nil
 }
 
-// Changes calls each, in order, with the changes that an image of the fork has above the restore point's layer: zeroes,
-// discards, and writes of at most [events.PayloadMax], whose buffer is reused. Each block appears once, however often
-// it was written.
+// Changes calls the function each, in ascending order of offset, with the changes that an image of the fork has
+// relative to the restore point. They are zeroings, discards, and writes of at most [events.PayloadMax] bytes. The
+// buffer of a write is reused after the call. Each block appears once, however often it was written.
 func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) error {
 	top := f.store.catalogue.images[image].active
 	touched := map[uint64]*bitmap{}
@@ -348,7 +367,9 @@ func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) erro
 	return nil
 }
 
-// changes calls each with events that reproduce the layer's content in the blocks of an object that are set in which.
+// changes calls the function each with events that reproduce what the layer shows in some blocks of an object: a
+// discard for holes, a zeroing for zeroes, and a write for other data. The bitmap which selects the blocks. buffer
+// holds the data of one write, and so limits its size.
 func (l *layer) changes(image events.ImageID, index uint64, which *bitmap, buffer []byte, each func(events.Event) error) error {
 	base := index * l.objectSize
 	visible := l.visible(index, make([]uint64, len(which.words)))

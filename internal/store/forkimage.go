@@ -27,8 +27,9 @@ func (st *Store) CloneSnapshot(ctx context.Context, dir string, id Identity, ima
 	return errors.Join(err, f.Discard())
 }
 
-// beginAtSnapshot is [Fork.begin] for a snapshot. The fork's position is the source's present one, which no version in
-// a shared layer exceeds.
+// beginAtSnapshot fills the fork's empty store with one image that has the content of a snapshot in source. It shares
+// the files of the snapshot's layers by hard links. The fork takes the source's present position, so that no version in
+// those layers is later than the fork's position.
 func (f *Fork) beginAtSnapshot(source *Store, image events.SourceImage) error {
 	source.core.compacting.Lock() // closed layers stay as they are
 	defer source.core.compacting.Unlock()

@@ -16,7 +16,8 @@ type fragment struct {
 	from, to uint64
 }
 
-// readShown is read for at most checkedBlocks whole blocks, from block first on.
+// readShown fills p with whole blocks of an object, from block first on, and verifies their checksums. Each block comes
+// from the uppermost layer that stores it, from l down, and holes read as zeroes. p holds at most checkedBlocks blocks.
 func (l *layer) readShown(index, first uint64, p []byte) (err error) {
 	var buffer [checkedBlocks]fragment
 	fragments, holes := l.appendFragments(buffer[:0], index, first, uint64(len(p))/BlockSize)
@@ -39,8 +40,9 @@ func (l *layer) readShown(index, first uint64, p []byte) (err error) {
 	return nil
 }
 
-// appendFragments appends, from the top down, the fragments that a layer shows among count blocks from first on. The
-// lowest bit of holes stands for block first.
+// appendFragments finds where count blocks of an object are stored, from block first on, as a read of l sees them. It
+// walks from l down, and appends a fragment for each group of consecutive blocks that one layer stores. holes has a bit
+// for each block that reads as zeroes instead, and its lowest bit stands for block first. count is at most 64.
 func (l *layer) appendFragments(fragments []fragment, index, first, count uint64) (_ []fragment, holes uint64) {
 	holes = lowBits(count)
 	sought := holes // the blocks that may still come from l or a layer below it
@@ -75,7 +77,8 @@ func (b *bitmap) window(first uint64) uint64 {
 // lowBits returns a word with the lowest n bits set, or all if n is 64 or more.
 func lowBits(n uint64) uint64 { return 1<<n - 1 }
 
-// nextFragment takes the lowest run of bits out of blocks, whose lowest bit stands for block first.
+// nextFragment returns the first group of consecutive blocks in the bit mask blocks as a fragment of the layer l, and
+// the mask without that group. The mask's lowest bit stands for block first.
 func nextFragment(l *layer, first, blocks uint64) (_ fragment, rest uint64) {
 	from := uint64(bits.TrailingZeros64(blocks))
 	length := uint64(bits.TrailingZeros64(^(blocks >> from)))
@@ -88,8 +91,9 @@ func (f fragment) part(p []byte, first uint64) []byte {
 	return p[(f.from-first)*BlockSize : (f.to-first)*BlockSize]
 }
 
-// readFragments reads each fragment into its part of p, which begins with block first. It tries the page cache for all
-// of them at once. Only readBlocks decides that a block is bad.
+// readFragments reads each fragment (consecutive blocks in one layer's file) into its part of p, which begins with
+// block first of the object. It first tries to get all fragments from the page cache at once. A fragment that is not
+// cached, or that fails its checksums, is read again by readBlocks, which alone decides that a block is bad.
 func readFragments(fragments []fragment, index, first uint64, p []byte) error {
 	var buffer [checkedBlocks]vfs.Read
 	reads := buffer[:len(fragments)]

@@ -77,7 +77,8 @@ func (h *HeldFiles) Lost() LostFiles {
 	return lost
 }
 
-// find is Lost, and also returns the tracked ones among the files.
+// find returns the store's files that were deleted or replaced while they were open. tracked has the open descriptors
+// of those files, except for the metadata and the lock, which are restored in other ways.
 func (h *HeldFiles) find() (lost LostFiles, tracked []vfs.Tracked) {
 	if h.meta.lost() && !h.Closed() {
 		lost.Names = append(lost.Names, metaName)
@@ -113,9 +114,12 @@ func (h *HeldFiles) Restore() (LostFiles, error) {
 	return h.restore(h.compactor.disk)
 }
 
-// RestoreInTurn is Restore for one of several stores on a disk, which would all count on the same free space. It holds
-// turn while it copies data. It restores the folders before it waits for turn, because entries and checkpoints need
-// them. [Store.Close] does not wait for turn either.
+// RestoreInTurn writes the lost files again, like [HeldFiles.Restore]. It is for several stores on one disk, which must
+// not copy data at the same time, because each would count on the same free space. So it holds turn, a lock that these
+// stores share, while it copies data.
+//
+// It restores the folders before it waits for turn, because entries and checkpoints need them. [Store.Close] restores
+// the files without waiting for turn.
 func (h *HeldFiles) RestoreInTurn(turn sync.Locker) (LostFiles, error) {
 	if h.Lost().Vital {
 		h.restoring.Lock()
@@ -129,8 +133,9 @@ func (h *HeldFiles) RestoreInTurn(turn sync.Locker) (LostFiles, error) {
 	return h.Restore()
 }
 
-// restoreLast is Restore for a store that is about to be closed. It may use the disk's reserve, because it is the last
-// chance. The next opening reports the files that are gone.
+// restoreLast writes the deleted or replaced files again from their open descriptors, just before the store is closed.
+// It ignores the disk's space reserve, because the content is gone once the descriptors are closed. A file whose
+// content is already gone is no error here, because the next opening reports it.
 func (h *HeldFiles) restoreLast() error {
 	h.restoring.Lock()
 	defer h.restoring.Unlock()
@@ -142,7 +147,9 @@ func (h *HeldFiles) restoreLast() error {
 	return fmt.Errorf("close store in %s: %s was deleted or replaced, and cannot be written again: %w", h.dir, lost.Names[0], err)
 }
 
-// restore is Restore with restoring held. disk may be nil. The metadata come last, because they rely on the other files.
+// restore writes the store's deleted or replaced files again from their open descriptors, and returns them. The
+// metadata come last, because they rely on the other files. disk limits the space that may be used, and nil means no
+// limit. If the content of a file is gone, the store fails. The caller holds h.restoring.
 func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 	if h.ended {
 		return LostFiles{}, nil
@@ -186,8 +193,10 @@ func (h *HeldFiles) restore(disk Disk) (LostFiles, error) {
 	return lost, err
 }
 
-// spaceCheck returns a function that accounts for restored bytes, and fails once the rest no longer fits above the
-// reserve, because guests and other work take space meanwhile. disk may be nil.
+// spaceCheck returns a function to call after each piece of the lost files has been written again. That function
+// accounts for the piece's bytes, and fails once the remaining bytes no longer fit above the disk's reserve. The check
+// is repeated because guests and other work take space meanwhile. Nothing is checked if disk is nil, or if only the
+// lock and marker files are lost.
 func spaceCheck(disk Disk, lost LostFiles) func(wrote int) error {
 	left := lost.Bytes
 	return func(wrote int) error {
@@ -204,7 +213,8 @@ func spaceCheck(disk Disk, lost LostFiles) func(wrote int) error {
 	}
 }
 
-// prepare restores the folders and the lock.
+// prepare creates the store's folders and its lock file again if they were deleted. It fails if the folder is no longer
+// on the filesystem on which the store was opened.
 func (h *HeldFiles) prepare() error {
 	device, err := vfs.DeviceOf(h.dir)
 	if err != nil {
@@ -226,9 +236,13 @@ func (h *HeldFiles) prepare() error {
 	return errors.Join(h.fs.SyncDir(h.dir), h.fs.SyncDir(filepath.Dir(h.dir)))
 }
 
-// withSharedChecksums returns the files to write again, in order. First come the checksum files of the lost data files,
-// if they are lost too or another directory shares them, and then the other lost files. A data file that is written
-// again is no longer shared, and then its checksums must not be either: see layer.shared.
+// withSharedChecksums returns the files to write again, in order: the lost files, and some checksum files that are not
+// lost.
+//
+// A layer's data file and checksum file may be shared with another directory by hard links. A data file that is written
+// again is no longer shared, and the store then assumes that it may change the checksum file too (see layer.shared). So
+// a shared checksum file is also written again if its data file is lost. The checksum files of lost data files come
+// first.
 func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) {
 	numbers := map[uint32]bool{} // of the lost data files
 	for _, f := range lost {
@@ -247,8 +261,9 @@ func (h *HeldFiles) withSharedChecksums(lost []vfs.Tracked) (all []vfs.Tracked) 
 	return append(all, others...)
 }
 
-// vacate makes a stray of the file that has taken the name of a layer's file or of the metadata, if there is one. It
-// may be another layer's, or an operator's only backup.
+// vacate frees the name path, so that a lost file of a layer or the lost metadata can be written there again. If
+// another file has taken that name, it is kept under a new name in the layers' folder, and is listed by [Store.Strays].
+// It is not deleted, because it may be another layer's file, or an operator's only backup.
 func (h *HeldFiles) vacate(path string) error {
 	name := filepath.Base(path)
 	folder := filepath.Join(h.dir, layersFolder)

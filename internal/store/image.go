@@ -108,8 +108,9 @@ func (img *Image) info() ImageInfo {
 	return info
 }
 
-// readTarget returns the image that serves this image's reads, normally img itself. It may follow several links: a
-// pivoted parent points to its clone, which may have been committed and pivoted in turn.
+// readTarget returns the image that serves this image's reads, which is normally img itself. While a job that commits a
+// clone into its parent is ready, the clone serves the parent's reads. That remains so after the clone has replaced the
+// parent (a pivot). The clone may later be replaced by a clone of its own, so readTarget may follow several links.
 func (img *Image) readTarget() *Image {
 	for clone := img.servedBy.Load(); clone != nil; clone = img.servedBy.Load() {
 		img = clone
@@ -159,7 +160,8 @@ func (img *Image) ReadAt(p []byte, off int64) (int, error) {
 	}
 }
 
-// readAt reads this image's own content, an object at a time, even if a clone serves its reads.
+// readAt fills p with this image's own content at off, one object at a time. Unlike [Image.ReadAt], it does so even
+// while a clone that is being committed into the image serves the image's reads.
 func (img *Image) readAt(p []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, fmt.Errorf("read at %d: %w", off, ErrRange)
@@ -188,7 +190,8 @@ func (img *Image) readAt(p []byte, off int64) (int, error) {
 	return done, nil
 }
 
-// readObject reads a part of one object, with staged data on top of applied data.
+// readObject fills p with the content of one object, from byte from of the object on. Staged changes, which are logged
+// but not yet applied, are read from memory, and the gaps between them from the layers' files.
 func (img *Image) readObject(index, from uint64, p []byte) error {
 	s := img.stripe(index)
 	s.mu.RLock()
@@ -250,7 +253,8 @@ func (img *Image) VisibleVersion(index uint64) events.Position {
 	return version
 }
 
-// versionOf is ObjectVersion for a caller that holds the object's stripe.
+// versionOf returns the version of an object, or zero if it was never changed or lies beyond the image's end. The
+// caller holds the object's lock (its stripe).
 func (img *Image) versionOf(index uint64) events.Position {
 	l := img.active
 	if index >= l.objects.count {

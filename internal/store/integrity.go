@@ -30,8 +30,9 @@ type Integrity struct {
 	parentFiles map[uint32]uint32 // the results of numberInParent, by the numbers of our files
 }
 
-// tree returns the layer tree. Whatever changes the tree sets metaDirty, so a tree is kept only while that is clear.
-// applying is held.
+// tree returns the index of the layers that says which children each has, and what references it. The index is cached.
+// Every change to the layers or their references sets core.metaDirty, so the index is rebuilt on each call while that
+// flag is set. applying is held.
 func (in *Integrity) tree() *holderTree {
 	if in.cached == nil || in.core.metaDirty {
 		in.cached = newHolderTree(in.catalogue)
@@ -39,8 +40,11 @@ func (in *Integrity) tree() *holderTree {
 	return in.cached
 }
 
-// gather returns the function that stores the changes to the known damage and the provenance, or nil if there are none.
-// A checkpoint calls it before it clears metaDirty. applying is held.
+// gather returns the function with which a checkpoint stores the changes to the known damage and to the provenance, the
+// record of which bytes came from other copies. It returns nil if neither has changed.
+//
+// It also drops the cached index of the layers if core.metaDirty says that the index may be outdated. So a checkpoint
+// must call gather before it clears that flag. applying is held.
 func (in *Integrity) gather() func(*bbolt.Tx) error {
 	if in.core.metaDirty {
 		in.cached = nil
@@ -124,8 +128,9 @@ func (in *Integrity) Remaining(damage []Damage) (left []Damage) {
 	return left
 }
 
-// Unreadable is [Integrity.Remaining] without the blocks whose right bytes are served from memory, because their repair
-// could not be written.
+// Unreadable returns those blocks of the given damage for which reads still fail. It omits the blocks that are no
+// longer damaged. It also omits the blocks whose repair could not be written, because reads get their right bytes from
+// memory.
 func (in *Integrity) Unreadable(damage []Damage) (left []Damage) {
 	remaining := in.Remaining(damage)
 	in.core.mu.RLock()
@@ -192,8 +197,10 @@ func (in *Integrity) DamagedIn(v View, offset, length uint64) (all []Damage) {
 	return all
 }
 
-// ShownBy returns all names of damaged blocks that another copy may know: snapshots, images, restore points and the
-// trash, in this order, and the oldest of each kind first. It returns none if a merge has moved the blocks meanwhile.
+// ShownBy returns the names under which another copy may be asked for the damaged blocks d. That copy may store them in
+// another layer, because copies merge their layers at different times. So each name is something that shows the blocks:
+// snapshots, images, restore points and the trash, in this order, and the oldest of each kind first. The result is
+// empty if a merge has moved the blocks meanwhile.
 func (in *Integrity) ShownBy(d Damage) (names []Showing) {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
@@ -227,7 +234,9 @@ type DamagedRange struct {
 // namesMax is how many snapshots, and how many clones, a [DamagedRange] names.
 const namesMax = 8
 
-// Describe returns the first ranges of some damage, by image and offset, and no more than limit.
+// Describe turns damage into ranges of bytes for a report, each with the images and snapshots that it affects. It
+// returns at most limit ranges, the first ones by image name and offset. It omits the ranges that nothing shows any
+// more.
 func (in *Integrity) Describe(damage []Damage, limit int) (ranges []DamagedRange) {
 	if len(damage) == 0 {
 		return nil
@@ -267,7 +276,8 @@ type damagedObject struct {
 // offset returns where an object begins, in its image and in its file.
 func (at storedObject) offset() uint64 { return at.index * at.layer.objectSize }
 
-// byImage joins the damage of each object, and sorts it by image and offset. applying is held.
+// byImage merges consecutive elements of damage that concern the same object, and sorts the result by image name and
+// offset. It omits the damage of layers that no longer exist. applying is held.
 func (in *Integrity) byImage(damage []Damage) (all []damagedObject) {
 	for _, d := range damage {
 		at := storedObject{in.layers.byID[d.Layer], d.Index}
@@ -284,7 +294,9 @@ func (in *Integrity) byImage(damage []Damage) (all []damagedObject) {
 	return all
 }
 
-// addHolders fills in what shows the range.
+// addHolders fills in what the damaged range affects. holders are the images, snapshots, restore points and removed
+// images through which its blocks can be read. points are all restore points of the store, of which the affected ones
+// are counted.
 func (r *DamagedRange) addHolders(holders []heldBlocks, points []*RestorePoint) {
 	layers := make(map[LayerID]bool, len(holders))
 	for _, h := range holders {

@@ -80,7 +80,9 @@ func (ops *operations) intentOf(e events.Event) events.Event {
 	return e
 }
 
-// execute hands the intent of a finished operation to the part of the store that applies it.
+// execute applies the intent of a finished operation. The revision of the journal format that introduced the intent
+// tells which part of the store applies it: the jobs (which include restore points), the schedules, or the catalogue of
+// images. before holds the versions that the entry expects.
 func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {
 	if e, ok := intent.(events.SnapshotsFrozen); ok {
 		ops.catalogue.markFrozen(e)
@@ -153,8 +155,8 @@ func isSnapshots(intent events.Event) bool {
 	return ok
 }
 
-// imageAt returns the image to which the i-th version of an intent's entry refers. image is the result of
-// imageOfIntent.
+// imageAt returns the image that the i-th expected version in an intent's entry belongs to. For an intent that changes
+// one existing image, that is the parameter image, which the caller has from imageOfIntent.
 func imageAt(intent events.Event, i int, image events.ImageID) events.ImageID {
 	switch e := intent.(type) {
 	case events.ImageCreated:
@@ -167,7 +169,8 @@ func imageAt(intent events.Event, i int, image events.ImageID) events.ImageID {
 	return image
 }
 
-// alreadyApplied reports whether an entry of this version has applied the intent.
+// alreadyApplied reports whether an intent was applied before, by an entry that assigns the given version. That is so
+// if the image that the intent creates or changes already has this version.
 func (cat *catalogue) alreadyApplied(intent events.Event, version events.Position) bool {
 	hasVersion := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
 	switch e := intent.(type) {
@@ -215,8 +218,9 @@ func (cat *catalogue) createImage(e events.ImageCreated, at stamp) {
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax})
 }
 
-// cloneImage creates an image on top of a snapshot's layer. Its unchanged objects have the version of the clone, not
-// those of the parent.
+// cloneImage creates an image on top of a snapshot's layer. Until they are changed, the clone's objects have the
+// version of the clone's entry, not the versions that they have in the snapshot. The layer's field floor holds that
+// default version. If this copy lacks the snapshot's content, the clone is quarantined.
 func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) {
 	s := cat.snapshots[e.Snapshot]
 	img := cat.newImage(e.Image, s.image.objectSize, s.size, at.version)
@@ -329,7 +333,9 @@ func (img *Image) rename(from, to string) {
 	})
 }
 
-// resizeImage resizes an image's active layer. Its overlap and its floor's end can only shrink.
+// resizeImage resizes an image. The range in which the layers below show through (overlap) shrinks with the image, but
+// never grows again, so data that were cut off do not return. The same holds for the range in which the layer's default
+// version applies (floorEnd).
 func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 	img.lockAll()
 	defer img.unlockAll()
@@ -353,8 +359,11 @@ func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 	return nil
 }
 
-// shrink drops the data beyond the new end. The file keeps its size, so that blocks which the last checkpoint lists as
-// allocated can be read after a crash. All stripes are held.
+// shrink drops an image's data beyond its new end. from and to are the old and the new size in bytes. An object that
+// contains the new end is cut there, and gets the entry's position as its version.
+//
+// The file is not truncated, and only gets holes. So the blocks that the last checkpoint lists as allocated can still
+// be read after a crash. The caller holds all object locks of the image.
 func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	l := img.active
 	for _, t := range cat.tracked {
@@ -430,15 +439,16 @@ func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) {
 	}
 }
 
-// closeLayer puts an empty layer on top of an image's active layer, and returns the closed one.
+// closeLayer puts a new empty layer on top of the layer that an image writes to. It returns the old layer, whose
+// content no longer changes.
 func (cat *catalogue) closeLayer(img *Image) (closed *layer) {
 	closed = img.active
 	img.activate(cat.layers.create(img.id, img.objectSize, closed.size, closed))
 	return closed
 }
 
-// activate makes l the image's active layer. The image's size, against which reads of staged data are checked, changes
-// under the same locks.
+// activate makes l the layer that the image writes to, and gives the image that layer's size. Both change under the
+// same locks, because reads of data that are logged but not yet applied are checked against the size.
 func (img *Image) activate(l *layer) {
 	img.lockAll()
 	defer img.unlockAll()
@@ -492,8 +502,12 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 	cat.dropUnreferenced(s.layer)
 }
 
-// rebase replaces an image's active layer with an empty one on top of below, of which overlap bytes show. Every object
-// gets the entry's version, because versions must never decrease.
+// rebase replaces an image's content, as in a rollback or a restore. The image gets a new empty layer of the given size
+// on top of the layer below, whose first overlap bytes show through. The image's old layer is dropped unless something
+// else references it.
+//
+// Versions must never decrease, although the content may be older. So every object gets the entry's version, through
+// the layer's default version (floor).
 func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at stamp) {
 	if img.quarantine != nil {
 		cat.layers.next++ // skip the layer's number, as other copies use it, but leave the content

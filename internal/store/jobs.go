@@ -69,8 +69,9 @@ func (j Job) State() events.JobState {
 // Open reports whether the job is not concluded.
 func (j Job) Open() bool { return j.Concluded == JobTransition{} }
 
-// ServesParentReads reports whether the job is an active commit that is ready, paused or not, and undecided. The clone
-// then serves its parent's reads.
+// ServesParentReads reports whether the job is an active commit, which merges a clone into its parent, and is in the
+// phase in which the clone serves the parent's reads. That phase begins when the job becomes ready, includes pauses,
+// and ends when the job's ending is decided.
 func (j Job) ServesParentReads() bool { return j.Ready != JobTransition{} && j.Ending == "" }
 
 // Restores reports whether the job is an unfinished restore, during which the directory is between two points in time.
@@ -81,7 +82,9 @@ func (j Job) Involves(image events.ImageID) bool {
 	return j.Intent.Type == events.JobRestore || j.Intent.Image == image || j.Parent == image
 }
 
-// endings returns the endings that the job's state allows.
+// endings returns the ways in which the job may end from its present state, or nil if its ending is already decided. An
+// active commit, which merges a clone into its parent, never simply completes. Once it is ready, it is pivoted (the
+// clone replaces the parent), stopped (the parent gets the clone's content) or abandoned.
 func (j Job) endings() []events.JobEnding {
 	switch {
 	case j.Ending != "":
@@ -149,9 +152,11 @@ func (js *Jobs) set(all []Job) {
 	js.core.metaDirty = true
 }
 
-// adopt installs the jobs from the metadata or from a source. Their images must exist.
+// adopt replaces the jobs with those from the metadata or from the source of a first sync. Their images must exist. For
+// each job that commits a clone into its parent and is ready, it lets the clone serve the parent's reads again.
 func (js *Jobs) adopt(all []Job) error {
-	// In the order in which they became ready, because whether one can depends on the others.
+	// Link the jobs in the order in which they became ready. The order matters, because pair rejects a job whose clone
+	// already has its reads served by a further clone.
 	byReadiness := func(a, b Job) int { return cmp.Compare(a.Ready.Position, b.Ready.Position) }
 	for _, j := range slices.SortedFunc(slices.Values(all), byReadiness) {
 		if !j.ServesParentReads() {
@@ -167,7 +172,8 @@ func (js *Jobs) adopt(all []Job) error {
 	return nil
 }
 
-// put stores a job's new state, and drops jobs that concluded long ago.
+// put stores a job's new state. It drops the jobs that concluded more than [events.JobsKept] before now, and also the
+// oldest concluded job if there would be more than jobsMax.
 func (js *Jobs) put(j Job, now events.Instant) {
 	all := slices.DeleteFunc(slices.Clone(js.all), func(other Job) bool {
 		expired := !other.Open() && now.Sub(other.Concluded.Time) > events.JobsKept
@@ -197,7 +203,8 @@ func jobOf(intent events.Event) (id events.Position, ok bool) {
 	return 0, false
 }
 
-// check checks that an intent of [events.RevisionJobs] can be applied. applying is held.
+// check returns an error unless an intent about a job or a restore point can be applied. An intent about an existing
+// job must suit that job's state. applying is held.
 func (js *Jobs) check(intent events.Event) error {
 	if e, ok := intent.(events.JobCreated); ok {
 		return js.checkNew(e)
@@ -256,7 +263,8 @@ func (js *Jobs) checkNew(e events.JobCreated) error {
 	}
 }
 
-// apply applies an intent of [events.RevisionJobs].
+// apply validates and applies an intent about a job or a restore point. When a restore job concludes, it also sets a
+// restore point for the restored state.
 func (js *Jobs) apply(intent events.Event, at stamp) error {
 	if err := js.check(intent); err != nil {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
@@ -305,7 +313,8 @@ func (js *Jobs) apply(intent events.Event, at stamp) error {
 	return err
 }
 
-// create adds a job. A restore first sets a restore point, with the job's number, for the state that it replaces.
+// create adds a job, with the names that its image and snapshots have now. For a restore job it first sets a restore
+// point, which preserves the state that the restore is about to replace. That point's position is the job's number.
 func (js *Jobs) create(e events.JobCreated, at stamp) {
 	j := Job{Intent: e, Created: JobTransition{at.position, at.time}}
 	cat := js.catalogue
@@ -339,7 +348,8 @@ func (js *Jobs) create(e events.JobCreated, at stamp) {
 // copies compare and a first sync transfers, stay as they were when the job became ready. An abandoned job leaves that
 // state.
 
-// pair returns the images of an active commit.
+// pair returns the two images of an active commit, a job that merges a clone into its parent. It fails if either image
+// is gone, if their object sizes differ, or if the clone's own reads are served by a further clone.
 func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
 	clone = js.catalogue.images[j.Intent.Image]
 	parent = js.catalogue.images[j.Parent]
@@ -350,7 +360,8 @@ func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
 	return clone, parent, nil
 }
 
-// checkInherit checks that a clone can take over its parent's snapshots, and still have space for extra new ones.
+// checkInherit returns an error unless a clone can take over its parent's snapshots. No snapshot name may occur in both
+// images. Their snapshots together, plus a further number given by extra, must not exceed the maximum for one image.
 func checkInherit(clone, parent *Image, extra int) error {
 	names := make(map[string]bool, len(parent.snapshots))
 	for _, s := range parent.snapshots {
@@ -373,7 +384,10 @@ func keptSnapshot(j Job, e events.JobBecameReady) events.SnapshotsCreated {
 	return events.SnapshotsCreated{Name: e.Keep, First: e.Snapshot, Images: []events.ImageID{j.Parent}}
 }
 
-// checkReady checks that an active commit can become ready, including the snapshot that keeps the parent's content.
+// checkReady returns an error unless an active commit, a job that merges a clone into its parent, can become ready.
+// From then on the clone serves the parent's reads, so no other clone may be doing that. If e.Keep names a snapshot
+// that is to preserve the parent's old content, it must be possible to take that snapshot, and to hand it to the clone
+// later.
 func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	clone, parent, err := js.pair(j)
 	if err != nil {
@@ -391,7 +405,9 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkInherit(clone, parent, 1))
 }
 
-// checkDecision checks that the effects of a job's outcome can be applied, and that its snapshots can be removed.
+// checkDecision returns an error unless the job can end as e says. For a pivot, in which a clone replaces its parent,
+// the clone must be able to take over the parent's snapshots. The snapshots in e.Remove must belong to the job's
+// images, and must have no clones.
 func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	image := j.Intent.Image
 	if j.ServesParentReads() {
@@ -425,7 +441,9 @@ func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	return nil
 }
 
-// becomeReady snapshots the parent if requested, gives it the clone's content, and lets the clone serve its reads.
+// becomeReady makes an active commit ready, which is a job that merges a clone into its parent. If e.Keep is set, it
+// first takes a snapshot of the parent under that name. It then gives the parent the clone's content, and lets the
+// clone serve the parent's reads.
 func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) {
 	clone, parent, _ := js.pair(j) // it was checked
 	if e.Keep != "" {
@@ -435,7 +453,12 @@ func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) {
 	js.catalogue.copyImage(parent, clone, at)
 }
 
-// decide applies the effects of a job's outcome.
+// decide applies the ending of a job to its images, and removes the snapshots in e.Remove. A completed flatten job
+// detaches the clone from its parent.
+//
+// Three endings belong to an active commit, during which a clone serves its parent's reads. After a pivot, the clone
+// replaces the parent. After a stop, the parent has the clone's present content, and serves its own reads again. After
+// the job is abandoned, the parent serves the content that it got when the job became ready.
 func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	cat := js.catalogue
 	clone, parent, _ := js.pair(j) // validated for the endings that use the pair
@@ -464,8 +487,8 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	return err
 }
 
-// copyImage gives dst the current size and content of src. No data move: it closes src's active layer, and rebases dst
-// onto that.
+// copyImage gives the image dst the current size and content of the image src. No data move: the layer that src writes
+// to is closed, and both images get a new empty layer on top of it. If src is quarantined, dst is quarantined too.
 func (cat *catalogue) copyImage(dst, src *Image, at stamp) {
 	closed := cat.closeLayer(src)
 	if src.quarantine != nil {
@@ -482,8 +505,9 @@ func inheritedQuarantine(clone *Image, from events.Position, since events.Instan
 	return Quarantine{From: from, Since: since, Cause: cause}
 }
 
-// inherit pivots an active commit: the clone takes over its parent's names, snapshots and metadata, and the parent is
-// removed. The clone keeps serving the parent's remaining readers.
+// inherit lets a clone replace its parent, which ends the job that commits the clone (a pivot). The clone takes over
+// the parent's names, snapshots and metadata, and the parent is removed. Callers that still hold the removed parent get
+// their reads served by the clone.
 func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 	was := parent.attributes
 	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacksContent) {
@@ -536,9 +560,12 @@ type surplus struct {
 	Top   events.SnapshotID `json:"top"`
 }
 
-// trackSurplus updates the surplus list after an entry has changed a job. Every copy tracks it, because any may have
-// been the owner, or have copied the owner's layers. A new job needs the same blocks again, and so cancels the sweep.
-// applying is held.
+// trackSurplus updates the list of surplus after an entry has changed a flatten or commit job. Surplus is the data that
+// an aborted job has needlessly copied into a layer, and that compaction frees again. An aborting job adds its layer to
+// the list. An undecided job takes its layer off the list, because it needs the same blocks again.
+//
+// Only the owner runs jobs, but every copy tracks the surplus. Any copy may have been the owner, or may have copied the
+// owner's layers. applying is held.
 func (js *Jobs) trackSurplus(j Job) {
 	if j.Intent.Type != events.JobFlatten && j.Intent.Type != events.JobCommit {
 		return

@@ -17,16 +17,20 @@ func (f *layerFiles) labelOf(path string) string {
 	return string(f.directory) + "/" + filepath.Base(path)
 }
 
-// label gives a layer's data file its label. Other files get none, because checksums tie them to their data file.
+// label writes an extended attribute to a layer's data file that names its directory and the file's own name, so that
+// exchanged files are noticed. Checksum files get no label, because their content ties them to their data file.
 func (f *layerFiles) label(path string) {
 	if strings.HasSuffix(path, layerSuffix) && f.directory != parcelDirectory && f.access == readWrite {
 		vfs.SetLabel(path, f.labelOf(path))
 	}
 }
 
-// checkLabels refuses data files that were made for other layers, as after two were exchanged together with their
-// checksums. It labels the files that have no label. shares is set if the store has ever shared files, and so may have
-// files with the labels of other directories.
+// checkLabels returns an error if a data file was made for another layer, as after two files were exchanged together
+// with their checksum files. It tells that by the file's label, an extended attribute with its directory and original
+// name. Files without a label get one.
+//
+// shares is true if the store has ever shared files with another directory. Labels of other directories are then
+// accepted.
 func (ls *layerStore) checkLabels(shares bool) error {
 	var wrong, unlabelled []string
 	for _, id := range slices.Sorted(maps.Keys(ls.byID)) {

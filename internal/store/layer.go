@@ -67,8 +67,9 @@ func checksumPath(dir string, number uint32) string {
 	return filepath.Join(dir, layersFolder, strconv.FormatUint(uint64(number), 10)+checksumSuffix)
 }
 
-// shared reports whether another directory may use the layer's files, which only a repair may then change. It relies on
-// the data file's link count, which unlike a record cannot be out of date. A deleted link counts while it is open.
+// shared reports whether another directory may use the layer's files through hard links. Only a repair may change such
+// files. shared relies on the data file's link count, which, unlike a record in the metadata, cannot be out of date. A
+// deleted link counts for as long as it is open. If the count cannot be read, the files count as shared.
 func (l *layer) shared() bool {
 	linked, err := l.file.Linked()
 	return linked || err != nil
@@ -108,7 +109,8 @@ func (l *layer) free(o *object, index, from, to uint64) {
 	l.resetState(o, index, from, to)
 }
 
-// resetState forgets that blocks [from, to) of an object were unproven or damaged.
+// resetState makes blocks [from, to) of an object ordinary again. It clears the flags which say that their checksums
+// are unreliable (unproven) or provisional, and removes them from the known damage.
 func (l *layer) resetState(o *object, index, from, to uint64) {
 	var removed int
 	o.unproven, removed = l.objects.without(o.unproven, from, to)
@@ -138,7 +140,8 @@ func (l *layer) clearProvisional(o *object, from, to uint64) {
 	l.provisional -= uint64(removed)
 }
 
-// replace gives an object new bitmaps, and takes ownership of them.
+// replace replaces an object's sets of allocated blocks and of hidden blocks, which read as zeroes instead of the
+// parent's data. It updates the layer's counters, and takes ownership of both bitmaps.
 func (l *layer) replace(o *object, index uint64, blocks, hidden *bitmap) {
 	l.free(o, index, 0, uint64(l.objects.full.count))
 	o.blocks = l.objects.compact(blocks)
@@ -162,7 +165,8 @@ func (l *layer) forget(o *object, index uint64) {
 // touch marks an object for the next checkpoint, and all of it for writeback.
 func (l *layer) touch(o *object, index uint64) { l.touchWritten(o, index, l.objectSize) }
 
-// touchWritten marks an object for the next checkpoint, and adds load bytes to what it has awaiting writeback.
+// touchWritten marks an object as changed, so that the next checkpoint stores its record. load is roughly how many
+// bytes were written to its file, and is added to the amount that awaits writeback.
 func (l *layer) touchWritten(o *object, index, load uint64) {
 	o.unwritten = uint32(min(uint64(o.unwritten)+load, l.objectSize))
 	if o.flags&dirty == 0 {
@@ -171,8 +175,8 @@ func (l *layer) touchWritten(o *object, index, load uint64) {
 	}
 }
 
-// drop forgets the objects from index first on, and returns how many of them were flagged missing. All stripes are
-// held.
+// drop removes the objects from index first on from the layer. It returns how many of them were flagged as missing,
+// which means that a first sync did not copy their content. The caller holds all object locks of the image.
 func (l *layer) drop(first uint64) (lost int) {
 	l.objects.each(first, func(index uint64, o *object) bool {
 		if o.flags&missing != 0 {
@@ -206,8 +210,9 @@ func (l *layer) overlapBlocks(index uint64) uint64 {
 	return min(l.overlap-base, l.objectSize) / BlockSize
 }
 
-// holder returns the layer whose file stores a block that l shows, or nil if the block is a hole. The same is true for
-// the following blocks up to end, which is at most limit.
+// holder returns the layer whose file stores a block of an object, as a read of l sees it: l itself or one of its
+// ancestors. It returns nil if the block is a hole. The same answer holds for all blocks in [block, end), and end is at
+// most limit.
 func (l *layer) holder(index, block, limit uint64) (holder *layer, end uint64) {
 	for ; ; l = l.parent {
 		if o := l.objects.get(index); o != nil {
@@ -229,8 +234,9 @@ func (l *layer) holder(index, block, limit uint64) (holder *layer, end uint64) {
 	}
 }
 
-// version returns an object's version: that of the first layer, from this one down, that has changed the object or has
-// a floor for it. It returns zero if there is none.
+// version returns an object's version as the layer shows it, or zero if it has none. It searches from this layer down,
+// for the first layer that has changed the object or has a floor for it. A floor is the version that a clone or a
+// rollback gives to all objects that were not changed since.
 func (l *layer) version(index uint64) events.Position {
 	base := index * l.objectSize
 	for {
@@ -253,7 +259,8 @@ func (l *layer) visible(index uint64, words []uint64) *bitmap {
 	return l.visibleAbove(nil, index, words)
 }
 
-// visibleAbove is visible for only the layers above end, or for all if end is nil.
+// visibleAbove returns the blocks of an object that a read of l gets from the layers from l down to end, exclusive. If
+// end is nil, all of l's ancestors count. The result uses words, which must be zero and large enough for an object.
 func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 	var covered [ObjectSizeMax / BlockSize / 64]uint64
 	l.cover(end, index, words, covered[:len(words)])
@@ -262,8 +269,9 @@ func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 	return out
 }
 
-// cover examines an object in the layers from l down to end, exclusive; end may be nil. In data it sets the blocks that
-// are read from those layers, and in covered the blocks through which nothing lower shows.
+// cover walks the layers from l down to end, exclusive, or to the bottom if end is nil, and fills two bitmaps for one
+// object. In data it sets the blocks that a read of l gets from those layers. In covered it sets the blocks through
+// which no lower layer shows: those layers store them, have discarded them, or have cut them off.
 func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 	blocks := l.objectSize / BlockSize
 	for ; l != end; l = l.parent {
@@ -315,8 +323,9 @@ func (l *layer) inheritedBytes(end *layer) (bytes uint64) {
 	return bytes
 }
 
-// nextIndex returns the next index after index at which an object may have been changed, in l or in a visible ancestor.
-// It returns the object count if there is none.
+// nextIndex returns the next object index after index that a walk over the layer must visit. No object in between was
+// changed in l or in an ancestor that shows through, but the returned one need not have been changed either. At the end
+// it returns the object count.
 func (l *layer) nextIndex(index uint64) uint64 {
 	next := l.objects.nextIndex(index)
 	for l.overlapBlocks(index+1) > 0 {

@@ -73,7 +73,12 @@ func (l *layer) read(index, from uint64, p []byte) error {
 	return nil
 }
 
-// readBlocks is readShown for blocks that the layer itself has allocated.
+// readBlocks fills p with blocks of an object that this layer itself stores, from block first on, and verifies their
+// checksums. p holds at most checkedBlocks blocks.
+//
+// A bad block is served from memory if a failed repair has left its right bytes there. For any other bad block,
+// readBlocks clears p and returns a [*BadBlockError]. It records the block as damage, unless an interrupted write that
+// replay will repeat may explain the mismatch.
 func (l *layer) readBlocks(index, first uint64, p []byte) error {
 	var buffer [checkedBlocks]BlockCheck
 	checks := buffer[:len(p)/BlockSize]
@@ -109,7 +114,9 @@ func (l *layer) readBlocks(index, first uint64, p []byte) error {
 	return bad
 }
 
-// mayBeTorn reports whether a block may be bad only because a write to it was interrupted, and will be repeated.
+// mayBeTorn reports whether a block whose check c has failed may merely be torn: a write to it was interrupted, and
+// replay will repeat that write. That cannot explain a block that is unreadable, is marked as bad, or was already known
+// as damaged.
 func (l *layer) mayBeTorn(index, block uint64, c BlockCheck) bool {
 	if !l.interrupted.Load() {
 		return false
@@ -127,11 +134,12 @@ func (l *layer) passes(index, first uint64, p []byte) bool {
 	return l.checkData(index, first, p, checks, fromCache) == nil && !slices.ContainsFunc(checks, isBad)
 }
 
-// check reads at most checkedBlocks allocated blocks into p, and fills checks with their states. cause is why blocks are
-// bad, or nil if none is. err is a failure that says nothing about the blocks.
+// check reads at most checkedBlocks allocated blocks of an object into p, and fills checks with their states. If some
+// blocks are bad, cause says why, and otherwise it is nil. err is a failure that says nothing about the blocks.
 //
-// It tries the cached checksums first, but only a second reading decides that a block is bad. The disk may succeed then,
-// and another store that shares the files may have changed a checksum since it was cached.
+// The first attempt uses cached checksums. If a block fails, check reads the data and the checksums again from the
+// files, and only that result counts. The disk may succeed the second time, and another store that shares the files may
+// have changed a checksum since it was cached.
 func (l *layer) check(index, first uint64, p []byte, checks []BlockCheck) (cause, err error) {
 	cause = l.tryRead(index, first, p, checks, fromCache)
 	switch {
@@ -154,7 +162,9 @@ func (l *layer) tryRead(index, first uint64, p []byte, checks []BlockCheck, from
 	return l.checkData(index, first, p, checks, from)
 }
 
-// checkData is tryRead for data that were read already.
+// checkData compares the blocks in p, which were read from an object from block first on, with their stored checksums.
+// It fills checks with the state of each block. The parameter from says whether cached checksums may be used. It fails
+// only if the checksums cannot be read.
 func (l *layer) checkData(index, first uint64, p []byte, checks []BlockCheck, from origin) error {
 	number := l.blockNumber(index, first)
 	var sums [checkedBlocks]Checksum
@@ -205,7 +215,9 @@ func (l *layer) inspect(index, first uint64, p []byte, checks []BlockCheck) erro
 	return nil
 }
 
-// inspectEach is inspect block by block, so that one unreadable block does not spoil its neighbours.
+// inspectEach reads blocks of an object into p one at a time, from block first on, and fills checks with their states.
+// It is used after a read of all of them has failed, so that only the unreadable blocks count as bad, and not their
+// neighbours.
 func (l *layer) inspectEach(index, first uint64, p []byte, checks []BlockCheck) error {
 	for i := range uint64(len(checks)) {
 		data := p[i*BlockSize:][:BlockSize]
@@ -222,7 +234,9 @@ func (l *layer) inspectEach(index, first uint64, p []byte, checks []BlockCheck) 
 	return nil
 }
 
-// inspectShown is inspect for any blocks that the layer shows, its own or its ancestors'.
+// inspectShown fills p with blocks of an object as a read of l sees them, from block first on, and fills checks with
+// their states. Each block comes from l or from the ancestor that stores it, and a hole is zeroes. Bad blocks are no
+// error, and are not recorded as damage.
 func (l *layer) inspectShown(index, first uint64, p []byte, checks []BlockCheck) error {
 	for limit := first + uint64(len(checks)); first < limit; {
 		holder, end := l.holder(index, first, limit)

@@ -72,7 +72,9 @@ func (ls *layerStore) register(l *layer) {
 	ls.byID[l.id] = l
 }
 
-// shareContent gives a new layer the files and the objects of another store's layer.
+// shareContent gives the new layer l the content of from, a layer of another store. It links that layer's files, and
+// copies the state of each object: its version, its allocated and hidden blocks, and which blocks are bad or lack a
+// reliable checksum. No data are copied.
 func (ls *layerStore) shareContent(l, from *layer) error {
 	if from.used > 0 {
 		if err := ls.link(l, from); err != nil {
@@ -120,7 +122,8 @@ func (ls *layerStore) drop(l *layer) {
 	delete(ls.byID, l.id)
 }
 
-// clearMissing clears the missing flags of an image's objects, so that catching up can end without them.
+// clearMissing clears the missing flag of an image's objects, when the image is quarantined. That flag says that a
+// first sync did not copy an object, and would fail the store if it were still set when replay has caught up.
 func (ls *layerStore) clearMissing(image events.ImageID) {
 	for _, l := range ls.byID {
 		if l.owner != image {
@@ -148,7 +151,9 @@ type checkpointData struct {
 	parcels []events.ImageFilled // to remove once committed
 }
 
-// gather starts a checkpoint's data with the changed files and objects, and marks them as clean. applying is held.
+// gather begins to collect the data of a checkpoint: the files to sync, the records of the changed objects, and the
+// files and blocks to free after the commit. It marks all of these as saved, so the caller must commit the result.
+// applying is held.
 func (ls *layerStore) gather() *checkpointData {
 	ls.updateLayouts()
 	snap := &checkpointData{fresh: ls.files.takeFresh(), dropped: ls.dropped, freed: ls.freed}
@@ -172,7 +177,8 @@ func (ls *layerStore) gather() *checkpointData {
 	return snap
 }
 
-// updateLayouts marks the layers that have gained files for the next checkpoint. applying is held.
+// updateLayouts finds the layers whose data or checksums have grown into a further file, because of the filesystem's
+// limit on the size of one file. It marks their records to be stored by the next checkpoint. applying is held.
 func (ls *layerStore) updateLayouts() {
 	for _, l := range ls.byID {
 		if now := l.currentLayouts(); now != l.layouts {
@@ -185,7 +191,8 @@ func (ls *layerStore) updateLayouts() {
 
 func (l *layer) currentLayouts() layouts { return layouts{l.file.Layout(), l.sums.file.Layout()} }
 
-// addObjects adds the changed and dropped objects of a layer to the commit, and marks them as clean.
+// addObjects adds to the checkpoint's transaction the encoded records of a layer's changed objects, and the keys of its
+// dropped objects. It marks them as saved. The records are packed into a few large buffers, to save allocations.
 func (c *commit) addObjects(l *layer) {
 	for _, index := range l.gone {
 		c.goneObjects = append(c.goneObjects, keyOfObject(l.number, index))
@@ -255,8 +262,9 @@ type hole struct {
 	from, to uint64 // blocks
 }
 
-// punchFreed punches the blocks that compaction freed before the checkpoint just taken, unless they were allocated
-// again. checkpointing and applying are held.
+// punchFreed returns to the filesystem the space of blocks that compaction has freed, now that a checkpoint has
+// recorded them as free. It skips the blocks that were allocated again meanwhile, and the layers that no longer exist
+// or whose files another directory shares. checkpointing and applying are held.
 func (ls *layerStore) punchFreed(freed []hole) error {
 	own := map[*layer]bool{} // the layer still exists, and its file is not shared
 	for _, h := range freed {
@@ -301,8 +309,9 @@ func (ls *layerStore) load(layers []layerRecord, s state) {
 	}
 }
 
-// needsFiles reports whether the metadata, once loaded, rely on the layer's files. Only the files of other layers are
-// ever created by a write, so a lost file is never replaced by an empty one.
+// needsFiles reports whether the layer's files must exist according to the loaded metadata: the layer has allocated
+// blocks, or is split over several files. Such files are opened, and are never created by a later write. So a lost file
+// is noticed, instead of being replaced by an empty one.
 func (l *layer) needsFiles() bool { return l.used > 0 || l.layouts != layouts{} }
 
 // openFiles opens the files that the loaded layers need.
@@ -317,7 +326,9 @@ func (ls *layerStore) openFiles() error {
 	return nil
 }
 
-// open opens a layer's files. If its checksums are missing, it leaves them to createMissingChecksums.
+// open opens a layer's data file and checksum file. A missing data file means that the store is damaged, except that a
+// read-only store goes on without it. A missing checksum file is no error here, because createMissingChecksums creates
+// it later.
 func (ls *layerStore) open(l *layer) error {
 	file, err := ls.files.openLarge(layerPath(ls.files.dir, l.number), l.layouts.data)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -342,9 +353,11 @@ func (ls *layerStore) open(l *layer) error {
 	return nil
 }
 
-// adoptSpareFiles gives the layers that need no files those that they have anyway, unless these are empty. Such a file
-// was written after the last checkpoint, or all its blocks were freed. It must stay: replay may need a mark in it (see
-// markBad), and the metadata may be a backup that is older than its data.
+// adoptSpareFiles opens the files of those layers that have no data according to the metadata, if such files exist and
+// are not empty. Such a file was written after the last checkpoint, or all its blocks were freed.
+//
+// The file must not be deleted, for two reasons. It may mark a block as bad, which replay needs to know (see markBad).
+// And the metadata may have been restored from a backup that is older than the file's data.
 func (ls *layerStore) adoptSpareFiles() error {
 	names, err := ls.files.list()
 	if err != nil {
@@ -375,9 +388,11 @@ func (ls *layerStore) adoptSpareFiles() error {
 	return ls.files.syncFolder() // a killed process may have left their names unsynced
 }
 
-// createMissingChecksums creates the checksum files that an opened store lacks. The store of an earlier release lacks
-// all of them. If a file was lost, its layer's blocks first become unproven, durably, because an empty file would make
-// them bad.
+// createMissingChecksums creates the checksum files that a store lacks when it is opened. The store of a release
+// without checksums lacks all of them. In any other store such a file was lost, and its name is added to lost.
+//
+// Every block would fail its check against an empty checksum file. So the layer's blocks are first flagged durably as
+// unproven, which means that a mismatch does not make them bad.
 func (ls *layerStore) createMissingChecksums(meta *metadata, lost *lostChecksums) error {
 	var c commit
 	lacking := ls.distrustUnchecked(lost, &c)
@@ -402,7 +417,9 @@ func (ls *layerStore) createMissingChecksums(meta *metadata, lost *lostChecksums
 	return ls.files.syncFolder()
 }
 
-// distrustUnchecked returns the layers that lack their checksum files. It makes their blocks unproven, in memory and in c.
+// distrustUnchecked returns the layers that lack their checksum files. It flags their blocks as unproven, so that they
+// can be read without checksums, and adds the changed objects to the transaction c. If some of a layer's blocks were
+// not flagged before, its checksum file was lost, and the file's name is added to lost.
 func (ls *layerStore) distrustUnchecked(lost *lostChecksums, c *commit) (lacking []*layer) {
 	for _, l := range ls.byID {
 		if !l.needsFiles() || l.sums.file.Exists() {
@@ -514,7 +531,8 @@ func (f *layerFiles) addStray(name string) {
 	}
 }
 
-// markFresh creates the marker of a file that is about to be created.
+// markFresh creates an empty marker file next to a layer's file that is about to be created. The marker stays until a
+// checkpoint names the file, and tells [Open] that the file may be deleted after a crash.
 func (f *layerFiles) markFresh(name string) error {
 	marker, err := f.FS.Create(name + freshSuffix)
 	if err == nil {
@@ -550,8 +568,9 @@ func (f *layerFiles) takeFresh() []string {
 	return fresh
 }
 
-// clearMarkers durably removes markers. It must run after the metadata name their files, or a crash in between would
-// leave strays.
+// clearMarkers durably removes the given marker files, each of which says that a layer's file is new and not yet named
+// by the metadata. It must run only after the metadata name those files. Otherwise a crash in between would leave
+// unknown files without a marker, which [Open] keeps as strays instead of deleting them.
 func (f *layerFiles) clearMarkers(fresh []string) error {
 	for _, marker := range fresh {
 		if err := f.Remove(marker); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -561,8 +580,8 @@ func (f *layerFiles) clearMarkers(fresh []string) error {
 	return f.syncNames(fresh)
 }
 
-// syncNames syncs the layers' folder if any file is new. A deleted folder has no names to sync, and [HeldFiles] writes
-// them again durably.
+// syncNames syncs the layers' folder if fresh, the list of the markers of new files, is not empty. It is no error if
+// the folder was deleted: there are no names to sync then, and [HeldFiles] durably writes the files again.
 func (f *layerFiles) syncNames(fresh []string) error {
 	if len(fresh) == 0 {
 		return nil
@@ -622,8 +641,10 @@ func (f *layerFiles) list() (listing, error) {
 	return names, nil
 }
 
-// leftover reports whether a file that the metadata do not name is certainly unused: no complete checkpoint ever named
-// it, or its layer was deleted. Newer metadata cannot name it either, because numbers are never reused.
+// leftover reports whether a file that the metadata do not name is certainly unused, and may be deleted. That is so if
+// it still has the marker of a new file, because then no complete checkpoint has ever named it. It is also so if its
+// number was given out but belongs to no layer, because then its layer was deleted. Even if these metadata are an old
+// backup, newer ones cannot name such a file, because numbers are never reused.
 func (f folder) leftover(name string) bool {
 	if f.names.has(name + freshSuffix) {
 		return true
@@ -632,8 +653,9 @@ func (f folder) leftover(name string) bool {
 	return number > 0 && number < f.next && !f.numbers[number]
 }
 
-// cleanUp removes the files left over from a crash, and renames other unknown files to strays. No new file gets the
-// number of a stray.
+// cleanUp tidies the layers' folder when a store is opened. It deletes the files that are certainly left over from a
+// crash. Any other file that belongs to none of the layers may hold data that newer metadata know, so it is kept and
+// renamed to a stray (see [Store.Strays]). No new file gets the number of a stray.
 func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 	dir := filepath.Join(f.dir, layersFolder)
 	names, err := f.list()
@@ -673,8 +695,9 @@ func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 	return f.clearMarkers(markers)
 }
 
-// renameToStray gives a file the stray suffix. An existing stray of that name gets a further suffix, so that openLarge
-// restores the newest.
+// renameToStray adds the suffix ".stray" to a file's name, which keeps an unknown file out of the way without deleting
+// it. If a file with the new name exists, that file first gets the suffix once more. So the name with a single suffix,
+// which openLarge may restore, is always the newest.
 func (f *layerFiles) renameToStray(path string) error {
 	stray := path + straySuffix
 	there, err := f.Exists(stray)
@@ -687,7 +710,9 @@ func (f *layerFiles) renameToStray(path string) error {
 	return f.Rename(path, stray)
 }
 
-// openLarge opens a file of a layer. It restores parts that were renamed to strays while older metadata were in use.
+// openLarge opens a layer's data or checksums, which may be split over several files as layout says. If one of those
+// files is missing but exists with the suffix ".stray", it gets its name back. It was renamed as unknown while older
+// metadata were in use.
 func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, error) {
 	file, err := vfs.OpenLarge(f, path, layout)
 	for f.access == readWrite {
@@ -707,8 +732,9 @@ func (f *layerFiles) openLarge(path string, layout vfs.Layout) (*vfs.Large, erro
 	return file, err
 }
 
-// openSpare opens a file on which the metadata do not rely. It returns nil if names lacks the file, or if the file is
-// empty and has no further part, in which case it removes it.
+// openSpare opens a layer's file that the metadata do not require to exist. names lists the layers' folder. It returns
+// nil if the file is not there, even with the suffix ".stray". If the file is empty and is not continued by a second
+// file (path + ".1"), openSpare deletes it and returns nil too.
 func (f *layerFiles) openSpare(names listing, path string) (*vfs.Large, error) {
 	there := func(suffix string) bool {
 		name := filepath.Base(path) + suffix

@@ -48,7 +48,9 @@ func (l *layer) write(o *object, index, first uint64, pieces [][]byte) error {
 	return l.finishWrite(o, index, first, pieces)
 }
 
-// finishWrite gives the blocks that were written with pieces their checksums, and allocates them.
+// finishWrite completes a write of whole blocks whose data are already in the layer's file. pieces are those data, in
+// order, and begin at block first of the object. It computes and sets each block's checksum, and marks the blocks as
+// allocated.
 func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) error {
 	var buffer [checkedBlocks]Checksum
 	sums := buffer[:0]
@@ -82,8 +84,12 @@ func (l *layer) finishWrite(o *object, index, first uint64, pieces [][]byte) err
 	return nil
 }
 
-// patch changes bytes [from, to) of an object, which lie in one block, by calling change with them. The block keeps its
-// state, so a checksum is never computed over bytes that are known to be wrong, and proves no more than the old one.
+// patch changes a part of one block: bytes [from, to) of an object. It reads the block, lets the function change modify
+// those bytes, and writes the whole block to this layer.
+//
+// The rest of the block keeps its old bytes, so the new checksum must not claim more than the old one did. A bad block
+// stays marked as bad. A block without a reliable checksum (an unproven one) gets none, and a provisional checksum
+// stays provisional.
 func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte, at uint64)) error {
 	if from == to {
 		return nil
@@ -137,8 +143,12 @@ func (l *layer) patch(o *object, index, from, to uint64, change func(part []byte
 	return nil
 }
 
-// readForPatch fills p with the block in which bytes [from, to) of an object are about to change, and returns its
-// state. It records the damage if the block is bad.
+// readForPatch fills p with the old content of the block in which bytes [from, to) of an object are about to change,
+// and returns the block's state. If none of the old content will remain, or the block is a hole, p is zeroes.
+//
+// A block that fails its checksum is recorded as damage, and is returned as bad. The exception is a block that a crash
+// may have separated from its checksum in the middle of a write. That block is returned as unproven, which means that
+// it is served without a check.
 func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, error) {
 	block := from / BlockSize
 	holder, _ := l.holder(index, block, block+1)
@@ -152,7 +162,8 @@ func (l *layer) readForPatch(index, from, to uint64, p []byte) (BlockCheck, erro
 	if cause == nil {
 		return checks[0], err
 	}
-	// Once replay has closed a layer, it has repeated all writes to it.
+	// l.interrupted is set only if l was being written at the time of the crash. A layer that replay has created lacks
+	// the flag, and by then all writes to the layers below it have been repeated.
 	if l.interrupted.Load() && holder.mayBeTorn(index, block, checks[0]) && !l.isMarkedBad(index, block) {
 		return BlockCheck{State: BlockUnproven}, nil
 	}
@@ -176,7 +187,8 @@ func (l *layer) zero(o *object, index, from, to uint64) error {
 	return l.patch(o, index, from, start, toZeroes)
 }
 
-// zeroBlocks is zero for blocks [first, end).
+// zeroBlocks makes the whole blocks [first, end) of an object read as zeroes, gives them the checksums of zeroes, and
+// marks them as allocated.
 func (l *layer) zeroBlocks(o *object, index, first, end uint64) error {
 	off := l.blockNumber(index, first) * BlockSize
 	length := (end - first) * BlockSize
@@ -197,8 +209,9 @@ func (l *layer) zeroBlocks(o *object, index, first, end uint64) error {
 	return nil
 }
 
-// discard frees the whole blocks of bytes [from, to) of an object, hides the parent's data there, and zeroes the
-// partial blocks at the ends. It does not punch the file.
+// discard makes bytes [from, to) of an object read as zeroes. Whole blocks are marked as free, and also as hidden where
+// the parent layer's data would show through. The partial blocks at both ends are overwritten with zeroes. The caller
+// must punch the freed range out of the file.
 func (l *layer) discard(o *object, index, from, to uint64) error {
 	start, end := wholeBlocks(from, to)
 	if err := l.zeroPart(o, index, from, start); err != nil {
@@ -244,8 +257,10 @@ func (l *layer) punch(from, to uint64) error {
 	return nil
 }
 
-// writeBlocks writes whole blocks that were read elsewhere, from block first on, with the checksums that preserve their
-// states. If checks is nil, all are good. No reader may see the blocks before adopt.
+// writeBlocks writes whole blocks that were read from another layer or copy, from block first of an object on. checks
+// has the state that each block had there, or is nil if all were good. Each block gets a checksum that preserves its
+// state, so that a bad block stays bad. The blocks are not yet marked as allocated: no reader may see them until the
+// caller has called [layer.adopt].
 func (l *layer) writeBlocks(index, first uint64, p []byte, checks []BlockCheck) error {
 	number := l.blockNumber(index, first)
 	if err := l.writeFile(number*BlockSize, p); err != nil {
@@ -262,8 +277,12 @@ func (l *layer) writeBlocks(index, first uint64, p []byte, checks []BlockCheck) 
 	return l.setChecksums(index, first, sums, writeNow) // so that a full disk fails this call, not a checkpoint
 }
 
-// carriedSum returns the checksum to store with a copy of the block. A bad block keeps a checksum that it fails, by
-// which a repair can recognise the right bytes.
+// carriedSum returns the checksum to store with a copy of a block, so that the copy has the state c of the original.
+// data are the block's bytes, and number is its number in the image.
+//
+// A block without a reliable checksum gets none. A bad block keeps the checksum that it fails, by which a repair can
+// recognise the right bytes. If it has no such checksum, it gets the mark for bad blocks. Any other block keeps its
+// checksum, which is computed if c has none.
 func (c BlockCheck) carriedSum(number uint64, data []byte) Checksum {
 	switch {
 	case c.State == BlockUnproven && !c.Provisional:
@@ -279,7 +298,8 @@ func (c BlockCheck) carriedSum(number uint64, data []byte) Checksum {
 // copied is the blocks of a copy that are not good. Any bitmap may be nil.
 type copied struct{ unproven, provisional, bad *bitmap }
 
-// add records which of the checked blocks, from block first on, are not good. t is the table of their layer.
+// add sorts checked blocks into c's sets of provisional, unproven and bad blocks, and ignores the good ones. checks
+// describes consecutive blocks from block first on. t is the object table of the layer that receives them.
 func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
 	for i, check := range checks {
 		switch block := first + uint64(i); {
@@ -293,7 +313,9 @@ func (c *copied) add(t *table, first uint64, checks []BlockCheck) {
 	}
 }
 
-// adopt allocates blocks that writeBlocks has written, and records which are not good. blocks may be nil.
+// adopt makes copied blocks of an object visible, after [layer.writeBlocks] has written them. It marks blocks, which
+// may be nil, as allocated. It also records the states in c: which blocks lack a reliable checksum, which have a
+// provisional one, and which are bad.
 func (l *layer) adopt(o *object, index uint64, blocks *bitmap, c copied) {
 	for from, to := range blocks.ranges {
 		l.allocate(o, index, from, to)
@@ -309,8 +331,9 @@ func (l *layer) adopt(o *object, index uint64, blocks *bitmap, c copied) {
 	}
 }
 
-// prove stores the checksums of allocated blocks, from block first on. The blocks are then neither unproven nor known
-// to be damaged. The next checkpoint makes that durable. The layer may be shared.
+// prove declares sums to be the right checksums of an object's allocated blocks, from block first on, and stores them.
+// The blocks then no longer count as lacking a reliable checksum, nor as damaged. The next checkpoint makes that
+// durable. Unlike most changes, this one is allowed in files that another directory shares.
 func (l *layer) prove(o *object, index, first uint64, sums ...Checksum) error {
 	if err := l.setChecksums(index, first, sums, writeNow); err != nil {
 		return err
@@ -320,7 +343,8 @@ func (l *layer) prove(o *object, index, first uint64, sums ...Checksum) error {
 	return nil
 }
 
-// protect is prove for blocks that stay unproven: it stores their checksums as provisional ones.
+// protect stores sums as the provisional checksums of an object's blocks, from block first on. Such a checksum reveals
+// later changes to a block, but does not prove to another copy that its bytes are right.
 func (l *layer) protect(o *object, index, first uint64, sums ...Checksum) error {
 	stored := make([]Checksum, len(sums))
 	for i, sum := range sums {
@@ -350,8 +374,8 @@ func (l *layer) isMarkedBad(index, block uint64) bool {
 	return l.readChecksums(index, block, sum[:]) == nil && sum[0] == badChecksum
 }
 
-// markUnproven sets the unproven bits of the given blocks, as far as they are allocated. A block that matches its
-// checksum stays good.
+// markUnproven flags those of the given blocks that are allocated as unproven: their checksums are unreliable, so a
+// mismatch does not make them bad. A block that matches its checksum still counts as good.
 func (l *layer) markUnproven(o *object, index uint64, blocks *bitmap) {
 	before := l.unproven
 	unallocated := blocks.except(o.blocks, nil)
@@ -364,8 +388,9 @@ func (l *layer) markUnproven(o *object, index uint64, blocks *bitmap) {
 	}
 }
 
-// distrust is markUnproven for all blocks but those that are known to be bad. It is for a layer whose data may have
-// changed without their checksums.
+// distrust flags the checksums of all the layer's blocks as unreliable (unproven), except for the blocks that are known
+// to be bad. It is for a layer whose data may have changed without their checksums, where a mismatch is no evidence of
+// damage.
 func (l *layer) distrust() {
 	l.objects.each(0, func(index uint64, o *object) bool {
 		l.markUnproven(o, index, o.blocks.except(l.bad.known(l, index), nil))

@@ -53,8 +53,9 @@ func (c *lostChecksums) load(tx *bbolt.Tx) error {
 	return err
 }
 
-// gather forgets the files unless lacking reports that blocks still lack checksums. It returns the function that deletes
-// their record, or nil if the record stays as it is.
+// gather clears the list of lost checksum files once all blocks have checksums again. The function lacking reports
+// whether some block still has none. If gather has cleared the list, it returns the function with which a checkpoint
+// deletes the list's record. Otherwise it returns nil.
 func (c *lostChecksums) gather(lacking func() bool) func(*bbolt.Tx) error {
 	if len(c.current()) == 0 || lacking() {
 		return nil

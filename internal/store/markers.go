@@ -43,7 +43,8 @@ func newMarkers(fsys vfs.FS, dir string) *Markers {
 	return &Markers{safe: markerFile{fs: fsys, dir: dir, name: safeName}, due: markerFile{fs: fsys, dir: dir, name: dueName}}
 }
 
-// load reads the markers from disk.
+// load reads the two marker files: how far the journal is known to be safe, and how far a journal that is applied with
+// a delay was due. A missing or torn file leaves its values at zero.
 func (m *Markers) load() (err error) {
 	if err := m.safe.open(); err != nil {
 		return err
@@ -100,7 +101,8 @@ func (m *Markers) RecordedDue() (sequence uint64, ok bool) {
 	return m.dueSequence, m.hasDue
 }
 
-// changeDue is storeDue if there is a due marker, and does nothing otherwise.
+// changeDue durably changes the due marker, which says how far a delayed journal may have been applied. It sets the
+// marker to sequence if set is true, and removes it otherwise. It does nothing if there is no such marker.
 func (m *Markers) changeDue(sequence uint64, set bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,7 +112,8 @@ func (m *Markers) changeDue(sequence uint64, set bool) error {
 	return m.storeDue(sequence, set)
 }
 
-// storeDue durably sets the results of RecordedDue. mu is held.
+// storeDue durably writes the due marker, which says how far a delayed journal may have been applied. If set is true,
+// the marker holds sequence. Otherwise it is made invalid, which counts as having no marker. mu is held.
 func (m *Markers) storeDue(sequence uint64, set bool) error {
 	b := encodeMarker(sequence)
 	if !set {
@@ -124,8 +127,10 @@ func (m *Markers) storeDue(sequence uint64, set bool) error {
 	return nil
 }
 
-// reset durably rewrites both markers. Otherwise the disk could retain markers of the old journal, which is longer than
-// the one that begins now.
+// reset durably rewrites the markers when the journal is replaced or continues at another sequence. The journal is then
+// safe up to the mark safe, at sequence, and an existing due marker is set to sequence too. The safe marker is normally
+// not synced. Without the sync here, a power loss could bring back a marker of the old journal, which points beyond the
+// end of the new one.
 func (m *Markers) reset(safe events.Mark, sequence uint64) error {
 	if err := m.changeDue(sequence, true); err != nil {
 		return err
@@ -139,9 +144,11 @@ func (m *Markers) reset(safe events.Mark, sequence uint64) error {
 	return nil
 }
 
-// RecordDamage returns the number that the last resync request had when a store's metadata were first found damaged.
-// The first call durably records requested as that number. Requests with higher numbers were made because of the
-// damage. The marker is removed with the folder.
+// RecordDamage notes in the folder dir that a store's metadata were found damaged. requested is the number of the
+// latest resync request. The first call stores that number durably, and every call returns the stored number.
+//
+// Damaged metadata cannot show which requests were completed. With the result, the caller can tell that the requests
+// with higher numbers were made because of the damage. The note is removed together with the folder.
 func RecordDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err error) {
 	f := markerFile{fs: fsys, dir: dir, name: damageName}
 	if err = f.create(); err == nil {

@@ -5,9 +5,12 @@ import (
 	"syscall"
 )
 
-// mergeStep moves some objects between two layers that are being merged, in the direction that copies less. Only upper
-// references lower. again is true if the next step can follow at once. If it is false without an error, the remaining
-// objects must wait for a checkpoint. checkpointing and applying are held.
+// mergeStep takes one step of merging two layers. It moves some objects from one layer to the other, in the direction
+// that copies less, and drops the emptied layer at the end. Nothing but upper may reference lower.
+//
+// An object that has changed since the last checkpoint (a dirty one) cannot be moved down, because a crash could then
+// expose the overwritten blocks of lower. again is true if the next step can follow at once. If it is false without an
+// error, only dirty objects remain, and they must wait for a checkpoint. checkpointing and applying are held.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	upper.pulled = 0 // pulled data may move down again
 	upper.plan = pullPlan{}
@@ -30,8 +33,9 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 		return err == nil, err
 	}
 
-	// The remaining objects are dirty. If they are small, checkpoint and move them while applying is blocked. Otherwise
-	// wait for a later checkpoint: taking one per step is useless while as much is written in between.
+	// The remaining objects are dirty. If they fit in one step, take a checkpoint now and move them, while no entry can
+	// be applied. Otherwise wait for a later checkpoint. A checkpoint for each step would be useless, because guests may
+	// write as much between two steps as one step moves.
 	if upper.used*BlockSize > c.step.bytes {
 		return false, nil
 	}
@@ -54,8 +58,10 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	return true, nil
 }
 
-// movesUp reports whether to merge the lower layer into the upper. That copies less if the lower one is smaller, or
-// mostly covered.
+// movesUp reports whether a merge should copy the lower layer's data into the upper layer, rather than the reverse.
+// That copies less if the lower layer is the smaller one. It also does if the upper layer has overwritten so much of
+// the lower one that the rest is smaller, but it is then chosen only if no other directory shares the upper layer's
+// file.
 func (c *Compactor) movesUp(w work) bool {
 	if w.lower.used <= w.upper.used {
 		return true
@@ -67,7 +73,8 @@ func (c *Compactor) movesUp(w work) bool {
 	return c.lowerCovered && !w.upper.shared()
 }
 
-// uncovered returns how many blocks of the lower layer the upper one neither has nor hides.
+// uncovered returns how many blocks of the lower layer the upper layer has neither overwritten nor discarded. A merge
+// into the upper layer must copy those.
 func (w work) uncovered() (blocks uint64) {
 	w.lower.objects.each(0, func(index uint64, o *object) bool {
 		above := w.upper.objects.get(index)
@@ -83,8 +90,9 @@ func (w work) uncovered() (blocks uint64) {
 	return blocks
 }
 
-// moveObjects calls move for a layer's objects until a step is full, skipping those with a flag in skip. done is true
-// if it reached the end.
+// moveObjects calls move for the objects of a layer, until it has copied as many bytes or moved as many objects as one
+// step of compaction allows. It skips the objects that have one of the flags in skip. done is true if it has reached
+// the end of the layer.
 func (c *Compactor) moveObjects(l *layer, skip objectFlags, move func(index uint64, o *object) error) (done bool, err error) {
 	until := c.copied + c.step.bytes
 	moved := 0
@@ -107,8 +115,12 @@ func aligned(lower, upper *layer) bool {
 	return upper.overlap == blockEnd(upper.size) && upper.floor == 0 && lower.size == upper.size
 }
 
-// align drops the data of the lower layer that the upper one does not show, and gives it the upper one's floor and
-// size.
+// align prepares two layers for a merge, without changing what the upper one shows. Afterwards the upper layer shows
+// all of the lower one unchanged, so it no longer matters which of the two holds an object.
+//
+// It drops the lower layer's data that a shrink has cut off, and gives the lower layer the upper one's size. It also
+// moves the upper layer's floor down. The floor is the version that a clone or a rollback has given to all unchanged
+// objects, so the lower layer's objects get that version.
 func (c *Compactor) align(lower, upper *layer) {
 	unlock := c.catalogue.lockLayer(upper)
 	defer unlock()
@@ -156,8 +168,11 @@ func (c *Compactor) align(lower, upper *layer) {
 	c.core.metaDirty = true
 }
 
-// moveDown moves an object from the upper layer to the lower. It overwrites only blocks that the upper layer covers,
-// and the object is unchanged since the last checkpoint. So nothing that a crash leaves in the lower file is visible.
+// moveDown moves the object o from the upper layer of a merge to the lower layer: its data, its discarded blocks and
+// its version.
+//
+// The object must be unchanged since the last checkpoint. Then the stored metadata also say that the upper layer covers
+// every block that is overwritten in the lower file. So whatever a crash leaves in those blocks is never read.
 func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error {
 	moved, err := c.moveBlocks(lower, upper, index, o.blocks)
 	if err != nil {
@@ -183,8 +198,11 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 	return nil
 }
 
-// moveUp moves an object's visible blocks from the lower layer to the upper. They go to unallocated blocks, so a crash
-// leaves nothing visible. Their old blocks must stay unchanged until the next checkpoint: see checkpointBeforeCopy.
+// moveUp moves the object o from the lower layer of a merge to the upper layer. It copies only the blocks that the
+// upper layer has neither overwritten nor discarded.
+//
+// These go to unallocated blocks of the upper file, so whatever a crash leaves there is never read. After a crash, the
+// old blocks are read again, so they must stay unchanged until the next checkpoint: see checkpointBeforeCopy.
 func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	above := upper.objects.ensure(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
@@ -210,11 +228,12 @@ func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	return nil
 }
 
-// copyBlocks copies blocks that one layer shows of an object into the files of another. Each keeps its state.
-// Writeback starts at once, so that the next checkpoint has little to wait for.
+// copyBlocks copies some blocks of an object, as the layer from shows them, into the files of the layer to. A block
+// that is bad or lacks a reliable checksum stays so, and the result lists those blocks. After a large copy, writeback
+// starts at once, so that the next checkpoint has little to wait for.
 //
-// A block that cannot be read is recorded, and fails the copy with a [*BadBlockError]. It is not carried along as bad,
-// because the disk may recover, and the copy would replace the data for good.
+// A block that the disk cannot read is recorded as damage, and fails the call with a [*BadBlockError]. It is not simply
+// copied as a bad block, because the disk may recover, and the bad copy would replace the real data for good.
 func (c *Compactor) copyBlocks(to, from *layer, index uint64, blocks *bitmap) (result copied, err error) {
 	before := c.copied
 	buffer, _ := c.buffers.Get().(*[checkedBlocks * BlockSize]byte)
@@ -264,7 +283,8 @@ func (l *layer) recordUnreadable(index, first uint64, checks []BlockCheck) (err 
 	return err
 }
 
-// moveBlocks is copyBlocks for the layer's own blocks.
+// moveBlocks copies blocks that the layer from itself stores into the layer to, for a merge. It is
+// [Compactor.copyBlocks] with an error that names both layers.
 func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) (copied, error) {
 	result, err := c.copyBlocks(to, from, index, blocks)
 	if err != nil {
@@ -273,7 +293,9 @@ func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) (c
 	return result, err
 }
 
-// dropLower removes the emptied lower layer after a merge upwards.
+// dropLower ends a merge that has moved all objects into the upper layer. The upper layer takes over the lower one's
+// parent, how much of that parent shows through (overlap), and the default version of unchanged objects (floor). The
+// empty lower layer is dropped.
 func (c *Compactor) dropLower(lower, upper *layer) {
 	unlock := c.catalogue.lockLayer(upper)
 	defer unlock()
@@ -285,10 +307,12 @@ func (c *Compactor) dropLower(lower, upper *layer) {
 	c.layers.drop(lower)
 }
 
-// dropUpper removes the emptied upper layer after a merge downwards. The lower layer takes over its number and
-// references.
+// dropUpper ends a merge that has moved all objects into the lower layer, and drops the empty upper layer. The lower
+// layer takes over the upper one's number, so that the result has the same number whichever direction a copy has merged
+// in. Every layer, snapshot, image and trash entry that referenced the upper layer now references the lower one.
 func (c *Compactor) dropUpper(lower, upper *layer) {
-	// Readers read the active layer's parent before they take chain.
+	// Readers of an image read its active layer's parent before they take core.chain. So an image whose active layer is
+	// about to get another parent must be locked too.
 	for _, img := range c.catalogue.images {
 		if img.active.parent == upper {
 			img.lockAll()
@@ -334,8 +358,9 @@ func (c *Compactor) dropUpper(lower, upper *layer) {
 	}
 }
 
-// pullStep copies into a layer about maxBytes of the data that it reads from its ancestors, which other images may use
-// too. It returns how many objects remain to be examined. After the last one it detaches the layer from its parent.
+// pullStep takes one step of making the layer l independent of its ancestors, which other images may use too. It copies
+// into l about maxBytes of the data that l reads from them, from the object l.pulled on. It returns how many objects
+// remain to be examined. After the last object it detaches l from its parent.
 func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
 	until := c.copied + min(maxBytes, c.step.bytes)
@@ -364,8 +389,9 @@ func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error)
 	return 0, nil
 }
 
-// nextToPull returns the next object after index that may have data or a version to pull. Under the layer's floor,
-// those are only the objects that some layer has.
+// nextToPull returns the next object after index for which data or a version may have to be copied from the layer's
+// ancestors. Within the range of the layer's floor, its default version, no version needs copying, so the objects that
+// no layer has can be skipped. Beyond that range, every object must be visited.
 func (l *layer) nextToPull(index uint64) uint64 {
 	if !l.floored(index + 1) {
 		return index + 1
@@ -373,8 +399,9 @@ func (l *layer) nextToPull(index uint64) uint64 {
 	return min(l.nextIndex(index), objectCount(l.floorEnd, l.objectSize))
 }
 
-// pullVersion copies an object's version from the ancestors. The layer's floor normally provides the version, unless an
-// unfinished merge has moved the floor down.
+// pullVersion stores in l the version that an object gets from l's ancestors, so that the version survives when l is
+// detached from them. Normally that is not needed, because l's floor, its default version, covers the object. But an
+// unfinished merge may have moved the floor down to the parent.
 func (c *Compactor) pullVersion(l *layer, index uint64) {
 	if version := l.version(index); version != 0 && !l.floored(index) && l.objects.version(index) == 0 {
 		unlock := c.catalogue.lockObject(l, index)
@@ -385,8 +412,9 @@ func (c *Compactor) pullVersion(l *layer, index uint64) {
 	}
 }
 
-// pullObject copies into a layer about maxBytes of the data that an object reads from the ancestors above end. whole is
-// true if nothing of the object remains to be copied.
+// pullObject copies into l about maxBytes of the data of one object that l reads from its ancestors. Only the ancestors
+// above the layer end count, or all of them if end is nil. The object keeps its content and its version. whole is true
+// if nothing of the object remains to be copied.
 func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint64) (whole bool, err error) {
 	shown := l.inheritedBlocks(end, index)
 	whole = shown.keepFirst(blockEnd(maxBytes) / BlockSize)

@@ -122,8 +122,8 @@ func openBolt(path string, a access) (*metadata, error) {
 	return m, nil
 }
 
-// abandonBolt closes the file of a database without bbolt. The mapping remains, and would retain the lock unless that
-// is released explicitly.
+// abandonBolt closes the file of a database without calling bbolt, which may be unusable after a failure. bbolt's
+// memory mapping of the file remains, and would keep the file locked, so the lock is released explicitly.
 func abandonBolt(file *os.File) {
 	_ = unix.Flock(int(file.Fd()), unix.LOCK_UN)
 	_ = file.Close()
@@ -442,7 +442,8 @@ func (c *commit) storeObjects(b *bbolt.Bucket) error {
 // keyNewJournal is set while the store's journal is to be replaced by an empty one. See [Store.Rewind].
 const keyNewJournal = "new_journal"
 
-// storeHistory stores the changes made by [Store.Rewind].
+// storeHistory stores the effects of [Store.Rewind]: it deletes the records of the dropped tags. It also stores or
+// deletes the flag that says that the journal must be replaced by an empty one.
 func (c *commit) storeHistory(tx *bbolt.Tx) error {
 	if err := deleteNumbers(tx, bucketTags, c.goneTags); err != nil {
 		return err
@@ -539,8 +540,10 @@ func checkPages(path string) error {
 	return p.page(root)
 }
 
-// confirmDamage returns err, unless err reports corruption and the file at path cannot be read: then it returns the
-// read error. bbolt maps the file, so a failing disk and an invalid offset both appear as a memory fault.
+// confirmDamage distinguishes damaged metadata from a failing disk. bbolt maps its file into memory, so a read error
+// and an invalid offset both appear as a memory fault, which is reported as corruption. If err reports corruption,
+// confirmDamage therefore reads the whole file at path, and returns the read error if there is one. In all other cases
+// it returns err.
 func confirmDamage(path string, err error) error {
 	if fault.CodeOf(err) != fault.Corrupt {
 		return err
@@ -556,7 +559,8 @@ func confirmDamage(path string, err error) error {
 	return err
 }
 
-// root returns the root page of the newest valid meta page. ok is false if neither meta page is valid.
+// root returns the number of the root page of a bbolt file. The file begins with two meta pages, each of which names a
+// root, and the valid one with the newer transaction counts. ok is false if neither is valid.
 func (p *pageFile) root() (root uint64, ok bool, err error) {
 	const rootAt, transactionAt, checksumAt = 16, 48, 56 // offsets in a meta page's record
 	newest := uint64(0)
@@ -606,7 +610,8 @@ func (p *pageFile) page(number uint64) error {
 	return p.elements(number, content)
 }
 
-// elements checks a page's elements, or those of an inline bucket.
+// elements checks that all keys and values in content lie within it, and then checks the pages and buckets that they
+// point to. content is the bbolt page with the given number, or a small bucket that is stored inline in that page.
 func (p *pageFile) elements(number uint64, content []byte) error {
 	flags := binary.LittleEndian.Uint16(content[8:])
 	count := uint64(binary.LittleEndian.Uint16(content[10:]))

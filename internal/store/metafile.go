@@ -15,7 +15,8 @@ type fileStamp struct {
 	metas [2][metaLength]byte
 }
 
-// stampOf reads the file itself, because bbolt panics with its locks held if the mapping has no valid meta page.
+// stampOf returns the size and the meta pages of a bbolt file, which every transaction changes. It reads the file
+// directly rather than through bbolt, because bbolt panics with its locks held if it finds no valid meta page.
 func stampOf(file *os.File) (s fileStamp, err error) {
 	info, err := file.Stat()
 	if err != nil {
@@ -44,7 +45,8 @@ func (m *metadata) checkUnchanged() error {
 	return err
 }
 
-// lost reports whether the file has lost its name, or is of no more use.
+// lost reports whether the metadata file was deleted or replaced while it was open, or can no longer be used because it
+// was overwritten or a transaction has panicked.
 func (m *metadata) lost() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -52,8 +54,8 @@ func (m *metadata) lost() bool {
 	return m.broken != nil || vfs.Detached(m.file.Name(), m.file)
 }
 
-// restore writes the file again if it has lost its name, and continues with the new one. vacate is as in
-// [vfs.Tracked.Rewrite].
+// restore writes the metadata file again from its open descriptor if it was deleted or replaced, and continues with the
+// new file. It calls vacate to move away any other file that has taken the name.
 func (m *metadata) restore(fsys vfs.FS, vacate func() error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

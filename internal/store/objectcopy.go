@@ -38,7 +38,9 @@ type ObjectCopy struct {
 // expectedSize is the length of a checksum in [ObjectCopy].Expected.
 const expectedSize = 4
 
-// wellFormed reports whether the copy has data for exactly its allocated blocks, and at most one state for each.
+// wellFormed reports whether the copy agrees with itself. It must have data for exactly its allocated blocks, none of
+// them omitted, and an expected checksum for each bad block. Only allocated blocks may be listed as good or bad, and
+// none as both.
 func (c *ObjectCopy) wellFormed() bool {
 	hasAllData := c.Same == nil && BlockSet(c.Blocks).Count()*BlockSize == len(c.Data)
 	hasAllExpected := c.Bad.Count()*expectedSize == len(c.Expected)
@@ -54,7 +56,9 @@ func (c *ObjectCopy) errContradicts() error {
 	return corrupt("a copy with %d bytes contradicts itself", len(c.Data))
 }
 
-// check validates the copy for a first sync that began at start, and returns its bitmaps.
+// check validates an object that was received in a first sync, and returns the bitmaps of its allocated and hidden
+// blocks. start is the position at which the sync began, and the object must not be older than that. full has all
+// blocks that an object can have.
 func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden *bitmap, err error) {
 	if c.AtLeast < start {
 		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
@@ -92,9 +96,9 @@ func AppendDigests(digests, blocks []byte) []byte {
 	return digests
 }
 
-// OmitKnown removes the blocks that the receiver already has, and marks them in Same. have marks the receiver's blocks,
-// like Blocks, and digests holds their digests in order. An omitted block keeps the state that it has here, whatever the
-// receiver knows of its own.
+// OmitKnown removes from Data the blocks whose bytes the receiver already has, and marks them in Same. have is the
+// bitmap of the receiver's blocks, in the form of Blocks, and digests holds the digests of those blocks in order. An
+// omitted block stays listed as good or bad as it is here, whatever state the receiver's block has.
 func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 	if len(have) != len(c.Blocks) {
 		return

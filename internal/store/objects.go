@@ -129,7 +129,8 @@ func (t *table) any() (found bool) {
 	return found
 }
 
-// seek returns the first object among [index, end), or nil and end if there is none. end is at most count.
+// seek returns the first object that the table has among the indices [index, end), and its index. It returns nil and
+// end if there is none. end must be at most t.count.
 func (t *table) seek(index, end uint64) (*object, uint64) {
 	for index < end {
 		g := t.groups[index/objectsPerGroup].Load()
@@ -147,8 +148,9 @@ func (t *table) seek(index, end uint64) (*object, uint64) {
 	return nil, end
 }
 
-// nextIndex returns the next index after index at which an object may be, or count at the end of the table. It looks no
-// further than the end of the group, because a walk over a chain asks every layer at each step.
+// nextIndex returns the index of the table's next object after index. It searches only to the end of the current group
+// of objectsPerGroup indices, and returns that end, or t.count, if it finds none. So there may be no object at the
+// result. The search is bounded because a walk over an image repeats it in every layer at each step.
 func (t *table) nextIndex(index uint64) uint64 {
 	if index >= t.count {
 		return t.count
@@ -202,7 +204,8 @@ func (t *table) clear(o *object, from, to uint64) (removed int) {
 // hide marks blocks [from, to), which must be unallocated, as hidden.
 func (t *table) hide(o *object, from, to uint64) { o.hidden, _ = t.with(o.hidden, from, to) }
 
-// with returns b with blocks [from, to) set, in the table's compact form. It may modify b.
+// with returns the bitmap b with blocks [from, to) set, and how many of them were not set before. It may modify b. An
+// empty bitmap is nil, and a full one is the shared t.full, which is never modified.
 func (t *table) with(b *bitmap, from, to uint64) (out *bitmap, added int) {
 	if b == t.full {
 		return b, 0
@@ -226,7 +229,8 @@ func (t *table) only(block uint64) *bitmap {
 	return b
 }
 
-// without returns b with blocks [from, to) cleared, in the table's compact form. It may modify b.
+// without returns the bitmap b with blocks [from, to) cleared, and how many of them were set before. It may modify b.
+// An empty bitmap is nil, and a full one is the shared t.full, which is never modified.
 func (t *table) without(b *bitmap, from, to uint64) (out *bitmap, removed int) {
 	if b == nil {
 		return nil, 0

@@ -6,7 +6,9 @@ import (
 	"slices"
 )
 
-// fill reads some blocks into an empty copy. inspect reads and checks a run of them.
+// fill reads the given blocks into c, which must be empty, and records which of them are good or bad. It calls inspect
+// for each group of consecutive blocks, to read their data and to check them against their checksums. blocks may be
+// nil.
 func (c *ObjectCopy) fill(blocks *bitmap, inspect func(first uint64, p []byte, checks []BlockCheck) error) error {
 	if blocks == nil {
 		return nil
@@ -61,7 +63,7 @@ func (c *ObjectCopy) checks() []BlockCheck {
 	return checks
 }
 
-// setChecks is the inverse of checks.
+// setChecks replaces Good, Bad and Expected according to checks, which has the state of each allocated block in order.
 func (c *ObjectCopy) setChecks(checks []BlockCheck) {
 	c.Good = nil
 	c.Bad = nil
@@ -76,9 +78,10 @@ func (c *ObjectCopy) setChecks(checks []BlockCheck) {
 	}
 }
 
-// RepairFrom replaces bad blocks by those of local, the receiver's own copy of the object, where they are known to be
-// the same: if they match the checksum that the block should have, or if they are good and sameVersion is true. offset
-// is the object's in its image. It fails with [fault.Corrupt] if the copy contradicts itself.
+// RepairFrom replaces bad blocks in a received object by the blocks of local, the receiver's own copy of that object. A
+// local block is taken if it matches the checksum that the bad block should have. It is also taken if it is good and
+// sameVersion is true, which says that both copies have the same version of the object. offset is where the object
+// begins in its image. RepairFrom fails with [fault.Corrupt] if c contradicts itself.
 func (c *ObjectCopy) RepairFrom(local ObjectCopy, offset uint64, sameVersion bool) error {
 	if c.Bad == nil {
 		return nil

@@ -119,9 +119,12 @@ type OfferOptions struct {
 	Protect bool
 }
 
-// Offer describes some blocks of an object as a layer shows them, or all that are no holes if blocks is nil. It reads
-// as [Integrity.Check] does, unless the object changes meanwhile. It fails with [ErrNotFound] if nothing here references
-// the layer or its content is quarantined, and with the code usage for blocks that the layer cannot have.
+// Offer returns this copy's account of some blocks of an object, as the layer id shows them. If blocks is nil, it
+// describes all blocks that are not holes. It reads from the disk without a lock, unless the object changes meanwhile,
+// in which case it reads again from the page cache while entries wait.
+//
+// It fails with [ErrNotFound] if nothing here references the layer, or if its content is quarantined. It fails with the
+// code usage for blocks that the layer cannot have.
 func (in *Integrity) Offer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (Offer, error) {
 	offer, err := in.makeOffer(id, index, blocks, o)
 	if err != nil {
@@ -130,8 +133,10 @@ func (in *Integrity) Offer(id LayerID, index uint64, blocks BlockSet, o OfferOpt
 	return offer, nil
 }
 
-// makeOffer does the work of [Integrity.Offer]. It plans with applying held and reads without a lock. Then it plans
-// again, to learn whether the blocks have changed meanwhile.
+// makeOffer builds the offer for [Integrity.Offer], without blocking writes while the disk is read. It first notes,
+// with core.applying held, where the blocks are stored and which versions they have. It reads them without a lock. Then
+// it takes the lock and notes the same again. If the two notes differ, the blocks have changed meanwhile, and are read
+// again under the lock.
 func (in *Integrity) makeOffer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (Offer, error) {
 	var first, second *draft
 	err := in.locked(func() (err error) {
@@ -163,7 +168,9 @@ func (in *Integrity) makeOffer(id LayerID, index uint64, blocks BlockSet, o Offe
 	return second.offer(), nil
 }
 
-// planOffer returns the draft for a call of [Integrity.Offer]. applying is held.
+// planOffer prepares an offer for some blocks of the layer id, without reading them yet. The result says which layers
+// store the blocks, and what is to be read. An offer that reads all blocks without returning their data also says where
+// this copy has its unverified blocks from ([Origin]). applying is held.
 func (in *Integrity) planOffer(id LayerID, index uint64, blocks BlockSet, o OfferOptions) (*draft, error) {
 	h, err := in.holderOf(id)
 	if err != nil {
@@ -190,7 +197,9 @@ type draft struct {
 	parts  []*examination
 }
 
-// newDraft plans an offer. The object cannot change meanwhile.
+// newDraft prepares an offer for some blocks of an object as l shows them, or for all that are not holes if blocks is
+// nil. It plans one examination for each layer that stores some of the blocks. depth says which blocks will be read.
+// The caller holds locks that keep the object from changing.
 func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Depth) (*draft, error) {
 	if index >= l.objects.count || blocks.Except(l.objects.full.words) != nil {
 		return nil, fault.New(fault.Usage, "it has no such blocks")
@@ -220,7 +229,8 @@ func (in *Integrity) newDraft(l *layer, index uint64, blocks BlockSet, depth Dep
 	return d, nil
 }
 
-// sameAs reports whether a later plan of the same offer shows that no entry and no merge has changed the blocks.
+// sameAs reports whether two preparations of the same offer, d and a later one, found the same blocks in the same
+// layers, with the same versions and flags. If so, no entry and no merge has changed the blocks in between.
 func (d *draft) sameAs(later *draft) bool {
 	samePart := func(a, b *examination) bool {
 		sameObject := a.layer == b.layer && a.version == b.version
@@ -230,8 +240,9 @@ func (d *draft) sameAs(later *draft) bool {
 	return d.head.Version == later.head.Version && slices.EqualFunc(d.parts, later.parts, samePart)
 }
 
-// examineCached examines a draft's blocks through the page cache, while nothing can change them. It is for a busy
-// object, where a direct read would first wait for the writeback.
+// examineCached reads and checks the blocks of a prepared offer through the page cache, and records the results unless
+// quiet is true. The caller holds locks that keep the blocks from changing. It is for an object that is being written,
+// where a read that bypasses the cache would first have to wait for the writeback.
 func (in *Integrity) examineCached(d *draft, quiet bool) error {
 	for _, e := range d.parts {
 		e.cached = true
@@ -242,7 +253,9 @@ func (in *Integrity) examineCached(d *draft, quiet bool) error {
 	return in.settleAll(d.parts, quiet)
 }
 
-// confirmAll examines the mismatches again, because a concurrent repair may have caused them. applying is held.
+// confirmAll reads again the blocks that have failed their checksums in the examinations parts. The first reading took
+// no lock, so a concurrent repair may have caused the mismatch. It then records all results, unless quiet is true.
+// applying is held.
 func (in *Integrity) confirmAll(parts []*examination, quiet bool) error {
 	for _, e := range parts {
 		again := *e
@@ -287,7 +300,8 @@ type located struct {
 	examined
 }
 
-// results returns the result for each of the draft's blocks, in order.
+// results returns the result of the check for each block of the prepared offer, in ascending order, with the layer that
+// stores the block. A block that no layer stores is a hole, and has the checksum of zeroes.
 func (d *draft) results() []located {
 	all := make([]located, 0, d.blocks.Count())
 	holes := d.blocks
@@ -318,9 +332,13 @@ func (d *draft) offer() Offer {
 	return out
 }
 
-// Prove stores the checksums of this copy's own offer for its unproven blocks, and returns how many it has stored. It
-// skips blocks that no longer have the bytes which were offered, or that fail a checksum in a shared file. It reads
-// nothing unless the object has changed. The next checkpoint makes it durable.
+// Prove makes unproven blocks good, which are blocks without a reliable checksum. ours is an offer of this copy whose
+// bytes the caller has found to be right. Prove stores the offer's checksums for its unproven blocks, and returns how
+// many it has stored.
+//
+// It skips the blocks that no longer have the bytes which were offered, and those that fail an existing checksum in a
+// file that another directory shares. It reads no data unless the object has changed. The next checkpoint makes the
+// result durable.
 func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 	if err := ours.Validate(); err != nil {
 		return 0, err
@@ -357,9 +375,12 @@ func (in *Integrity) Prove(ours Offer) (count uint64, err error) {
 	return count, nil
 }
 
-// provable returns those of some blocks that are still unproven, and whose bytes have the checksums in sums. It reads the
-// bytes only if the object has changed. Otherwise they must have those checksums, and a block that has decayed since
-// rightly becomes bad. applying is held.
+// provable returns those blocks of part that still lack a reliable checksum, and that may get their checksum in sums,
+// which is indexed by block. changed says whether the object has changed since those checksums were computed.
+//
+// If it has, the blocks are read again, and only those that still match are returned. If not, nothing is read, because
+// the bytes should be the same. A block that the disk has corrupted meanwhile then fails its new checksum, which is
+// right. applying is held.
 func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, changed bool) (proven []examined, _ error) {
 	e := in.plan(part)
 	e.cached = true
@@ -381,8 +402,9 @@ func (in *Integrity) provable(part storedBlocks, sums map[uint64]Checksum, chang
 	return proven, nil
 }
 
-// UnprovenOffer returns the offer that stands for blocks from an earlier release, which has no checksums. s is the name
-// under which they were requested.
+// UnprovenOffer converts blocks that were received from a release without checksums into an offer. All of them are
+// unproven in the offer, because nothing shows that their bytes are right. s names the layer and the object for which
+// the blocks were requested.
 func UnprovenOffer(s Showing, content ObjectCopy) (Offer, error) {
 	o := Offer{
 		Layer: s.Layer, Owner: s.Owner, Index: s.Index,

@@ -240,7 +240,8 @@ func (st *Store) Close() error {
 	return errors.Join(err, st.close())
 }
 
-// close is Close without the restoring.
+// close closes the store and releases its lock. Unlike [Store.Close], it does not first write deleted or replaced files
+// again. If all changes are in a checkpoint, it leaves a marker that spares the next opening its recovery.
 func (st *Store) close() error {
 	st.core.checkpointing.Lock()
 	defer st.core.checkpointing.Unlock()
@@ -302,9 +303,12 @@ var ErrNoStore = errors.New("no store there")
 // yet restored, or are on a volume that is not mounted. Only [Destroy] changes such a folder.
 var ErrLost = errors.New("the metadata of the copy are missing")
 
-// checkNotLost classifies a folder without metadata. It returns nil if the folder never held a usable store, or if that
-// is being removed, so that any remaining files may be deleted. [Create] makes the metadata durable before a layer file
-// or a marker can exist, and [Destroy] creates removedName before it deletes any. So if such a file exists without
+// checkNotLost examines a folder that has no metadata, and returns [ErrLost] if it still has a store's other files. It
+// returns nil if the folder never held a usable store, or if the store is being removed. Any remaining files may then
+// be deleted.
+//
+// The cases can be told apart. [Create] makes the metadata durable before a layer file or a marker file can exist.
+// [Destroy] creates the file removedName before it deletes anything. So if a layer file or a marker exists without
 // removedName, the metadata were lost.
 func checkNotLost(fsys vfs.FS, dir string) error {
 	removed, err := fsys.Exists(filepath.Join(dir, removedName))
@@ -380,6 +384,9 @@ func Empty(fsys vfs.FS, dir string) error {
 	return nil
 }
 
+// empty does the work of [Empty]: it renames the metadata of a new, empty store over the old metadata. The new store
+// keeps the directory's identity, except for its history. It also continues the numbering of files, so that the next
+// [Open] recognises the old files as leftovers.
 func empty(fsys vfs.FS, dir string) (err error) {
 	st, err := Open(fsys, dir)
 	if err != nil {

@@ -24,7 +24,9 @@ type Origin struct {
 	Further bool `json:"further,omitempty"`
 }
 
-// origin returns the origin of the copy, and of some of its stored blocks. applying is held.
+// origin returns where this copy has its unproven blocks from, which are those without a reliable checksum. parts are
+// the blocks in question. If some of their unproven blocks lie in a file that was inherited from the directory that
+// this one was cloned from, the result says so. Otherwise it describes the copy as a whole. applying is held.
 func (in *Integrity) origin(parts []*examination) *Origin {
 	for _, e := range parts {
 		// The versions of a fork's shared layers precede its first claim. Any other shared file is this directory's own.
@@ -42,9 +44,12 @@ func (in *Integrity) origin(parts []*examination) *Origin {
 // creationEntries is how many entries create an image, and so precede the first write of a directory that is no clone.
 const creationEntries = 2
 
-// inferredOrigin returns the origin of a copy without a record: the directory's first, or one that release 0.3.0 or an
-// earlier one has filled. All releases keep the position at which a first sync has ended. None writes to the lock file,
-// so its time is that of the copy's creation.
+// inferredOrigin works out the [Origin] of a copy that has no record of it. That is the directory's first copy, or a
+// copy that release 0.3.0 or an earlier one has filled.
+//
+// It relies on two facts. Every release stores the position at which a first sync has ended (progress.reach), and the
+// blocks up to there were copied. No release writes to the lock file, so that file's modification time is when the copy
+// was created.
 func (in *Integrity) inferredOrigin() *Origin {
 	p := in.progress
 	if p.reach == 0 { // no first sync has filled it
@@ -78,9 +83,9 @@ func (p *progress) entriesUpTo(at events.Position) uint64 {
 	return p.applied.Entries
 }
 
-// onlyOwnerUpTo returns the node of this site that has been the directory's only owner up to a position, or "". Any copy
-// that was filled here by then is from that node. A later one may be from several, because a sync outlasts a take-over.
-// applying is held.
+// onlyOwnerUpTo returns the node of this site that has been the directory's only owner up to the position at, or "" if
+// there is no such node. Any copy that was filled at this site by then has its data from that node. After a change of
+// owner a copy may have data from several nodes, because a first sync continues across a take-over. applying is held.
 func (p *progress) onlyOwnerUpTo(at events.Position) string {
 	if len(p.tags) == 0 || p.identity.History != string(p.identity.Directory) || at.Tag() > p.tags[len(p.tags)-1].Tag {
 		return ""
@@ -95,7 +100,8 @@ func (p *progress) onlyOwnerUpTo(at events.Position) string {
 	return first.Node
 }
 
-// recordFill records the origin of a copy whose first sync has ended.
+// recordFill records the [Origin] of a copy whose first sync has just ended. If the sync has brought blocks without a
+// reliable checksum, the record says at which position they were copied and, if that is certain, from which node.
 func (in *Integrity) recordFill() {
 	in.core.applying.Lock()
 	defer in.core.applying.Unlock()
@@ -108,8 +114,9 @@ func (in *Integrity) recordFill() {
 	p.setProvenance(record)
 }
 
-// recordCorrection records that blocks which were served get other bytes. unproven is set if the new bytes come from
-// another copy's unproven blocks. applying is held.
+// recordCorrection records the present time as that at which a repair has last replaced bytes that readers may have
+// seen: see [Integrity.Corrected]. unproven is true if the new bytes come from another copy that had no reliable
+// checksum for them. The [Origin] then says that this copy has just taken such blocks. applying is held.
 func (in *Integrity) recordCorrection(unproven bool) {
 	p := in.progress
 	record := p.provenance

@@ -25,7 +25,8 @@ type Parcel struct {
 	dirty, writing dirtyRange
 }
 
-// NewParcel begins the parcel of an entry.
+// NewParcel creates an empty parcel, into which the caller writes the content that the entry e will give to an image.
+// The parcel is a small store of its own, with one image, in a subfolder of this store.
 func (st *Store) NewParcel(e events.ImageFilled, objectSize uint64) (*Parcel, error) {
 	if err := geometry.Check(e.Size, objectSize); err != nil {
 		return nil, err
@@ -84,8 +85,9 @@ func (p *Parcel) writeObject(index, from uint64, data []byte) error {
 	return errors.Join(l.patch(o, index, from, start, fill), l.patch(o, index, end, to, fill))
 }
 
-// writeBack adds written bytes [from, to) to the dirty range, and starts its writeback once it makes a piece. At most two
-// pieces are in flight, so that neither the seal nor the syncs of guests wait for long.
+// writeBack notes that bytes [from, to) were written. Once about pieceLoad bytes have accumulated, it starts writing
+// them to the disk, and waits for the piece that it had started before. So at most two pieces are in flight, and
+// neither [Parcel.Seal] nor the syncs of guests have to wait for long.
 func (p *Parcel) writeBack(from, to uint64) error {
 	if p.dirty.load == 0 {
 		p.dirty.from = from
@@ -139,11 +141,12 @@ func (p *Parcel) Seal() error {
 	return p.of.parcels.fs.SyncDir(p.of.parcels.dir)
 }
 
-// handOver renames the parcel's folder to its sealed name and lists it in the store, unless the image has changed.
+// handOver gives the finished parcel to the store: it renames the parcel's folder to its final name, and adds the
+// parcel to the store's list. It fails instead if the image was removed or has got other content meanwhile.
 func (p *Parcel) handOver() error {
 	p.of.core.applying.Lock()
 	defer p.of.core.applying.Unlock()
-	if !p.of.mayBeFilled(p.entry.Image) { // no further checkpoint may come to delete it
+	if !p.of.mayBeFilled(p.entry.Image) { // only a checkpoint deletes a listed parcel, and there may be no further one
 		return errImageChanged()
 	}
 	ps := &p.of.parcels
@@ -159,7 +162,8 @@ func (p *Parcel) Close() error {
 	return errors.Join(p.own.close(), p.of.parcels.fs.RemoveAll(p.own.dir))
 }
 
-// openParcel is [parcels].open.
+// openParcel opens the parcel in the folder dir, and returns the layer that holds its content. The layer is valid until
+// release is called.
 func openParcel(fsys vfs.FS, dir string) (_ *layer, release func() error, _ error) {
 	own, err := Open(fsys, dir)
 	if err != nil {

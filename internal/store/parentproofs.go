@@ -21,8 +21,10 @@ func (in *Integrity) SetParent(folder string) {
 	in.parentFiles = map[uint32]uint32{}
 }
 
-// inheritsOnlyData reports whether the examined blocks lie in an inherited file that some store uses with other
-// checksums. applying is held.
+// inheritsOnlyData reports whether the examined blocks lie in a data file that this directory has inherited from the
+// one that it was cloned from, and whose checksum file is not shared by all users of the data file. It tells that from
+// the data file having more hard links than the checksum file. A repair by another of those directories then changes
+// the data here, but not the checksums. applying is held.
 func (in *Integrity) inheritsOnlyData(e *examination) bool {
 	if e.version > in.progress.forkedAt() {
 		return false
@@ -31,8 +33,13 @@ func (in *Integrity) inheritsOnlyData(e *examination) bool {
 	return vfs.LinkCount(layerPath(dir, e.layer.number)) > vfs.LinkCount(checksumPath(dir, e.layer.number))
 }
 
-// adoptParentProofs makes the unproven blocks good whose bytes are good in the parent, here and in the results. That
-// overrides a provisional checksum, which the parent's repair may have outdated. applying is held.
+// adoptParentProofs lets a cloned directory use the checksums of its parent, the directory that it was cloned from,
+// where the two share a data file but not its checksum file.
+//
+// It considers the examined blocks that have no reliable checksum here, or only a provisional one. If the bytes of such
+// a block match the parent's checksum, the block becomes good, both in the store and in e.results. That applies even if
+// the block fails its provisional checksum, because the parent may have repaired the shared bytes since. applying is
+// held.
 func (in *Integrity) adoptParentProofs(e *examination) error {
 	undecided := e.notProven().Intersect(e.wanted)
 	if in.parent == "" || e.cached || undecided == nil {
@@ -65,9 +72,9 @@ func (in *Integrity) adoptParentProofs(e *examination) error {
 	return in.prove(e.storedObject, proven)
 }
 
-// parentChecksums returns the encoded checksums that the parent has for an object of a shared file. Those that cannot be
-// read are noChecksum, which proves nothing. It reads the parent's file directly, because the parent's store may be open
-// in another process, or not at all.
+// parentChecksums returns the encoded checksums that the parent, the directory that this one was cloned from, has for
+// an object in a data file that both share. Checksums that cannot be read are zero, which matches no block. It reads
+// the parent's checksum file directly, because the parent's store may be open in another process, or not open at all.
 func (in *Integrity) parentChecksums(at storedObject) []byte {
 	sums := make([]byte, at.layer.objectSize/BlockSize*checksumSize)
 	if number := in.numberInParent(at.layer); number != 0 {
@@ -79,7 +86,9 @@ func (in *Integrity) parentChecksums(at storedObject) []byte {
 	return sums
 }
 
-// numberInParent returns the number that a layer's data file has in the parent, or zero. applying is held.
+// numberInParent returns the number under which the parent, the directory that this one was cloned from, has the data
+// file of l as a hard link. It returns zero if the parent does not have that file. Results are cached in
+// in.parentFiles. applying is held.
 func (in *Integrity) numberInParent(l *layer) uint32 {
 	ours, err := os.Stat(layerPath(in.layers.files.dir, l.number))
 	if err != nil {

@@ -90,13 +90,16 @@ func (p *progress) currentCommitted() (mark events.Mark, seq uint64) {
 	return p.committed.mark, p.committed.seq
 }
 
-// catchingUp reports whether objects may include entries after the applied ones.
+// catchingUp reports whether replay has not yet reached the newest object that a first sync has copied. Until then,
+// objects may already include entries that are not applied yet.
 func (p *progress) catchingUp() bool { return max(p.applied.Position, p.processed) < p.reach }
 
 // consistent is [Store.Consistent] for a caller that holds applying.
 func (p *progress) consistent() bool { return !p.syncing && !p.catchingUp() }
 
-// checkContinues checks that a message continues the history that ends at applied.
+// checkContinues returns nil if the message m directly follows the mark applied. It returns a [*DivergedError] if m
+// belongs to another history. Otherwise it returns a [*GapError]: m was applied before, or messages are missing in
+// between.
 func (p *progress) checkContinues(m events.JournalMessage, applied events.Mark) error {
 	end := m.Ends()
 	if m.Follows(applied) {
@@ -130,8 +133,9 @@ func (p *progress) checkContinues(m events.JournalMessage, applied events.Mark) 
 	return gap
 }
 
-// inHistory reports whether the end of a message at or before the applied position belongs to this history, as far as
-// the known tags show. It must be in one of them, and not after the entry that the next tag continues.
+// inHistory reports whether a message that ends at the mark end, at or before the applied position, is part of this
+// copy's history, as far as the known tags show. The message must be in one of those tags. It must also not come after
+// the entry from which the next tag continues, because the next owner has abandoned such entries.
 func (p *progress) inHistory(end events.Mark) bool {
 	i, found := slices.BinarySearchFunc(p.tags, end.Position.Tag(), func(t events.TagClaimed, tag events.Tag) int {
 		return cmp.Compare(t.Tag, tag)
@@ -147,7 +151,9 @@ func (p *progress) inHistory(end events.Mark) bool {
 	return true
 }
 
-// applyTag appends a claim to the tags. It fails the store if the claim abandons entries that a first sync has copied.
+// applyTag appends a claim to the history's tags. A first sync may have copied objects that include entries up to
+// p.reach. If the claim continues from an earlier position, those entries are no longer part of the history, but cannot
+// be taken out of the objects. applyTag then fails the store.
 func (p *progress) applyTag(t *events.TagClaimed) error {
 	if t.Tag > p.reach.Tag() && t.Predecessor.Position < p.reach {
 		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w",
@@ -162,7 +168,9 @@ func (p *progress) applyTag(t *events.TagClaimed) error {
 	return nil
 }
 
-// rewind does the work of [Store.Rewind] in memory. The caller takes the checkpoint.
+// rewind drops the claims that follow the mark to, and moves the store's position back to that mark. It fails if any
+// entry other than a claim follows the mark. It also flags the journal as having to be replaced by an empty one. It
+// changes only memory, and the caller takes the checkpoint.
 func (p *progress) rewind(to events.Mark) error {
 	p.core.checkpointing.Lock()
 	defer p.core.checkpointing.Unlock()
@@ -217,7 +225,10 @@ func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.
 	p.tags = slices.Clone(tags)
 }
 
-// endSync does the work of [Store.EndSync] in memory. The caller takes the checkpoint.
+// endSync ends a first sync in memory, and the caller takes the checkpoint. reached is the source's position after it
+// had listed its objects, and logged is the end of the source's journal at that time. The copy is consistent once
+// replay has passed both reached and the newest copied object, and p.reach becomes the later of the two. That position
+// must not be beyond logged, or replay would never get there.
 func (p *progress) endSync(reached, logged events.Position) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -239,7 +250,9 @@ func (p *progress) endSync(reached, logged events.Position) error {
 	return nil
 }
 
-// becomeReplacement does the work of [Store.BecomeReplacement] in memory. The caller takes the checkpoint.
+// becomeReplacement records in memory that this staging copy is to replace the main copy, and needs a new journal.
+// number is the resync request that this completes. keep is the name under which the old copy is retained, or empty if
+// it is to be destroyed. The caller takes the checkpoint.
 func (p *progress) becomeReplacement(number uint64, keep string) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()

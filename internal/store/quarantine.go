@@ -21,8 +21,9 @@ func (img *Image) Quarantine() *Quarantine { return img.currentAttributes().quar
 // ErrQuarantined is returned for a request that a quarantined image cannot serve.
 var ErrQuarantined = errors.New("it is quarantined here")
 
-// setQuarantine stops applying changes to an image. An image that is already quarantined keeps its first cause, but can
-// become absent. applying is held.
+// setQuarantine quarantines an image, so that no further changes of data are applied to it. An image that is already
+// quarantined keeps its first cause. But q can still move its first missing entry (From) back, and can declare that it
+// has no readable content at all (Absent). applying is held.
 func (img *Image) setQuarantine(q Quarantine) {
 	q.Cause = strings.ToValidUTF8(q.Cause[:min(len(q.Cause), causeMax)], "")
 	if before := img.quarantine; before != nil {
@@ -34,8 +35,9 @@ func (img *Image) setQuarantine(q Quarantine) {
 	img.change(func(a *attributes) { a.quarantine = &q })
 }
 
-// quarantineDependents quarantines, as absent, every image that depends on a damaged layer, and marks all restore
-// points as partial. applying is held.
+// quarantineDependents quarantines every image whose content or snapshots use the damaged layer bad, as having no
+// readable content. It also marks all restore points as partial, which makes them unusable in this copy. applying is
+// held.
 func (cat *catalogue) quarantineDependents(bad *layer, q Quarantine) {
 	q.Absent = true
 	cat.restorePoints.markPartial()
@@ -79,8 +81,8 @@ func (img *Image) CheckContent() error {
 	return nil
 }
 
-// loadQuarantine reads which images are quarantined. An unknown image was created after the checkpoint: replay creates
-// it again, and meets the same error.
+// loadQuarantine reads from the metadata which images are quarantined. The record may name an unknown image, which was
+// created after the last checkpoint. That image is ignored, because replay creates it again and meets the same error.
 func (cat *catalogue) loadQuarantine(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyQuarantine)) == nil {
 		return nil
@@ -115,8 +117,10 @@ func (cat *catalogue) quarantinedImages() []QuarantinedImage {
 	return all
 }
 
-// quarantineFailed quarantines the images whose files have failed too often. Such an image is as of the last
-// checkpoint, plus possibly parts of later writes.
+// quarantineFailed quarantines, when the store is opened, the images whose files have failed more than
+// failuresTolerated times in a row. files has the failures by file number. If the image writes to the failing file, it
+// keeps its content as of the last checkpoint, possibly with parts of later writes. If the file is that of a lower
+// layer, every image that uses the layer is left without readable content.
 func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 	for _, l := range cat.layers.byID {
 		failure := files[l.number]
@@ -135,9 +139,12 @@ func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 	}
 }
 
-// writtenLayers returns the layers in whose files entries may have changed blocks that the image shows. Besides the
-// active one that is a parent with which it may have been merged: before a crash undid the merge, that file was the
-// active one. A shared file is never merged into. kept is the result of snapshotted.
+// writtenLayers returns the layers whose files may hold writes to the image that the last checkpoint does not know.
+// kept is the set of layers that snapshots reference.
+//
+// One is always the layer that the image writes to. Its parent is another if the two may have been merged since the
+// checkpoint: entries then wrote to the parent's file, until a crash undid the merge. That cannot have happened if a
+// snapshot or a restore point references the parent, or if another directory shares its file.
 func (img *Image) writtenLayers(kept map[*layer]bool) []*layer {
 	parent := img.active.parent
 	if parent == nil {
@@ -150,8 +157,10 @@ func (img *Image) writtenLayers(kept map[*layer]bool) []*layer {
 	return []*layer{img.active}
 }
 
-// distrust makes the blocks unproven that an interrupted entry may have left without their checksums, because that
-// entry will never be applied again. applying and all stripes are held.
+// distrust flags the checksums of the blocks that entries may have been writing as unreliable (unproven). It is called
+// when an interrupted entry will never be applied again. Such an entry may have changed a block but not its checksum,
+// and the block would otherwise count as damaged. kept is the set of layers that snapshots reference. The caller holds
+// core.applying and all object locks of the image.
 func (img *Image) distrust(kept map[*layer]bool) {
 	img.core.chain.Lock()
 	defer img.core.chain.Unlock()
@@ -160,7 +169,9 @@ func (img *Image) distrust(kept map[*layer]bool) {
 	}
 }
 
-// distrustImages is distrust for all images. applying is held.
+// distrustImages flags the checksums of all blocks that entries may have been writing, in every image, as unreliable
+// (unproven). It is called when entries that a crash has interrupted will never be applied again, so that a block may
+// have changed without its checksum. applying is held.
 func (cat *catalogue) distrustImages() {
 	kept := cat.snapshotted()
 	cat.core.metaDirty = true // Close must not end the recovery before a checkpoint has this
@@ -171,7 +182,8 @@ func (cat *catalogue) distrustImages() {
 	}
 }
 
-// skipIfQuarantined reports whether a change is skipped because the image is quarantined, and unstages it if so.
+// skipIfQuarantined reports whether a change of data must be skipped because the image is quarantined. If so, it also
+// removes the data that [Store.Stage] has made visible for the change. img may be nil.
 func (img *Image) skipIfQuarantined(c *change, at stamp) bool {
 	if img == nil || img.quarantine == nil {
 		return false
@@ -203,9 +215,13 @@ type failedWrite struct {
 	cause  error
 }
 
-// tolerateWriteError reports whether a file's error may be transient: an EIO that has not yet recurred too often. If
-// so, it remembers the failure for Close to record, and the caller must fail the store. entry is the entry that failed,
-// and last the last one planned. applying is held.
+// tolerateWriteError reports whether a failed write to the file with the given number should be retried by reopening
+// the store, instead of quarantining the image. That is so for an EIO, unless the same entries have already failed in
+// failuresTolerated openings in a row.
+//
+// If the result is true, the failure is remembered for Close to record, and the caller must fail the store. entry is
+// the position of the entry that has failed, and last is that of the last entry that was being written with it.
+// applying is held.
 func (f *failedFiles) tolerateWriteError(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
 	recurs := before.count >= failuresTolerated && entry <= before.until
@@ -223,8 +239,10 @@ func (f *failedFiles) recordFailedWrite() {
 	}
 }
 
-// recordFailure durably counts a failure of a file if isPermanent(cause), and returns cause. If the count cannot be
-// stored either, the problem is not confined to one file. checkpointing is held.
+// recordFailure durably counts a failure of the layer file with the given number, and returns cause. It counts only
+// errors that may mean that the file will never work (see isPermanent). The count is cleared once a checkpoint reaches
+// the position until. If the count cannot be stored either, that error is returned too, and the problem is not confined
+// to one file. checkpointing is held.
 func (f *failedFiles) recordFailure(number uint32, until events.Position, cause error) error {
 	if !isPermanent(cause) {
 		return cause

@@ -47,8 +47,9 @@ func (b *branch[T]) child(key uint64) *T {
 	return nil
 }
 
-// seek returns the first child from key on, and how far its key is above key. Without one it returns nil, and the
-// distance to the end of the branch.
+// seek returns the branch's first child whose key is at least key, and the difference between that child's key and key.
+// If there is no such child, it returns nil and the distance from key to the end of the branch. key is taken modulo
+// fanOut, and b may be nil.
 func (b *branch[T]) seek(key uint64) (child *T, distance uint64) {
 	key %= fanOut
 	for at := key; b != nil && at < fanOut; {

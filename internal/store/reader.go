@@ -116,7 +116,8 @@ func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, e
 	return out, nil
 }
 
-// withView calls f with the uppermost layer of a view, while one of its objects is locked.
+// withView calls f with the uppermost layer of an image or a snapshot. During the call, the object with the given index
+// is locked for reading, and the layers cannot be merged or dropped. It fails if the image or snapshot does not exist.
 func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	img, snapshot, err := r.catalogue.view(v)
 	if err != nil {
@@ -136,8 +137,9 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	return f(img.active)
 }
 
-// ReadBlocks atomically reads an object's version and the blocks that are set in wanted, as a view shows them. Bounds
-// and errors are those of [Digester.Digest]. Blocks outside the view are [fault.Usage].
+// ReadBlocks atomically reads an object's version, and those of its blocks that are set in the bitmap wanted, as an
+// image or a snapshot shows them. It ignores entries that are logged but not yet applied. It fails with [ErrNotFound]
+// for an unknown view, with [fault.Usage] for blocks outside the view, and with a [*BadBlockError] for bad blocks.
 func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
 	out := ObjectCopy{AtLeast: r.progress.currentApplied().Position, Blocks: wanted}
 	err := r.withView(v, index, func(l *layer) error {
@@ -219,10 +221,13 @@ func (t *table) digest(o *object) Digest {
 	return digestOf(b)
 }
 
-// VisibleObject returns the version and the blocks that a layer shows of an object, its own and its ancestors', as an
-// [ObjectCopy] without bounds. like describes the layer as another copy has it. If no layer here matches, it uses the
-// active layer of the same image, and without that it returns no blocks. Data reuses buf if it is large enough. The
-// result is suitable for comparing digests in any state of the store. Bad blocks are treated as in [Reader.CopyObject].
+// VisibleObject returns the version and the blocks of an object as a layer shows them, including the blocks of its
+// ancestors. The result's AtLeast and AtMost are not set. It is meant for comparing digests with another copy, and may
+// be called in any state of the store.
+//
+// like describes the layer as that other copy has it. If no layer here matches, the current content of the same image
+// is used. If this copy lacks that image too, the result has no blocks. Data reuses buf if it is large enough. Bad
+// blocks are no error, and are not recorded as damage.
 func (r *Reader) VisibleObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{Data: buf[:0]}
 	id, ok := r.layerLike(like)

@@ -24,8 +24,10 @@ func (st *Store) FinishRecovery() {
 	st.core.recovering.Store(false)
 }
 
-// ExpectLostEntries is for a store whose journal may have lost entries that were applied, without any sign of that. If
-// the store is recovering, the blocks that such entries may have changed become unproven.
+// ExpectLostEntries tells the store that its journal may have silently lost entries that were applied before a crash.
+// Replay would not repeat those entries, so blocks that they were writing may never match their checksums. If the store
+// is recovering, the checksums of all blocks that such entries may have changed are therefore flagged as unreliable
+// (unproven).
 func (st *Store) ExpectLostEntries() {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -34,7 +36,9 @@ func (st *Store) ExpectLostEntries() {
 	}
 }
 
-// beginRecovery decides whether a store that is being opened must recover.
+// beginRecovery puts a store that is being opened into recovery, unless it was closed cleanly at its last checkpoint.
+// It flags the layers that may hold half-written blocks, so that these are not taken for damage until replay has
+// repeated the writes.
 func (st *Store) beginRecovery() error {
 	clean, err := st.closed.matches(uint64(st.progress.applied.Position))
 	if err != nil || clean || len(st.layers.byID) == 0 {
@@ -53,7 +57,9 @@ func (st *Store) beginRecovery() error {
 	return nil
 }
 
-// abandonRecovery ends a recovery whose entries are lost, if one runs. applying is held.
+// abandonRecovery ends the recovery after a crash, if one is in progress, when the interrupted entries will never be
+// replayed. The blocks that those entries may have been writing get their checksums flagged as unreliable. applying is
+// held.
 func (st *Store) abandonRecovery() {
 	if st.Recovering() {
 		st.catalogue.distrustImages()
@@ -94,8 +100,9 @@ func (m *closedMarker) matches(position uint64) (bool, error) {
 	return m.intact && m.at == position, nil
 }
 
-// revoke durably invalidates the marker. It must precede every entry's change to a file. A marker that reads as invalid
-// may still be valid on the disk, so it is revoked too.
+// revoke durably invalidates the marker file which says that the store was closed cleanly. It must be called before any
+// entry changes a file, so that a later crash leads to a recovery. Only the first call does anything. A marker that
+// reads as invalid is overwritten too, because the disk may still have an older, valid one.
 func (m *closedMarker) revoke() error {
 	if m.revoked {
 		return nil
@@ -114,7 +121,8 @@ func (m *closedMarker) revoke() error {
 	return nil
 }
 
-// set writes the marker. It neither syncs nor reports an error, because a needless recovery does no harm.
+// set writes the marker file which says that the store was closed cleanly at a position. It neither syncs nor reports
+// an error, because a lost marker only causes a needless recovery.
 func (m *closedMarker) set(position uint64) {
 	if !m.intact || m.at != position {
 		_ = m.use(func(file *markerFile) error { return file.write(encodeMarker(position)) })

@@ -69,7 +69,13 @@ const (
 	awaitTheirs // until the other copy has caught up
 )
 
-// decideRepair decides what to do with an offered block.
+// decideRepair decides whether a block that another copy offers may replace our bad block. It takes the block, refuses
+// it, or says that one of the two copies must first catch up. c has the facts about both blocks, and t says which
+// evidence the caller accepts.
+//
+// There are two kinds of evidence. The offered bytes may match our stored checksum. Or the offered block is sound, and
+// comes from a version of the object in which our block had its present content, which are the versions from c.since to
+// c.current.
 func decideRepair(c repairCase, t Trust) repairAction {
 	matches := hasData(c.state) && c.stored.Fits(c.sum) // the offered bytes fit our checksum
 	lags := c.version < c.since
@@ -84,7 +90,8 @@ func decideRepair(c repairCase, t Trust) repairAction {
 	// Our checksum does not decide, so the offer's state and version must.
 	bothUnproven := c.state == BlockUnproven && c.unproven
 	usable := c.state == BlockGood || (bothUnproven && t.Unproven)
-	// After a loss of journal entries, one version may stand for different bytes. But these are the bytes that we have.
+	// After a loss of journal entries, one version may stand for different bytes in the two copies. The offer is then
+	// still safe if its bytes equal ours, because only our checksum changes.
 	confirmsOurs := c.common && c.state == BlockGood && c.sum == c.actual
 	same := c.exact || confirmsOurs
 	switch {
@@ -104,13 +111,14 @@ func decideRepair(c repairCase, t Trust) repairAction {
 	return takeBlock
 }
 
-// Repair repairs the known damage among the blocks of another copy's offers, which must have data. It ignores their
-// other blocks, and layers that nothing here references. If it needs an offer that is ahead of this copy, it waits for
-// the applier until ctx ends, which is no error.
+// Repair repairs those of this copy's known bad blocks that another copy's offers contain. The offers must include
+// data. It ignores their other blocks, and layers that nothing here references. If it needs an offer whose version this
+// copy has not reached, it waits until the entries up to there are applied, or until ctx ends, which is no error.
 //
-// If our checksums were right it syncs nothing, and the next checkpoint makes the repair durable. Otherwise it takes a
-// checkpoint between the data and the checksums: one before any wait, and one after. A failed write matches
-// [ErrRepairWrite], and leaves the block bad, but reads get the right bytes from memory.
+// If the stored checksums were right, only data are written, and the next checkpoint makes the repair durable.
+// Otherwise Repair takes a checkpoint between writing the data and writing the checksums, once before the wait and once
+// after it. A failed write matches [ErrRepairWrite] and leaves the block bad, but reads then get the right bytes from
+// memory.
 func (in *Integrity) Repair(ctx context.Context, t Trust, offers ...Offer) (Repaired, error) {
 	for i := range offers {
 		if err := offers[i].Validate(); err != nil {
@@ -143,7 +151,8 @@ type repair struct {
 	unproven  bool // it has written another copy's unproven bytes
 }
 
-// record records in the store's provenance what the repair has replaced. No lock is held.
+// record updates the time that [Integrity.Corrected] reports, if the repair has replaced bytes that readers may have
+// seen. The caller must hold no lock.
 func (r *repair) record() {
 	if r.corrected {
 		r.in.core.applying.Lock()
@@ -159,7 +168,8 @@ type replacement struct {
 	sum     Checksum // to be stored; the block becomes unproven if it is provisional or noChecksum
 }
 
-// takeAll takes what it can of offers, and returns the parts for which it is too early.
+// takeAll repairs every bad block for which one of the offers has an acceptable replacement. It returns the parts of
+// the offers that cannot be used yet, because this copy has not reached their versions.
 func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 	applied := r.in.progress.currentApplied().Position // first, so that the exact range reaches at least this far
 	var after, upTo events.Position
@@ -186,8 +196,10 @@ func (r *repair) takeAll(t Trust, offers []Offer) (early []Offer, err error) {
 	return early, cmp.Or(err, finishErr, r.unwritten)
 }
 
-// take takes what it can of an offer, and returns the blocks for which it is too early. c has the facts about the
-// offer's version. applying is held.
+// take repairs the known bad blocks for which the offer has an acceptable replacement, as decideRepair decides. It
+// returns the blocks that cannot be decided yet, because this copy has not reached the offer's version. The caller has
+// filled c with the facts about the offer's version, and take adds the facts about each block. A failed write is stored
+// in r.unwritten, and the other blocks are still tried. applying is held.
 func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err error) {
 	h := r.in.tree().holders[r.in.layers.byID[offer.Layer]]
 	if !h.intact {
@@ -229,8 +241,8 @@ func (r *repair) take(offer *Offer, c repairCase, t Trust) (early BlockSet, err 
 	return early, nil
 }
 
-// usableBlocks returns an offer's blocks by number. One that should have data counts as bad if it has none, or if they
-// fail its checksum.
+// usableBlocks returns an offer's blocks by their numbers in the object. A block that the offer calls good or unproven
+// is returned as bad if its data are missing, or if they do not match the checksum that the offer gives for them.
 func usableBlocks(offer *Offer, l *layer) map[uint64]OfferedBlock {
 	blocks := make(map[uint64]OfferedBlock, len(offer.States))
 	for b := range offer.All() {
@@ -242,8 +254,9 @@ func usableBlocks(offer *Offer, l *layer) map[uint64]OfferedBlock {
 	return blocks
 }
 
-// reread examines damaged blocks, and leaves only those that are still bad in the results. If failedBefore is set, it
-// reads only their checksums, so that the applier does not wait for a disk that has failed to read them. applying is held.
+// reread checks blocks that are recorded as damaged once more, and returns an examination whose results list only those
+// that are still bad. failedBefore says that the disk has failed to read them. Then only their checksums are read,
+// because entries would have to wait while the disk fails again. applying is held.
 func (r *repair) reread(part storedBlocks, failedBefore bool) (*examination, error) {
 	e := r.in.plan(part)
 	if failedBefore {
@@ -257,7 +270,9 @@ func (r *repair) reread(part storedBlocks, failedBefore bool) (*examination, err
 	return e, err
 }
 
-// do carries out a decision. applying is held.
+// do carries out the decision about one bad block. It writes the replacement if the action is to take the offered
+// block, and otherwise only counts the outcome in r.result. An offered block that has no reliable checksum is stored
+// without one. applying is held.
 func (r *repair) do(action repairAction, with replacement) error {
 	switch action {
 	case refuseBlock:
@@ -280,11 +295,12 @@ func (r *repair) do(action repairAction, with replacement) error {
 	return nil
 }
 
-// write overwrites a block. It may do so in a shared layer too, because it restores what the layer always showed. The
-// object is locked.
+// write overwrites a block with its right content. It may do so even in a file that another directory shares, because
+// it restores what the layer was always meant to show. The caller has locked the object.
 //
-// A bad block's new checksum waits until its data are durable. Otherwise a crash could leave the old bytes without
-// their mark as bad, and replay would take them for a torn write, which is served.
+// If a bad block also needs a new checksum, that is deferred (r.pending) until the data are durable. Otherwise a crash
+// could leave the old bytes with the new checksum, and without their mark as bad. Replay would take that mismatch for
+// an interrupted write, and the wrong bytes would be served.
 func (r *repair) write(with replacement) error {
 	l := with.layer
 	l.touch(l.objects.get(with.index), with.index)
@@ -304,8 +320,9 @@ func (r *repair) write(with replacement) error {
 	return r.complete(with)
 }
 
-// substitute keeps proven content for the reads of a damaged block, and returns the error of a write that has failed
-// with cause. The object is locked.
+// substitute handles the write of a repair that has failed with cause, and returns the error to report. If the block is
+// known as damaged and the replacement has a checksum, it keeps the replacement in memory, so that reads of the block
+// succeed anyway. The caller has locked the object.
 func (with replacement) substitute(cause error) error {
 	damage := with.layer.bad
 	if with.sum != noChecksum && damage.blocks(with.storedObject).Has(with.block) {
@@ -314,7 +331,8 @@ func (with replacement) substitute(cause error) error {
 	return fmt.Errorf("%w: %w", ErrRepairWrite, cause)
 }
 
-// hasRightBytes reports whether the block had the content when it was examined.
+// hasRightBytes reports whether the block already had the bytes of its replacement when it was examined, so that at
+// most its checksum was wrong.
 func (with replacement) hasRightBytes() bool {
 	if with.data != nil {
 		return bytes.Equal(with.data, with.content)
@@ -328,7 +346,9 @@ func (with replacement) isInFile() bool {
 	return with.layer.readData(with.offset()+with.block*BlockSize, now) == nil && bytes.Equal(now, with.content)
 }
 
-// complete stores the checksum of a block that has its right bytes. The object is locked.
+// complete finishes the repair of a block whose right bytes are in the file. It stores the new checksum if that
+// differs, removes the block from the known damage, and counts it. If the replacement has no checksum, or only a
+// provisional one, the block is flagged accordingly. The caller has locked the object.
 func (r *repair) complete(with replacement) error {
 	l := with.layer
 	o := l.objects.get(with.index)
@@ -349,8 +369,11 @@ func (r *repair) complete(with replacement) error {
 	return nil
 }
 
-// finish syncs the pending blocks, and stores their checksums. It syncs with a checkpoint, because the kernel reports
-// a failed writeback only once, and a checkpoint must not miss it.
+// finish completes the blocks in r.pending, whose data are written but whose new checksums must wait until those data
+// are durable. It takes a checkpoint, and then stores the checksums.
+//
+// It does not simply sync the file. The kernel reports a failed writeback only once, so such a sync could consume an
+// error that the next checkpoint must see.
 func (r *repair) finish() error {
 	pending := r.pending
 	r.pending = nil
@@ -375,8 +398,9 @@ func (r *repair) finish() error {
 	})
 }
 
-// completeIfUnchanged completes a block unless an entry or a merge has changed it during the sync. It is still bad
-// then, or no longer needed. applying is held.
+// completeIfUnchanged stores the new checksum of a repaired block, after its data were synced without a lock. It does
+// nothing if an entry or a merge has changed the block meanwhile. Such a block either is still bad, or no longer needs
+// the repair. applying is held.
 func (r *repair) completeIfUnchanged(with replacement) error {
 	if !with.allocated().Has(with.block) || !r.in.damage.blocks(with.storedObject).Has(with.block) {
 		return nil
@@ -390,13 +414,15 @@ func (r *repair) completeIfUnchanged(with replacement) error {
 	return r.complete(with)
 }
 
-// Overrule makes our blocks equal to those of an offer with data, whatever their state here, and skips the offer's bad
-// ones. A block becomes unproven if the offered one is. The caller has decided that the offer is right, and that its
-// version identifies the same content in both copies.
+// Overrule overwrites our blocks with those of another copy's offer, even if ours pass their checksums. The offer must
+// include data, and its bad blocks are skipped. A block that has no reliable checksum in the offer has none here
+// afterwards. The caller has decided that the offer is right, and that its version means the same content in both
+// copies.
 //
 // The object must have exactly the offer's version. Overrule waits for that until ctx ends, and fails with [ErrChanged]
-// if it is past it. It fails with [ErrNotRepairable], and writes nothing, if a differing block is a hole here, or is not
-// bad and belongs to an earlier snapshot: that one must be overruled.
+// if the object is past that version. It fails with [ErrNotRepairable], and writes nothing, if a differing block is a
+// hole here. It does the same if a differing block is not bad and belongs to an earlier snapshot, in which case that
+// snapshot must be overruled instead.
 func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error) {
 	if err := offer.Validate(); err != nil {
 		return Repaired{}, err
@@ -429,7 +455,9 @@ func (in *Integrity) Overrule(ctx context.Context, offer Offer) (Repaired, error
 	return r.result, cmp.Or(err, finishErr)
 }
 
-// overrule is [Integrity.Overrule] without the wait and the sync. The object is locked.
+// overrule overwrites the blocks of l that differ from those in another copy's offer, even if they pass their
+// checksums. It fails with [ErrChanged] unless l is the offer's layer and the object has exactly the offer's version.
+// The caller has locked the object, and calls [repair.finish] afterwards.
 func (r *repair) overrule(l *layer, offer *Offer) error {
 	otherLayer := l.id != offer.Layer || l.owner != offer.Owner
 	if otherLayer || (offer.Index < l.objects.count && l.version(offer.Index) != offer.Version) {
@@ -460,7 +488,13 @@ func (r *repair) overrule(l *layer, offer *Offer) error {
 	return nil
 }
 
-// differing returns the replacements for those of the blocks that l shows which differ from the offered ones.
+// differing compares our blocks with the offered ones, and returns a replacement for each block that differs. results
+// describes our blocks as l shows them, and theirs has the offered blocks by number. Offered blocks that are bad are
+// skipped.
+//
+// It fails with [ErrNotRepairable] if a differing block is a hole here, so that there is nothing to overwrite. It also
+// fails if the block is not bad and is stored in or below an earlier snapshot's layer, because overwriting it would
+// change that snapshot too.
 func (r *repair) differing(l *layer, results []located, theirs map[uint64]OfferedBlock) (all []replacement, _ error) {
 	snapshotted := r.in.catalogue.snapshotted()
 	earlier := layerSet{} // the layer of the nearest snapshot below l, and its ancestors

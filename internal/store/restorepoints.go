@@ -108,7 +108,8 @@ func (p *RestorePoints) usable(at events.Position) (*RestorePoint, error) {
 	return nil, fault.New(fault.NotFound, "%w %v", ErrNoRestorePoint, at)
 }
 
-// replace replaces all points, and drops the layers that only the old ones referenced. applying is held.
+// replace replaces the retention settings and the list of restore points. It drops the layers that only the removed
+// points have referenced. applying is held.
 func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*RestorePoint) {
 	was := p.layerRefs
 	p.layerRefs = make(map[LayerID]int, len(was))
@@ -156,7 +157,8 @@ func (p *RestorePoints) adopt(retention events.HistoryConfigured, points []*Rest
 	return nil
 }
 
-// markPartial marks all points as partial, because a closed layer lacks content. applying is held.
+// markPartial marks all restore points as partial, which makes them unusable in this copy. It is called when a layer
+// that they may use lacks content. applying is held.
 func (p *RestorePoints) markPartial() {
 	points := slices.Clone(p.points)
 	for i, point := range points {
@@ -217,7 +219,9 @@ func (p *RestorePoints) apply(intent events.Event, at stamp) error {
 	return nil
 }
 
-// set closes the active layer of every image, and records them as a restore point. In a fork it does nothing.
+// set adds a restore point for the present state, at the position of the entry at. point supplies only the name and the
+// flags. Each image gets a new empty layer to write to, and the point retains the layers below. It does nothing in a
+// [Fork], which keeps no restore points.
 func (p *RestorePoints) set(point RestorePoint, at stamp) {
 	if p.transient {
 		return
@@ -259,8 +263,9 @@ func (p *RestorePoints) unname(position events.Position) {
 	p.replace(p.retention, points)
 }
 
-// Drop drops restore points in this copy only. The next checkpoint records that. It fails with the code not_ready while
-// layers are pinned, because a first sync would not notice that some are gone.
+// Drop drops the restore points at the given positions, in this copy only. The next checkpoint records that. It fails
+// with the code not_ready while the layers must stay unchanged, as when a first sync is copying them. That sync would
+// not notice that some layers are gone.
 func (p *RestorePoints) Drop(positions []events.Position) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -274,7 +279,9 @@ func (p *RestorePoints) Drop(positions []events.Position) error {
 	return nil
 }
 
-// layerOf returns the layer onto which a restored image is rebased, or nil for none.
+// layerOf returns the layer of a restore point whose content the entry e gives to an image. It returns nil if the entry
+// names no layer, so that the image starts empty. It fails if this copy lacks the restore point, or if the layer does
+// not fit the entry.
 func (p *RestorePoints) layerOf(e events.ImageRestored) (*layer, error) {
 	if e.Layer == 0 {
 		return nil, nil
@@ -415,7 +422,8 @@ func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
 	return put(tx, bucket, key, append([]byte{recordVersion}, data...))
 }
 
-// load reads the jobs. The images must be loaded.
+// load reads from the metadata the jobs, and the list of layers into which aborted jobs have needlessly copied data
+// (the surplus). The images must be loaded.
 func (js *Jobs) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyJobs)) == nil {
 		return nil
@@ -429,7 +437,8 @@ func (js *Jobs) load(tx *bbolt.Tx) error {
 			return err
 		}
 	}
-	// A vault drops the ready jobs that adopt would reject, because forged entries must not lock its points away.
+	// adopt rejects a ready job whose images are not valid, and the store could then not be opened. A vault drops such
+	// jobs instead, because forged entries must not be able to make its restore points inaccessible.
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyVault)) != nil {
 		all = slices.DeleteFunc(all, func(j Job) bool {
 			_, _, err := js.pair(j)
