@@ -168,9 +168,9 @@ func (p journalPart) narrow(applied events.Position) (journalPart, bool) {
 }
 
 // replayPart applies a part of a damaged journal to the copy, takes a checkpoint, and returns the applied position.
-// Messages up to part.sure are known to be good, and are applied in groups. Later ones are applied one at a time, and
-// none after part.until is applied. A message that cannot be read because it is damaged ends the replay without an
-// error.
+// Messages up to part.sure are applied in groups. Later ones are applied one at a time, so that a failure shows which
+// message is bad, and none after part.until is applied. A message that cannot be read because it is damaged ends the
+// replay without an error.
 func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journalPart) (applied events.Position, err error) {
 	replay := applier.New(applier.Config{Store: c.store, Log: c.log, Logger: d.dir.Log})
 	var endedBy error

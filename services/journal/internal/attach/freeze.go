@@ -69,10 +69,10 @@ func (srv *Server) FreezeHosts(images []events.ImageID) (hosts []freeze.Host, er
 	return hosts, nil
 }
 
-// noteUnclosed updates the list of images whose last writer may not have closed them, for a change n of the client
-// table that the owner is about to journal. Such images cannot get a frozen snapshot. An image is added if n takes it
-// away from its writer, unless that writer has handed it over to another. An image is removed if n records that an
-// operator has cleared it.
+// noteUnclosed updates the list of images whose last writer may not have closed them, which is consulted before a
+// frozen snapshot. n is a change of the client table that the owner is about to journal. An image is added if n takes
+// it away from its writer, unless that writer has handed it over to another. An image is removed if n records that an
+// operator has accepted its state.
 func (srv *Server) noteUnclosed(n events.Notice) {
 	endsImageHold := n.What == events.ImageHeld && n.Mode == events.Unheld && n.Snapshot == 0
 	switch {

@@ -120,7 +120,9 @@ func (srv *Server) BeginRecovery(ctx context.Context) error {
 	return nil
 }
 
-// awaitedClients returns the clients that a recovery would wait for.
+// awaitedClients returns the clients that a recovery would wait for, because they may have requests to replay. These
+// are the disconnected clients, except those that are evicted from all their images or have already missed an earlier
+// recovery.
 func (srv *Server) awaitedClients() (ids []events.ClientID) {
 	for id, c := range srv.table.All().Clients {
 		_, isAway := srv.away(id)

@@ -37,8 +37,9 @@ func NewUnclosed(fsys vfs.FS, folder string, log *slog.Logger) *Unclosed {
 	}
 }
 
-// Begin records that an NBD client of this node is about to write. It may be the writer that had vanished. Only the
-// first call of end counts.
+// Begin records that an NBD client of this node is about to write to an image. The image then stops counting as left
+// open by a vanished writer, because this client may be that writer. The caller calls end when the session ends, and
+// says whether the client has closed the image properly. Only the first call of end counts.
 func (u *Unclosed) Begin(image events.ImageID) (end func(closed bool)) {
 	u.change(image, 1, false)
 	var once sync.Once
@@ -72,7 +73,8 @@ func (u *Unclosed) HasSuccessor(image events.ImageID) bool {
 	return u.successor[image]
 }
 
-// Has reports whether a writer of an image may have vanished.
+// Has reports whether a writer of an image may have vanished without closing it. It consults the image's mark, the
+// empty file that records a writer across restarts. If that file cannot be checked, Has assumes that it exists.
 func (u *Unclosed) Has(image events.ImageID) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -94,8 +96,9 @@ func (u *Unclosed) Sweep(exists func(events.ImageID) bool) {
 	}
 }
 
-// Restore writes the marks again that were deleted with the copy's folder. It also loads the marks of an earlier
-// process, so that its next call can restore those too. Each opening therefore begins with a call.
+// Restore recreates the marks, the empty files that record unclosed images, after they were deleted with the copy's
+// folder. It also reads the marks that an earlier process has left, so that a later call can recreate those too. Each
+// opening therefore begins with a call.
 func (u *Unclosed) Restore() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -127,7 +130,9 @@ func (u *Unclosed) path(image events.ImageID) string {
 	return filepath.Join(u.folder, fmt.Sprintf(markFormat, image))
 }
 
-// change is set under the lock. Unless the writer has vanished, it also ends a hand-over: the image has a successor.
+// change takes the lock, adds writers to the count of an image's writing NBD sessions, and records whether a writer has
+// vanished. If the image was handed over and vanished is false, it also records that another writer or an operator has
+// taken charge of the image.
 func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -137,7 +142,10 @@ func (u *Unclosed) change(image events.ImageID, writers int, vanished bool) {
 	u.set(image, writers, vanished)
 }
 
-// set adds to the count of an image's writers, and updates its mark. A mark that fails must not fail a guest.
+// set adds writers to the count of an image's writing NBD sessions, and records whether a writer has vanished without
+// closing the image. It then creates or removes the image's mark, an empty file that exists while the image has a
+// writer or a vanished one. A failure of that file is only logged, because it must not fail a guest's write. The caller
+// holds mu.
 func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
 	u.writers[image] += writers
 	u.vanished[image] = vanished
@@ -162,8 +170,10 @@ func (u *Unclosed) set(image events.ImageID, writers int, vanished bool) {
 	}
 }
 
-// WrittenElsewhere reports whether an image was last written before this node became its owner, so that it cannot know
-// how the writer has left. A later frozen snapshot, or an operator's clear at a position, removes the doubt.
+// WrittenElsewhere reports whether an image was last written while another node owned the directory, so that this node
+// cannot know whether the writer closed the image. tags are the directory's claims, of which the last is this node's.
+// written returns the position of the image's last write. The result is false if a frozen snapshot was taken after that
+// write, or if an operator has accepted the image's state since, at the position cleared.
 func WrittenElsewhere(
 	tags []events.TagClaimed, written func() events.Position, snapshots []store.SnapshotInfo, cleared events.Position,
 ) bool {

@@ -113,8 +113,9 @@ func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 	return 0, 0, false
 }
 
-// create journals a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the
-// job, and then calls admit to check the existing ones. An error from either refuses the job.
+// create journals a new job, and returns its description. Under the operation lock, it first calls intend, which
+// returns the job. From then on, new sessions that conflict with the job are refused. It then calls admit, which checks
+// that no existing session conflicts. An error from either function refuses the job.
 func (m *Manager) create(
 	ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error,
 ) (api.Job, error) {
@@ -201,7 +202,8 @@ func (m *Manager) logStep(
 	return err
 }
 
-// applyVerb executes an operator's verb, such as pause or cancel.
+// applyVerb executes an operator's command for the job shown, such as pause or cancel, and returns the job's new
+// description.
 func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbRequest) (api.Job, error) {
 	job, ok := m.store.Jobs().Find(func(j store.Job) bool { return j.ID().String() == shown.ID })
 	if !ok {
@@ -226,7 +228,9 @@ func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbReq
 	return m.describe(job.ID())
 }
 
-// verbEvent returns the event for a verb other than pivot. The job must accept the verb.
+// verbEvent returns the event to journal for an operator's command other than pivot. The caller has checked that the
+// job accepts the command. How a cancel ends the job depends on whether the job is an active commit that is already
+// ready, so that the parent image shows the clone's content.
 func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	if r.Verb == events.JobCancel {
 		switch {
@@ -249,8 +253,9 @@ func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	return changed
 }
 
-// pivotEvent returns the event that ends an active commit with a pivot. The clone's base snapshot is removed if that
-// was requested, and no other clone or client needs it.
+// pivotEvent returns the event that ends an active commit, the commit of a clone into its parent image, with a pivot.
+// If the job was started with --delete, the event also removes the snapshot from which the clone was made, unless
+// another clone or a client still needs that snapshot.
 func (m *Manager) pivotEvent(job store.Job) events.Event {
 	plain := events.JobDecided{Job: job.ID(), Ending: events.JobPivoted}
 	clone, ok := m.store.Image(job.Intent.Image)
@@ -280,8 +285,9 @@ func newEventPublisher(dir *host.Directory, r *store.Store) *eventPublisher {
 	return &eventPublisher{dir: dir, site: r.Applied().Position.Tag().Site()}
 }
 
-// publish publishes the steps that are new. An earlier opening may have died before it could, so the first call
-// publishes the last job of each image again. The event log drops duplicates.
+// publish publishes a lifecycle event for each step of the jobs that this site has logged and that p has not published
+// yet. An earlier opening may have died before it could publish its last steps, so the first call publishes the steps
+// of each image's latest job again. The stream of events drops the duplicates.
 func (p *eventPublisher) publish(all []store.Job) {
 	lastOfImage := map[string]events.Position{}
 	for _, job := range all {

@@ -52,10 +52,13 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 	return m.create(ctx, ops.Exclusive, intend, checkNoneOpen)
 }
 
-// restoreTo returns the directory to its state at a position, from any current state. So it is simply repeated after a
-// crash, and undone by a restore to the job's own restore point. It first replays the entries between the nearest
-// restore point and the position into a fork, a temporary store. The journal receives only their net effect, which
-// depends on no snapshot, name or ID that may be gone by now.
+// restoreTo returns the directory to the state that it had at a position. It works from any current state, so after a
+// crash it is simply repeated. To undo a restore, the caller passes the job's own ID, which is the position at which
+// the job began.
+//
+// restoreTo first replays the entries from the nearest restore point up to the position into a fork, a temporary store.
+// Only their net effect is then journaled, because the entries themselves may refer to snapshots, names or IDs that are
+// gone by now.
 func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
 	fork, _, err := w.cfg.History.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
 	if err != nil {
@@ -94,7 +97,9 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 	return w.logIntents(ctx, renames...)
 }
 
-// planRenamesBack returns the renames that give excluded images back the names that a restore has taken from them.
+// planRenamesBack returns the renames that complete the undoing of a restore. If a restored image needed the name of an
+// image that the restore leaves alone, such as a local image, the restore has appended suffix to that name. The renames
+// give such images back the names that they have in past, the state before the restore.
 func planRenamesBack(now []store.ImageInfo, past []store.ForkedImage, suffix string) (intents []events.Event) {
 	has := map[events.ImageID][]string{}
 	for _, image := range now {
@@ -110,8 +115,9 @@ func planRenamesBack(now []store.ImageInfo, past []store.ForkedImage, suffix str
 	return intents
 }
 
-// restorable returns the images to restore, and the set of excluded ones. An image is excluded if it is local or was
-// local then, because the history lacks its content.
+// restorable selects the images that a restore can bring back. now has the current images, and past has those at the
+// time to restore. It returns the images in past that can be restored, and the set of excluded images. An image is
+// excluded if it is local now or was local then, because the history lacks the content of local images.
 func restorable(now []store.ImageInfo, past []store.ForkedImage) (_ []store.ForkedImage, excluded map[events.ImageID]bool) {
 	excluded = map[events.ImageID]bool{}
 	for _, image := range now {
@@ -126,9 +132,9 @@ func restorable(now []store.ImageInfo, past []store.ForkedImage) (_ []store.Fork
 	return restored, excluded
 }
 
-// planClearing returns the operations that make way for the restored images. An image that was created later is
-// removed, unless it has snapshots or is excluded. A name that a different image had at the restored time gets a
-// suffix.
+// planClearing returns the operations that make way for a restore. now has the current images, and past has the images
+// to restore. An image that is not in past is removed, unless it has snapshots or is excluded from the restore. If an
+// image that stays has a name that another restored image needs, it is renamed with the suffix.
 func planClearing(
 	now []store.ImageInfo, past []store.ForkedImage, excluded map[events.ImageID]bool, suffix string,
 ) (intents []events.Event) {
@@ -169,7 +175,8 @@ func (w *worker) logIntents(ctx context.Context, intents ...events.Event) error 
 	return nil
 }
 
-// restoreImage gives one image the content and the settings that it has in the fork.
+// restoreImage gives one image the content and the settings that it has in the fork, the temporary store with the
+// directory's state at the time to restore.
 func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.ForkedImage) error {
 	if _, err := w.store.Check(past.Restored); err != nil {
 		// Assume that the parent snapshot is gone, or now the image's own, and restore without the link to it. The layer

@@ -26,7 +26,9 @@ func newJob(what events.JobType, p api.Pacing) (store.Job, error) {
 	return store.Job{Intent: events.JobCreated{Type: what, Bandwidth: p.Bandwidth, OnError: policy}}, nil
 }
 
-// onImage creates a job on an image. intend fills in the details.
+// onImage creates a job of the type what on the named image, unless another job involves the image or the image is
+// quarantined. intend is called under the operation lock, to validate the request and to fill in the details of the
+// job.
 func (m *Manager) onImage(
 	ctx context.Context, what events.JobType, name string, p api.Pacing, intend func(*store.Job, *store.Image) error,
 ) (api.Job, error) {
@@ -210,7 +212,9 @@ func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.Com
 	return nil
 }
 
-// readyEvent returns the event that makes an active commit ready.
+// readyEvent returns the event that makes an active commit ready, after which the parent image shows the content of its
+// clone. If the parent was changed since the clone was made, the event also takes a snapshot that keeps the parent's
+// content. readyEvent fails if either image is quarantined.
 func (m *Manager) readyEvent(job store.Job) (events.Event, error) {
 	e := events.JobBecameReady{Job: job.ID()}
 	clone, hasClone := m.store.Image(job.Intent.Image)

@@ -22,7 +22,9 @@ func (w *worker) journalGrew() bool {
 	return before != 0 && before != w.lastHead
 }
 
-// limit is a [job.LimitFunc]. It returns [errJobChanged] if the job's outcome has changed since the work began.
+// limit is a [job.LimitFunc]: it returns the job's current bandwidth and whether the job is paused, and a channel that
+// is closed when they may have changed. It returns [errJobChanged] if the job's outcome has changed since the work
+// began, as after a cancel.
 func (w *worker) limit() (job.Limit, <-chan struct{}, error) {
 	_, changed := w.store.Jobs().All()
 	j, ok := w.store.Jobs().Get(w.id)
@@ -30,7 +32,7 @@ func (w *worker) limit() (job.Limit, <-chan struct{}, error) {
 		return job.Limit{}, nil, errJobChanged
 	}
 	if j.Ending == events.JobCancelled || j.Ending == events.JobFailed {
-		j.Intent.Bandwidth = 0 // clients wait until the job is undone
+		j.Intent.Bandwidth = 0 // no limit: the job is being undone, and clients may have to wait until that is finished
 	}
 	return job.Limit{Bandwidth: j.Intent.Bandwidth, Paused: j.Paused}, changed, nil
 }
@@ -43,14 +45,14 @@ func stepBytes(bandwidth uint64) uint64 {
 	return min(max(bandwidth/4, store.BlockSize), store.StepBytes)
 }
 
-// step waits until the meter admits the expected bytes and the disk has space, and calls do, which returns the bytes
-// that it has copied.
+// step does one piece of a job's copying. It waits until the bandwidth limit allows the expected number of bytes and
+// the disk has space. It then calls do, which returns the bytes that it has copied, and counts them as progress.
 func (w *worker) step(ctx context.Context, expected uint64, do func() (uint64, error)) error {
 	if err := w.meter.Admit(ctx, expected); err != nil {
 		return err
 	}
 	use := diskspace.Data
-	if w.ending != "" { // it only merges, and the compactor keeps that within the free space
+	if w.ending != "" { // a job with a decided outcome only merges layers, which the compactor keeps within the free space
 		use = diskspace.Release
 	} else if err := w.awaitSpace(ctx, expected); err != nil {
 		return err
@@ -68,7 +70,9 @@ func (w *worker) step(ctx context.Context, expected uint64, do func() (uint64, e
 	return err
 }
 
-// stepLogged is step for a change that goes through the journal, which accounts for the disk space itself.
+// stepLogged does one piece of a job's work that goes through the journal. It waits until the bandwidth limit allows
+// the bytes and the disk has space, calls submit, and counts the bytes as progress. It does not record the use of disk
+// space, because the journal's writer does that.
 func (w *worker) stepLogged(ctx context.Context, bytes uint64, submit func()) error {
 	if err := w.meter.Admit(ctx, bytes); err != nil {
 		return err

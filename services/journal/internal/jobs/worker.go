@@ -113,7 +113,8 @@ func (w *worker) work(ctx context.Context, job store.Job) error {
 	})
 }
 
-// advance journals the job's next step. It returns [errJobChanged] if the job is no longer in the state of was.
+// advance journals the job's next step, the event that intend returns. was is the job as the worker last read it. If
+// the job's state has changed since, advance journals nothing and returns [errJobChanged].
 func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isolation, intend func(store.Job) (events.Event, error)) error {
 	return w.logStep(ctx, w.id, isolation, func(job store.Job) (events.Event, error) {
 		if job.State() != was.State() {
@@ -123,8 +124,9 @@ func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isola
 	})
 }
 
-// updateProgress resets the meter from the layers, because progress is not journaled. The bytes done never
-// decrease. An undecided active commit has no case below, and shows its whole estimate as remaining.
+// updateProgress recomputes how many bytes a job has done and has left. Progress is not journaled, so it is derived
+// from what the image's layers still need. The bytes done never decrease. An active commit whose outcome is not decided
+// yet shows its whole estimate as remaining.
 func (w *worker) updateProgress(job store.Job) {
 	c := w.store.Compactor()
 	left := job.Intent.Bytes
@@ -154,8 +156,9 @@ func (w *worker) plan(job store.Job) (store.Commit, error) {
 	return w.store.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)
 }
 
-// commitLayers copies as much of an intermediate commit's data as it can in advance, and then journals the decision
-// that removes the snapshots.
+// commitLayers does the work of a commit between two snapshots of an image. It copies in advance as much of the data
+// between their layers as it can. It then journals that the job is completed, and that entry removes the snapshots
+// whose layers are merged away.
 func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 	plan, err := w.plan(job)
 	if err == nil && plan.Lifts {
@@ -177,9 +180,9 @@ func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 	})
 }
 
-// copyAll calls step at the job's pace until no work is left. Each step may copy what the bandwidth allows, but at
-// least stepMin bytes. copyAll returns nil early while a follower is copying the layers, which must not change then.
-// Compaction does the rest afterwards.
+// copyAll calls step at the job's pace until step reports that no work is left. Each call may copy up to most bytes,
+// which is what the bandwidth allows, but at least stepMin. While a follower is copying the store's layers, they must
+// not change, and step fails with NotReady. copyAll then returns nil early, and compaction does the rest later.
 func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
 	more := true
 	checkpointed := time.Now()
@@ -240,7 +243,9 @@ func (w *worker) finalize(ctx context.Context, job store.Job) error {
 	})
 }
 
-// undoFailedEvent records that the copy lacks the data to undo a restore. Retrying forever would lock all clients out.
+// undoFailedEvent returns the event which records that a cancelled or failed restore cannot be undone, because the copy
+// lacks the data. The job can then end. Retrying forever would lock all clients out, because a restore blocks every
+// image.
 func undoFailedEvent(job store.Job, cause error) events.Event {
 	return events.JobChanged{
 		Job: job.ID(), Code: string(fault.CodeOf(cause)),
@@ -252,7 +257,8 @@ func truncateError(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
 }
 
-// handleError applies the job's error policy. A job whose outcome is decided can only retry.
+// handleError applies the job's error policy after its work has failed with cause: it pauses the job, fails it, or
+// waits before a retry. failures counts the errors in a row. A job whose outcome is already decided is always retried.
 func (w *worker) handleError(ctx context.Context, job store.Job, cause error, failures int) {
 	w.dir.Log.Warn("a job has hit an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
 	if failureEvent(job, cause, failures) != nil {

@@ -50,8 +50,10 @@ func (c *Checks) Allow(intent events.Event) error {
 	return cmp.Or(c.checkNoJobConflict(intent), c.Intact(intent), c.local.Allow(intent), c.NotInUse(intent), c.checkSharable(intent))
 }
 
-// checkNoJobConflict refuses an operation that would invalidate a job's plan. A flatten has no plan, and a job whose
-// outcome is decided only merges layers, unless it is a restore.
+// checkNoJobConflict refuses an operation that conflicts with a job. A restore conflicts with every operation. A commit
+// conflicts with operations on its images, other than changes of metadata, because they would invalidate what the job
+// has planned. That ends once the commit's outcome is decided, because it then only merges layers. A flatten plans
+// nothing ahead, and conflicts with nothing.
 func (c *Checks) checkNoJobConflict(intent events.Event) error {
 	what := "this operation" // for the message; empty for metadata, which only a restore conflicts with
 	switch intent.(type) {
@@ -77,8 +79,9 @@ func (c *Checks) checkNoJobConflict(intent events.Event) error {
 	return nil
 }
 
-// Intact refuses an operation that needs content which this copy lacks. Other copies may have the content, and would
-// get a different result.
+// Intact refuses an operation that needs content which this copy lacks, because the image is quarantined or a clone's
+// snapshot has no content here. Other copies may have that content, so the operation would have a different result
+// there.
 func (c *Checks) Intact(intent events.Event) error {
 	var images []events.ImageID
 	switch e := intent.(type) {
@@ -162,7 +165,9 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 		h.Client, h.Name, SubjectName(c.copy, h.Subject), evictCommand(c.copy, h))
 }
 
-// checkSharable refuses to enable the feature shared while a known copy is too old, and to disable it while in use.
+// checkSharable checks a change of an image's feature shared, which allows several writers. It refuses to enable the
+// feature while a known copy runs a release that is too old for it. It refuses to disable the feature while a gateway
+// or a program has the image open for writing. Any other intent passes.
 func (c *Checks) checkSharable(intent events.Event) error {
 	e, ok := intent.(events.FeatureChanged)
 	if !ok || e.Feature != events.FeatureShared {

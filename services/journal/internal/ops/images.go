@@ -57,8 +57,9 @@ func IsUnfinishedClone(r *store.Store, image store.ImageInfo) bool {
 	return len(image.Names) == 1 && strings.HasSuffix(image.Name, CloningSuffix(r.Identity().ImageUUID(image.ID)))
 }
 
-// CheckDistinctName refuses a new image name that could be confused with the name of another image. It ignores the
-// names of the image except (0 for none), which may be renamed to another spelling of its own name.
+// CheckDistinctName refuses a new image name that could be confused with the name or the UUID of another image. The
+// parameter except is the ID of the image that is being renamed, or 0 for none. That image's names are ignored, so that
+// it can be renamed to another spelling of its own name.
 func CheckDistinctName(r *store.Store, name string, except events.ImageID) error {
 	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
 		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
@@ -162,7 +163,8 @@ func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
 // that the store lacks may be that of a conflict image kept by a resync, which is deleted directly.
 func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error { return o.remove(ctx, r, nil) }
 
-// Purge is [Images.Remove], and takes the image's snapshots along. It keeps the lock, so a schedule cannot add one meanwhile.
+// Purge removes one name of an image. If that is the last name, it removes the image together with all its snapshots.
+// It holds the operation lock throughout, so that a schedule cannot add a snapshot meanwhile.
 func (o *Images) Purge(ctx context.Context, r api.ImageRequest) error {
 	return o.remove(ctx, r, func() error {
 		image, err := FindImage(o.store, r.Image)
@@ -182,7 +184,8 @@ func (o *Images) Purge(ctx context.Context, r api.ImageRequest) error {
 	})
 }
 
-// checkPurge checks all steps before the first, so that an image which must stay keeps its snapshots.
+// checkPurge checks that an image and all its snapshots may be removed. It runs before the first removal, so that an
+// image which cannot be removed does not lose its snapshots.
 func (o *Images) checkPurge(image *store.Image) error {
 	steps := []events.Event{events.ImageRemoved{Image: image.ID()}}
 	for _, s := range image.Snapshots() {
@@ -198,8 +201,9 @@ func (o *Images) checkPurge(image *store.Image) error {
 	return nil
 }
 
-// remove removes a name of an image. first, which may be nil, runs before that under the same lock. If only the
-// snapshots of backups are in the way, it removes those and tries once more.
+// remove removes one name of an image, and with the last name the image itself. The function first, which may be nil,
+// runs before the removal under the same lock. If the only obstacle is snapshots that backups have taken for
+// themselves, remove deletes those snapshots and tries once more.
 func (o *Images) remove(ctx context.Context, r api.ImageRequest, first func() error) error {
 	if _, inStore := o.store.Lookup(r.Image); !inStore && o.conflicts.Has(r.Image) {
 		return o.conflicts.Remove(r.Image) // these images are not journaled
@@ -233,8 +237,10 @@ func (o *Images) remove(ctx context.Context, r api.ImageRequest, first func() er
 
 var errHasBases = fault.New(fault.Busy, "a backup has taken a snapshot of the image meanwhile")
 
-// basesInTheWay returns errHasBases, and the removals of an image's snapshots, if only those prevent its removal and
-// they are all [Hooks.Disposable]. No user has asked for those, and they are of no use without the image.
+// basesInTheWay checks whether the only obstacle to removing an image is its bases, the snapshots that backups have
+// taken for themselves ([Hooks.Disposable]). If so, it returns the events that remove them, together with errHasBases.
+// No user has asked for such snapshots, and they are of no use without the image. It returns nil and no error if the
+// image has no snapshots, or has one that is protected or not disposable.
 func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemoved, err error) {
 	if allow := o.runner.hooks.Allow; allow != nil && image.HasSnapshots() {
 		err = allow(events.ImageRemoved{Image: image.ID()})
@@ -253,7 +259,8 @@ func (o *Images) basesInTheWay(image *store.Image) (bases []events.SnapshotRemov
 	return bases, errHasBases
 }
 
-// Rename replaces one name of an image. It may use the space reserve, because a volume's deletion begins with it.
+// Rename replaces one name of an image. It may use the reserve of disk space (Frees), because the deletion of a volume
+// begins with a rename, and must work on a full disk.
 func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
@@ -288,7 +295,9 @@ func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, p
 	})
 }
 
-// SetMetadata sets a metadata key of an image.
+// SetMetadata sets a metadata key of an image. If the key gives a storage driver's volume record to an image that no
+// driver has made, as a restore does, SetMetadata first marks the image as not owning its directory. Otherwise,
+// deleting that volume could remove the directory's history.
 func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
 	if copiesVolume(o.store, r) {
 		disown := api.MetadataRequest{Image: r.Image, Key: volumeimage.KeyOwnsDirectory, Value: volumeimage.Disowned}

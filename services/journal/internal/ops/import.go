@@ -170,7 +170,8 @@ func (i *importer) compare(ctx context.Context, image *store.Image, e events.Com
 	return i.copy.Repairs.Read(ctx, func() error { return writer.Compare(image, e.Offset, e.Compare) })
 }
 
-// executeOperation repeats the operation of an imported intent.
+// executeOperation executes an operation that was exported from another journal. ignored is true if the operation is
+// skipped, because its effect is already present or because it changes the feature local.
 func (i *importer) executeOperation(e api.ImportEntry, intent events.Event) (ignored bool, err error) {
 	if e, ok := intent.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
 		return true, nil // the surrounding entries move the content, and need a mirrored image
@@ -288,8 +289,9 @@ func (t translator) translateSnapshotsCreated(e api.ImportEntry, f events.Snapsh
 	return f, CheckName(f.Name)
 }
 
-// translateImageIntent translates an intent about the image found under name. It returns nil for an intent about a
-// snapshot.
+// translateImageIntent returns an imported intent with the image ID of this directory in place of the other journal's
+// ID. image is the image that was found here under name. The result is nil if the intent refers to a snapshot, which
+// the caller must translate separately.
 func translateImageIntent(image *store.Image, name string, intent events.Event) events.Event {
 	switch f := intent.(type) {
 	case events.ImageResized, events.ImageRemoved, events.ImageLinked, events.ImageUnlinked:
@@ -317,6 +319,8 @@ func translateImageIntent(image *store.Image, name string, intent events.Event) 
 	return nil
 }
 
+// translateSnapshotIntent returns an imported intent that refers to a snapshot, with the IDs of the given image and
+// snapshot in place of the other journal's IDs. A clone also gets a new image ID.
 func (t translator) translateSnapshotIntent(image *store.Image, snapshot *store.Snapshot, intent events.Event) (events.Event, error) {
 	switch f := intent.(type) {
 	case events.ImageCloned:

@@ -21,9 +21,10 @@ type announcement struct {
 	with, detail string
 }
 
-// announcer returns the function that emits an intent's lifecycle events, given its finish. It reads the names now,
-// because the finish may remove them. version is nonzero if a client replays the operation: that was announced when it
-// was first done. The caller holds the operation lock, and has validated the intent.
+// announcer prepares the lifecycle events for an operation, and returns a function that publishes them once the
+// operation has finished. The names of images and snapshots are read now, because the operation may remove them.
+// version is non-zero if a client is replaying the operation after the journal has lost it. Nothing is published then,
+// because the events were published the first time. The caller holds the operation lock, and has validated the intent.
 func (r *Runner) announcer(intent events.Event, version events.Position) func(Outcome) {
 	var all []announcement
 	if r.hooks.Announce && version == 0 {
@@ -88,7 +89,9 @@ func snapshotAnnouncements(st *store.Store, intent events.Event) []announcement 
 	return nil
 }
 
-// historyAnnouncements ignores the restore points without a name, which come and go by themselves.
+// historyAnnouncements returns the lifecycle events for an intent that changes the retention of the history, or sets or
+// removes a named restore point. Restore points without a name get no events, because they are created and dropped
+// automatically.
 func historyAnnouncements(st *store.Store, intent events.Event) (all []announcement) {
 	keep, points, _ := st.RestorePoints().Points()
 	switch e := intent.(type) {

@@ -164,7 +164,8 @@ func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 	return out, err
 }
 
-// run is [Runner.Run] for the operation alone.
+// run executes one operation, without the follow-up operations that [Runner.Run] adds for volumes. It waits for disk
+// space, calls the hook Before, and then journals the operation under the operation lock.
 func (r *Runner) run(ctx context.Context, op Operation) (Outcome, error) {
 	use := diskspace.Data
 	if op.Frees {
@@ -213,7 +214,8 @@ func (r *Runner) OnImage(ctx context.Context, op Operation, name string, intend 
 	return err
 }
 
-// WithLock calls f under the operation lock, with the runner's context. If ctx ends first, f continues.
+// WithLock calls f under the operation lock, and passes it the runner's context, which lasts while the directory serves
+// requests. If ctx ends while f runs, WithLock returns an error, but f continues in the background.
 func (r *Runner) WithLock(ctx context.Context, f func(context.Context) error) error {
 	leave, err := r.acquireLock(ctx)
 	if err != nil {
@@ -281,8 +283,9 @@ func (r *Runner) AwaitSettled(ctx context.Context) error {
 	return r.copy.Applier.AwaitApplied(ctx, events.Position(r.lastFinish.Load()))
 }
 
-// Execute isolates, validates and journals an operation. Unlike [Runner.Run] it neither waits for space nor calls the
-// hooks Before and After. The caller holds the lock, or is the runner's only user.
+// Execute validates and journals an operation, and keeps writes away from it as far as op.Isolation demands. Unlike
+// [Runner.Run], it neither waits for space nor calls the hooks Before and After. The caller holds the operation lock,
+// or is the runner's only user.
 func (r *Runner) Execute(op Operation) (Outcome, error) {
 	w := r.writer
 	if err := r.AwaitSettled(r.ctx); err != nil {
@@ -360,8 +363,9 @@ func (r *Runner) executeInSteps(start events.Entry, intent events.Event, work fu
 	return out, err
 }
 
-// executeAtOnce journals the start and the finish together, without pausing the writer. The start need not be safe
-// first: only the finish changes the store, and it cannot become safe before the start.
+// executeAtOnce journals an operation's two entries, its start and its finish, at consecutive positions, without
+// pausing the writer. before has the versions that the finish expects. There is no need to wait until the start is
+// durable: only the finish changes the store, and the finish cannot become durable before the start.
 func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
 	announce := r.announcer(intent, start.Version)
 	started, finish, err := r.writer.LogPair(start, func(started events.Position) events.Entry {
@@ -374,8 +378,9 @@ func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before [
 	return r.recordFinish(intent, finish, announce), nil
 }
 
-// recordFinish is called once an operation's finish is safe. It requests a checkpoint, and announces the operation. A
-// replay of the journal does not call it, and so announces nothing.
+// recordFinish is called once an operation's second entry, its finish, is durable. It records the position for
+// [Runner.AwaitSettled], requests a checkpoint, and publishes the operation's lifecycle events. A replay of the journal
+// does not call it, and so publishes no events.
 func (r *Runner) recordFinish(intent events.Event, finish writer.LoggedEntry, announce func(Outcome)) Outcome {
 	r.lastFinish.Store(uint64(finish.Position))
 	wait.Wake(r.checkpointDue)
@@ -439,9 +444,10 @@ func (r *Runner) needsFailureEntry(started events.Position, err error) bool {
 	return started != 0 && err != nil && r.writer.Accepting()
 }
 
-// logFailureLater queues a finish that records err, ahead of any later entry. A caller that gets the error and carries
-// on must not find the operation done after a restart. It does nothing if err is nil, or if the next opening will
-// recover the operation.
+// logFailureLater queues the entry that ends an operation as failed with err. started is the position of the
+// operation's first entry. The queued entry is logged before any later entry. Without it, the next opening would
+// complete the operation, although its caller was told that it had failed. logFailureLater does nothing if err is nil
+// or the operation never started. If the directory is closing, it normally leaves the operation to the next opening.
 func (r *Runner) logFailureLater(started events.Position, err error) {
 	ending := r.ctx.Err() != nil && !errors.Is(err, bus.ErrFull)
 	if r.needsFailureEntry(started, err) && !ending {
@@ -474,7 +480,10 @@ func (r *Runner) Recover(ctx context.Context) error {
 	return nil
 }
 
-// recoverOne journals an unfinished operation's finish, or else its failure. It retries while the log is full.
+// recoverOne ends an operation that an earlier opening has left unfinished. started is the position of its first entry.
+// It journals the operation's finish or, if the intent no longer applies, its failure. It retries while the journal is
+// full. An operation that fills an image from a parcel always fails, because a follower that lacks the parcel may have
+// joined since.
 func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
 	if _, fills := intent.(events.ImageFilled); fills {
 		r.logFailure(started, fault.New(fault.Busy, "a follower without the parcel may have joined"))
@@ -507,8 +516,9 @@ func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent
 	}
 }
 
-// AwaitQuorum waits for a quorum without a timeout, until ctx or the writer ends. It is for background work. Afterwards
-// the store shows all changes whose outcome was undecided, so the work does not resume from a stale state.
+// AwaitQuorum lets background work wait until changes have a quorum again. It has no timeout, but returns when ctx or
+// the writer ends. It also waits until the store shows all changes whose outcome was unknown during the outage, so that
+// the work does not resume from an outdated state.
 func (r *Runner) AwaitQuorum(ctx context.Context) {
 	w := r.writer
 	for wait.Sleep(ctx, writer.FullRetryInterval) && w.Accepting() {

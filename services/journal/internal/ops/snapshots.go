@@ -58,7 +58,8 @@ func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapsh
 	return made, err
 }
 
-// Take is [Snapshots.Create], and also returns the intent.
+// Take takes a snapshot of the image r.Image, or of all images at one position if that name is empty. It returns when
+// the snapshot is durable, with a description for each image and the event that was journaled.
 func (o *Snapshots) Take(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, events.SnapshotsCreated, error) {
 	if err := CheckName(r.Snapshot); err != nil {
 		return nil, events.SnapshotsCreated{}, err
@@ -108,8 +109,9 @@ func (o *Snapshots) HasImages() bool {
 	return err == nil
 }
 
-// selectImages returns the named image or, without a name, all images that are neither local nor quarantined. It leaves
-// out orphans too, because a snapshot would prevent their removal, and unfinished clones, whose snapshots do not last.
+// selectImages returns the images to include in a snapshot: the named image or, without a name, all images that are
+// neither local nor quarantined. It then also leaves out orphans, because a snapshot would prevent their removal. And
+// it leaves out clones that are still being copied, because their snapshots would not last.
 func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	if name != "" {
 		image, err := FindImage(o.store, name)

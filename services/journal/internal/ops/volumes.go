@@ -15,8 +15,10 @@ import (
 // errNothingToFree is for an image that is gone, or must stay.
 var errNothingToFree = errors.New("there is nothing to free")
 
-// deletedVolumeOf returns the image of a deleted volume if an intent removes one of its snapshots, and otherwise zero.
-// The snapshot of an export does not count, because reading an image must not remove it.
+// deletedVolumeOf checks whether an intent removes a snapshot of a deleted volume, which is an image that a storage
+// driver has deleted but that remains because it has snapshots. If so, it returns the image's ID, so that the caller
+// can try to remove the image too. Otherwise it returns zero. The temporary snapshot of an export does not count,
+// because reading an image must not cause its removal.
 func deletedVolumeOf(st *store.Store, intent events.Event) events.ImageID {
 	e, ok := intent.(events.SnapshotRemoved)
 	if !ok {
@@ -33,9 +35,10 @@ func deletedVolumeOf(st *store.Store, intent events.Event) events.ImageID {
 	return e.Image
 }
 
-// freeDeletedVolume removes the image of a deleted volume, unless it has a snapshot to keep. The owner does this because
-// no driver learns that an operator has removed a snapshot. Each step is decided under the lock, so an image that is
-// renamed meanwhile stays.
+// freeDeletedVolume removes the image of a volume that a storage driver has deleted, together with its automatic
+// snapshots, unless it still has a snapshot to keep. The owner does this itself, because no driver learns when an
+// operator removes the last such snapshot. Each step is decided under the operation lock, so an image that is renamed
+// meanwhile stays.
 func (r *Runner) freeDeletedVolume(ctx context.Context, id events.ImageID) {
 	intend := func() (events.Event, error) { return r.nextRemoval(id) }
 	var err error
@@ -50,7 +53,9 @@ func (r *Runner) freeDeletedVolume(ctx context.Context, id events.ImageID) {
 	}
 }
 
-// nextRemoval returns the next step in freeing a deleted volume: the removal of an automatic snapshot, or of the image.
+// nextRemoval returns the next step in removing the image of a volume that a storage driver has deleted: the removal of
+// an automatic snapshot, or finally of the image. It returns errNothingToFree if the image is gone or is no deleted
+// volume, or if one of its snapshots must stay.
 func (r *Runner) nextRemoval(id events.ImageID) (events.Event, error) {
 	image, ok := r.copy.Store.Image(id)
 	if !ok || !volumeimage.IsDeleted(image.Names(), image.Metadata()) {
@@ -87,8 +92,9 @@ func removesVolume(st *store.Store, intent events.Event) bool {
 	return ok && volumeimage.IsPresent(image.Name(), image.Metadata())
 }
 
-// copiesVolume reports whether a request gives a driver's record to an image that no driver has made, as a restore from a
-// backup or the trash does. That image would pass for a volume of release 0.3.0, and so for the directory's owner.
+// copiesVolume reports whether a request sets a storage driver's volume record, a metadata key, on an image that no
+// driver has made. A restore from a backup or from the trash does that. Such an image would be mistaken for a volume of
+// release 0.3.0. Those volumes count as owning their directory, so deleting one may remove the directory's history.
 func copiesVolume(st *store.Store, r api.MetadataRequest) bool {
 	if r.Key != volumeimage.KeyRecord || !volumeimage.IsDriversRecord(r.Value) {
 		return false
@@ -100,7 +106,9 @@ func copiesVolume(st *store.Store, r api.MetadataRequest) bool {
 	return !volumeimage.IsDriversRecord(image.Metadata()[r.Key])
 }
 
-// disownVolumes records in the remaining volumes and drafts that the directory's history must outlast them.
+// disownVolumes marks the remaining volumes of storage drivers, including unfinished ones, as not owning the directory.
+// It is called after the image of a volume was removed without its driver. Deleting a volume that owns its directory
+// may remove the directory's history, from which the removed image could still be restored.
 func (r *Runner) disownVolumes(ctx context.Context) {
 	for _, info := range r.copy.Store.Images() {
 		image, ok := r.copy.Store.Image(info.ID)

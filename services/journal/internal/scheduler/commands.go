@@ -16,8 +16,8 @@ import (
 	"tidemark/services/journal/internal/ops"
 )
 
-// Create serves [api.ScheduleCreate]. The schedule takes over the snapshots of earlier ones of its name, and prunes them
-// at once.
+// Create serves [api.ScheduleCreate]: it creates or replaces a schedule. The schedule takes over the snapshots that
+// earlier schedules of the same name have taken, and at once removes those that it does not keep.
 func (s *Scheduler) Create(ctx context.Context, r api.ScheduleCreateRequest) (api.ScheduleResult, error) {
 	if err := cmp.Or(schedule.Check(r.Name, r.Settings), s.cfg.Backups.CheckPlan(r.Settings), s.checkContinuous(r.Settings)); err != nil {
 		return api.ScheduleResult{}, err
@@ -103,7 +103,8 @@ func (s *Scheduler) find(name string) (store.Schedule, error) {
 	return one, nil
 }
 
-// command logs the operation of a command or, for a dry run, only checks it.
+// command journals the operation op of an operator's command, and waits until it is applied. For a dry run, it only
+// checks that the operation would be allowed.
 func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) error {
 	if dryRun {
 		intent, err := op.Intend()
@@ -121,7 +122,9 @@ func (s *Scheduler) command(ctx context.Context, dryRun bool, op ops.Operation) 
 	return s.log(ctx, op)
 }
 
-// finish prunes after a command, and describes the result. ran is zero unless the command has taken a snapshot.
+// finish completes an operator's command for the schedule one: it removes the schedule's expired snapshots, and builds
+// the reply. For a dry run, it only lists the snapshots and backups that would be removed. ran is zero unless the
+// command takes a snapshot. An error is reported inside the reply, because the command itself has succeeded.
 func (s *Scheduler) finish(ctx context.Context, one store.Schedule, dryRun bool, ran events.ScheduleRan) api.ScheduleResult {
 	calendar, err := s.calendar(one.Settings)
 	var pruned pruning

@@ -11,9 +11,10 @@ import (
 	"tidemark/services/journal/internal/ops"
 )
 
-// logFrozen logs op, the run of a schedule for a time, while the hosts are frozen. op must store its intent in ran. The
-// hosts thaw once the operation is safe, without waiting until it is applied. A snapshot that is not frozen is better
-// than none, so a freeze that fails only causes a warning.
+// logFrozen takes the snapshot of the named schedule for the time at, while the hosts that write to the images are
+// frozen. op is the operation that takes the snapshot, and must store its intent in ran. The hosts thaw once the
+// operation is durable, without waiting until it is applied. If the freeze fails, the snapshot is still taken and a
+// warning is published, because a snapshot that is not frozen is better than none.
 func (s *Scheduler) logFrozen(ctx context.Context, name string, at time.Time, op ops.Operation, ran *events.ScheduleRan) error {
 	s.freezing.Add(1)
 	defer s.freezing.Add(-1)
@@ -38,9 +39,10 @@ func (s *Scheduler) logFrozen(ctx context.Context, name string, at time.Time, op
 	return s.cfg.Ops.AwaitSettled(ctx)
 }
 
-// whyUnfrozen returns why a schedule's last snapshot is not frozen although it should be, for [api.Schedule].Unfrozen.
-// The store decides if no run has given a reason: an operation can outlast its run, and an owner can die before it
-// records a freeze.
+// whyUnfrozen returns why a schedule's last snapshot is not frozen although the schedule asks for that, or "" if
+// nothing is wrong; see [api.Schedule].Unfrozen. If the last run has left no reason in memory, it checks the snapshot
+// in the store. A reason may be missing because the snapshot was completed after its run had given up, or because an
+// earlier owner died before it recorded the freeze.
 func (s *Scheduler) whyUnfrozen(one store.Schedule) string {
 	if !one.Settings.Freeze {
 		return ""

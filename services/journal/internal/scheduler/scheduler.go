@@ -49,8 +49,9 @@ type Config struct {
 	Now       func() time.Time
 	// Trees returns the schedules that the site's trees give the directory, by name.
 	Trees func() map[string]events.TreeScheduleSet
-	// Replaced reports whether another site may have been promoted, or is known to be, while this one could still follow it
-	// without a resync. A snapshot would end that. So rounds wait: briefly for a doubt, and for as long as it is known.
+	// Replaced reports whether another site may have been promoted, and whether that is known, while this site could still
+	// follow the other without a resync. A snapshot here would make a resync necessary. Rounds therefore wait: briefly if
+	// the promotion is only possible, and without limit if it is known.
 	Replaced func() (may, is bool)
 }
 
@@ -100,7 +101,9 @@ func (s *Scheduler) Start(ctx context.Context) (stop func()) {
 	}
 }
 
-// Wake requests a round. Call it after the directory's schedules or those of its trees have changed.
+// Wake requests a round, a pass that takes the due snapshots of all schedules and removes the expired ones. It starts
+// the scheduler's goroutine if there are schedules and none is running. Call it after the directory's schedules have
+// changed, or those that it inherits from a tree of directories.
 func (s *Scheduler) Wake() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -149,7 +152,8 @@ func (s *Scheduler) run(ctx context.Context, wake <-chan struct{}) {
 	}
 }
 
-// retire reports whether no schedule is left. The next Wake then starts another goroutine.
+// retire reports whether no schedule is left, so that the scheduler's goroutine must end. If so, it resets the
+// scheduler's state, and a later Wake starts another goroutine.
 func (s *Scheduler) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -162,7 +166,9 @@ func (s *Scheduler) retire() bool {
 	return true
 }
 
-// Round serves every schedule once, and returns the time until the next round.
+// Round takes the due snapshots of every schedule and removes the expired ones, and returns the time until the next
+// round. It reports each failure once. If another site may have been promoted in this primary's place, the first rounds
+// after the start do nothing, so that the peers have time to answer.
 func (s *Scheduler) Round(ctx context.Context) time.Duration {
 	s.round.Lock()
 	defer s.round.Unlock()
@@ -213,7 +219,10 @@ func (s *Scheduler) report(name string, err error) {
 	s.cfg.Copy.Dir.EmitAbout(name, events.ScheduleFailed, err.Error())
 }
 
-// serve does the steps of a round for one schedule, and returns when it needs the next round.
+// serve does one round's work for the named schedule. It updates the schedule if it is inherited from a tree of
+// directories, takes a snapshot if one is due, and removes expired snapshots. It returns when the schedule next needs a
+// round, and what has failed, if anything. replaced is set if another site is known to be primary too, and nothing is
+// changed then.
 func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (again time.Time, f failure) {
 	retry := func() time.Time { return s.cfg.Now().Add(retryInterval) }
 	if replaced {
@@ -252,8 +261,8 @@ func (s *Scheduler) serve(ctx context.Context, name string, replaced bool) (agai
 	return again, f
 }
 
-// heldBack returns the failure of a schedule that must take no snapshot, because another site is primary too. It is zero
-// until a snapshot is due.
+// heldBack returns the failure to report for a schedule that must take no snapshot, because another site is primary
+// too. The result is zero, for no failure, until a snapshot is due.
 func (s *Scheduler) heldBack(name string) failure {
 	one, found := s.table().Find(name)
 	if !found {
@@ -272,7 +281,9 @@ func upcoming(c schedule.Calendar, one store.Schedule, now time.Time) time.Time 
 	return c.Upcoming(time.Unix(0, int64(one.Done)), now) // zero is a time here: that of a clock that was never set
 }
 
-// calendar returns the calendar of a schedule's settings. It caches them only while rounds run, which empty the cache.
+// calendar returns the calendar that computes a schedule's times from its settings. Calendars are cached, because
+// building one loads a time zone. They are cached only while the scheduler's goroutine runs, because only its rounds
+// empty the cache.
 func (s *Scheduler) calendar(settings events.ScheduleSettings) (schedule.Calendar, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -289,7 +300,8 @@ func (s *Scheduler) calendar(settings events.ScheduleSettings) (schedule.Calenda
 	return c, err
 }
 
-// Describe describes the directory's schedules, by name. It includes those of trees that it has failed to repeat.
+// Describe describes the directory's schedules, sorted by name. It includes a schedule that the directory should
+// inherit from a tree of directories, if the attempt to record that schedule in the journal has failed.
 func (s *Scheduler) Describe() (all []api.Schedule) {
 	for _, name := range s.names() {
 		one, found := s.table().Find(name)
@@ -338,9 +350,10 @@ func (s *Scheduler) describe(one store.Schedule) api.Schedule {
 	return out
 }
 
-// newestIsTooOld reports whether a schedule's newest snapshot is past its deadline. It goes by the snapshots that exist,
-// not by the time that the rounds have recorded as done. It takes the earlier of the snapshot's due time and the time
-// that its age implies, because a clock that was ahead leaves a due time in the future.
+// newestIsTooOld reports whether a schedule's newest snapshot is so old that the schedule counts as overdue. It looks
+// at the snapshots that exist, and not at the time that the scheduler has recorded as done. The snapshot counts as made
+// at its scheduled time, or at the time that its age implies if that is earlier, because a clock that was ahead leaves
+// a scheduled time in the future. The result is false if the schedule has no snapshot.
 func newestIsTooOld(t store.ScheduleTable, s api.Schedule, c schedule.Calendar, now time.Time) bool {
 	for _, taken := range slices.Backward(t.Snapshots) {
 		if taken.Schedule == s.Name {

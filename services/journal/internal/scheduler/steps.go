@@ -76,11 +76,14 @@ func (s *Scheduler) ofTree(t events.TreeScheduleSet) store.Schedule {
 	return store.Schedule{Name: t.Name, Settings: t.Settings, Tree: tree, Site: s.site()}
 }
 
-// followTree makes a schedule agree with this site's trees. The directory's own schedule of that name prevails. One from
-// another site's tree stays, unless a tree here has that name: so it survives a fail-over.
+// followTree creates, updates or removes the directory's schedule of the given name, so that it agrees with the
+// schedule that this site has set for a tree of directories containing it. A schedule that was set for the directory
+// itself is never changed. A schedule from another site's tree stays unless a tree here has one of that name, so that
+// it survives a fail-over.
 //
-// Only a command may end protection, because it warns and has a dry run. So a tree's schedule from before the promotion
-// is widened by what the directory has brought along.
+// Only an operator's command may reduce what is kept, because a command warns and has a dry run. If the tree's schedule
+// was set before the directory was promoted here, it is therefore widened to also keep what the directory's previous
+// schedule kept.
 func (s *Scheduler) followTree(ctx context.Context, name string) error {
 	intend := func() (events.Event, error) {
 		has, found := s.table().Find(name)
@@ -125,7 +128,9 @@ func (s *Scheduler) promoted() events.Instant {
 	return 0
 }
 
-// reportEndedBackups says so if a new tree without backups has replaced another site's schedule that made some.
+// reportEndedBackups warns if a schedule has just stopped making backups, because a schedule without backups from a
+// tree of directories at this site has replaced it. was is the schedule before the change. There is no warning if that
+// schedule came from a tree of this site too.
 func (s *Scheduler) reportEndedBackups(was store.Schedule) {
 	current, _ := s.table().Find(was.Name)
 	repo := was.Settings.Backup.Repo
@@ -148,7 +153,8 @@ func unlessObsolete(step string, err error) error {
 	return fmt.Errorf("%s: %w", step, err)
 }
 
-// takeDue takes the snapshot for a time that is due. In a directory without an image to snapshot, the time stays due.
+// takeDue takes the snapshot of the schedule one for its scheduled time due. It does nothing if the schedule has
+// changed meanwhile. If the directory has no image to snapshot, it also does nothing, and the snapshot stays due.
 func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Time) error {
 	if !s.cfg.Snapshots.HasImages() {
 		return nil
@@ -167,7 +173,8 @@ func (s *Scheduler) takeDue(ctx context.Context, one store.Schedule, due time.Ti
 	return unlessObsolete("take a snapshot", s.log(ctx, op))
 }
 
-// runIntent returns the intent of a schedule's run for a time.
+// runIntent returns the event with which the named schedule takes a snapshot of all images for the time at. manual is
+// set if an operator has requested the run.
 func (s *Scheduler) runIntent(name string, at time.Time, manual bool) (events.ScheduleRan, error) {
 	snapshot := s.freeName(name + "-" + at.UTC().Format(timeLayout))
 	created, _, err := s.cfg.Snapshots.CreationIntent("", snapshot)
@@ -214,8 +221,9 @@ type ownSnapshot struct {
 	position events.Position
 }
 
-// expired returns the snapshots that a schedule no longer keeps. Unless next is zero, it counts that run as done.
-// Each image is counted by itself, so one that gets no more snapshots, such as a quarantined one, keeps those it has.
+// expired returns the snapshots that the schedule one has taken and no longer keeps. For a dry run, next describes a
+// snapshot that is counted as if it had been taken, and otherwise next is zero. The snapshots of each image are counted
+// separately, so an image that gets no new snapshots, such as a quarantined one, keeps those that it has.
 func (s *Scheduler) expired(one store.Schedule, zone *time.Location, next events.ScheduleRan) (all []ownSnapshot) {
 	times := map[events.SnapshotID]time.Time{}
 	for _, taken := range s.table().Snapshots {
@@ -256,7 +264,8 @@ func (s *Scheduler) check(intent events.Event) error {
 	return cmp.Or(s.cfg.Checks.Allow(events.EffectOf(intent)), err)
 }
 
-// checkRemoval returns why an expired snapshot must stay now, or nil. The store knows nothing of backups.
+// checkRemoval returns why an expired snapshot must stay for now, or nil if it may be removed. It asks separately
+// whether a backup needs the snapshot, because the store's own check knows nothing of backups.
 func (s *Scheduler) checkRemoval(o ownSnapshot) error {
 	if err := s.cfg.Backups.Needs(o.position); err != nil {
 		return err
@@ -264,7 +273,8 @@ func (s *Scheduler) checkRemoval(o ownSnapshot) error {
 	return s.check(o.removal)
 }
 
-// preview returns what prune would do after the run next, which may be zero.
+// preview lists, for a dry run, a schedule's expired snapshots: those that would be removed, and those that are held
+// because they must stay for now. Unless next is zero, the snapshot that it describes is counted as already taken.
 func (s *Scheduler) preview(one store.Schedule, zone *time.Location, next events.ScheduleRan) (p pruning) {
 	for _, o := range s.expired(one, zone, next) {
 		if s.checkRemoval(o) == nil {

@@ -89,7 +89,10 @@ type syncState struct {
 // recoveryThreshold is how fast the other site must confirm to count as back. The gap to awayTimeout prevents flapping.
 func (s *syncState) recoveryThreshold() time.Duration { return s.awayTimeout / 2 }
 
-// set applies the setting; an empty whenAway turns synchronous mirroring off. logged is the end of the journal.
+// set applies the directory's setting for synchronous mirroring, and returns the held flushes that may now complete.
+// whenAway says whether flushes wait or go on while the other site is away, and an empty value turns synchronous
+// mirroring off. logged is the end of the journal. When mirroring is turned on, the other site must confirm that
+// position before the directory counts as synchronous.
 func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []pendingFlush) {
 	if whenAway != s.whenAway { // a new setting applies at once, even after a fail-over
 		s.failedOver = false
@@ -114,7 +117,9 @@ func (s *syncState) waits() bool { return s.whenAway == events.AwayWait && !s.fa
 // losesNoFlush reports whether another site has every answered flush, and will have whatever happens to the link.
 func (s *syncState) losesNoFlush() bool { return s.waits() && s.confirmed >= s.acknowledged }
 
-// failOver degrades a directory that has just been opened, until a replica has caught up.
+// failOver puts a directory that has just been opened after a forced fail-over into the phase degraded, in which
+// flushes do not wait for another site. That lasts until a replica has caught up, even if the setting says to wait.
+// since is the time to show as the start of that phase. It returns the held flushes that may now complete.
 func (s *syncState) failOver(since, now time.Time) (due []pendingFlush) {
 	if s.phase == starting {
 		s.failedOver = true
@@ -122,7 +127,8 @@ func (s *syncState) failOver(since, now time.Time) (due []pendingFlush) {
 	return s.restore(degraded, since, now)
 }
 
-// restore resumes an alarm that an earlier owner has raised.
+// restore continues, in a directory that has just been opened, the phase for which an earlier owner raised an alarm at
+// the time since. That phase, alarmed, is waiting or degraded. It returns the held flushes that may now complete.
 func (s *syncState) restore(alarmed phase, since, now time.Time) (due []pendingFlush) {
 	if s.phase == starting {
 		s.phase = alarmed
@@ -131,8 +137,9 @@ func (s *syncState) restore(alarmed phase, since, now time.Time) (due []pendingF
 	return s.advance(now)
 }
 
-// add records a flush that is safe here, and reports whether it is held. In the phase degraded it is not, but may leave
-// a probe.
+// add records a flush that is durable at this site, and reports whether its completion is held until another site
+// confirms it. In the phase degraded, no flush is held. If nothing else is pending then, the flush is recorded as a
+// probe, which has no callback and only measures how fast the other site confirms.
 func (s *syncState) add(flush pendingFlush) (held bool) {
 	switch {
 	case s.phase == asynchronous, flush.position <= s.confirmed:
@@ -148,7 +155,10 @@ func (s *syncState) add(flush pendingFlush) (held bool) {
 	return true
 }
 
-// confirm records that another site has everything up to a position. A promptly confirmed probe begins the rejoining.
+// confirm records that another site has all entries up to a position, and returns the held flushes that may now
+// complete. In the phase degraded, flushes are not held, and the only pending item is a probe that measures the other
+// site's delay. If the probe was confirmed promptly and no penalty time is running, the phase rejoining begins, in
+// which flushes are held again.
 func (s *syncState) confirm(position events.Position, now time.Time) (due []pendingFlush) {
 	s.confirmed = max(s.confirmed, position)
 	if s.phase == degraded && len(s.pending) > 0 {
@@ -161,8 +171,9 @@ func (s *syncState) confirm(position events.Position, now time.Time) (due []pend
 	return s.advance(now)
 }
 
-// advance makes the transitions that are due. It returns the flushes that are confirmed, or that need no confirmation
-// any more because the directory is degraded.
+// advance moves synchronous mirroring to the phase that fits the other site's confirmations and the time. It returns
+// the held flushes that may now complete: those that are confirmed, and all others if the phase is now degraded, in
+// which flushes do not wait for another site.
 func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 	due = s.take(func(f pendingFlush) bool { return f.position <= s.confirmed })
 	var longestWait time.Duration
@@ -198,7 +209,9 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 	return due
 }
 
-// degrade enters the phase degraded, with a penalty if this is a relapse.
+// degrade enters the phase degraded, in which flushes do not wait for another site. If the directory has only just
+// recovered from that phase, or was still rejoining, it must now stay degraded for a penalty time. That time grows with
+// each relapse, because each attempt to recover makes clients pause.
 func (s *syncState) degrade(now time.Time) {
 	if s.phase == rejoining || now.Sub(s.recovered) < relapseWindow {
 		s.penaltyEnd = now.Add(wait.Delay(s.awayTimeout, penaltyMax, s.relapses))
@@ -238,7 +251,9 @@ func (s *syncState) enter(p phase, now time.Time) {
 	}
 }
 
-// nextDeadline returns when the passing of time alone changes the state; zero for never.
+// nextDeadline returns when the phase of synchronous mirroring may change without any further confirmation, or zero for
+// never. That is the end of the penalty time for a degraded directory whose replica has caught up. In the phases that
+// hold flushes, other than waiting, it is when the oldest pending flush has waited for awayTimeout.
 func (s *syncState) nextDeadline() time.Time {
 	switch {
 	case s.phase == degraded && s.confirmed >= s.acknowledged:

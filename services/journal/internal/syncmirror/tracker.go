@@ -90,8 +90,9 @@ func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
 	}
 }
 
-// Begin is the first [Tracker.LoadSetting], once the opening's claim is applied. If that claim has replaced a primary, it
-// degrades the directory: the site that would confirm its flushes is gone.
+// Begin loads the directory's setting for synchronous mirroring for the first time, once the opening's claim is
+// applied. If that claim is a promotion that has replaced another site's primary, flushes do not wait until a replica
+// has caught up, because the site that would confirm them is gone.
 func (t *Tracker) Begin() {
 	t.LoadSetting()
 	if t.cfg.Store.Tag().Note().Replaces {
@@ -198,7 +199,8 @@ func (t *Tracker) Hold(ctx context.Context, done func(error)) func(error) {
 	}
 }
 
-// enqueue calls done when everything that is safe here now is confirmed, or no longer needs to be.
+// enqueue calls done once another site has confirmed all entries that are durable here now, or once flushes no longer
+// wait for that site. done gets an error if the directory closes first.
 func (t *Tracker) enqueue(done func(error)) {
 	position := t.cfg.Applier.Marks().Safe.Position
 	t.mu.Lock()
@@ -224,7 +226,9 @@ func (t *Tracker) Await(ctx context.Context) error {
 	return <-done
 }
 
-// Applied records the end of an applied message. It must be called before [writer.Writer.Applied].
+// Applied caches the mark at the end of an applied message, so that a follower's confirmation of that mark can be
+// validated without reading the journal. It must be called before [writer.Writer.Applied], because until then the
+// writer knows the mark.
 func (t *Tracker) Applied(m events.JournalMessage) {
 	if !t.Enabled() {
 		return
@@ -291,9 +295,10 @@ func (t *Tracker) candidates() []events.PositionCommitted {
 	})
 }
 
-// Guaranteed returns the position for [events.HeadAdvanced.Confirmed]: up to it, the only replica has every answered
-// flush. It returns zero unless flushes wait for that replica. It also does so with several peers, because none of them
-// can tell what the others confirm, and one may begin to follow at any time.
+// Guaranteed returns the position for [events.HeadAdvanced.Confirmed]. A non-zero position promises the only replica
+// that, once it has reached that position, it has every flush that was answered to a client. The result is zero unless
+// flushes wait for that replica even while it is away. It is also zero if the pool has several peers, because one
+// replica cannot tell which flushes another has confirmed, and another peer may begin to follow at any time.
 func (t *Tracker) Guaranteed() events.Position {
 	if !t.Enabled() {
 		return 0
@@ -323,8 +328,9 @@ func (t *Tracker) Needs(f events.PositionCommitted) bool {
 	return needed && slices.ContainsFunc(t.candidates(), isFollower)
 }
 
-// restoreAlarm resumes and returns the alarm that an earlier owner has left, so that a degraded directory does not make
-// its clients wait again.
+// restoreAlarm looks for an active alarm that an earlier owner raised because no other site confirmed flushes. It
+// continues in the phase of that alarm, and returns the alarm, or "" if there is none. A directory that had already
+// stopped waiting for the other site (degraded) thus does not make its clients wait again.
 func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	for _, p := range []phase{waiting, degraded} {
 		since, active := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm())
@@ -343,8 +349,9 @@ func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	return ""
 }
 
-// alarmedSince returns when an active alarm was raised, or the current time if that cannot be read. A directory without
-// settings of its own was never synchronous, so LIFECYCLE is not read for it.
+// alarmedSince reports whether a directory has the given alarm active, and when it was raised. If that time cannot be
+// read, it returns the current time. A directory that has no journal settings of its own (set.At is zero) was never
+// synchronous, so the stream LIFECYCLE is not read for it.
 func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, active bool) {
 	if set, _ := setting(); set.At == 0 || !dir.Ongoing(ctx, "", alarm) {
 		return time.Time{}, false
@@ -369,7 +376,9 @@ func EndAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
 	}
 }
 
-// publishAlarm ends the alarm raised and raises the alarm of phase p, if they differ. It returns the alarm of p.
+// publishAlarm publishes the change of alarms when synchronous mirroring is in the phase p. The parameter raised is the
+// alarm that is active so far, or empty. If p needs a different alarm or none, publishAlarm ends the old alarm and
+// raises the new one. It returns the alarm that is now active, or "".
 func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycle {
 	alarm := p.alarm()
 	dir := t.cfg.Dir

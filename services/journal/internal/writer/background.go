@@ -34,8 +34,9 @@ type background struct {
 	stepped int        // the bytes of the current step
 }
 
-// BeginBackground makes the writes to an image background work, until end is called. They yield to guests, and fail
-// with [fault.NoSpace] while guests still have space. The caller must then remove the image.
+// BeginBackground makes the writes to an image count as background work, such as a restore or an import, until end is
+// called. Such writes pause while guests write. On a disk that fills up, they fail with [fault.NoSpace] early, while
+// there is still space for guests. The caller must then remove the image.
 func (w *Writer) BeginBackground(image events.ImageID) (end func()) {
 	b := &w.background
 	b.mu.Lock()
@@ -55,8 +56,10 @@ func (b *background) has(image events.ImageID) bool {
 	return slices.Contains(b.images, image)
 }
 
-// yield is called before a change of n bytes. If guests write and a step is complete, it waits with drain until that is
-// on the disk, and then pauses. So the pace follows the disk, and no backlog builds up in front of a guest's flush.
+// yield slows background work down while guests are writing. It is called before each background change, of n bytes.
+// After each stepBytes of such changes, it calls drain to wait until they are on the disk, and then pauses for a
+// multiple of the time that this took. The pace therefore follows the disk's speed, and no backlog builds up that would
+// delay a guest's flush.
 func (b *background) yield(ctx context.Context, load *job.Load, n int, drain func(context.Context) error) {
 	b.pacing.Lock()
 	defer b.pacing.Unlock()
@@ -76,8 +79,9 @@ func (b *background) yield(ctx context.Context, load *job.Load, n int, drain fun
 	b.stepped += n
 }
 
-// refused records that a change has found no space, and returns how long the shortage has lasted. So the changes that
-// are queued after one that fails do not wait as long again. A shortage that no change has met for timeout is over.
+// refused records that a background change has found no space, and returns how long this shortage of space has lasted.
+// All changes share that duration, so that those queued after a failed change do not each wait for a full timeout. If
+// no change was refused for longer than timeout, a new shortage begins.
 func (b *background) refused(now time.Time, timeout time.Duration) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,8 +99,10 @@ func (b *background) admitted() {
 	b.lastRefusal = time.Time{}
 }
 
-// reserveChange is [Writer.reserve] for a change, or for the run that it begins. Data of an expendable journal or of
-// background work needs more free space than a guest's, and background work also yields to guests.
+// reserveChange waits for a quorum and for space, and reserves space for a change, or for the whole run that begins
+// with it. It reserves n bytes of entries through reserveMemory, and growth bytes in the store's files. Two kinds of
+// writes need more free space than a guest's, so that they fail first: writes to an expendable journal (that of a
+// drill's clone), and background work such as a restore. Background work also pauses while guests write.
 func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, reserveMemory func(context.Context, int) error) error {
 	switch {
 	case w.expendable && c.spaceClass() == diskspace.Data:
@@ -110,9 +116,11 @@ func (w *Writer) reserveChange(ctx context.Context, c *Change, n, growth int, re
 	return w.reserve(ctx, c.spaceClass(), n, growth, reserveMemory)
 }
 
-// reserveBackground reserves space as for a guest's change, and keeps the reservation only if the disks still admit the
-// class u. It also checks the disks beforehand: a reservation that has to be undone would refuse guests meanwhile, and
-// report a shortage that they do not have.
+// reserveBackground reserves n bytes of entries and growth bytes in the store's files for a write that must leave more
+// space free than a guest's write. The class u determines how much. It reserves as for a guest, and keeps the
+// reservation only if the disks still have enough space for u. It also checks the disks beforehand, because a
+// reservation that has to be undone could meanwhile block guests, and report a shortage that they do not have. It
+// retries until the timeout for background work has passed.
 func (w *Writer) reserveBackground(
 	ctx context.Context, u diskspace.Use, n, growth int, reserveMemory func(context.Context, int) error,
 ) error {

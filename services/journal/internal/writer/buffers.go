@@ -21,7 +21,8 @@ func bufferSize(class int) int {
 	return (quarters * smallestBuffer / 4) << doublings
 }
 
-// bufferClass returns the smallest class that fits n bytes. The result may be bufferClasses or more.
+// bufferClass returns the smallest size class of pooled buffers that fits n bytes. The sizes begin at smallestBuffer,
+// and there are four sizes for each doubling. A result of bufferClasses or more means that n is too large for the pool.
 func bufferClass(n int) int {
 	n = max(n, smallestBuffer)
 	power := bits.Len(uint(n-1)) - 1 // of the largest power of two below n
@@ -57,7 +58,8 @@ func (p *bufferPool) exactly(n int) []byte {
 	return make([]byte, 0, bufferSize(class))
 }
 
-// extend grows a message's buffer by n bytes. If the builder grew it, it would allocate a size that cannot be pooled.
+// extend makes room for n more bytes in a message that is being built, if necessary by moving it to a larger buffer
+// from the pool. If the builder grew the buffer itself, it would allocate a size that cannot be pooled.
 func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
 	need := b.Size() + n
 	if need <= b.Cap() {
@@ -69,9 +71,10 @@ func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
 	p.put(old)
 }
 
-// fit returns a sealed message in a buffer that it fills to at least three quarters, or in one of the smallest class.
-// It may recycle msg, and updates the expected size. Messages that wait to be applied must not take much more memory
-// than the applier accounts for, and the largest run must stay below [applier.RunBytesMax].
+// fit returns a finished message in a buffer that is not much larger than the message. If msg fills no more than three
+// quarters of its buffer, and that is not of the smallest size, fit copies it to a smaller buffer and recycles the old
+// one. Otherwise the messages that wait to be applied would take much more memory than the applier accounts for, and
+// the largest run could exceed [applier.RunBytesMax]. fit also updates the estimate of the next message's size.
 func (p *bufferPool) fit(msg []byte) []byte {
 	before := p.expected.Load()
 	p.expected.Store(max(int64(len(msg)), before-before/8)) // the estimate rises at once, and falls by an eighth at most

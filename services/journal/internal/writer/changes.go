@@ -11,7 +11,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// splitWrite splits a write into entries. They exceed the payload size if the run would otherwise have too many parts.
+// splitWrite splits a write into changes of one entry each. Each carries at most Settings.PayloadBytes of data, unless
+// that would take more than [events.PartsMax] entries, in which case the parts are larger.
 func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, durable bool) []Change {
 	partBytes := max(w.settings.PayloadBytes, (len(data)+events.PartsMax-1)/events.PartsMax)
 	parts := make([]Change, 0, (len(data)+partBytes-1)/partBytes)

@@ -65,9 +65,10 @@ func (w *Writer) prepareEntries(entries uint32) error {
 	return w.prepareTag(entries)
 }
 
-// placeAt places an entry and fills in logged: the position at once, and the time before c completes. It reserves no
-// memory in the applier, because there is only one such entry at a time, and it must not queue after clients' changes.
-// The caller holds w.mu.
+// placeAt gives the next position to an entry that is not a change of data, and queues the entry for the journal. It
+// sets logged.Position at once. logged.At is set when the entry is logged, before the callback in c runs. placeAt
+// reserves no memory in the applier, because there is only one such entry at a time, and it must not wait for memory
+// after clients' changes. The caller holds w.mu.
 func (w *Writer) placeAt(e events.Entry, logged *LoggedEntry, c completion) {
 	logged.Position = events.At(w.tag, w.next)
 	size := entryOverhead + len(events.EncodeEntry(e))
@@ -86,8 +87,9 @@ type flushMarker struct {
 	flushed bool      // a client has flushed since the writer was created
 }
 
-// RecordFlush records that a client has flushed. Flushes without a change between them share one marker. It returns an
-// error if the writer no longer accepts changes, because another node may be writing by now.
+// RecordFlush records that a client has flushed, and makes the queued entries leave without delay. If data has changed
+// since the last flush, a marker, an entry that only notes the flush, will be logged before the next entry. RecordFlush
+// returns an error if the writer no longer accepts changes, because another node may be writing by now.
 func (w *Writer) RecordFlush() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -110,7 +112,9 @@ func (w *Writer) RecordFlush() error {
 // flush, and the marker alone would then make the histories diverge.
 const recentFlush = time.Second
 
-// LogMarker queues the marker of a recent flush, because no further entry may come.
+// LogMarker queues the pending flush marker, an entry that only notes a client's flush. A marker normally waits for the
+// next entry, but after a session has closed, none may come. The marker of a flush older than recentFlush is not
+// queued, because another site may have been promoted since, and the entry would make the histories diverge.
 func (w *Writer) LogMarker() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -130,8 +134,9 @@ func (w *Writer) LogLater(e events.Entry) {
 	w.wake()
 }
 
-// prepareTag ensures that the next entries fit into one tag, and places the deferred entries and the flush marker
-// before them. The caller holds w.mu.
+// prepareTag makes room for the given number of entries in one tag, and queues the claim of the next tag if the current
+// one has too few entry numbers left. It then queues the entries that must come first: those from [Writer.LogLater],
+// and the entry that notes a client's last flush. The caller holds w.mu.
 func (w *Writer) prepareTag(entries uint32) error {
 	extra := uint32(len(w.deferred))
 	if w.marker.wanted {
@@ -162,8 +167,9 @@ func (w *Writer) prepareTag(entries uint32) error {
 // deferredRetryDelay is how long the deferred entries wait after the log has refused a message.
 const deferredRetryDelay = 50 * time.Millisecond
 
-// placeOverdue places the deferred entries if they are due. It returns the time until then, or a negative duration if
-// there is nothing to wait for. The caller holds w.mu.
+// placeOverdue queues the entries from [Writer.LogLater] for the journal, when no other entry has come to take them
+// along. If they must still wait after a refusal by a full journal, it returns the remaining time. Otherwise it returns
+// a negative duration, which means that no timer is needed. The caller holds w.mu.
 func (w *Writer) placeOverdue() time.Duration {
 	if len(w.deferred) == 0 || w.paused > 0 || w.failure != nil {
 		return -1
@@ -175,8 +181,9 @@ func (w *Writer) placeOverdue() time.Duration {
 	return -1
 }
 
-// queueClaim queues a claim after all placed entries. It claims the next tag that is higher than both the current tag
-// and the tag above. The caller holds w.mu.
+// queueClaim queues a claim after all entries that already have a position. It claims this site's next tag that is
+// higher than both the current tag and the parameter above, and later entries get positions in that tag. The caller
+// holds w.mu.
 func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c completion) error {
 	tag, err := max(w.tag, above).Next(w.tag.Site())
 	if err != nil {

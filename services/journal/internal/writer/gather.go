@@ -27,8 +27,11 @@ type gatherer struct {
 	skips, penalty int
 }
 
-// appended begins the gathering for the next batch. outstanding counts the changes that the last append has logged,
-// which are about to be answered, and those that were placed meanwhile.
+// appended decides, after an append to a replicated journal, how long the next batch waits for more changes. Clients
+// often send a new change for each answer, and one large message is cheaper than two small ones. The batch therefore
+// waits until it has as many changes as were outstanding: those that the append has logged, and those that were queued
+// meanwhile. It waits at most as long as the append took. After waits in vain, a number of batches (g.skips) do not
+// wait at all.
 func (g *gatherer) appended(outstanding int, took time.Duration, now time.Time) {
 	g.cancel()
 	if g.skips > 0 {
@@ -50,7 +53,9 @@ func (g *gatherer) wants(changes, bytes int) bool {
 	return changes < g.expected && bytes < gatherBytesMax
 }
 
-// delay returns how much longer a batch of this size waits. After zero the caller publishes it.
+// delay returns how much longer a batch with the given number of changes and bytes should wait for more changes. Zero
+// means that the caller publishes the batch now. Each wait in vain about doubles the number of later batches that skip
+// waiting (g.penalty), and each wait that fills the batch lowers that number by one.
 func (g *gatherer) delay(changes, bytes int, now time.Time) time.Duration {
 	wants := g.wants(changes, bytes)
 	switch {
@@ -67,8 +72,9 @@ func (g *gatherer) delay(changes, bytes int, now time.Time) time.Duration {
 	return 0
 }
 
-// expectAnswered prepares for the requests that follow the answers to a logged batch, whose append began at the given
-// time. It must precede those answers.
+// expectAnswered makes the next batch wait briefly for the new changes that clients will send when the logged batch b
+// is answered, so that those changes share one message. began is when the append of b started. It must be called before
+// the changes of b are answered.
 func (w *Writer) expectAnswered(b *openBatch, began time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -87,8 +93,9 @@ func (w *Writer) gatherDelay(b *openBatch) time.Duration {
 	return w.gather.delay(len(b.completions), b.builder.Size(), w.now())
 }
 
-// stillGathering reports whether Run, which has a timer set, would go on waiting after an entry was placed in b. Waking
-// it for each change would cost more than the change. The caller holds w.mu.
+// stillGathering reports whether the batch b, which has just received an entry, is still waiting for more changes.
+// [Writer.Run] then has a timer set and need not be woken, which would cost more than the change itself. The caller
+// holds w.mu.
 func (w *Writer) stillGathering(b *openBatch) bool {
 	if !w.gather.waited || len(w.queue) != 1 || b.forced {
 		return false

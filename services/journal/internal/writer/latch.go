@@ -14,7 +14,8 @@ type Latch struct {
 // latchState is armed while refusal is nil, and otherwise closed.
 type latchState struct{ refusal error }
 
-// Reset makes the latch armed or written. No writer may be running.
+// Reset sets the latch for a new opening. If armed is true, no guest has written yet, and [Latch.Close] can still
+// refuse all changes. Otherwise the latch counts as written, and cannot be closed. No writer may be running.
 func (s *Latch) Reset(armed bool) {
 	var state *latchState
 	if armed {
@@ -23,7 +24,8 @@ func (s *Latch) Reset(armed bool) {
 	s.state.Store(state)
 }
 
-// Close makes all further changes of data fail with refusal. It does so, and returns true, only if the latch is armed.
+// Close makes all further changes of data fail with refusal, because another site has replaced this primary. It does
+// so, and returns true, only if the latch is armed: no guest has written, and the latch is not closed already.
 func (s *Latch) Close(refusal error) bool {
 	state := s.state.Load()
 	armed := state != nil && state.refusal == nil
@@ -41,7 +43,9 @@ func (s *Latch) Err() error {
 	return nil
 }
 
-// pass returns the refusal of a closed latch, and otherwise nil. A guest's change turns an armed latch into a written one.
+// pass returns the error with which a change is refused if the latch is closed, as it is at a replaced primary, and
+// otherwise nil. ofGuest is set if a guest makes the change. The first such change marks an open latch as written,
+// after which it can no longer be closed.
 func (s *Latch) pass(ofGuest bool) error {
 	state := s.state.Load()
 	armed := state != nil && state.refusal == nil
@@ -51,7 +55,9 @@ func (s *Latch) pass(ofGuest bool) error {
 	return s.Err()
 }
 
-// passLatch refuses a change if the writer's latch is closed.
+// passLatch refuses a change if another site has replaced this primary, which the writer's [Latch] records. Otherwise a
+// guest's change marks the latch as written, so that this primary can no longer give way. Replayed changes and
+// background work do not count as a guest's.
 func (w *Writer) passLatch(c *Change) error {
 	if w.latch == nil || !w.latch.Unwritten() {
 		return nil

@@ -60,8 +60,9 @@ func (w *Writer) Run(ctx context.Context) error {
 	}
 }
 
-// nextBatch dequeues the oldest batch if it is due. Otherwise it returns the time until one may be, or a negative
-// duration if Run has to wait for a kick.
+// nextBatch takes the oldest batch from the queue if it is due to be appended. Otherwise it returns nil and the time
+// until a batch may be due, or a negative duration if [Writer.Run] must wait until it is woken. It first waits while a
+// submitting goroutine is publishing a batch itself.
 func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -153,7 +154,8 @@ type sealedBatch struct {
 	buffer []byte
 }
 
-// seal encodes the batch that is next in the log. A second call reuses the message.
+// seal finishes the message of the batch that is next in the journal, and stores the message and its decoded form in
+// b.sealed. It fails if the batch does not continue the journal's end. A second call reuses the message.
 func (w *Writer) seal(b *openBatch) (err error) {
 	if b.sealed.buffer == nil {
 		safe := w.applier.Marks().Safe.Position
@@ -166,8 +168,9 @@ func (w *Writer) seal(b *openBatch) (err error) {
 	return b.checkPositions(w.end.mark)
 }
 
-// checkPositions refuses a sealed batch that does not continue the log's end at the positions of its placed entries.
-// Later changes and clients already use those positions as versions.
+// checkPositions verifies that an encoded batch continues the journal at end, and that its entries will be logged at
+// the positions that they were given when they were queued. Later changes and clients already use those positions as
+// versions.
 func (b *openBatch) checkPositions(end events.Mark) error {
 	switch first := b.sealed.batch.Position(0); {
 	case first != b.first:
@@ -210,8 +213,10 @@ func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
 	return nil
 }
 
-// complete acknowledges a logged batch, without blocking. The callback of a FUA write runs once it is flushed, and that
-// of an operation once it is safe.
+// complete calls the callbacks of a logged batch's entries, and releases the batch's reservations. It does not block. A
+// callback that asks for durability, such as that of a FUA write or an operation, runs later, once the batch would
+// survive a power loss. For a batch with only changes of data, the front log may provide that before the journal is
+// synced.
 func (w *Writer) complete(b *openBatch) {
 	w.unreserve(b.reserved, b.growth)
 	w.decide(b)
@@ -237,8 +242,9 @@ func (w *Writer) complete(b *openBatch) {
 	})
 }
 
-// retryWhileFull retries store while the log is full. All messages share one deadline, Timeouts.Full after the log
-// became full. Past that, each message fails at its first refusal, until one succeeds.
+// retryWhileFull calls store, which appends a message, and repeats it while the journal is full. All messages share one
+// deadline, Timeouts.Full after the journal became full. After that deadline, each message fails at its first refusal,
+// until some append succeeds again.
 func (w *Writer) retryWhileFull(ctx context.Context, store func() error) error {
 	for {
 		err := store()
@@ -278,8 +284,9 @@ func (w *Writer) append(ctx context.Context, b *openBatch, msg []byte, last uint
 	return w.log.Append(ctx, w.subject, msg, last)
 }
 
-// Applied drops the pending versions that the store now has, and recycles the batch's buffer. The applier calls it in
-// log order. w is nil during the replay that precedes the first claim.
+// Applied tells the writer that the store has applied a message. The writer then forgets the object versions that it
+// had tracked for the message's changes, and recycles the message's buffer. The applier calls it in journal order. w is
+// nil during the replay that precedes the first claim.
 func (w *Writer) Applied(m events.JournalMessage) {
 	b, ok := m.(*events.Batch)
 	if !ok || w == nil {
@@ -311,7 +318,9 @@ func (w *Writer) checkUnchanged(b *events.Batch, buffer []byte) {
 	}
 }
 
-// dropPending removes an applied entry's versions from pending, unless they were replaced. The caller holds w.mu.
+// dropPending forgets the versions that an applied entry has given to its objects, because the store has them now.
+// w.pending tracks the versions of changes that have a position but are not applied yet. An object that a later change
+// has given another version stays in it. The caller holds w.mu.
 func (w *Writer) dropPending(version events.Position, e events.Entry) {
 	image, offset, length, ok := events.Range(e.Event)
 	if !ok {
@@ -377,7 +386,9 @@ const (
 	publisherSubmitter
 )
 
-// mayPublishDirect reports whether to try direct publishing for the next change. The caller holds w.mu.
+// mayPublishDirect reports whether the goroutine that submits a change of the given size should publish the change
+// itself, which saves waking [Writer.Run]. It should if the writer is idle, messages are not being delayed, and the
+// front log, a local file of recent writes, can acknowledge the change at once. The caller holds w.mu.
 func (w *Writer) mayPublishDirect(size int) bool {
 	idle := w.publisher == publisherNone && len(w.queue) == 0 && w.end.fullSince.IsZero()
 	if !idle || w.settings.delaysBatches(w.marker.flushed) {
@@ -395,8 +406,9 @@ func (w *Writer) endDirect() {
 	}
 }
 
-// publishDirect is a publish that never blocks. If the front log does not take the batch at once, it goes back to the
-// head of the queue for Run.
+// publishDirect publishes a batch from the goroutine that has submitted its change, without blocking. It offers the
+// batch to the front log, a local file of recent writes, and acknowledges the change if the front log takes it at once.
+// Otherwise the batch goes back to the head of the queue, for [Writer.Run] to append.
 func (w *Writer) publishDirect(b *openBatch) {
 	last := w.applier.LastSequence()
 	answered := w.seal(b) == nil && w.front.Answer(w.subject, b.sealed.buffer, last, b.builder.Count())
@@ -419,9 +431,10 @@ func (w *Writer) publishDirect(b *openBatch) {
 	}
 }
 
-// rewind fails the changes that a full log did not accept, and frees their positions, which no client has seen. The
-// writer then continues from the log's end. Parts of a run that were already logged become void as soon as another
-// entry follows them.
+// rewind lets the writer continue after a full journal has refused the batch inFlight with err. It fails the changes of
+// that batch and of all queued batches. Their positions, which no client has seen, are reused, so the next entry
+// follows the journal's end. If the first parts of a run were already logged, they become void as soon as another entry
+// follows them.
 func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) error {
 	w.mu.Lock()
 	w.paused++

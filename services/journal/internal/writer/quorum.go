@@ -75,7 +75,9 @@ func (w *Writer) UntilLogTimeout(ctx context.Context) (_ context.Context, stop f
 	return ctx, func() { cancel(nil) }
 }
 
-// passQuorumGate returns nil when a change of class u may be placed, or the error with which it is refused.
+// passQuorumGate waits while the directory's masters or the servers that store its journal lack a quorum. It returns
+// nil when a change may proceed, or an error once the outage has lasted Timeouts.Quorum. u is the change's use of disk
+// space. On a full disk, a change that frees space need not wait for the masters.
 func (w *Writer) passQuorumGate(ctx context.Context, u diskspace.Use) error {
 	g := &w.gate
 	for w.Blocked() {
@@ -117,10 +119,11 @@ const slowAppendDelay = 500 * time.Millisecond
 // log could show that it was not stored.
 var errUndecided = fault.New(fault.NoQuorum, "%w; the change may still take effect when it is back", bus.ErrNoQuorum)
 
-// appendContext returns the context for storing a batch, and the function to call when the append has returned. The
-// context is not canceled with openCtx, because the batch was accepted. A single server gets Timeouts.Append. A
-// replicated log is waited for as long as the directory is open: reads continue meanwhile, and a reopening would need
-// the quorum too.
+// appendContext returns the context for appending the batch b, and a function to call when the append has returned. The
+// end of openCtx, the context of the directory's opening, does not cancel the append at once, because the batch was
+// already accepted. If a single server stores the journal, the append times out after Timeouts.Append. A replicated
+// journal is waited for as long as the directory is open, because reads continue meanwhile, and a reopening would need
+// the quorum too. While such an append is slow, new changes are blocked.
 func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context.Context, stored func()) {
 	if !w.gate.replicated {
 		return context.WithTimeout(context.WithoutCancel(openCtx), w.gate.timeouts.Append)
@@ -141,8 +144,10 @@ func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context
 	}
 }
 
-// awaitSlowAppend blocks new changes until the append that was sent at the given time is answered. It returns earlier,
-// which aborts the append, if openCtx has ended and the outage has lasted longer than an election.
+// awaitSlowAppend blocks new changes until the replicated journal has answered the append of b, which was sent at the
+// given time. After Timeouts.Quorum, it fails the changes that are waiting, although they may still take effect. If
+// openCtx has ended and the outage has lasted longer than an election, it returns without an answer, and the caller
+// aborts the append.
 func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct{}, b *openBatch, sent time.Time) {
 	g := &w.gate
 	g.log.Store(&Outage{Cause: bus.ErrNoQuorum, Since: sent})
@@ -168,8 +173,9 @@ func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct
 	}
 }
 
-// failUndecided fails the changes of the batch in flight and of the queued batches, all of which keep their places.
-// Entries of operations keep waiting, because their callers' next steps depend on the outcome.
+// failUndecided answers the changes of data in the batch in flight and in the queued batches with an error, because the
+// journal has not responded for too long. The changes keep their positions and stay queued, so they may still take
+// effect. Entries of operations are not answered, because their callers' next steps depend on the real outcome.
 func (w *Writer) failUndecided(inFlight *openBatch) {
 	var waiting []completion
 	reserved := 0
@@ -203,7 +209,9 @@ type parkedQueue struct {
 	submits []func()
 }
 
-// Park calls submit in another goroutine, after all functions that were parked before it.
+// Park holds back a change while there is no quorum, so that its session can go on serving reads. It calls submit in
+// another goroutine, after all functions that were parked before. change is the range that will be written. Other
+// sessions' reads of that range wait meanwhile.
 func (w *Writer) Park(change Access, submit func()) {
 	p := &w.gate.parked
 	p.mu.Lock()

@@ -75,7 +75,9 @@ func (w *Writer) AwaitSpace(ctx context.Context, u diskspace.Use) error {
 	return w.reserve(ctx, u, 0, 0, func(context.Context, int) error { return nil })
 }
 
-// spaceAvailable records that there is space for class u, and so for all classes that need less free space.
+// spaceAvailable records that a change with the use u has found space. That ends the shortage for u, and for all uses
+// that need less free space, which are those with higher values. The end of a shortage for ordinary writes is reported
+// through onFull.
 func (w *Writer) spaceAvailable(u diskspace.Use) {
 	w.spaceGate.mu.Lock()
 	wasBlocked := !w.spaceGate.since[u].IsZero()
@@ -89,8 +91,10 @@ func (w *Writer) spaceAvailable(u diskspace.Use) {
 	}
 }
 
-// waitForSpace makes a change of n bytes wait briefly before it retries. It returns an error once the shortage has
-// lasted Timeouts.Full, or the change itself has waited that long, as it can while smaller changes keep finding space.
+// waitForSpace waits briefly before a change of n bytes tries again to find space. full is the error that refused the
+// change, and arrived is when it first tried. After fullReportDelay, the shortage is reported. waitForSpace returns an
+// error once the shortage has lasted Timeouts.Full. It also does so once this change has waited that long, which can
+// happen without a lasting shortage if smaller changes keep finding space.
 func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arrived time.Time, full error) error {
 	if err := w.Err(); err != nil {
 		return err
@@ -124,8 +128,9 @@ func (w *Writer) awaitTrim(ctx context.Context) error {
 	return nil
 }
 
-// effectiveClass returns the class under which a change of class u requests space. It adds hysteresis: once data writes
-// have been blocked, they need extra free space to resume.
+// effectiveClass returns the use under which a change with the use u asks for disk space. That is u, unless ordinary
+// writes are currently blocked for lack of space. They then need extra free space to resume, so that they do not stop
+// and start all the time.
 func (g *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -174,9 +179,9 @@ func (w *Writer) WatchSpace(ctx context.Context) error {
 	}
 }
 
-// AwaitBackgroundSpace returns when background work may add the given bytes to images, or with [fault.NoSpace] if that
-// takes too long. It calls check while it waits, and stops at its error. It reports no shortage, because writers still
-// have space.
+// AwaitBackgroundSpace waits until the disks have space for background work, such as a job, to add the given bytes to
+// images. It fails with [fault.NoSpace] if that takes too long. It calls check while it waits, and returns any error
+// from it. It does not report the journal as full, because background work is refused while guests still have space.
 func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks bus.Space, bytes uint64, check func(context.Context) error) error {
 	began := w.now()
 	for {

@@ -30,7 +30,9 @@ func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
 	}
 }
 
-// enqueue places a change. It returns the change's batch if the caller must publish it directly.
+// enqueue gives a change its position, and adds it to a batch for the journal. size is an upper bound for its entry. If
+// the writer is idle, enqueue may return that batch, which the caller must then publish itself with publishDirect, to
+// save waking [Writer.Run]. Otherwise the batch stays in the queue, and the result is nil.
 func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBatch, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -68,8 +70,10 @@ func (w *Writer) SubmitRun(ctx context.Context, parts []Change, done func(error)
 	w.SubmitParts(ctx, parts, nil, done)
 }
 
-// SubmitParts is [Writer.SubmitRun] if aborted is nil. Otherwise the caller has paused the writer, and the parts bypass
-// the pause. They are refused if aborted is set by the time they would be placed.
+// SubmitParts submits the parts of one change as a run, at consecutive positions, and calls done once when the last
+// part is logged or any part has failed. aborted is normally nil. A caller that has paused the writer passes a non-nil
+// flag, which lets the parts bypass the pause. The parts are refused if that flag is true by the time they would get
+// their positions.
 func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomic.Bool, done func(error)) {
 	if len(parts) == 0 || len(parts) > events.PartsMax {
 		done(fault.New(fault.Usage, "the request would take %d entries; 1 to %d are possible", len(parts), events.PartsMax))
@@ -99,8 +103,10 @@ func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomi
 	}
 }
 
-// enqueueRun places the parts in one critical section, so that no entry comes between them. A run that exceeds one
-// message gets messages of its own, so that its neighbors need not wait until it is complete.
+// enqueueRun gives the parts of a run consecutive positions, and queues them for the journal. size is an upper bound
+// for all their entries. aborted is non-nil if the caller has paused the writer itself, and the run is refused if that
+// flag is true. A run that exceeds one message gets messages of its own, so that the changes before and after it need
+// not wait until it is complete.
 func (w *Writer) enqueueRun(parts []Change, size int, aborted *atomic.Bool, done func(error)) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -157,8 +163,9 @@ func (w *Writer) awaitRewound() {
 	}
 }
 
-// admit refuses a change that its image cannot take, and ensures that the given number of entries fit into one tag. The
-// caller holds w.mu.
+// admit checks whether a change may enter the journal now. It refuses the change if the writer has failed, if the image
+// cannot take it, if this primary has been replaced, or if the change's [Guard] objects. It also ensures that the given
+// number of entries fit into one tag. The caller holds w.mu.
 func (w *Writer) admit(c *Change, entries uint32) error {
 	switch silent := w.gate.logRefusal(); {
 	case w.failure != nil:
@@ -183,8 +190,8 @@ func (w *Writer) admit(c *Change, entries uint32) error {
 	return c.Guard.Admit(events.At(w.tag, w.next), w.versionsAtEnd(c))
 }
 
-// versionsAtEnd returns the versions of a change's objects after all placed entries. The result is valid until the next
-// call. The caller holds w.mu.
+// versionsAtEnd returns the versions that a change's objects will have once all entries that already have a position
+// are applied. The result is valid until the next call. The caller holds w.mu.
 func (w *Writer) versionsAtEnd(c *Change) []events.Position {
 	w.scratch = w.scratch[:0]
 	first, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
@@ -198,7 +205,9 @@ func (w *Writer) versionsAtEnd(c *Change) []events.Position {
 	return w.scratch
 }
 
-// placeChange places a change, with the versions that its objects have just before it. The caller holds w.mu.
+// placeChange gives a change the next position, and adds its entry to a batch for the journal. The entry names the
+// versions that its objects have just before it. The objects' new version is recorded in w.pending until the store has
+// applied the entry. The caller holds w.mu.
 func (w *Writer) placeChange(c *Change, part events.Part, size int, done completion) {
 	e := events.Entry{Part: part, Event: c.Event}
 	version := events.At(w.tag, w.next)
@@ -243,7 +252,9 @@ func (w *Writer) Removed(image *store.Image) bool {
 // else two full entries would never share a message. The rest of [events.MessageBytesMax] is left for NATS' headers.
 const messageBytesMax = events.MessageBytesMax - 64<<10
 
-// place appends an entry to the open batch, and returns the batch. The caller holds w.mu, and has called prepareTag.
+// place gives an entry the next position, adds it to the newest queued batch, and returns that batch. It starts a new
+// batch if the newest one is full or must take no more entries (w.cut). size is an upper bound for the encoded entry.
+// The caller holds w.mu, and has called prepareTag.
 func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 	var open *openBatch
 	if n := len(w.queue); n > 0 && !w.cut {

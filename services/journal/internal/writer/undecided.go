@@ -12,14 +12,15 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// undecided has changes that wait for a quorum, before or after they are placed in a replicated log. Such a change
-// can outlast its request and its session. A client that had read the old data meanwhile would see it appear later.
+// undecided lists the changes that wait for a quorum, before or after they get a position in a replicated log. Such a
+// change can outlast its request and its session. Reads of its range wait for it, because a client that had read the old
+// data would otherwise see the change appear later.
 type undecided struct {
 	decided wait.Signal
 
 	mu      sync.Mutex
 	changes []Access // oldest first
-	dropped uint64   // how many were before them
+	dropped uint64   // how many older changes have been removed from the list
 	failure error    // why the rest will never be decided by this writer
 }
 
@@ -31,8 +32,9 @@ type Access struct {
 	Session any
 }
 
-// waitsFor reports whether a read must wait for a change. A session that has a parked change still awaits its answer, so
-// it expects either the old data or the new.
+// waitsFor reports whether the read a must wait for a change whose outcome is not known yet. It must if their ranges
+// overlap, unless the change is held back in the reader's own session. That client is still waiting for the change's
+// answer, so it accepts either the old data or the new.
 func (a Access) waitsFor(change Access) bool {
 	overlaps := change.Offset < a.Offset+a.Length && a.Offset < change.Offset+change.Length
 	return overlaps && change.Image == a.Image && change.Session != a.Session
@@ -63,7 +65,9 @@ func (u *undecided) fail(err error) {
 	u.decided.Notify()
 }
 
-// lastBefore returns the number of the last change that a read must wait for, counted from 1, or zero.
+// lastBefore returns the number of the newest change in u that a read must wait for, because the change overlaps the
+// read and its outcome is not known yet. Changes are numbered from 1 in the order of their arrival. Zero means that the
+// read need not wait.
 func (u *undecided) lastBefore(read Access) uint64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -85,8 +89,9 @@ func (u *undecided) isDecided(number uint64) (bool, error) {
 	return false, u.failure
 }
 
-// decide lets reads pass the changes of a logged batch. Readers see a run only after its last part, so its earlier parts
-// stay undecided until then.
+// decide releases the reads that wait for the changes of a batch, now that the batch is logged. Only a replicated
+// journal makes reads wait for queued changes. Readers see a run only after its last part, so if the batch ends inside
+// a run, its changes are counted in w.end.unseen and released later.
 func (w *Writer) decide(b *openBatch) {
 	if !w.gate.replicated { // after a direct publish, the next publisher may have w.end already
 		return
@@ -100,8 +105,10 @@ func (w *Writer) decide(b *openBatch) {
 
 var errUndecidedRead = fault.New(fault.NoQuorum, "%w; an earlier write to this range may still take effect when it is back", bus.ErrNoQuorum)
 
-// AwaitDecided returns nil once no change that has arrived by now can still alter a range unseen. It shares the deadline of
-// the changes, because a waiting read occupies a worker that other reads need.
+// AwaitDecided waits until the outcome of every earlier change to the range of a read is known. Without a quorum, a
+// change may take effect long after its request has failed, and a client that had read the old data would then see the
+// data change. The wait ends with an error after Timeouts.Quorum, like that of the changes, because a waiting read
+// occupies a worker that other reads need.
 func (w *Writer) AwaitDecided(ctx context.Context, read Access) error {
 	g := &w.gate
 	if g.parked.nonEmpty.Load() {

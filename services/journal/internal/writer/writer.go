@@ -235,8 +235,8 @@ func (w *Writer) Reject(err error) {
 	w.changed.Broadcast()
 }
 
-// Pause blocks new changes, and returns when all placed ones are logged or have failed. Unless it returns an error, the
-// caller then has exclusive use of the writer until it calls [Writer.Resume].
+// Pause blocks new changes, and returns when all changes that already have a position are logged or have failed. Unless
+// it returns an error, the caller then has exclusive use of the writer until it calls [Writer.Resume].
 func (w *Writer) Pause() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
