@@ -55,8 +55,9 @@ func (l *Load) GuestsWrite(now time.Time) bool {
 	return now.Sub(time.Unix(0, l.written.Load())).Abs() < writingDelay // the clock may have been set back
 }
 
-// SharedPause returns the pause for a step that has just ended. The pauses of all callers add up, so that many jobs
-// leave guests as much of the disk as one.
+// SharedPause returns how long a job must pause to yield to guests. step is the duration of the piece of work that the
+// job has just ended. The pauses of all callers add up, to at most r.PauseMax, so that many jobs together leave guests
+// as much of the disk as a single job does.
 func (l *Load) SharedPause(r Rule, step time.Duration, now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

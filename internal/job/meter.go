@@ -92,7 +92,8 @@ func (m *Meter) Progress() (done, left uint64) {
 	return m.done, m.total - min(m.done, m.total)
 }
 
-// Reset makes the meter like a new one that has some progress.
+// Reset sets the job's progress to the given bytes. It also forgets any pending wait and any credit of bandwidth, so
+// that the job is paced as by a new meter.
 func (m *Meter) Reset(done, left uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -103,7 +104,8 @@ func (m *Meter) Reset(done, left uint64) {
 	m.pause = 0
 }
 
-// Yield ends a step that took some time. If guests are busy, it reports true, and the next [Meter.Admit] pauses.
+// Yield ends a piece of the job's work, whose duration was step. If guests are busy, Yield reports true, and the next
+// [Meter.Admit] pauses in proportion to step.
 func (m *Meter) Yield(step time.Duration) bool {
 	if !m.rule.busy() {
 		return false
@@ -121,7 +123,8 @@ func (m *Meter) Correct(admitted, moved uint64) {
 	m.backlog += float64(moved) - float64(admitted)
 }
 
-// Admit blocks while the job is paused or yields, and until its bandwidth has paid for some more bytes.
+// Admit blocks until the job may move the given number of bytes. It waits while the operator has paused the job, during
+// the pause that [Meter.Yield] has set, and for the time that the bytes take at the job's bandwidth.
 func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 	select {
 	case m.turn <- struct{}{}:
@@ -158,8 +161,12 @@ func (m *Meter) Admit(ctx context.Context, bytes uint64) error {
 	return ctx.Err()
 }
 
-// account subtracts from the backlog the bytes that the limit has allowed since the last call, and returns how long to
-// wait before the next. A running job waits by the second, because a new bandwidth counts since the last call.
+// account returns how long a job must wait before it calls account again. A result of zero or less means that the job
+// may move its next step bytes now. The backlog counts the bytes that the job must still wait for, and account
+// subtracts the bytes that the bandwidth has allowed since the last call.
+//
+// Unless the job is paused, the wait is at most a second. A changed bandwidth is applied to all the time since the last
+// call, so that time must be short.
 func (m *Meter) account(limit Limit, step uint64, now time.Time) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -171,12 +178,13 @@ func (m *Meter) account(limit Limit, step uint64, now time.Time) time.Duration {
 	if !m.accountedAt.IsZero() {
 		m.backlog -= rate * now.Sub(m.accountedAt).Seconds()
 	}
-	// A negative backlog is credit. The rule bounds it, but a rule with any credit lets the job keep up to one step.
+	// A negative backlog is credit: bandwidth that the job has not used, and may use to catch up. The rule limits the
+	// credit. But if the rule allows any credit, the job may always keep up to step bytes of it.
 	if m.rule.Credit == 0 || m.backlog < -float64(step) {
 		m.backlog = max(m.backlog, -rate*m.rule.Credit.Seconds())
 	}
 	m.accountedAt = now
-	if rate == 0 {
+	if rate == 0 { // the bandwidth is unlimited
 		m.backlog = 0
 		return 0
 	}

@@ -52,8 +52,8 @@ func NewRunner(directory events.DirectoryName, record func(api.Job)) *Runner {
 	return &Runner{directory: directory, record: record}
 }
 
-// Recover lists the jobs that an earlier process has recorded, and fails those that it has left open. Call it before
-// the first [Runner.Attach].
+// Recover adds the jobs that an earlier process has recorded to the runner's list. A job without a recorded end was
+// interrupted, so Recover records it as failed. Call Recover before the first [Runner.Attach].
 func (r *Runner) Recover(recorded []api.Job) {
 	var interrupted []api.Job
 	r.mu.Lock()
@@ -90,8 +90,9 @@ func ClosedError(directory events.DirectoryName) error {
 	return fault.New(fault.NotReady, "the copy of %s here is not open, or its first sync has not ended", directory)
 }
 
-// Start runs do as a job, at the bandwidth that described has. The operator's cancel ends only the first context of do.
-// The second lasts as long as the opening.
+// Start runs do in the background as a job, which is listed as described and limited to described.Bandwidth. Start
+// fails if the directory's copy is not open. do gets two contexts, which both end when the copy closes. The operator's
+// cancel ends only the first context.
 func (r *Runner) Start(described api.Job, rule Rule, do func(ctx, opening context.Context, run *Run) error) (*Run, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,8 +134,9 @@ func (r *Runner) end(run *Run, err error) {
 	close(run.ended)
 }
 
-// dropSurplus drops the job that has ended first, if more than [endedMax] have ended. It does not go by the start, because
-// the job that has begun first may have just ended, and a command may be waiting for it.
+// dropSurplus removes the job with the earliest end from jobs, if more than [endedMax] jobs have ended. It does not
+// choose by the time of the start, because the job that began first may have just ended, and a command may be waiting
+// for its result.
 func dropSurplus(jobs []*Run) []*Run {
 	ended := slices.DeleteFunc(slices.Clone(jobs), func(j *Run) bool { return j.job.Ending == "" })
 	if len(ended) <= endedMax {
@@ -144,14 +146,14 @@ func dropSurplus(jobs []*Run) []*Run {
 	return slices.DeleteFunc(jobs, func(j *Run) bool { return j == first })
 }
 
-// conclude returns a job as it is after its work has returned err.
+// conclude returns j marked as ended: completed, cancelled or failed, according to err, the result of the job's work.
 func conclude(j api.Job, err error, now time.Time) api.Job {
 	j.State = events.JobIsConcluded
 	j.Ended = events.InstantOf(now)
 	switch {
 	case err == nil:
 		j.Ending = events.JobCompleted
-		j.End = max(j.Cur, 1)
+		j.End = max(j.Cur, 1) // the progress is Cur of End bytes, and is to be complete even if no bytes were counted
 		j.Cur = j.End
 	case errors.Is(err, ErrCancelled):
 		j.Ending = events.JobCancelled
@@ -163,7 +165,8 @@ func conclude(j api.Job, err error, now time.Time) api.Job {
 	return j
 }
 
-// All returns the jobs, oldest first, and a channel that is closed when one changes its state.
+// All returns the jobs, oldest first, without those that ended more than [events.JobsKept] ago. The channel is closed
+// when a job changes its state.
 func (r *Runner) All() (all []api.Job, changed <-chan struct{}) {
 	changed = r.changed.Watch()
 	r.mu.Lock()

@@ -53,7 +53,8 @@ type row struct {
 	changed <-chan struct{}
 }
 
-// rows returns the jobs of an image, or all jobs, oldest first.
+// rows collects the jobs of an image from all sources, oldest first. If image is empty, it collects all jobs. A
+// source's error that the image does not exist is returned only if no other source has a job for the image.
 func (t Table) rows(ctx context.Context, image string) (all []row, _ error) {
 	var unknown error // an image that is gone, or is not made yet, may have jobs
 	for _, source := range t.Sources {
@@ -89,7 +90,9 @@ func (t Table) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 	return found.Job, err
 }
 
-// find is [Table.Find] with the job's source. An empty request refers to the jobs of the whole directory.
+// find returns the job that a request selects by its ID or else by its image, together with the job's source. An empty
+// request selects among the jobs that concern the directory as a whole, and not a single image. If several jobs match,
+// [preferredJob] chooses.
 func (t Table) find(ctx context.Context, r api.JobRequest) (row, error) {
 	image := r.Image
 	if r.ID != "" {
@@ -114,8 +117,9 @@ func (t Table) find(ctx context.Context, r api.JobRequest) (row, error) {
 	return preferredJob(all), nil
 }
 
-// preferredJob returns the newest job that is not concluded, or else the newest. An automatic scrub never hides a job
-// of another type: a script that asks for the job it has started must get that one, also after it has ended.
+// preferredJob chooses among jobs that are sorted oldest first. It returns the newest job that is not concluded, or
+// else the newest job. If there is any job other than a scrub, automatic jobs are ignored. Otherwise an automatic scrub
+// could hide the job that a script has started and now asks for, even after that job has ended.
 func preferredJob(all []row) row {
 	if slices.ContainsFunc(all, func(job row) bool { return job.Type != events.JobScrub }) {
 		all = slices.DeleteFunc(all, func(job row) bool { return job.Automatic })

@@ -14,7 +14,8 @@ func (t *Tracker) Count() (n int) {
 	return n
 }
 
-// Watch returns the position of each loss in a history, and a channel that is closed when any loss begins or ends.
+// Watch returns the images of one directory that have lost writes, each with the journal's position at the time of the
+// loss. history identifies the directory, as in [Image]. The channel is closed when a loss of any image begins or ends.
 func (t *Tracker) Watch(history string) (map[events.ImageID]events.Position, <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -27,7 +28,7 @@ func (t *Tracker) Watch(history string) (map[events.ImageID]events.Position, <-c
 	return losses, t.changed.Watch()
 }
 
-// Has reports whether an image has a loss. It ends none.
+// Has reports whether an image has a loss that is yet to be reported. Unlike [Tracker.Check], it never ends a loss.
 func (t *Tracker) Has(image Image) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

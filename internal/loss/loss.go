@@ -39,7 +39,8 @@ type record struct {
 	Reason string          `json:"reason"`
 }
 
-// group is the sessions of an image that have begun since its last loss ended. They fail together, and permanently.
+// group is the NBD sessions of an image that have begun since the image's last loss ended. After a loss, all sessions
+// of the group fail, and they never work again.
 type group struct {
 	loss     atomic.Pointer[record]
 	sessions int
@@ -85,8 +86,9 @@ func (t *Tracker) groupOf(image Image) *group {
 	return t.groups[image]
 }
 
-// Record makes the sessions of an image fail, even if it returns an error because it cannot store the loss. at is the
-// journal's position at the time of the loss.
+// Record stores that an image has lost acknowledged writes, and makes the image's sessions fail. at is the journal's
+// position at the time of the loss. An error means that the loss could not be written to disk; the sessions fail even
+// then.
 func (t *Tracker) Record(image Image, at events.Position, reason string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -98,7 +100,9 @@ func (t *Tracker) Record(image Image, at events.Position, reason string) error {
 	return t.save()
 }
 
-// join registers a session. It first ends a loss that precedes cleared, the position of the image's last clear.
+// join registers a new session of an image, and returns the group of sessions that a loss would fail together. cleared
+// is the journal position at which an operator last cleared the image's error, or zero. If the image has a loss from
+// before that position, the loss ends, and the session begins a new group.
 func (t *Tracker) join(image Image, cleared events.Position) *group {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -112,8 +116,12 @@ func (t *Tracker) join(image Image, cleared events.Position) *group {
 	return g
 }
 
-// leave unregisters a session. gotError is set if the session has returned the loss, and broken if its connection ended
-// uncleanly. The loss ends with the last session if it counts as reported.
+// leave unregisters a session from g, the sessions of an image that fail together when the image loses writes. gotError
+// says that the session has returned the loss to its client as an error. broken says that its connection ended
+// uncleanly.
+//
+// The loss counts as reported once a client has got the error and has disconnected cleanly. A reported loss ends when
+// the last session leaves, so that new sessions work again.
 func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -134,7 +142,9 @@ func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	t.trySave()
 }
 
-// Check returns the error that a new session on the named image would get, or nil. It does not count as a report.
+// Check returns the error that a new session would get because the image has lost writes, or nil. cleared is the
+// journal position at which an operator last cleared that error, and name is the image's name for the message. The call
+// does not count as reporting the loss to the guest.
 func (t *Tracker) Check(image Image, cleared events.Position, name string) error {
 	g := t.join(image, cleared)
 	defer t.leave(image, g, false, false)
@@ -144,7 +154,8 @@ func (t *Tracker) Check(image Image, cleared events.Position, name string) error
 	return nil
 }
 
-// Reported counts an image's loss as reported, by a device that has returned errors without a session.
+// Reported records that the guest has been told of an image's lost writes, so that the loss can end. It is for a device
+// that has returned errors without a session of this tracker.
 func (t *Tracker) Reported(image Image) {
 	g := t.join(image, 0)
 	t.leave(image, g, g.loss.Load() != nil, false)
@@ -190,12 +201,15 @@ type session struct {
 	gotError, broken atomic.Bool
 }
 
-// Guard makes a session on an image fail after a loss. cleared is the position of the image's last clear, or zero.
+// Guard wraps the device of an NBD session, so that its requests fail once the image has lost acknowledged writes.
+// cleared is the journal position at which an operator last cleared the image's error, or zero.
 func (t *Tracker) Guard(device nbd.Device, image Image, cleared events.Position) nbd.Device {
 	return &session{Device: device, tracker: t, image: image, group: t.join(image, cleared)}
 }
 
-// result returns the error for the client: the loss if there is one, else err. It records that the loss was returned.
+// result returns the error that the client gets for a request that ended with err. If the image has lost writes, the
+// result describes that loss instead of err. Unless the connection is broken, the session then remembers that its
+// client was told.
 func (s *session) result(err error) error {
 	r := s.group.loss.Load()
 	if r == nil {
@@ -212,7 +226,8 @@ func (r *record) err(name string) error {
 		name, r.Reason, hints.Command("client", "clear", name))
 }
 
-// start begins a request unless there is a loss. A loss that is recorded while the request is in flight fails it too.
+// start calls begin to issue a request, whose result goes to done. If the image has lost writes, the request fails
+// without being issued. A loss that is recorded while the request is in flight fails the request too.
 func (s *session) start(done func(error), begin func(done func(error))) {
 	if err := s.result(nil); err != nil {
 		done(err)

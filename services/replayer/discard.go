@@ -75,7 +75,7 @@ func (s *Service) isHosting(id events.DirectoryID) bool {
 	return s.followers.Get(id) != nil || s.standbys.Get(id) != nil
 }
 
-// removeRemnants deletes the files that an interrupted deletion has left.
+// removeRemnants deletes what an interrupted deletion has left of the node's copy of a directory.
 func (s *Service) removeRemnants(id events.DirectoryID) error {
 	dir := s.deps.Node.ReplicaDir(id)
 	if exists, err := s.deps.FS.Exists(dir); err != nil || !exists {
@@ -108,8 +108,9 @@ func (s *Service) historyIfDiscardable(id events.DirectoryID) (lineage.History, 
 	return localHistory, errors.Join(checkTrashExpired(r), r.Close())
 }
 
-// checkHostCovers returns an error unless a follower at another node of the site has all of localHistory, has an
-// undamaged copy, and is in contact with its primary.
+// checkHostCovers checks that the directory's current host makes this node's old copy, whose history is localHistory,
+// redundant. The host must be a replica at another node of the site that follows its primary now. Its copy must be
+// undamaged and must contain all of localHistory. The error says which condition is not met.
 func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, localHistory lineage.History) error {
 	conn := s.deps.Bus.Conn()
 	status, err := api.DirectoryStatus.Call(ctx, api.ToHost(conn, id), api.Nothing{})
@@ -135,8 +136,8 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, lo
 	return nil
 }
 
-// checkTrashExpired returns an error while a closed copy has a removed image within its retention. It compares the
-// times itself, because nothing purges the trash of a closed copy.
+// checkTrashExpired returns an error if the trash of an old copy still has an image whose retention has not ended. It
+// looks at each image's time of removal, because nothing purges expired images from a copy that is no longer hosted.
 func checkTrashExpired(r *store.Store) error {
 	retention := r.Trash().Retention()
 	until := time.Now()
@@ -151,8 +152,9 @@ func checkTrashExpired(r *store.Store) error {
 	return fault.New(fault.Busy, "images that were removed at the primary are kept in it until %s", until.Format(time.RFC3339))
 }
 
-// checkReplacedCopy checks the copy in folder, which a resync has replaced. It returns an error if that copy still has
-// conflict images or unexpired trash, or cannot be opened.
+// checkReplacedCopy returns nil if the copy in folder, which a resync has replaced, may be deleted. The images that are
+// left in such a copy are conflict images: they hold writes that the resync discarded. It returns an error if the copy
+// has such images or unexpired trash, or cannot be opened.
 func (s *Service) checkReplacedCopy(folder string) error {
 	r, err := store.Open(s.deps.FS, folder)
 	if err == nil {

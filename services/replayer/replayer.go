@@ -228,7 +228,8 @@ func (s *Service) directory(dir *host.Directory) *follow.Directory {
 	return &follow.Directory{Directory: dir, Config: s.directories, Timeouts: &s.deps.Timeouts, Scrubs: s.scrubs.NewDirectory(dir)}
 }
 
-// stopOutdated stops a follower that predates the resync request or the name in r, or that was fenced.
+// stopOutdated stops the directory's running follower if that follower cannot serve the request r: because r asks for a
+// newer resync, because the directory was renamed, or because the follower was fenced.
 func (s *Service) stopOutdated(r *events.AcquireRequested) {
 	f := s.followers.Get(r.Directory)
 	if f == nil {
@@ -281,8 +282,10 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
 }
 
-// stopFollower stops a follower for a release. It abandons a follower whose disk hangs, because the successor fetches
-// from the source whatever the site's journal lacks. With KeepAll or Remove it waits indefinitely instead.
+// stopFollower stops a follower whose directory is being released. If the follower's disk hangs, stopFollower abandons
+// the follower after a timeout. That is safe because the directory's next host fetches from the source whatever the
+// site's journal lacks. With r.KeepAll (every received message must be stored) or r.Remove (the files are to be
+// deleted), it waits without a limit instead.
 func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 	if r.KeepAll || r.Remove {
 		s.followers.Stop(f)

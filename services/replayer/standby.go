@@ -49,7 +49,8 @@ func (s *Service) acquireStandby(ctx context.Context, r *events.AcquireRequested
 }
 
 // stopStandby stops the directory's standby and returns its committed mark, or zero if there is no standby. It waits
-// for one checkpoint but for no other node, so a dead owner cannot block a take-over.
+// for one checkpoint, which makes the standby's files durable. It waits for no other node, so a dead owner cannot block
+// a take-over.
 func (s *Service) stopStandby(id events.DirectoryID) events.Mark {
 	sb := s.standbys.Get(id)
 	if sb == nil {
@@ -66,9 +67,9 @@ func (s *Service) releaseStandby(ctx context.Context, r *events.ReleaseRequested
 	if !r.Remove {
 		return mark, nil
 	}
-	// A standby that lost its seat while its node was dead is removed in a fenced epoch. That fence is meant for an
-	// earlier incarnation of this service. If it stopped this incarnation, the request would be repeated to the next one,
-	// forever.
+	// If the standby lost its seat while its node was dead, the request has an epoch that is fenced. Meeting a fence
+	// normally stops the service, through the channel Ended. But this fence is meant for an earlier run of the service.
+	// If it stopped this run, the request would be repeated to the next run, forever. So the removal has no such channel.
 	unfenced := *s.shared
 	unfenced.Ended = nil
 	dir := host.NewDirectory(&unfenced, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
@@ -91,8 +92,8 @@ func (s *Service) releaseStandby(ctx context.Context, r *events.ReleaseRequested
 	return mark, nil
 }
 
-// dismissLoop calls dismissVacated periodically until ctx ends. Every node runs it, because a directory can be left
-// without any host.
+// dismissLoop periodically unregisters the standbys that have lost their seats from their journals, until ctx ends.
+// Every node runs the loop for all directories, because a directory can be left without a host that could do so.
 func (s *Service) dismissLoop(ctx context.Context) error {
 	for wait.Sleep(ctx, wait.Jitter(s.deps.Timeouts.Vacant)) {
 		s.dismissVacated(ctx, time.Now())
@@ -100,7 +101,8 @@ func (s *Service) dismissLoop(ctx context.Context) error {
 	return nil
 }
 
-// dismissVacated unregisters standbys from their journals once they have had no seat for Timeouts.Vacant.
+// dismissVacated unregisters each standby that has had no seat for Timeouts.Vacant from its directory's journal, so
+// that the standby no longer delays trimming. After an error, it leaves the remaining standbys to the next call.
 func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 	for _, seat := range s.directories.VacatedBy(now.Add(-s.deps.Timeouts.Vacant)) {
 		if err := s.shared.Followers.Dismiss(ctx, s.deps.Bus, seat.Directory, seat.Node); err != nil {
@@ -135,7 +137,8 @@ func (s *Service) softLogs() []api.SoftLog {
 	return all
 }
 
-// reportStandbys adds to a report the conflict images next to the node's standbys, and their damaged blocks.
+// reportStandbys adds two things about each of the node's standbys to a report: the conflict images (writes that a
+// resync discarded) that are kept next to its copy, and its damaged or repaired blocks.
 func (s *Service) reportStandbys(to *api.Report) {
 	for _, sb := range s.standbys.All() {
 		sb.Kept().ReportAtStandby(sb.Directory(), to)

@@ -35,8 +35,9 @@ type Deliverer struct {
 	Settled func(refused bool)
 }
 
-// Deliver runs one connection to the owner. It delivers the writes of the log's oldest epoch, and leaves when no more
-// arrive.
+// Deliver connects to the directory's owner, sends it the log's undelivered writes, and stores their outcomes. It
+// disconnects when no further write arrives for a while. Each opening of the log has its own epoch, and one call
+// delivers only the writes of the oldest epoch that has undelivered ones.
 func (d *Deliverer) Deliver(ctx context.Context) error {
 	l, req := d.Log, d.Request
 	req.Protocol = clientproto.Protocol
@@ -60,7 +61,8 @@ func (d *Deliverer) Deliver(ctx context.Context) error {
 	if err := d.settle(epoch, reply.Last, reply.Outcomes, reply.State.Seen); err != nil {
 		return err
 	}
-	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and other clients go first
+	// This client has nothing to replay during the owner's recovery, so the other clients' replays go first.
+	if err := call(conn, clientproto.Recovered); err != nil {
 		return err
 	}
 
@@ -88,6 +90,7 @@ func (d *Deliverer) Deliver(ctx context.Context) error {
 	}
 }
 
+// dial attaches to the directory's owner as a client, and returns the connection and the owner's reply.
 func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
@@ -102,10 +105,12 @@ func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *tran
 	return conn, reply, err
 }
 
-// settle stores the outcomes of an epoch's writes up to the number last. at is the owner's position.
+// settle stores in the log what the owner did with the undelivered writes of epoch (one opening of the log), up to the
+// write with the number last. A write that has no entry in outcomes is stored like a refused write. at is the owner's
+// position, which is recorded with any loss.
 func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
-		version := never // if the owner has forgotten the outcome, this log is from a backup
+		version := never // marks a refusal; the owner has forgotten an outcome only if this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		refused := i >= 0 && outcomes[i].Refused
 		if i >= 0 && !refused {
@@ -119,7 +124,8 @@ func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, a
 	return nil
 }
 
-// exchange sends a batch, and returns its outcomes, which may come in any order.
+// exchange sends a batch of consecutive writes to the owner, and returns their outcomes in the order of the batch. The
+// owner may answer in any order. data is a buffer for the data of one write.
 func exchange(conn *transport.Conn, batch []*write, data []byte) (outcomes []clienttable.Outcome, err error) {
 	first := batch[0].Number
 	for _, w := range batch {
@@ -200,8 +206,9 @@ func (l *Log) oldest() *write {
 	return l.writes[l.settled]
 }
 
-// batch returns the oldest undelivered writes of an epoch, at most as many as an owner retains outcomes for. It syncs
-// them, and the outcomes of all earlier writes.
+// batch returns the next writes to deliver: the oldest undelivered writes that belong to epoch (one opening of the
+// log). It returns no more than the owner can remember outcomes for. It syncs the log, because writes must be durable
+// here before they are delivered, and so must the outcomes of earlier writes before the owner may forget them.
 func (l *Log) batch(epoch uint64) ([]*write, error) {
 	l.mu.RLock()
 	undelivered := l.writes[l.settled:]
@@ -216,8 +223,10 @@ func (l *Log) batch(epoch uint64) ([]*write, error) {
 	return batch, l.Sync()
 }
 
-// request encodes an undelivered write for the owner, with data as the buffer. The outcomes up to answered are known.
-// For an earlier write without a known outcome, it sends a back reference, which the owner resolves.
+// request encodes an undelivered write for the owner, using data as the buffer. answered tells the owner that the
+// outcomes of the writes up to that number are stored here. The request names the version that the write expects of
+// each object. If that version comes from an earlier write whose outcome is not known yet, the request refers back to
+// that write, and the owner fills in the version.
 func (w *write) request(answered uint64, data []byte) (clientproto.Soft, error) {
 	e := events.Entry{Request: events.Request{Number: w.Number, Answered: answered}, Before: make([]events.Position, len(w.before))}
 	for i, b := range w.before {

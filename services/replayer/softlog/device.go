@@ -26,8 +26,10 @@ type device struct {
 	since    events.Position // the copy's applied position when the session began
 }
 
-// Export begins a session on an image. base is the image's current state, in a copy that has reached applied. cleared
-// is the position of the image's last clear.
+// Export begins an NBD session on an image at a soft master. Its writes go to the log, and its reads show the log's
+// writes on top of the node's copy. base is the image's current state, in a copy that has reached the position applied.
+// image finds the image again for each request. cleared is the position at which an operator last cleared the image's
+// error about lost writes.
 func (l *Log) Export(info nbd.Info, base Base, image Image, applied, cleared events.Position) (nbd.Device, error) {
 	l.Retire(applied)
 	s, err := l.join(base.ID())
@@ -75,8 +77,9 @@ func (d *device) Flush(_ context.Context, done func(error)) {
 	go func() { done(d.log.Sync()) }()
 }
 
-// view calls f while no write can be retired. Otherwise f could miss a write: first in the copy, which has not applied
-// it yet, and then in the overlay, which has dropped it.
+// view calls f with the image in the node's copy, and keeps the log from dropping writes meanwhile. f reads both the
+// copy and the log's writes on top of it. Without the lock, f could miss a write in both: first in the copy, which has
+// not applied it yet, and then in the log, which has dropped it since.
 func (d *device) view(ctx context.Context, f func(Base) error) error {
 	return d.image.Use(ctx, func(base Base) error {
 		d.log.mu.RLock()
@@ -93,8 +96,8 @@ func (d *device) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	return d.view(ctx, func(base Base) error { return d.log.overlay.read(base, p, off) })
 }
 
-// Extents implements [nbd.Device]. It describes only the start of the range: either the overlay's piece at off, or the
-// copy's extents up to the next piece.
+// Extents implements [nbd.Device]. It describes only the start of the range. If a write in the log covers off, it
+// describes the visible part of that write. Otherwise it returns the copy's extents up to the next such write.
 func (d *device) Extents(ctx context.Context, off, length uint64) (all []nbd.Extent, err error) {
 	err = d.view(ctx, func(base Base) error {
 		shown := d.log.overlay.next(base.ID(), base.ObjectSize(), off, off+length)

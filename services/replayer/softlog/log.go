@@ -75,7 +75,9 @@ type sessions struct {
 	err   error
 }
 
-// join returns the shared state for a new session.
+// join returns the state that a new session on image shares with the other sessions. It fails if the log is closed. It
+// also fails while the log still shows a write to the image that the owner has refused, because that write would vanish
+// during the session.
 func (l *Log) join(image events.ImageID) (*sessions, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,8 +108,9 @@ func (l *Log) endSessions() {
 	}
 }
 
-// change logs a change of a range, split into writes that each fit one entry. by is the state of the writer's session,
-// and since is the copy's position when that session began.
+// change appends a guest's write, zeroing or discard (as k says) to the log, split into writes that each fit one
+// journal entry. base is the image in the node's copy. by is the state of the guest's session, and since is the copy's
+// position when that session began.
 func (l *Log) change(by *sessions, since events.Position, base Base, k kind, offset, length uint64, data []byte) error {
 	h := head{Kind: k, Image: base.ID(), ImageVersion: base.Version(), Size: base.Size(), ObjectSize: base.ObjectSize()}
 	step := (events.ObjectsPerEntryMax - 1) * h.ObjectSize
@@ -146,9 +149,10 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 	return nil
 }
 
-// add appends one write, with the state of each object that its writer can see. since is the copy's position when the
-// session began. If another client has changed an object since then and the image is not shared, add records a loss and
-// fails. mu is held.
+// add appends one write to the log. For each affected object, it records the version that the writer can see, because
+// the owner accepts the write only on exactly that version. base is the image in the node's copy, and since is the
+// copy's position when the writer's session began. If another client has changed an object since then and the image is
+// not shared, add records a loss and fails. The caller holds mu.
 func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	w := &write{head: h, name: base.Name()}
 	w.Number = l.last + 1
@@ -166,9 +170,9 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 				return errors.Join(errChangedElsewhere, l.losses.Record(loss.Image{ID: w.Image}, version, errChangedElsewhere.Error()))
 			}
 			w.before[i].Version = version
-		case logged.last.version != 0: // it sees a settled write
+		case logged.last.version != 0: // the writer sees a logged write that the owner has answered
 			w.before[i].Version = logged.last.version
-		default: // it sees an undelivered write, which has no version yet
+		default: // the writer sees an undelivered write, which gets its version only from the owner
 			w.before[i].Earlier = logged.last.Number
 		}
 	}
@@ -188,7 +192,9 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	return nil
 }
 
-// track adds a write that is in a file to the in-memory state.
+// track adds the write w, whose record ends at the byte end of the file s, to the log's state in memory, so that reads
+// show it and it gets delivered. If w expects the result of an earlier undelivered write, it is linked to that write,
+// which later supplies the version.
 func (l *Log) track(w *write, s *segment, end int64) {
 	w.segment = s
 	w.end = end
@@ -204,7 +210,8 @@ func (l *Log) track(w *write, s *segment, end int64) {
 	l.overlay.add(w)
 }
 
-// findWrite returns the write of a number; nil if it is retired.
+// findWrite returns the write with the given number, or nil if the log does not hold it, as after the copy has applied
+// it.
 func (l *Log) findWrite(number uint64) *write {
 	if number > l.last {
 		return nil
@@ -279,8 +286,9 @@ const idleBytes = 1 << 20
 
 const refusal = "the owner has refused writes to it, and keeps them in a conflict image"
 
-// settle stores the outcome of the oldest undelivered write: its version, or never if it was refused, which is also
-// recorded as a loss. at is the journal's position.
+// settle stores the owner's outcome for the oldest undelivered write, which must have the given number. version is the
+// position that the write got in the journal, or the constant never if the owner refused it. A refusal is also recorded
+// as a loss at the journal position at, which makes the image's sessions fail.
 func (l *Log) settle(number uint64, version, at events.Position) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -300,7 +308,8 @@ func (l *Log) settle(number uint64, version, at events.Position) error {
 	return nil
 }
 
-// settleOldest sets the version of the oldest undelivered write, also in the later writes that refer to it.
+// settleOldest marks the oldest undelivered write as delivered, with the version that the owner gave it. It also fills
+// that version into the later writes that expect this write's result.
 func (l *Log) settleOldest(version events.Position) {
 	w := l.writes[l.settled]
 	for _, b := range w.waiting {
@@ -312,8 +321,9 @@ func (l *Log) settleOldest(version events.Position) {
 	l.undelivered -= w.dataBytes()
 }
 
-// Awaited returns the position that the copy must reach for the oldest write to be retired, which is zero if that write
-// was refused. It returns false if no write is settled.
+// Awaited returns the position that the node's copy must apply before the log can drop its oldest write. The position
+// is zero if the owner has refused that write, which can be dropped at once. The result is false if no write in the log
+// has an outcome from the owner yet.
 func (l *Log) Awaited() (events.Position, bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -326,7 +336,8 @@ func (l *Log) Awaited() (events.Position, bool) {
 	return 0, true
 }
 
-// Retire removes from the overlay the refused writes, and those that the copy includes at applied.
+// Retire drops the oldest writes that reads no longer need from the log: those that the owner has refused, and those
+// that the node's copy contains because it has applied the journal up to applied. [Log.Trim] deletes their files later.
 func (l *Log) Retire(applied events.Position) {
 	if awaited, waits := l.Awaited(); !waits || awaited > applied {
 		return
@@ -355,7 +366,9 @@ func (l *Log) Trim() error {
 	return l.trim(min(idleBytes, l.limit/4))
 }
 
-// trim is Trim, and keeps the last file while it is smaller than idle.
+// trim deletes the oldest files of the log, as long as they hold only retired writes, which the copy has applied or the
+// owner has refused. It keeps the newest file while that is smaller than idle bytes, so that the file can be appended
+// to. The caller holds mu.
 func (l *Log) trim(idle int64) error {
 	for len(l.segments) > 0 {
 		s := l.segments[0]

@@ -37,7 +37,9 @@ func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, erro
 	return l, nil
 }
 
-// load replays the log's files in order, resolves references to writes in deleted files, and cuts off a torn end.
+// load rebuilds the log's state from its files, in order, and cuts off a torn end of the last file. An undelivered
+// write may expect the result of an earlier write whose file has been deleted. load takes that version from the earlier
+// write's outcome, which is in a later file.
 func (l *Log) load(log *slog.Logger) error {
 	names, err := l.fs.ReadDir(l.folder)
 	if err != nil {
@@ -83,8 +85,9 @@ func (l *Log) load(log *slog.Logger) error {
 	return l.cutTornEnd(torn, log)
 }
 
-// replay loads one record of the file s, which ends at the byte end. The outcome of a write that is in no file any more
-// goes to gone.
+// replay loads one record, which ends at the byte end of the file s. The record is either a write or the owner's
+// outcome for a write. If it is the outcome for a write whose file has been deleted, replay puts the write's version
+// into gone, by the write's number.
 func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]events.Position) error {
 	if kind(record[0]) != settled {
 		w, err := decodeWrite(record)
@@ -120,8 +123,9 @@ func (l *Log) isNextNumber(number uint64) bool {
 	return number > l.last && (len(l.writes) == 0 || number == l.last+1)
 }
 
-// cutTornEnd truncates the last file after its records and syncs them, which a killed process may not have done. The
-// torn bytes were never flushed unless the disk has damaged them. In case it has, they are saved in a separate file.
+// cutTornEnd truncates the log's last file after its last valid record, and syncs the file, which a killed process may
+// not have done. torn is the bytes after that record. Normally they belong to a write that was never flushed. But the
+// disk may have damaged flushed writes, so the bytes are first saved in a separate file.
 func (l *Log) cutTornEnd(torn []byte, log *slog.Logger) error {
 	s := l.newest()
 	if len(torn) > 0 {

@@ -73,8 +73,9 @@ func (v overlay) remove(w *write) {
 	}
 }
 
-// read fills p with an image's bytes from offset on. It reads the copy only where the overlay has nothing, so that a
-// bad block no longer fails reads once it is overwritten.
+// read fills p with an image's bytes from offset on. They come from the overlay (the writes in the soft master's log)
+// where it has any, and otherwise from base, the image in the node's copy. Overwritten parts of the copy are not read
+// at all, so a bad block there no longer fails reads.
 func (v overlay) read(base Base, p []byte, offset uint64) error {
 	end := offset + uint64(len(p))
 	for at := offset; at < end; {
@@ -96,7 +97,8 @@ func (v overlay) read(base Base, p []byte, offset uint64) error {
 	return err
 }
 
-// next returns the first piece of an image that reaches into [offset, end); an empty one at end if there is none.
+// next returns the first piece (the visible part of a logged write) of an image that overlaps [offset, end). If there
+// is none, it returns an empty piece at end.
 func (v overlay) next(image events.ImageID, objectSize, offset, end uint64) piece {
 	for index := offset / objectSize; index*objectSize < end; index++ {
 		if o := v[objectKey{image, index}]; o != nil {

@@ -69,7 +69,7 @@ func (c *Directories) Watch(ctx context.Context, b *bus.Bus) error {
 // Loaded returns a channel that is closed once the stream has been read to its end.
 func (c *Directories) Loaded() <-chan struct{} { return c.loaded }
 
-// Apply folds one fact of the stream into the table.
+// Apply updates the directories' settings, seats and schedules with one fact of the stream DIRECTORIES.
 func (c *Directories) Apply(fact events.Fact) {
 	var id events.DirectoryID
 	var settings Settings
@@ -139,7 +139,8 @@ func (c *Directories) Apply(fact events.Fact) {
 	c.changed.Notify()
 }
 
-// restore replaces the table by the fold of a snapshot.
+// restore replaces all settings, seats and schedules by those in a snapshot of the stream DIRECTORIES. A seat that was
+// already known to be vacated keeps the time since which it has been vacant.
 func (c *Directories) restore(snapshot *events.StreamSnapshot) {
 	restored := NewDirectories(c.onForgotten)
 	for _, fact := range events.Expand(0, snapshot) {
@@ -159,8 +160,8 @@ func (c *Directories) restore(snapshot *events.StreamSnapshot) {
 	c.changed.Notify()
 }
 
-// updateMembership changes a directory's membership. c.changed wakes the goroutines of every directory, so it
-// fires only for changes that a follower or standby acts on.
+// updateMembership applies change to the record of a directory's seats. Notifying c.changed wakes the goroutines of
+// every directory, so it notifies only for changes that a follower or standby acts on.
 func (c *Directories) updateMembership(id events.DirectoryID, change func(*membership)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -252,7 +253,8 @@ func (c *Directories) Schedules(name events.DirectoryName) map[string]events.Tre
 // before reading the settings.
 func (c *Directories) Changed() <-chan struct{} { return c.changed.Watch() }
 
-// ApplyDelay returns how long a message is held back before it is applied.
+// ApplyDelay returns how long a replica holds a received message back before it applies the message. The result is
+// practically infinite for a paused replica, and for a delayed replica whose primary has removed the directory.
 func (s Settings) ApplyDelay() time.Duration {
 	if s.Paused || (s.HasEnded() && s.Delay > 0) { // received messages that are held back stay unapplied
 		return forever
@@ -263,7 +265,8 @@ func (s Settings) ApplyDelay() time.Duration {
 // HasEnded reports whether the primary has removed the directory.
 func (s Settings) HasEnded() bool { return s.Ended.Site != "" }
 
-// Halted reports whether the copy is to have no source.
+// Halted reports whether the replica must not follow any source, because it is paused or its primary has removed the
+// directory.
 func (s Settings) Halted() bool { return s.Paused || s.HasEnded() }
 
 // MayAutoResync reports whether a disconnected copy may resync automatically now.

@@ -7,11 +7,16 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// sourceAhead returns an upper bound of what a forced promotion would lose. The copy ends at received, and its newest
-// claim may be nil. The difference from the source's last head is such a bound only if that head continues the copy.
+// sourceAhead estimates how much a forced promotion of this replica would lose. The result is an upper bound if its
+// field Known is set. received is the end of the history that the promoted copy would have. claim is the copy's newest
+// claim, or nil. resyncDue means that the copy still has to be resynced.
+//
+// Normally the loss is the difference between received and the primary's last head, its report of where its journal
+// ends. That difference is a bound only if the head continues the copy's history. So a split brain, a replaced primary
+// and a pending resync are special cases.
 func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim *events.TagClaimed, resyncDue bool) api.Ahead {
 	switch {
-	case b.split != nil:
+	case b.split != nil: // a split brain: all that the other site has written since the split would be lost
 		seen := stampOf(b.splitAt)
 		ahead := api.Ahead{Entries: b.split.Theirs.Entries, Bytes: b.split.Theirs.Bytes, Site: b.split.Peer, LastSeen: seen, Known: true}
 		ahead.Measured = ahead.Entries == 0
@@ -29,7 +34,7 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	ahead := api.Ahead{
 		Site:     cmp.Or(primary.headOrigin(), primary.headSite),
 		LastSeen: stampOf(primary.lastContact()),
-		Measured: primary.dating == measured,
+		Measured: primary.dating == measured, // the contact was timed by elapsed time, not by a time of day
 	}
 	if !ahead.Measured {
 		ahead.LastSeen = primary.earliestStamp()
@@ -39,6 +44,7 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	}
 
 	ahead.Known = primary.dating != undated
+	// With synchronous mirroring, a copy that has reached the confirmed position loses no flushed write.
 	hasAllConfirmed := primary.head.Confirmed != 0 && primary.head.Confirmed <= received.Position
 	ahead.Synchronous = !resyncDue && hasAllConfirmed
 	if successor := primary.successor(claim); successor != nil && !successor.Recreated { // nothing was ever heard of its writes
@@ -60,6 +66,7 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	}
 	ahead.Seconds = max(0, period.Seconds())
 	ahead.Known = ahead.Known && period > -clockTolerance
+	// Idle is how long the primary is known to have written nothing after its last entry.
 	idleUntil := ahead.LastSeen
 	if primary.seen() {
 		idleUntil = primary.head.At + events.Instant(primary.confirmedFor())
@@ -68,7 +75,9 @@ func sourceAhead(primary *primaryState, b *blockage, received events.Mark, claim
 	return ahead
 }
 
-// divergedAt returns the earliest time that either site's clock gives for a split, and at most latest.
+// divergedAt returns the earliest time at which the two histories of a split brain may have diverged. It is the
+// earliest of the times that the two sites have recorded for their last common entry, their own writes and their own
+// claims. The result is no later than latest.
 func divergedAt(s *api.Split, latest events.Instant) events.Instant {
 	times := []events.Instant{s.CommonTime}
 	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {

@@ -22,8 +22,9 @@ import (
 // again: it may have lost messages that were already read, and continued differently.
 const claimTimeout = time.Second
 
-// receiveHeadsV010 processes the heads of a source of release 0.1.0, which publishes one per directory every second.
-// The logged mark gives the lag, and the safe mark allows messages to be applied.
+// receiveHeadsV010 receives the heads (reports of where the journal ends) of a source of release 0.1.0, which publishes
+// a head for each directory every second. A head's logged mark gives the lag, and its safe mark says which received
+// messages may be stored. The function runs until ctx ends, and fails if the source falls silent.
 func (s *Session) receiveHeadsV010(ctx context.Context) error {
 	heads := make(chan *nats.Msg, 64)
 	sub, err := s.Source.subscribeHeads(heads)
@@ -50,7 +51,9 @@ func (s *Session) receiveHeadsV010(ctx context.Context) error {
 	}
 }
 
-// handleHeadV010 processes one head. It returns [ErrReconnect] if a claim is overdue (see claimTimeout).
+// handleHeadV010 processes one encoded head (a report of where the journal ends) of a source of release 0.1.0. If heads
+// have named a newer tag for claimTimeout and that tag's claim has still not arrived, it returns [ErrReconnect]. The
+// source may then have lost messages that were already read, so the place to read from must be found again.
 func (s *Session) handleHeadV010(data []byte) error {
 	fact, err := events.Unmarshal(data)
 	if err != nil {
@@ -79,9 +82,10 @@ func (s *Session) handleHeadV010(data []byte) error {
 	return nil
 }
 
-// readJournal receives the source's journal through JetStream, from the sequence from on. The first message may be the
-// last one that the copy has stored. Reading it again verifies, without an extra round trip, that the journal is
-// unchanged.
+// readJournal receives the journal of a source of release 0.1.0 through JetStream, beginning at the sequence number
+// from. If from is that of the last message that the copy has stored, the message is only compared with what the copy
+// has. That verifies, without an extra round trip, that the source's journal is unchanged. If the message differs or is
+// gone, readJournal returns [ErrJournalChanged].
 func (s *Session) readJournal(ctx context.Context, from uint64) error {
 	rereading := from == s.Source.resumeAt.sequence
 	err := s.Source.Journal.Follow(ctx, from, func(m bus.Message) error {
@@ -118,8 +122,9 @@ func (s *Source) OpenJournalIfV010(ctx context.Context) error {
 	return s.OpenJournal(ctx)
 }
 
-// Preopen opens the previously followed journal, if src is at the same site, and sets src.Journal and src.resumeAt. It
-// runs in parallel with the request for the source's state, which saves a round trip.
+// Preopen opens the journal that the last session read through JetStream, if src is the same site as then, and sets
+// src.Journal. If that journal was not recreated and still reaches the last stored message, it also sets src.resumeAt
+// to that message. Preopen runs in parallel with the request for the source's state, which saves a round trip.
 func (b *Bookmark) Preopen(ctx context.Context, src *Source) {
 	at := b.stored
 	if at.siteID != src.SiteID || at.created.IsZero() { // zero: the journal was read through a feed
@@ -135,8 +140,9 @@ func (b *Bookmark) Preopen(ctx context.Context, src *Source) {
 	}
 }
 
-// resumeSequence returns where to start reading the source's journal for a copy that ends at mark: at the message after
-// mark, or at the last known sequence of the message that ends at mark.
+// resumeSequence returns the JetStream sequence number at which a copy that ends at mark starts reading the source's
+// journal. Normally that is the message after mark. But if [Bookmark.Preopen] has remembered the message that ends at
+// mark, the result is that message itself, which the reader then only verifies.
 func (b *Bookmark) resumeSequence(ctx context.Context, src *Source, mark events.Mark) (uint64, error) {
 	if src.resumeAt.stream == src.Registration.Stream && src.resumeAt.ends.Same(mark) && mark != (events.Mark{}) {
 		return src.resumeAt.sequence, nil // readJournal checks that the message is still there
@@ -151,7 +157,8 @@ func (b *Bookmark) resumeSequence(ctx context.Context, src *Source, mark events.
 	return applier.Find(ctx, src.Journal, mark)
 }
 
-// isMirroringOffThere reports whether a site has refused for that reason. No release gives the refusal a code of its own.
+// isMirroringOffThere reports whether err is another site's refusal because mirroring is disabled at that site. It
+// matches the text, because no release gives this refusal an error code of its own.
 func isMirroringOffThere(err error) bool {
 	return err != nil && strings.HasSuffix(err.Error(), " is disabled there")
 }

@@ -33,7 +33,9 @@ func (n *wakeSignal) channel() chan struct{} {
 
 func (n *wakeSignal) notify() { wait.Wake(n.channel()) }
 
-// confirming reports whether the source blocks flushes until a copy like this one confirms them.
+// confirming reports whether this copy must send confirmations, because the source mirrors synchronously: a guest's
+// flush there waits until a replica confirms that it has the writes. A staging copy and a copy at the source's own site
+// never confirm.
 func (s *Session) confirming() bool {
 	head := s.Head()
 	if head == nil || !head.Confirm {
@@ -42,7 +44,9 @@ func (s *Session) confirming() bool {
 	return !s.Copy.Borrowed() && s.Source.SiteID != s.Dir.Service.Node.Site.UUID
 }
 
-// syncForSource starts a sync of the journal if flushes wait for it and all safe messages are stored.
+// syncForSource speeds up synchronous mirroring, in which guests' flushes at the source wait until this copy has made
+// their writes durable. It starts a sync of the local journal once the journal has all received messages that the
+// source has reported safe.
 func (s *Session) syncForSource() {
 	if !s.confirming() {
 		return
@@ -54,8 +58,9 @@ func (s *Session) syncForSource() {
 	}
 }
 
-// runConfirmations sends the result of [Session.Confirmation] to the source whenever it changes, and again after a
-// failed request, for as long as the source's heads request confirmations. It returns when ctx ends.
+// runConfirmations serves synchronous mirroring until ctx ends. While the source asks for confirmations, it tells the
+// source how far this copy is durable, so that guests' flushes there can complete. It sends a confirmation whenever the
+// content changes, and again after a failed request.
 func (s *Session) runConfirmations(ctx context.Context) error {
 	var sending errgroup.Group
 	sending.SetLimit(confirmsMax)
@@ -90,9 +95,11 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 	}
 }
 
-// Confirmation returns the mark up to which this copy could be promoted, or the reason why it cannot confirm any.
-// complete is the result of Store.Complete. Delayed messages count, because a promotion applies them, unless they
-// include a restore that the copy cannot apply.
+// Confirmation returns what this copy tells a source that mirrors synchronously: the mark up to which the copy could be
+// promoted, or else the reason why it can promise nothing. complete says whether the copy's first sync has ended.
+//
+// Stored messages that a configured delay holds back count as confirmed, because a promotion applies them. The
+// exception is that they include a restore that the copy cannot apply.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
 	confirmation := api.Confirmation{Follower: s.Source.Follower, Site: s.Source.FollowerSite}
 	safe, sure := s.Copy.Applier.SafeReachable()
@@ -103,7 +110,7 @@ func (s *Session) Confirmation(complete bool) api.Confirmation {
 		confirmation.Unfit = api.UnfitIncomplete
 	case s.Copy.Store.CheckIntact() != nil:
 		confirmation.Unfit = api.UnfitQuarantined
-	case !sure:
+	case !sure: // the stored messages include a restore that the copy may be unable to apply
 		confirmation.Unfit = api.UnfitRestoring
 	default:
 		confirmation.Safe = safe

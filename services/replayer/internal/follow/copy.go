@@ -46,7 +46,8 @@ func (c *Copy) AwaitReplay(ctx context.Context) error {
 	return err
 }
 
-// storeOldest moves the inbox's oldest message into the journal.
+// storeOldest moves oldest, the first message in the inbox of received messages, into this site's journal. whileFull
+// decides whether to wait and retry if the journal has no space.
 func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
 	// recordingRefusals is whileFull, but also records whether the journal had space for the message.
 	recordingRefusals := func(ctx context.Context, store func() error) error {
@@ -59,7 +60,8 @@ func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull h
 		})
 	}
 	if err := c.Accept(ctx, oldest, recordingRefusals); err != nil {
-		// The writer that has overtaken this append may be an earlier attempt, stored late.
+		// After these errors, the journal may have the message after all. ErrOvertaken says that another append came
+		// first, but that append may be an earlier attempt to store the same message.
 		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken)
 		return err
 	}
@@ -67,9 +69,10 @@ func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull h
 	return nil
 }
 
-// RecoverEnd passes the applier any message that the journal stored without acknowledging it, as when a lost link
-// interrupts an append. Otherwise the next source might send a different message for the same position. It does nothing
-// if the last append had a definite result.
+// RecoverEnd finds out where the local journal really ends after an append with an unknown result, as when a lost link
+// has interrupted the append. If the journal has stored the message after all, RecoverEnd passes it to the applier.
+// Otherwise the next source might send a different message for the same position. RecoverEnd does nothing if the last
+// append had a definite result.
 func (c *Copy) RecoverEnd(ctx context.Context) error {
 	if !c.endUnknown {
 		return nil
@@ -96,7 +99,9 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 // message that a crash may have left partly applied has been reapplied.
 func (c *Copy) Consistent() bool { return c.Store.Complete() && c.Replayed.Load() }
 
-// promotable returns the mark that the copy would reach if it were promoted now. Without space, it would drop its inbox.
+// promotable returns the mark that the copy would reach if it were promoted now. Normally that includes the inbox, the
+// received messages that are not in the journal yet. But if there is no space to store them (full is set, or the
+// journal has refused a message), a promotion would drop them.
 func (c *Copy) promotable(full bool) events.Mark {
 	if full || c.refused.Load() {
 		return c.Applier.Marks().Safe
@@ -171,9 +176,10 @@ func (in *Inbox) reset(mark events.Mark) {
 	in.changed.Notify()
 }
 
-// begin records p, the source's safe position from before the first message was read. If p is in a later tag than the
-// inbox's end, that tag's claim is safe, and so is every message before it. Those messages must be stored without
-// waiting for the claim, because a backlog of earlier tags can be larger than the inbox.
+// begin tells an empty inbox that the source's journal is safe (durable) up to p. The source must have reported p
+// before the first message is read. If p is in a later tag than the inbox's end, then that tag's claim is safe, and so
+// is every message before the claim. Those messages must be stored without waiting for the claim to arrive, because a
+// backlog of earlier tags can be larger than the inbox.
 func (in *Inbox) begin(p events.Position) {
 	in.mu.Lock()
 	later := p.Tag() > in.end.Position.Tag()
@@ -192,8 +198,11 @@ func (in *Inbox) begin(p events.Position) {
 // fit. The next session passes that claim's tag to [Inbox.begin] before it reads.
 var errClaimBlocked = fmt.Errorf("the inbox has no space for the claim that makes its messages safe: %w", ErrReconnect)
 
-// put adds a message that continues the last one. It waits while the inbox is full, but returns errClaimBlocked if the
-// inbox can never drain. budget lowers inboxBytesMax, unless it is zero.
+// put appends a received message, which must continue the previous one, to the inbox. It waits while the inbox is full.
+// A budget other than zero lowers the inbox's capacity in bytes.
+//
+// Messages leave the inbox only once they are safe (durable at the source). If the oldest message can become safe only
+// through a claim that has yet to arrive, a full inbox would never drain, and put returns errClaimBlocked.
 func (in *Inbox) put(ctx context.Context, r host.Message, budget int) error {
 	blocked := false
 	err := in.wait(ctx, func() bool {
@@ -217,15 +226,17 @@ func (in *Inbox) put(ctx context.Context, r host.Message, budget int) error {
 	return err
 }
 
-// claimPending reports whether the claim of tag is still needed: it has not arrived, and was not safe before reading
-// began. The caller holds mu.
+// claimPending reports whether the inbox must receive the claim of tag before it may treat the earlier messages as safe
+// (durable at the source). That is so unless the claim has arrived, or was already safe when reading began. The caller
+// holds mu.
 func (in *Inbox) claimPending(tag events.Tag) bool {
 	return tag > in.end.Position.Tag() && tag > in.safeBefore
 }
 
-// markSafe records that the source has reported everything up to p safe. A position in a later tag marks nothing until
-// that tag's claim has been received, because the source may have lost messages of the earlier tag that are in the
-// inbox. The result reports whether p is waiting for such a claim (see claimPending).
+// markSafe records that the source has reported its journal safe (durable) up to p, so that the inbox's messages up to
+// p may be stored. If p is in a later tag than the last received message, nothing is marked yet. The source may have
+// lost messages of the earlier tag that are in the inbox, and only the new tag's claim tells. The result reports
+// whether the inbox waits for that claim.
 func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -243,7 +254,8 @@ func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
 	return false
 }
 
-// awaitSafe waits until the oldest message is safe and returns it. The message stays until drop is called.
+// awaitSafe waits until the source has reported the inbox's oldest message safe (durable there), and returns that
+// message. The message stays in the inbox until drop is called.
 func (in *Inbox) awaitSafe(ctx context.Context) (r host.Message, err error) {
 	err = in.wait(ctx, func() bool {
 		if len(in.messages) == 0 || in.messages[0].Decoded.Ends().Position > in.safe {

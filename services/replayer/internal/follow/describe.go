@@ -29,7 +29,8 @@ func (st *Status) JournalCondition() host.JournalCondition {
 	return condition
 }
 
-// Query is Describe after refreshing the journal's size.
+// Query answers a request for the directory's status. Unlike [Status.Describe], it first asks JetStream for the
+// journal's current size, and it also reports whether the copy is empty.
 func (st *Status) Query(ctx context.Context) (api.Status, error) {
 	own := st.Copy()
 	if own != nil {
@@ -42,7 +43,8 @@ func (st *Status) Query(ctx context.Context) (api.Status, error) {
 	return s, nil
 }
 
-// WithProgress returns job, which is the running one, with the progress and state that only this process has.
+// WithProgress completes the stored record of the running first sync, resync or verification. It returns job with its
+// progress, its bandwidth limit and its current state, which are not stored.
 func (st *Status) WithProgress(job api.Job) api.Job {
 	settings := st.dir.Settings()
 	progress := st.Jobs.Meter.Load()
@@ -54,7 +56,7 @@ func (st *Status) WithProgress(job api.Job) api.Job {
 	case job.State == events.JobIsFinalizing:
 	case settings.Paused:
 		job.State = events.JobIsPaused
-	case job.Type != events.JobVerify && (progress == nil || st.IsHalted()):
+	case job.Type != events.JobVerify && (progress == nil || st.IsHalted()): // it waits for a source or in the queue
 		job.State = events.JobIsCreated
 	}
 	return job
@@ -67,7 +69,8 @@ func (st *Status) Describe() api.Status {
 	return s
 }
 
-// describe is Describe without the hindrance, which is derived from its result.
+// describe builds the replica's status: its state, errors, jobs and lag, and what a forced promotion would lose. It
+// leaves out the hindrance, which is derived from this result.
 func (st *Status) describe() api.Status {
 	s := st.dir.Status(events.Slave)
 	if job := st.Jobs.latest.Load(); job != nil && job.Type != "" && job.Ending == "" {
@@ -127,7 +130,8 @@ func (st *Status) describe() api.Status {
 	lag := st.lag(&primary, applied, tag, time.Now())
 	s.Lag = st.catchUp.annotate(lag, time.Now())
 	s.Arrived = min(received-min(applied.Bytes, received), s.Lag.Bytes)
-	if s.Lag.Entries > 0 && st.journalFeed != nil { // what waits here, for a delay or the disk, does not wait for the link
+	// Only the bytes that have not arrived can be waiting for the link. The others wait for a delay or for the disk.
+	if s.Lag.Entries > 0 && st.journalFeed != nil {
 		s.Lag.Capped = st.journalFeed.CapHoldsBack(s.Lag.Bytes - s.Arrived)
 		s.Lag.LinkFull = st.journalFeed.LinkHoldsBack(s.Lag.Bytes - s.Arrived)
 	}
@@ -147,8 +151,8 @@ func (st *Status) describe() api.Status {
 	return s
 }
 
-// describeProblems overrides the state for a split brain, a stall or an outage, and adds the cause. The caller holds
-// mu.
+// describeProblems corrects the state in s if the replica is in a split brain, is stalled or cannot reach a site, and
+// adds the cause as the error. h is the last known state of the primary. The caller holds mu.
 func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 	s.Split = st.blockage.split
 	if s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
@@ -178,7 +182,8 @@ func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 	}
 }
 
-// describeHalt shows that the copy is paused or waits for a slot. The caller holds mu.
+// describeHalt shows in s that the copy is paused, or that it waits in the site's queue of first syncs and resyncs. The
+// caller holds mu.
 func (st *Status) describeHalt(s *api.Status) {
 	switch {
 	case st.paused:
@@ -222,16 +227,18 @@ func (st *Status) idle() bool {
 	return h.keptCurrent() && st.Lag(time.Now()) == api.Lag{}
 }
 
-// lag computes the lag of a copy whose last claim is tag. A halted copy receives no heads, so the primary does not count
-// as silent. The caller holds mu.
+// lag computes how far a copy that has applied up to applied lags its primary, whose last known state is h. tag is the
+// copy's newest claim, or nil. A halted (paused, queued or ending) copy does not listen to the primary, so the primary then
+// does not count as silent. The caller holds mu.
 func (st *Status) lag(h *primaryState, applied events.Mark, tag *events.TagClaimed, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
 	l.Seconds = max(l.Seconds, secondsSince(h.successor(tag), now))
 	if h.divergedAt != 0 { // the positions of two histories do not compare
 		l.Seconds = max(l.Seconds, h.now(now).Sub(h.divergedAt.Time()).Seconds())
 	}
-	// Without a head, as after a take-over, only the copy's last entry bounds its age. That would be a false alarm for an
-	// idle directory whose first head is about to arrive.
+	// If the primary has not reported its journal's end (its head), as after a take-over, the lag can only be taken
+	// as the age of the copy's last entry. For an idle directory that age is a false alarm, so it is not used while
+	// the first head may be about to arrive.
 	noHeadExpected := st.halted() || l.SilentFor > 0
 	if h.head == nil && applied.Time != 0 && noHeadExpected {
 		l.Seconds = max(l.Seconds, now.Sub(applied.Time.Time()).Seconds())

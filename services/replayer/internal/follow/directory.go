@@ -125,8 +125,8 @@ func (d *Directory) Here() hints.Place {
 	return hints.Place{Site: node.Site.Name, URL: node.URL}
 }
 
-// DropLocal deletes the data of the local images that this site wrote as primary. It does nothing until r's newest
-// claim is from another site.
+// DropLocal deletes the data of the local images that this site wrote while it was primary. It does so only once
+// another site has taken over, which shows in the newest claim of the copy r.
 func (d *Directory) DropLocal(ctx context.Context, r *store.Store) error {
 	if tag := r.Tag(); tag == nil || tag.Site == d.Service.Node.Site.UUID {
 		return nil

@@ -21,7 +21,9 @@ const (
 	absenceDelayMax = 5 * time.Minute
 )
 
-// SetEnding records whether the site that the copy has followed says that the directory is removed.
+// SetEnding records whether the site that the replica has followed says that it has removed the directory. When a
+// removal is first heard of, SetEnding also publishes it with the directory's usage, so that the policy service ends
+// the replica soon.
 func (st *Status) SetEnding(ctx context.Context, removed bool) {
 	st.mu.Lock()
 	news := removed && st.endingSince.IsZero()
@@ -40,7 +42,8 @@ func (st *Status) SetEnding(ctx context.Context, removed bool) {
 	}
 }
 
-// IsEnding reports whether the copy waits for policy to end it.
+// IsEnding reports whether the replica has recently heard that its primary has removed the directory, and now waits for
+// the policy service to end it.
 func (st *Status) IsEnding() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -52,7 +55,9 @@ func (st *Status) ending() bool {
 	return !st.endingSince.IsZero() && time.Since(st.endingSince) < endingGrace
 }
 
-// describeEnd shows an open copy that has ended, or is about to, as stopped. The caller holds mu.
+// describeEnd shows in s that the primary has removed the directory, so that the replica has ended or is about to end.
+// If the copy is open, it is then shown as stopped and without errors. describeEnd also sets s.Absent if the replica
+// fails because the peers have no such directory. The caller holds mu.
 func (st *Status) describeEnd(s *api.Status) {
 	if settings := st.dir.Settings(); settings.HasEnded() {
 		s.Ended = &settings.Ended
@@ -68,8 +73,9 @@ func (st *Status) describeEnd(s *api.Status) {
 	s.Absent = s.State == string(Errored) && (s.Absent || isAbsence(st.err))
 }
 
-// isEmpty reports whether a copy with the status s has no image, trash, history or replaced copy, and no entries that
-// could bring one.
+// isEmpty reports whether the copy, whose status is s, holds no data at all. It must have no image, no trash, no
+// restore point and no old copy that a resync has replaced. It must also have no unapplied entries, which could create
+// an image.
 func (c *Copy) isEmpty(s api.Status) bool {
 	if s.Contents == nil || s.Contents.Images+len(s.Quarantined) > 0 || s.Applied.Position < s.Position.Position {
 		return false
@@ -100,7 +106,8 @@ func MarkAbsent(err error) error {
 	return err
 }
 
-// RecordAnswer takes the result of asking a peer for the directory.
+// RecordAnswer remembers whether a peer has answered that it has no such directory. err is the result of asking the
+// peer for the directory.
 func (st *Status) RecordAnswer(peer events.PeerAdded, err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -111,8 +118,9 @@ func (st *Status) RecordAnswer(peer events.PeerAdded, err error) {
 	}
 }
 
-// AbsenceDelay records how an attempt to follow has failed. It returns the least time until the next one, which is zero
-// unless the directory is absent, and was so before.
+// AbsenceDelay takes the error of a failed attempt to follow, and returns the least time to wait before the next
+// attempt. The delay is zero unless both this attempt and the previous one found that no peer has the directory. It
+// then grows with the length of that absence.
 func (st *Status) AbsenceDelay(err error) time.Duration {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -47,7 +47,8 @@ func reopenFeed(ctx context.Context, src *Source, cause error, open func() (*fee
 	}
 }
 
-// receiveHeads processes the heads that arrive by feed.
+// receiveHeads opens a feed of the source's heads (its reports of where its journal ends), and processes them until an
+// error occurs or ctx ends. If the source moves the directory to another host, the feed is reopened.
 func (s *Session) receiveHeads(ctx context.Context) error {
 	open := func() (*feed.Feed, error) {
 		heads, _, err := s.Source.openFeed(ctx, api.FeedRequest{}, feed.Part{})
@@ -62,7 +63,9 @@ func (s *Session) receiveHeads(ctx context.Context) error {
 	return err
 }
 
-// readHeads processes the heads of one feed until the first error, and closes the feed.
+// readHeads processes the source's heads (its reports of where its journal ends) from one feed. Each head updates the
+// lag, and says which received messages are durable at the source and so may be stored here. At the first error,
+// readHeads closes the feed and returns.
 func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
 	defer heads.Close()
 	s.Status.Primary.setFeed(heads)
@@ -84,8 +87,9 @@ func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
 	}
 }
 
-// openJournalFeed requests the source's journal from the message after mark. If that journal does not continue mark, it
-// returns the same errors as [applier.Find], or [ErrJournalChanged].
+// openJournalFeed opens a feed of the source's journal that begins with the message after mark. It fails if that
+// journal ends before mark, has been trimmed past mark, or has a different history. It returns [ErrJournalChanged] if
+// the journal has been recreated since the previous feed from this source.
 func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.Feed, error) {
 	journal, reply, err := s.Source.openFeed(ctx, api.FeedRequest{Journal: true, Mark: mark}, s.Bookmark.partial)
 	if err != nil {
@@ -138,8 +142,8 @@ func (s *Session) readFeed(ctx context.Context, journal *feed.Feed) (err error) 
 	return err
 }
 
-// readMessages receives from one feed until the first error. It closes the feed, and saves a partly received message in
-// the bookmark.
+// readMessages receives journal messages from one feed until the first error. It then closes the feed, and saves any
+// partly received message in the session's bookmark, so that the next feed can continue in the middle of that message.
 func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 	defer func() { s.Bookmark.partial = journal.Close() }()
 	s.Status.setJournalFeed(journal)
@@ -165,8 +169,9 @@ func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 // headPollInterval is how often awaitHead checks for the first head. A source sends one every second.
 const headPollInterval = 20 * time.Millisecond
 
-// handleHead records a head for the lag, and starts the confirmations or the checkpoint that it requests. It returns
-// [ErrReconnect] if the head lists this copy as disconnected.
+// handleHead processes a head, the source's report of where its journal ends, which arrived at the time at. It records
+// the head for computing the lag. If the head asks for confirmations (synchronous mirroring) or for a checkpoint, it
+// starts them. It returns [ErrReconnect] if the head says that the source's journal no longer waits for this copy.
 func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 	applied := s.Copy.Applier.Marks().Applied
 	if s.Copy.Borrowed() { // during a resync the lag is that of the old copy, however far the staging copy has come
@@ -179,7 +184,7 @@ func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 		s.confirmRequested.notify()
 	}
 	s.Copy.Applier.SetSourceHead(head.Safe)
-	if head.Pressed {
+	if head.Pressed { // the source's journal is short of space, and a checkpoint here lets it trim
 		s.Copy.Applier.RequestCheckpoint()
 	}
 	if slices.Contains(head.Disconnected, s.Source.Follower) {
@@ -188,8 +193,9 @@ func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 	return nil
 }
 
-// awaitHead waits for the source's first head if the last session ended because a claim did not arrive. [Inbox.begin]
-// needs that head to treat the messages before the claim as safe.
+// awaitHead waits for the source's first head (its report of how far its journal is durable), but only if the last
+// session ended while waiting for a new tag's claim. With a head from before reading begins, [Inbox.begin] can release
+// the messages that precede the claim, so this session does not get stuck in the same way.
 func (s *Session) awaitHead(ctx context.Context) {
 	if !s.Bookmark.claimMissed.Swap(false) {
 		return

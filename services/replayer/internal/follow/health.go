@@ -29,7 +29,8 @@ var (
 	ErrDropped = errors.New("it lags so far that the journal does not wait for it")
 )
 
-// HealthOf returns the health of a complete, open copy. shortage is the result of [Status.Shortage].
+// HealthOf returns the health of a complete, open copy. A full disk or a quarantined image makes the copy faulty.
+// shortage is the error with which the copy waits for space, or nil.
 func HealthOf(own *Copy, shortage error) host.Health {
 	if diskspace.FullDisk(shortage) != "" {
 		return host.Faulty(shortage)
@@ -54,7 +55,9 @@ type Pace struct {
 	Slow       bool
 }
 
-// Next returns the pace of a copy with a backlog of that many bytes, in a journal of at most limit bytes.
+// Next returns p updated with a new sample: the copy has yet to apply backlog bytes of a journal that holds at most
+// limit bytes. The copy becomes slow if its backlog stays above a threshold for timeout, or at once if the backlog
+// exceeds half of the journal. It stays slow until the backlog is down to a quarter of the threshold.
 func (p Pace) Next(backlog, limit uint64, now time.Time, timeout time.Duration) Pace {
 	threshold := min(limit/4, slowBacklogBytes)
 	switch {
@@ -83,10 +86,13 @@ func (c *Copy) Stalled() error {
 	return c.Copy.Stalled()
 }
 
-// JournalShouldWait reports whether the journal should delay trimming for a copy on whose account it retains that many
-// bytes. waiting is the current setting. The journal stops waiting for an unhealthy copy at half of the limit, before
-// any writer blocks; the copy is rebuilt if the journal is then trimmed past it. Waiting resumes for a healthy copy at
-// a quarter of the limit.
+// JournalShouldWait reports whether the journal should keep the messages that a copy still needs, rather than trim
+// them. waiting says whether it does so now. retained is the bytes that it keeps for this copy, and limit is its
+// capacity.
+//
+// The journal stops waiting for an unhealthy copy once retained exceeds half of the limit, before any writer blocks.
+// The copy is rebuilt if the journal is then trimmed past it. Waiting resumes when the copy is healthy and retained is
+// down to a quarter of the limit.
 func JournalShouldWait(waiting bool, condition events.Condition, retained, limit uint64) bool {
 	if condition == events.CopySound {
 		return waiting || retained <= limit/4

@@ -45,8 +45,9 @@ func (st *Status) hindrance(s api.Status) *api.Hindrance {
 	return h
 }
 
-// stoppedBy returns what keeps a replica from applying its primary's journal, or "". It prefers the cause that an operator
-// must end first. A silent source is no hindrance, because the replica could not tell it.
+// stoppedBy returns what keeps a replica with the status s and the last error err from applying its primary's journal,
+// or "" if nothing does. Of several causes, it returns the one that an operator must remove first. An unreachable
+// source does not count, because hindrances are reported to the primary, and that report could not be delivered.
 func stoppedBy(s api.Status, paused bool, err error) api.HindranceKind {
 	switch {
 	case paused:
@@ -63,7 +64,7 @@ func stoppedBy(s api.Status, paused bool, err error) api.HindranceKind {
 		return ""
 	case s.State == string(Disconnected):
 		return api.HindranceDisconnected
-	case s.Place > 0:
+	case s.Place > 0: // its place in the site's queue of first syncs and resyncs
 		return api.HindranceQueued
 	case errors.Is(err, ErrMirroringOff):
 		return api.HindranceMirroringOff

@@ -76,9 +76,10 @@ func (j *Jobs) Cancelled() (request uint64, at events.Position) {
 	return j.record.CancelledRequest, j.record.CancelledAt
 }
 
-// BeginCopying starts the job of a first sync or resync, and fails a running verification. If a first sync or resync is
-// running already, that job continues: both end in a complete copy, and the node's files determine which is needed.
-// lacksPoint means that the old copy lacks the restore point of a restore.
+// BeginCopying records the start of a first sync or resync, as t says, and fails a running verification. If a first
+// sync or resync is recorded as running already, that job continues, whatever its type: both types end in a complete
+// copy, and the node's files determine which work is needed. lacksPoint means that the resync is needed because the
+// primary has restored to a restore point that the old copy lacks.
 func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -95,7 +96,7 @@ func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bo
 		j.begin(t)
 		job = j.record.Running()
 		j.record.CancelledAt = 0
-	case job.LacksPoint == lacksPoint && !job.Decided:
+	case job.LacksPoint == lacksPoint && !job.Decided: // the stored record needs no change
 		return
 	}
 	job.LacksPoint = lacksPoint
@@ -116,8 +117,8 @@ func (j *Jobs) BeginVerifying(ctx context.Context, end func()) error {
 	return nil
 }
 
-// SetDecided records whether the staging copy is about to replace the old one. A decided job cannot be cancelled. It
-// returns [ErrCancelled] if no job is running.
+// SetDecided records whether the running resync has decided to replace the old copy with the staging copy. After that
+// decision, the job cannot be cancelled. SetDecided returns [ErrCancelled] if no job is running.
 func (j *Jobs) SetDecided(ctx context.Context, decided bool) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()

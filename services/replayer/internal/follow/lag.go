@@ -57,8 +57,10 @@ func StandbyLag(head, applied events.Mark, ownerNow events.Instant, caughtUp, no
 	return lagSample{known: true, head: head, headTime: ownerNow, seenAt: now, caughtUp: caughtUp, applied: applied}.lag(now)
 }
 
-// PrimaryHead returns the primary's head and when the primary was last seen, given a head that arrived at now. If head
-// comes from the primary or there is no primary, the result is head itself. Otherwise it is the relayed head.Origin.
+// PrimaryHead extracts the primary's head (its report of where its journal ends) from a head that a source sent, and
+// which arrived at now. It also returns when the primary was last seen. If the source is another replica, that replica
+// relays the primary's head and its age in head.Origin. If the source is the primary, or there is no primary, the
+// results are simply head and now.
 func PrimaryHead(head *events.HeadAdvanced, now time.Time) (origin *events.HeadAdvanced, seenAt time.Time) {
 	if head.Origin == nil {
 		return head, now
@@ -92,8 +94,10 @@ type alarmEvent struct {
 	detail string
 }
 
-// next returns the new alarms and the events to publish: one when an alarm is raised, and one when it clears. The
-// configured delay counts neither as lag nor as a stall.
+// next evaluates a replica's two alarms for the sample s, where a holds the alarms that are raised so far. One alarm is
+// for lag above the target RPO. The other is for a silent primary, or a copy without progress, for longer than stall.
+// next returns the new alarms, and an event for each alarm that is raised or cleared. The configured delay counts
+// neither as lag nor as a stall.
 func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	var changes []alarmEvent
 	late := s.lag.Seconds - s.settings.Delay.Seconds()
@@ -124,8 +128,8 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	return alarms{rpo: over, stalled: stalled}, changes
 }
 
-// RunAlarms raises and clears alarms until ctx ends. It needs nothing from the source, because it has to detect a
-// silent one.
+// RunAlarms periodically raises and clears the replica's alarms, for too much lag and for a stall, until ctx ends. It
+// never waits for the source, because it must also detect that the source has fallen silent.
 func (st *Status) RunAlarms(ctx context.Context) {
 	// An earlier process may have raised alarms.
 	raised := alarms{rpo: st.dir.Ongoing(ctx, "", events.RPOExceeded), stalled: st.dir.Ongoing(ctx, "", events.Stalled)}
@@ -176,6 +180,8 @@ type progressSample struct {
 	copied   uint64 // bytes of objects
 }
 
+// sampleProgress reads the counters that change while the copy makes progress. Two equal samples mean that it has made
+// none.
 func (st *Status) sampleProgress() progressSample {
 	p := progressSample{applied: st.Marks().Applied.Position}
 	if own := st.Copy(); own != nil && own.awaitsSource() { // receiving does not count as progress while messages wait to be applied
@@ -187,8 +193,9 @@ func (st *Status) sampleProgress() progressSample {
 	return p
 }
 
-// awaitsTurn reports whether the copy only waits for its turn on the link, or under the peer's cap. That is no stall,
-// although many other directories can make it long.
+// awaitsTurn reports whether the copy is only waiting for other directories, with which it shares the link to the peer
+// and the peer's bandwidth cap. Such a wait does not count as a stall, although it can be long if there are many
+// directories.
 func (st *Status) awaitsTurn() bool {
 	src := st.Primary.snapshot().source
 	objectsThrottled := src != nil && src.throttled.Load() > 0

@@ -64,9 +64,12 @@ func isSilence(err error) bool {
 		errors.Is(err, nats.ErrConnectionClosed)
 }
 
-// outageOf returns the silent site that blocks a replica, or nil. err is the error of the last attempt to follow, and
-// silent means that the primary's heads are overdue. primary and source are the last known sites, or empty. Their
-// errors take precedence over those of other peers, so that no hint suggests taking over from a primary that replies.
+// outageOf returns the site whose silence keeps a replica from following, or nil if silence is not the problem. err is
+// the error of the last attempt to follow. silent means that the primary has not been heard for too long. primary and
+// source name the last known primary and the site that was followed last; either may be empty.
+//
+// If err includes a failure of primary, or else of source, the failures of other peers are ignored. Otherwise a silent
+// third site could lead to the hint to take over from a primary that does reply.
 func outageOf(err error, silent bool, primary, source string) *api.Outage {
 	failed := siteErrors(err)
 	for _, site := range []string{primary, source} {
@@ -92,8 +95,9 @@ func outageOf(err error, silent bool, primary, source string) *api.Outage {
 	return nil
 }
 
-// describeOutage shows a replica as stalled while a site is silent, at every step of the retry loop. The caller holds
-// mu.
+// describeOutage shows in s that the replica is stalled because another site does not answer. The status says so at
+// every step of the loop that retries, so that it does not flicker. h is the last known state of the primary. The
+// caller holds mu.
 func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 	blocked := s.Split != nil || st.state == SplitBrain || st.state == Disconnected
 	if st.halted() || blocked || s.FullDisk != "" {
@@ -136,8 +140,9 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 	}
 }
 
-// lastPrimary returns the last known primary's site for a copy whose newest claim is tag. It is empty in a split brain
-// and after a demotion. The caller holds mu.
+// lastPrimary returns the name of the site that was last known to be primary. It prefers the site that made tag, the
+// copy's newest claim (which may be nil), and otherwise uses h, the last known state of the primary. The result is
+// empty in a split brain and after a demotion. The caller holds mu.
 func (st *Status) lastPrimary(h *primaryState, tag *events.TagClaimed) string {
 	if st.blockage.split != nil || (tag != nil && tag.Reason == events.TagDemoted) {
 		return ""
@@ -156,8 +161,9 @@ type UnreachableError struct{ error }
 // Unwrap returns the errors of the sites.
 func (e UnreachableError) Unwrap() error { return e.error }
 
-// JoinSiteErrors joins the reasons why each peer cannot be followed. If a peer that may have the right directory has
-// failed, it returns an [UnreachableError] that omits [ErrOtherDirectory].
+// JoinSiteErrors joins the reasons why each peer cannot be followed. If every peer has answered that it has no such
+// directory, or only an unrelated one of that name, the errors are simply joined. Otherwise a failed peer may have the
+// right directory. The result is then an [UnreachableError], which leaves out the errors about unrelated directories.
 func JoinSiteErrors(errs []error) error {
 	isOther := func(err error) bool { return errors.Is(err, ErrOtherDirectory) }
 	mayHaveIt := func(err error) bool { return !isOther(err) && fault.CodeOf(err) != fault.NotFound }

@@ -35,8 +35,8 @@ func (t *PrimaryTracker) snapshot() primaryState {
 	return t.state
 }
 
-// SetSource sets the current source, or nil if there is none. A non-nil source also becomes lastSite, and the last head
-// from the previous source is discarded. The primary's head is always kept.
+// SetSource records which source the replica follows now; nil means none. With a new source, the last head (report of
+// the journal's end) from the previous source is forgotten. What is known of the primary's own head is always kept.
 func (t *PrimaryTracker) SetSource(s *Source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -50,7 +50,8 @@ func (t *PrimaryTracker) SetSource(s *Source) {
 	}
 }
 
-// setFeed sets the current feed of heads, or nil if there is none.
+// setFeed records the open feed on which the source's heads (reports of its journal's end) arrive, or nil if there is
+// none. The directory is woken now, and again when the feed falls silent.
 func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -88,7 +89,8 @@ func (t *PrimaryTracker) recordHead(applied events.Position, head *events.HeadAd
 	t.dir.Wakeup.Notify()
 }
 
-// limitCaughtUp records that the entries of the last head may be as old as since.
+// limitCaughtUp moves the time at which the copy last had all of the primary's entries back to since, if it is later.
+// The entries that the last head reports may have been written as early as since.
 func (t *PrimaryTracker) limitCaughtUp(since time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -114,8 +116,9 @@ func (t *PrimaryTracker) isEcho(head *events.HeadAdvanced) bool {
 	return cameThroughHere && !t.dir.followsOwnSite()
 }
 
-// Origin returns the primary's state for a follower to relay in its heads. It returns nil if there is no primary
-// because the history ends with a demotion.
+// Origin returns what this replica passes on about the primary to its own followers: where the primary's journal ends,
+// how long ago the primary was heard, and through which sites that news came. It returns nil if there is no primary,
+// because the history of the copy own ends with a demotion.
 func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	if tag := own.Store.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 		return nil
@@ -125,6 +128,7 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	if state.sourceHead != nil && state.sourceHead.Origin != nil && !state.echo {
 		o.Through = append(o.Through, state.sourceHead.Origin.Through...)
 	}
+	// Margin is how much earlier than reported the last contact may have been. Zero would mean a relay of an old release.
 	o.Margin = max(state.lastSeen().Sub(state.lastContact()), time.Millisecond)
 	if o.Age <= api.SilenceGrace { // heartbeats will keep this head current, long after an earlier contact has ceased to matter
 		o.Margin = max(o.Margin, state.contact.margin+state.linkDelay())
@@ -179,7 +183,8 @@ func (t *PrimaryTracker) LastSite() string {
 // headSaveInterval is how often the source's head is saved while it advances.
 const headSaveInterval = 5 * time.Second
 
-// saveHeads saves the source's head until ctx ends, so that its last position is known after a restart.
+// saveHeads periodically stores the primary's last known head (the end of its journal) in the stream POSITIONS, and
+// once more when ctx ends. So even after a restart, a forced promotion can report what it would lose.
 func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 	var saved events.HeadHeard
 	poller := t.dir.Wakeup.Poller()
@@ -187,7 +192,7 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 		ended := !poller.Next(ctx, headSaveInterval, !first)
 		fact := t.headFact()
 		changed := fact.Head.Position != saved.Head.Position || fact.Reads != saved.Reads
-		if t.snapshot().dating == undated { // the next process would trust the time
+		if t.snapshot().dating == undated { // the time of the last contact is unreliable, but the next process would trust it
 			fact = events.HeadHeard{}
 			changed = false
 		}
@@ -203,7 +208,8 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 	}
 }
 
-// headFact returns the record that saves the primary's last head in POSITIONS.
+// headFact builds the record that stores, across restarts, where the primary's journal ended when the primary was last
+// heard, and when that was.
 func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
 	fact := events.HeadHeard{
@@ -233,7 +239,8 @@ func (t *PrimaryTracker) publishHead(ctx context.Context, fact events.HeadHeard)
 	return t.dir.Token.Publish(ctx, &fact)
 }
 
-// Load restores the head that an earlier process has saved.
+// Load restores the primary's last known head (the end of its journal), which an earlier process has saved in the
+// stream POSITIONS. A head that has already arrived takes precedence. Failures are only logged.
 func (t *PrimaryTracker) Load(ctx context.Context) {
 	subject := events.HeardSubject(t.dir.ID, t.dir.Service.Followers.Self())
 	m, err := t.dir.Service.Bus.Last(ctx, events.StreamPositions, subject)
@@ -256,8 +263,9 @@ func (t *PrimaryTracker) Load(ctx context.Context) {
 	}
 }
 
-// RecordOwnClaim takes the copy's newest claim, which may be nil. If that is this site's demotion, there was a primary
-// until then, however old the saved head is. But another site may have been primary too, since an unknown time.
+// RecordOwnClaim updates when a primary was last seen from the copy's newest claim, which may be nil. If the claim is
+// this site's demotion, this site itself was primary until then, however old the saved head is. But another site may
+// have been primary too, since an unknown time, so the loss of a forced promotion becomes unknown.
 func (t *PrimaryTracker) RecordOwnClaim(claim *events.TagClaimed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -292,8 +300,9 @@ type primaryState struct {
 	setBackBefore events.Position
 }
 
-// contact bounds the last contact with the primary from below. headAt does not: it includes the delay of the link, and a
-// relay's heartbeats advance it until the relay notices the silence.
+// contact has what is needed to compute a time at which the primary was certainly still in contact. The field headAt of
+// primaryState can be too late for that: it includes the delay of the link, and a relay's heartbeats advance it until
+// the relay notices that the primary is silent.
 type contact struct {
 	claimed time.Time     // by the source's last head; zero if no head has dated a contact
 	margin  time.Duration // by which relays may have made that too late
@@ -302,10 +311,12 @@ type contact struct {
 	proven   time.Time // by earlier heads
 }
 
-// lastContact returns a time up to which the primary has certainly logged no more than its known head.
+// lastContact returns a time up to which the primary has certainly logged nothing beyond its last known head. It is a
+// cautious form of the time when the primary was last seen: it subtracts the delay of the link, and the margin by which
+// relays (replicas that pass the primary's heads on) may have dated the contact too late.
 func (p *primaryState) lastContact() time.Time {
 	seen := p.lastSeen()
-	if p.contact.claimed.IsZero() {
+	if p.contact.claimed.IsZero() { // no head has stated a time of contact
 		return seen
 	}
 	certain := p.contact.claimed.Add(p.confirmedFor() - p.contact.margin - p.linkDelay())
@@ -323,7 +334,10 @@ func (p *primaryState) linkDelay() time.Duration {
 	return p.feed.Delay()
 }
 
-// recordContact takes the contact that a head of the primary claims. It must be called before that head is stored.
+// recordContact updates p.contact, the evidence of when the primary was certainly still in contact. origin is a head of
+// the primary (a report of where its journal ends), which claims that the primary was seen at seenAt. The head may have
+// come through relays, which are replicas that pass it on. recordContact must be called before origin is stored in
+// p.head.
 func (p *primaryState) recordContact(origin *events.HeadAdvanced, seenAt time.Time) {
 	news := p.isNews(origin, seenAt)
 	if isFromRestartedRelay(origin) {
@@ -333,6 +347,7 @@ func (p *primaryState) recordContact(origin *events.HeadAdvanced, seenAt time.Ti
 		return
 	}
 
+	// claimed is the time of contact according to this head, and proven is the time that earlier heads have made certain.
 	next := contact{claimed: seenAt, reliable: true, proven: p.contact.proven}
 	otherTag := p.head != nil && origin.Logged.Position.Tag() != p.head.Logged.Position.Tag()
 	switch {
@@ -368,7 +383,9 @@ const (
 // clockTolerance is the difference between clocks that the delay of a message can explain.
 const clockTolerance = time.Second
 
-// restore takes the head that an earlier process has saved.
+// restore sets the primary's last known head (the end of its journal) from the record that an earlier process has
+// saved. The age of that head can only be computed from the time of day. If the saved time lies in the future, the
+// clock has changed, and the age counts as unknown.
 func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
 	p.head = &events.HeadAdvanced{Directory: saved.Directory, Logged: saved.Head, Reads: saved.Reads}
 	if saved.Primary != "" {
@@ -386,7 +403,9 @@ func (p *primaryState) restore(saved *events.HeadHeard, now time.Time) {
 	}
 }
 
-// earliestStamp returns the earliest time that any site's clock gives for the last contact, or for a successor.
+// earliestStamp returns the most cautious time from which a primary may have written entries that this replica has not
+// heard of. It is the earliest of these: the last contact by the local clock, the last contact by the primary's clock,
+// the forced promotion of a successor, and p.earliest, which comes from before a restart.
 func (p *primaryState) earliestStamp() events.Instant {
 	at := stampOf(p.lastContact())
 	if p.seen() {
@@ -401,8 +420,9 @@ func (p *primaryState) earliestStamp() events.Instant {
 	return at
 }
 
-// stampOf returns a time of day for t whose age by the local clock is no less than the time that has elapsed, even if the
-// clock was set back since. A step forward counts, because the machine may have been suspended.
+// stampOf converts t, a reading of the local clock, into a time of day that never makes t look more recent than it is.
+// If the clock has been set back since t, the result is moved back by as much. A step forward is not corrected, because
+// the machine may have been suspended, and then that time has really passed.
 func stampOf(t time.Time) events.Instant {
 	return events.InstantOf(t.Add(min(0, clockStepSince(t))))
 }
@@ -415,7 +435,9 @@ func clockStepSince(t time.Time) time.Duration {
 	return (byWallClock - elapsed).Round(clockTolerance / 10) // the two readings are not simultaneous
 }
 
-// record processes a head that arrived at a time when the copy had applied up to applied.
+// record updates what is known of the primary from a head, the source's report of where the journal ends. The head
+// arrived at the time at, when the copy had applied up to applied. echo means that the head only repeats what this site
+// itself has passed on about the primary, so it is no evidence that the primary is alive.
 func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied events.Position, echo bool) {
 	if p.head != nil && applied >= p.head.Logged.Position { // it stayed caught up for as long as the previous head was current
 		p.caughtUp = later(p.caughtUp, p.lastSeen())
@@ -438,7 +460,7 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	p.recordSetBack(origin, seenAt, applied)
 	p.dating = measured
 	p.earliest = 0
-	if isFromRestartedRelay(origin) { // whose clock may be slow
+	if isFromRestartedRelay(origin) { // that replica has dated the contact by its own clock, which may be slow
 		p.dating = byClock
 		p.earliest = origin.Logged.Time
 	}
@@ -461,8 +483,13 @@ func isFromRestartedRelay(origin *events.HeadAdvanced) bool {
 	return origin.Origin != nil && origin.At == 0
 }
 
-// isNews reports whether a head of the primary replaces the known one. An older one does only if it reaches further, or
-// comes from the same site: the first head from a relay of a release up to 0.4.0 can claim a contact that has ended long ago.
+// isNews reports whether origin, a head of the primary (a report of where its journal ends) that dates from seenAt,
+// replaces the known head. A head from a relay (a replica that passes heads on) that has not heard the primary since
+// its restart must have a later position.
+//
+// Any other head replaces the known head unless it is older. Even an older head does so if it has a later position, or
+// comes from the same site as the known head. The same site may correct itself, because the first head from a relay of
+// a release up to 0.4.0 can claim a recent contact although the contact ended long ago.
 func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) bool {
 	if isFromRestartedRelay(origin) {
 		return origin.Logged.Position != 0 && (p.head == nil || origin.Logged.Position > p.head.Logged.Position)
@@ -476,8 +503,10 @@ func (p *primaryState) isNews(origin *events.HeadAdvanced, seenAt time.Time) boo
 	return !older || reachesFurther || sameSite
 }
 
-// recordSetBack notes if the primary's clock has lost time since its last head. Its stamps then understate for how long
-// it has written what the copy lacks.
+// recordSetBack detects that the primary's clock was set back between its last known head (report of its journal's end)
+// and the new head origin, which dates from seenAt. The primary's timestamps then understate the period of the writes
+// that the copy lacks, so the lost time is added up in p.setBack. That sum is dropped once the copy has applied past
+// the affected entries.
 func (p *primaryState) recordSetBack(origin *events.HeadAdvanced, seenAt time.Time, applied events.Position) {
 	if applied > p.setBackBefore {
 		p.setBack = 0
@@ -491,14 +520,18 @@ func (p *primaryState) recordSetBack(origin *events.HeadAdvanced, seenAt time.Ti
 	}
 }
 
-// recordOwnClaim is [PrimaryTracker.RecordOwnClaim] for the site with the UUID self.
+// recordOwnClaim handles the case that the copy's newest claim is the demotion of this site, whose UUID is self, and
+// that no primary has been heard since. A primary then counts as last seen at the demotion. That time is marked as
+// unfit to bound a loss, because another site may have been primary since an unknown time.
 func (p *primaryState) recordOwnClaim(claim *events.TagClaimed, self string) {
 	ownDemotion := claim != nil && claim.Site == self && claim.Reason == events.TagDemoted
 	if !ownDemotion || p.seen() {
 		return
 	}
 	p.dating = undated
-	if at := claim.Mark.Time.Time(); at.Before(p.began) { // or the clock was set back, and new heads would look old
+	// A demotion that seems to be later than the start of following means that the clock was set back. Using its time
+	// would make new heads look old.
+	if at := claim.Mark.Time.Time(); at.Before(p.began) {
 		p.headAt = later(p.headAt, at)
 	}
 }
@@ -510,17 +543,19 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// lastSeen returns when the primary was last seen. A feed sends only changes, so the last head stays current for as
-// long as the feed is alive.
+// lastSeen returns when the primary was last seen. A feed sends a head (a report of the journal's end) only when it
+// changes, so the last head stays current for as long as the feed is alive.
 func (p *primaryState) lastSeen() time.Time {
 	at := p.headAt.Add(p.confirmedFor())
 	if p.dating != measured && clockStepSince(at) > 0 { // the clock may have been slow when the head was restored
-		return at.Round(0)
+		return at.Round(0) // without the monotonic reading, the age is computed from the corrected clock
 	}
 	return at
 }
 
-// confirmedFor returns how long the feed has been alive since the last head, or zero if no feed keeps the head current.
+// confirmedFor returns for how long after its arrival the primary's last head (report of its journal's end) is known to
+// have stayed true. A feed sends only changes, so that is the time until the feed's last sign of activity. It is zero
+// if no feed keeps the head current.
 func (p *primaryState) confirmedFor() time.Duration {
 	if !p.keptCurrent() {
 		return 0
@@ -540,8 +575,10 @@ func (p *primaryState) keptCurrent() bool {
 	return p.feed != nil && !p.sourceHeadAt.IsZero() && !p.echo
 }
 
-// advanceHeadTimes adds confirmedFor to the head's times. It must be called before the feed stops keeping that head
-// current, or lastSeen would jump back.
+// advanceHeadTimes moves the stored times of the primary's last head (report of its journal's end) forward, by the
+// period for which a live feed has shown that head to be still true. It must be called before the feed stops keeping
+// the head current. Otherwise that period would be forgotten, and the time when the primary was last seen would jump
+// back.
 func (p *primaryState) advanceHeadTimes() {
 	confirmed := p.confirmedFor()
 	if !p.contact.claimed.IsZero() {
@@ -555,7 +592,8 @@ func (p *primaryState) advanceHeadTimes() {
 	}
 }
 
-// primary returns the name of the primary's site according to the source.
+// primary returns the name of the primary's site according to the current source, which is either the primary itself or
+// a replica that names it. The result is empty if the site is unknown.
 func (p *primaryState) primary() string {
 	switch {
 	case p.source == nil:
@@ -587,7 +625,8 @@ func (p *primaryState) headStale() bool {
 	return hasFeeds && (p.feed == nil || p.sourceHeadAt.IsZero())
 }
 
-// lagSample returns the input for computing the lag.
+// lagSample collects what is needed to compute the lag of a copy that has applied up to applied: the primary's last
+// head (the end of its journal), and the times at which that head was current.
 func (p *primaryState) lagSample(applied events.Mark) lagSample {
 	v := lagSample{seenAt: p.lastSeen(), caughtUp: p.caughtUp, applied: applied, began: p.began}
 	if p.head != nil {

@@ -125,7 +125,8 @@ func newMeter(done, objects, bytes uint64, now time.Time) *Meter {
 // NewJobMeter returns a meter that tracks only how much of a job of size bytes is done.
 func NewJobMeter(size uint64) *Meter { return &Meter{size: size} }
 
-// add counts copied objects and bytes.
+// add counts copied objects and bytes, and keeps samples of the total from which the current rate is computed. Calls in
+// quick succession share one sample, and samples from before the averaging window are dropped.
 func (m *Meter) add(objects, bytes uint64, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -192,7 +193,8 @@ type catchUp struct {
 	last  uint64 // total bytes received at the last sample
 }
 
-// sample records the total bytes received and the bytes not applied yet.
+// sample updates the measurement of how fast the copy catches up. received is the total of bytes received so far, and
+// backlog is the bytes that are not applied yet. The rate is measured only while the backlog is large.
 func (c *catchUp) sample(received, backlog uint64, now time.Time) {
 	switch {
 	case backlog < catchUpBytesMin:

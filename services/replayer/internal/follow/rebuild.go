@@ -30,7 +30,8 @@ type Donor struct {
 	common, trustedAfter events.Position
 }
 
-// Applied returns how far the donor has come. It is zero unless that is a complete copy.
+// Applied returns the mark up to which the donor, the old copy that a resync replaces, has applied the journal. It is
+// zero unless the donor is a complete copy.
 func (d *Donor) Applied() events.Mark {
 	if d == nil || d.Store == nil || !d.Store.Complete() {
 		return events.Mark{}
@@ -38,9 +39,12 @@ func (d *Donor) Applied() events.Mark {
 	return d.Store.Applied()
 }
 
-// setTrustedRange determines which versions identify the same content in the donor and in a source whose history is
-// source. The range stays empty if the donor's files may contain parts of changes that its versions do not show: after
-// a crash, during a first sync, or in a quarantined image.
+// setTrustedRange determines the range of object versions for which an equal version means equal content in the donor
+// (the old copy that a resync replaces) and in the source, whose history is given. Objects with such versions need not
+// be transferred.
+//
+// The range stays empty if the donor's files may contain parts of changes that its versions do not show: after a crash,
+// during a first sync, or in a quarantined image.
 func (d *Donor) setTrustedRange(source lineage.History) {
 	if d == nil || d.Store == nil {
 		return
@@ -62,8 +66,9 @@ func (d *Donor) AcceptsAnySource() bool { return d.LacksRestorePoint && d.Automa
 // VersionsReliable reports whether the donor is open and its files match their object versions.
 func (d *Donor) VersionsReliable() bool { return d != nil && d.Store != nil && d.Intact }
 
-// has reports whether the donor's object is identical to the i-th object in the source's page. Within a shared history,
-// equal versions have equal content.
+// has reports whether the donor (the old copy that a resync replaces) already has the object id exactly as the source
+// has it. The source describes that object at index i of page, a part of its list of objects. No data is compared:
+// within the history that both copies share, equal versions have equal content.
 func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 	described := len(page.Versions) == len(page.Objects) && len(page.Bitmaps) == store.DigestSize*len(page.Objects)
 	if !d.VersionsReliable() || !described {
@@ -77,8 +82,8 @@ func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 	return sameVersion && fingerprint.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
 
-// read returns an object for which [Donor.has] returned true. The donor does not change after that check: no entry is
-// applied and no layer is merged.
+// read reads an object from the donor (the old copy that a resync replaces), after [Donor.has] has found it equal to
+// the source's object. That check still holds, because the donor applies no entry and merges no layer meanwhile.
 func (d *Donor) read(missing missingObject) (store.ObjectCopy, error) {
 	object, err := d.Store.Reader().CopyObject(missing.layer, missing.index, nil)
 	object.AtLeast = missing.donorAt
@@ -86,7 +91,8 @@ func (d *Donor) read(missing missingObject) (store.ObjectCopy, error) {
 	return object, err
 }
 
-// closestMatch returns the donor's content that most likely matches an object. It is empty if there is no donor.
+// closestMatch returns the content of the donor (the old copy that a resync replaces) that most likely matches an
+// object that is to be copied. Blocks that do match need not be transferred. The result is empty if there is no donor.
 func (d *Donor) closestMatch(missing missingObject) (store.ObjectCopy, error) {
 	if d == nil || d.Store == nil {
 		return store.ObjectCopy{}, nil
@@ -110,8 +116,9 @@ var ErrNotCovered = fmt.Errorf("it is not resynced automatically, because it may
 // ErrIncomplete means that a staging copy lacks data of the old copy, and must not replace it.
 var ErrIncomplete = errors.New("the old copy stays")
 
-// CheckReplacement returns [ErrIncomplete] if staging lacks an image that the donor shows, or, in an automatic resync,
-// a part of the donor's history.
+// CheckReplacement returns [ErrIncomplete] if the staging copy must not replace the donor, the old copy of a resync.
+// That is so if staging lacks an image that the donor shows. In an automatic resync, it is also so if staging lacks a
+// part of the donor's history.
 func (d *Donor) CheckReplacement(staging *store.Store) error {
 	if d == nil || d.Store == nil {
 		return nil
@@ -136,7 +143,8 @@ type Rebuild struct {
 	Swap func(ctx context.Context, s *Session) error
 }
 
-// Run makes one attempt. After a failure the staging copy stays on disk, so that the next attempt can resume it.
+// Run makes one attempt to fill the staging copy from a source and to mark it as the replacement of the node's copy.
+// After a failure, the staging copy stays on disk, so that the next attempt can resume it.
 func (r Rebuild) Run(ctx context.Context) (err error) {
 	staging, err := r.Open()
 	if err != nil {

@@ -75,8 +75,10 @@ func (r *Reporter) readRevision(src *Source) events.Revision {
 	return r.dir.Service.Followers.Oldest(r.dir.ID, src.SiteID).Reads
 }
 
-// reportChanges reports the commit position to a new source, and again whenever the readable revision, the allowed lag,
-// a quarantine or the start of a history changes. The primary needs those changes even while nothing is written.
+// reportChanges reports the copy's commit position to a new source, and repeats the report whenever one of the values
+// that travel with it changes. These values are the newest format revision that this copy and its followers can read,
+// the lag that the settings allow, whether an image is quarantined, and the positions at which the histories kept for
+// restores begin. The primary needs those changes even while nothing is written.
 func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) error {
 	type values struct {
 		reads       events.Revision
@@ -105,7 +107,8 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 	}
 }
 
-// RemainsDisconnected reports whether this copy was disconnected, and has been neither synced nor promoted since.
+// RemainsDisconnected reports whether the owner's journal has stopped waiting for this copy, and the copy has been
+// neither emptied, synced nor promoted since.
 func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	if own.Store.Applied() == (events.Mark{}) {
 		return false
@@ -118,8 +121,9 @@ func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Followers.Self())
 }
 
-// announceReconnected records at this site that an empty copy was readmitted. It is called before the first sync
-// begins, because a copy with data would still count as disconnected.
+// announceReconnected records at this site that an empty copy is no longer disconnected, which means that the owner's
+// journal waits for it again. It must be called before the first sync begins, because once the copy has data, the old
+// record would make it count as disconnected again.
 func (r *Reporter) announceReconnected(ctx context.Context) error {
 	r.disconnected.Store(false)
 	position := r.Position(events.Mark{})

@@ -50,11 +50,12 @@ type Guards struct {
 // Head returns the newest head of the source, or nil if none has arrived.
 func (s *Session) Head() *events.HeadAdvanced { return s.head.Load() }
 
-// Run follows until ctx ends, the source is lost, or the histories diverge.
+// Run follows the source until ctx ends, the source is lost, or the histories diverge.
 //
-// A journal that does not continue the copy does not yet prove a split brain: the source may have dropped claims and
-// started a new journal after the histories were compared. So the first mismatch at a mark returns [ErrReconnect], and
-// the caller compares the histories again.
+// If the source's journal does not continue the copy, that does not yet prove a split brain. The source may have
+// dropped claims and started a new journal after the histories were compared. So Run returns [ErrReconnect] for the
+// first such mismatch, and the caller compares the histories again. Only a second mismatch at the same mark is returned
+// as a divergence.
 func (s *Session) Run(ctx context.Context) error {
 	err := s.Supervise(ctx, s.syncAndReplicate)
 	if !errors.Is(err, applier.ErrDiverged) {
@@ -66,8 +67,9 @@ func (s *Session) Run(ctx context.Context) error {
 	return err
 }
 
-// Supervise runs work while it receives the source's heads and checks that the source may still be followed. The first
-// error ends all of these. When they end, it calls Source.Leave.
+// Supervise runs work together with the session's background tasks, which receive and save the source's heads (reports
+// of where its journal ends) and check that the source may still be followed. The first error ends all of them, and
+// Supervise then leaves the source.
 func (s *Session) Supervise(ctx context.Context, work func(context.Context) error) error {
 	group, inner := errgroup.WithContext(ctx)
 	// Leaving the source cancels the requests that wait on a link that may be dead.
@@ -125,8 +127,9 @@ func (s *Session) OpenReader(ctx context.Context) (func(context.Context) error, 
 	return func(ctx context.Context) error { return s.readJournal(ctx, from) }, err
 }
 
-// Replicate runs read and stores the messages that it receives, until ctx ends, the link is lost, or the histories
-// diverge.
+// Replicate copies the source's journal into this site's journal, until ctx ends, the link is lost, or the histories
+// diverge. read, which comes from [Session.OpenReader], receives messages into the inbox, a buffer in memory. They are
+// stored once the source reports them durable.
 func (s *Session) Replicate(ctx context.Context, read func(context.Context) error) error {
 	s.awaitHead(ctx)
 	s.Copy.Inbox.reset(s.Copy.Applier.Marks().Logged)
@@ -137,7 +140,7 @@ func (s *Session) Replicate(ctx context.Context, read func(context.Context) erro
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.storeSafe(inner) })
 	group.Go(func() error { return s.Guards.WhileBest(inner) })
-	if !s.Copy.Borrowed() {
+	if !s.Copy.Borrowed() { // the staging copy of a resync neither reports nor confirms
 		group.Go(func() error { return s.Reporter.reportChanges(inner, s.Copy, s.Source) })
 		group.Go(func() error { return s.runConfirmations(inner) })
 	}
@@ -152,8 +155,9 @@ func (s *Session) Replicate(ctx context.Context, read func(context.Context) erro
 // ErrJournalChanged means that a source's journal does not continue where it was last read.
 var ErrJournalChanged = fmt.Errorf("the source's journal has changed: %w", ErrReconnect)
 
-// isPrefix reports whether the source's journal is a prefix of long. cause is the error that found the source's
-// journal shorter. A copy that is ahead of its source has diverged unless this holds.
+// isPrefix reports whether the source's journal is a prefix of long, the local journal. If so, the source merely lags
+// this copy; if not, the two have diverged. cause is the error that reported that the source's journal is the shorter
+// one. A failed lookup counts as false.
 func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool {
 	var shorter *shorterError
 	if errors.As(cause, &shorter) {
@@ -179,10 +183,10 @@ func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool
 	return err == nil
 }
 
-// pollAdmission periodically checks that the source still admits this site, and returns an error when it does not. It
-// ignores timeouts, which the receiver of heads handles. It retries once if the source is not ready, because the
-// directory may be moving to another host. A source with feeds reports changes itself, and is polled rarely, in case a
-// report was lost.
+// pollAdmission periodically asks the source whether this site may still follow it, and returns an error when it may
+// not. Timeouts are ignored, because the goroutine that receives heads detects a silent source. If the source is not
+// ready, pollAdmission soon asks once more, because the directory may be moving to another host. A source with feeds
+// reports changes by itself, so it is asked only rarely, in case such a report was lost.
 func (s *Session) pollAdmission(ctx context.Context) error {
 	normal := AdmissionInterval
 	if s.Source.Registration.Feeds {
@@ -217,8 +221,10 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 	}
 }
 
-// receive puts a message of the source into the inbox, after waiting for the rate limit. If the message does not
-// continue the previous one, it returns [applier.ErrDiverged], or [ErrReconnect] if the previous one is not stored yet.
+// receive puts a journal message from the source into the inbox (the buffer of messages that are not stored yet), after
+// waiting for the rate limit. The message must continue the previous one. If it does not, the result depends on that
+// previous message: [applier.ErrDiverged] if it is already stored in the local journal, and [ErrReconnect] if it is
+// only in the inbox.
 func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
@@ -247,8 +253,9 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	return err
 }
 
-// storeSafe moves messages from the inbox into the journal as the source reports them safe. It returns [ErrReconnect]
-// after it has stored the demotion of a source that was primary.
+// storeSafe moves received messages from the inbox into the local journal, each as soon as the source reports it safe
+// (durable there). After storing the demotion of a source that was primary, it returns [ErrReconnect], so that the new
+// primary is looked for.
 func (s *Session) storeSafe(ctx context.Context) error {
 	var created time.Time
 	if s.Source.Journal != nil {

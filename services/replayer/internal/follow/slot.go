@@ -38,9 +38,11 @@ func (s *Slot) SetEpoch(epoch uint64) { s.epoch.Store(epoch) }
 // Granted reports whether the directory has a slot.
 func (s *Slot) Granted() bool { return s.granted }
 
-// Await waits for a slot if r has to be filled, and returns [ErrSlotGranted] if the wait was long. It is called after a
-// source was found, so that a directory without a source blocks no other. It is called before registering, so that the
-// source does not retain its journal during the wait.
+// Await waits for a slot, the site's permission to run a first sync or resync, if the copy r still has to be filled.
+// After a long wait it returns [ErrSlotGranted]: the slot is held, but the source must be selected again.
+//
+// Call Await after a source was found, so that a directory without a source blocks no other directory. Call it before
+// registering at the source, so that the source does not retain its journal during the wait.
 func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 	if s.granted || !Unsynced(r) {
 		return nil
@@ -84,8 +86,8 @@ func (s *Slot) CheckSpace(r *store.Store) error {
 	return s.space.Check(s.dir.Service.Space, r.Compactor().Used, s.dir.Timeouts.Crowded, time.Now())
 }
 
-// Release gives up the slot or the place in the queue. It retries in the background for as long as the service runs,
-// because no other node would release it.
+// Release gives up the directory's slot (its permission to run a first sync or resync), or its place in the queue for a
+// slot. It retries in the background for as long as the service runs, because no other node would release the slot.
 func (s *Slot) Release() {
 	if !s.joined {
 		return
@@ -129,8 +131,10 @@ type SpaceGuard struct {
 	dropped    uint64    // size of the dropped copy, until that much space is free
 }
 
-// Check returns nil if copying may continue, [bus.ErrFull] if it has to wait, and [ErrStartOver] if the copy has to be
-// dropped because writers have lacked space for timeout. used returns the copy's size.
+// Check decides whether a first sync or resync has the disk space to continue. It returns nil if so, and [bus.ErrFull]
+// if copying has to wait. If even the node's writers have lacked space for timeout, it returns [ErrStartOver], and the
+// unfinished copy must be dropped to make room. used returns that copy's size. After a drop, copying may begin again
+// only when that much space is free.
 func (g *SpaceGuard) Check(disk fillDisk, used func() uint64, timeout time.Duration, now time.Time) error {
 	err := disk.FitsBackground(g.dropped)
 	if err == nil {

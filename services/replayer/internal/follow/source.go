@@ -108,8 +108,9 @@ func (s *Source) IsPrimary() bool { return s.isPrimary.Load() }
 // SetPrimary records that the source is the directory's primary.
 func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
 
-// Register registers this copy at the source, which then trims no message after committed. copying means that the copy
-// has objects to fetch. It sets s.Registration, and returns [ErrDisconnected] if the source refuses the copy.
+// Register registers this copy as a follower at the source, which then keeps all journal messages after the mark
+// committed. copying means that the copy still has objects to fetch. Register sets s.Registration, and returns
+// [ErrDisconnected] if the source refuses the copy.
 func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) error {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
@@ -159,8 +160,9 @@ func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.P
 	})
 }
 
-// renewHold renews a hold on the source's layers, and reports whether the hold was still valid. If so, the source has
-// merged no layers since it granted the hold.
+// renewHold renews a hold, which keeps the source from merging its layers while their objects are copied. It reports
+// whether the hold was still valid. If so, the source has merged no layers since it granted the hold. Zero stands for
+// no hold.
 func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	if hold == 0 {
 		return false
@@ -169,15 +171,17 @@ func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	return fault.CodeOf(err) == fault.NotFound // a valid hold gives NotFound, because layer zero does not exist
 }
 
-// report sends this follower's position to the source. duplicated means that another copy reports under the same name.
+// report sends this follower's commit position to the source. reads is the newest format revision that this copy and
+// its followers can read. duplicated means that another copy reports under the same name.
 func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (duplicated bool, err error) {
 	reply, err := api.PositionReport.Call(ctx, s.reading(reads), api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
 
-// Unregister marks this follower as removed at the source, on condition that its record there has not changed since it
-// was read. It retries while ctx lasts. The caller cancels ctx before it registers again, so a later registration
-// survives.
+// Unregister marks this follower as removed at the source, so that the source's journal no longer waits for it. It must
+// never undo a later registration. So it reads the source's last record of this follower, and removes the follower only
+// if that record is still the last; otherwise it tries again. The caller cancels ctx before it registers again, which
+// ends those attempts.
 func (s *Source) Unregister(ctx context.Context) error {
 	bounded, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
@@ -254,7 +258,9 @@ func (s *Source) Send(ctx context.Context, call api.Call) error {
 	return s.reading(events.RevisionNewest).Send(ctx, call)
 }
 
-// reading returns the source as a target that is told the revision which this copy and its followers can read.
+// reading returns a target for requests to the directory's host at the source. Each request has a timeout, and carries
+// reads, the newest format revision that this copy and its followers can read. After a timeout, the link checks whether
+// another node of the source's site would reach the host.
 func (s *Source) reading(reads events.Revision) api.Target {
 	return api.TargetFunc(func(ctx context.Context, call api.Call) error {
 		ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
@@ -270,8 +276,9 @@ func (s *Source) reading(reads events.Revision) api.Target {
 // CheckNode moves the link to another node of the source's site, if only that reaches the directory's host.
 func (s *Source) CheckNode() { s.Link.CheckNode(s.peer, s.Directory, link.CheckInterval) }
 
-// watchNode has the link check that its node has a quorum, until ctx ends. A host that is cut off keeps sending heads,
-// and does not know that it was replaced.
+// watchNode periodically has the link check that the node to which it is connected still has a quorum in its site. A
+// host that is cut off from its site does not know that it was replaced, and keeps sending heads as if all were well.
+// watchNode returns when ctx ends, or if the site has no other node to connect to.
 func (s *Source) watchNode(ctx context.Context) error {
 	for s.Link.HasOtherNodes() && wait.Sleep(ctx, wait.UntilTick(AdmissionInterval)) {
 		s.Link.CheckNode(s.peer, "", AdmissionInterval/2)
@@ -312,8 +319,8 @@ func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 	return start, nil
 }
 
-// fetchObject requests one object, except the blocks that are identical in have. It calls onPart with the size of each
-// part that arrives.
+// fetchObject requests one object from the source. have is local content that may resemble the object, or is empty. The
+// source omits the blocks that equal those in have. onPart is called with the size of each part that arrives.
 func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, onPart func(bytes int)) (store.ObjectCopy, error) {
 	request := api.SyncObjectRequest{
 		Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes(), States: s.Registration.States,
@@ -325,8 +332,9 @@ func (s *Source) fetchObject(ctx context.Context, id objectID, have store.Object
 	return fetch(ctx, s, api.SyncObject, request, id, store.ObjectSizeMax, onPart)
 }
 
-// partBytes returns the size of object parts to request, an eighth of the link's window. It returns zero for a source
-// of release 0.1.0, which chooses the size itself.
+// partBytes returns the size of the parts in which objects are requested. That is an eighth of the link's window (the
+// bytes that may be in flight), or less under a peer's bandwidth cap. It returns zero for a source of release 0.1.0,
+// which chooses the size itself.
 func (s *Source) partBytes() int {
 	if !s.Registration.Feeds {
 		return 0
@@ -342,7 +350,8 @@ func (s *Source) partBytes() int {
 // Under a peer's cap parts are small, so that none occupies the link for long.
 const cappedPartsPerSecond, cappedPartBytesMin = 16, 16 << 10
 
-// reserve waits until the peer's cap and then the link's window allow a part.
+// reserve waits until a part of size bytes may be requested. It waits first for the peer's bandwidth cap, and then for
+// room in the link's window, which limits the bytes in flight.
 func (s *Source) reserve(ctx context.Context, size int64) error {
 	s.throttled.Add(1)
 	err := s.Link.SyncLane.Take(ctx, size)
@@ -360,7 +369,7 @@ func (s *Source) objectsPerPage() int { return s.partBytes() / 20 }
 func (s *Source) partTimeout() time.Duration {
 	wait := s.timeout(s.Timeouts.Fetch)
 	if rate := s.Link.Window.Rate(); rate > 0 {
-		wait += time.Duration(4 * events.ObjectPartBytesMax / rate * float64(time.Second))
+		wait += time.Duration(4 * events.ObjectPartBytesMax / rate * float64(time.Second)) // the time for four parts
 	}
 	return wait
 }
@@ -368,8 +377,10 @@ func (s *Source) partTimeout() time.Duration {
 // partsInFlightMax limits the outstanding parts of one object. The link's window may limit them further.
 const partsInFlightMax = 16
 
-// fetch requests one object of at most bytesMax bytes and assembles its parts. It requests them as fast as the rate
-// limit and the link's window allow.
+// fetch requests one object of at most bytesMax bytes from the source, and assembles it from the parts in which it
+// arrives. Every part must belong to the object id, which is zero if the request is not for an object of a layer.
+// onPart gets the size of each part. Parts are requested as fast as the rate limit and the link's window (its limit of
+// bytes in flight) allow.
 func fetch[Body any](
 	ctx context.Context, s *Source, kind api.SeriesRequest[Body], request Body, id objectID, bytesMax int, onPart func(bytes int),
 ) (store.ObjectCopy, error) {
@@ -427,8 +438,9 @@ func fetch[Body any](
 	}
 }
 
-// requestParts requests more of the remaining parts: at least one if none is outstanding, and more while the link's
-// window has capacity. Under a rate limit or a cap it requests one at a time.
+// requestParts asks for further parts of an object, of which remaining parts of size bytes have yet to arrive. If no
+// part is outstanding, it waits until it may request one. It requests more only while the link's window (its limit of
+// bytes in flight) has room. Under a rate limit or a peer's bandwidth cap, only one part is outstanding at a time.
 func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, remaining int, size int64) error {
 	window, inFlightMax := s.Link.Window, partsInFlightMax
 	if s.rate.limited() || s.Link.SyncLane.Rate() > 0 {

@@ -74,8 +74,10 @@ type blockage struct {
 	loaded    bool       // the events of an earlier process were looked up
 }
 
-// AttemptFailed counts a failed attempt to follow, enters the state that err implies, and returns how long to wait:
-// delay, or Timeouts.StuckBackoff if err needs an operator. It publishes such a problem once, not at each attempt.
+// AttemptFailed counts a failed attempt to follow, enters the state that err implies, and returns how long to wait
+// before the next attempt. Normally that is delay. It is longer if no peer has had the directory for a while, or if
+// only an operator can resolve err. For a problem that needs an operator, an event is published once, not at each
+// attempt.
 func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Duration) time.Duration {
 	state, event, isStuck := NeedsOperator(err)
 	st.CountFailure(err)
@@ -115,8 +117,9 @@ func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 	return "", "", false
 }
 
-// recordBlockage remembers state as that of the last event, with the details of a split brain if err has any. It
-// reports whether the state differs, in which case the caller emits an event. The caller also calls [Status.Enter].
+// recordBlockage remembers that the replica is blocked in state (split brain or disconnected), with the details of a
+// split brain if err has any. It reports whether this blockage is new, in which case the caller publishes an event. It
+// does not change the replica's state: the caller does that with [Status.Enter].
 func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	if own := st.Copy(); own != nil && state == SplitBrain {
 		tag := own.Store.Tag()
@@ -138,7 +141,8 @@ func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	return changed
 }
 
-// eventSubject returns the follower or site that an event about a blockage concerns.
+// eventSubject returns the name that a lifecycle event is about: this follower for a disconnection, and the other site
+// for a split brain. It remembers that site, so that the event about the recovery names the same site.
 func (st *Status) eventSubject(event events.Lifecycle) string {
 	if event == events.Disconnected {
 		return st.dir.Service.Followers.Self()
@@ -153,8 +157,9 @@ func (st *Status) eventSubject(event events.Lifecycle) string {
 	return st.blockage.splitFrom
 }
 
-// ClearBlockage clears a split brain or disconnection, because site is being followed or, if site is empty, there are
-// no peers. It publishes the recovery, even if an earlier process published the problem.
+// ClearBlockage ends a split brain or a disconnection, and publishes an event about the recovery. site is the site that
+// the replica now follows, or is empty if no peers are left. The recovery is published even if it was an earlier
+// process that published the problem.
 func (st *Status) ClearBlockage(ctx context.Context, site string) {
 	st.mu.Lock()
 	published := st.blockage.published

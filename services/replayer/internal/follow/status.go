@@ -70,7 +70,7 @@ func (st *Status) Enter(to State, err error) {
 
 	st.retry = retry{}
 	failed := st.state == Errored || st.state == Disconnected
-	if failed && to == Stopped && err != nil {
+	if failed && to == Stopped && err != nil { // a retry begins, during which the status shows the failed state for a while
 		st.retry = retry{after: st.state, began: time.Now()}
 	}
 	st.state = to
@@ -113,16 +113,17 @@ func (st *Status) SetOpened(own *Copy) {
 	st.outgoing = nil
 }
 
-// SetOutgoing records how far the copy that a resync replaces has come. Until the swap a fail-over gets that copy, so the
-// lag is its lag, even if it has failed and is not open.
+// SetOutgoing records the applied mark of the old copy that a resync replaces. Until the new copy is swapped in, a
+// fail-over would get the old copy. So the status shows the old copy's lag, even if that copy has failed and is not
+// open.
 func (st *Status) SetOutgoing(applied events.Mark) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.outgoing = &applied
 }
 
-// SetClosed records that the copy was closed, and retains its marks. If final is set, it also takes a last measurement
-// for ReportUsage.
+// SetClosed records that the copy is closed, and keeps its last marks for the status. final means that the copy will
+// not be reopened. Its size is then measured once more, for the last report of [Status.ReportUsage].
 func (st *Status) SetClosed(final bool) {
 	var last *events.DirectoryMeasured
 	if final {
@@ -189,7 +190,8 @@ func (st *Status) setQueued(queued bool) {
 	st.queued = queued
 }
 
-// IsHalted reports whether the copy is paused or waits for a slot.
+// IsHalted reports whether the copy is paused, waits in the queue of first syncs and resyncs, or is about to end
+// because its primary has removed the directory.
 func (st *Status) IsHalted() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -199,7 +201,8 @@ func (st *Status) IsHalted() bool {
 // halted reports whether the copy is paused, waits for a slot, or is ending. The caller holds mu.
 func (st *Status) halted() bool { return st.paused || st.queued || st.ending() }
 
-// FinishFirstSync ends the job of a copy that was being filled, if the copy is complete.
+// FinishFirstSync records the job of a first sync as completed, and wakes its waiters, if the copy own was being filled
+// and is complete now. Otherwise it does nothing.
 func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
 	if own.Filling.Load() && own.Store.Complete() {
 		own.filled.Do(func() { st.Jobs.EndCopying(ctx, events.JobCompleted, nil) })

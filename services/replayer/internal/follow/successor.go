@@ -7,7 +7,8 @@ import (
 	"tidemark/events"
 )
 
-// SetSuccessor records the peer that was promoted over the source, or nil. It holds until another site is followed.
+// SetSuccessor records that a peer was promoted by force over the site that this replica follows; nil means that none
+// was. The record is dropped when the replica follows another site.
 func (t *PrimaryTracker) SetSuccessor(s *events.Successor) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -23,8 +24,9 @@ func (t *PrimaryTracker) Successor(own *Copy) *events.Successor {
 	return state.successor(own.Store.Tag())
 }
 
-// successor returns the site that was promoted over the primary, or nil. It prefers the note in the copy's last claim,
-// which outlasts a restart, then the source's head, and then the result of this site's own search. last may be nil.
+// successor returns the site that was promoted by force over the primary, or nil. There are three ways to know of it,
+// in this order of preference: a note in last, the copy's newest claim (which may be nil), which outlasts a restart;
+// the source's latest head; and this site's own search among its peers.
 func (p *primaryState) successor(last *events.TagClaimed) *events.Successor {
 	var noted, told *events.Successor
 	if last != nil && last.Reason != events.TagDemoted {
@@ -36,8 +38,9 @@ func (p *primaryState) successor(last *events.TagClaimed) *events.Successor {
 	return cmp.Or(noted, told, p.found)
 }
 
-// secondsSince returns for how long a successor, which may be nil, has been primary. No message orders its promotion
-// with anything here, so this alone compares the clocks of two sites.
+// secondsSince returns for how many seconds the successor s has been primary, and at least 1. It returns 0 if s is nil,
+// or stands for a recreated directory. This is the only part of the lag that compares the clocks of two sites, because
+// no message relates the promotion to anything that happened here.
 func secondsSince(s *events.Successor, now time.Time) float64 {
 	if s == nil || s.Recreated {
 		return 0

@@ -35,8 +35,10 @@ func (s *Session) firstSync(ctx context.Context) error {
 	return nil
 }
 
-// Fill copies all of the source's objects into an empty or partly filled copy, releases the slot, and returns the meter
-// of the transfer. The copy is complete only after the journal has been replayed too. old is nil for a first sync.
+// Fill copies all of the source's objects into an empty or partly filled copy, and returns the meter of the transfer.
+// It then gives up the directory's turn in the site's queue of syncs. The copy is complete only after the journal has
+// been replayed too. old is the copy that a resync replaces, whose data is reused where possible; it is nil for a first
+// sync.
 func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	start, err := s.Source.fetchStart(ctx)
 	if err != nil {
@@ -53,7 +55,8 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 		return nil, err
 	}
 
-	// If the previous hold has expired, the source may have merged layers since the interruption.
+	// A hold keeps the source from merging its layers. If the hold of the interrupted attempt has expired, the source
+	// may have merged layers since then.
 	layers := s.Copy.Store.Layers()
 	if resumed && !s.Source.renewHold(ctx, s.Bookmark.hold) {
 		if err := start.Continues(layers); err != nil {
@@ -112,9 +115,10 @@ func (s *Session) StartAt(sequence uint64, ends events.Mark) {
 	s.Bookmark.stored = location{siteID: s.Source.SiteID, stream: s.Source.Registration.Stream, sequence: sequence, ends: ends}
 }
 
-// CanResumeSync reports whether a first sync may resume from a source with these tags. began is the tag in which the
-// sync started, so the data copied so far comes from that tag's owner. If another site has claimed a later tag, that
-// site may not have had all of the data.
+// CanResumeSync reports whether an interrupted first sync may resume from a source whose history has the given claims.
+// began is the claim of the tag in which the sync started, so the data copied so far comes from that tag's owner. The
+// source's history must contain that same claim. And no other site may have claimed a later tag, because such a site
+// may not have had all of the copied data.
 func CanResumeSync(began *events.TagClaimed, tags []events.TagClaimed) bool {
 	found := false
 	for _, tag := range tags {
@@ -158,8 +162,8 @@ type missingObject struct {
 	size    uint64 // in bytes; 1 if the source does not report it
 }
 
-// run copies all objects of layers that this copy lacks, several at a time, with periodic checkpoints. It passes its
-// meter to show.
+// run copies all objects of layers that this copy lacks, several at a time, with periodic checkpoints. Before the
+// copying begins, it calls show with the meter that tracks the progress.
 func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show func(*Meter)) error {
 	missing, err := c.list(ctx, layers)
 	if err != nil {
@@ -190,16 +194,17 @@ func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show
 	return err
 }
 
-// renewHold renews the hold on the source's layers until ctx ends. It ignores errors: a source that is down or has
-// dropped the hold fails the next request for an object.
+// renewHold periodically renews the hold that keeps the source from merging its layers, until ctx ends. It ignores
+// errors, because a source that is down or has dropped the hold fails the next request for an object anyway.
 func (c *objectCopier) renewHold(ctx context.Context, interval time.Duration) {
 	for range wait.Every(ctx, interval) {
 		c.source.renewHold(ctx, c.source.Registration.Hold)
 	}
 }
 
-// list returns the objects of layers that this copy lacks, and creates c.meter for them. It skips a layer that the
-// source has dropped meanwhile, because replay drops it here too.
+// list asks the source for the objects of layers, returns those that this copy lacks, and creates c.meter to track
+// their transfer. It marks the objects that the donor (the old copy of a resync) can supply. It skips a layer that the
+// source has dropped meanwhile, because replaying the journal will drop that layer here too.
 func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]missingObject, error) {
 	var missing []missingObject
 	var syncedObjects, syncedBytes uint64 // what this copy has from an earlier attempt
@@ -284,10 +289,12 @@ func (c *objectCopier) copy(ctx context.Context, missing missingObject) error {
 	return nil
 }
 
-// fetch returns the source's content of an object. It reads identical blocks from the donor, and where either has a bad
-// block, it takes the other's.
+// fetch returns the source's content of an object. In a resync, it takes as much as possible from the donor, the old
+// copy: the whole object if that is known to be identical, and otherwise the blocks that match. A block that is bad in
+// the donor comes from the source. A block that is bad at the source comes from the donor, if it is provably the same
+// block.
 func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.ObjectCopy, error) {
-	if missing.donorAt != 0 {
+	if missing.donorAt != 0 { // the donor has an identical object
 		if object, err := c.donor.read(missing); err == nil && object.Bad == nil {
 			return object, nil
 		}

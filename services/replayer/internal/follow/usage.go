@@ -19,9 +19,9 @@ const (
 	objectBytes = 4 << 20
 )
 
-// ReportUsage publishes the copy's size and write rate until ctx ends, for balancing directories over nodes. It
-// publishes rarely, and only significant changes. It also publishes the final state, because the copy may stay here
-// when the directory moves.
+// ReportUsage publishes the copy's size and write rate until ctx ends, so that directories can be balanced over nodes.
+// It publishes rarely, and only significant changes. When ctx ends, it also publishes the final state, because the
+// copy's files may stay at this node after the directory has moved.
 func (st *Status) ReportUsage(ctx context.Context) {
 	poller := st.dir.Wakeup.Poller()
 	interval := usageSyncingInterval
@@ -65,7 +65,9 @@ func (st *Status) ReportUsage(ctx context.Context) {
 	}
 }
 
-// usageStable reports whether a complete copy needs no further report for as long as nothing is written.
+// usageStable reports whether measuring may pause until something is written. m is the latest measurement, and reported
+// is the last one published. The copy must be complete and have no quarantined image. And m must not become worth
+// publishing merely because time passes or the write rate falls to zero.
 func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured) bool {
 	m.At += events.Instant(events.MeasureEvery) // as it would be measured later
 	zeroRate := m
@@ -74,10 +76,11 @@ func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured)
 	return healthy && !m.Worth(reported) && !zeroRate.Worth(reported)
 }
 
-// usage measures the copy, and also returns the bytes written in its whole history. A copy that is not open is measured
-// only during a resync, as incomplete. A complete copy is not measured until it is known whether its primary is
-// reachable, so that the previous report stays valid. If it measures nothing, m is nil, or the last measurement after
-// the final close.
+// usage measures the copy's size and completeness. written is the number of bytes written in the copy's whole history.
+// A copy that is not open is measured only during a resync, and then counts as incomplete. A complete copy is not
+// measured until it is known whether its primary is reachable, so that the previous report stays valid.
+//
+// If nothing is measured, m is nil. After the copy's final close, m is the measurement that was taken at that close.
 func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 	now := time.Now()
 	silent, known := st.primarySilent(now)
@@ -132,13 +135,15 @@ func (d *Directory) publishUsage(ctx context.Context, m *events.DirectoryMeasure
 	return err == nil
 }
 
-// primarySilent reports whether the primary is silent, and whether that is known: a follower that has just started may
-// not have received a head yet.
+// primarySilent reports whether the primary has not been heard for too long, and whether that answer is known yet. It
+// is not known while a follower that has just started may simply not have heard the primary.
 func (st *Status) primarySilent(now time.Time) (silent, known bool) {
 	silent = st.Lag(now).SilentFor > st.dir.Timeouts.Stall.Seconds()
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.halted() { // a paused directory counts as silent, as no other node could get a copy; a queued one as unknown
+	// A halted copy does not listen to its primary. If it is paused or ending, the primary counts as silent, because
+	// no other node could get a copy either. If it waits in the queue of syncs, the answer is unknown.
+	if st.halted() {
 		silent = st.paused || st.ending()
 		return silent, silent
 	}

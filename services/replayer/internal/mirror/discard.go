@@ -14,7 +14,9 @@ import (
 // errDiscarded closes a copy that an operator has given up, so that it is emptied.
 var errDiscarded = errors.New("the copy is discarded")
 
-// discardHandler serves [api.MirrorEmpty]. end closes the copy.
+// discardHandler serves [api.MirrorEmpty], an operator's request to discard the replica's copy and fill it again. The
+// request is accepted only if the copy needs a resync and still ends at the position that the operator has seen. The
+// handler then calls end, which closes the copy so that it can be emptied.
 func (f *Follower) discardHandler(own *follow.Copy, end context.CancelCauseFunc) rpc.Handler {
 	return api.MirrorEmpty.Handle(f.Dir.ID, func(ctx context.Context, r api.EmptyRequest) (api.Nothing, error) {
 		s := f.Status.Describe()
@@ -30,8 +32,9 @@ func (f *Follower) discardHandler(own *follow.Copy, end context.CancelCauseFunc)
 	})
 }
 
-// discard empties the closed copy, and returns errReplaced on success. [store.Empty] commits that. After an earlier crash
-// the copy is as it was, and the operator asks again.
+// discard empties the closed copy at an operator's request. On success it returns errReplaced, which makes the follower
+// reopen the copy and begin a first sync. If the process crashes before [store.Empty] has committed, the copy is as it
+// was, and the operator must ask again.
 func (f *Follower) discard() error {
 	f.Dir.Log.Warn("discarding this node's copy, as an operator has asked; a first sync follows")
 	if err := store.DropStaging(f.Dir.Service.FS, f.Dir.Folder()); err != nil {

@@ -16,8 +16,12 @@ import (
 // errRemoved ends an attempt to follow a site that has removed the directory.
 var errRemoved = errors.New("it has removed the directory")
 
-// checkRemoval takes the result of src.refreshState, and returns errRemoved instead while the copy is ending. Only the
-// word of the site that was followed counts: a former primary's removal must not hide the silence of the present one.
+// checkRemoval finds out whether the site src has removed the directory, and records that in the status. resolveErr is
+// the result of asking src for the directory. checkRemoval returns errRemoved while the replica waits to be ended
+// because of such a removal, and otherwise resolveErr.
+//
+// Only the answer of the site that was followed, or of the last known primary, counts. Otherwise a removal at a former
+// primary could hide that the present primary is silent.
 func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr error) error {
 	own := s.Status.Copy()
 	last := s.Last()
@@ -53,8 +57,9 @@ func (s *Selector) checkRemoval(ctx context.Context, src *Remote, resolveErr err
 	return resolveErr
 }
 
-// untilRemoved runs a session, and ends it if its source removes the directory. To the session that looks like a move to
-// another node, for which it would wait until the primary counts as silent.
+// untilRemoved runs session, which follows src, and ends it with errRemoved if src removes the directory. The session
+// cannot tell a removal from a move of the directory to another node, and would wait until the primary counts as
+// silent. So whenever the source interrupts a feed, untilRemoved asks that site whether it has removed the directory.
 func (s *Selector) untilRemoved(ctx context.Context, src *Remote, session func(context.Context) error) error {
 	var watch sync.WaitGroup
 	defer watch.Wait()

@@ -58,7 +58,8 @@ func (s *Selector) explain(ctx context.Context) {
 	})
 }
 
-// tell sends an explanation to a peer, if that is the directory's primary.
+// tell sends e, the reason why this replica does not keep up, to a peer. It sends nothing if that peer is not the
+// directory's primary.
 func (s *Selector) tell(ctx context.Context, peer events.PeerAdded, e api.Explanation) error {
 	src, err := s.dial(ctx, peer)
 	if err != nil {

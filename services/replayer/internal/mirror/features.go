@@ -15,7 +15,9 @@ import (
 	"tidemark/services/replayer/internal/follow"
 )
 
-// features lists the features of a replica. [Follower.serve] starts them, stage by stage.
+// features lists the background tasks and request handlers that run on a replica's open copy, such as verification,
+// trash, history, scrubs and backups. [Follower.serve] starts each feature when the copy has reached the feature's
+// stage.
 func (f *Follower) features(own *follow.Copy) host.Features {
 	images := own.Catalog()
 	images.ReadOnly = true

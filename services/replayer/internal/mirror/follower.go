@@ -217,7 +217,9 @@ func (f *Follower) openAndServe(ctx context.Context) (err error) {
 	})
 }
 
-// serve serves requests for the copy and follows with it until ctx ends. All stored messages are safe when it returns.
+// serve runs an open copy: it answers requests, runs the copy's background features, and follows the directory's
+// source. It returns when ctx ends or the copy has to be closed. Before it returns, it makes all stored messages
+// durable.
 func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	stop, err := f.Dir.Serve(ctx, f.handlers(own)...)
 	if err != nil {
@@ -286,8 +288,10 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	return errors.Join(ended, err, f.makeSafe(context.WithoutCancel(ctx), own))
 }
 
-// followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
-// open copy cannot continue: [follow.ErrStartOver], errRewound, errReplaced or a fence.
+// followAll follows the directory's source, whichever site that is, and retries after failures until ctx ends. It first
+// carries out a pending resync. It returns an error only if the open copy cannot continue: because the copy must be
+// filled again ([follow.ErrStartOver]), because it must be reopened (errRewound, errReplaced), or because this node was
+// fenced.
 func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 	if f.Dir.ResyncDue(own.Store) {
 		resync := f.resyncHealthy
@@ -365,7 +369,9 @@ const (
 // handoverRetries is how many more attempts may find no service at the source before that counts as a failure.
 type handoverRetries int
 
-// take records how an attempt ended, and reports whether to repeat it after handoverRetryDelay.
+// take records the error that ended an attempt to follow, and reports whether to retry quickly, without counting a
+// failure. After a source has ended a session, it may be handing the directory to another service, and for a moment no
+// service answers. So a limited number of such unanswered attempts is allowed; r counts how many are left.
 func (r *handoverRetries) take(err error) bool {
 	switch {
 	case errors.Is(err, follow.ErrReconnect):
@@ -438,7 +444,8 @@ func (f *Follower) watchSettings(ctx context.Context, tasks *sync.WaitGroup) {
 	}
 }
 
-// makeSafe makes the stored messages safe. With keepAll it first stores the rest of the inbox.
+// makeSafe makes the messages in the local journal durable before the copy closes. If the release has asked to keep
+// everything (keepAll), it first stores the received messages that the source has not yet reported durable.
 func (f *Follower) makeSafe(ctx context.Context, own *follow.Copy) error {
 	ctx, cancel := context.WithTimeout(ctx, f.Dir.Timeouts.Drain)
 	defer cancel()
@@ -503,9 +510,9 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 	return own, nil
 }
 
-// OpenStore opens or creates the node's store. A new one has nothing to discard, so any resync request counts as done.
-// It also drops state left from this site's time as primary: the registration of the primary before it, and the store's
-// reference to a front log ring.
+// OpenStore opens or creates the node's store. A new store has nothing to discard, so any resync request counts as
+// done. OpenStore also drops two leftovers of the time when this site was primary: the former primary's registration as
+// a follower of this site, and the store's reference to a front log ring.
 func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 	if err := f.Dir.Service.Followers.ReleaseFormerPrimary(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
 		return nil, err
@@ -539,9 +546,9 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 // there is a copy here.
 var errNoCopyYet = errors.New("there is no copy here yet")
 
-// OpenJournal opens this site's journal of the directory. For an empty copy it returns errNoCopyYet if the journal may
-// belong to another copy: if it starts in the middle of the history, or is empty although another node has hosted the
-// directory.
+// OpenJournal opens this site's journal of the directory for the copy r. If r is empty, the journal may belong to a
+// copy elsewhere in the site, which still needs it; OpenJournal then returns errNoCopyYet. That is assumed if the
+// journal starts in the middle of the history, or if it is empty although another node has hosted the directory.
 func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, error) {
 	log, err := f.Dir.Token.OpenJournal(ctx, r, f.Dir.Stream(f.journalBytesMax))
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {

@@ -30,9 +30,15 @@ func (e *claimsError) Error() string {
 	return fmt.Sprintf("this copy has claims without entries after %v that are not in the source's history", e.after.Position)
 }
 
-// compare requests a source's history, and returns an error if it prevents following: a [*follow.SplitError], a
-// [*claimsError], errAhead, errOverruled, errJournalTooShort, [applier.ErrTrimmed], [follow.ErrOtherDirectory] or, after a pause,
-// [follow.ErrReconnect]. A nil result proves nothing: the session still checks each message.
+// compare fetches the history of the source src, and returns an error if the copy own cannot follow it as it is. A nil
+// result proves nothing, because the session still checks each message. The errors mean:
+//
+//   - [*follow.SplitError]: the histories have diverged.
+//   - [*claimsError]: the copy must first drop claims that no entries follow.
+//   - errAhead or, after a pause, [follow.ErrReconnect]: the source has to catch up or change first.
+//   - errOverruled: the source has a history that a forced promotion has given up.
+//   - errJournalTooShort or [applier.ErrTrimmed]: the source keeps too little history to decide.
+//   - [follow.ErrOtherDirectory]: the source has an unrelated directory of the same name.
 func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) error {
 	if own.Unsynced() {
 		return nil
@@ -50,7 +56,8 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	}
 
 	relation := lineage.Compare(local, remote)
-	// givenUp means that the source follows no primary, and has a history that ours has left by a forced promotion.
+	// givenUp means that there are other peers to choose from, that this source follows no primary, and that this
+	// copy's history has left the source's history by a forced promotion.
 	givenUp := src.hasRivals && src.authority() == lineage.Isolated && overruled(relation, remote, src.SiteID)
 	switch lineage.Decide(local, remote, relation, src.authority()) {
 	case lineage.Rewind:
@@ -89,8 +96,12 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 // errOverruled means that a source is no reason to drop claims, or to stop following. See [overruled].
 var errOverruled = errors.New("it follows no primary, and has a history that a forced promotion has given up")
 
-// overruled reports whether a site has only followed a history that ours has left by force. No site is primary during a
-// switch, and turning to that history then would undo the operator's choice.
+// overruled reports whether another site merely has an old history that a forced promotion has given up. r relates this
+// copy's history to theirs, the history at the site with the given UUID. The part that only this copy has must contain
+// a forced promotion, and the site must not have made the last claim of its own history.
+//
+// Such a site is no reason to turn back. During a switch no site is primary, and adopting the old history then would
+// undo the operator's choice.
 func overruled(r lineage.Relation, theirs lineage.History, site string) bool {
 	forced := slices.ContainsFunc(r.Ours.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagForced })
 	return forced && len(theirs.Tags) > 0 && theirs.Tags[len(theirs.Tags)-1].Site != site
@@ -111,9 +122,10 @@ func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
 // errAhead means that a source has applied less of the shared history than this copy.
 var errAhead = errors.New("the source has to catch up")
 
-// awaitSource handles a source that has applied less than this copy, and whose journal does not reach the copy's end
-// either. aheadErr is the result of compare. It returns a [*claimsError] if the source will never get this copy's
-// claims. Otherwise it gives the source some time to catch up, and returns [follow.ErrReconnect].
+// awaitSource decides what to do when both the source's copy and its journal end before this copy does. aheadErr is the
+// error with which the comparison of the histories reported that. If aheadErr says that the source will never get this
+// copy's last claims, awaitSource returns that [*claimsError], so that the claims are dropped. Otherwise it gives the
+// source some time to catch up, and returns [follow.ErrReconnect].
 func awaitSource(ctx context.Context, aheadErr error) error {
 	var claims *claimsError
 	if errors.As(aheadErr, &claims) {
@@ -136,8 +148,10 @@ func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Rem
 	return err == nil && last != nil
 }
 
-// rewind drops this site's claims after the common mark to, and returns errRewound on success. No entry follows the
-// claims, so nothing is lost. It refuses a mark inside a run, because the claim has voided that run.
+// rewind drops the claims at the end of this copy's history, back to the mark to, which the source's history shares. No
+// entry follows those claims, so no data is lost. On success it returns errRewound, which makes the follower reopen the
+// copy. It refuses to rewind to the middle of a run (a write of several entries), because the claim after it has voided
+// that run.
 func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark) error {
 	if err := own.Applier.Drain(ctx); err != nil {
 		return err
@@ -185,7 +199,9 @@ func (b Binding) excludes(history string) bool {
 	return b.history != "" && history != "" && history != b.history
 }
 
-// fillBinding returns the binding of a copy that is to be filled. old is the copy that it replaces, or nil.
+// fillBinding returns which directory a copy that is to be filled must come from, since peers may have unrelated
+// directories of the same name. The directory is identified by the history ID that came with the acquire, or else by
+// that of old. old is the copy that is replaced, or nil.
 func (s *Selector) fillBinding(old *store.Store) Binding {
 	b := Binding{filling: true, empty: old == nil || follow.Unsynced(old), history: s.Dir.Resync.History}
 	if b.history == "" && old != nil {
@@ -194,7 +210,9 @@ func (s *Selector) fillBinding(old *store.Store) Binding {
 	return b
 }
 
-// bindingOf returns the binding of an open copy.
+// bindingOf returns what the choice of a source must know about an open copy. For a copy that is still to be filled,
+// that is the directory to fill it from. For a copy with data, it is the site that made its last claim, unless that
+// claim is a demotion.
 func (s *Selector) bindingOf(own *follow.Copy) Binding {
 	if own.Unsynced() {
 		return s.fillBinding(own.Store)
@@ -225,8 +243,9 @@ func (s *Selector) otherDirectoryError(site string) error {
 		follow.ErrOtherDirectory, s.Dir.Here().Step("mirror", "resync", "--from", site, s.Dir.Name.String()), site)
 }
 
-// unambiguous returns chosen, or an error if the sites have different directories of this name and b does not select
-// one.
+// unambiguous returns chosen, the source for filling a copy, if it is clear which directory is meant. histories has the
+// history ID that each answering site has under the directory's name. If those IDs differ and b names no history, the
+// sites have unrelated directories and an operator must choose. unambiguous then closes chosen and returns an error.
 func (s *Selector) unambiguous(chosen *Remote, b Binding, histories []siteHistory) (*Remote, error) {
 	histories = slices.DeleteFunc(histories, func(n siteHistory) bool { return n.history == "" })
 	differing := slices.IndexFunc(histories, func(n siteHistory) bool { return n.history != histories[0].history })

@@ -39,9 +39,10 @@ func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 	return f.NewResync(old).run(ctx)
 }
 
-// resyncEmpty handles a resync request for a copy without content, where a first sync does the same work. An
-// interrupted first sync continues, and satisfies the request when it resumes (see [follow.Session.Fill]). If the
-// source's journal no longer waits for the copy, the sync starts over.
+// resyncEmpty handles a resync request for a copy that was never complete, where a first sync does the same work as a
+// resync. For an empty copy, it just records the request as done. An interrupted first sync continues, and satisfies
+// the request when it resumes (see [follow.Session.Fill]). But if the source's journal no longer waits for the copy,
+// resyncEmpty returns [follow.ErrStartOver].
 func (f *Follower) resyncEmpty(_ context.Context, own *follow.Copy) error {
 	switch {
 	case !own.Store.Syncing():
@@ -60,8 +61,9 @@ func ignoreCancel(ctx context.Context, err error) error {
 	return err
 }
 
-// outdated reports whether the first opening failed because another node continued or recreated the site's journal, or
-// because there is no copy here yet. Neither loses data.
+// outdated reports whether cause, the error from opening the copy, only means that this node has missed progress made
+// elsewhere in the site. Either another node has continued or recreated the site's journal, or this node has no copy
+// yet. Replacing the copy then loses no data. Only the first opening can fail in this way.
 func (f *Follower) outdated(cause error) bool {
 	if f.everOpened() {
 		return false
@@ -93,8 +95,9 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 	return f.replaceFailedCopy(ctx, cause, donor)
 }
 
-// resyncUnreadable is resyncBroken for a copy that cannot even be opened. Its last resync number is unknown, so a
-// request counts only if it was made after the damage was noticed.
+// resyncUnreadable resyncs a copy that is too damaged to be opened, if an operator has requested that, and reports
+// whether the copy should be reopened at once. Resync requests are numbered, but this copy cannot tell which number it
+// carried out last. So the current number is saved when the damage is first noticed, and only a later request counts.
 func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
 	seen, err := store.RecordDamage(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.Resync.Number)
 	if err != nil {
@@ -104,8 +107,9 @@ func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
 	return f.Dir.Resync.Number > seen && f.replaceFailedCopy(ctx, cause, &follow.Donor{})
 }
 
-// replaceFailedCopy fills a staging copy to replace a failed copy, and reports whether the resync ended with
-// errReplaced.
+// replaceFailedCopy runs a resync that replaces the copy old, which has failed with cause. It blocks until the resync
+// ends, and reports whether the directory must now be reopened, normally with the new copy. It refuses an operator's
+// request to keep the discarded writes, because a failed copy cannot be kept.
 func (f *Follower) replaceFailedCopy(ctx context.Context, cause error, old *follow.Donor) bool {
 	if f.Dir.Resync.Keep && !old.Outdated && !old.Automatic {
 		f.Status.Enter(follow.Errored, errors.Join(cause, errCannotKeep))
@@ -133,9 +137,9 @@ func (f *Follower) withHint(err error) error {
 	return hints.Errorf("%w; `%s` rebuilds this copy", follow.BrokenError{Err: err}, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
 }
 
-// disconnect stops following, and blocks until the directory is released or an automatic resync has run. POSITIONS
-// records the state across restarts, and an operator ends it with a resync. It returns an error if the copy is to be
-// replaced.
+// disconnect handles a copy for which the source no longer keeps the journal messages that it needs. It stops
+// following, and stores that state in the stream POSITIONS, so that it lasts across restarts until a resync. It then
+// blocks until ctx ends or an automatic resync has run. It returns an error if the copy is to be replaced.
 func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, cause error) error {
 	f.Reporter.SetDisconnected()
 	// Store the state before showing it, so that a restart does not undo what an operator has seen.

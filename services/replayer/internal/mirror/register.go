@@ -15,9 +15,10 @@ import (
 	"tidemark/services/replayer/internal/follow"
 )
 
-// join compares the histories, waits for a slot if the copy has to be filled, and registers this site at src. Then it
-// unregisters at the previous source. It does not register at a source that has diverged from this copy, which would
-// retain its journal needlessly.
+// join makes src the source of the copy own. It compares the two histories, waits for its turn in the site's queue if
+// the copy has to be filled, and registers this site as a follower at src. Then it unregisters at the previous source.
+// It does not register at a source that has diverged from this copy, because that source would retain its journal
+// needlessly.
 func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) error {
 	s.departures.cancel(s.Dir.Name, src.SiteID)
 	if src.registered {
@@ -79,9 +80,11 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 	return &resumeReply{last.Directory, begin}
 }
 
-// retryRegister is called when a source lacks the messages after this copy's last checkpoint. It checkpoints and
-// registers again, because the copy may then need fewer messages. A follower's journal starts at its own first sync and
-// can lack messages that the primary has, so only the primary's refusal is final.
+// retryRegister is called when a source has refused to register this copy, because it lacks the messages after the
+// copy's last checkpoint. It makes a new checkpoint and registers again, since the copy may then need fewer messages.
+//
+// Only a refusal by the primary disconnects the copy. Another replica's journal starts at that replica's first sync,
+// and can lack messages that the primary still has. Its refusal is returned as errJournalTooShort.
 func (s *Selector) retryRegister(ctx context.Context, own *follow.Copy, src *Remote) error {
 	before := own.Applier.Marks().Committed
 	if _, err := own.Applier.Commit(ctx); err != nil {
@@ -124,7 +127,9 @@ type departureKey struct {
 
 type departure struct{ cancel context.CancelCauseFunc }
 
-// Begin records a departure. The returned context ends when the directory is about to register at peer again.
+// Begin records a departure: a pending request to unregister the directory at peer, a former source. The request must
+// use the returned context, which ends when the directory is about to register at peer again. Call end when the request
+// is over.
 func (d *Departures) Begin(ctx context.Context, name events.DirectoryName, peer string) (inner context.Context, end func()) {
 	inner, cancel := context.WithCancelCause(ctx)
 	key := departureKey{name, peer}
@@ -164,8 +169,11 @@ func (d *Departures) Len() int {
 	return len(d.pending)
 }
 
-// Depart unregisters this node at the last source, in the background unless wait is set. The release for a promotion
-// does not wait, because the source may be gone.
+// Depart unregisters this node at the last source, so that the source's journal no longer waits for it. It does so in
+// the background unless wait is set. A release for a promotion must not wait, because the source may be gone.
+//
+// Depart does nothing if the primary has removed the directory. It also does nothing if another local pool now follows
+// the same remote pool, because that pool's replica is registered there under the same name.
 func (s *Selector) Depart(ctx context.Context, wait bool) {
 	last := s.Last()
 	if last == nil || s.Dir.Settings().HasEnded() || s.Dir.Service.Followers.Peers.HasSuccessor(last.Peer) {

@@ -47,8 +47,9 @@ func (c candidate) authority() lineage.Authority {
 	return lineage.Isolated
 }
 
-// beats reports whether c is a better source than other: first a primary, then a site in contact with the primary, then
-// the one with more history. The site with less history drops its claims, never the reverse ([lineage.Decide]).
+// beats reports whether the site c is a better source than the site other. A primary is best, and of two primaries the
+// one that made the copy's last claim. Next comes a site that is in contact with a primary. Otherwise the site with
+// more history wins, because the site with less history is the one that drops its claims ([lineage.Decide]).
 func (c candidate) beats(other candidate) bool {
 	switch {
 	case c.primary != other.primary:
@@ -78,7 +79,7 @@ func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) er
 	r.Directory = at.ID
 	r.candidate = candidate{primary: at.Role == events.Master}
 	var status api.Status
-	if !r.primary || r.hasRivals {
+	if !r.primary || r.hasRivals { // a primary is asked only if the pool has other peers, which may have replaced it
 		// A site that does not reply counts as not replaced, and as having no contact with a primary.
 		status, _ = api.DirectoryStatus.Call(ctx, r.Source, api.Nothing{})
 	}
@@ -142,7 +143,9 @@ func (r *Remote) Close() {
 	}
 }
 
-// checkCovers is [follow.Donor.CheckCoveredBy] for the source's history.
+// checkCovers makes sure that an automatic resync loses nothing. It returns [follow.ErrNotCovered] if the source's
+// history lacks a part of the history of old, the copy that is to be replaced. A resync that an operator has requested
+// is not checked.
 func (r *Remote) checkCovers(ctx context.Context, old *follow.Donor) error {
 	if !old.Automatic {
 		return nil

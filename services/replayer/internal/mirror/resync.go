@@ -114,7 +114,8 @@ func (r *Resync) attempt(ctx context.Context) error {
 	}.Run(ctx)
 }
 
-// newSession returns the session that replicates from src into the staging copy, which borrows the source's journal.
+// newSession returns the session that replicates from src into the staging copy. The staging copy has no journal of its
+// own, and replays directly from the source's journal.
 func (r *Resync) newSession(staging *store.Store, src *Remote) *follow.Session {
 	onCommit := func(ctx context.Context, mark events.Mark) error {
 		if err := r.Dir.Token.Check(ctx); err != nil {
@@ -139,10 +140,12 @@ func (r *Resync) report(ctx context.Context, src *Remote, mark events.Mark) {
 	}
 }
 
-// dateDivergence finds out whether the old copy has left the source's history, and so lacks all that was written since.
+// dateDivergence finds out whether and when the old copy, which this resync replaces, diverged from the history of src.
+// It records the time in the status. A diverged copy lacks everything that was written since then, so its lag is
+// counted from that time.
 func (r *Resync) dateDivergence(ctx context.Context, src *Remote) error {
 	own := r.Status.Copy()
-	if own == nil || r.old.Automatic { // see checkCovers
+	if own == nil || r.old.Automatic { // an automatic resync refuses a diverged copy; see checkCovers
 		return nil
 	}
 	ctx, cancel := src.RequestContext(ctx, r.Dir.Timeouts.Request)
@@ -193,8 +196,12 @@ const (
 	swapPollInterval    = 50 * time.Millisecond
 )
 
-// awaitCaughtUp returns [follow.ErrCaughtUp] once the staging copy may be swapped in. The copy must have reached the
-// safe mark of the first head after since. By then every message that a crash left half applied is fully applied.
+// awaitCaughtUp waits until the staging copy next may replace the old copy, and then returns [follow.ErrCaughtUp]. It
+// returns nil if ctx ends first.
+//
+// The staging copy must be complete. It must also have applied all that the primary reported as durable in its first
+// head after the time since; any message that a crash left half applied is then fully applied. Finally, its backlog
+// must be small, unless it has already tried to catch up for Timeouts.Level.
 func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since time.Time) error {
 	tick := time.NewTicker(swapPollInterval)
 	defer tick.Stop()
@@ -232,7 +239,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 		return err
 	}
 	staging := s.Copy.Store
-	staging.FinishRecovery() // see awaitCaughtUp
+	staging.FinishRecovery() // catching up has reapplied whatever a crash had left half applied
 	if err := r.old.CheckReplacement(staging); err != nil {
 		return err
 	}
@@ -263,9 +270,12 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	return errReplaced
 }
 
-// keepConflicts records which images of the old copy have writes that the new one lacks, and returns the name under
-// which the old copy is retained. The name is empty if that was not requested or there are none. A copy that was never
-// complete has no data that a client could have seen.
+// keepConflicts preserves the writes that a resync discards. It records which images of the old copy have writes that
+// staging lacks, so that they can be shown as read-only conflict images. It returns the name under which the old copy
+// is to be retained.
+//
+// An empty name means that the old copy is not retained: the operator did not ask for that, or no image has such
+// writes. A copy that was never complete is not retained either, because no client can have seen its data.
 func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 	completeButOutdated := r.old.Outdated && r.old.Store != nil && r.old.Store.Complete()
 	if completeButOutdated && !r.Dir.ResyncDue(r.old.Store) {
@@ -301,7 +311,9 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 // surplusTimeout bounds the search for the writes that both sides have. Giving up only keeps needless conflict images.
 const surplusTimeout = 30 * time.Second
 
-// findSurplus returns what only the old copy has, or nil if that is not needed or not known.
+// findSurplus compares the journals of the old copy and of src after their divergence, to find the writes that only the
+// old copy has. Images without such writes need not be kept as conflict images. It returns nil if no conflict images
+// are to be kept, or if the comparison is not possible.
 func (r *Resync) findSurplus(ctx context.Context, src *Remote) *surplus.Surplus {
 	own := r.Status.Copy()
 	if own == nil || !r.Dir.Resync.Keep || !r.old.VersionsReliable() {
@@ -322,13 +334,16 @@ func (r *Resync) findSurplus(ctx context.Context, src *Remote) *surplus.Surplus 
 	return surplus.Find(ctx, own.Journal, theirs, relation.Common.Position, local.End.Position, relation.Ours.Bytes)
 }
 
-// checkJournalReplaceable comes before each step after which a copy can be opened only with a new journal.
+// checkJournalReplaceable returns an error if the directory's journal could be deleted now but not created again, as
+// while a NATS server is down. Call it before any step after which the copy can be opened only with a new journal.
 func checkJournalReplaceable(ctx context.Context, d *follow.Directory) error {
 	return d.Service.Bus.CheckReplaceable(ctx, d.Name, d.ID)
 }
 
-// keepOutdated is keepConflicts for a copy that no operator discarded. It is replaced because another node continued
-// the site's journal, which does not prove that the source has all its writes.
+// keepOutdated preserves the writes of an old copy that is replaced without an operator's request, because another node
+// has continued the site's journal. That does not prove that the source has all of the old copy's writes. If staging
+// lacks some, keepOutdated marks the affected images as conflict images, and returns the name under which the old copy
+// is retained. Otherwise the name is empty.
 func (r *Resync) keepOutdated(staging *store.Store) (name string, err error) {
 	relation := lineage.Compare(host.HistoryOf(r.old.Store), host.HistoryOf(staging))
 	if relation.Ours.ClaimsOnly() {
@@ -349,9 +364,9 @@ func (r *Resync) trigger() string {
 // marked as the replacement.
 var errReplaced = errors.New("another copy replaces this one")
 
-// connect connects to the directory's primary, and registers the staging copy's position there. A site that is not
-// primary may have diverged just like this one. So it is accepted only if the old copy is merely outdated or lacks a
-// restore point, or if mayStandInForPrimary allows it.
+// connect finds a source for the resync, waits for its turn in the site's queue, and registers the staging copy there.
+// Normally the source must be the primary, because any other site may have diverged just like this one. Another site is
+// accepted if the old copy is merely outdated or lacks a restore point, or if [Resync.mayStandInForPrimary] allows it.
 func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, error) {
 	src, err := r.selector.Connect(ctx, nil, r.selector.fillBinding(r.old.Store))
 	if err == nil {
@@ -386,10 +401,13 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 
 // mayStandInForPrimary reports whether src, which is not primary, may be the source of the resync.
 //
-//   - If the old copy is intact, src must be in contact with the primary. It must also extend this copy's history, or
-//     have discarded that history for a primary that is not a peer here: the end of a chain of sites has no other
-//     choice. A demotion does not count, because the followers of a former primary may have the same history, or none.
-//   - Otherwise src's history must end with a demotion, so a failed copy can be rebuilt even while no site is primary.
+// If the old copy has failed, the history of src must end with a demotion. So a failed copy can be rebuilt even while
+// no site is primary.
+//
+// If the old copy is intact, src must be in contact with a primary, and one of two things must hold. Either src has a
+// later state of the old copy's history. Or src has discarded that history for a primary that is not a peer of this
+// site; the last site in a chain then has no other source. A history that ends with a demotion is refused here, because
+// the followers of a former primary may have the same history as the old copy, or none.
 func (r *Resync) mayStandInForPrimary(ctx context.Context, src *Remote) bool {
 	if !src.inContact && r.old.Intact {
 		return false
@@ -412,13 +430,15 @@ func (r *Resync) mayStandInForPrimary(ctx context.Context, src *Remote) bool {
 
 	primaryIsNotPeer := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
 	kind := lineage.Compare(local, remote).Kind
+	// rebound means that src has an unrelated directory of this name, and that the resync was requested for that one.
 	rebound := kind == lineage.OtherDirectory && remote.ID == r.Dir.Resync.History
 	discardedOurs := kind == lineage.Diverged || rebound
 	return kind == lineage.Lagging || (discardedOurs && primaryIsNotPeer)
 }
 
-// CheckResumable checks that src has every message that an interrupted staging copy may have partly applied. No journal
-// at this site has those messages. The primary of that time does, but a site that was promoted since may not.
+// CheckResumable returns [follow.ErrStartOver] if an interrupted resync cannot continue from src. The staging copy may
+// have partly applied some messages, which it must receive again, and no journal at this site has them. The site that
+// was primary at that time has them, but a site that was promoted since may not.
 func (r *Resync) CheckResumable(ctx context.Context, staging *store.Store, src *Remote) error {
 	remote, err := src.fetchHistory(ctx, host.HistoryOf(staging))
 	if err != nil {

@@ -20,8 +20,9 @@ const (
 	successorIntervalMin = time.Second
 )
 
-// onCompared starts a search if a site other than the source asks for the copy's history. A primary does that every few
-// seconds at each peer that does not follow it.
+// onCompared is called when another site has asked for this copy's history. If that site is not the current source, it
+// starts a search for a successor. The request is a sign that the site may be primary, because a primary sends it every
+// few seconds to each peer that does not follow it.
 func (s *Selector) onCompared(site string) {
 	if last := s.Last(); last != nil && last.SiteID != site {
 		wait.Wake(s.compared)
@@ -50,8 +51,12 @@ func (s *Selector) watchForBetter(ctx context.Context, own *follow.Copy, src *Re
 	return s.watchPrimary(ctx, own, src)
 }
 
-// watchPrimary ends a session when its source takes no more writes, and is demoted or not the only peer. Until then
-// it only records a successor: an operator decides between two primaries.
+// watchPrimary runs while the replica follows a primary, src. It returns [follow.ErrReconnect], so that a source is
+// chosen again, once src is no longer an active primary. It checks that only if there are other peers, or if the copy's
+// history ends with a demotion.
+//
+// It also looks for a site that was promoted by force over src, but only records such a successor in the status. An
+// operator must decide between two primaries.
 func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remote) error {
 	for wait.Sleep(ctx, wait.Until(successorIntervalMin)) {
 		// A session that begins just after a demotion may have been told that its source is still primary.
@@ -76,7 +81,8 @@ func (s *Selector) watchPrimary(ctx context.Context, own *follow.Copy, src *Remo
 	return nil
 }
 
-// updateSuccessor asks the other peers whether one was promoted over src. A known successor stays while it is silent.
+// updateSuccessor asks the other peers whether any of them was promoted by force over the source src, and records the
+// result in the status. A successor that is already known is not forgotten merely because it does not answer.
 func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *Remote) {
 	known := s.Status.Primary.Successor(own)
 	knownIsSilent := false
@@ -99,7 +105,9 @@ func (s *Selector) updateSuccessor(ctx context.Context, own *follow.Copy, src *R
 	}
 }
 
-// successorAt returns a peer's promotion over src, or nil. It compares with the history of src, because this copy may lag.
+// successorAt asks whether peer is a primary that was promoted by force over the source src. It returns that promotion,
+// or nil. It compares the peer's history with the history of src and not with that of the local copy, because the copy
+// may lag.
 func (s *Selector) successorAt(ctx context.Context, peer events.PeerAdded, own *follow.Copy, src *Remote) (*events.Successor, error) {
 	other, err := s.dial(ctx, peer)
 	if err != nil {
@@ -125,8 +133,9 @@ func (s *Selector) successorAt(ctx context.Context, peer events.PeerAdded, own *
 	return &events.Successor{Site: peer.Site, At: promotion.Mark.Time}, nil
 }
 
-// hasBetterPeer reports whether another peer is a better source than src. A longer history counts only if src is cut
-// off from the primary: sites that follow each other would wait forever for entries that a third site has.
+// hasBetterPeer reports whether another peer would be a better source than src, a replica whose present state is
+// current. A primary is always better. Another replica can be better only if src is cut off from the primary. Without
+// that switch, sites that follow each other would wait forever for entries that a third site has.
 func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candidate) bool {
 	others := s.Dir.Peers()
 	for _, peer := range others {

@@ -35,10 +35,13 @@ type Selector struct {
 // Last returns the source that was followed last, or nil.
 func (s *Selector) Last() *Remote { return s.last.Load() }
 
-// Find queries the pool's peers for the directory and registers at its primary. While there is no primary it registers
-// at another follower, which may have more of the history than this site, in particular the last primary's demotion.
-// Among several primaries it prefers one that continues this copy's history. Failing that, if dropping claims lets the
-// copy follow one of them, it rewinds the copy and returns errRewound.
+// Find chooses a source for the copy own among the pool's peers, and registers there. It prefers the primary. While
+// there is no primary, it registers at another replica, which may have more of the history than this site, in
+// particular the last primary's demotion.
+//
+// Among several primaries, it prefers one that continues this copy's history. If none does, the copy may still be able
+// to follow one by dropping its own last claims, which no entries follow. Find then drops those claims and returns
+// errRewound, so that the copy is reopened.
 func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) {
 	binding := s.bindingOf(own)
 	src, err := s.Connect(ctx, own, binding)
@@ -115,8 +118,10 @@ func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
 	}
 }
 
-// Connect connects to the best source among the peers, except those whose UUIDs are in excluded. own may be nil. If own
-// can resume, Connect registers at the previous source in the same round trip. The caller must close the result.
+// Connect connects to the best source among the peers, except those whose UUIDs are in excluded. binding says which
+// directory is meant, since peers may have unrelated ones of the same name. own is the open copy, or nil. If own can
+// continue from its previous source, Connect also registers there in the same round trip. The caller must close the
+// result.
 func (s *Selector) Connect(ctx context.Context, own *follow.Copy, binding Binding, excluded ...string) (*Remote, error) {
 	if err := s.checkMirrored(binding); err != nil {
 		return nil, err
@@ -141,7 +146,8 @@ func (s *Selector) checkMirrored(binding Binding) error {
 	return hints.Fault(fault.NotReady, "%w; `%s` turns it on", follow.ErrMirroringOff, s.Dir.Here().Step("mirror", "enable", s.Dir.Name.Pool))
 }
 
-// noPeerHint returns the hint for a replica without peers: it was demoted, or a rescue left it without a copy.
+// noPeerHint returns the advice for the operator of a replica that has no peer to follow. The advice depends on whether
+// the pool mirrors another pool of this site, and on whether there is a complete copy here that could be promoted.
 func (s *Selector) noPeerHint(b Binding) error {
 	if sourcePool := s.Dir.Service.Followers.Peers.CopyOf(s.Dir.Name.Pool); sourcePool != "" {
 		return fmt.Errorf("import a new token of the pool %s, or remove this copy", sourcePool)
@@ -153,9 +159,12 @@ func (s *Selector) noPeerHint(b Binding) error {
 	return hints.Errorf("`%s` makes this site its primary", s.Dir.Here().Step("mirror", "promote", s.Dir.Here().NameOf(s.Dir.Name)))
 }
 
-// queryAll queries all peers concurrently, so that an unreachable one delays nothing. It returns the first primary that
-// replies, otherwise the best other site that has the directory, otherwise the errors. If the binding does not identify
-// the directory yet, or names another owner, it also waits for the other peers after a primary has replied.
+// queryAll asks all peers for the directory concurrently, so that an unreachable peer delays nothing. It returns the
+// first primary that replies, or else the best other site that has the directory, or else the peers' errors.
+//
+// In two cases it waits briefly for further peers even after a primary has replied. First, the site that made the
+// copy's last claim (binding.owner) may have yet to reply, and would be the better primary. Second, a copy that is to
+// be filled may not know its directory's history ID, and another peer may have an unrelated directory of that name.
 func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Binding, peers []events.PeerAdded) (found *Remote, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	type answer struct {
@@ -223,7 +232,9 @@ func better(a, b *Remote) (follow, leave *Remote) {
 	return a, b
 }
 
-// query connects to one peer. It fails unless the peer has the directory.
+// query connects to one peer, and returns it as a possible source, with its role and position. It fails if the peer
+// does not have the directory, has removed it, or has an unrelated directory of that name. It also fails for a primary
+// that has been replaced, if the copy's last claim is from a different site (binding.owner).
 func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding, peer events.PeerAdded) (*Remote, error) {
 	src, err := s.dial(ctx, peer)
 	if err != nil {

@@ -44,9 +44,11 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 	)
 }
 
-// addSilence returns a function that adds for how long the replicas that follow this copy have been silent, at most
-// since the copy was opened. It skips the primary, whose record is from its time as a replica, and replicas of release
-// 0.1.0, which use no feed.
+// addSilence returns a function that completes a journal's status. For each replica at another site that follows this
+// copy and has fallen silent, the function adds the length of that silence, counted from no earlier than opened.
+//
+// It skips the primary, which is listed as a follower only from its time as a replica. It also skips replicas of
+// release 0.1.0, because silence is measured on feeds, which that release does not use.
 func (f *Follower) addSilence(own *follow.Copy, opened time.Time) func(*api.JournalState) {
 	return func(j *api.JournalState) {
 		s := f.Dir.Service
@@ -178,13 +180,14 @@ func (f *Follower) controlJob(ctx context.Context, job api.Job, r api.JobVerbReq
 	return f.Status.Jobs.Cancel(ctx, job.ID, complete)
 }
 
-// recoverJob determines the outcome of an interrupted resync once the copy is open, and records a cancelled request as
-// done. It returns [store.ErrNoRestorePoint] if the copy is known to fail for that reason, so that the staging copy is
-// resumed.
+// recoverJob settles the record of a resync that a crash or restart has interrupted, once the copy is open. If the new
+// copy has been swapped in, the job is recorded as completed. If the resync is needed because the old copy lacks a
+// restore point, that copy would only fail again; recoverJob then returns [store.ErrNoRestorePoint], so that the resync
+// is resumed. Otherwise it records any cancelled resync request as done.
 func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
 	jobs := f.Status.Jobs
 	job := jobs.Running()
-	if job.Decided {
+	if job.Decided { // the resync was about to swap in the staging copy
 		// Opening has completed the swap if the staging copy was marked as the replacement.
 		stagingExists, err := f.Dir.Service.FS.Exists(store.StagingDir(f.Dir.Folder()))
 		if err != nil {
@@ -248,8 +251,9 @@ func (f *Follower) awaitFirstSync(ctx context.Context, own *follow.Copy) {
 
 var errResynced = errors.New("it is being resynced")
 
-// health returns the health of the follower's copy, or the zero value while the copy is being opened. It calls Complete
-// only on a copy that is being filled, because that call blocks on a hung write.
+// health returns the health of the follower's copy, or the zero value while the copy is being opened. It asks the store
+// whether it is complete only while the copy is being filled, because that question blocks if a write to the disk
+// hangs.
 func (f *Follower) health() host.Health {
 	own := f.Status.Copy()
 	failure := f.Status.Err()
@@ -301,7 +305,7 @@ func (f *Follower) disconnectLaggingStandbys(ctx context.Context) (err error) {
 		return nil
 	}
 	_, limit := own.Journal.Size()
-	committed := own.Applier.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
+	committed := own.Applier.Marks().Committed.Bytes // not the journal's end: a configured delay holds back all copies alike
 	lagBytesMax := cmp.Or(limit, follow.UnlimitedBytes) / 2
 	for _, c := range s.Followers.Copies(f.Dir.ID) {
 		if c.State == events.ClientConnected && committed > c.Mark.Bytes+lagBytesMax {

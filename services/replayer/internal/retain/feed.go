@@ -47,7 +47,8 @@ var (
 	errEnough = errors.New("enough was read")
 )
 
-// Follow feeds the newest vault of an open replica, whenever that is to retain its past, until ctx ends.
+// Follow keeps the newest vault of an open replica up to date with the replica's journal, until ctx ends. It does so
+// only while the directory's settings ask for its past to be retained.
 func (m *Manager) Follow(ctx context.Context, dir *follow.Directory, own *follow.Copy) {
 	for ctx.Err() == nil {
 		changed := m.settings.Changed()
@@ -85,7 +86,9 @@ type arrival struct {
 	at       time.Time
 }
 
-// firstArrived returns how many leading messages of a step have arrived together, and between which times.
+// firstArrived dates the first messages of step, a list of journal messages that a vault is about to apply. It returns
+// how many leading messages reached the replica in the same period, and the bounds of that period. arrivals has samples
+// of how far the replica had come at which time, oldest first. All messages arrived between since and now.
 func firstArrived(step []events.JournalMessage, arrivals []arrival, since, now time.Time) (n int, from, to time.Time) {
 	for _, a := range arrivals {
 		for n < len(step) && step[n].Ends().Position <= a.position {
@@ -101,8 +104,8 @@ func firstArrived(step []events.JournalMessage, arrivals []arrival, since, now t
 
 func (f *feeder) update(change func(*directory)) { f.manager.update(f.dir.ID, change) }
 
-// run feeds the newest vault until ctx ends. It retries after a failure, and turns to a new vault when the present one
-// cannot be continued.
+// run keeps the replica's newest vault up to date with the journal until ctx ends. It retries after a failure. If the
+// journal no longer continues the vault, or the vault's store keeps failing, it starts a new vault.
 func (f *feeder) run(ctx context.Context, own *follow.Copy) {
 	f.update(func(d *directory) {
 		d.replica = f.replica
@@ -173,7 +176,8 @@ func (f *feeder) awaitConsistent(ctx context.Context, own *follow.Copy) bool {
 	return true
 }
 
-// follow feeds the vault, which it first fills if there is none, until ctx ends or that fails.
+// follow keeps the vault up to date with the replica, until ctx ends or an error occurs. If there is no vault, it first
+// makes one by copying the replica.
 func (f *feeder) follow(ctx context.Context) error {
 	if f.vault == nil {
 		if err := f.fill(ctx); err != nil {
@@ -191,7 +195,8 @@ func (f *feeder) follow(ctx context.Context) error {
 	}
 }
 
-// roundAndRest makes a round, checks the vault, and waits until the next round is due.
+// roundAndRest brings the vault up to date with the replica once (a round), checks the vault for damage, and waits
+// until there is reason for the next round.
 func (f *feeder) roundAndRest(ctx context.Context) error {
 	watch := f.replica.Store.Watch(nil)
 	defer watch.Stop()
@@ -243,8 +248,12 @@ func (f *feeder) roundAndRest(ctx context.Context) error {
 	return f.gather(ctx, urgent)
 }
 
-// gather delays a round with little to do, until half a tick after the last one, because its checkpoint would write many
-// times as much as its entries. It notes when those arrive, so that the times of points are no less exact.
+// gather delays the next update of the vault while only a few new writes wait, because each update ends with a
+// checkpoint, which would write many times as much as those writes. It returns when more data waits, space is short,
+// urgent reports true, or a listing waits for the vault. At the latest, it returns half a tick (the interval at which
+// vaults age) after the last update.
+//
+// Meanwhile it samples when the writes arrive, so that the delay does not make the times of retained points less exact.
 func (f *feeder) gather(ctx context.Context, urgent func() bool) error {
 	for {
 		applied := f.replica.Store.Applied()
@@ -266,8 +275,9 @@ func (f *feeder) gather(ctx context.Context, urgent func() bool) error {
 	}
 }
 
-// checkCorrections ends a vault that may have copied wrong bytes, which the replica has replaced since. It does not repair
-// them in place: the primary has a vote on such bytes, and must have no way to change a retained point.
+// checkCorrections returns errEnded, so that a new vault is started, if a repair has replaced bytes of the replica
+// since this vault was copied from it. The vault may hold the wrong bytes. They are not corrected in place, because the
+// primary has a vote on what the right bytes are, and it must have no way to change a retained point.
 func (f *feeder) checkCorrections() error {
 	var filled events.Instant
 	err := f.vault.use(func(st *store.Store) error {
@@ -280,7 +290,8 @@ func (f *feeder) checkCorrections() error {
 	return err
 }
 
-// damageOf returns what the points of a store would lack.
+// damageOf returns an error if retained points from the store st would lack data, because it has a quarantined image or
+// bad blocks.
 func damageOf(st *store.Store) error {
 	if err := st.CheckIntact(); err != nil {
 		return fmt.Errorf("no new points can be set: %w", err)
@@ -291,7 +302,9 @@ func damageOf(st *store.Store) error {
 	return nil
 }
 
-// damage returns what the vault's points lack. It ends a vault that is damaged while the replica is not.
+// damage checks the vault for quarantined images and bad blocks. If the replica is in a better state, err is errEnded,
+// so that a new vault is copied from the replica. If the replica is damaged too, a new vault would not help, and the
+// first result describes the damage for the status.
 func (f *feeder) damage() (damage, err error) {
 	err = f.vault.use(func(st *store.Store) error {
 		damage = damageOf(st)
@@ -310,7 +323,8 @@ func (f *feeder) damage() (damage, err error) {
 	return damage, err
 }
 
-// fill makes a new vault, and gives it its first point. It begins only if the whole copy fits.
+// fill makes a new vault by copying the replica, and gives the vault its first retained point. It begins only if the
+// disk has space for the whole copy. After a failure, the partial vault is deleted.
 func (f *feeder) fill(ctx context.Context) (err error) {
 	if err := f.dir.Service.Space.FitsBackground(f.replica.Store.Compactor().Used()); err != nil {
 		return err
@@ -359,8 +373,9 @@ func (f *feeder) copyReplica(ctx context.Context, v *vault) error {
 	return recordReach(v.store, v.store.Applied().Position)
 }
 
-// create makes the empty store of the next vault. A store that has appeared in its folder, as from a backup of the disk,
-// counts as a vault from then on.
+// create makes the empty store of a new vault, with the next free number. If the folder for a number already has a
+// store, as after restoring a backup of the disk, that store is adopted as an existing vault and the next number is
+// tried.
 func (f *feeder) create() (*vault, error) {
 	number := uint32(1)
 	if all := f.manager.state(f.dir.ID).vaults; len(all) > 0 {
@@ -384,8 +399,9 @@ func (f *feeder) create() (*vault, error) {
 	}
 }
 
-// repairReplica has the replica repair the bad blocks that a new vault got from it. It fails if the replica then has none,
-// so that the copy is made again. Otherwise a vault with bad blocks is better than none.
+// repairReplica asks the replica to repair the bad blocks (copied) that a new vault has just copied from it. If the
+// replica has no damage afterwards, it returns an error, so that the vault is copied again without bad blocks. If
+// damage remains, it returns nil, because a vault with bad blocks is better than none.
 func (f *feeder) repairReplica(ctx context.Context, copied []store.Damage) error {
 	var found []store.Damage
 	for _, d := range copied {
@@ -418,8 +434,10 @@ func (f *feeder) charge(bytes uint64) error {
 // tight reports whether replication stops for lack of space, or is about to.
 func (f *feeder) tight() bool { return f.dir.Service.Space.FitsBackground(stepBytes) != nil }
 
-// awaitSpace is charge for a vault that has points. That may use more of the disk than replication, because the space that
-// both wait for may be in the journal, which is trimmed only as far as the vault is. Replication waits whenever the vault does.
+// awaitSpace waits until the disk has space for a vault in use to write the given bytes, and accounts for them. The
+// vault may fill the disk further than replication may. The reason is that the journal may hold the space that both are
+// waiting for, and the journal is trimmed only as far as the vault has come. While the vault waits, replication waits
+// too.
 func (f *feeder) awaitSpace(ctx context.Context, bytes int) error {
 	disks := f.dir.Service.Space
 	for {
@@ -467,11 +485,12 @@ func (f *feeder) round(ctx context.Context, v *vault) (bytes int, err error) {
 	return bytes, nil
 }
 
-// commit takes a checkpoint, after which the journal may be trimmed. It reports whether the vault has reached target.
+// commit checkpoints the vault v, which lets the journal be trimmed up to the vault's position. It reports whether the
+// vault has reached target, the replica's applied mark.
 func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (reached bool, err error) {
 	err = v.use(func(st *store.Store) error {
 		reached = st.Applied().Same(target)
-		if reached { // before a crash it was not ahead of the replica either
+		if reached { // the vault is never ahead of the replica, so it has replayed all that it had before a crash
 			st.FinishRecovery()
 		}
 		finishRecovery(st)
@@ -484,12 +503,14 @@ func (f *feeder) commit(ctx context.Context, v *vault, target events.Mark) (reac
 	return reached, err
 }
 
-// seek finds the vault's place in the journal. It returns errEnded if no messages lead from there to target.
+// seek finds the journal message with which the vault v continues, and stores its sequence in f.next and the vault's
+// mark in f.at. It returns errEnded if the journal cannot lead the vault to target, the replica's applied mark, or if
+// the vault is corrupt.
 func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 	var at events.Mark
 	err := v.use(func(st *store.Store) error {
 		at = st.Applied()
-		f.redo = 0
+		f.redo = 0 // after a crash, the position up to which the vault must replay
 		if st.Recovering() {
 			f.redo, _ = reach(st)
 		}
@@ -506,7 +527,7 @@ func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 		return err
 	case at.Position >= target.Position:
 		return fmt.Errorf("%w: it is at %v, the replica at %v", errEnded, at.Position, target.Position)
-	case f.next == 0:
+	case f.next == 0: // the sequence is not known
 		f.next, err = applier.Find(ctx, f.replica.Journal, at)
 	}
 	if err == nil && f.next > f.replica.Applier.LastSequence() { // the journal has begun again
@@ -518,7 +539,9 @@ func (f *feeder) seek(ctx context.Context, v *vault, target events.Mark) error {
 	return err
 }
 
-// read applies the messages up to target, or about checkpointBytes of them.
+// read reads journal messages from the vault's position on, and applies them to the vault v in steps of several
+// messages. It stops at target, or earlier when a checkpoint is due: after about checkpointBytes, or after one step if
+// disk space is short. It returns the size of the messages.
 func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes int, err error) {
 	var step []events.JournalMessage // the messages that are read and not applied yet
 	cost := 0                        // the bytes that they may take in the vault
@@ -571,7 +594,8 @@ func (f *feeder) read(ctx context.Context, v *vault, target events.Mark) (bytes 
 	return 0, err
 }
 
-// apply applies one step, whose last message has the given sequence. The step may take so many bytes in the vault.
+// apply applies step, a list of consecutive journal messages, to the vault v. sequence is the journal sequence of the
+// last message. bytes is how much disk space the step may take in the vault, which apply obtains first.
 func (f *feeder) apply(ctx context.Context, v *vault, step []events.JournalMessage, sequence uint64, bytes int) (err error) {
 	end := step[len(step)-1].Ends().Position
 	switch {

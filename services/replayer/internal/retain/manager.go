@@ -41,7 +41,9 @@ const (
 	settleInterval = 20 * time.Millisecond
 )
 
-// intervals returns the time between two points of a retention, and between two ticks. Zero is an unknown retention.
+// intervals returns two intervals for a replica that retains its past for the duration keep. point is the time between
+// two retained points. tick is how often the points' age is recorded. A keep of zero means that the retention is
+// unknown, and gives the longest intervals.
 func intervals(keep time.Duration) (point, tick time.Duration) {
 	point = keep / pointsMin
 	if point == 0 {
@@ -78,7 +80,8 @@ type directory struct {
 	stalled error // why else it is not fed
 }
 
-// explain describes the error of a vault, which may be nil.
+// explain adds the vault's number to its error, and returns nil for a nil error. For a vault other than the newest, it
+// also tells the operator how to give the vault up.
 func (d *directory) explain(v *vault, err error) error {
 	switch {
 	case err == nil:
@@ -169,7 +172,8 @@ func (m *Manager) Close(ctx context.Context) {
 	}
 }
 
-// Run sets, ages and drops points, and frees their space, until ctx ends. The settings must be loaded.
+// Run maintains the retained points in all of the node's vaults until ctx ends: it sets new points, ages them, drops
+// expired points and frees their space. The directories' settings must be loaded before Run is called.
 func (m *Manager) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := m.settings.Changed()
@@ -195,7 +199,9 @@ func (m *Manager) Run(ctx context.Context) {
 	}
 }
 
-// tick advances a directory's vaults if that is due, or its retention has changed. It returns the time until the next.
+// tick ages the vaults of a directory by the time since the last tick. That sets and expires their retained points, and
+// deletes the vaults that have expired. It does nothing unless a tick is due or the retention setting has changed. It
+// returns the time until the next tick.
 func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration {
 	d := m.state(id)
 	keep := m.settings.Settings(id).Retain
@@ -214,7 +220,7 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 
 	var failed error
 	for _, v := range slices.Backward(d.vaults) {
-		expired := keep < 0
+		expired := keep < 0 // a negative retention deletes all vaults
 		var err error
 		if !expired {
 			err = v.use(func(st *store.Store) (err error) {
@@ -222,7 +228,7 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 				return err
 			})
 		}
-		if err == nil { // this vault supersedes the older ones, which an unreadable vault does not
+		if err == nil { // only the newest readable vault is current, which keeps its last point from expiring
 			t.Current = false
 		}
 		if expired || errors.Is(err, errNoPoints) {
@@ -242,8 +248,9 @@ func (m *Manager) tick(ctx context.Context, id events.DirectoryID) time.Duration
 	return interval
 }
 
-// compact takes a step of compaction in each vault of a directory, and returns the time until the next.
-// Once there is nothing left, it rests until the next tick.
+// compact takes one step of compaction, which frees the space of expired points, in each vault of a directory. It
+// returns the time until the next step. Once nothing is left to compact, it does nothing until the vaults have been
+// aged again.
 func (m *Manager) compact(ctx context.Context, id events.DirectoryID) time.Duration {
 	d := m.state(id)
 	began := time.Now()
@@ -265,7 +272,8 @@ func (m *Manager) compact(ctx context.Context, id events.DirectoryID) time.Durat
 	return compactionPauseFactor * time.Since(began)
 }
 
-// Needed returns the position after which a directory's vault needs this site's journal.
+// Needed returns the position after which a directory's vault still needs this site's journal, which must not be
+// trimmed further. If the directory retains no past, the result is [applier.Everything], which allows any trim.
 func (m *Manager) Needed(id events.DirectoryID) events.Position {
 	if m.settings.Settings(id).Retain <= 0 {
 		return applier.Everything
@@ -330,7 +338,8 @@ const (
 	pointBytes = 256
 )
 
-// page returns the points that answer a request, and whether more follow.
+// page selects one reply's worth of retained points from all, which is sorted by vault and position. It starts after
+// the vault and position that r names, and reports whether more points follow.
 func page(all []api.RetainedPoint, r api.VaultRequest) (points []api.RetainedPoint, more bool) {
 	bytes := 0
 	for _, p := range all {
@@ -347,7 +356,8 @@ func page(all []api.RetainedPoint, r api.VaultRequest) (points []api.RetainedPoi
 	return points, false
 }
 
-// settle waits briefly until the vault has all that the replica shows.
+// settle waits briefly until the directory's newest vault has committed everything that the replica has applied by now.
+// It gives up if the vault is waiting for disk space.
 func (m *Manager) settle(ctx context.Context, id events.DirectoryID) {
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()

@@ -51,8 +51,10 @@ type storeError struct{ error }
 
 func (e storeError) Unwrap() error { return e.error }
 
-// recordReach durably records that a vault may be applied up to a position, unless it may already go further. It uses the
-// store's due marker, with a position for the sequence, because a vault can outlast a journal.
+// recordReach durably records that entries up to the position to may be applied to the vault's store st. After a crash,
+// that tells how far the vault must replay to be consistent again. The record never moves back. It is kept in the
+// store's due marker, which normally holds a journal sequence. A vault stores a position there, because it can outlast
+// a journal.
 func recordReach(st *store.Store, to events.Position) error {
 	at, known := reach(st)
 	if known && at >= to {
@@ -70,8 +72,8 @@ func reach(st *store.Store) (_ events.Position, known bool) {
 	return events.Position(at), known
 }
 
-// finishRecovery ends the recovery of a vault that has again all that it had before a crash. Until then it sets no points
-// and frees no space.
+// finishRecovery ends a vault's recovery from a crash, if the vault has replayed everything that it may have applied
+// before the crash. While it is recovering, a vault sets no points and frees no space.
 func finishRecovery(st *store.Store) {
 	if at, known := reach(st); known && st.Applied().Position >= at {
 		st.FinishRecovery()
@@ -145,7 +147,9 @@ func (v *vault) list() (all []api.RetainedPoint, err error) {
 // lastWithMax is how many names describe the removals after one point.
 const lastWithMax = 32
 
-// describe describes a point, and what it has that next lacks.
+// describe returns the listing of the retained point p in the vault id. next is the content of the following point, or
+// the vault's present content. The images and snapshots that p has and next lacks are listed too, because p is the last
+// point from which they can be recovered.
 func describe(id api.VaultID, p store.VaultPoint, next *store.RestorePoint) api.RetainedPoint {
 	images := map[events.ImageID]bool{}
 	snapshots := map[events.SnapshotID]bool{}

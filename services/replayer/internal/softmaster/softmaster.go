@@ -136,8 +136,9 @@ func (s *Manager) forget(id events.DirectoryID) bool {
 	return true
 }
 
-// run keeps the log open and delivers it, until ctx ends, or all writes are delivered and this node is no longer the
-// soft master. Closing a log whose writes are all retired deletes its files.
+// run keeps a soft master's log of writes open, and delivers the writes to the directory's owner. It returns when ctx
+// ends, or when all writes are delivered and forget confirms that this node is no longer the soft master. The log's
+// files are deleted when it is closed with no write left in it.
 func (w *worker) run(ctx context.Context, forget func(events.DirectoryID) bool) {
 	service := w.cfg.Service
 	for ctx.Err() == nil {
@@ -155,7 +156,8 @@ func (w *worker) run(ctx context.Context, forget func(events.DirectoryID) bool) 
 	}
 }
 
-// serve delivers and retires the writes in l until retire returns, and then closes l.
+// serve delivers the writes in the soft master's log l to the owner, and drops them from the log once the local copy
+// has them. When ctx ends, or the node is no longer the soft master and has delivered everything, it closes l.
 func (w *worker) serve(ctx context.Context, l *softlog.Log) {
 	w.setLog(l)
 	delivering, stop := context.WithCancel(ctx)
@@ -198,8 +200,9 @@ func (w *worker) retire(ctx context.Context, l *softlog.Log) {
 	}
 }
 
-// awaitApplied waits until the copy has applied position, and returns its applied position. It returns zero after a
-// timeout.
+// awaitApplied waits until the node's copy has applied position, and returns how far the copy has applied by then. If
+// the copy is not served or does not get there, it returns zero, but only after the full timeout, so that the caller
+// does not spin.
 func (w *worker) awaitApplied(ctx context.Context, position events.Position) events.Position {
 	ctx, cancel := context.WithTimeout(ctx, retryBackoffMax)
 	defer cancel()
@@ -365,6 +368,7 @@ func (i baseImage) Use(ctx context.Context, f func(softlog.Base) error) error {
 	}
 }
 
+// useIn calls f with the image in the store r. It first drops from the soft master's log the writes that r has applied.
 func (i baseImage) useIn(r *store.Store, f func(softlog.Base) error) error {
 	image, ok := r.Image(i.id)
 	if !ok {
@@ -377,7 +381,8 @@ func (i baseImage) useIn(r *store.Store, f func(softlog.Base) error) error {
 	return f(image)
 }
 
-// Admits implements [softlog.Image]. The log leaves the disk's reserve to the NATS server and the copies.
+// Admits implements [softlog.Image]. It refuses writes to a read-only image. It also refuses them when the disk is down
+// to its reserve, which is left for the NATS server and the copies.
 func (i baseImage) Admits(base softlog.Base) error {
 	if base.ReadOnly() {
 		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)

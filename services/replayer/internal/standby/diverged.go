@@ -34,8 +34,9 @@ type surplus struct {
 	common, applied events.Position
 }
 
-// surplus compares the two histories. Histories that cannot be compared count as diverged, because files may be deleted
-// only with proof that the owner has all their writes.
+// surplus determines whether the standby has writes that its owner lacks, so that its files must not be deleted.
+// Histories that cannot be compared count as diverged, because files may be deleted only with proof that the owner has
+// all their writes. Writes that a resync of the owner has discarded on purpose do not count.
 func (c histories) surplus() surplus {
 	relation := lineage.Compare(c.standby, c.owner)
 	ahead := relation.Kind == lineage.Ahead
@@ -45,7 +46,7 @@ func (c histories) surplus() surplus {
 	}
 	s := surplus{exists: lost, ahead: lost && ahead, common: relation.Common.Position}
 
-	if c.applied != (events.Mark{}) {
+	if c.applied != (events.Mark{}) { // the files may also have writes from after their last checkpoint
 		uncommitted := lineage.History{ID: c.standby.ID, Tags: c.standby.Tags, End: c.applied}
 		if lineage.Compare(uncommitted, c.owner).Kind == lineage.Diverged {
 			s.exists = true
@@ -71,8 +72,9 @@ func openOld(dir *host.Directory) (*store.Store, error) {
 	return r, nil
 }
 
-// surplusOf returns the writes that old has and the owner lacks. old may be nil. It returns an error while the files
-// must not be touched.
+// surplusOf asks the directory's owner for its history, and describes the writes that old, a standby's store, has and
+// the owner lacks. old may be nil. An error means that the files of old must be left alone for now: the owner does not
+// answer, has not caught up with old yet, or shares no history with it.
 func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (surplus, error) {
 	if old == nil || !old.Complete() || old.Applied() == (events.Mark{}) {
 		return surplus{}, nil
@@ -115,8 +117,9 @@ func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (su
 	return s, nil
 }
 
-// keepSurplus marks old as diverged if it has writes that the owner lacks, and returns the name under which it is to be
-// retained. Otherwise the name is empty.
+// keepSurplus is called before old, a standby's store, is replaced or deleted. If old has writes that the owner lacks,
+// it marks the affected images as conflict images, and returns the name under which old is to be retained. Otherwise
+// the name is empty.
 func keepSurplus(ctx context.Context, dir *follow.Directory, old *store.Store) (string, error) {
 	s, err := surplusOf(ctx, dir, old)
 	if err != nil || !s.exists {
@@ -172,10 +175,12 @@ type LostJournals interface {
 	Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error
 }
 
-// salvage applies to a closed copy those messages of a lost journal that continue it. A closed copy shows only its last
-// checkpoint, and the site's journal cannot replay messages that it has lost. If the site's journal lacks any of these
-// messages, the copy is later found diverged and retained with them. A failure is only logged; the messages remain in
-// the lost journal.
+// salvage rescues writes after the site's journal has lost messages. This node's own NATS server may still have its old
+// replica of the journal, which lost gives access to. A closed standby shows only its last checkpoint, so salvage
+// applies the later messages from that old replica to it.
+//
+// If the site's journal lacks any of these messages, the standby is later found to have diverged, and is retained with
+// them. A failure is only logged, because the messages remain in the old replica.
 func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
 	if lost == nil || !lost.Has(dir.Stream(0).Name) {
 		return
@@ -193,8 +198,9 @@ func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
 	}
 }
 
-// applyLost applies the complete runs of a lost journal that continue r, and checkpoints. It skips a copy that is
-// incomplete or applies with a delay.
+// applyLost applies to the store r the messages that continue it in lost, this node's old replica of a journal that the
+// site has partly lost. It applies a write of several messages only if all parts are there, and then checkpoints. It
+// does nothing for a copy that is incomplete or applies with a delay.
 func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJournals) error {
 	if _, delayed := r.Markers().RecordedDue(); delayed || !r.Complete() {
 		return nil

@@ -9,7 +9,8 @@ import (
 	"tidemark/internal/host"
 )
 
-// features lists the features of a standby, whose only stage is [host.Recovered].
+// features lists the background tasks of a standby's open copy: ageing, scrubs, the receipt of parcels, and the trash.
+// They start once the copy has recovered ([host.Recovered]).
 func (sb *Standby) features(own *host.Copy) host.Features {
 	return host.Features{
 		own.Ageing(host.Recovered, func() map[string]events.TreeScheduleSet { return sb.Dir.Config.Schedules(sb.Dir.Name) }),

@@ -23,7 +23,12 @@ const (
 	consumerBytesMax = 256 << 20
 )
 
-// followFiles reads from the files of the node's server until the directory is idle, or they prove useless.
+// followFiles feeds the standby with journal messages straight from the files of its own node's NATS server, which
+// spares the network. If a message does not appear there soon, it requests that message from the server.
+//
+// idle is true if it has stopped because no new message became durable for a while. The result false with a nil error
+// means that the files are of no use now, and the caller must read through the server: they keep lacking messages, or
+// have a message that cannot be proven to be the journal's.
 func (r *reader) followFiles(ctx context.Context, files *bus.Files) (idle bool, err error) {
 	defer files.Close()
 	polls, misses := 0, 0
@@ -56,7 +61,8 @@ func (r *reader) followFiles(ctx context.Context, files *bus.Files) (idle bool, 
 	return false, err
 }
 
-// awaitSafeAfter returns the owner's safe mark once that lies after a position, or false if the directory is idle.
+// awaitSafeAfter waits until the owner reports the journal safe (durable) beyond position, and returns that safe mark.
+// It returns false if that does not happen within readIdleTimeout, or if ctx ends.
 func (r *reader) awaitSafeAfter(ctx context.Context, position events.Position) (events.Mark, bool) {
 	ctx, cancel := context.WithTimeout(ctx, readIdleTimeout)
 	defer cancel()
@@ -70,9 +76,10 @@ func (r *reader) awaitSafeAfter(ctx context.Context, position events.Position) (
 	}
 }
 
-// provenBy reports whether the owner's safe mark proves that m is the journal's message after logged, wherever it was
-// found. Only one writer uses a tag, and it never gives a position to two stored entries. But the end of an earlier tag
-// may have been lost.
+// provenBy reports whether m, a message from a source that may be stale, is certainly the journal's next message after
+// the mark logged. safe is the mark up to which the owner has reported the journal durable. m must continue logged and
+// end no later than safe, within the tag of safe. That suffices, because only one writer uses a tag, and it never gives
+// one position to two stored entries. An earlier tag allows no such proof, because its end may have been lost.
 func provenBy(safe, logged events.Mark, m events.JournalMessage) bool {
 	return m.Follows(logged) && logged.Position.Tag() == safe.Position.Tag() && m.Ends().Position <= safe.Position
 }

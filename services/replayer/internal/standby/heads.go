@@ -50,8 +50,8 @@ func (h *OwnerHeads) listen() (stop func(), err error) {
 	return func() { _ = sub.Unsubscribe() }, nil // fails only with the connection
 }
 
-// record stores a head and signals arrived. Unless newest is set, it ignores a head whose safe position is not after
-// the current one.
+// record stores a head, the owner's report of how far the journal reaches, and wakes the reader. newest says that the
+// head is known to be the latest. Otherwise it is stored only if its safe position is after that of the current head.
 func (h *OwnerHeads) record(head events.HeadAdvanced, newest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -72,7 +72,8 @@ func (h *OwnerHeads) newest() (events.HeadAdvanced, time.Time) {
 	return h.head, h.at
 }
 
-// primaryTime is [follow.PrimaryTracker.Now] for a standby.
+// primaryTime estimates the time on the primary's clock: the time in the last head (report of the journal's end) plus
+// the time elapsed since. If no head has given that time, it uses the local clock.
 func (h *OwnerHeads) primaryTime() time.Time {
 	head, at := h.newest()
 	origin, seenAt := follow.PrimaryHead(&head, at)
@@ -103,8 +104,9 @@ func noOwner(cause error) error {
 	return fmt.Errorf("%w for the owner: %s", errUnavailable, cause.Error())
 }
 
-// recoverLostHead queries the owner if a head was lost: another copy has committed beyond both the newest head and
-// logged, this copy's position. So an idle directory causes no requests.
+// recoverLostHead asks the owner how far the journal reaches, if the owner's last report of that (a head) seems to have
+// been lost. The sign is that another copy has committed beyond both the newest head and logged, this copy's position.
+// Without that sign it sends nothing, so an idle directory causes no requests.
 func (h *OwnerHeads) recoverLostHead(ctx context.Context, logged events.Position) {
 	var newest events.PositionCommitted
 	for _, f := range h.dir.Service.Followers.Copies(h.dir.ID) {
@@ -147,8 +149,9 @@ func classifyReadError(err error) error {
 	return fmt.Errorf("%w for the journal: %s", errUnavailable, err.Error())
 }
 
-// locate opens the site's journal, and records in the newly opened r the sequence at which the journal continues it:
-// the journal may have been recreated since r was written. hint is the likely sequence if r has none.
+// locate opens the site's journal, finds the sequence number at which the journal continues the newly opened store r,
+// and records it in r. The number that r has stored may be wrong, because the journal may have been recreated since.
+// hint is the likely number if r has none. locate fails if the journal does not continue r.
 func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*bus.Log, error) {
 	journal, err := h.openJournal(ctx)
 	if err != nil {
@@ -171,7 +174,9 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 	return journal, r.ContinueIn(sequence)
 }
 
-// find returns the sequence after which the journal continues mark. knownSequence is the previous one, or zero.
+// find returns the sequence number after which the journal continues mark; zero means from the journal's start.
+// knownSequence is the number that the copy had recorded, or zero. An error means that the journal does not continue
+// mark, or that this cannot be told now.
 func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, knownSequence uint64) (uint64, error) {
 	next, err := applier.Find(ctx, journal, mark)
 	if _, last := journal.Opened(); err != nil || last > 0 {
@@ -194,7 +199,9 @@ func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mar
 	return 0, nil
 }
 
-// safeAfterCheckpoint returns the recorded safe mark, if it is later than the last checkpoint.
+// safeAfterCheckpoint returns the last mark that the store r has recorded as safe (durable in the journal), if that is
+// later than the store's last checkpoint. The store's files may then contain parts of the messages up to that mark.
+// Otherwise it returns false.
 func safeAfterCheckpoint(r *store.Store) (events.Mark, bool) {
 	_, committed := r.Committed()
 	if safe, sequence := r.Markers().RecordedSafe(); sequence > committed && !r.NewJournal() {

@@ -89,7 +89,9 @@ func (h *healthReporter) effective(files host.Health) host.Health {
 	return files
 }
 
-// evaluate returns the current health of the files. It also updates pace and caughtUp.
+// evaluate returns the standby's current health. It is faulty if its files have a fault, its disk hangs, or it lags too
+// far. As a side effect, evaluate updates the record of whether the copy keeps up (h.pace), and of when it last had
+// applied everything (h.caughtUp).
 func (h *healthReporter) evaluate(now time.Time) host.Health {
 	own := h.status.Copy()
 	head, _ := h.heads.newest()
@@ -150,8 +152,12 @@ func (h *healthReporter) run(ctx context.Context) {
 	}
 }
 
-// updateRegistration disconnects the copy from the journal or reconnects it, as [follow.JournalShouldWait] decides, and
-// updates dropped. It also replaces a record of another release: an idle copy commits nothing that would do so.
+// updateRegistration decides whether the journal should wait for this standby before it trims, and publishes any
+// change. That depends on the standby's condition and lag; see [follow.JournalShouldWait]. It also publishes if another
+// release wrote the standby's record, because an idle standby makes no commit that would replace the record.
+//
+// Finally it updates h.dropped, which makes the standby count as faulty. That is set when the journal stops waiting,
+// and cleared only when the journal waits again and still has the messages that the standby needs.
 func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
 	if h.filling.Load() {
 		return nil
@@ -202,7 +208,8 @@ func journalContinues(ctx context.Context, own *follow.Copy, mark events.Mark, t
 	return err == nil
 }
 
-// join registers the copy as a follower of the journal, or updates its registration.
+// join registers the standby as a follower of the journal, at the mark committed. If the standby is registered already,
+// join only brings its record up to date, and does not change whether the journal waits for it.
 func (h *healthReporter) join(ctx context.Context, committed events.Mark) error {
 	record, known := h.dir.Service.Followers.Own(h.dir.ID)
 	if !known {
@@ -220,7 +227,9 @@ func (h *healthReporter) announceCommitted(ctx context.Context, mark events.Mark
 	return h.announce(ctx, mark, connected, false)
 }
 
-// announce publishes a position. register readmits a follower that the journal had stopped waiting for.
+// announce publishes mark as the standby's commit position. connected says whether the journal is to wait for the
+// standby before it trims. register marks the record as a new registration, which readmits a standby that the journal
+// had stopped waiting for.
 func (h *healthReporter) announce(ctx context.Context, mark events.Mark, connected, register bool) error {
 	position := h.dir.Position(events.Slave, mark)
 	position.Registered = register

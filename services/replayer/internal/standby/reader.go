@@ -40,8 +40,9 @@ type reader struct {
 	pressed     time.Time // when the last head arrived that has caused a checkpoint
 }
 
-// run reads until ctx ends. It returns [follow.ErrJournalChanged] if the journal no longer continues the copy, and also
-// fails on errJournalLost or a corrupt message. It retries after other errors.
+// run feeds the standby with the journal's messages, as far as the owner reports them durable, until ctx ends. It
+// returns [follow.ErrJournalChanged] if the journal no longer continues the copy. It also fails on a corrupt message,
+// and if the owner has continued after losing entries (errJournalLost). It retries after other errors.
 func (r *reader) run(ctx context.Context) error {
 	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}
 	for ctx.Err() == nil {
@@ -80,7 +81,8 @@ func (r *reader) run(ctx context.Context) error {
 	return nil
 }
 
-// newestHead returns the owner's newest head, and takes a checkpoint if that asks for one.
+// newestHead returns the owner's newest head, its report of how far the journal reaches. If the head says that the
+// journal is short of space, newestHead requests a checkpoint, once for each head, so that the journal can be trimmed.
 func (r *reader) newestHead() events.HeadAdvanced {
 	head, arrived := r.heads.newest()
 	if head.Pressed && !arrived.Equal(r.pressed) {
@@ -113,7 +115,9 @@ func (r *reader) checkContinues(ctx context.Context, logged events.Mark) error {
 	return nil
 }
 
-// read reads at least one message of a journal that is safe up to safe.
+// read feeds the standby with at least one message of the journal, which is durable up to safe. It chooses the cheapest
+// way: single requests while there is little traffic, or else the files of the local NATS server, or else a JetStream
+// consumer.
 func (r *reader) read(ctx context.Context, safe events.Mark) error {
 	if time.Since(r.since) > readIdleTimeout {
 		r.singleReads = 0
@@ -146,8 +150,9 @@ func (r *reader) readOne(ctx context.Context, safe events.Position) error {
 	return r.own.Accept(ctx, message, r.whileFull)
 }
 
-// consume reads messages from a sequence on, until none has arrived or become safe for a while, or it is time to try
-// the files again.
+// consume feeds the standby through a JetStream consumer, from the sequence number from on. The journal is known to be
+// durable up to safe. consume returns when no message has arrived or become durable for a while. It also returns after
+// consumerBytesMax bytes, so that the caller tries the local NATS server's files again, which are cheaper.
 func (r *reader) consume(ctx context.Context, from uint64, safe events.Position) error {
 	reading, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -169,9 +174,12 @@ func (r *reader) consume(ctx context.Context, from uint64, safe events.Position)
 	})
 }
 
-// admit decodes a message, checks that it continues the copy, and waits until it is safe. safe is the journal's safe
-// position from before the message was read. For a later message only a head of the same tag counts, because the
-// journal may have lost the message before another owner took over; a head of a later tag gives [follow.ErrReconnect].
+// admit decodes a journal message, checks that it continues the copy, and waits until it is known to be durable. safe
+// is the position up to which the journal was durable before the message was read.
+//
+// For a message after safe, admit waits until the owner reports it durable within the same tag. A report from a later
+// tag proves nothing, because the journal may have lost the message before another owner took over. admit then returns
+// [follow.ErrReconnect], so that the message is read again.
 func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position) (host.Message, error) {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {

@@ -44,8 +44,9 @@ func NewLanes() Lanes {
 	return Lanes{large: make(chan struct{}, largeConcurrency), small: make(chan struct{}, smallConcurrency)}
 }
 
-// enter waits for a place in the lane of a directory whose journal ends at the given mark, and returns the function
-// that gives the place up.
+// enter waits until the node may fill one more standby, and returns the function to call when the filling has ended.
+// Small and large directories have separate limits (lanes). at is the end of the directory's journal, whose count of
+// bytes decides the lane.
 func (l Lanes) enter(ctx context.Context, at events.Mark) (leave func(), err error) {
 	lane := l.large
 	if at.Bytes <= smallBytes {
@@ -76,8 +77,10 @@ type Repairer struct {
 	RebuiltAt   time.Time // when the last rebuild ended
 }
 
-// Rebuild makes one attempt to rebuild the copy. It reuses the old blocks whose digests match the owner's. If the disk
-// fills up, it may delete the old files (see freeSpace). It drops a staging copy that cannot be resumed.
+// Rebuild makes one attempt to rebuild the standby: it fills a staging copy from the owner, and marks it as the
+// replacement of the old files. It reuses the old blocks whose digests match the owner's. If the disk fills up, it
+// deletes the old files, provided that the owner has all their writes. After a failure, it drops a staging copy that
+// cannot be resumed.
 func (rp *Repairer) Rebuild(ctx context.Context) error {
 	owner, err := rp.heads.queryOwner(ctx)
 	if err != nil {
@@ -199,8 +202,9 @@ func (rp *Repairer) copyResyncNumber(ctx context.Context, r *store.Store) error 
 	return r.SetResynced(number)
 }
 
-// openStaging opens the staging copy. If this repairer did not start that copy and its replay has begun, it starts an
-// empty one instead: the files may contain parts of messages that this site's journal never had.
+// openStaging opens the staging copy, or creates it. A staging copy that this repairer did not start is dropped and
+// started again if it has begun to replay a journal. Its files may contain parts of messages that this site's journal
+// never had.
 func (rp *Repairer) openStaging() (*store.Store, error) {
 	staging, err := rp.dir.OpenStaging()
 	if err == nil && !rp.ownsStaging && !follow.Unsynced(staging) {
@@ -215,8 +219,9 @@ func (rp *Repairer) openStaging() (*store.Store, error) {
 	return staging, err
 }
 
-// connect registers the staging copy with the owner, which then retains its journal and holds its layers. Objects use
-// separate connections, so that they delay no other traffic of this node.
+// connect registers the staging copy with the owner, and returns the session that fills it. The owner then retains its
+// journal and does not merge its layers. Objects travel over separate connections, so that they delay no other traffic
+// of this node.
 func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.Session, error) {
 	s := rp.dir.Service
 	thisSite := events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}
@@ -249,7 +254,9 @@ func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.
 	}, nil
 }
 
-// fill copies the owner's objects, and replays only until they are consistent, because a delay may hold back the rest.
+// fill copies the owner's objects into the staging copy of s, reusing data of the old copy. It then replays the
+// journal, but only as far as is needed to make the objects consistent, because a configured delay may have to hold
+// back later messages.
 func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Donor) error {
 	next, staging := s.Copy, s.Copy.Store
 	defer rp.status.SetProgress(nil)
@@ -274,15 +281,18 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 			return err
 		}
 	}
-	if delay, _ := rp.dir.OwnerDelay(); delay > 0 {
+	if delay, _ := rp.dir.OwnerDelay(); delay > 0 { // record which messages the delay no longer holds back
 		return staging.Markers().RecordDue(next.Applier.LastSequence())
 	}
 	return nil
 }
 
-// run watches an open copy, and recovers lost heads, until ctx ends. It returns errDamaged if an image is quarantined and
-// there is an owner to rebuild from. Damaged blocks are no reason to rebuild: the owner may have none that are better.
-// journalRecreated is set after a resync of the owner, for example; run then copies the owner's resync number.
+// run watches a standby's open copy until ctx ends. It returns errDamaged, which causes a rebuild, if an image is
+// quarantined and there is an owner to rebuild from. Damaged blocks are no reason to rebuild, because the owner may
+// have no better ones. run also checks whether a report of the journal's end has been missed.
+//
+// journalRecreated is set after a resync of the owner, for example. run then records the owner's last resync as done
+// here too, so that the standby does not repeat it after a take-over.
 func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
 	needsResyncNumber := journalRecreated
 	if needsResyncNumber {
@@ -304,7 +314,8 @@ func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated 
 	return nil
 }
 
-// checkSpace calls [follow.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
+// checkSpace returns an error if the disk has no space to continue filling the staging copy. If the node's writers have
+// lacked space for a while, it also deletes the unfinished staging copy to make room for them.
 func (rp *Repairer) checkSpace() error {
 	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
 	stagingBytes := func() uint64 {

@@ -195,7 +195,9 @@ func needsRebuild(err error, failures int) bool {
 // isFull reports whether err means that the disk is full.
 func isFull(err error) bool { return diskspace.FullDisk(diskspace.WrapFull(err, "")) != "" }
 
-// sleep waits before the next attempt. With forOwner, it returns early when a head arrives.
+// sleep waits about delay before the next attempt to open the copy. forOwner means that the attempt failed because the
+// owner or the journal was unavailable. The wait then ends early when the owner publishes a head, which shows that it
+// is back.
 func (sb *Standby) sleep(ctx context.Context, delay time.Duration, forOwner bool) {
 	wait.Sleep(ctx, wait.Jitter(config.RetryBackoffMin))
 	var headArrived <-chan struct{}
@@ -274,8 +276,9 @@ func (sb *Standby) openStore() (*store.Store, error) {
 	return r, nil
 }
 
-// recover registers the copy with the journal, replays every message that the files may contain in part (at least up to
-// safe), and checkpoints. If that succeeds, it reports the copy healthy.
+// recover makes a newly opened standby consistent. It registers the standby as a follower of the journal, replays the
+// journal to its end, and checkpoints. The replay must reach at least safe, because a crash may have left the messages
+// up to that mark partly applied. If all this succeeds, it reports the standby healthy.
 func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Mark) error {
 	if own.Store.Complete() {
 		presumption := time.AfterFunc(replayGrace, sb.health.presumeHealthy)
@@ -467,8 +470,8 @@ func (sb *Standby) isOpening() bool {
 	return !sb.Dir.Token.Revoked() && (condition == "" || condition == events.CopySound)
 }
 
-// awaitCaughtUp waits until the copy has applied everything that reads at the owner return now. If the owner is
-// unreachable it returns nil at once: no write is acknowledged without an owner, so the copy is read as it is.
+// awaitCaughtUp waits until the standby has applied everything that reads at the owner return now. If the owner is
+// unreachable, it returns nil at once, and the standby is read as it is. No new write is acknowledged without an owner.
 func (sb *Standby) awaitCaughtUp(ctx context.Context, own *follow.Copy) error {
 	owner, err := sb.Heads.queryOwner(context.WithoutCancel(ctx)) // an earlier option of the handshake may have used up ctx
 	if err != nil {

@@ -81,7 +81,8 @@ func (e entry) queued() bool {
 	return (e.state == events.SyncWaits || e.state == events.SyncClaims) && !fenced && !e.forgotten
 }
 
-// Watch keeps the fold up to date until ctx ends.
+// Watch keeps the queue up to date until ctx ends. It reads the directories' places from the stream POSITIONS, and the
+// limit of concurrent syncs from the stream POOLS.
 func (q *Queue) Watch(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
 	group, ctx := errgroup.WithContext(ctx)
 	fold := func(source bus.Source, loaded *latch) {
@@ -199,7 +200,8 @@ func (q *Queue) countBefore(id events.DirectoryID) int {
 	return i
 }
 
-// Ahead returns how many directories without a slot precede id. Zero means that it is next.
+// Ahead returns how many directories precede id in the queue, not counting those that may already sync. Zero means that
+// id is next.
 func (q *Queue) Ahead(id events.DirectoryID) int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -234,8 +236,10 @@ func (q *Queue) currentLimit() int {
 // errSuperseded ends the wait of a host that has a successor. Otherwise each would overwrite the other's records.
 var errSuperseded = errors.New("another node hosts the directory now")
 
-// Join adds a directory to the queue, and returns when it has a slot. A partlyCopied directory takes a ticket at once.
-// The caller must call Leave, even after an error.
+// Join adds the directory of the record f to the site's queue, and returns when it may start its first sync or resync.
+// The directory first waits, takes a ticket when it nears the head of the queue, and may start once fewer tickets than
+// the limit precede its own. A partlyCopied directory takes a ticket at once, because its source retains its journal
+// meanwhile. The caller must call Leave, even after an error.
 func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partlyCopied bool) error {
 	for _, k := range []*latch{&q.positionsLoaded, &q.limitLoaded} {
 		if err := wait.For(ctx, k.done); err != nil {
@@ -267,7 +271,8 @@ func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partl
 	return err
 }
 
-// publish replaces the directory's record, and returns the new sequence once the fold includes it.
+// publish stores f as the directory's record in the queue, replacing any earlier record. It returns the record's stream
+// sequence, but only once this node's view of the queue includes the record.
 func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (uint64, error) {
 	last, _, _ := q.watchEntry(f.Directory)
 	f.At = events.InstantOf(time.Now())
@@ -289,8 +294,9 @@ func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (u
 	return 0, err
 }
 
-// Leave removes a directory from the queue, unless a later host has published a record. A record from an interrupted
-// Join may still be in flight; the stream rejects it after this one.
+// Leave removes the directory of the record f from the queue, unless a host of a later epoch has published a record for
+// it. A record from an interrupted Join may still be in flight. It cannot put the directory back, because each record
+// is conditional on the one before it.
 func (q *Queue) Leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error {
 	f.Standing = events.SyncLeft
 	f.At = events.InstantOf(time.Now())

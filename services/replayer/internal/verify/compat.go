@@ -19,7 +19,9 @@ import (
 // They list one view at a time, and read all that it shows. So only the images are listed, and the source is asked for
 // an object of a snapshot only if it is not known from another view.
 
-// listV020 is [verification.list] for such a source.
+// listV020 returns the function that lists the source's objects page by page, for a source of release 0.1.0 or 0.2.0.
+// Such a source lists one image or snapshot at a time and reads all of its data, so only the images are listed. Each
+// call adds objects to into, and returns the object index before which all images are completely listed.
 func (v *verification) listV020() listFunc {
 	listed := map[int]uint64{} // for each image: the index before which it is listed
 	for i, w := range v.views {
@@ -43,7 +45,9 @@ func (v *verification) listV020() listFunc {
 	}
 }
 
-// listImageV020 adds a page of an image's objects to rows, and returns the start of the next.
+// listImageV020 requests one page of the objects of the image v.views[i], from the index from on, from a source of
+// release 0.1.0 or 0.2.0. It adds their digests to into. It returns the index at which the next page starts, or
+// [store.ObjectsMax] if there is nothing more to list.
 func (v *verification) listImageV020(ctx context.Context, i int, from uint64, into rows) (next uint64, err error) {
 	image := v.views[i]
 	if image.clone { // most of what it shows is known from its parent, so look only for objects that this copy lacks
@@ -87,13 +91,18 @@ func isUnreadableV020(err error) bool {
 	return errors.As(err, &coded) && fault.CodeOf(err) == fault.Internal && strings.Contains(err.Error(), "cannot read object")
 }
 
+// sourceDigestV020 requests the object's digest from a source of release 0.1.0 or 0.2.0. Such a source stores no
+// checksums, so all its blocks are marked as unproven.
 func (c *comparison) sourceDigestV020(ctx context.Context, src *follow.Source) (store.ObjectDigest, error) {
 	d, err := repair.VerifyObject.Call(ctx, overBulk(src), api.VerifyDigestRequest{VerifyObjectRequest: c.request()})
 	d.Unproven = store.BlockRange(0, uint64(len(d.Blocks)))
 	return d, err
 }
 
-// compareV020 returns the function that compares each object of a row.
+// compareV020 returns the function that compares one object with a source of release 0.1.0 or 0.2.0. objects has the
+// digests that the source has listed for one object index, in the various images. The function gets the listed digest
+// as sample, or nil if there is none, as for a snapshot. Such a source must read an object to give its digest, so the
+// function remembers the digests, and does not ask again for an object whose content is already known.
 func compareV020(ctx context.Context, objects row) func(*comparison, *store.ObjectDigest) error {
 	var known []store.ObjectDigest // what the source has read in this row
 	for _, sample := range objects {
@@ -117,9 +126,10 @@ func compareV020(ctx context.Context, objects row) func(*comparison, *store.Obje
 	}
 }
 
-// isKnownV020 reports whether the object is one that the source has read for another view, and is equal here. That
-// needs the same version there, or no stored block of its own here. The source must also confirm the object's version,
-// which costs it no read.
+// isKnownV020 reports whether the object can be taken as equal at the source without having the source read it. known
+// has the digests of the objects at the same index that the source has read for other images or snapshots. One of them
+// must have the local object's content. It must also have the same version, unless the local object has no stored block
+// of its own. Finally the source must confirm the object's version, which costs it no read.
 func (c *comparison) isKnownV020(ctx context.Context, known []store.ObjectDigest) (bool, error) {
 	local, err := c.localDigest()
 	if err != nil || local.Bad.Count() > 0 {

@@ -32,7 +32,8 @@ func (m *digestPair) states(block uint64) states {
 	return states{m.local.State(block), m.source.State(block)}
 }
 
-// damaged returns the side at which the differing blocks are damaged, as far as that is known of any.
+// damaged returns which side has the damage in an object that differs between the replica and its source: the replica,
+// the source, or both. It returns unknown if no differing block has a state that tells.
 func (m *digestPair) damaged() api.DamagedSide {
 	var replica, source bool
 	for _, block := range m.differing() {
@@ -51,7 +52,8 @@ func (m *digestPair) damaged() api.DamagedSide {
 	return api.DamagedUnknown
 }
 
-// needing returns the differing blocks that call for a remedy.
+// needing returns the blocks that differ between the replica and its source and whose repair is r, or nil if there are
+// none.
 func (m *digestPair) needing(r remedy) (blocks store.BlockSet) {
 	for _, block := range m.differing() {
 		if m.states(block).remedy() == r {
@@ -64,7 +66,9 @@ func (m *digestPair) needing(r remedy) (blocks store.BlockSet) {
 // states are those of a differing block, here and at the source.
 type states struct{ local, source store.BlockState }
 
-// damaged reports at which sides the block is damaged: where it is bad, or else where it is unproven against a good one.
+// damaged reports at which sides a differing block is damaged. A side whose block is bad (it fails its checksum or
+// cannot be read) is damaged. If neither is bad, a side is damaged if its block is unproven (no checksum vouches for
+// it) while the other side's block is good.
 func (s states) damaged() (replica, source bool) {
 	if s.local == store.BlockBad || s.source == store.BlockBad {
 		return s.local == store.BlockBad, s.source == store.BlockBad
@@ -84,8 +88,10 @@ const (
 	offer            // the source is offered this copy's block
 )
 
-// remedy returns what a repair does about the block. It never replaces a good block by one that is not good, nor a bad
-// block by one that nothing proves.
+// remedy returns how to repair a block that differs between the replica and its source, given its state at each side. A
+// block is good (it passes its checksum), bad (it fails), or unproven (no checksum vouches for it). A good block is
+// never replaced by one that is not good. A bad block is replaced by an unproven one only after a further check; that
+// is the remedy recognise.
 func (s states) remedy() remedy {
 	switch {
 	case s.source == store.BlockBad:
@@ -100,7 +106,8 @@ func (s states) remedy() remedy {
 	return overwrite
 }
 
-// obstacle returns why a block still differs after its remedy.
+// obstacle explains to the operator why a block still differs between the replica and its source after a repair was
+// tried.
 func (s states) obstacle() string {
 	switch r := s.remedy(); {
 	case r == leave:

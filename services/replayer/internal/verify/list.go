@@ -35,8 +35,9 @@ func (w *view) mismatch(side api.DamagedSide, detail string) api.Mismatch {
 	return api.Mismatch{Image: w.image, Snapshot: w.snapshot, Damaged: side, Detail: detail}
 }
 
-// viewsOf returns the snapshots from the oldest on, and then the images. So a block that several show is repaired in
-// the first snapshot that has it, which shows its correct content.
+// viewsOf returns the views (images and snapshots) in outline, in the order in which they are compared: the snapshots
+// from the oldest on, and then the images. A block that several views share is therefore repaired in the first snapshot
+// that has it, which shows its correct content.
 func viewsOf(outline store.Outline) (views []*view) {
 	images := make(map[events.ImageID]store.ImageRecord, len(outline.Images))
 	for _, img := range outline.Images {
@@ -87,7 +88,9 @@ func (rs rows) at(index uint64) row {
 // returns [store.ObjectsMax] after the last page.
 type listFunc func(ctx context.Context, into rows) (complete uint64, err error)
 
-// list returns the function that lists the source's objects.
+// list returns the function that lists the source's objects page by page. Each call adds the digests of one page to
+// into, and returns the object index before which all images and snapshots are completely listed. After the last page,
+// that index is [store.ObjectsMax].
 func (v *verification) list() listFunc {
 	request := source.VerifyDigestsRequest{Run: v.name, Views: v.storeViews()}
 	request.Site = v.site()
@@ -124,8 +127,9 @@ func notAdvancing(next, from uint64) error {
 	return fault.New(fault.Corrupt, "the source's list of objects does not advance: index %d follows %d", next, from)
 }
 
-// compareObjects compares all objects that either side has. The source reads its next page while the last rows of one
-// are compared here.
+// compareObjects compares all objects that the replica or its source has. list supplies the source's objects page by
+// page. They are compared in rows, where a row is the objects with one index in all images and snapshots. Several rows
+// are compared concurrently, and meanwhile the source reads its next page.
 func (v *verification) compareObjects(ctx context.Context, list listFunc) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(Concurrency + 1) // one more for the goroutine that lists
@@ -151,7 +155,8 @@ func (v *verification) compareObjects(ctx context.Context, list listFunc) error 
 	return group.Wait()
 }
 
-// addOwn adds the objects with indexes in [from, to) that only this copy has.
+// addOwn adds to into the objects of views, with indexes in [from, to), that this copy has and the source has not
+// listed. They get a nil digest.
 func (v *verification) addOwn(into rows, views []store.View, from, to uint64) {
 	for index, having := range v.own.Store.Reader().ObjectsOf(views, from) {
 		if index >= to {
@@ -166,8 +171,9 @@ func (v *verification) addOwn(into rows, views []store.View, from, to uint64) {
 	}
 }
 
-// compareRow compares the objects with one index, in the order of the views. It skips a view that was removed
-// meanwhile: the journal removes it on both sides, so it cannot differ.
+// compareRow compares the object with the given index in each view (image or snapshot) that has it. objects maps the
+// number of each such view to the source's digest, or to nil if the source did not list the object. A view that was
+// removed meanwhile is skipped: the journal removes it on both sides, so it cannot differ.
 func (v *verification) compareRow(ctx context.Context, index uint64, objects row) error {
 	compare := func(c *comparison, sample *store.ObjectDigest) error {
 		_, err := c.run(ctx, sample)

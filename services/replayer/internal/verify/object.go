@@ -36,9 +36,10 @@ func isRemoved(err error) bool {
 	return errors.Is(err, store.ErrNotFound) || fault.CodeOf(err) == fault.NotFound
 }
 
-// align returns both sides' digests of the object at the same version, and repeats the query until it gets such a pair
-// or finds that this copy never had the source's version. sample is a digest from the source to try first, or nil.
-// reread makes both sides read again what they have read before.
+// align returns the digests of the object at the replica and at the source, both taken at the same version of the
+// object. Both sides continue to change, so it queries the source again until it has such a pair. If the replica turns
+// out never to have had the source's version, m.aligned is false. sample is a digest from the source to try first, or
+// nil. reread makes both sides read the object again instead of using remembered digests.
 func (c *comparison) align(ctx context.Context, sample *store.ObjectDigest, reread bool) (m digestPair, err error) {
 	if reread {
 		c.digester.Forget(c.index)
@@ -86,8 +87,10 @@ func (c *comparison) checkBlocks(d *store.ObjectDigest) error {
 	return nil
 }
 
-// alignAt waits until this copy has the object at the source's version, and fills in m. done is false if the copy was
-// already past that version. It calls release to resume the local replay.
+// alignAt takes the replica's digest of the object at the version that m.source has, waiting for the replay to get
+// there if needed. It sets m.local, and sets m.aligned unless the replica never had that version. done is false if the
+// replica may have passed the version already, so that the source must be asked again. The caller may have paused the
+// replay; alignAt calls release to resume it.
 func (c *comparison) alignAt(ctx context.Context, m *digestPair, release func()) (done bool, err error) {
 	defer release()
 	m.local, err = c.localDigest()
@@ -138,8 +141,8 @@ func (c *comparison) mismatch(side api.DamagedSide, detail string) api.Mismatch 
 	return m
 }
 
-// reportMismatch reports the blocks in which the object differs, and repairs them if that was requested. first is the
-// pair that has shown a difference.
+// reportMismatch handles an object whose digests, first, differ between the replica and its source. It compares the
+// object again block by block, and reports the blocks that still differ. If a repair was requested, it repairs them.
 func (c *comparison) reportMismatch(ctx context.Context, first digestPair) error {
 	m, err := c.align(ctx, nil, false)
 	if err != nil {

@@ -25,9 +25,10 @@ const (
 // queryFunc sends one request to a source. The reply describes the source's state at or after the returned position.
 type queryFunc func(ctx context.Context, src *follow.Source) (at events.Position, err error)
 
-// queryAhead queries the source for a state that this copy should not have passed yet. try counts the caller's
-// attempts. From unpausedTries on it pauses the local replay before the query, so that the copy cannot pass that state.
-// On success the caller must call release, which resumes the replay.
+// queryAhead calls send to fetch a state of the source that the replica has not passed yet, so that the replica can be
+// compared when its replay reaches that state. try counts the caller's attempts. The first attempts rely on the
+// replica's normal lag. Later attempts pause the local replay before the query, so that the replica cannot pass the
+// state. On success the caller must call release, which resumes the replay.
 func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) (release func(), err error) {
 	if try >= unpausedTries {
 		release, err = v.queryPaused(ctx, send)
@@ -40,8 +41,8 @@ func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) 
 	return func() {}, err
 }
 
-// queryPaused pauses the local replay, and queries the source until it has reached this copy's position. On success the
-// replay stays paused until release is called.
+// queryPaused pauses the local replay, and repeats the query send until the source's reply is from no earlier than this
+// copy's position. On success, the replay stays paused until release is called.
 func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
@@ -107,8 +108,9 @@ func isTransient(err error) bool {
 	}
 }
 
-// await waits until done is closed, or this copy has applied everything up to upTo, after which done can no longer be
-// closed. It reports whether done was closed. It fails if the source is silent for v.silence.
+// await waits for done, a channel that the replay closes on reaching some state at or before the position upTo. It
+// returns true when done is closed, and false once the copy has applied everything up to upTo without that. It fails if
+// the source is silent for v.silence.
 func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (closed bool, err error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()

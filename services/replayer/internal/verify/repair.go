@@ -23,8 +23,9 @@ const (
 	offeredMax = 64
 )
 
-// repairObject repairs the object at either side and compares it again. It returns why the object still differs, or ""
-// if it does not.
+// repairObject repairs the blocks in which the digests m differ, at the replica or at the source, and compares the
+// object again. It tries a few times, because the object may be written meanwhile. It returns why the object still
+// differs, or "" if both sides are now equal.
 func (c *comparison) repairObject(ctx context.Context, m digestPair) (why string, err error) {
 	for range repairTries {
 		failure := c.applyRemedies(ctx, &m)
@@ -53,7 +54,9 @@ func (c *comparison) repairObject(ctx context.Context, m digestPair) (why string
 	return why, nil
 }
 
-// applyRemedies does for each differing block what its states call for. It tries all remedies, even if one fails.
+// applyRemedies repairs each block in which the digests m differ. Depending on the block's states at the two sides, the
+// replica takes the source's block, takes it only after a check, or offers its own block to the source. All three kinds
+// of repair are tried, even if one fails.
 func (c *comparison) applyRemedies(ctx context.Context, m *digestPair) error {
 	here, err := c.layer()
 	if err != nil {
@@ -62,7 +65,8 @@ func (c *comparison) applyRemedies(ctx context.Context, m *digestPair) error {
 	return errors.Join(c.overwrite(ctx, here, m), c.recognise(ctx, here, m), c.offer(ctx, here, m.needing(offer)))
 }
 
-// layer returns the view's uppermost layer, which has the same number at both sides.
+// layer returns the uppermost layer of the image or snapshot that is being compared. That layer has the same number at
+// the replica and at the source.
 func (c *comparison) layer() (store.ReferencedLayer, error) {
 	for _, l := range c.own.Store.Integrity().Layers() {
 		if l.View == c.view.View {
@@ -80,8 +84,9 @@ func (c *comparison) contentRequest(blocks store.BlockSet) api.VerifyContentRequ
 	return api.VerifyContentRequest{VerifyObjectRequest: c.request(), Blocks: words}
 }
 
-// fetch requests blocks from the source. It leaves out the blocks that were written since they were compared, so the
-// states that the comparison has found hold for the rest.
+// fetch requests the given blocks of the object from the source, for a repair of the local layer here. m has the
+// digests and block states from the comparison. Blocks whose data no longer match those digests have been written
+// since, and are left out. So the states in m still hold for the returned blocks.
 func (c *comparison) fetch(
 	ctx context.Context, src *follow.Source, here store.ReferencedLayer, m *digestPair, blocks store.BlockSet,
 ) (store.Offer, error) {
@@ -109,7 +114,9 @@ func (c *comparison) fetch(
 	return fetched.Only(unchanged), nil
 }
 
-// overwrite takes the source's blocks once this copy has the object at the same version.
+// overwrite replaces those differing blocks in m for which the source's data are to be trusted. It fetches them, and
+// writes them into the local layer here once the replica has the object at the same version as the source. If the
+// object has changed in between, it tries again.
 func (c *comparison) overwrite(ctx context.Context, here store.ReferencedLayer, m *digestPair) error {
 	blocks := m.needing(overwrite)
 	if blocks == nil {
@@ -134,9 +141,9 @@ func (c *comparison) overwrite(ctx context.Context, here store.ReferencedLayer, 
 	}
 }
 
-// write calls take, which writes fetched blocks and may wait for this copy to reach their version. It ends that wait if
-// the source falls silent, or if this copy passes the version without having it, as a quarantined image does. It counts
-// and announces the repaired blocks.
+// write calls take, which writes the fetched blocks into the local layer here, and then records the repaired blocks.
+// take may have to wait until the replica reaches the blocks' version. write cancels that wait if the source falls
+// silent, or if the replay passes that version without the object getting it, as happens in a quarantined image.
 func (c *comparison) write(
 	ctx context.Context, here store.ReferencedLayer, fetched *store.Offer, take func(context.Context) (store.Repaired, error),
 ) error {
@@ -154,8 +161,9 @@ func (c *comparison) write(
 	return err
 }
 
-// recognise replaces bad blocks here by the source's unproven ones, if the fetched data pass the checksums here or the
-// bad blocks never had any.
+// recognise repairs those blocks in m that are bad at the replica and unproven (without a checksum) at the source. It
+// takes the source's data only if they pass the replica's checksum for the block, or if the bad block never had a
+// checksum.
 func (c *comparison) recognise(ctx context.Context, here store.ReferencedLayer, m *digestPair) error {
 	blocks := m.needing(recognise)
 	if blocks == nil {
@@ -177,7 +185,8 @@ func (c *comparison) recognise(ctx context.Context, here store.ReferencedLayer, 
 	return c.write(ctx, here, &fetched, func(ctx context.Context) (store.Repaired, error) { return integrity.Repair(ctx, trust, fetched) })
 }
 
-// offer tells the source that blocks are bad there, and offers it this copy's.
+// offer tells the source that the given blocks of the object are bad there, and sends it the replica's data for them,
+// from the local layer here.
 func (c *comparison) offer(ctx context.Context, here store.ReferencedLayer, blocks store.BlockSet) error {
 	for chunk := range blocks.Chunks(offeredMax) {
 		ours, err := c.own.Store.Integrity().Offer(here.Layer, c.index, chunk, store.OfferOptions{Depth: store.ReadData})

@@ -21,7 +21,8 @@ type Result struct {
 	stored bool // the file has it
 }
 
-// loadResult returns nil if there is no file, or it cannot be read.
+// loadResult reads the result of the last verification from a copy's folder. It returns nil if there is no such file,
+// or if the file cannot be read.
 func loadResult(fsys vfs.FS, folder string) (r *Result) {
 	text, err := vfs.ReadWhole(fsys, filepath.Join(folder, resultName))
 	if err != nil || json.Unmarshal(text, &r) != nil || r == nil {
@@ -31,7 +32,8 @@ func loadResult(fsys vfs.FS, folder string) (r *Result) {
 	return r
 }
 
-// isOfReplacedCopy reports whether the folder that had the result is gone.
+// isOfReplacedCopy reports whether the result is obsolete because a resync has replaced the verified copy. The sign is
+// that the result was saved in the copy's folder, and that file is gone.
 func (r Result) isOfReplacedCopy(fsys vfs.FS, folder string) bool {
 	if !r.stored {
 		return false

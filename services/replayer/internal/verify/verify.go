@@ -48,8 +48,9 @@ func New(dir *follow.Directory, status *follow.Status) *Verifier {
 // Running reports whether a verification is running.
 func (vr *Verifier) Running() bool { return vr.busy.Load() }
 
-// Last returns the result of the last verification, or nil. Of the time before this node acquired the directory, it knows
-// only a result with differences.
+// Last returns the result of the last verification, or nil if there is none or a resync has replaced the copy since. A
+// result from before this node acquired the directory is known only if it had differences, because only such results
+// are saved.
 func (vr *Verifier) Last() *Result {
 	last := vr.last.Load()
 	if last != nil && last.isOfReplacedCopy(vr.dir.Service.FS, vr.dir.Folder()) {
@@ -219,7 +220,8 @@ func (v *verification) count(ctx context.Context) (objects, bytes uint64, err er
 	return objects, bytes, ctx.Err()
 }
 
-// compareOutline compares the metadata, and returns the images and snapshots that both sides have.
+// compareOutline compares the outline (the metadata of all images and snapshots) with the source's, at the same journal
+// position, and records the differences. It returns the images and snapshots that both sides have.
 func (v *verification) compareOutline(ctx context.Context) (store.Outline, error) {
 	for try := 0; ; try++ {
 		var remote store.Outline
