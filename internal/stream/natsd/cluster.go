@@ -82,7 +82,8 @@ func clusterName(site string) string { return events.EmbeddedCluster + url.PathE
 // nodeTag is the tag by which a stream is placed at one server.
 func nodeTag(name string) string { return "node:" + name }
 
-// configure sets a server's options for the cluster: its routes, their encryption and password, and its placement tags.
+// configure sets a NATS server's options for the cluster: the routes (its connections to the other servers), their
+// encryption and password, and the tags by which streams are placed on servers.
 func (c *Cluster) configure(opts *server.Options) error {
 	opts.Cluster.Advertise = c.Advertise
 	host, port, err := net.SplitHostPort(c.Listen)
@@ -141,9 +142,11 @@ var (
 // server holds no elections.
 var electionsShortened = shortenElections() //nolint:gochecknoglobals // set once, before main
 
-// shortenElections lowers the timeouts, so that a dead leader is replaced after about 2 s instead of 5, and a
-// partitioned leader, which serves stale data, steps down after 5 s instead of 20. It changes nothing and returns false
-// if the variables do not hold this server version's known defaults, because they are then not the server's.
+// shortenElections lowers the NATS server's Raft timeouts, and reports whether it did. A dead leader is then replaced
+// after about 2 s instead of 5. A partitioned leader, which serves stale data, steps down after 5 s instead of 20.
+//
+// The timeouts are private variables of the server, reached through go:linkname. If they do not hold the known defaults
+// of this server version, the link cannot be trusted, and nothing is changed.
 func shortenElections() bool {
 	knownDefaults := minElectionTimeout == 4*time.Second &&
 		maxElectionTimeout == 9*time.Second &&
@@ -161,6 +164,7 @@ func shortenElections() bool {
 	return true
 }
 
+// setElections derives the NATS server's election timeouts from a failure timeout; zero stands for the default.
 func setElections(f events.FailureTimeout) {
 	minElectionTimeout = f.Duration() / 2
 	maxElectionTimeout = f.Duration()
@@ -188,8 +192,9 @@ func derive(secret, purpose string) []byte {
 
 func routePassword(secret string) string { return hex.EncodeToString(derive(secret, "route password")) }
 
-// routeTLS is mutual TLS under an authority that each server derives from the secret, and with which it signs a new
-// certificate for itself at each start. Validity is checked at a fixed instant, so clocks do not matter.
+// routeTLS returns the mutual TLS configuration for the connections between the cluster's servers. Each server derives
+// the same certificate authority from the shared secret, and uses it to sign a new certificate for itself at each
+// start. Certificates are validated at a fixed instant, so wrong clocks do not matter.
 func routeTLS(secret, node string) (*tls.Config, error) {
 	instant := time.Date(2001, time.January, 1, 0, 0, 0, 0, time.UTC)
 	signer := ed25519.NewKeyFromSeed(derive(secret, "route authority"))
@@ -254,7 +259,8 @@ type neighbour struct {
 	era      era    // set only if it belongs to this site and is in another era
 }
 
-// neighbours reads the INFO at each listed address.
+// neighbours contacts each cluster address listed in c.Routes, which includes this node's own, and describes the NATS
+// server that answers there, or why none can be reached. node is this node's name, for its certificate.
 func (c *Cluster) neighbours(ctx context.Context, node string) ([]neighbour, error) {
 	var secure *tls.Config
 	if c.Secret != "" {
@@ -280,7 +286,9 @@ var (
 	errNoRoute = errors.New("is not the --cluster-listen address of a node")
 )
 
-// readInfo returns the INFO that a server sends first on a route.
+// readInfo connects to a NATS server's cluster address, and returns the INFO line with which the server introduces
+// itself. secure is nil for a cluster without TLS. It returns errSilent if no line arrives in time, and errNoRoute if
+// the address is not a cluster port.
 func readInfo(ctx context.Context, address string, secure *tls.Config) (info server.Info, err error) {
 	conn, err := (&net.Dialer{Timeout: infoTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -312,7 +320,9 @@ func readInfo(ctx context.Context, address string, secure *tls.Config) (info ser
 	return info, nil
 }
 
-// neighbourOf classifies the server at an address by the result of readInfo.
+// neighbourOf describes the server at a cluster address, given the INFO that it sent or the error of the attempt. If
+// this node cannot form a cluster with that server, problem says why. foreign is set if the server is configured for
+// another cluster, so that waiting will not help.
 func (c *Cluster) neighbourOf(address string, info server.Info, err error) neighbour {
 	n := neighbour{address: address, foreign: true}
 	cluster, era := splitEra(info.Cluster)
@@ -332,7 +342,7 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 	case cluster != clusterName(c.Name):
 		site, _ := url.PathUnescape(strings.TrimPrefix(cluster, events.EmbeddedCluster)) // only shown
 		n.problem = fmt.Sprintf("is of site %q, not of %q: give all nodes the same --site", site, c.Name)
-	case era != c.era:
+	case era != c.era: // each rescue of a site begins a new era, which is part of the cluster's name
 		n.problem = "has no part in the same rescue of the site: it joins only with an empty --data"
 		n.foreign = false
 		n.era = era
@@ -344,8 +354,10 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 	return n
 }
 
-// checkNeighbours returns an error if a server cannot join its neighbours' cluster: another server has its name, or
-// most neighbours are foreign. A foreign minority is itself at fault. id is empty for a server that does not run yet.
+// checkNeighbours returns an error if this node cannot join the servers at the listed cluster addresses. That is so if
+// another server already has the node's name, or if most of the servers are configured for another cluster. If only a
+// minority is configured differently, the mistake is taken to be theirs. name and id identify this node's server; id is
+// empty if it does not run yet.
 func checkNeighbours(all []neighbour, name, id string) error {
 	var foreign []neighbour
 	for _, n := range all {
@@ -362,7 +374,8 @@ func checkNeighbours(all []neighbour, name, id string) error {
 	return nil
 }
 
-// unreachable returns a line for each neighbour to which there can be no route, with the reason.
+// unreachable returns a line, with the address and the reason, for each server with which this node cannot form a
+// cluster connection.
 func unreachable(all []neighbour) []string {
 	var lines []string
 	for _, n := range all {
@@ -373,8 +386,9 @@ func unreachable(all []neighbour) []string {
 	return lines
 }
 
-// Route returns the address at which the other servers of the cluster reach this one. It is empty for a single server,
-// or if the server listens on all addresses and none of its routes names one of them.
+// Route returns the address at which the other servers of the cluster reach this server. It returns "" outside a
+// cluster. It also returns "" if the server listens on all addresses and none of the configured cluster addresses
+// belongs to this host.
 func (s *Server) Route(ctx context.Context) string {
 	bound := s.srv().ClusterAddr()
 	if bound == nil {
@@ -403,8 +417,9 @@ func (s *Server) Route(ctx context.Context) string {
 	return ""
 }
 
-// OthersDown reports whether every other member refuses connections at its route, which a frozen or partitioned server
-// does not. It dials only while no route is connected, so it hardly ever disturbs a running server.
+// OthersDown reports whether all other servers of the cluster are certainly stopped: each of them actively refuses a
+// connection, which a frozen or partitioned server does not do. route returns the cluster address of a named server.
+// OthersDown dials only while no other server is connected, so it hardly ever disturbs a running server.
 func (s *Server) OthersDown(ctx context.Context, route func(name string) string) bool {
 	if s.srv().NumRoutes() > 0 {
 		return false

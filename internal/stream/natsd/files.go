@@ -28,7 +28,7 @@ func writeFile(cfg Config, name string, text []byte) error {
 	return vfs.WriteWhole(cfg.fs(), filepath.Join(cfg.Dir, name), text)
 }
 
-// writeRecord is writeFile for a line of JSON.
+// writeRecord replaces a file in the server's folder with record as one line of JSON, atomically and durably.
 func writeRecord(cfg Config, name string, record any) error {
 	text, err := json.Marshal(record)
 	if err != nil {

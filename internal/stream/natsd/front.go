@@ -13,7 +13,9 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// Rings returns the folder of this server's front logs; nil if they would gain nothing, or weaken the durability.
+// Rings returns the folder for this server's front logs, the small local files that answer flushes faster than a
+// journal. It returns nil if front logs would gain nothing or would weaken the durability: in a cluster, in a sync mode
+// other than [SyncFiles], and on a copy-on-write file system.
 func (s *Server) Rings() *ring.Folder {
 	if s.sync != SyncFiles || s.cfg.Cluster != nil || !s.cfg.rings.Pays() {
 		return nil
@@ -29,9 +31,10 @@ func (s *Server) CloseFront(ctx context.Context, stream string) error {
 // replayTimeout is how long the server may take for one request of a replay.
 const replayTimeout = 20 * time.Second
 
-// recoverRings replays the front logs that a crash has left into their journals. The server runs without a listener
-// meanwhile, so that no client reads a journal's end or appends too early. A ring that cannot be recovered keeps only
-// its own directory down.
+// recoverRings replays the front logs that a crash has left into their journals. A front log is a local ring file with
+// writes that were acknowledged before the journal had synced them. For the replay, recoverRings runs a temporary
+// server without a listener, so that no client reads a journal's end or appends too early. A front log that cannot be
+// replayed keeps only its own directory down, and is not an error.
 func recoverRings(ctx context.Context, cfg Config) error {
 	streams, err := cfg.rings.Unsettled(func(stream string) bool {
 		there, err := HasStream(cfg.Dir, stream)
@@ -49,7 +52,8 @@ func recoverRings(ctx context.Context, cfg Config) error {
 
 	cfg.noListener = true
 	cfg.Sync = SyncFiles // the mode in which the rings were written, whatever is configured now
-	// Skip the probe: a disk that fails it must not lead to a mode in which no block is synced or repaired.
+	// Start the server without the usual probe of whether its files can be synced. A disk that failed the probe would
+	// put the server into a mode in which no block file is synced or repaired.
 	s, err := run(ctx, cfg)
 	if err == nil {
 		s, err = repairTorn(ctx, s, cfg)
@@ -107,8 +111,9 @@ func (r *recoveryJournal) Message(ctx context.Context, sequence uint64) ([]byte,
 	return m.Data, nil
 }
 
-// Append stores the frames at their sequences. It first raises the stream's limit if that leaves less space than a ring
-// can hold. The next opening of the journal resets the limit.
+// Append stores the messages of a front log's frames in the journal, each at its original sequence. These writes were
+// acknowledged, so they must fit: if the stream is nearly full, Append first raises its limit. The next opening of the
+// journal resets the limit.
 func (r *recoveryJournal) Append(ctx context.Context, frames []ring.Frame) error {
 	info := r.stream.CachedInfo()
 	cfg := info.Config

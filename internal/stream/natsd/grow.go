@@ -87,9 +87,10 @@ type grower struct {
 	cluster *localClient // nil while no clustered server runs
 }
 
-// Grow prepares a store for [Start] with cfg. It brings a single server's store into cfg.Cluster, and waits for that
-// until ctx ends. An interrupted growth is resumed, or aborted if cfg has no cluster. Any other store is left alone. No
-// server may run on the folder.
+// Grow prepares a NATS store for [Start] with cfg. If the store belongs to a single server and cfg has a cluster, Grow
+// converts the store's streams into replicated streams of that cluster, which is called a growth. It waits for the
+// other nodes until ctx ends. An interrupted growth is resumed, or is aborted if cfg has no cluster. Any other store is
+// left alone. No server may be running on the folder.
 func Grow(ctx context.Context, cfg Config, deps GrowthDeps) error {
 	state, err := readGrowth(cfg.Dir)
 	if err != nil {
@@ -122,7 +123,9 @@ func Grow(ctx context.Context, cfg Config, deps GrowthDeps) error {
 	return g.run(ctx)
 }
 
-// run takes the remaining steps, and stores the stage after each.
+// run takes the remaining steps that convert a single server's streams into replicated streams, and stores the stage
+// reached after each step. If a stream in the cluster turns out to differ from the original, run goes back and places
+// the streams again, up to growthTries attempts in all. At the end it removes the single server's old store.
 func (g *grower) run(ctx context.Context) error {
 	for tries := 1; g.Stage != stageRaised; {
 		step := growthSteps()[g.Stage]
@@ -150,8 +153,8 @@ func (g *grower) recordStage(s stage) error {
 	return g.write(g.cfg)
 }
 
-// abort gives the growth up, and puts the single server's store back. It stores that decision first, so that the next start
-// completes it after a crash.
+// abort gives up the conversion into a cluster, and puts the single server's store back. It stores that decision first,
+// so that the next start completes the abort after a crash.
 func (g *grower) abort(ctx context.Context) error {
 	if err := g.recordStage(stageReverting); err != nil {
 		return err
@@ -165,7 +168,9 @@ func (g *grower) abort(ctx context.Context) error {
 
 func (g *grower) revert(context.Context) error { return restoreSingleStore(g.cfg) }
 
-// list records the store's contents, once the other nodes are known to be present and empty.
+// list is the first step of converting a single server into a cluster. It waits until the other nodes are present and
+// empty. It then runs the server alone once more, to record the configuration and a fingerprint of each stream for
+// later checks, and syncs the store.
 func (g *grower) list(ctx context.Context) error {
 	if err := awaitEmptyNodes(ctx, g.cfg); err != nil {
 		return err
@@ -191,7 +196,9 @@ func (g *grower) list(ctx context.Context) error {
 	return g.cfg.store().SyncTree(jsfile.StoreFolder(g.cfg.Dir))
 }
 
-// place moves the single server's store away, joins the cluster, and creates each stream empty on this server.
+// place moves the single server's store away, joins the cluster, and has the cluster create each stream empty, with one
+// replica on this server. The cluster then knows the streams, so it will not delete their files when the next step puts
+// them in place.
 func (g *grower) place(ctx context.Context) error {
 	if err := moveSingleStore(g.cfg); err != nil {
 		return err
@@ -202,7 +209,9 @@ func (g *grower) place(ctx context.Context) error {
 	return g.eachStream(ctx, "placing the streams on this node", g.cluster.place)
 }
 
-// adopt stops the server, replaces the empty streams' files by the single server's, rejoins, and checks the contents.
+// adopt gives the empty streams that the cluster has created on this server their real contents. It stops the server,
+// replaces the streams' files with those of the former single server, rejoins the cluster, and checks the streams
+// against the recorded fingerprints.
 func (g *grower) adopt(ctx context.Context) error {
 	g.stop()
 	if err := linkStreams(g.cfg, g.Streams); err != nil {
@@ -214,7 +223,8 @@ func (g *grower) adopt(ctx context.Context) error {
 	return g.eachStream(ctx, "checking the adopted streams", g.cluster.check)
 }
 
-// raise replicates each stream to three servers, checks the contents once more, and waits until all three have synced.
+// raise is the last step of converting a single server into a cluster. It replicates each stream to three servers,
+// checks the streams against the recorded fingerprints once more, and waits until all three servers have synced them.
 func (g *grower) raise(ctx context.Context) error {
 	if err := g.join(ctx); err != nil {
 		return err
@@ -233,7 +243,8 @@ func (g *grower) raise(ctx context.Context) error {
 	})
 }
 
-// replicate asks for [Replicas] replicas of each stream, once its leader reports the expected extent.
+// replicate asks the cluster for [Replicas] replicas of each stream. It first checks that the stream's leader holds the
+// same range and number of messages as the single server did.
 func (g *grower) replicate(ctx context.Context) error {
 	r, err := g.deps.Connect(g.cluster.server)
 	if err != nil {
@@ -252,7 +263,8 @@ func (g *grower) replicate(ctx context.Context) error {
 	})
 }
 
-// join starts the clustered server, unless it runs, and reserves the cluster for this growth.
+// join starts this node's server as part of the cluster, unless it already runs. It then reserves the cluster, so that
+// no other node brings a single server's streams into it at the same time.
 func (g *grower) join(ctx context.Context) error {
 	if g.cluster != nil {
 		return nil
@@ -273,7 +285,8 @@ func (g *grower) join(ctx context.Context) error {
 	})
 }
 
-// runRouted runs a clustered server that is not a [Member] yet, and so does not mark the folder as clustered.
+// runRouted starts a server that connects to the cluster's other nodes. Unlike a full [Member], it does not mark its
+// folder as clustered, so the node can still go back to running alone.
 func runRouted(ctx context.Context, cfg Config) (*Server, error) {
 	if err := awaitAddress(ctx, cfg.Cluster.Listen, "the cluster's other nodes"); err != nil {
 		return nil, err
@@ -288,8 +301,9 @@ func (g *grower) stop() {
 	}
 }
 
-// retryLogged repeats try while it fails, as it does while nodes are down or electing. It periodically logs the message
-// what, with the error. A [fault.Error] and errDiffers are permanent, and are returned.
+// retryLogged repeats try until it succeeds or ctx ends, because a step fails for as long as nodes are down or electing
+// a leader. While it waits, it periodically logs the text what, together with the latest error. A [fault.Error] and
+// errDiffers are permanent failures, and are returned at once.
 func retryLogged(ctx context.Context, cfg Config, what string, try func() error) error {
 	for nextLog := time.Now().Add(growthLogDelay); ; {
 		err := try()
@@ -307,8 +321,10 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 	}
 }
 
-// checkStartable refuses a store that a server with cfg would damage, or open only in part. It has the side effects of
-// [jsfile.Store.Check], and marks the store of a completed growth as clustered.
+// checkStartable returns an error if a server with cfg would damage the store, or open only a part of it. Examples are
+// a cluster's store without cluster flags, a single server's store with cluster flags, and a store whose growth (its
+// conversion from a single server to a cluster) is unfinished. checkStartable has the side effects of
+// [jsfile.Store.Check], and marks the store as clustered if its growth is complete.
 func checkStartable(cfg Config) error {
 	if cfg.Cluster == nil { // a member checks its store in [newVoter]
 		if err := cfg.store().Check(); err != nil {
@@ -353,7 +369,9 @@ type growth struct {
 	Streams []adoptedStream `json:"streams"`
 }
 
-// readGrowth returns the stored growth; zero if there is none. A moved store without a growth file is an error.
+// readGrowth returns the stored progress of a growth, the conversion of a single server's store into a cluster's. It
+// returns the zero value if no growth is in progress. If the progress file is missing although the single server's
+// store has been moved away for a growth, it returns an error.
 func readGrowth(dir string) (growth, error) {
 	var g growth
 	name := filepath.Join(dir, growthFile)
@@ -379,7 +397,8 @@ func readGrowth(dir string) (growth, error) {
 	return g, nil
 }
 
-// write stores the growth durably: a crash leaves the old or the new one. At stageSingle it removes the file.
+// write durably stores the progress of the conversion into a cluster; a crash leaves either the old or the new state.
+// stageSingle means that no conversion is in progress, and is stored by removing the file.
 func (g growth) write(cfg Config) error {
 	if g.Stage == stageSingle {
 		return errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, growthFile)), cfg.store().Sync(cfg.Dir))
@@ -410,7 +429,8 @@ func moveSingleStore(cfg Config) error {
 	return move(cfg, jsfile.StoreFolder(cfg.Dir), jsfile.StoreFolder(moved))
 }
 
-// restoreSingleStore replaces the clustered server's store by the single server's, if that was moved away.
+// restoreSingleStore undoes an unfinished conversion into a cluster. If the single server's store was moved away, it
+// deletes the clustered server's store and moves the original back.
 func restoreSingleStore(cfg Config) error {
 	moved := jsfile.StoreFolder(singleStoreDir(cfg.Dir))
 	there, err := vfs.OS().Exists(moved)
@@ -430,7 +450,8 @@ func restoreSingleStore(cfg Config) error {
 
 func removeSingleStore(dir string) error { return os.RemoveAll(singleStoreDir(dir)) }
 
-// linkStreams replaces the streams of the clustered server, which must not run, by the single server's.
+// linkStreams replaces the files of the given streams in the clustered server's store with those of the former single
+// server, and syncs them. The clustered server must not be running.
 func linkStreams(cfg Config, streams []adoptedStream) error {
 	for _, s := range streams {
 		name := s.Config.Name

@@ -63,8 +63,9 @@ func (r replies) offering(o offer) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(r)), func(node string) bool { return r[node].Offer != o })
 }
 
-// mayCreateSite returns nil if the given number of nodes have replied and none brings a site, and otherwise the reason
-// to wait.
+// mayCreateSite decides from the nodes' replies whether a new, empty site may be created in the cluster. It returns nil
+// if the expected number of nodes have replied, and none of them has streams of an existing site. Otherwise the error
+// is the reason to wait.
 func (r replies) mayCreateSite(nodes int) error {
 	if brings := slices.Concat(r.offering(offersStore), r.offering(offersSite)); len(brings) > 0 {
 		return fmt.Errorf("node %s brings the site", brings[0])
@@ -76,8 +77,9 @@ func (r replies) mayCreateSite(nodes int) error {
 	return nil
 }
 
-// mayGrow returns nil if the given number of nodes have replied, and only self brings a site. A [fault.Error] is a
-// refusal; any other error is a reason to wait.
+// mayGrow decides from the nodes' replies whether the node self may bring its single server's streams into the cluster.
+// It returns nil if the expected number of nodes have replied, and no other node has or is creating a site. A
+// [fault.Error] is a permanent refusal; any other error is a reason to wait.
 func (r replies) mayGrow(self string, nodes int) error {
 	if sites := slices.Concat(r.offering(offersSite), r.offering(offersFounding)); len(sites) > 0 {
 		return fault.New(fault.Exists,
@@ -94,7 +96,9 @@ func (r replies) mayGrow(self string, nodes int) error {
 	return nil
 }
 
-// serveOffers answers the other nodes' handshake requests for as long as the server runs.
+// serveOffers answers, for as long as the server runs, the requests by which the nodes of a new cluster find out where
+// their site comes from. offers returns this node's current answer: whether it has streams of a site. A request on
+// syncSubject also makes the node sync its streams and report which messages they hold.
 func (l *localClient) serveOffers(offers func() offer) error {
 	respond := func(msg *nats.Msg) {
 		r := reply{Node: l.server.cfg.Name, Offer: offers()}
@@ -119,8 +123,9 @@ func (l *localClient) serveOffers(offers func() offer) error {
 	return nil
 }
 
-// syncStreams syncs the server's streams and returns their extents. Messages that a replica received by catch-up are in
-// no Raft log, and are not synced on arrival.
+// syncStreams syncs the files of the server's streams, and returns the range and number of messages of each stream, by
+// name. The sync is needed because a replica does not sync the messages that it receives while catching up, and no Raft
+// log holds them.
 func (s *Server) syncStreams() (map[string]extent, error) {
 	info, err := s.srv().Jsz(&server.JSzOptions{Account: jsfile.Account, Accounts: true, Streams: true})
 	if err != nil {
@@ -138,7 +143,8 @@ func (s *Server) syncStreams() (map[string]extent, error) {
 	return held, s.cfg.store().SyncTree(jsfile.StreamsFolder(s.cfg.Dir))
 }
 
-// collect sends a request, and collects replies until the timeout or until they are enough.
+// collect sends a request to all nodes, and returns their replies by node name. It stops when enough returns true or
+// the timeout expires; the timeout is not an error.
 func (l *localClient) collect(ctx context.Context, subject string, timeout time.Duration, enough func(replies) bool) (replies, error) {
 	sub, err := l.nc.SubscribeSync(l.nc.NewInbox())
 	if err != nil {
@@ -164,13 +170,15 @@ func (l *localClient) collect(ctx context.Context, subject string, timeout time.
 	return answers, ctx.Err()
 }
 
-// collectOffers requests the offers of all nodes. It waits for the whole timeout: a node that is not listed may bring a
-// site.
+// collectOffers asks all nodes whether they have streams of a site, and returns their replies. It waits for the whole
+// timeout even if all configured nodes have replied, because a node that is not in the configuration may have a site
+// too.
 func (l *localClient) collectOffers(ctx context.Context) (replies, error) {
 	return l.collect(ctx, offerSubject, offerTimeout, func(replies) bool { return false })
 }
 
-// checkSynced returns nil if three servers themselves report each stream complete and synced.
+// checkSynced asks all servers to sync their streams. It returns nil if, for each of the given streams, three servers
+// then report the expected range and number of messages.
 func (l *localClient) checkSynced(ctx context.Context, streams []adoptedStream) error {
 	present, err := l.collectOffers(ctx)
 	if err != nil {
@@ -194,8 +202,9 @@ func (l *localClient) checkSynced(ctx context.Context, streams []adoptedStream) 
 	return nil
 }
 
-// awaitEmptyNodes waits until the other nodes are present and have no site. It runs a server without JetStream, so the
-// store is not opened, and a cluster that is refused does not count this node as a member afterwards.
+// awaitEmptyNodes waits until the cluster's other nodes are present, and returns an error if one of them has a site
+// already. It asks them through a temporary server without JetStream. So the local store is not opened, and if the node
+// cannot join, the cluster does not count it as a member afterwards.
 func awaitEmptyNodes(ctx context.Context, cfg Config) error {
 	cfg.noJetStream = true
 	s, err := runRouted(ctx, cfg)
@@ -233,7 +242,8 @@ func awaitEmptyNodes(ctx context.Context, cfg Config) error {
 	})
 }
 
-// hasStreamFor reports whether a stream covers a subject. The meta leader replies, wherever the stream is.
+// hasStreamFor reports whether the cluster has a stream that stores a subject. The cluster's leader answers from its
+// metadata, so the stream's own servers need not be running.
 func (l *localClient) hasStreamFor(ctx context.Context, subject string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
@@ -247,8 +257,10 @@ func (l *localClient) hasStreamFor(ctx context.Context, subject string) (bool, e
 	return true, nil
 }
 
-// AwaitSite returns when the server's cluster has a usable site, or when one may be created because no node brings one.
-// It completes this server's growth, if there is one. A single server does not wait.
+// AwaitSite waits until the server's cluster has the streams of a site, or until they may be created because no node
+// brings any. A node brings streams if it has run as a single server and is converting them into replicated streams,
+// which is called a growth. If this node's own growth has reached its last stage, AwaitSite completes it. Outside a
+// cluster, AwaitSite returns at once.
 func (s *Server) AwaitSite(ctx context.Context) error {
 	if s.cfg.Cluster == nil {
 		return nil
@@ -291,7 +303,8 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	return retryLogged(ctx, s.cfg, "waiting for the site", func() error { return l.siteReady(ctx, nodes, setOffer) })
 }
 
-// finishGrowth deletes growthStream, which lets the other nodes use the site, and then the growth's file.
+// finishGrowth completes the conversion of this node's streams into replicated streams. It deletes growthStream, the
+// marker that has kept the other nodes from using the site, and then the file that records the conversion's progress.
 func (l *localClient) finishGrowth(ctx context.Context) error {
 	cfg := l.server.cfg
 	err := retryLogged(ctx, cfg, "waiting for the other nodes to elect a leader", func() error {
@@ -308,10 +321,13 @@ func (l *localClient) finishGrowth(ctx context.Context) error {
 	return growth{}.write(cfg)
 }
 
-// siteReady returns nil if the site may be used or created, and otherwise the reason to wait. It calls setOffer with
-// this node's new offer.
+// siteReady returns nil if the cluster's site may be used, or may be created because it does not exist and no node
+// brings one. Otherwise it returns the reason to wait. nodes is how many nodes must reply before a site is created.
+// setOffer updates what this node tells the others: that it knows of a site, or that it is creating one.
 func (l *localClient) siteReady(ctx context.Context, nodes int, setOffer func(offer)) error {
-	// A growth's stream is created before the site's streams and removed after they are complete, so it is checked second.
+	// While a former single server brings its streams into the cluster, a marker stream exists. The marker is created
+	// before the site's streams and removed once they are complete. So if the site's streams exist first and the marker
+	// is absent afterwards, they are complete.
 	founded, err := l.hasStreamFor(ctx, events.PoolsSubject)
 	if err != nil {
 		return err

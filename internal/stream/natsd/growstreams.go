@@ -69,7 +69,8 @@ type content struct {
 	Breaks int         `json:"breaks,omitempty"`
 }
 
-// extendChain accounts for the next message of a journal in End and Breaks.
+// extendChain adds the next message of a journal to the stream's fingerprint. It moves c.End to the message's end, and
+// counts a break if the message is undecodable or does not continue the chain.
 func (c *content) extendChain(data []byte) {
 	m, err := events.DecodeJournal(data)
 	if err != nil {
@@ -90,8 +91,10 @@ type localClient struct {
 	js     jetstream.JetStream
 }
 
+// connectLocal connects to the server in this process. The connection does not reconnect, unless the options in more
+// say so.
 func connectLocal(s *Server, more ...nats.Option) (*localClient, error) {
-	// Asynchronous errors come when the server stops. All other errors fail a request.
+	// Ignore asynchronous errors: they occur only when the server stops, and any other error makes a request fail.
 	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
 	options := []nats.Option{s.InProcess(), nats.NoReconnect(), nats.Name("tidemark growth"), nats.Timeout(tlsTimeout), quiet}
 	nc, err := nats.Connect("", append(options, more...)...)
@@ -102,7 +105,8 @@ func connectLocal(s *Server, more ...nats.Option) (*localClient, error) {
 	return &localClient{s, nc, js}, err
 }
 
-// eachStream calls do for every stream, several at a time, each under [retryLogged].
+// eachStream calls do for every stream that is being brought into the cluster, several at a time. It retries each call
+// until it succeeds or fails permanently, and meanwhile logs the text what (see [retryLogged]).
 func (g *grower) eachStream(ctx context.Context, what string, do func(context.Context, adoptedStream) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(streamsAtOnce)
@@ -119,8 +123,9 @@ func (g *grower) eachStream(ctx context.Context, what string, do func(context.Co
 	return group.Wait()
 }
 
-// inventory reads all streams in a single server's folder. It fails on a stream that the server could not open, which
-// would be deleted with the single server's store.
+// inventory returns the configuration and a fingerprint of every stream in a single server's folder, before the streams
+// move into a cluster. It fails if the server could not open one of them. Such a stream would not be moved, and would
+// be lost when the single server's store is deleted.
 func (l *localClient) inventory(ctx context.Context) ([]adoptedStream, error) {
 	dir := l.server.cfg.Dir
 	names, err := jsfile.StoredStreams(dir)
@@ -159,7 +164,8 @@ func (l *localClient) describe(ctx context.Context, name string) (adoptedStream,
 	return a, err
 }
 
-// readContent reads a whole stream, which must have no writer.
+// readContent reads a whole stream and returns its fingerprint: the range of its messages, a digest of them, and for a
+// journal the end of its chain. The stream must have no writer.
 func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 	info := s.CachedInfo()
 	c := content{Extent: extentOf(info.State.FirstSeq, info.State.LastSeq, info.State.Msgs)}
@@ -201,7 +207,8 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 	return c, s.DeleteConsumer(ctx, readerName)
 }
 
-// nextMessage returns a consumer's next message, and an error unless that is its n-th delivery.
+// nextMessage waits up to readTimeout for a consumer's next message. n is the number that this delivery should have,
+// counted from 1. Another number means that a delivery was lost, which is an error.
 func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint64) (jetstream.Msg, *jetstream.MsgMetadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -228,8 +235,9 @@ func (l *localClient) onlyHere(cfg jetstream.StreamConfig) jetstream.StreamConfi
 	return cfg
 }
 
-// place creates a stream and its consumers on this server. The cluster is reserved for this growth, so an existing
-// stream of that name is left from an earlier attempt.
+// place creates a stream of the former single server, empty and with its durable consumers, with one replica on this
+// server. A stream of that name with another configuration is deleted first. That is safe because the cluster is
+// reserved for this conversion, so the stream can only be left from an earlier attempt.
 func (l *localClient) place(ctx context.Context, a adoptedStream) error {
 	s, err := l.js.CreateStream(ctx, l.onlyHere(a.Config))
 	if errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
@@ -248,7 +256,8 @@ func (l *localClient) place(ctx context.Context, a adoptedStream) error {
 	return nil
 }
 
-// fromLeader returns a stream as its leader reports it, or errDiffers if it is gone or has another extent.
+// fromLeader returns a stream as its leader reports it. It returns errDiffers if the stream is gone, or if its range or
+// number of messages differs from what the single server had.
 func (l *localClient) fromLeader(ctx context.Context, a adoptedStream) (jetstream.Stream, error) {
 	s, err := l.js.Stream(ctx, a.Config.Name)
 	if err != nil {
@@ -271,7 +280,8 @@ func differsIfGone(err error) error {
 	return err
 }
 
-// check compares a stream and its consumers with what the single server had.
+// check compares a stream in the cluster, and the positions of its durable consumers, with what was recorded from the
+// single server. It returns errDiffers if they do not match.
 func (l *localClient) check(ctx context.Context, a adoptedStream) error {
 	s, err := l.fromLeader(ctx, a)
 	if err != nil {
@@ -296,7 +306,8 @@ func (l *localClient) check(ctx context.Context, a adoptedStream) error {
 	return nil
 }
 
-// caughtUp returns nil once the followers of a stream and of its consumers have caught up with their leaders.
+// caughtUp returns nil if a stream and its durable consumers have all their replicas, and each replica has caught up
+// with its Raft leader.
 func (l *localClient) caughtUp(ctx context.Context, a adoptedStream) error {
 	s, err := l.fromLeader(ctx, a)
 	if err != nil {
@@ -321,8 +332,9 @@ func (l *localClient) caughtUp(ctx context.Context, a adoptedStream) error {
 	return nil
 }
 
-// reserveCluster reserves the cluster for one growth by creating growthStream. It fails if the cluster has other
-// streams, or is reserved for another growth.
+// reserveCluster reserves an empty cluster for one growth, in which a single server brings its streams into the
+// cluster. The reservation is a marker stream, growthStream, whose description is the growth's id. A repeated call with
+// the same id succeeds. reserveCluster fails if the cluster has other streams, or is reserved for another growth.
 func (l *localClient) reserveCluster(ctx context.Context, id string) error {
 	growing, err := l.hasStreamFor(ctx, growthSubject)
 	if err != nil {

@@ -33,7 +33,7 @@ type linkedPeer struct {
 	stopped, silent bool
 }
 
-// routes returns one route to each server that has any, by its name.
+// routes returns, by server name, one route (cluster connection) to each server that is connected to this one.
 func (m *Member) routes() map[string]*server.RouteInfo {
 	byName := map[string]*server.RouteInfo{}
 	if all, err := m.srv().Routez(nil); err == nil {
@@ -44,7 +44,9 @@ func (m *Member) routes() map[string]*server.RouteInfo {
 	return byName
 }
 
-// links describes the routes of this server. It returns nil for a nil member.
+// links reports which other servers are connected to this one. It lists a server that has lost its connection as
+// stopped if that server refuses connections or was removed from the cluster, and otherwise as silent. It returns nil
+// for a nil member.
 func (m *Member) links() *api.Links {
 	if m == nil {
 		return nil
@@ -71,7 +73,9 @@ func (w *linkWatch) snapshot() map[string]linkedPeer {
 	return peers
 }
 
-// watchLinks learns the addresses of the servers that have a route, and dials those that have lost it, until ctx ends.
+// watchLinks finds out why other servers have lost their route (cluster connection) to this one, until ctx ends. It
+// remembers each server's address while the server is connected, and dials the address once the route is gone. A server
+// that refuses the connection has stopped. Any other is recorded as silent.
 func (m *Member) watchLinks(ctx context.Context) {
 	for wait.Sleep(ctx, routePingInterval) {
 		routes := m.routes()
@@ -94,7 +98,8 @@ func (m *Member) watchLinks(ctx context.Context) {
 	}
 }
 
-// learnAddresses adds the servers with a route to peers, if one of them is new or has restarted.
+// learnAddresses records in peers the cluster address of each server that has a route (cluster connection) to this one.
+// It asks the servers only if one of them is new or has restarted, which shows in a changed server id.
 func (m *Member) learnAddresses(ctx context.Context, routes map[string]*server.RouteInfo, peers map[string]linkedPeer) {
 	isNew := func(r *server.RouteInfo) bool { return peers[r.RemoteName].id != r.RemoteID }
 	if !slices.ContainsFunc(slices.Collect(maps.Values(routes)), isNew) {

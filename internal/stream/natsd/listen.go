@@ -59,8 +59,8 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 	}
 }
 
-// awaitAddress waits until an address is free, for at most addressTimeout. callers says in its error what the address is
-// for.
+// awaitAddress waits until a TCP address is free to listen on, for at most addressTimeout. The text in callers, such as
+// "NATS clients", names in the error what the address is for.
 func awaitAddress(ctx context.Context, address, callers string) error {
 	ctx, cancel := context.WithTimeout(ctx, addressTimeout)
 	defer cancel()
@@ -127,8 +127,9 @@ func reconnecting(o *nats.Options) error {
 	return nil
 }
 
-// evictConnections closes the newest socket connections, which most likely belong to a flood: peers and the site's
-// other processes connected earlier.
+// evictConnections makes room for the site's own services when the server is at its connection limit. It closes the
+// newest network connections, at most evictionBatch of them. Those most likely belong to a flood, because peers and the
+// site's other processes connected earlier.
 func (s *Server) evictConnections() {
 	all, err := s.srv().Connz(&server.ConnzOptions{Limit: s.limit, Sort: server.ByCid})
 	if err != nil {

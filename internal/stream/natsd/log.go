@@ -43,7 +43,8 @@ func (l serverLog) Warnf(format string, v ...any) {
 	}
 }
 
-// noteCorruption tells a member that its server has read an invalid record. The server never repairs that.
+// noteCorruption marks the store of a cluster member as unsound if a line of the server's log says that the server has
+// read an invalid record. The server never repairs such a record itself.
 func (l serverLog) noteCorruption(detail string) {
 	if l.member != nil && jsfile.MetInvalidRecord(detail) {
 		l.member.unsound.CompareAndSwap(nil, &unsoundStore{why: "NATS has read an invalid record"})
@@ -52,7 +53,9 @@ func (l serverLog) noteCorruption(detail string) {
 
 func (l serverLog) Fatalf(format string, v ...any) { l.Errorf(format, v...) }
 
-// Errorf passes on what an error in the log means for the store, and then logs it. Errors that repeat are rate-limited.
+// Errorf logs an error of the NATS server, and rate-limits the kinds that repeat. The server reports some faults only
+// in its log, so Errorf also acts on the text. It marks the store as unsound after an invalid record, and signals
+// l.frozen if a shortage has made the server stop storing messages.
 func (l serverLog) Errorf(format string, v ...any) {
 	detail := fmt.Sprintf(format, v...)
 	l.noteCorruption(detail)
@@ -103,7 +106,9 @@ func (l *limitLog) reportLimit(detail string) bool {
 	return true
 }
 
-// reportRoute is reportLimit for failed routes, each of which is retried every second.
+// reportRoute returns whether a line of the server's log is about a route (a connection to another server) that failed
+// or is still missing. The caller then drops the line. The server retries each route every second, so reportRoute logs
+// a failure only once in a while, with its likely cause.
 func (l *limitLog) reportRoute(detail string) bool {
 	why := jsfile.RouteProblem(detail)
 	if why != "" && l.takeLogSlot(why) {
@@ -115,7 +120,8 @@ func (l *limitLog) reportRoute(detail string) bool {
 // logReasonsMax bounds the reasons that are remembered, because clients choose some of them.
 const logReasonsMax = 1024
 
-// takeLogSlot returns true at most once per limitLogInterval for each reason, and records the time.
+// takeLogSlot reports whether a line with the reason why may be logged now. It returns true at most once per
+// limitLogInterval for each reason.
 func (l *limitLog) takeLogSlot(why string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,8 +157,9 @@ type storeWatch struct {
 	readFailure error
 }
 
-// Warnf shuts JetStream down at the first stream that fails to open. A clustered server would recreate the stream,
-// empty.
+// Warnf logs a warning of the NATS server, and watches for two kinds of warning. If a stream fails to open during the
+// start, Warnf shuts JetStream down, because a clustered server would recreate the stream empty. If a block file cannot
+// be read, Warnf keeps the error for [Server.ReadFailure].
 func (w *storeWatch) Warnf(format string, v ...any) {
 	w.serverLog.Warnf(format, v...)
 	if len(v) == 0 {
@@ -190,8 +197,9 @@ func (w *storeWatch) endOpening() error {
 	return w.openFailure
 }
 
-// ReadFailure returns the last system error that the running server has met in reading a block. Its clients only see a
-// missing message, so after such an error a missing message proves no damage.
+// ReadFailure returns the last system error that the running server has met in reading a block file, or nil. The server
+// shows such an error to its clients only as a missing message. So after a read failure, a missing message does not
+// prove that the stream is damaged.
 func (s *Server) ReadFailure() error {
 	w, ok := s.srv().Logger().(*storeWatch)
 	if !ok {

@@ -34,7 +34,8 @@ func logEndsLine(text []byte) []byte {
 	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(text), text)
 }
 
-// readLogEnds returns the recorded ends; none if the file is missing or invalid.
+// readLogEnds returns how far each of the server's Raft logs reached when that was last recorded. It returns nil if the
+// record is missing or invalid.
 func readLogEnds(dir string) (ends jsfile.LogEnds) {
 	content, _ := os.ReadFile(filepath.Join(dir, logEndsFile))
 	line, _, _ := bytes.Cut(content, []byte("\n"))
@@ -46,7 +47,8 @@ func readLogEnds(dir string) (ends jsfile.LogEnds) {
 	return ends
 }
 
-// writeLogEnds overwrites the file in place. Replacing or truncating it would make ext4 write it out at once.
+// writeLogEnds records how far each of the server's Raft logs reaches. It runs often and needs no durability, so it
+// overwrites the file in place. Replacing or truncating the file would make ext4 write it to disk at once.
 func writeLogEnds(dir string, ends jsfile.LogEnds) error {
 	text, err := json.Marshal(ends)
 	if err != nil {
@@ -60,7 +62,8 @@ func writeLogEnds(dir string, ends jsfile.LogEnds) error {
 	return errors.Join(err, f.Close())
 }
 
-// inspectStore checks a member's store, and finds the records that it has lost.
+// inspectStore checks the store of a cluster member for damage. It also compares the Raft logs with their last recorded
+// ends, to find records that were lost without a trace.
 func inspectStore(cfg Config, thorough bool) (jsfile.Inspection, error) {
 	return cfg.store().Inspect(readLogEnds(cfg.Dir), thorough)
 }
@@ -90,7 +93,8 @@ func (m *Member) groups() map[string]server.RaftzGroup {
 	return groups
 }
 
-// watchLogEnds records the ends of the logs until ctx ends, and once more then.
+// watchLogEnds periodically records how far the server's Raft logs reach, until ctx ends, and once more at the end. The
+// interval grows with the number of Raft groups, which bounds the cost.
 func (m *Member) watchLogEnds(ctx context.Context) {
 	for running := true; running; {
 		groups := time.Duration(len(m.voter.logEnds()))
@@ -99,7 +103,9 @@ func (m *Member) watchLogEnds(ctx context.Context) {
 	}
 }
 
-// recordLogEnds samples the logs of a member that votes.
+// recordLogEnds writes to a file how far each of the server's Raft logs reaches. The next start compares the logs with
+// that file, because a log that has lost whole records looks intact. It does nothing while the member withholds its
+// vote, or is switching between voting and not voting.
 func (m *Member) recordLogEnds() {
 	v := m.voter
 	if !v.switching.TryLock() {
@@ -139,8 +145,9 @@ func (m *Member) recordLogEnds() {
 	_ = writeLogEnds(m.cfg.Dir, ends) // a failing disk is reported by the server
 }
 
-// watchFolders notices when the files of a running server are deleted, until ctx ends. The server would go on writing to
-// their descriptors, and acknowledge writes that its next start lacks.
+// watchFolders marks the member's store as unsound if files of the running server are deleted, and runs until ctx ends.
+// The server itself would not notice. It would go on writing to the open descriptors, and acknowledge writes that are
+// gone at its next start.
 func (m *Member) watchFolders(ctx context.Context) {
 	var before []string
 	watch := jsfile.WatchFolders(m.cfg.Dir)

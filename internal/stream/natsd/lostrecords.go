@@ -17,7 +17,8 @@ import (
 
 func (r report) damageReason() string { return "its NATS store is damaged: " + r.Damage }
 
-// holders returns the ends of a group's log at the other members whose stores are not in doubt.
+// holders returns how far the log of one Raft group reaches at each cluster member other than self. It leaves out the
+// members that have no such log, and those whose vote does not count because their store is suspect or still empty.
 func (all roll) holders(self report, group string) (ends []jsfile.LogEnd) {
 	for _, r := range all {
 		end, has := r.Logs[group]
@@ -28,13 +29,15 @@ func (all roll) holders(self report, group string) (ends []jsfile.LogEnd) {
 	return ends
 }
 
-// trusts reports whether a member's store is not in doubt.
+// trusts reports whether there is no reason to keep r's member from voting: its store is not an older copy, has not
+// diverged, and is not damaged.
 func (all roll) trusts(r report) bool {
 	d, _ := all.doubt(r)
 	return d == noDoubt
 }
 
-// isOtherVoter reports whether r is another member than self, and one whose vote counts: it is neither in doubt nor fresh.
+// isOtherVoter reports whether r comes from a member other than self whose vote counts in a Raft election. The vote
+// does not count if the member's store is suspect, or if the member started empty and has never followed a leader.
 func (all roll) isOtherVoter(self, r report) bool {
 	return r.Node != self.Node && all.trusts(r) && !r.fresh()
 }
@@ -44,7 +47,8 @@ func anyReaches(ends []jsfile.LogEnd, goal jsfile.LogEnd) bool {
 	return slices.ContainsFunc(ends, func(end jsfile.LogEnd) bool { return !end.Before(goal) })
 }
 
-// groupQuorum returns the majority of a group that a member is in.
+// groupQuorum returns how many servers form a majority in a Raft group of the member self. All servers belong to the
+// meta group, while a stream's group has [Replicas] servers.
 func groupQuorum(self report, group string) int {
 	if group == jsfile.MetaGroup {
 		members := max(Replicas, len(self.Members)+1) // Members lacks the member itself
@@ -53,7 +57,8 @@ func groupQuorum(self report, group string) int {
 	return Replicas/2 + 1
 }
 
-// atRisk returns the groups in which a member may have lost records. A damaged store is given up as a whole.
+// atRisk returns the Raft groups in which the reporting member may have lost records. Those are the groups whose log
+// has a torn end. If the store is damaged, they are all its groups, because such a store is given up as a whole.
 func (r report) atRisk() []string {
 	if r.Damage != "" {
 		return slices.Concat(slices.Collect(maps.Keys(r.Logs)), r.Torn)
@@ -61,8 +66,11 @@ func (r report) atRisk() []string {
 	return r.Torn
 }
 
-// goals adds to a member's goals those of the groups for which enough members have replied: one of them has each
-// committed entry. A goal never moves, or it could not be reached under load.
+// goals returns a goal for each Raft group in which the member self may have lost records. The goal is a log position
+// that a majority must reach before self may safely vote again: the latest end among the other members' logs.
+//
+// A group gets its goal only once enough members have replied that one of them must have every committed entry. A goal
+// that was set earlier is kept, because under load a moving goal would never be reached.
 func (all roll) goals(self report) jsfile.LogEnds {
 	goals := jsfile.LogEnds{}
 	maps.Copy(goals, self.goals)
@@ -79,12 +87,18 @@ func (all roll) goals(self report) jsfile.LogEnds {
 	return goals
 }
 
-// exposed returns the groups in which a member's vote could still cost a committed entry.
+// exposed returns the Raft groups in which it is not yet safe for the member self to vote. self may have acknowledged
+// records that it has since lost, and its vote could then elect a leader that lacks a committed entry.
+//
+// Each group has a goal, the latest log end that the other members reported. The group is safe once a majority of other
+// members has reached the goal, or self's own undamaged log has, or the group no longer exists.
 func (all roll) exposed(self report) []string {
 	census := all.count(self)
 	goals := all.goals(self)
 	complete := all.complete(self)
-	if all.lacksLogs() { // no goal can be checked, so the others must lead all groups without this member
+	// A member of an old release does not report its logs, so no goal can be checked. Voting is then safe only once the
+	// other members lead all groups without this one.
+	if all.lacksLogs() {
 		if census.serves() && census.leaderless == 0 {
 			return nil
 		}
@@ -108,7 +122,8 @@ func (all roll) exposed(self report) []string {
 		if !set {
 			return false
 		}
-		// An empty log catches up only after an election, in which NATS counts its vote only if all members take part.
+		// An empty log counts as having reached the goal. It can catch up only after an election, and it is harmless in
+		// one, because NATS counts its vote only if all members take part.
 		reached := slices.DeleteFunc(ends, func(end jsfile.LogEnd) bool { return end.Before(goal) && end.Index > 0 })
 		majorityReached := len(reached) >= groupQuorum(self, group)
 		ownReached := self.Damage == "" && !own.Before(goal)
@@ -122,12 +137,13 @@ func (all roll) lacksLogs() bool {
 	return slices.ContainsFunc(all, func(r report) bool { return r.Logs == nil })
 }
 
-// spares reports whether the others can elect leaders without a member, in each group that is exposed.
+// spares reports whether the other members can elect leaders without the vote of self. They must be able to do so in
+// the cluster as a whole, and in each Raft group in which self has lost records and may not vote yet.
 func (all roll) spares(self report) bool {
 	if !all.count(self).enough() {
 		return false
 	}
-	if all.lacksLogs() {
+	if all.lacksLogs() { // a member of an old release does not report its logs, so single groups cannot be checked
 		return true
 	}
 
@@ -142,7 +158,10 @@ func (all roll) spares(self report) bool {
 	return true
 }
 
-// decideTorn decides for a member whose only fault is an incomplete record at the end of some logs. It keeps its store.
+// decideTorn decides whether a member may vote whose only fault is that some of its Raft logs have lost their last
+// record, as after a power cut. The member keeps its store either way. It votes if the lost records cannot matter any
+// more, or if all members have replied and another one stays out of the elections instead. Otherwise it withholds its
+// vote, and the decision says why.
 func (all roll) decideTorn(self report) decision {
 	exposed := all.exposed(self)
 	if len(exposed) == 0 || (all.complete(self) && all.waitsInstead(self)) {
@@ -161,9 +180,9 @@ func (all roll) decideTorn(self report) decision {
 	return result
 }
 
-// waitsInstead reports whether another member stays out of the elections that the torn member self waits for. Those
-// elections then need the vote of self, which is harmless: of three members, the two that vote include the one with the
-// latest log.
+// waitsInstead reports whether self should vote although its Raft logs have lost their last records, because another
+// member stays out of the elections instead. The elections then need the vote of self. That vote is harmless: of three
+// members, the two that vote include the one with the latest log. The caller has checked that all members have replied.
 func (all roll) waitsInstead(self report) bool {
 	cannotVote := func(r report) bool { return !all.trusts(r) || r.fresh() }
 	if !all.spares(self) && slices.ContainsFunc(all, cannotVote) {
@@ -177,8 +196,9 @@ func (all roll) waitsInstead(self report) bool {
 		}
 	}
 
-	// After a power cut several members are torn, and only one of them waits. If possible that is one which the others do
-	// not need, because it does not alone have the latest log of a group in which they are exposed.
+	// After a power cut, several members may have lost records, and only one of them can be left waiting. If possible,
+	// that is a member that the others do not need. A member is needed if it alone has the latest log of a group in which
+	// another waiting member may not vote yet.
 	isDispensable := func(candidate report) bool {
 		leadsGroup := func(group string) bool { return all.leads(candidate, group) }
 		for _, r := range waiting {
@@ -193,12 +213,16 @@ func (all roll) waitsInstead(self report) bool {
 	return waiting[chosen].Node != self.Node
 }
 
-// leads reports whether a member's log of a group ends later than those of all others.
+// leads reports whether the log of a Raft group at r's member ends later than that group's log at every other member
+// whose vote counts.
 func (all roll) leads(r report, group string) bool {
 	return !anyReaches(all.holders(r, group), r.Logs[group])
 }
 
-// decideDamaged decides for a member with a damaged store. It is renewed when the others have all that it had.
+// decideDamaged decides what a member with a damaged NATS store does. It gives up the store and starts empty (the step
+// renew) once the other members are known to have all that it had. It votes with the damaged store (the step restore)
+// if all members have replied and several have suspect stores, each of which may hold what another lacks. Otherwise it
+// withholds its vote, and the decision says what it waits for.
 func (all roll) decideDamaged(self report) decision {
 	result := decision{doubt: damaged, reason: self.damageReason(), doubted: map[string]stamp{}}
 	census := all.count(self)
@@ -241,7 +265,8 @@ func (all roll) decideDamaged(self report) decision {
 // adviseEmptyFolder begins an advice, which the caller continues with the writes that are then lost.
 const adviseEmptyFolder = "start the nodes that are away. If one is lost for good, start it with an empty --data under its old name; "
 
-// covers reports whether trusted members have logs that reach as far as those of a damaged one are known to have.
+// covers reports whether other members can replace all Raft logs of the damaged member r. For each group, a member with
+// a sound store must have a log that reaches at least as far as r's log is known to have reached.
 func (all roll) covers(r report) bool {
 	for group, had := range r.Logs {
 		if had.Index > 0 && !anyReaches(all.holders(r, group), had) {
@@ -251,8 +276,9 @@ func (all roll) covers(r report) bool {
 	return true
 }
 
-// replaces reports whether a member may give up one damaged group, because whole logs at other members have each
-// committed entry. Those members may be damaged in other groups.
+// replaces reports whether the member self may give up its damaged copy of one Raft group, because the other members
+// have every committed entry of that group. That is certain if another member's log reaches as far as the damaged log
+// did, or if a majority of the group has intact logs. Those members may be damaged in other groups.
 func (all roll) replaces(self report, group string) bool {
 	whole := 0       // logs that are neither suspect nor torn
 	covered := false // a log that is not suspect reaches as far as the damaged one did

@@ -56,7 +56,8 @@ func (m *Member) srv() *server.Server { return m.server.srv() }
 // Member returns nil for a single server.
 func (s *Server) Member() *Member { return s.cfg.member }
 
-// startMember is [Start] for a server of a cluster. It does not wait for the others: see [Member.Awaited].
+// startMember starts a NATS server as a member of a cluster. If the member may not vote yet, the server starts with
+// JetStream off. startMember does not wait for the other members: see [Member.Awaited].
 func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
 	if cfg.member, err = newMember(ctx, cfg); err != nil {
 		return nil, err
@@ -72,7 +73,9 @@ func startMember(ctx context.Context, cfg Config) (s *Server, err error) {
 	return s, nil
 }
 
-// newMember checks, before a server runs, that its folder and its neighbours allow it to join.
+// newMember prepares a cluster member before its server runs. It returns an error if the node's folder, or the servers
+// at the other cluster addresses, do not allow it to join. It also marks the folder as a member's, and inspects the
+// store to see whether the member may vote at once.
 func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	if cfg.Sync != SyncAlways {
 		return nil, fmt.Errorf(
@@ -105,7 +108,9 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	return &Member{membership: recorded, key: key, stop: func() {}, voter: voter}, err
 }
 
-// start begins to answer the other members and to monitor the running server, in the background until m.stop is called.
+// start connects the member to its running server s, and begins to answer the other members' requests. It also starts
+// the goroutines that decide whether this member may vote, watch its disk and its cluster connections, expel removed
+// servers, and spread replicas over zones. They run until m.stop is called.
 func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	m.server = s
 	if err := m.awaitRouteListener(); err != nil {
@@ -166,7 +171,8 @@ func answer[Question, Answer any](m *Member, subject string, f func(Question) An
 	return err
 }
 
-// gather sends a request to this server and to all that it has a route to. all is false if some did not reply in time.
+// gather sends a request to this server and to every cluster member that is connected to it, and returns their answers.
+// all is false if some did not reply within replyTimeout.
 func gather[Answer any](ctx context.Context, m *Member, subject string, question any) (answers []Answer, all bool, err error) {
 	data, err := json.Marshal(question)
 	if err != nil {
@@ -220,15 +226,17 @@ func (m *Member) Majority() error {
 	return nil
 }
 
-// Awaited lists what this server waits for before it can use the site's streams; nothing if it can. An error means that
-// waiting will not help.
+// Awaited returns lines for the operator that say what this server still waits for before it can use the site's
+// streams. An empty result means that the server is ready. An error means that waiting will not help.
 func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	withheld, stamped, err := m.voter.waiting()
 	if err != nil {
-		return nil, fault.New(fault.CodeOf(err), "%w", err) // a process takes any other cause of its end for a signal
+		// Wrap the error as a fault, because the process takes any other cause of its end for a signal.
+		return nil, fault.New(fault.CodeOf(err), "%w", err)
 	}
 
-	// A removed server also follows the leader and reports itself healthy, so a majority must have answered the roll call.
+	// Following a leader is not enough, because a removed server does that too, and reports itself healthy. So a majority
+	// must also answer a request for their status, whose replies list the removed servers.
 	admitted := false
 	meta := m.meta()
 	followsLeader := stamped && meta.Leader != "" && m.srv().Healthz(&server.HealthzOptions{JSMetaOnly: true}).Error == ""
@@ -252,7 +260,9 @@ func (m *Member) Awaited(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !srv.Running() { // its successor may have answered, under the same name
+	// If this server is being restarted, its replacement may have answered above, and would look like a second server
+	// with the same name.
+	if !srv.Running() {
 		return []string{"this node opens its streams"}, nil
 	}
 	if err := cmp.Or(followEra(m.cfg, neighbours), checkNeighbours(neighbours, m.cfg.Name, srv.ID())); err != nil {
@@ -316,7 +326,8 @@ func removedError(node string) error {
 		"node %q was removed from its site for good: to have this machine join again, give it another --node and an empty --data", node)
 }
 
-// begin records, before the server first runs, that the folder is a member's.
+// begin records, before the server first runs, that its folder belongs to a cluster member: it writes the membership
+// file if that is missing, and marks the folder as clustered.
 func (m *membership) begin() error {
 	recorded, err := vfs.OS().Exists(filepath.Join(m.cfg.Dir, membershipFile))
 	if err != nil {
@@ -344,8 +355,9 @@ func (m *membership) removed() []string {
 	return slices.Clone(m.record.Removed)
 }
 
-// addRemoved records removed servers. If the record cannot be written it still applies, and the next start gets it from
-// the other members.
+// addRemoved records the names of servers that were permanently removed from the cluster. If this server is among them,
+// it closes m.gone. If the file cannot be written, the list still applies in memory, and after a restart the other
+// members supply it again.
 func (m *membership) addRemoved(removed []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -371,7 +383,8 @@ func Clustered(dir string) (bool, error) {
 	if marked, err := vfs.OS().Exists(filepath.Join(dir, clusteredFile)); marked || err != nil {
 		return marked, err
 	}
-	// The mark may be lost. Only a clustered server has a meta group, and only a growth runs one without the mark.
+	// The marker file may have been lost, so look for the cluster's Raft group, which only a clustered server has. But a
+	// single server that is still being converted into a cluster has that group too, and does not count yet.
 	if growing, err := vfs.OS().Exists(filepath.Join(dir, growthFile)); growing || err != nil {
 		return false, err
 	}
@@ -386,8 +399,8 @@ func markClustered(cfg Config) error {
 	return writeFile(cfg, clusteredFile, nil)
 }
 
-// refuseClustered keeps a single server from a member's folder: it would not open the replicated streams, and the other
-// members would lack its writes.
+// refuseClustered returns an error if a folder belongs to a cluster member, so that no single server starts on it. A
+// single server would not open the replicated streams, and the other members would lack its writes.
 func refuseClustered(dir string) error {
 	clustered, err := Clustered(dir)
 	if clustered {
@@ -419,8 +432,9 @@ func (m *Member) Offer(own Keyring) { m.offered.Store(&own) }
 
 func (m *Member) keyring(struct{}) *Keyring { return m.offered.Load() }
 
-// SiteKeyring returns the site's keys. Unless some are in use already, every member must have offered its own, so that
-// nodes that start together choose from the same offers.
+// SiteKeyring asks all cluster members for their keys, and returns the set that the whole site should use. Keys that a
+// member already uses win. If there are none, every member must have answered with its newly generated keys, so that
+// nodes that start together choose the same set. Until then SiteKeyring returns a timeout error.
 func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	offers, all, err := gather[*Keyring](ctx, m, keyringSubject, struct{}{})
 	if err != nil {
@@ -437,9 +451,11 @@ func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	return chosen, nil
 }
 
-// chooseKeyring prefers keys that are in use. Otherwise, if the offers are complete, it takes those of the first node
-// by name that was given a key, or else of the first node. It returns false if it cannot choose yet. A nil offer comes
-// from a node that has made none yet.
+// chooseKeyring picks the site's keys from the sets that the nodes have offered, and returns false if it cannot choose
+// yet. A nil offer comes from a node that has no keys to offer yet. complete says whether all nodes have replied.
+//
+// A set that is already in use wins. Otherwise all nodes must have made an offer, so that each node makes the same
+// choice. The choice is then the first node, by name, that has a key from the operator, or else simply the first node.
 func chooseKeyring(offers []*Keyring, complete bool) (Keyring, bool) {
 	complete = complete && !slices.Contains(offers, nil)
 	offers = byNode(offers)
@@ -461,9 +477,13 @@ func byNode(offers []*Keyring) []*Keyring {
 	return slices.SortedFunc(slices.Values(made), func(a, b *Keyring) int { return cmp.Compare(a.Node, b.Node) })
 }
 
-// completeKeyring adds what the chosen keyring lacks because its node requires no keys yet, as when a cluster begins to
-// require them node by node. It prefers keys that are in use. Otherwise all connected nodes must have made their offers,
-// so that those that start together choose the same. Until then it returns false.
+// completeKeyring adds to the chosen set of keys those that it lacks, taking them from the other nodes' offers and from
+// own, this node's offer. Keys are lacking if the chosen set comes from a node that does not require them yet, as when
+// a cluster turns on authentication node by node. Keys that are in use take priority.
+//
+// The bool is false if the result is not final yet. That is so if unused keys were added, this node may still change
+// its keys, and not every connected node has made an offer. Nodes that start together could then choose differently.
+// answered says whether all connected nodes have replied.
 func completeKeyring(chosen, own Keyring, offers []*Keyring, answered bool) (Keyring, bool) {
 	seeds := map[string]string{}
 	// The first seed that is added under a name stays.

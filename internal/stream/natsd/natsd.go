@@ -223,8 +223,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	return s, err
 }
 
-// startWith runs a single server, verifies its sync mode with the probe, and repairs torn journals. prepare is called
-// before the probe.
+// startWith starts a single server. In the mode [SyncFiles] it publishes a probe message, to verify that acknowledged
+// messages are in the files that it will sync. If they are not, it restarts the server in the mode [SyncAlways].
+// Otherwise it repairs the journals in which a power cut has left holes. prepare is called just before the probe.
 func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server, error) {
 	if cfg.Sync != SyncFiles {
 		return runWithoutMarkers(ctx, cfg)
@@ -254,7 +255,8 @@ func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server,
 	return repaired, nil
 }
 
-// runWithoutMarkers runs a server in a mode that keeps no sync markers.
+// runWithoutMarkers runs a server in a mode other than [SyncFiles]. It first deletes the sync markers, the files that
+// record how far each journal was synced. Only SyncFiles keeps them up to date.
 func runWithoutMarkers(ctx context.Context, cfg Config) (*Server, error) {
 	if err := cfg.store().DropMarkers(); err != nil {
 		return nil, err
@@ -407,9 +409,9 @@ func shutDown(srv *server.Server) {
 	srv.SetLoggerV2(nil, false, false, false)
 }
 
-// Healthy returns an error only if a restart would help: the server does not accept connections, JetStream has shut
-// down, or a stream is frozen after an I/O error. A stream that could not be recovered at the start does not count,
-// because the next start would not recover it either.
+// Healthy returns an error only for a fault that a restart of the server would repair: the server does not accept
+// connections, JetStream has shut down, or a stream stores nothing after an I/O error. A stream that could not be
+// recovered at the start does not count, because the next start would not recover it either.
 func (s *Server) Healthy() error {
 	if m := s.Member(); m != nil {
 		return m.storeFault()
@@ -473,7 +475,8 @@ func (s *Server) Handlers(siteKey string) []rpc.Handler {
 	return handlers
 }
 
-// info describes the server and its resources.
+// info returns the server's report on its sync mode, its connections and its disk. siteKey is the public half of the
+// site's key, which the report passes on; it may be empty.
 func (s *Server) info(siteKey string) api.LogInfoReply {
 	open, limit := s.Connections()
 	free, total, _ := diskspace.Free(s.cfg.Dir) // zero means unknown

@@ -27,8 +27,10 @@ const (
 	removalDone
 )
 
-// nextRemovalStep returns the next step in removing node, and the work that remains. It refuses an unknown node, and a
-// removal without a leader or that would leave too few servers.
+// nextRemovalStep returns the next step in removing a node's NATS server from the cluster, and the work that remains. A
+// running server is first evacuated: its streams move to other servers. It is then dismissed: all members record its
+// removal. awaitRemoval means that there is nothing to do but wait. nextRemovalStep returns an error if the node is
+// unknown, the cluster has no leader, or too few servers would remain.
 func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, error) {
 	var leaving *api.Server // nil if node is no member, or not any more
 	others := 0             // the other servers that run
@@ -91,9 +93,9 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 	return left, m.retryIfStopping(err) // this server stops if it is the one that was dismissed
 }
 
-// expel, on the meta leader, takes removed servers out of the meta group, including one that has rejoined it. NATS
-// moves their streams to other servers. A leader is not among its own peers, so a removed leader has to stop (see
-// [Member.Removed]), and its successor expels it.
+// expel takes the servers that are recorded as removed out of the cluster's Raft membership, even if one has rejoined
+// since. NATS then moves their streams to other servers. Only the cluster's leader acts here, and it cannot expel
+// itself. So a removed leader has to stop (see [Member.Removed]), and the next leader expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
 		_, isMember := m.meta().Peers[jsfile.PeerID(node)]
@@ -106,7 +108,7 @@ func (m *Member) expel(ctx context.Context) {
 	}
 }
 
-// requestRemoval has the meta leader evacuate or remove a server.
+// requestRemoval asks the cluster's leader to evacuate a node's server or to remove it, depending on subject.
 func (m *Member) requestRemoval(ctx context.Context, subject, node string) error {
 	if err := m.requestLeader(ctx, subject, map[string]string{"peer_id": jsfile.PeerID(node)}); err != nil {
 		return fault.New(fault.Timeout, "the leader of the site's nodes has not released %s: %w", node, err)
@@ -147,9 +149,10 @@ const (
 
 func zoneTag(zone string) string { return "zone:" + zone }
 
-// findZoneMove returns the first of a stream's servers that shares its zone with another, and a zone without a replica
-// to move it to. zones maps the running servers to their zones: nothing is found while one of the stream's servers is
-// down.
+// findZoneMove looks for a way to spread a stream over more zones. replicas names the stream's servers, and zones maps
+// each running server to its zone. It returns the first of the stream's servers that shares its zone with another of
+// them, and a zone that has no replica yet. found is false if there is no such pair, or if one of the stream's servers
+// is down.
 func findZoneMove(replicas []string, zones map[string]string) (node, free string, found bool) {
 	held := map[string]int{}
 	for _, name := range replicas {
@@ -173,7 +176,8 @@ func findZoneMove(replicas []string, zones map[string]string) (node, free string
 	return "", "", false
 }
 
-// spread starts to move replicas that share a zone into zones without one, for the streams that this server leads.
+// spread improves the placement of the streams that this server leads. If two replicas of a stream share a zone and
+// another zone has none, it starts to move one replica there. At most movesMax streams move at a time.
 func (m *Member) spread(ctx context.Context) {
 	if m.srv().NumRemotes() < Replicas { // every server has a replica of every stream
 		return
@@ -182,6 +186,7 @@ func (m *Member) spread(ctx context.Context) {
 	if err != nil {
 		return
 	}
+	// While a server is being removed, spreading would move replicas back to it.
 	if lastStep := m.lastRemovalStep.Load(); lastStep != nil && time.Since(*lastStep) < removalGrace {
 		return
 	}
@@ -197,7 +202,7 @@ func (m *Member) spread(ctx context.Context) {
 	led := slices.DeleteFunc(m.streams(), notLedHere)
 	moves := 0 // in progress
 	for _, s := range led {
-		moves += oneIf(s.Cluster.Desired != nil)
+		moves += oneIf(s.Cluster.Desired != nil) // Desired is set while a stream moves to other servers
 	}
 
 	for _, s := range led {

@@ -17,7 +17,8 @@ import (
 // quarantinedStorePrefix begins the name of a whole store in quarantineFolder. The doubt and the time follow.
 const quarantinedStorePrefix = "store-"
 
-// quarantinedStores lists the stores that a member has quarantined.
+// quarantinedStores returns the paths of the NATS stores that a member has given up and moved into its quarantine
+// folder. The list includes the note about unrepaired damage, if there is one.
 func quarantinedStores(dir string) (folders []string) {
 	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // usually there is no such folder
 	for _, e := range entries {
@@ -28,8 +29,8 @@ func quarantinedStores(dir string) (folders []string) {
 	return folders
 }
 
-// quarantineStore moves the store into quarantineFolder in one rename: after a crash the store is still in doubt, or
-// the node starts empty.
+// quarantineStore gives up the member's whole NATS store, and moves it into the quarantine folder for the operator. It
+// uses a single rename, so after a crash either the suspect store is still in place, or the node starts empty.
 func (m *Member) quarantineStore(decision decision) error {
 	kept := quarantinePath(m.cfg.Dir, decision.doubt)
 	if err := makeQuarantine(m.cfg, kept); err != nil {
@@ -58,8 +59,10 @@ const unrepairedFile = quarantinedStorePrefix + "unrepaired"
 
 func isUnrepaired(path string) bool { return filepath.Base(path) == unrepairedFile }
 
-// quarantineGroups prepares a damaged store that has to vote, because too few others are whole. It quarantines each
-// damaged stream that the others can replace, and leaves unrepairedFile if any damage stays.
+// quarantineGroups prepares a damaged store for voting, which it must do because too few other members have intact
+// stores. It moves each damaged stream that the other members can replace into the quarantine folder, so that the
+// server copies the stream from them. If any damage cannot be replaced, it leaves a note about that, unrepairedFile. It
+// does nothing if no Raft group is damaged.
 func (v *voter) quarantineGroups(all roll) error {
 	cfg := v.cfg
 	self := v.report()
@@ -87,8 +90,9 @@ func (v *voter) quarantineGroups(all roll) error {
 	return nil
 }
 
-// quarantineGroup moves a stream and its log into a folder. The stream goes first: after a crash in between, the log
-// still shows what the stream lacks.
+// quarantineGroup moves a damaged stream and the log of its Raft group into the folder kept, so that the server copies
+// the stream from the other members. The stream is moved first. After a crash between the two moves, the log that
+// remains still shows that the stream lacks messages.
 func (v *voter) quarantineGroup(group, stream, kept string) error {
 	cfg := v.cfg
 	ends := maps.Clone(v.logEnds())
@@ -111,9 +115,12 @@ func (v *voter) quarantineGroup(group, stream, kept string) error {
 	return errors.Join(jsfile.SeedTerm(cfg.Dir, group, term), writeLogEnds(cfg.Dir, ends))
 }
 
-// seedTerms gives an empty store a term for each stream's group that a member has a log of. In term zero, a server takes
-// a recently created group for a new one. If it was the first leader, it then wins with the vote of any other empty log,
-// and the stream begins again without its messages.
+// seedTerms writes a starting Raft term into an empty store, for each stream of which another member has a log. The
+// term is the highest that any member reports.
+//
+// Without that, the server would start in term zero, in which it takes a recently created group for a brand-new one. If
+// it was that group's first leader, it could then win an election with the vote of any other empty log, and the stream
+// would begin again without its messages.
 func seedTerms(dir string, all roll) error {
 	terms := map[string]uint64{}
 	for _, r := range all {
@@ -141,7 +148,7 @@ func quarantinedAs(folder string, why doubt) bool {
 	return strings.HasPrefix(filepath.Base(folder), quarantinedStorePrefix+string(why))
 }
 
-// holding returns the stores that have a stream, oldest first.
+// holding returns the folders of the stores that were quarantined as diverged and that contain a stream, oldest first.
 func (dir DivergedStores) holding(stream string) []string {
 	return slices.DeleteFunc(quarantinedStores(string(dir)), func(store string) bool {
 		there, _ := vfs.OS().Exists(jsfile.StreamFolder(store, stream)) // an unreadable store is skipped
@@ -152,7 +159,9 @@ func (dir DivergedStores) holding(stream string) []string {
 // Has reports whether one of the stores has a stream.
 func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(stream)) > 0 }
 
-// Read calls f with the messages of a stream from a sequence on, one store after the other, so a sequence may repeat.
+// Read calls f with the messages of a stream, from the sequence from on, as the quarantined stores hold them. It reads
+// one store after the other, and in each store the stream's files and then its Raft log. So f may see a sequence more
+// than once.
 func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error {
 	for _, store := range dir.holding(stream) {
 		if err := jsfile.ReadStream(jsfile.StreamFolder(store, stream), from, f); err != nil {

@@ -10,9 +10,10 @@ import (
 // lastWriteTimeout is how long a client may take to read what the server has sent before it closed the connection.
 const lastWriteTimeout = 10 * time.Second
 
-// Relay serves the clients of a second listener until stop is called, which closes it. The server has only one listener
-// of its own, so they get in-process connections: they need a key like all others, but may go without TLS. They may use
-// half of the server's connections, because those cannot be evicted.
+// Relay serves the clients of a second listener, until the returned stop is called, which closes that listener. The
+// NATS server has only one listener of its own, so each client is relayed over an in-process connection. Such clients
+// need a key like all others, but may connect without TLS. They may take only half of the server's connection limit,
+// because in-process connections are never evicted to make room for the site's own services.
 func (s *Server) Relay(l net.Listener) (stop func()) {
 	var running sync.WaitGroup
 	stopped := make(chan struct{})

@@ -57,8 +57,9 @@ func Alone(cfg Config) (*Server, error) {
 	return newServer(srv, cfg, own, newAuthenticator(cfg, own)), nil
 }
 
-// Replace durably replaces streams of a store by those that fill creates in an empty one. No server may run on the
-// folder. A crash leaves the old streams, or a state that [Settle] completes.
+// Replace durably replaces some streams of a NATS store. It runs a temporary server on an empty store, and calls fill
+// to create the new streams there. Each new stream then takes the place of the old stream of the same name. No server
+// may be running on the folder. A crash leaves either the old streams, or a state that [Settle] completes.
 func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server) error) error {
 	draft := cfg
 	draft.Dir = filepath.Join(cfg.Dir, replacementFolder)
@@ -87,8 +88,9 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	return errors.Join(cfg.store().Sync(cfg.Dir), Settle(cfg))
 }
 
-// Settle completes a rescue or a replacement of streams that was committed and then interrupted, and restores the files
-// that the server deleted during an interrupted start. It returns nil if there is nothing to do. No server may run on
+// Settle finishes what a crash has interrupted in a NATS store. It completes a committed rescue (the conversion of a
+// cluster member's store into a single server's), and a committed [Replace] of streams. It also restores the files that
+// the server deleted during an interrupted start. It returns nil if there is nothing to do. No server may be running on
 // the folder.
 func Settle(cfg Config) error {
 	if err := finishRescue(cfg); err != nil {

@@ -43,8 +43,9 @@ type Rescue struct {
 	record rescueRecord
 }
 
-// Rescued returns the node whose store was rescued in a server's folder; "" if there was no rescue, or the folder is
-// clustered again.
+// Rescued returns the name of the node whose store in this folder was rescued, that is, converted from a cluster
+// member's store into a single server's. It returns "" if there was no rescue, or if the folder has joined a cluster
+// again.
 func Rescued(dir string) (node string, err error) {
 	record, err := readRescue(dir)
 	if err != nil {
@@ -56,7 +57,9 @@ func Rescued(dir string) (node string, err error) {
 	return record.Node, nil
 }
 
-// BeginRescue makes the draft from a member's store, which it leaves as it is. No server may run on the folder.
+// BeginRescue begins a rescue, which lets one surviving cluster member go on as a single server. It builds a draft of
+// the single server's store next to the member's store, which stays unchanged until [Rescue.Commit]. No server may be
+// running on the folder.
 func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 	member, err := rescuable(cfg)
 	if err != nil {
@@ -85,7 +88,8 @@ func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 	return r, nil
 }
 
-// rescuable returns which member a folder belongs to, or why it cannot be rescued.
+// rescuable checks that a cluster member's folder can be converted into a single server's, and returns the member's
+// record. The error says why it cannot.
 func rescuable(cfg Config) (member membershipRecord, err error) {
 	clustered, err := Clustered(cfg.Dir)
 	if err != nil {
@@ -117,8 +121,9 @@ func rescuable(cfg Config) (member membershipRecord, err error) {
 	return member, cfg.store().Check()
 }
 
-// fill copies the member's streams into the draft, with one replica each, and appends the messages that only their Raft
-// logs hold.
+// fill builds the draft, the store with which a rescued cluster member will run as a single server. It copies the
+// member's streams, sets each to one replica, and appends the messages that only their Raft logs hold. A stream whose
+// log cannot be replayed to its end is added to r.Incomplete.
 func (r *Rescue) fill(ctx context.Context) error {
 	streams, err := jsfile.StoredStreams(r.cfg.Dir)
 	if err != nil {
@@ -173,8 +178,9 @@ func makeSingle(c *server.FileStreamInfo) {
 	c.AllowAtomicPublish = false
 }
 
-// replay appends the messages that a stream's Raft log holds beyond the stream's end. That includes entries which no
-// majority had yet: the survivor cannot distinguish them from acknowledged ones.
+// replay appends to the stream name the messages that its Raft log, in the folder log, holds beyond the stream's end.
+// That includes entries that never reached a majority, because the one surviving node cannot tell them from
+// acknowledged entries. It returns [jsfile.ErrRaftLog] if the log does not continue the stream or is unreadable.
 func (l *localClient) replay(ctx context.Context, name, log string) error {
 	s, err := l.js.Stream(ctx, name)
 	if err != nil {
@@ -192,7 +198,7 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 			return jsfile.ErrRaftLog
 		}
 
-		// The purges that made space for this message may be missing too, so a journal's limit is raised as needed.
+		// The stream may also lack the purges that once made space for this message, so raise a journal's limit as needed.
 		held += int64(p.StoredBytes())
 		atLimit := cfg.MaxBytes > 0 && held >= cfg.MaxBytes
 		if atLimit && events.TakesWrites(name) {
@@ -207,7 +213,7 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 			if msg.Header, err = nats.DecodeHeadersMsg(p.Header); err != nil {
 				return jsfile.ErrRaftLog
 			}
-			// The leader has checked the conditions in the server's own headers.
+			// Drop the headers that state conditions, such as an expected sequence. The Raft leader has checked them.
 			maps.DeleteFunc(msg.Header, func(key string, _ []string) bool { return strings.HasPrefix(key, "Nats-") })
 		}
 		last++
@@ -219,8 +225,8 @@ func (l *localClient) replay(ctx context.Context, name, log string) error {
 // Discard removes the draft. It must not follow [Rescue.Commit].
 func (r *Rescue) Discard() error { return os.RemoveAll(r.Draft.Dir) }
 
-// Commit replaces the member's store by the draft, and records the lost nodes as removed. After a crash the folder is
-// still the member's, or [Settle] completes the change.
+// Commit replaces the cluster member's store with the draft of the single server's store, and records the nodes in lost
+// as removed. After a crash, either the folder is still the member's, or [Settle] completes the change.
 func (r *Rescue) Commit(lost []string) error {
 	if err := r.cfg.store().SyncTree(r.Draft.Dir); err != nil {
 		return err
@@ -234,7 +240,9 @@ func (r *Rescue) Commit(lost []string) error {
 	return finishRescue(r.cfg)
 }
 
-// finishRescue completes a rescue that was committed, if there is one. Each step can be repeated.
+// finishRescue completes a committed rescue, if there is one. It moves the cluster member's store and records into the
+// quarantine folder, and puts the prepared single server's store in their place. Each step can be repeated after a
+// crash.
 func finishRescue(cfg Config) error {
 	record, err := readRescue(cfg.Dir)
 	if err != nil || record.Pending == "" {
@@ -290,7 +298,8 @@ type era struct {
 	ID     string `json:"id"`
 }
 
-// suffix returns the era's part of the cluster name, which follows the site's name; empty for the zero era.
+// suffix returns the part of the NATS cluster's name that follows the site's name and identifies the site's latest
+// rescue. It is empty for a site that was never rescued.
 func (e era) suffix() string {
 	if e.Number == 0 {
 		return ""
@@ -298,7 +307,8 @@ func (e era) suffix() string {
 	return eraSeparator + strconv.Itoa(e.Number) + "-" + e.ID
 }
 
-// splitEra splits the name of a cluster into its original name and its era.
+// splitEra splits the name of a NATS cluster into its original name and its era, the suffix that identifies the site's
+// latest rescue. The era is zero if the name has no such suffix.
 func splitEra(cluster string) (string, era) {
 	name, suffix, _ := strings.Cut(cluster, eraSeparator)
 	count, id, _ := strings.Cut(suffix, "-")
@@ -336,7 +346,9 @@ func readRescue(dir string) (record rescueRecord, err error) {
 
 func (rec rescueRecord) write(cfg Config) error { return writeRecord(cfg, rescueFile, rec) }
 
-// withEra adds the folder's rescue record to a configuration, and refuses a node that a rescue has excluded.
+// withEra returns cfg with what the folder records about the site's latest rescue, in which one node went on without
+// the others. That is the era, a suffix of the cluster's name that is new at each rescue, and the names of the lost
+// nodes. withEra returns an error if this node is one that a rescue has left out.
 func (cfg Config) withEra() (Config, error) {
 	record, err := readRescue(cfg.Dir)
 	if err != nil {
@@ -368,8 +380,11 @@ func supersededError(cfg Config) error {
 		"Keep %s if it may hold writes that the site lacks: `tidemark cluster rescue` makes a separate site of it", cfg.Name, filepath.Dir(cfg.Dir))
 }
 
-// followEra handles a neighbour of a later era. An empty node adopts the era and returns [ErrNewEra]. Any other node is
-// refused permanently, so that it cannot later form a majority with another lost node.
+// followEra checks whether one of the other servers is in a later era, which means that the site was rescued from
+// another node and has gone on without this one. It returns nil if none is.
+//
+// If this node is empty, it records the new era and returns [ErrNewEra], so that it restarts and joins. Any other node
+// is refused permanently, so that it cannot later form a majority with another lost node.
 func followEra(cfg Config, neighbours []neighbour) error {
 	i := slices.IndexFunc(neighbours, func(n neighbour) bool { return n.era.Number > cfg.Cluster.era.Number })
 	if i < 0 {
@@ -391,8 +406,8 @@ func followEra(cfg Config, neighbours []neighbour) error {
 	return fault.New(fault.NotReady, "%w", ErrNewEra)
 }
 
-// refuseLostNames keeps a rescued site from growing onto a node with the name of a lost one, to which policy assigns
-// nothing.
+// refuseLostNames returns an error if one of the answering nodes has the name of a node that was lost when the site was
+// rescued. Policy assigns nothing to such a name, so the site must not form a new cluster with that node.
 func (c *Cluster) refuseLostNames(answers replies) error {
 	for _, node := range c.lost {
 		if _, there := answers[node]; there {
@@ -406,10 +421,13 @@ func (c *Cluster) refuseLostNames(answers replies) error {
 // arrivalTimeout is how long a rescued node waits at its start for the nodes onto which it could grow.
 const arrivalTimeout = 5 * time.Second
 
-// StandIn lets a rescued node run alone although its configuration names a cluster. It runs a server without JetStream
-// at the cluster's address, which shows lost nodes that they are refused, and empty nodes which era to join. It returns
-// a nil server if the folder is not that of a rescued node, or if the node should grow because all other nodes are
-// waiting.
+// StandIn lets a rescued node (the survivor of a cluster, converted into a single server) run alone although its
+// configuration still names a cluster. It starts and returns a server without JetStream at the cluster address. From
+// that server's cluster name, returning lost nodes learn that they are refused, and empty nodes learn which cluster to
+// join.
+//
+// StandIn returns a nil server if the folder is not that of a rescued node. It also returns nil if all other nodes are
+// already waiting, so that this node should form a cluster with them instead.
 func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	if alone, err := rescuedAlone(cfg.Dir); err != nil || !alone {
 		return nil, err
@@ -443,8 +461,9 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// offerStoreAndWait tells the other nodes that this one brings a store, so that empty ones create no site of their own. It
-// then reports whether they all arrive, so that the node can grow.
+// offerStoreAndWait tells the other nodes that this node has the streams of a site, so that empty nodes do not create a
+// site of their own. It then waits briefly for the other nodes. grows is true if all have arrived, so that this node
+// can form a cluster with them.
 func (s *Server) offerStoreAndWait(ctx context.Context, cfg Config) (grows bool, _ error) {
 	l, err := connectLocal(s)
 	if err != nil {
@@ -456,7 +475,8 @@ func (s *Server) offerStoreAndWait(ctx context.Context, cfg Config) (grows bool,
 	return othersArrive(ctx, cfg)
 }
 
-// rescuedAlone reports whether a store was rescued, and has not begun to grow since.
+// rescuedAlone reports whether a store was converted from a cluster member's into a single server's by a rescue, and
+// has not begun to join a new cluster since.
 func rescuedAlone(dir string) (bool, error) {
 	record, err := readRescue(dir)
 	if err != nil {
@@ -472,7 +492,8 @@ func rescuedAlone(dir string) (bool, error) {
 	return !growing, err
 }
 
-// othersArrive reports whether all listed nodes answer, in this node's era, within arrivalTimeout.
+// othersArrive reports whether, within arrivalTimeout, a server that can join this node's cluster answers at every
+// listed cluster address.
 func othersArrive(ctx context.Context, cfg Config) (bool, error) {
 	for until := time.Now().Add(arrivalTimeout); ; wait.Sleep(ctx, growthRetryDelay) {
 		neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)

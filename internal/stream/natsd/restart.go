@@ -27,9 +27,9 @@ const (
 	spaceProbeName = "room-probe"
 )
 
-// startRestarter starts a goroutine that restarts a single server after a full disk has frozen a stream. Admission
-// control normally keeps JetStream from a failed write, but it cannot see every quota, and another program may fill the
-// disk first.
+// startRestarter starts a goroutine that restarts a single server after a full disk has frozen a stream. JetStream
+// stores nothing more in such a stream until it restarts. Tidemark normally refuses writes before the disk is full, but
+// it cannot see every quota, and another program may fill the disk first.
 func (s *Server) startRestarter(ctx context.Context) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan struct{})
@@ -78,11 +78,11 @@ func (s *Server) restart(ctx context.Context) error {
 	return s.listenAgain(ctx, s.cfg)
 }
 
-// listenAgain starts a new server in the place of one that was shut down.
+// listenAgain starts a new NATS server at the address of the previous one, which has been shut down.
 //
-// JetStream is never started in a running server. Until it has opened all streams it acts as a single server, also in a
-// cluster: it tells every client that the rest do not exist, and gives the old state of those that it has opened. A new
-// server listens only after that.
+// A whole new server is needed because it is not safe to start JetStream inside a running server. Until JetStream has
+// opened all streams, it acts as a single server, even in a cluster: it tells clients that the unopened streams do not
+// exist, and reports an outdated state for the opened ones. A new server accepts clients only after that phase.
 func (s *Server) listenAgain(ctx context.Context, cfg Config) error {
 	cfg.Listen = s.address
 	next, err := listen(ctx, cfg, s.own, s.auth)
@@ -92,7 +92,8 @@ func (s *Server) listenAgain(ctx context.Context, cfg Config) error {
 	return err
 }
 
-// probeSpace writes a file larger than a stream's block, and removes it again.
+// probeSpace tests whether the disk really has space again: it writes and syncs a file larger than a stream's block
+// file, and removes it.
 func probeSpace(dir string) error {
 	name := filepath.Join(dir, spaceProbeName)
 	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -120,9 +121,10 @@ type unsoundStore struct {
 	urgent bool
 }
 
-// storeFault returns why this server has stopped storing, or nil. When its disk is full it shuts JetStream down; after
-// another failed write the affected group stalls. Neither ends by itself. Having no leader or lagging is no fault,
-// because the other servers resolve that.
+// storeFault returns why this cluster member has stopped storing messages or cannot rely on its store, or nil if there
+// is no such fault. The server shuts JetStream down when its disk is full, and after any other failed write the
+// affected Raft group stalls. Neither state ends without a restart. Lagging or having no leader is not a fault, because
+// the other servers resolve that.
 func (m *Member) storeFault() error {
 	if m.voter.currentStatus().Withheld {
 		return nil
@@ -130,6 +132,8 @@ func (m *Member) storeFault() error {
 	if !m.srv().JetStreamEnabled() {
 		return errors.New("JetStream has shut down, as it does when its disk is full")
 	}
+	// A store with invalid or deleted files is restarted at once only if it loses writes (urgent). Otherwise the restart
+	// waits until the other members have a quorum without this one.
 	if u := m.unsound.Load(); u != nil && (u.urgent || m.voter.dispensable()) {
 		return errors.New(u.why)
 	}
@@ -141,8 +145,9 @@ func (m *Member) storeFault() error {
 	return nil
 }
 
-// reviveOnFault restarts the server after a fault, once the disk has space. JetStream then reads back the disk and gets
-// the rest from the other servers. Until then the server's clients stay connected, and the others serve them.
+// reviveOnFault watches for a fault that has stopped this member from storing messages, until ctx ends. Once the disk
+// has space, it restarts the server. JetStream then reads its streams back from the disk, and gets the rest from the
+// other servers. Until the restart, the server's clients stay connected, and the other servers answer their requests.
 func (m *Member) reviveOnFault(ctx context.Context) {
 	logged := false
 	for wait.Sleep(ctx, storeCheckInterval) {
@@ -167,6 +172,9 @@ func (m *Member) reviveOnFault(ctx context.Context) {
 	}
 }
 
+// revive stops JetStream after a storage fault, inspects the store, and restarts the server. If the store may have lost
+// acknowledged records, revive leaves JetStream off and returns an error. The member then withholds its Raft vote until
+// the other members' reports allow it to vote.
 func (m *Member) revive(ctx context.Context) error {
 	m.voter.switching.Lock()
 	defer m.voter.switching.Unlock()
@@ -184,7 +192,7 @@ func (m *Member) revive(ctx context.Context) error {
 	}
 	m.unsound.Store(nil)
 
-	// After a failed write, a torn record is that write, and was not acknowledged.
+	// If the only fault was a failed write, a torn record is that very write. It was never acknowledged, so nothing is lost.
 	onlyFailedWrite := !unsound && found.Damage == ""
 	if onlyFailedWrite || !found.Any() {
 		return m.reopen(ctx)
@@ -209,7 +217,8 @@ func (m *Member) stopJetStream(ctx context.Context) error {
 	return nil
 }
 
-// startJetStream checks the store, which may have changed while the member waited, and opens it.
+// startJetStream restarts the member's server with JetStream on. It checks the store first, because the files may have
+// changed while the member ran without JetStream.
 func (m *Member) startJetStream(ctx context.Context) error {
 	if err := m.cfg.store().Check(); err != nil {
 		return err
@@ -217,7 +226,8 @@ func (m *Member) startJetStream(ctx context.Context) error {
 	return m.reopen(ctx)
 }
 
-// reopen replaces the server, whose JetStream is off, by one that runs JetStream. After an error it runs one without.
+// reopen replaces the member's server, whose JetStream is off, with one that runs JetStream. If that fails, it returns
+// the error. A member that has already joined the cluster then gets a server without JetStream again.
 func (m *Member) reopen(ctx context.Context) error {
 	cfg := m.server.cfg
 	cfg.withheld = false
@@ -226,7 +236,8 @@ func (m *Member) reopen(ctx context.Context) error {
 		return nil
 	}
 
-	// The roll calls need a server, and so do the node's services. Before admission the error ends the process.
+	// The node's services and the exchange of status with the other members need a server, even without JetStream. If
+	// the member has not joined the cluster yet, the error ends the process instead.
 	cfg.withheld = true
 	for m.voter.wasAdmitted() && ctx.Err() == nil {
 		failure := m.replaceServer(ctx, cfg)
@@ -239,6 +250,8 @@ func (m *Member) reopen(ctx context.Context) error {
 	return err
 }
 
+// replaceServer shuts the member's server down, starts a new one with cfg, and waits until that listens for the other
+// nodes.
 func (m *Member) replaceServer(ctx context.Context, cfg Config) error {
 	shutDown(m.srv())
 	if err := cmp.Or(ctx.Err(), awaitAddress(ctx, cfg.Cluster.Listen, otherNodes)); err != nil {
@@ -263,8 +276,9 @@ const (
 //go:linkname raftGroup github.com/nats-io/nats-server/v2/server.(*Server).lookupRaftNode
 func raftGroup(s *server.Server, name string) server.RaftNode
 
-// resignOnHang gives up all leadership whenever the disk hangs, until ctx ends. A leader whose stream waits for the
-// disk answers no request, yet its heartbeats continue and prevent an election.
+// resignOnHang writes to the disk periodically, until ctx ends. Whenever a write takes longer than limit, it gives up
+// the leadership of all Raft groups. A leader whose disk hangs answers no requests, yet its heartbeats continue, so the
+// other servers would never elect a new leader.
 func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
 	for wait.Sleep(ctx, diskProbeInterval) {
 		hang := time.AfterFunc(limit, func() {
@@ -291,8 +305,9 @@ func (m *Member) probeDisk() error {
 	return errors.Join(err, m.cfg.store().Fsync(f), f.Close())
 }
 
-// resign steps down in every Raft group. A step-down that blocks on the disk holds the lock that heartbeats need, so
-// the others elect a leader either way.
+// resign makes this server step down in every Raft group, without waiting. A step-down may itself block on the hanging
+// disk. It then holds the lock that heartbeats need, so the heartbeats stop, and the other servers elect a leader
+// anyway.
 func (m *Member) resign() {
 	groups, _ := os.ReadDir(jsfile.RaftFolder(m.cfg.Dir)) // none before the first start
 	for _, name := range groups {

@@ -14,10 +14,13 @@ type rewriter struct {
 	settled bool
 }
 
-// write replaces the file's content by text.
+// write replaces the content of the file name with text, atomically and durably. It keeps the replaced file, and the
+// next call overwrites that file and renames it into place. That reuse makes the file system write far less than
+// creating and deleting a file each time.
 func (r *rewriter) write(fsys vfs.FS, name string, text []byte) error {
 	draft := name + ".new"
 	old := name + ".tmp"
+	// The draft may be overwritten only if the last renames are durable. Otherwise a power cut could make it the file again.
 	reuse := r.settled && overwrite(fsys, draft, text)
 
 	// A second name keeps the present file, which then becomes the next draft.
@@ -38,8 +41,8 @@ func (r *rewriter) write(fsys vfs.FS, name string, text []byte) error {
 	return err
 }
 
-// overwrite durably replaces the content of a file that has the same size, and reports whether it has. It leaves a file
-// with a second name alone, because that may be a backup.
+// overwrite writes text over an existing file in place, syncs it, and reports whether it succeeded. It changes nothing
+// if the file's size differs from that of text, or if the file has another hard link, which may be a backup.
 func overwrite(fsys vfs.FS, name string, text []byte) bool {
 	if linked, err := fsys.Linked(name); linked || err != nil {
 		return false

@@ -69,7 +69,9 @@ type report struct {
 	data  string         // its data folder
 }
 
-// fresh reports whether a member has begun without streams, and has never followed a leader. Its vote does not count.
+// fresh reports whether a member has started without streams and has never followed a leader, so that its Raft vote
+// does not count. A member learns the list in Members only when it follows a leader. Old releases send neither that
+// list nor a stamp, and do not count as fresh.
 func (r report) fresh() bool { return r.Stamp != 0 && len(r.Members) == 0 }
 
 // tally counts the streams that one server keeps.
@@ -79,8 +81,10 @@ type tally struct {
 	Moving  int `json:"moving"` // on their way to other servers
 }
 
-// callRoll returns the reports of the members that reply. Both sides exchange their lists of removed servers, and
-// the stamps that they have seen.
+// callRoll asks every connected cluster member for its status, and returns the reports of those that reply, including
+// this member's. The request and the replies also spread two kinds of news: which servers were removed, and the latest
+// stamp seen of each member. A stamp is a time that a member keeps advancing in its store, so that an older copy of the
+// store can be detected.
 func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 	r.Removed = append(r.Removed, m.removed()...)
 	r.Seen = m.voter.currentStatus().Seen
@@ -93,11 +97,13 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 	return reports, err
 }
 
-// answerRoll records the news in a roll call, such as removed servers, and returns this member's report.
+// answerRoll answers another member's request for this member's status. It first records the news in the request: the
+// removed servers, and the latest stamps seen of each member (the times by which an older copy of a store is detected).
+// The costly parts of the report are filled only if the request asks for them.
 func (m *Member) answerRoll(request rollCall) report {
 	m.addRemoved(request.Removed)
 	m.voter.hear(request.Seen)
-	if request.Removing {
+	if request.Removing { // a server is being removed, so the spreading of replicas over zones pauses
 		now := time.Now()
 		m.lastRemovalStep.Store(&now)
 	}
@@ -109,7 +115,7 @@ func (m *Member) answerRoll(request rollCall) report {
 	if u := m.unsound.Load(); u != nil {
 		r.Unsound = u.why
 	}
-	if request.Stamped {
+	if request.Stamped { // the caller has just started and has written a new stamp, which this member should record soon
 		m.voter.reviewSoon()
 	}
 	if request.Logs {
@@ -142,8 +148,9 @@ func (m *Member) streams() (all []server.StreamDetail) {
 	return all
 }
 
-// addStream counts a stream that the reporting server keeps. Only its leader knows which replicas are current, so only
-// the leader adds it to their tallies.
+// addStream adds one stream of the reporting server to the counts in its report. group describes the stream's Raft
+// group. Only the stream's leader knows which replicas are up to date. So only the leader counts the stream, once for
+// each server that has a replica.
 func (r *report) addStream(group *server.ClusterInfo) {
 	if group == nil || group.Leader == "" {
 		r.Leaderless++
@@ -168,7 +175,7 @@ func (r *report) addStream(group *server.ClusterInfo) {
 		t := r.Led[id]
 		t.Streams++
 		t.Short += short
-		t.Moving += oneIf(group.Desired != nil)
+		t.Moving += oneIf(group.Desired != nil) // Desired is set while the stream moves to other servers
 		r.Led[id] = t
 	}
 }
@@ -209,6 +216,8 @@ func (m *Member) Servers(ctx context.Context) (api.Servers, error) {
 	return m.servers(ctx, rollCall{Streams: true})
 }
 
+// servers asks all members for their status with the request r, and merges the replies into a description of the
+// cluster.
 func (m *Member) servers(ctx context.Context, r rollCall) (api.Servers, error) {
 	reports, err := m.callRoll(ctx, r)
 	return serversOf(reports), m.retryIfStopping(err)
@@ -223,8 +232,8 @@ func (m *Member) retryIfStopping(err error) error {
 	return err
 }
 
-// serversOf merges reports. The leader's report defines the members; without a leader, every server named in any report
-// counts as a member.
+// serversOf merges the members' status reports into one description of the cluster. The report of the cluster's leader
+// defines which servers are members. If there is no leader, every server named in any report counts as a member.
 func serversOf(reports []report) api.Servers {
 	all := api.Servers{Servers: []api.Server{}}
 	members := map[string]string{} // only the keys count: the ids of the members
@@ -281,7 +290,8 @@ type stall struct {
 // keeps failing has applied all that it knows to be committed, and reports itself healthy.
 type stalls map[follower]stall
 
-// next returns the stalls after a new sample of the groups. A follower whose index is unchanged keeps its start time.
+// next returns the followers that lack committed entries in the Raft groups that this server leads, each with the time
+// since which it has made no progress. before is the result for the previous sample, and groups is the new sample.
 func (before stalls) next(groups map[string]server.RaftzGroup, now time.Time) stalls {
 	after := stalls{}
 	for name, g := range groups {
@@ -300,7 +310,8 @@ func (before stalls) next(groups map[string]server.RaftzGroup, now time.Time) st
 	return after
 }
 
-// stuck counts the groups in which each server has stalled for too long.
+// stuck returns, for each server by its peer id, the number of Raft groups in which it has lagged without progress for
+// at least stuckTimeout.
 func (before stalls) stuck(now time.Time) map[string]int {
 	counts := map[string]int{}
 	for f, s := range before {
@@ -311,7 +322,8 @@ func (before stalls) stuck(now time.Time) map[string]int {
 	return counts
 }
 
-// watchFollowers updates the member's counts of stuck followers, until ctx ends.
+// watchFollowers periodically looks for servers that lag without progress in the Raft groups that this server leads,
+// and stores their counts for this member's status reports. It runs until ctx ends.
 func (m *Member) watchFollowers(ctx context.Context) {
 	var stalled stalls
 	for wait.Sleep(ctx, storeCheckInterval) {
@@ -321,8 +333,8 @@ func (m *Member) watchFollowers(ctx context.Context) {
 	}
 }
 
-// Troubles returns the problems of the running servers: those of the others as of the last roll call, and this server's as
-// of now. It makes no request.
+// Troubles returns the problems of the cluster's running servers, without making a request. For the other servers it
+// uses the reports from the last periodic exchange of status. This server's own status is current.
 func (m *Member) Troubles() []api.ServerTrouble {
 	m.voter.mu.Lock()
 	all := slices.Clone(m.voter.roll)
@@ -335,7 +347,9 @@ func (m *Member) Troubles() []api.ServerTrouble {
 	return all.troubles()
 }
 
-// troubles lists the members that withhold their vote, do not catch up, or have quarantined a store.
+// troubles returns an entry for each cluster member that needs the operator's attention. Such a member withholds its
+// Raft vote, cannot rely on its store, does not catch up with its leaders, or keeps a store that it has given up in its
+// quarantine folder.
 func (all roll) troubles() (found []api.ServerTrouble) {
 	for _, r := range all {
 		t := api.ServerTrouble{Node: r.Node, Unsound: r.Unsound}

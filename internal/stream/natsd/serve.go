@@ -14,8 +14,9 @@ import (
 //go:linkname createClient github.com/nats-io/nats-server/v2/server.(*Server).createClient
 func createClient(s *server.Server, conn net.Conn) unsafe.Pointer
 
-// Serve hands the connections of a further listener to the server, until stop is called, which closes the listener. Unlike
-// those of [Server.Relay], they are like the server's own in TLS, limits and speed, and they end with the server.
+// Serve hands the connections of a further listener to the NATS server, until the returned stop is called, which closes
+// that listener. The server treats these connections like those of its own listener: they have the same TLS, limits and
+// speed, and they end with the server. That is the difference from [Server.Relay].
 func (s *Server) Serve(l net.Listener) (stop func()) {
 	done := make(chan struct{})
 	go func() {

@@ -21,8 +21,9 @@ func (s *Server) Sync(ctx context.Context, stream string) error {
 	return s.files.Sync(ctx, stream)
 }
 
-// Trimmed syncs a stream's oldest block. It must be called after the stream's oldest messages were purged: the server
-// may have rewritten the block that they ended in, without syncing it. bus.TrimSlack covers a power cut in between.
+// Trimmed syncs a stream's oldest block file. It must be called after the stream's oldest messages were purged, because
+// the server may have rewritten the file in which the purge ended, without syncing it. A power cut before this sync may
+// lose that file, which is why callers keep the margin bus.TrimSlack.
 func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
@@ -40,8 +41,9 @@ func (s *Server) Reader(stream string) *jsfile.Reader {
 
 const probeTimeout = 10 * time.Second
 
-// probe verifies the contract of SyncFiles: an acknowledged message is, byte for byte, in a block file where Sync
-// expects it.
+// probe verifies the assumption on which the mode [SyncFiles] rests: a message that the server has acknowledged is
+// already, byte for byte, in a block file that [Server.Sync] would sync. It publishes a random message and looks for it
+// in the files.
 func (s *Server) probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -72,7 +74,8 @@ func (s *Server) probe(ctx context.Context) error {
 	return s.files.SyncFolders()
 }
 
-// tornJournals returns the journals that have both a hole and blocks after their marker.
+// tornJournals returns the journals that a power cut has torn. Such a journal lacks messages in its middle, and has
+// block files after the last one that is recorded as synced.
 func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -101,8 +104,8 @@ func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
 	return names, nil
 }
 
-// repairTorn stops the server if a power cut has left holes in its journals, and restarts it without the unsynced
-// blocks.
+// repairTorn repairs the journals in which a power cut has left a hole. It stops the server s, moves the block files
+// that were never synced out of those journals, and returns a new server. If no journal has a hole, it returns s.
 func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	if err := s.files.DropOrphans(); err != nil {
 		cfg.Log.Warn("sync markers of deleted journals were not removed", "error", err)

@@ -18,8 +18,9 @@ import (
 	"tidemark/internal/stream/natsd/jsfile"
 )
 
-// accounts returns the part of the server's configuration that defines its users. Only the [Member] may use the system
-// account. With Config.Auth, the [authenticator] decides instead.
+// accounts returns the part of the NATS server's configuration that defines its accounts and users. With Config.Auth,
+// the lists of users are empty, because the [authenticator] admits clients. Without it, every client is admitted to the
+// ordinary account, and only the cluster's [Member] may use the system account.
 func accounts(cfg Config, own *keys.Key) string {
 	const form = `
 accounts {
@@ -85,8 +86,8 @@ func byKey(users []grants.User) map[string]grants.User {
 	return all
 }
 
-// Check implements [server.Authentication]. It admits a connection that has signed the nonce with a user's key, as that
-// user.
+// Check admits a client connection that has signed the server's nonce with a known key, and gives it that key's account
+// and permissions. It implements [server.Authentication].
 func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	opts := c.GetOpts()
 	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
@@ -125,8 +126,9 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	return true
 }
 
-// undecided returns the server if it cannot tell yet whether a key is a user's, and otherwise nil. In a cluster that
-// lasts until the starting node has found a quorum.
+// undecided checks whether it is too early to refuse an unknown key, because the list of users is not complete yet. If
+// so, it returns the server, which the caller needs to drop the connection without a refusal. Otherwise it returns nil.
+// On a starting cluster node, the list stays incomplete until the node has found a quorum.
 func (a *authenticator) undecided(key string) *server.Server {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -138,8 +140,9 @@ func (a *authenticator) undecided(key string) *server.Server {
 	return a.server
 }
 
-// pruneClosed forgets closed connections, which the server does not report. It scans only when more than half are
-// closed, so it checks each a few times on average. The caller holds a.mu.
+// pruneClosed removes closed connections from a.conns; the server does not report when a connection closes. It scans
+// only when more than half of the entries are closed, which keeps the average cost per connection low. The caller holds
+// a.mu.
 func (a *authenticator) pruneClosed() {
 	if len(a.conns) <= 2*a.server.NumClients() {
 		return
@@ -164,7 +167,8 @@ func signed(key, signature string, nonce []byte) bool {
 	return err == nil && public.Verify(nonce, raw) == nil
 }
 
-// permissions converts a grant to the server's form, in which an empty allow list would allow everything.
+// permissions converts a grant to the NATS server's form. To the server, an empty allow list means "allow everything",
+// so an empty list in the grant becomes an explicit denial of all subjects.
 func permissions(g grants.Grant) *server.Permissions {
 	p := &server.Permissions{
 		Publish:   &server.SubjectPermission{Allow: slices.Clone(g.Publish), Deny: slices.Clone(g.DenyPublish)},
@@ -188,8 +192,9 @@ func (s *Server) SetUsers(users []grants.User) error {
 	return s.auth.set(byKey(users), true)
 }
 
-// SetFirstUsers admits some users of a server that has started with Config.UsersPending. Until SetUsers is called, a
-// client with another key is not refused, but only disconnected.
+// SetFirstUsers admits the users that are known so far, on a server that has started with Config.UsersPending. Until
+// [Server.SetUsers] supplies the full list, a client with an unknown key is disconnected instead of refused, so that it
+// tries again.
 func (s *Server) SetFirstUsers(users []grants.User) error {
 	if !s.cfg.Auth {
 		return nil
@@ -197,7 +202,9 @@ func (s *Server) SetFirstUsers(users []grants.User) error {
 	return s.auth.set(byKey(users), false)
 }
 
-// set replaces the users, and updates or closes the open connections; see [Server.SetUsers].
+// set replaces the admitted users, and applies the change to the open connections. A connection is closed if its user
+// was removed, or if it has a subscription that is no longer allowed. Any other connection continues with its new
+// permissions. complete says whether users is the full list, so that unknown keys may be refused.
 func (a *authenticator) set(users map[string]grants.User, complete bool) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
@@ -247,7 +254,8 @@ const (
 	narrowed    // it may subscribe to less than before: its subscriptions decide
 )
 
-// action returns what the change of users from before to after means for the connection.
+// action returns what to do with an open connection when the users change from before to after. narrowed means that the
+// connection has lost the permission to subscribe to some subject, so the caller must check its actual subscriptions.
 func (c connection) action(before, after map[string]grants.User) action {
 	user, known := after[c.key]
 	was := before[c.key].Of(c.name)
@@ -263,9 +271,10 @@ func (c connection) action(before, after map[string]grants.User) action {
 	return narrowed
 }
 
-// actionOnNarrowed returns the action for a connection whose grant narrows. It is closed if it has a subscription that
-// is no longer granted, which would outlive the change. Otherwise it stays, so that a peer that follows a thousand
-// directories is not disconnected because one of them is removed.
+// actionOnNarrowed decides about a connection whose user may now subscribe to fewer subjects. It returns disconnect if
+// the connection has a subscription that grant no longer allows, because the server would keep delivering to it.
+// Otherwise it returns updateGrant. So a peer that follows a thousand directories is not disconnected just because one
+// of them is removed.
 func (a *authenticator) actionOnNarrowed(id uint64, grant grants.Grant) action {
 	found, err := a.server.Connz(&server.ConnzOptions{CID: id, Subscriptions: true})
 	if err != nil || len(found.Conns) != 1 {

@@ -51,14 +51,14 @@ type stampRecord struct {
 	Members  []string         `json:"members,omitempty"` // the [jsfile.PeerID] of each other server
 }
 
-// skips reports whether s falls between the two stamps of a restart. This store never had such a stamp, so it is an
-// older copy of the store that did.
+// skips reports whether this store can never have had the stamp s, because its stamps jumped over s at a restart. If
+// another member remembers s for this node, the node must have restarted from an older copy of its store.
 func (rec stampRecord) skips(s stamp) bool {
 	return slices.ContainsFunc(rec.Restarts, func(r restart) bool { return r.From < s && s < r.To })
 }
 
-// readStamp reads the store's stamp file. It returns the zero record if there is none, as in stores of releases up to
-// 0.2.0.
+// readStamp reads the store's stamp file, which holds the times by which an older copy of a member's store is detected.
+// It returns the zero record if there is no such file, as in stores of releases up to 0.2.0.
 func readStamp(cfg Config) (record stampRecord, err error) {
 	file := filepath.Join(cfg.Dir, stampFile)
 	text, err := os.ReadFile(file)
@@ -82,7 +82,9 @@ type externalStamp struct {
 	Era   era    `json:"era,omitzero"` // in which the node was a member
 }
 
-// readExternalStamp returns zero if the file has no stamp of this node. It is optional, so that is no error.
+// readExternalStamp reads the copy of the store's stamp that is kept outside the data folder. The stamp is a time that
+// the member keeps advancing, so the copy reveals a data folder that was replaced with an older one. The file is
+// optional. If it is missing, unreadable or another node's, the result is the zero value.
 func readExternalStamp(cfg Config) externalStamp {
 	var record externalStamp
 	text, err := os.ReadFile(cfg.Cluster.ExternalStamp)
@@ -95,10 +97,13 @@ func readExternalStamp(cfg Config) externalStamp {
 	return record
 }
 
-// grownSince reports whether a node has been a member of a cluster since the rescue that began an era.
+// grownSince reports whether this node has run as a cluster member since the rescue e made it a single server. It asks
+// the stamp file outside the data folder, so the answer holds even if the folder was replaced with an older copy.
 func grownSince(cfg Config, e era) bool { return readExternalStamp(cfg).Era == e }
 
-// writeExternalStamp writes in place if it can: a file that is older or torn after a power cut only detects less.
+// writeExternalStamp copies the store's stamp s to the file outside the data folder, if one is configured. That copy
+// later reveals a data folder that was replaced with an older one. The write need not be atomic or durable: a file that
+// is outdated or torn after a power cut only lets an older folder go unnoticed.
 func writeExternalStamp(cfg Config, s stamp) error {
 	text, err := json.Marshal(externalStamp{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s, Era: cfg.Cluster.era})
 	if err != nil || cfg.Cluster.ExternalStamp == "" {
@@ -160,17 +165,22 @@ const (
 // roll is the reports of all members that answer.
 type roll []report
 
-// doubt returns whether and why the store of r's member must not vote, and a text for the operator.
+// doubt returns the reason why r's member must not vote in Raft elections with its present store, and a text for the
+// operator. The store may be an older copy, may have diverged from the others, or may be damaged. The result is noDoubt
+// for a sound store, for an empty one, and for one that the members have decided to use anyway.
+//
+// The checks use stamps: each member keeps advancing a time in its store, and the other members and a file outside its
+// data folder remember that time.
 func (all roll) doubt(r report) (doubt, string) {
 	if r.Empty || all.restores(r) {
 		return noDoubt, ""
 	}
 	newestKnown := max(r.External, all.seen(r.Node), all.heard(r.Node)) // outside its data folder
-	if r.Unproven && newestKnown > r.Stamp {
+	if r.Unproven && newestKnown > r.Stamp {                            // Unproven: r.Stamp is still the stamp that the store had at the start
 		return older, fmt.Sprintf("its data folder is an older copy: the node has run until %v", newestKnown)
 	}
 	for _, o := range all {
-		// r remembers a stamp of o that o's present store has never had.
+		// If r remembers a stamp of o that o's present store has never had, o has restarted from an older copy.
 		if o.skips(r.Seen[o.Node]) {
 			return diverged, fmt.Sprintf(
 				"node %s came back with an older data folder while it was away, so its streams may have diverged", o.Node)
@@ -182,7 +192,8 @@ func (all roll) doubt(r report) (doubt, string) {
 	return noDoubt, ""
 }
 
-// restores reports whether a member has decided that r's store votes although it is in doubt.
+// restores reports whether any member has decided that r's store, although suspect, may vote because no better majority
+// exists. That decision holds only for the stamp that the store had at the time.
 func (all roll) restores(r report) bool {
 	return slices.ContainsFunc(all, func(o report) bool {
 		restoredAt, ok := o.Restored[r.Node]
@@ -190,7 +201,7 @@ func (all roll) restores(r report) bool {
 	})
 }
 
-// seen returns the newest stamp of a node that another one remembers.
+// seen returns the newest stamp of a node's store that any replying member has recorded on its disk.
 func (all roll) seen(node string) (newest stamp) {
 	for _, r := range all {
 		newest = max(newest, r.Seen[node])
@@ -198,7 +209,8 @@ func (all roll) seen(node string) (newest stamp) {
 	return newest
 }
 
-// heard is [roll.seen] for the members that have taken part in earlier roll calls.
+// heard returns the newest stamp of a node's store that any replying member has been told of by others. Unlike
+// [roll.seen], that includes what members knew that are away now.
 func (all roll) heard(node string) (newest stamp) {
 	for _, r := range all {
 		newest = max(newest, r.Heard[node])
@@ -234,7 +246,9 @@ type census struct {
 	led              bool
 }
 
-// count returns the census of the members other than self. The leader's report, if there is one, determines the quorum.
+// count counts the cluster members other than self whose Raft vote counts, and those of them that are voting now. It
+// also notes whether one of them leads the cluster, and the size of a quorum. The leader's report, if there is one,
+// determines that size.
 func (all roll) count(self report) census {
 	c := census{quorum: groupQuorum(self, jsfile.MetaGroup)}
 	for _, r := range all {
@@ -261,7 +275,10 @@ func (c census) enough() bool { return c.healthy >= c.quorum }
 // serves reports whether the counted members have a leader, and a quorum of them votes.
 func (c census) serves() bool { return c.led && c.storing >= c.quorum }
 
-// decide returns what the member self does with its store. A store without doubt votes.
+// decide returns, from the status reports of all members that replied, whether the member self may vote in Raft
+// elections with its store. A sound store normally votes. A store that is damaged, is an older copy, has diverged or
+// has lost the ends of its logs could elect a leader that lacks acknowledged writes. The member then withholds its
+// vote, starts again with an empty store, or votes anyway if no better majority exists.
 func (all roll) decide(self report) decision {
 	d, reason := all.doubt(self)
 	alone := len(all) < 2 // no other member has replied
@@ -271,10 +288,11 @@ func (all roll) decide(self report) decision {
 	case d != noDoubt:
 		return all.decideOlder(self, d, reason)
 	case self.Damage != "" && !all.complete(self):
-		// To be restored, a damaged member must know what all others have.
+		// A damaged member may vote anyway only when it knows what all other members have.
 		return all.decideDamaged(self)
 	case all.restores(self) && (!self.Withheld || !alone):
-		// The member must remember that it was restored, because its next roll calls may reach no other member.
+		// A member has decided that this suspect store votes anyway. This member must remember that itself, because it
+		// may reach no other member next time.
 		return decision{step: vote, doubted: map[string]stamp{self.Node: self.Stamp}}
 	case len(self.Torn) > 0:
 		return all.decideTorn(self)
@@ -285,9 +303,12 @@ func (all roll) decide(self report) decision {
 	return decision{step: vote}
 }
 
-// decideOlder decides for a store that is older or has diverged. It is renewed if the others have a leader and a quorum
-// without it. If all members have replied and too few are healthy, it votes anyway, unless it is outdated. Otherwise it
-// withholds its vote, the zero step.
+// decideOlder decides what a member does whose store is an older copy or has diverged; why and reason say which.
+//
+// If the other members have a leader and a quorum without it, the member gives up its store and starts empty (the step
+// renew). If all members have replied and too few have sound stores, it votes anyway (the step restore), unless another
+// member is known to have a newer store, in which case it starts empty too. In all other cases it withholds its vote,
+// which is the zero value of step.
 func (all roll) decideOlder(self report, why doubt, reason string) decision {
 	result := decision{doubt: why, reason: reason, doubted: map[string]stamp{}}
 	for _, r := range all {
@@ -315,8 +336,10 @@ func (all roll) decideOlder(self report, why doubt, reason string) decision {
 	return result
 }
 
-// outdated returns the nodes with an older folder of which another node has seen a later stamp. That other node has a
-// newer store, even if it was restored too. It returns none if renewing them all could lose every replica of a stream.
+// outdated returns the nodes that should give up their stores when too few members have a sound one. Such a node runs
+// on an older copy of its folder, and another member's store records a later stamp of it. That other store is therefore
+// the newer one, even if it is an older copy too. outdated returns nil if there are so many such nodes that emptying
+// them all could lose every replica of a stream.
 func (all roll) outdated() (nodes []string) {
 	for _, r := range all {
 		if d, _ := all.doubt(r); d == older && all.seen(r.Node) > r.Stamp {
@@ -329,7 +352,8 @@ func (all roll) outdated() (nodes []string) {
 	return nodes
 }
 
-// complete reports whether all members of a store's cluster have answered.
+// complete reports whether every member of the cluster that self knows of has replied or is known to be removed, and
+// there are at least [Replicas] replies.
 func (all roll) complete(self report) bool {
 	accounted := map[string]bool{} // the ids of the members that have answered, or were removed
 	for _, r := range all {
@@ -374,8 +398,10 @@ type voter struct {
 	failure     error // why JetStream could not be started
 }
 
-// newVoter inspects the store, reads the stamps, and withholds the vote until a roll call. A store without Raft logs, or
-// one that has just grown, has no Raft history to lose: it gets a first stamp, and votes at once.
+// newVoter returns the voter that decides whether a starting member may take part in Raft elections. It inspects the
+// store, and reads the stamps by which an older copy of the store is detected. Normally the member then withholds its
+// vote until it has compared its status with the other members. A store without Raft logs, or one just converted from a
+// single server's, has no Raft history to lose, and votes at once.
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
 	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
@@ -400,7 +426,8 @@ func newVoter(cfg Config) (*voter, error) {
 	return v, err
 }
 
-// withhold records that JetStream is off, and what its store holds.
+// withhold records that the member runs without JetStream, and so does not vote. It keeps what the inspection of the
+// store has found: the lost records, and how far each Raft log reaches.
 func (v *voter) withhold(found jsfile.Inspection) {
 	if found.Damage != "" {
 		v.cfg.Log.Error("the NATS store of this node is damaged", "damage", found.Damage)
@@ -412,7 +439,8 @@ func (v *voter) withhold(found jsfile.Inspection) {
 	})
 }
 
-// reviewSoon ends the wait for the next roll call.
+// reviewSoon makes the member ask the others for their status at once, and review whether it may vote, instead of
+// waiting for the next interval.
 func (v *voter) reviewSoon() {
 	wait.Wake(v.wake)
 }
@@ -423,7 +451,7 @@ func (v *voter) logEnds() jsfile.LogEnds {
 	return v.ends
 }
 
-// report returns the member's own part of the roll.
+// report returns this member's own status, including the fields that are never sent to other members.
 func (v *voter) report() report {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -443,7 +471,8 @@ func (v *voter) change(f func(*storeStatus)) {
 	f(&v.status)
 }
 
-// hear records the stamps that a member remembers.
+// hear merges another member's list of the latest stamps, by node, into this member's status. A stamp is the time that
+// a node keeps advancing in its store. The newest stamp of each node is kept, in memory only.
 func (v *voter) hear(seen map[string]stamp) {
 	v.change(func(s *storeStatus) {
 		heard := map[string]stamp{}
@@ -455,7 +484,9 @@ func (v *voter) hear(seen map[string]stamp) {
 	})
 }
 
-// beginEmpty gives a new store its first stamp, so that a restart does not take it for an older one.
+// beginEmpty resets the member's status for a new, empty store, and writes that store's first stamp. The stamp is a
+// time later than any that this node is known to have had. Without it, a restart would mistake the new store for an
+// older copy of the previous one.
 func (v *voter) beginEmpty() {
 	was := v.currentStatus()
 	record := stampRecord{Stamp: max(stamp(time.Now().UnixMilli()), was.External+1, was.Stamp+1)}
@@ -473,8 +504,9 @@ func (v *voter) beginEmpty() {
 	})
 }
 
-// write stores a record, and then the external stamp. A full disk must not keep a node from starting, so errors are
-// only logged.
+// write stores the stamp record in the data folder, and then copies the stamp to the file outside that folder. It
+// reports whether the record in the data folder is durable. A full disk must not keep a node from starting, so errors
+// are only logged, once.
 func (v *voter) write(record stampRecord) (durable bool) {
 	text, err := json.Marshal(record)
 	err = errors.Join(err, os.MkdirAll(v.cfg.Dir, 0o700))
@@ -494,7 +526,9 @@ func (v *voter) write(record stampRecord) (durable bool) {
 	return durable
 }
 
-// advance stamps the store of a member that follows a leader, and records the stamps of the others.
+// advance writes a new stamp into the store of a member that follows a leader. The stamp is a time that only grows, so
+// that an older copy of the store can be recognized later. advance also records the stamps that the other members have
+// reported in all, and members, the peer ids of the other servers.
 func (v *voter) advance(all roll, members []string) {
 	was := v.currentStatus()
 	record := stampRecord{Restarts: was.Restarts, Seen: map[string]stamp{}, Members: members}
@@ -512,7 +546,9 @@ func (v *voter) advance(all roll, members []string) {
 		if r.Node != v.cfg.Name && r.Stamp != 0 {
 			record.Seen[r.Node] = max(record.Seen[r.Node], r.Stamp)
 		}
-		if restored[r.Node] != r.Stamp { // if it comes back with that folder again, it is older
+		// restored lists the suspect stores that were allowed to vote. Once such a store has a new stamp, the permission
+		// ends: if the node came back with the same old folder again, that would be an older copy once more.
+		if restored[r.Node] != r.Stamp {
 			delete(restored, r.Node)
 		}
 	}
@@ -527,8 +563,10 @@ func (v *voter) advance(all roll, members []string) {
 	}
 }
 
-// waiting returns why the member withholds its vote, if its store is in doubt; whether it is admitted and voting; and
-// the error of the last attempt to carry out a decision, which fails a start.
+// waiting returns the member's voting state. reason tells the operator why the member withholds its vote; it is empty
+// unless the store is suspect. admitted is true if the member has followed a leader since its start and is voting now.
+// err is the error of the last attempt to stop or start JetStream for a decision; during a start, it makes the start
+// fail.
 func (v *voter) waiting() (reason string, admitted bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -541,7 +579,8 @@ func (v *voter) waiting() (reason string, admitted bool, err error) {
 	return reason, v.admitted && !v.status.Withheld, v.failure
 }
 
-// dispensable reports whether a quorum of other members voted at the last roll call.
+// dispensable reports whether the cluster can do without this member's vote: a quorum of the other members was voting
+// when they last reported their status.
 func (v *voter) dispensable() bool {
 	self := v.report()
 	v.mu.Lock()
@@ -556,8 +595,9 @@ func (v *voter) wasAdmitted() bool {
 	return v.admitted
 }
 
-// startServer starts a server, with JetStream off if the member withholds its vote. The option is cleared only during
-// the start: with it the server announces itself to the others as a JetStream peer. Such a server needs no disk.
+// startServer starts a NATS server. If the member withholds its Raft vote, the server starts with JetStream off, and
+// needs no disk. The JetStream option is set again right after the start, because only with that option does the server
+// announce itself to the other servers as a JetStream peer.
 func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
 	if !cfg.withheld {
 		return startProtected(srv, cfg)
@@ -569,8 +609,8 @@ func startServer(srv *server.Server, cfg Config, opts *server.Options) error {
 	return nil
 }
 
-// keepVoting calls the roll and acts on the result until ctx ends. The call also brings removals to a member that was
-// partitioned.
+// keepVoting repeatedly asks the other members for their status, and stops or starts this member's voting accordingly,
+// until ctx ends. The same exchange tells a member that was partitioned which servers have been removed meanwhile.
 func (m *Member) keepVoting(ctx context.Context) {
 	for ctx.Err() == nil {
 		delay := m.reviewVote(ctx)
@@ -582,8 +622,9 @@ func (m *Member) keepVoting(ctx context.Context) {
 	}
 }
 
-// reviewVote calls the roll, carries out the resulting decision, and stamps the store if the member follows a leader.
-// It returns the delay until the next review.
+// reviewVote asks all members for their status, decides whether this member may vote in Raft elections, and stops or
+// starts JetStream accordingly. If the member votes and follows a leader, reviewVote also advances the store's stamp,
+// the time by which an older copy of the store is detected. It returns the delay until the next review.
 func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v := m.voter
 	reason, admitted, _ := v.waiting()
@@ -622,7 +663,9 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v.decision = decision
 	v.goals = nil
 	v.failure = err
-	if decision.step == withhold { // after any other step the goals are obsolete, and would be too low for a later loss
+	// The goals are the log positions that the others must reach before this member votes again. After any other step
+	// they are obsolete, and would be too low for a later loss.
+	if decision.step == withhold {
 		v.goals = goals
 	}
 	v.status.Quarantined = quarantined
@@ -642,7 +685,8 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	case decision.step == vote && meta.Leader != "":
 		v.advance(all, slices.Sorted(maps.Keys(meta.Peers)))
 		if !admitted {
-			_, _ = m.callRoll(ctx, rollCall{Stamped: true}) // a member that misses this calls the roll soon
+			// Make the other members record the new stamp now. A member that misses this does so at its next review.
+			_, _ = m.callRoll(ctx, rollCall{Stamped: true})
 			v.mu.Lock()
 			v.admitted = true
 			v.mu.Unlock()
@@ -656,7 +700,10 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	return rollInterval
 }
 
-// carryOut stops or starts JetStream according to a decision.
+// carryOut applies a decision about the member's Raft vote. A member votes only while JetStream runs. For the step
+// withhold, carryOut stops JetStream. For renew, it also moves the store into quarantine, and starts again with an
+// empty one. For vote and restore, it starts JetStream on the present store; restore means that the store is suspect,
+// but no better majority exists.
 func (m *Member) carryOut(ctx context.Context, decision decision, all roll) error {
 	v := m.voter
 	v.switching.Lock()

@@ -45,7 +45,9 @@ type write struct {
 	data           [sha256.Size]byte
 }
 
-// writeOf returns the identity of an entry that a client can replay, and the size of its data.
+// writeOf returns the identity of a client's write, zeroing or discard, by which the same request is recognized in
+// another journal, and the size of the data that it carries. ok is false for any other entry, and for a request that
+// has no client or was refused.
 func writeOf(e *events.Entry) (w write, bytes uint64, ok bool) {
 	if e.Request.Client == 0 || e.Request.Refused {
 		return w, 0, false
@@ -67,7 +69,9 @@ func newSurplus() *Surplus {
 	return &Surplus{images: map[events.ImageID]uint64{}, sought: map[write]bool{}}
 }
 
-// addOurs counts an entry of our journal. Flushes and the comings and goings of clients change nothing.
+// addOurs counts an entry of our journal as a change that the other journal may lack. If a client could have replayed
+// the entry there, addOurs remembers it for the search. It skips flushes and notices such as a client's arrival or
+// departure, which change nothing, but counts a change to the clients' configuration.
 func (s *Surplus) addOurs(e *events.Entry, _ events.Position) {
 	_, marker := e.Event.(events.Flushed)
 	configuresClients := e.Notice != nil && e.Notice.What == events.ClientsConfigured
@@ -86,7 +90,8 @@ func (s *Surplus) addOurs(e *events.Entry, _ events.Position) {
 	}
 }
 
-// addTheirs stops counting one of our entries if an entry of the other journal repeats it.
+// addTheirs examines the entry at a position of the other journal. If the entry is a client's replay of a write that
+// our journal has too, that write no longer counts as surplus.
 func (s *Surplus) addTheirs(e *events.Entry, at events.Position) {
 	if w, bytes, ok := writeOf(e); ok && s.sought[w] {
 		delete(s.sought, w)
@@ -97,8 +102,10 @@ func (s *Surplus) addTheirs(e *events.Entry, at events.Position) {
 	}
 }
 
-// Find compares two journals after their last common position. Our journal has the given number of bytes after that
-// position, and reaches at least to end. The result is nil if that part is too large or cannot be read whole.
+// Find returns the changes that our journal has after common, the last position that two diverged journals share, and
+// that their journal lacks. A write that a client has replayed into their journal does not count. bytes is the size of
+// our journal after common, and end is a position that our journal is known to reach. Find returns nil if that part of
+// our journal is too large to compare, or cannot be read completely.
 func Find(ctx context.Context, ours, theirs *bus.Log, common, end events.Position, bytes uint64) *Surplus {
 	if bytes > oursBytesMax {
 		return nil
@@ -119,8 +126,10 @@ func Find(ctx context.Context, ours, theirs *bus.Log, common, end events.Positio
 
 var errPartial = errors.New("a part of the journal was not read")
 
-// scan passes a journal's entries after a position to take, while more returns true for the bytes read so far. It returns
-// the last position that it has read. It fails at a message that does not continue the previous one, or follows a loss.
+// scan calls take with each entry of a journal after the position after, and returns the last position that it has
+// read. It stops with errPartial when more, which gets the number of bytes read so far, returns false. It also stops
+// with errPartial at a message that does not continue the previous one, and at a claim that says that entries were
+// lost.
 func scan(
 	ctx context.Context, log *bus.Log, after events.Position,
 	take func(*events.Entry, events.Position), more func(read uint64) bool,

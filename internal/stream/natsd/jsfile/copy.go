@@ -16,9 +16,12 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// LinkStream duplicates a stream's folder. It hard-links the files that never change in place, and copies the others.
-// The server writes in place to the newest block and to its index. It only unlinks or replaces an older block of a
-// journal. It would truncate a torn one, but the previous start has done that.
+// LinkStream duplicates the folder of a JetStream stream. It hard-links the files that the server never changes in
+// place, and copies the others.
+//
+// Only a journal's older block files are linked, because the server just unlinks or replaces those. It writes in place
+// to the newest block file and to the index. It would also truncate a torn block file in place, but the previous start
+// has already done that.
 func LinkStream(from, to string) error {
 	source := blocksOf(from)
 	blocks, err := source.list()
@@ -58,8 +61,9 @@ func copyFile(from, to string) error {
 	return errors.Join(err, target.Close())
 }
 
-// UnshareInvalid replaces the hard links to invalid blocks in a stream's folder by copies. The server truncates such a
-// block in place, which would change the member's store too.
+// UnshareInvalid prepares a duplicate that [LinkStream] has made: it replaces each block file that contains an invalid
+// record with a private copy. The server truncates such a file in place, which would change the original through the
+// hard link too.
 func UnshareInvalid(folder string) error {
 	return eachBlock(folder, func(file string, block []byte, valid int) error {
 		if valid == len(block) {
@@ -77,8 +81,10 @@ func unshare(file string, content []byte) error {
 	return os.WriteFile(file, content, 0o600)
 }
 
-// CutAtHole makes the duplicate of a member's stream end before the first hole that its Raft log can fill. A single server
-// would keep the later blocks, and take the missing messages for deleted. logFolder is empty if there is no log.
+// CutAtHole prepares the duplicate of a cluster member's stream for a single server. If the stream lacks messages in
+// its middle that its Raft log still holds, CutAtHole removes everything after the first such hole, so that a replay of
+// the log can append the messages in order. A single server would otherwise keep the later block files, and take the
+// missing messages for deleted. logFolder is the folder of the Raft log, or empty if there is none.
 func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	if logFolder == "" {
 		return nil
@@ -98,7 +104,9 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 		return err
 	}
 
-	if log.first == 0 || log.shifted || log.last < stream.last { // the log could not replace the later blocks
+	// The log cannot replace the later block files if its range of messages is unknown, if it numbers them differently
+	// from the stream, or if it ends before the stream does.
+	if log.first == 0 || log.shifted || log.last < stream.last {
 		return nil
 	}
 	for _, g := range stream.gaps {
@@ -110,7 +118,8 @@ func CutAtHole(folder, logFolder string, decode StateDecoder) error {
 	return nil
 }
 
-// cutAfter removes a stream's blocks after the one that ends with a message, and the index that lists them.
+// cutAfter removes the block files of a stream that follow the file which holds the sequence last, or all of them if
+// last is zero. It also removes the stream's index, which lists those files.
 func cutAfter(folder string, last uint64) error {
 	reached := last == 0
 	err := eachBlock(folder, func(file string, block []byte, valid int) error {
@@ -146,7 +155,8 @@ func EditConfig[C any](folder string, edit func(*C)) error {
 	return errors.Join(os.WriteFile(file, text, 0o600), os.WriteFile(filepath.Join(folder, configSumFile), []byte(sum), 0o600))
 }
 
-// KeepConsumers copies the consumers' positions from the old streams to their replacements.
+// KeepConsumers copies the state of the durable consumers from old streams to the streams that replace them. from and
+// to are the folders that hold the old and the new streams.
 func KeepConsumers(from, to string) error {
 	streams, err := os.ReadDir(to)
 	if err != nil {
@@ -158,7 +168,7 @@ func KeepConsumers(from, to string) error {
 			continue
 		}
 		fresh := filepath.Join(to, s.Name(), consumersFolder)
-		// fresh belongs to the draft, and is empty.
+		// The new stream has no consumers yet, so removing this folder loses nothing.
 		if err := errors.Join(os.RemoveAll(fresh), os.CopyFS(fresh, os.DirFS(old))); err != nil {
 			return err
 		}

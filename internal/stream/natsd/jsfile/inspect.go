@@ -42,12 +42,14 @@ type StreamState struct {
 	Deleted     []iter.Seq[uint64] // each in ascending order
 }
 
-// StateDecoder is the server's own decoder of that. It returns false for the snapshot of a group that is no stream's.
+// StateDecoder is the NATS server's own decoder of the stream state in a Raft snapshot. It returns false for the
+// snapshot of a group that does not belong to a stream.
 type StateDecoder func([]byte) (StreamState, bool)
 
-// Inspect is [Store.Check] for a member, and also finds the records that its store has lost. The server would
-// drop what follows them, or skip them, and vote as if it had never had them. recorded is how far the logs are known
-// to have reached. With thorough, every block is read.
+// Inspect checks the store of a cluster member as [Store.Check] does, and also finds the records that the store has
+// lost. The server itself would skip such records or drop what follows them, and would then vote as if it had never had
+// them. recorded is how far the Raft logs are known to have reached. If thorough is set, Inspect reads every block
+// file, even those that the server's start skips.
 func (s Store) Inspect(recorded LogEnds, thorough bool) (Inspection, error) {
 	streams := streamSpans{}
 	check := &storeCheck{Store: s, thorough: thorough, onBlock: streams.add}
@@ -58,7 +60,9 @@ func (s Store) Inspect(recorded LogEnds, thorough bool) (Inspection, error) {
 	return found, refuseStore(err)
 }
 
-// inspectLogs compares each Raft log with the end that was recorded for it, and with the blocks of its stream.
+// inspectLogs finds the Raft logs of a store that have lost records, and returns them with the end of each log. It
+// compares each log with recorded, how far the logs are known to have reached, and with streams, which says what
+// messages the block files of each stream hold.
 func inspectLogs(dir string, streams streamSpans, recorded LogEnds, decode StateDecoder) (Inspection, error) {
 	found := Inspection{Ends: LogEnds{}}
 	owners, err := RaftLogs(dir)
@@ -146,7 +150,8 @@ func (l *raftLog) damaged(format string, args ...any) {
 	}
 }
 
-// scanRaftLog reads a group's snapshot and the entries after it, up to the first that is missing or invalid. Damage is
+// scanRaftLog reads the snapshot of the Raft group in a folder and the log entries after it, up to the first entry that
+// is missing or invalid. The result says where the log ends, and which messages the group's stream must hold. Damage is
 // part of the result, and not an error.
 func scanRaftLog(folder string, decode StateDecoder) (*raftLog, error) {
 	l := &raftLog{folder: folder}
@@ -202,7 +207,8 @@ const (
 	peerIDBytes     = 8
 )
 
-// readSnapshot reads the group's newest snapshot, if it has one. The server does not start the group if that is invalid.
+// readSnapshot reads the Raft group's newest snapshot, if it has one, and sets from it the log's end and the range of
+// the stream's messages. An invalid snapshot is recorded as damage, because the server would not start the group.
 func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	entries, err := os.ReadDir(filepath.Join(l.folder, snapshotsFolder))
 	for _, entry := range entries {
@@ -242,17 +248,19 @@ func (l *raftLog) readSnapshot(decode StateDecoder) error {
 	return nil
 }
 
-// propose accounts for a message that the log proposes to its stream.
+// propose updates the range of messages that the stream must hold, l.first to l.last, for a log entry that appends a
+// message to the stream.
 func (l *raftLog) propose(p Proposal) error {
 	if p.After == 0 { // the log begins with the stream, so the first message is known without a snapshot
 		l.first = max(l.first, 1)
 	}
-	l.shifted = l.shifted || p.After != l.last
+	l.shifted = l.shifted || p.After != l.last // the log's numbering has departed from the stream's
 	l.last = max(l.last, p.After+1)
 	return nil
 }
 
-// purge accounts for a purge in the log, after which the stream need not have the earlier messages.
+// purge handles a log entry that purges the stream. It raises l.first, the first message that the stream must still
+// hold. An l.first of zero means that this message is unknown.
 func (l *raftLog) purge(operation []byte) {
 	var purge struct {
 		Last    uint64               `json:"last_seq"`
@@ -269,11 +277,15 @@ func (l *raftLog) purge(operation []byte) {
 	}
 }
 
-// compare checks a log and the stream in a folder against each other. At its start the server cuts the stream back to
-// the snapshot and replays the log, so only earlier messages can be lost. If the stream merely ends before the snapshot,
-// as during a catch-up, the server asks the leader, unless the stream's index makes it take the rest for deleted.
+// compare records damage if a Raft log and its stream do not fit together. s describes the messages in the stream's
+// block files, which are in folder. The stream must not have messages beyond the log's end.
+//
+// At its start, the server cuts the stream back to the log's snapshot and replays the log. So a missing message is lost
+// only if it precedes the snapshot. A stream that merely ends before the snapshot, as during a catch-up, is not
+// damaged, because the server gets the rest from the leader. The exceptions are a stream with an invalid record, and
+// one whose index lists later messages, which the server would take for deleted.
 func (l *raftLog) compare(s *streamSpan, folder string) {
-	if l.first == 0 {
+	if l.first == 0 { // it is unknown which messages the stream must hold
 		return
 	}
 	if s.last > l.last {
@@ -298,8 +310,9 @@ func (l *raftLog) compare(s *streamSpan, folder string) {
 	}
 }
 
-// replaysAfter reports whether a Raft log has all of a stream's messages after a sequence. A member syncs a stream's blocks
-// only for a snapshot, so a power cut can leave holes anywhere among those messages.
+// replaysAfter reports whether the stream's Raft log can replay all of the stream's messages after a sequence. If so, a
+// hole after that sequence is normal: a cluster member syncs a stream's block files only when it takes a snapshot, so a
+// power cut can leave holes anywhere among the later messages.
 func (s Store) replaysAfter(stream string, sequence uint64) (bool, error) {
 	folders, err := RaftLogs(s.Dir)
 	if err != nil || folders[stream] == "" {
@@ -348,7 +361,9 @@ type streamSpan struct {
 
 type streamSpans map[string]*streamSpan
 
-// add extends a stream's span by its next block.
+// add extends the summary of a stream's messages with the stream's next block file. It updates the last sequence, and
+// records the gaps that may be losses. In a journal or a compacted control stream every gap counts, because only purges
+// delete from those. Other streams drop messages by themselves, so there a gap counts only after an invalid record.
 func (all streamSpans) add(b checkedBlock) {
 	s := all[b.stream]
 	if s == nil {
@@ -362,7 +377,7 @@ func (all streamSpans) add(b checkedBlock) {
 	for record := range records(b.content[:b.valid]) {
 		sequence := recordSequence(record)
 		if sequence&recordTombstone != 0 {
-			s.last = max(s.last, sequence&^recordUnused) // a purged stream keeps its end in one
+			s.last = max(s.last, sequence&^recordUnused) // a purged stream keeps its last sequence in a tombstone
 			continue
 		}
 		sequence &^= recordUnused
@@ -392,8 +407,9 @@ type watchedGroup struct{ log, block, stream string }
 // WatchFolders returns a watch of the store in dir.
 func WatchFolders(dir string) *FolderWatch { return &FolderWatch{dir: dir} }
 
-// Deleted returns the folders that lack their blocks now. entries is the length of each running group's log. A system
-// error proves no deletion.
+// Deleted returns the folders of running Raft groups, and of their streams, whose block files have been deleted.
+// entries maps each running group to the number of entries in its log. A folder that cannot be checked because of
+// another system error is not reported.
 func (w *FolderWatch) Deleted(entries map[string]uint64) (deleted []string) {
 	groups := make(map[string]watchedGroup, len(entries))
 	for name, count := range entries {
@@ -418,7 +434,8 @@ func (w *FolderWatch) Deleted(entries map[string]uint64) (deleted []string) {
 	return deleted
 }
 
-// lostLog reports whether a log with the given number of entries has lost its blocks. It lists them only if g.block is gone.
+// lostLog reports whether the block files of a Raft log with the given number of entries have been deleted. To stay
+// cheap, it first checks g.block, a file that it saw earlier, and lists the folder only if that file is gone.
 func (g *watchedGroup) lostLog(entries uint64) bool {
 	if g.block != "" && !isMissing(g.block) {
 		return false

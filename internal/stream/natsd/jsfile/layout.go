@@ -75,7 +75,8 @@ func StoredStreams(dir string) ([]string, error) {
 // not wait for that when it stops.
 const purgedFolder = "__msgs__"
 
-// withoutPurged returns a function for a walk of a store, which visits all but the purged blocks.
+// withoutPurged adapts visit for a walk of a NATS store that skips the folders of purged block files. The server
+// deletes those in the background, so they may vanish during the walk.
 func withoutPurged(visit func(name string, e fs.DirEntry) error) fs.WalkDirFunc {
 	return func(name string, e fs.DirEntry, err error) error {
 		switch {
@@ -138,7 +139,8 @@ func (b blockFolder) list() ([]uint64, error) {
 	return blocks, nil
 }
 
-// eachBlock reads the blocks of a stream or Raft log, oldest first. valid is the length of a block's valid records.
+// eachBlock calls visit with the path and the content of each block file of a stream or Raft log, oldest first. valid
+// is the number of bytes of valid records at the start of the file.
 func eachBlock(folder string, visit func(file string, block []byte, valid int) error) error {
 	files := blocksOf(folder)
 	numbers, err := files.list()

@@ -37,7 +37,8 @@ type syncMarker struct {
 	fsync func(*os.File) error
 }
 
-// read returns the recorded block; [fs.ErrNotExist] if there is none.
+// read returns the number of the newest block file of the journal that a sync has reached. It returns [fs.ErrNotExist]
+// if the journal has no marker.
 func (m syncMarker) read() (uint64, error) {
 	b, err := os.ReadFile(m.file)
 	if err != nil {
@@ -49,8 +50,8 @@ func (m syncMarker) read() (uint64, error) {
 	return binary.BigEndian.Uint64(b), nil
 }
 
-// write records a block's number durably. The marker lies in one disk sector, so a power loss leaves the old or the new
-// one.
+// write durably records the number of the newest block file of the journal that a sync has reached. The marker file
+// lies in one disk sector, so a power loss leaves either the old or the new number.
 func (m syncMarker) write(block uint64) error {
 	b := binary.BigEndian.AppendUint64(nil, block)
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
@@ -86,7 +87,9 @@ func (m syncMarker) write(block uint64) error {
 	return err
 }
 
-// DropMarkers removes the markers of all journals, durably.
+// DropMarkers durably removes the sync markers of all journals. A marker records the newest block file that a [Syncer]
+// has synced. A server that runs without a Syncer does not update the markers, so they would declare files unsynced
+// that it has synced.
 func (s Store) DropMarkers() error {
 	err := os.RemoveAll(filepath.Join(s.Dir, markerFolder))
 	if err == nil {
@@ -98,7 +101,8 @@ func (s Store) DropMarkers() error {
 	return nil
 }
 
-// DropOrphans removes the markers of deleted journals. If a power cut brings one back, the next start removes it.
+// DropOrphans removes the sync markers (the records of how far a journal is synced) of journals that were deleted. It
+// syncs nothing: if a power cut brings a marker back, the next start removes it again.
 func (s *Syncer) DropOrphans() error {
 	markers, err := os.ReadDir(filepath.Join(s.store.Dir, markerFolder))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -113,7 +117,8 @@ func (s *Syncer) DropOrphans() error {
 	return err
 }
 
-// Unsynced returns the numbers of a journal's blocks after its marker; none without a marker.
+// Unsynced returns the numbers of a journal's block files that no sync has reached, according to the journal's sync
+// marker. Without a marker that is unknown, and Unsynced returns none.
 func (s *Syncer) Unsynced(stream string) ([]uint64, error) {
 	b := s.stream(stream)
 	synced, err := b.marker.read()
@@ -127,7 +132,9 @@ func (s *Syncer) Unsynced(stream string) ([]uint64, error) {
 	return slices.DeleteFunc(blocks, func(n uint64) bool { return n <= synced }), err
 }
 
-// MoveUnsynced moves a journal's blocks after the marker out of the store. The server must not run.
+// MoveUnsynced moves the block files of a journal that no sync has reached out of the store. It repairs a journal in
+// which a power cut has left a hole: nothing in those files was ever reported as durable. The server must not be
+// running.
 func (s *Syncer) MoveUnsynced(stream string) error {
 	b := s.stream(stream)
 	folder := filepath.Join(s.store.Dir, tornFolder, stream+"-"+strconv.FormatInt(time.Now().UnixNano(), 10))

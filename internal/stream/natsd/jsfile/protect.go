@@ -39,8 +39,10 @@ func pinPrefix(stream string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// Protect calls open, in which the server opens its streams, while pins protect their files. open returns whether
-// JetStream runs, and the first failure to open a stream, after which Protect restores the deleted files.
+// Protect calls open, in which the NATS server opens its streams, and guards the streams' files meanwhile. The server
+// deletes a stream that it fails to open, whatever the error. So Protect first gives each file a second hard link,
+// called a pin, and restores the deleted files from the pins after a failure. open returns whether JetStream runs, and
+// the first failure to open a stream.
 func (s Store) Protect(open func() (running bool, failure error)) error {
 	if err := s.restorePins(); err != nil {
 		return refuseStore(err)
@@ -75,8 +77,9 @@ func (s Store) Protect(open func() (running bool, failure error)) error {
 	return refuseStore(failure)
 }
 
-// mayOpenUnpinned returns nil if the server may start although pinning failed with cause: on a full disk, or on a file
-// system without hard links. Any other cause would fail the server too.
+// mayOpenUnpinned decides whether the server may start although the hard links that protect its streams from deletion
+// could not be made. cause is the error of making them. It returns nil if such links are not possible here, or if the
+// disk is full but a file can still be created. Any other cause would make the server fail too, and is returned.
 func mayOpenUnpinned(dir string, cause error) error {
 	for _, harmless := range []error{errors.ErrUnsupported, syscall.EPERM, syscall.EXDEV, syscall.ENAMETOOLONG} {
 		if errors.Is(cause, harmless) {
@@ -89,7 +92,8 @@ func mayOpenUnpinned(dir string, cause error) error {
 	return cause
 }
 
-// pin links the files of all streams. The pins that it made are valid even after an error.
+// pin gives each file of every stream a hard link in a separate folder, so that the file can be restored if the server
+// deletes it during its start. After an error, the links that were made are still valid.
 func pin(dir string) error {
 	streams, err := StoredStreams(dir)
 	if err != nil || len(streams) == 0 {
@@ -114,6 +118,8 @@ func pin(dir string) error {
 	return errors.Join(failure, vfs.OS().SyncDir(unpinned), os.Rename(unpinned, pinned), vfs.OS().SyncDir(filepath.Dir(pinned)))
 }
 
+// pinStream hard-links each file in a stream's folder to a path that consists of prefix and the file's escaped path
+// within the stream.
 func pinStream(folder, prefix string) error {
 	return fs.WalkDir(os.DirFS(folder), ".", withoutPurged(func(path string, entry fs.DirEntry) error {
 		if entry.IsDir() {
@@ -123,7 +129,9 @@ func pinStream(folder, prefix string) error {
 	}))
 }
 
-// unpin invalidates the pins durably, because the server may now delete files on purpose, and then removes them.
+// unpin removes the hard links that protected the streams' files during the server's start. It first invalidates them
+// durably, by renaming their folder. From now on the server may delete files on purpose, and a later start must not
+// restore those.
 func unpin(dir string) error {
 	pinned, unpinned := pinFolders(dir)
 	err := os.Rename(pinned, unpinned)
@@ -152,7 +160,8 @@ func removePins(folder string) error {
 // RestoreDeleted puts back the files that the server deleted during a start that did not succeed.
 func (s Store) RestoreDeleted() error { return refuseStore(s.restorePins()) }
 
-// restorePins links each pinned file that is missing back into its stream, and then removes the pins.
+// restorePins puts back the stream files that the server has deleted during a failed start. It restores them from their
+// pins, the hard links that were made before that start, and then removes the pins. Without pins it does nothing.
 func (s Store) restorePins() error {
 	pinned, _ := pinFolders(s.Dir)
 	pins, err := os.ReadDir(pinned)
@@ -193,8 +202,10 @@ func (s Store) restorePins() error {
 	return unpin(s.Dir)
 }
 
-// pinnedStreams returns the names of streams by the prefix of their pins. The server does not open, and so does not
-// delete, a stream whose configuration is damaged.
+// pinnedStreams maps the prefix in the names of pins (the hard links that protect a stream's files during a start) to
+// the name of the stream. The prefix is only a digest, so the name is read from the stream's pinned configuration file.
+// A stream with a damaged configuration is left out. That is safe, because the server does not open such a stream, and
+// so does not delete it.
 func pinnedStreams(folder string, pins []fs.DirEntry) (map[string]string, error) {
 	streams := map[string]string{}
 	for _, p := range pins {

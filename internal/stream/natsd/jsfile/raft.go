@@ -41,8 +41,8 @@ type LogEnds map[string]LogEnd
 // replicas and the storage.
 func InMemory(group string) bool { return strings.Contains(group, "M-") }
 
-// PeerID returns a server's id in NATS' Raft groups. It is needed because a server has the names only of the peers that
-// it has seen since its start.
+// PeerID returns the id that NATS derives from a server's name for its Raft groups. Callers need it to recognize a
+// peer, because a server knows the names only of those peers that it has seen since its start.
 func PeerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	sum := sha256.Sum256([]byte(name))
@@ -56,7 +56,7 @@ func PeerID(name string) string {
 // termFile is in the folder of a Raft group, and begins with the server's term.
 const termFile = "tav.idx"
 
-// SeedTerm sets the term with which a server begins in a group of which it has no log.
+// SeedTerm writes the Raft term with which a server will begin in a group of which it has no log yet.
 func SeedTerm(dir, group string, term uint64) error {
 	folder := GroupFolder(dir, group)
 	if err := os.MkdirAll(folder, 0o700); err != nil {
@@ -121,7 +121,8 @@ func RaftLogs(dir string) (map[string]string, error) {
 	return folders, nil
 }
 
-// StreamOfLog returns the stream of a Raft log, and when the log was created; zero if it is not known to be a stream's.
+// StreamOfLog returns the name of the stream to which the Raft log in a folder belongs, and when the log was created.
+// Both are zero if the log belongs to no stream, or if its configuration file is missing or undecodable.
 func StreamOfLog(folder string) (stream string, created time.Time, err error) {
 	text, err := os.ReadFile(filepath.Join(folder, configFile))
 	var info struct {
@@ -165,7 +166,8 @@ func (r *raftReader) records(b []byte) error {
 	return nil
 }
 
-// entries decodes one append of the leader.
+// entries decodes one record of a Raft log, which holds the entries that the leader has appended together, and handles
+// the stream operation in each entry.
 func (r *raftReader) entries(in *fields) error {
 	in.take(appendHeaderBytes)
 	for range in.number(2) {
@@ -180,8 +182,9 @@ func (r *raftReader) entries(in *fields) error {
 	return in.err
 }
 
-// operation decodes one Raft entry and delivers its message, or holds it back if its batch is incomplete. A rescue
-// needs no other operations, not even purges: the owner of a journal trims it again.
+// operation decodes the stream operation in one Raft entry; op is its type and b its content. A message goes to
+// r.deliver, but the messages of an atomic batch are held back until the batch is committed. A purge goes to r.purged,
+// if that is set. Other operations are ignored.
 func (r *raftReader) operation(op byte, b []byte) error {
 	in := &fields{rest: b}
 	complete := op != opBatchMessage

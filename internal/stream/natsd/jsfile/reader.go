@@ -29,7 +29,8 @@ func (r *Reader) Close() {
 	}
 }
 
-// SeekBlock moves to the start of the newest block that begins at or before a sequence, and returns its first sequence.
+// SeekBlock moves the reader to the start of the newest block file that begins at or before a sequence, and returns the
+// first sequence in that file. ok is false if there is no such file.
 func (r *Reader) SeekBlock(sequence uint64) (first uint64, ok bool) {
 	numbers, _ := r.blocks.list() // after an error there are no blocks to search
 	later := sort.Search(len(numbers), func(i int) bool {
@@ -45,7 +46,8 @@ func (r *Reader) SeekBlock(sequence uint64) (first uint64, ok bool) {
 	return 0, false
 }
 
-// Read returns the data of a message, or false if it does not find all of them.
+// Read returns the data of the message with a sequence, from the server's block files. ok is false if it does not find
+// the whole message. Read searches forward from the reader's current position, and verifies no checksum.
 func (r *Reader) Read(sequence uint64) (data []byte, ok bool) {
 	if r.file == nil {
 		if _, ok := r.SeekBlock(sequence); !ok {
@@ -75,7 +77,8 @@ func (r *Reader) Read(sequence uint64) (data []byte, ok bool) {
 	}
 }
 
-// open moves to a block's first message, and returns its sequence. It does not move if there is no such block.
+// open moves the reader to the first message of the block file with the given number, and returns that message's
+// sequence. ok is false if the file holds no message or cannot be opened; in the second case the reader does not move.
 func (r *Reader) open(number uint64) (first uint64, ok bool) {
 	file, err := os.Open(r.blocks.path(number))
 	if err != nil {
@@ -89,7 +92,8 @@ func (r *Reader) open(number uint64) (first uint64, ok bool) {
 	return first, ok
 }
 
-// peek moves past the records that hold no message, and describes the next one of the open block.
+// peek returns the sequence and the record length of the next message in the open block file, without consuming it. It
+// skips erased records and tombstones. ok is false at the end of the file, or at an invalid length.
 func (r *Reader) peek() (sequence uint64, length int, ok bool) {
 	header := make([]byte, recordHeader)
 	for {
@@ -108,7 +112,8 @@ func (r *Reader) peek() (sequence uint64, length int, ok bool) {
 	}
 }
 
-// recordData returns the message in a record, without its headers. That is empty if the lengths in the record are wrong.
+// recordData returns the payload of the message in a block file's record, without its subject and headers. The result
+// is empty if the lengths in the record are wrong.
 func recordData(record []byte) []byte {
 	end := len(record) - checksumBytes
 	subjectBytes := uint64(binary.LittleEndian.Uint16(record[20:]))
@@ -120,9 +125,12 @@ func recordData(record []byte) []byte {
 	return record[min(start, uint64(end)):end]
 }
 
-// ReadTail calls f with the messages in a stopped server's folder of a stream. It begins with the newest block whose
-// first message is known, or else with the oldest. It skips what follows an invalid record in its block. damaged is set if
-// no interrupted write explains such a record, and no message comes after it.
+// ReadTail calls f with the last messages in a stream's folder, whose server must be stopped. It begins with the newest
+// block file for whose first message known returns true, or else with the oldest file. After an invalid record it skips
+// the rest of that file.
+//
+// damaged is true if the stream ends in damage: there is an invalid record that no interrupted write explains, and no
+// readable message follows it.
 func ReadTail(folder string, known func(data []byte) bool, f func(data []byte) error) (damaged bool, _ error) {
 	r := NewReader(folder)
 	defer r.Close()

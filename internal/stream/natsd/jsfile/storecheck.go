@@ -30,6 +30,8 @@ import (
 // only what a start reads anyway: of a journal that was closed cleanly, that is the last block.
 func (s Store) Check() error { return (&storeCheck{Store: s}).run() }
 
+// run restores the files that the server deleted during a failed start, checks every file of the store, and checks that
+// files can be created there. An error means that the server must not be started.
 func (c *storeCheck) run() error {
 	err := c.restorePins()
 	if err == nil {
@@ -41,7 +43,8 @@ func (c *storeCheck) run() error {
 	return refuseStore(err)
 }
 
-// refuseStore explains a system error in the store; nil stays nil.
+// refuseStore turns a system error in the NATS store into the error that refuses a start, with a hint for the operator.
+// It returns nil for nil.
 func refuseStore(err error) error {
 	hint := ""
 	switch {
@@ -79,7 +82,8 @@ type storeCheck struct {
 	buffer   bytes.Buffer
 }
 
-// checkPath checks a file, or a folder recursively, and follows symbolic links as the server does.
+// checkPath checks that the NATS server will be able to read and write a file, or a folder and all below it. It follows
+// symbolic links, as the server does. In a folder of block files it also verifies the records.
 func (c *storeCheck) checkPath(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -120,7 +124,8 @@ func (c *storeCheck) checkPath(path string) error {
 	return c.checkBlocks(path)
 }
 
-// read returns a file's content, which is valid until the next call.
+// read returns a file's content, which is valid until the next call. It opens the file for writing too, to detect a
+// missing permission before the server does.
 func (c *storeCheck) read(path string) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -131,7 +136,8 @@ func (c *storeCheck) read(path string) ([]byte, error) {
 	return c.buffer.Bytes(), errors.Join(err, f.Close())
 }
 
-// fileEnd returns the checksum that ends a block; zeroes if the block is empty.
+// fileEnd returns the last bytes of a block file, which are the checksum of its last record. It returns zeroes if the
+// file is too short to have one.
 func fileEnd(path string) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -145,8 +151,9 @@ func fileEnd(path string) ([]byte, error) {
 	return end, errors.Join(err, f.Close())
 }
 
-// checkBlocks verifies the blocks of one stream or Raft log, and saves a copy of each that the server would truncate or
-// drop.
+// checkBlocks verifies the records in the block files of one stream or Raft log, which are in dir. The server truncates
+// a file at its first invalid record, and in a Raft log it also drops all later files. So checkBlocks first saves a
+// copy of each such file. The copy is classed as torn if a crash explains the invalid record, and otherwise as damaged.
 func (c *storeCheck) checkBlocks(dir string) error {
 	name := filepath.Base(filepath.Dir(dir))
 	files := blockFolder{dir}
@@ -218,8 +225,9 @@ type checkedBlock struct {
 	indexed bool // the earlier blocks were not read
 }
 
-// indexTrusted reports whether the server will open a stream from its index, without reading its blocks, and whether
-// those are as long as the index says.
+// indexTrusted reports whether the server will open a stream from its index file, without reading the block files. That
+// requires an intact index that lists exactly the block files in numbers, and that has the checksum which ends the last
+// file. indexTrusted also requires each file to be at least as long as the index says.
 func (c *storeCheck) indexTrusted(stream string, files blockFolder, numbers []uint64) (bool, error) {
 	content, err := c.read(filepath.Join(files.dir, indexFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -255,7 +263,9 @@ type badBlock struct {
 	torn   bool // a crash explains it, so it raises no alarm
 }
 
-// save makes a durable copy of the block. The copy is named after its content, so repeated starts make only one.
+// save makes a durable copy of a block file with an invalid record, before the server truncates the file, and logs
+// that. The copy is named after its content, so repeated starts make only one copy. If a crash explains the invalid
+// record (b.torn), a lack of space for the copy is not an error.
 func (b badBlock) save(s Store, content []byte) error {
 	folder := filepath.Join(s.Dir, damagedFolder)
 	if b.torn {

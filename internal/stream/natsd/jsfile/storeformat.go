@@ -36,14 +36,17 @@ func keyedHash(name string) hash.Hash {
 	return h
 }
 
-// checksum returns that of a whole file of the stream or Raft log with a given name.
+// checksum returns the server's checksum of a whole file, such as an index, of the stream or Raft log with the given
+// name.
 func checksum(name string, content []byte) []byte {
 	h := keyedHash(name)
 	_, _ = h.Write(content) // writing to a hash cannot fail
 	return h.Sum(nil)
 }
 
-// validBytes returns the length of the valid records at the start of a stream's block. The server cuts off the rest.
+// validBytes returns how many bytes at the start of a block file consist of valid records. The server cuts off the
+// rest. stream and number identify the file, and are the key of its checksums. A compressed file counts as wholly
+// valid, because the server never cuts it.
 func validBytes(stream string, number uint64, block []byte) int {
 	if bytes.HasPrefix(block, []byte(compressedMagic)) {
 		return len(block)
@@ -77,7 +80,8 @@ func validBytes(stream string, number uint64, block []byte) int {
 
 func recordLength(record []byte) int { return int(binary.LittleEndian.Uint32(record) &^ headersFlag) }
 
-// records yields each of a series of valid records.
+// records yields each record in valid, the part of a block file that validBytes has verified. It yields nothing for a
+// compressed file.
 func records(valid []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		if bytes.HasPrefix(valid, []byte(compressedMagic)) {
@@ -95,7 +99,7 @@ func records(valid []byte) iter.Seq[[]byte] {
 
 func recordSequence(record []byte) uint64 { return binary.LittleEndian.Uint64(record[4:]) }
 
-// lastSequence returns that of the last message among valid records; zero if there is none.
+// lastSequence returns the highest sequence in the verified records of a block file, or zero if there are no records.
 func lastSequence(valid []byte) (last uint64) {
 	for record := range records(valid) {
 		last = max(last, recordSequence(record)&^recordUnused) // a purged stream keeps its end in a tombstone
@@ -103,8 +107,8 @@ func lastSequence(valid []byte) (last uint64) {
 	return last
 }
 
-// looksTorn reports whether an interrupted write explains the invalid record at an offset: the block ends in it, or
-// one of its sectors was never written.
+// looksTorn reports whether an interrupted write explains the invalid record at an offset of a block file. That is so
+// if the file ends inside the record, or if one of the record's disk sectors was never written.
 func looksTorn(block []byte, offset int) bool {
 	if len(block)-offset < recordHeader {
 		return true
@@ -138,7 +142,8 @@ type blockIndex struct {
 	lastChecksum []byte   // the end of the last block
 }
 
-// decodeIndex returns false for an index that is damaged, or of another version.
+// decodeIndex decodes the index file in which the NATS server lists a stream's block files. ok is false if the index is
+// damaged, or has another version.
 func decodeIndex(stream string, file []byte) (index blockIndex, ok bool) {
 	if len(file) < 2+2*checksumBytes || file[0] != indexMagic || file[1] != indexVersion {
 		return index, false
@@ -207,7 +212,8 @@ func ReadStream(folder string, from uint64, f func(sequence uint64, data []byte)
 	return eachBlock(folder, func(_ string, block []byte, valid int) error { return readRecords(block[:valid], from, f) })
 }
 
-// readRecords calls f with the messages in a series of valid records.
+// readRecords calls f with each message in the verified records of a block file, from the sequence from on. It skips
+// erased records and tombstones.
 func readRecords(valid []byte, from uint64, f func(sequence uint64, data []byte) error) error {
 	for record := range records(valid) {
 		if sequence := recordSequence(record); sequence >= from && sequence&recordUnused == 0 {

@@ -23,8 +23,9 @@ const (
 	shortageRetryDelay = 20 * time.Millisecond
 )
 
-// retryOnShortage retries a sync that fails for a temporary lack of file descriptors or memory. Such a failure loses
-// nothing, but would be permanent for the callers that wait for the sync.
+// retryOnShortage calls sync, and retries for up to shortageTimeout while it fails for lack of file descriptors or
+// memory. Such a failure loses no data. But the callers that wait for a sync treat any error as permanent, so they
+// should not see this one.
 func retryOnShortage(ctx context.Context, sync func() error) error {
 	for began := time.Now(); ; {
 		err := sync()
@@ -69,7 +70,8 @@ func (s *Syncer) SyncFolders() error {
 	return s.store.Sync(streams, filepath.Dir(streams), StoreFolder(dir), dir, filepath.Dir(dir))
 }
 
-// closeIdle closes the files of streams that were not synced for idleFileTimeout. It checks at most twice in that time.
+// closeIdle closes the files of the streams that have not been synced for idleFileTimeout. It is called at every sync,
+// so it does that work at most twice per idleFileTimeout.
 func (s *Syncer) closeIdle(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,7 +87,8 @@ func (s *Syncer) closeIdle(now time.Time) {
 	}
 }
 
-// stream returns the block files of a stream, which need not exist.
+// stream returns the state with which a stream's block files are synced, and creates that state at the first use. The
+// stream need not exist.
 func (s *Syncer) stream(name string) *blockFiles {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,8 +113,8 @@ func (s *Syncer) stream(name string) *blockFiles {
 // dropDeletedMin is how many streams must be known before dropDeleted looks for deleted ones.
 const dropDeletedMin = 64
 
-// dropDeleted forgets the streams that were deleted, and removes their markers. It looks only when the number of known
-// streams has doubled, so each new stream pays for two looks. s.mu is held.
+// dropDeleted forgets the streams that were deleted, and removes their sync markers. It scans only when the number of
+// known streams has doubled since the last scan, so on average each new stream costs two checks. The caller holds s.mu.
 func (s *Syncer) dropDeleted() {
 	if len(s.open) < max(2*s.surviving, dropDeletedMin) {
 		return
@@ -155,8 +158,9 @@ type blockFiles struct {
 // other error the next call completes the work.
 func (b *blockFiles) sync() error { return b.syncAfter(b.begun.Load()) }
 
-// syncAfter returns when a sync with a higher number than begun has succeeded. So the callers that wait during one sync
-// share the next, which matters for the streams that all directories publish to.
+// syncAfter returns once a sync that began after the caller's request has succeeded, and performs that sync if
+// necessary. Syncs are numbered, and begun is how many had begun at the request. So all callers that arrive during one
+// sync share the next one, which matters for the streams to which all directories publish.
 func (b *blockFiles) syncAfter(begun uint64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -177,16 +181,19 @@ func (b *blockFiles) syncAfter(begun uint64) error {
 	return nil
 }
 
-// syncNew syncs the blocks written since the last sync, or all blocks if it cannot tell which. The caller holds b.mu.
+// syncNew syncs the stream's block files that were written since the last sync: b.newest, with which that sync ended,
+// and any later files. If it cannot tell which files have changed, it syncs all of them. The caller holds b.mu.
 func (b *blockFiles) syncNew() error {
 	meta, err := os.Stat(b.metaFile())
 	if vfs.IgnoreMissing(err) != nil {
 		return err
 	}
-	// If the configuration has changed but the newest block is still open, the stream probably only got another limit. Its
-	// older blocks, thousands with a history, are then not synced again while flushes wait.
+	// A changed configuration may mean a recreated stream, which needs a full sync. But if the newest block file is still
+	// open, the stream probably only got another limit. Its older files, which may be thousands, are then not synced
+	// again while flushes wait.
 	_, newestOpen := b.handles.files[b.path(b.newest)]
 	configChanged := !sameContent(b.meta, meta)
+	// b.newest is zero before the first full sync. b.rewritten marks a stream in which any block file may change.
 	if b.newest == 0 || b.rewritten || (configChanged && !newestOpen) {
 		return b.syncAll(meta)
 	}
@@ -231,8 +238,9 @@ func (b *blockFiles) syncNew() error {
 // allocationStep is how much space a block that grows slowly gets at a time. Larger steps save no more.
 const allocationStep = 64 << 10
 
-// spaceAhead returns how many bytes to allocate after a block that has grown to size since its last sync: the rest of a
-// step that it has just entered, if that is likely to last for several syncs.
+// spaceAhead returns how many bytes to preallocate after a block file that has grown from before to size since its last
+// sync. Space is allocated in steps of allocationStep. The result is the rest of the step that the file has just
+// entered, if the file grows slowly enough to use that space over several syncs. Otherwise it is zero.
 func spaceAhead(before, size int64) int64 {
 	enteredStep := size/allocationStep > before/allocationStep
 	growsSlowly := size-before <= allocationStep/2
@@ -242,7 +250,8 @@ func spaceAhead(before, size int64) int64 {
 	return allocationStep - size%allocationStep
 }
 
-// allocateAhead makes the next small syncs of a block cheaper: see [vfs.AllocateAhead].
+// allocateAhead preallocates disk space after the end of block file n if that file is open and grows slowly. That makes
+// its next small syncs cheaper: see [vfs.AllocateAhead].
 func (b *blockFiles) allocateAhead(n uint64) {
 	file := b.handles.files[b.path(n)]
 	if file == nil {
@@ -265,8 +274,9 @@ func (b *blockFiles) syncBlock(n uint64) (replaced bool, err error) {
 	return replaced, b.handles.sync(file)
 }
 
-// recordNewest records the block that a sync ended with, durably if the stream has a marker, and closes the files that
-// need not stay open.
+// recordNewest records the number of the block file with which a sync has ended. For a journal it also writes that
+// number durably to the sync marker, from which a start after a power cut learns which files were never synced. It then
+// closes the files that were deleted or will not change any more.
 func (b *blockFiles) recordNewest(newest uint64) error {
 	if b.marker.file != "" {
 		if err := b.marker.write(newest); err != nil {
@@ -295,8 +305,9 @@ func (b *blockFiles) closeIdle(now time.Time) {
 	}
 }
 
-// closeIfDeleted reports whether the stream is gone, and if so closes its files and removes its marker. A failed fsync
-// is never forgotten. b.mu is held.
+// closeIfDeleted reports whether the stream was deleted, and if so closes its files and removes its sync marker. It
+// returns false for a stream whose fsync has failed, so that the caller does not forget that failure. The caller holds
+// b.mu.
 func (b *blockFiles) closeIfDeleted() bool {
 	if there, err := vfs.OS().Exists(b.dir); there || err != nil || b.handles.failed != nil {
 		return false
@@ -318,10 +329,12 @@ func sameContent(a, b os.FileInfo) bool {
 	return a != nil && b != nil && os.SameFile(a, b) && a.ModTime().Equal(b.ModTime())
 }
 
-// syncAll syncs every block, and the folders up to the stream's own name. meta describes the configuration file before
-// the sync.
+// syncAll syncs every block file of the stream, its configuration, and its folders. meta is the file info of the
+// configuration from before the sync, by which the next sync detects a change.
 func (b *blockFiles) syncAll(meta os.FileInfo) error {
-	b.newest = 0 // after a failure the next sync must be full too, but a replaced block is noticed only once
+	// Zero forces the next sync to be full too if this one fails. That sync could not detect the need itself, because a
+	// replaced block file is noticed only once.
+	b.newest = 0
 	blocks, err := b.list()
 	if err != nil {
 		return err
@@ -331,7 +344,7 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 		if _, err := b.syncBlock(n); vfs.IgnoreMissing(err) != nil {
 			return err
 		}
-		if !b.rewritten { // close the previous block, because a history has more blocks than a process may open
+		if !b.rewritten { // close the previous file, because a long journal has more files than a process may open
 			b.handles.close(b.path(newest))
 		}
 		newest = n
@@ -339,7 +352,9 @@ func (b *blockFiles) syncAll(meta os.FileInfo) error {
 	return b.syncStream(meta, newest)
 }
 
-// syncStream syncs a stream's configuration and folders, and records newest, the block up to which the caller has synced.
+// syncStream completes a sync of a stream whose block files the caller has synced up to the number newest. It syncs the
+// stream's configuration files and folders, and records newest. meta is the file info of the configuration from before
+// the sync.
 func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	stream := filepath.Dir(b.dir)
 	for _, file := range []string{b.metaFile(), filepath.Join(stream, configSumFile)} {
@@ -357,6 +372,7 @@ func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 	return nil
 }
 
+// syncOldest syncs the stream's oldest block file and its folder, because a purge may have rewritten that file.
 func (b *blockFiles) syncOldest() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -411,8 +427,8 @@ type openFiles struct {
 	failed error
 }
 
-// open returns the file at a path, and keeps it open. It reuses the open file unless another has taken its path, which
-// replaced reports.
+// open returns the open file for a path, and keeps it open for later calls. If another file has taken the path since
+// the last call, open switches to the new file and sets replaced.
 func (o *openFiles) open(name string) (file *os.File, replaced bool, err error) {
 	if file = o.files[name]; file != nil {
 		now, err := os.Lstat(name)
@@ -463,11 +479,12 @@ func (o *openFiles) close(name string) {
 // pinnedMax is how many block files all streams together may have pinned. That covers a trim of 1 GiB.
 const pinnedMax = 128
 
-// PinOldest keeps a stream's oldest block files open until release is called. It is meant to surround a purge.
+// PinOldest keeps a stream's oldest block files open until release is called. A caller surrounds a purge with it, so
+// that the purge does not stall appends.
 //
-// The server deletes blocks under the stream's lock, and a file system takes milliseconds to free each one, so appends
-// would wait for a tenth of a second or more. But it frees a file only when that is closed, which then happens in
-// release. Blocks that cannot be pinned are just deleted as usual.
+// The server deletes block files under the stream's lock, and the file system takes milliseconds to free each file, so
+// appends would wait for a tenth of a second or more. But an open file is freed only when it is closed, which now
+// happens in release, outside that lock. Files that cannot be kept open are just deleted as usual.
 func (s *Syncer) PinOldest(stream string) (release func()) {
 	b := s.stream(stream)
 	blocks, _ := b.list()
@@ -487,7 +504,8 @@ func (s *Syncer) PinOldest(stream string) (release func()) {
 	}
 }
 
-// pin opens a file and counts it. It returns nil if that fails, or too many are pinned.
+// pin opens a file so that its space is not freed while it is open, and counts it in s.pinned. It returns nil if the
+// file cannot be opened, or if pinnedMax files are open already.
 func (s *Syncer) pin(name string) *os.File {
 	if s.pinned.Add(1) <= pinnedMax {
 		if file, err := os.Open(name); err == nil {

@@ -6,9 +6,9 @@ import (
 	"syscall"
 )
 
-// FrozenByShortage reports whether a line of the server's log means that a stream accepts no more messages for lack of
-// space. Only the log reports that without polling. Other write errors, such as EIO, may have lost data in the page
-// cache, and need the checks of a new start.
+// FrozenByShortage reports whether a line of the server's log means that a stream accepts no more messages because the
+// disk lacks space. The log is the only way to learn of that without polling. Other write errors, such as EIO, do not
+// count: they may have lost data in the page cache, and so need the checks of a new process start.
 func FrozenByShortage(line string) bool {
 	has := func(errno syscall.Errno) bool { return strings.Contains(line, errno.Error()) }
 	shortage := has(syscall.ENOSPC) || has(syscall.EDQUOT) || has(syscall.EFBIG)
@@ -35,10 +35,12 @@ func RefusedClient(line string) bool {
 
 var portOrID = regexp.MustCompile(`:\d+( |->|: )`)
 
-// WithoutConnection removes what differs between the lines about one client's attempts to connect.
+// WithoutConnection removes port numbers and connection ids from a line of the server's log, so that the lines about
+// one client's repeated attempts to connect become equal.
 func WithoutConnection(line string) string { return portOrID.ReplaceAllString(line, "") }
 
-// RouteProblem explains a line of the log about a failed route; "" for any other line.
+// RouteProblem returns an explanation for the operator if a line of the server's log is about a failed route, that is,
+// a connection to another server of the cluster. It returns "" for any other line.
 func RouteProblem(line string) string {
 	has := func(s string) bool { return strings.Contains(line, s) }
 	switch {
